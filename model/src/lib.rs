@@ -17,6 +17,7 @@ mod eviction;
 pub mod flow_control;
 pub mod intstr;
 pub mod json;
+pub mod json_memory;
 pub mod load_balancer;
 pub mod loopback;
 pub mod network_policy;

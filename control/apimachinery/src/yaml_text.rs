@@ -10,6 +10,7 @@ use std::{borrow::Cow, mem};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
+use naru_model::json_memory::{LIST_BYTES, MAP_BYTES, ParseBudget, TooManyValues, VALUE_BYTES};
 use serde_json::{Map, Value};
 
 /// The deepest nesting of lists and maps, the same as for JSON.
@@ -18,10 +19,6 @@ const MAX_DEPTH: usize = 128;
 const MAX_REPEATED: usize = 100;
 /// The maximum memory for all that aliases repeat, in bytes.
 const MAX_ALIASED_BYTES: usize = 8 << 20;
-/// The memory of a value or key without its text, and the first allocation of a list and of a map, in bytes.
-const VALUE_BYTES: usize = 32;
-const LIST_BYTES: usize = 128;
-const MAP_BYTES: usize = 640;
 
 /// A YAML parse error.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +41,8 @@ pub enum Error {
     TooDeep,
     #[error("the text repeats too much of itself by aliases")]
     TooManyAliases,
+    #[error(transparent)]
+    TooManyValues(#[from] TooManyValues),
 }
 
 impl From<ScanError> for Error {
@@ -65,7 +64,7 @@ pub struct Document {
 /// Reads a text with one document.
 ///
 /// # Errors
-/// The text is not valid YAML, has several documents, or has values that do not exist in JSON.
+/// The text is not valid YAML, has several documents, has values that do not exist in JSON, or would take too much memory.
 pub fn read(text: &[u8]) -> Result<Document, Error> {
     let text = std::str::from_utf8(text).map_err(|_| Error::NotUtf8)?;
     let parts = scan(text)?;
@@ -103,6 +102,7 @@ fn scan(text: &str) -> Result<Vec<(Part<'_>, usize)>, Error> {
         block_nesting_limit: MAX_DEPTH,
     };
     let (mut parts, mut anchors, mut documents) = (Vec::new(), Vec::new(), 0);
+    let mut budget = ParseBudget::default();
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event?;
         let (part, anchor) = match event {
@@ -123,6 +123,14 @@ fn scan(text: &str) -> Result<Vec<(Part<'_>, usize)>, Error> {
             Event::Alias(anchor) => (Part::Alias(anchors.get(anchor).copied().unwrap_or_default()), 0),
             _ => continue,
         };
+        if !matches!(part, Part::End) {
+            // A list or map allocates for its first element.
+            budget.charge(match parts.last() {
+                Some((Part::List, _)) => VALUE_BYTES + LIST_BYTES,
+                Some((Part::Map, _)) => VALUE_BYTES + MAP_BYTES,
+                _ => VALUE_BYTES,
+            })?;
+        }
         if anchor > 0 {
             // The parser numbers anchors from one, without gaps.
             anchors.resize(anchor + 1, 0);
@@ -420,6 +428,12 @@ mod tests {
         let wide = format!("{}{}{}", "[".repeat(100), many("0,"), "]".repeat(100));
         assert!(read(wide.as_bytes()).is_ok());
         assert_eq!(read(many("a: 1\n").as_bytes()).expect("YAML").repeated.len(), MAX_REPEATED);
+    }
+
+    #[test]
+    fn yaml_of_tiny_maps_is_refused() {
+        let text = format!("[{}]", "{a: 0},".repeat(100_000));
+        assert!(matches!(read(text.as_bytes()), Err(Error::TooManyValues(_))));
     }
 
     #[test]

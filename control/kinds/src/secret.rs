@@ -4,7 +4,7 @@ mod key_pair;
 
 use k8s_openapi::{ByteString, api::core::v1::Secret, jiff::Timestamp};
 use naru_model::{
-    ResourceInfo,
+    ResourceInfo, json_memory,
     validation::{FieldErrors, Path},
 };
 use serde_json::Value;
@@ -149,7 +149,9 @@ fn promised_keys(secret: &Secret, path: &Path, errors: &mut FieldErrors) {
 
 fn json_value(value: Option<&[u8]>, path: &Path, errors: &mut FieldErrors) {
     let Some(value) = value else { return errors.required(path, "") };
-    if let Err(error) = serde_json::from_slice::<serde_json::Map<String, Value>>(value) {
+    if let Err(error) = json_memory::check(value) {
+        errors.invalid(path, "<secret contents redacted>", &error.to_string());
+    } else if let Err(error) = serde_json::from_slice::<serde_json::Map<String, Value>>(value) {
         errors.invalid(path, "<secret contents redacted>", &error.to_string());
     }
 }

@@ -52,6 +52,7 @@ impl Element {
 
     /// Parses the path element of a list item and canonicalizes its JSON.
     fn parse(text: &str) -> Option<Self> {
+        crate::json_memory::check(text.as_bytes()).ok()?;
         let canonical = match text.get(..2)? {
             KEY => {
                 let keys: Map<String, Value> = serde_json::from_str(&text[2..]).ok()?;

@@ -4,12 +4,15 @@ use json_patch::{AddOperation, Patch, PatchErrorKind, PatchOperation};
 use serde_json::Value;
 
 use super::PatchError;
+use crate::json_memory;
 
 /// The maximum number of operations in one JSON patch.
 pub const JSON_PATCH_LIMIT: usize = 10_000;
 /// The maximum size, in bytes of JSON, of everything that one patch copies. Each copy could double the
 /// document.
 const COPY_LIMIT: usize = 3 << 20;
+/// The maximum memory for the maps and lists of those copies, in bytes.
+const COPY_MEMORY_LIMIT: usize = 8 << 20;
 /// The maximum number of list items that one patch may shift: inserting or removing an item shifts all later
 /// ones.
 const MOVED_LIMIT: usize = 50_000_000;
@@ -136,15 +139,23 @@ fn apply_operations(document: &mut Value, patch: Patch) -> Result<(), PatchError
         PatchError::DoesNotApply(operation.map_or_else(|| error.to_string(), explain))
     };
     // Work on a copy instead of using the crate's rollback, which panics on some operations.
-    let (mut result, mut copied, mut moved) = (document.clone(), 0, 0);
+    let (mut result, mut copied, mut memory, mut moved) = (document.clone(), 0, 0, 0);
     for operation in patch.0 {
         let operation = in_standard_form(&result, operation);
         if let PatchOperation::Copy(copy) = &operation
             && let Some(source) = result.pointer(copy.from.as_str())
         {
-            copied += source.to_string().len();
+            let text = source.to_string();
+            copied += text.len();
             if copied > COPY_LIMIT {
                 return Err(PatchError::TooLarge { size: copied, limit: COPY_LIMIT });
+            }
+            memory += json_memory::estimate(text.as_bytes());
+            if memory > COPY_MEMORY_LIMIT {
+                return Err(PatchError::DoesNotApply(format!(
+                    "the patch's copies take more than {} MiB once parsed: copy fewer maps and lists",
+                    COPY_MEMORY_LIMIT >> 20
+                )));
             }
         }
         if tests_for_absence(&operation) && is_absent(&result, operation.path().as_str()) {

@@ -2,6 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use naru_model::json_memory::{self, LIST_BYTES, MAP_BYTES, ParseBudget, VALUE_BYTES};
 use serde_json::{Map, Value};
 
 use super::{
@@ -37,13 +38,19 @@ pub fn to_json(body: &[u8]) -> Result<Value> {
     let unknown = || ProtobufError::UnknownType { api_version: api_version.clone(), kind: kind.clone() };
     let (_, message) = message(&api_version, &kind).ok_or_else(unknown)?;
     let mut object = Map::new();
-    fill(message, raw, &mut object, 0)?;
+    fill(message, raw, &mut object, 0, &mut ParseBudget::default())?;
     object.insert("apiVersion".into(), api_version.into());
     object.insert("kind".into(), kind.into());
     Ok(Value::Object(object))
 }
 
-fn fill(message: &Message, bytes: &[u8], object: &mut Map<String, Value>, depth: usize) -> Result<()> {
+fn fill(
+    message: &Message,
+    bytes: &[u8],
+    object: &mut Map<String, Value>,
+    depth: usize,
+    budget: &mut ParseBudget,
+) -> Result<()> {
     if depth > MAX_DEPTH {
         return Err(ProtobufError::Malformed);
     }
@@ -53,24 +60,29 @@ fn fill(message: &Message, bytes: &[u8], object: &mut Map<String, Value>, depth:
         let Some(field) = message.get(&number) else { continue };
         let Some(name) = field.name else {
             if let (Kind::Message(inner), Wire::Bytes(bytes)) = (field.kind, wire) {
-                fill(&types()[inner], bytes, object, depth + 1)?;
+                fill(&types()[inner], bytes, object, depth + 1, budget)?;
             }
             continue;
         };
         match field.shape {
             Shape::One => {
-                let value = value(field.kind, wire, depth)?;
+                let value = value(field.kind, wire, depth, budget)?;
                 if !(value.is_null() || field.drops_zero && is_zero(&value)) {
+                    budget.charge(entry_bytes(object, name))?;
                     object.insert(name.into(), value);
                 }
             }
             Shape::List => {
-                let value = value(field.kind, wire, depth)?;
+                let value = value(field.kind, wire, depth, budget)?;
+                let new = if object.contains_key(name) { 0 } else { entry_bytes(object, name) + LIST_BYTES };
+                budget.charge(new + VALUE_BYTES)?;
                 let list = object.entry(name).or_insert_with(|| Value::Array(Vec::new()));
                 list.as_array_mut().ok_or(ProtobufError::Malformed)?.push(value);
             }
             Shape::Map => {
-                let (key, value) = map_entry(field.kind, wire, depth)?;
+                let (key, value) = map_entry(field.kind, wire, depth, budget)?;
+                let new = if object.contains_key(name) { 0 } else { entry_bytes(object, name) + MAP_BYTES };
+                budget.charge(new + 2 * VALUE_BYTES)?;
                 let map = object.entry(name).or_insert_with(|| Value::Object(Map::new()));
                 map.as_object_mut().ok_or(ProtobufError::Malformed)?.insert(key, value);
             }
@@ -79,7 +91,13 @@ fn fill(message: &Message, bytes: &[u8], object: &mut Map<String, Value>, depth:
     Ok(())
 }
 
-fn map_entry(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<(String, Value)> {
+/// The memory that the field `name` adds to `object`, in bytes. Its name counts, because the body has only a number.
+fn entry_bytes(object: &Map<String, Value>, name: &str) -> usize {
+    let first = if object.is_empty() { MAP_BYTES } else { 0 };
+    first + 2 * VALUE_BYTES + name.len()
+}
+
+fn map_entry(kind: Kind, wire: Wire<'_>, depth: usize, budget: &mut ParseBudget) -> Result<(String, Value)> {
     let Wire::Bytes(entry) = wire else { return Err(ProtobufError::Malformed) };
     let mut key = String::new();
     // An entry without a value has the zero value of its type.
@@ -91,50 +109,53 @@ fn map_entry(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<(String, Value)
     for field in Fields(entry) {
         match field? {
             (1, Wire::Bytes(text)) => key = text_of(text)?,
-            (2, wire) => found = value(kind, wire, depth)?,
+            (2, wire) => found = value(kind, wire, depth, budget)?,
             _ => (),
         }
     }
     Ok((key, found))
 }
 
-fn value(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<Value> {
+fn value(kind: Kind, wire: Wire<'_>, depth: usize, budget: &mut ParseBudget) -> Result<Value> {
     Ok(match (kind, wire) {
         (Kind::Text, Wire::Bytes(bytes)) => text_of(bytes)?.into(),
         (Kind::Integer, Wire::Varint(number)) => (number as i64).into(),
         (Kind::Boolean, Wire::Varint(number)) => (number != 0).into(),
         (Kind::Double, Wire::Fixed64(bits)) => f64::from_bits(bits).into(),
         (Kind::Base64, Wire::Bytes(bytes)) => BASE64.encode(bytes).into(),
-        (Kind::Message(name), Wire::Bytes(bytes)) => object(name, bytes, depth)?,
+        (Kind::Message(name), Wire::Bytes(bytes)) => object(name, bytes, depth, budget)?,
         (Kind::SchemaOrBool | Kind::SchemaOrList | Kind::SchemaOrTexts, Wire::Bytes(bytes)) => {
-            schema_or(kind, bytes, depth)?
+            schema_or(kind, bytes, depth, budget)?
         }
-        (_, Wire::Bytes(bytes)) => special(kind, bytes)?,
+        (_, Wire::Bytes(bytes)) => special(kind, bytes, budget)?,
         _ => return Err(ProtobufError::Malformed),
     })
 }
 
-fn object(name: &str, bytes: &[u8], depth: usize) -> Result<Value> {
+fn object(name: &str, bytes: &[u8], depth: usize, budget: &mut ParseBudget) -> Result<Value> {
     let mut object = Map::new();
-    fill(&types()[name], bytes, &mut object, depth + 1)?;
+    fill(&types()[name], bytes, &mut object, depth + 1, budget)?;
     Ok(Value::Object(object))
 }
 
 /// Decodes a union such as `JSONSchemaPropsOrBool`, of which JSON has only the variant that is set.
-fn schema_or(kind: Kind, bytes: &[u8], depth: usize) -> Result<Value> {
+fn schema_or(kind: Kind, bytes: &[u8], depth: usize, budget: &mut ParseBudget) -> Result<Value> {
     // The result if no variant is set.
     let mut found = if matches!(kind, Kind::SchemaOrBool) { Value::Bool(false) } else { Value::Null };
     let mut list = Vec::new();
     for field in Fields(bytes) {
+        budget.charge(VALUE_BYTES)?;
         match (kind, field?) {
             (Kind::SchemaOrBool, (1, Wire::Varint(allows))) if !found.is_object() => {
                 found = (allows != 0).into();
             }
             (Kind::SchemaOrBool, (2, Wire::Bytes(schema)))
             | (Kind::SchemaOrList | Kind::SchemaOrTexts, (1, Wire::Bytes(schema))) => {
-                found = object(SCHEMA, schema, depth + 1)?;
+                found = object(SCHEMA, schema, depth + 1, budget)?;
             }
-            (Kind::SchemaOrList, (2, Wire::Bytes(schema))) => list.push(object(SCHEMA, schema, depth + 1)?),
+            (Kind::SchemaOrList, (2, Wire::Bytes(schema))) => {
+                list.push(object(SCHEMA, schema, depth + 1, budget)?);
+            }
             (Kind::SchemaOrTexts, (2, Wire::Bytes(text))) => list.push(text_of(text)?.into()),
             _ => (),
         }
@@ -143,7 +164,7 @@ fn schema_or(kind: Kind, bytes: &[u8], depth: usize) -> Result<Value> {
 }
 
 /// Decodes messages that are a plain value in JSON, such as times and quantities.
-fn special(kind: Kind, bytes: &[u8]) -> Result<Value> {
+fn special(kind: Kind, bytes: &[u8], budget: &mut ParseBudget) -> Result<Value> {
     let mut numbers = [0_i64; 4];
     let mut texts: Vec<&[u8]> = Vec::new();
     for field in Fields(bytes) {
@@ -166,8 +187,12 @@ fn special(kind: Kind, bytes: &[u8]) -> Result<Value> {
         Kind::IntOrString if numbers[1] == 0 => i64::from(numbers[2] as i32).into(),
         Kind::IntOrString => text_of(first)?.into(),
         Kind::Raw if first.is_empty() => Value::Null,
-        Kind::Raw => serde_json::from_slice(first).map_err(|_| ProtobufError::Malformed)?,
+        Kind::Raw => {
+            budget.charge(json_memory::estimate(first))?;
+            serde_json::from_slice(first).map_err(|_| ProtobufError::Malformed)?
+        }
         Kind::Texts => {
+            budget.charge(LIST_BYTES + texts.len() * VALUE_BYTES)?;
             texts.into_iter().map(|text| text_of(text).map(Value::from)).collect::<Result<Vec<_>>>()?.into()
         }
         _ => return Err(ProtobufError::Malformed),

@@ -27,4 +27,6 @@ pub enum ProtobufError {
     Malformed,
     #[error("no kind \"{kind}\" is registered for version \"{api_version}\" in protobuf; send JSON")]
     UnknownType { api_version: String, kind: String },
+    #[error(transparent)]
+    TooManyValues(#[from] naru_model::json_memory::TooManyValues),
 }

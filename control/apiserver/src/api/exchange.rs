@@ -10,7 +10,7 @@ use naru_access::{
     notes::Notes,
 };
 use naru_apimachinery::{Served, decode::Text, protobuf};
-use naru_model::ApiError;
+use naru_model::{ApiError, json_memory};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -188,7 +188,7 @@ impl ContentType {
             return Ok(Text::of_json(body));
         }
         match self {
-            Self::Json => Ok(Text::of_json(body)),
+            Self::Json => check_memory(&body).map(|()| Text::of_json(body)),
             Self::Yaml => Text::of_yaml(&body).map_err(|error| {
                 ApiError::BadRequest(format!("error converting YAML to JSON: yaml: {error}"))
             }),
@@ -199,6 +199,11 @@ impl ContentType {
             }
         }
     }
+}
+
+/// Refuses a JSON body that would take too much memory once parsed.
+pub(super) fn check_memory(json: &[u8]) -> Result<(), ApiError> {
+    json_memory::check(json).map_err(|error| ApiError::BadRequest(error.to_string()))
 }
 
 /// Decodes a request body. `kind` names its type in the error.

@@ -17,7 +17,7 @@ use super::{
     computed, connections,
     encoding::Encoding,
     evictions,
-    exchange::Exchange,
+    exchange::{Exchange, check_memory},
     extra_thread::{LONG_BODY, run_on_extra_thread},
     form::{self, Form},
     list, logs, managers,
@@ -368,6 +368,7 @@ async fn read_patch(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<(Patch
     };
     let record = exchange.record;
     let bytes = exchange.body.read().await?;
+    check_memory(&bytes)?;
     if let Some(record) = record {
         record.request_body(|| bytes.clone());
     }

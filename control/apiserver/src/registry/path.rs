@@ -22,6 +22,7 @@ use naru_apimachinery::damaged;
 use naru_model::{
     ApiError, ClusterSettings,
     apply::ManagedFields,
+    json_memory,
     validation::{self, FieldErrors},
 };
 use naru_store::{Change, Draft, Entry, Key, Op, Precondition, Revision, Snapshot, Store, StoreError, Term};
@@ -56,6 +57,8 @@ const MAX_NAMES: usize = 8;
 const MAX_OBJECT_BYTES: usize = 3 << 20;
 /// The further bytes that a write to the status may use, so that an object at the limit still gets one.
 const STATUS_BYTES: usize = 1 << 20;
+/// The memory that an object may take once parsed, for each byte of its size limit.
+const MEMORY_PER_BYTE: usize = json_memory::MAX_BYTES / MAX_OBJECT_BYTES;
 
 /// Reads and writes objects of all kinds, for HTTP handlers and controllers alike.
 #[derive(Clone)]
@@ -544,18 +547,27 @@ pub(super) fn draft(object: &dyn AnyObject) -> Result<Draft, ApiError> {
     object.draft().map_err(|error| ApiError::Internal(format!("cannot serialize the object: {error}")))
 }
 
-/// Refuses a draft above `limit` bytes, unless it is no larger than the `stored` object, which must be able to shrink
-/// and to lose its finalizers.
+/// Refuses a draft above `limit` bytes, or with too many maps and lists for that limit, unless it is no larger than the
+/// `stored` object, which must be able to shrink and to lose its finalizers.
 fn check_size(draft: &Draft, stored: Option<&Entry>, limit: usize) -> Result<(), ApiError> {
     let is_no_larger = |stored: &Entry| {
         let revision = format!(r#","resourceVersion":"{}""#, stored.revision.0);
         draft.json.len() + revision.len() <= stored.json.len()
     };
-    if draft.json.len() <= limit || stored.is_some_and(is_no_larger) {
-        Ok(())
-    } else {
-        Err(ApiError::TooLarge { limit })
+    if draft.json.len() > limit && !stored.is_some_and(is_no_larger) {
+        return Err(ApiError::TooLarge { limit });
     }
+    // The draft lacks the key and the value of `resourceVersion`.
+    let takes_no_more = |stored: &Entry| {
+        json_memory::estimate(&draft.json) + 2 * json_memory::VALUE_BYTES
+            <= json_memory::estimate(&stored.json)
+    };
+    if json_memory::exceeds(&draft.json, limit.saturating_mul(MEMORY_PER_BYTE))
+        && !stored.is_some_and(takes_no_more)
+    {
+        return Err(ApiError::BadRequest(json_memory::TooManyValues.to_string()));
+    }
+    Ok(())
 }
 
 /// Whether an object that is being deleted can be removed: no finalizer or grace period remains.
@@ -610,4 +622,30 @@ fn with_prefix(mut error: ApiError, meta: &ObjectMeta) -> ApiError {
         *name = meta.generate_name.clone().unwrap_or_default();
     }
     error
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_object_cannot_grow_by_tiny_maps_without_limit() {
+        let with_maps = |count: usize| {
+            let object = json!({ "metadata": { "name": "a" }, "spec": vec![json!({ "a": 0 }); count] });
+            Draft::from_value(&object).expect("a draft")
+        };
+        let (within, beyond, larger) = (with_maps(80_000), with_maps(90_000), with_maps(90_001));
+        let stored = Entry::new(Key::new("pandas", "shop", "a"), Revision(7), &beyond);
+        for (case, draft, stored, limit, is_accepted) in [
+            ("within the limit", &within, None, MAX_OBJECT_BYTES, true),
+            ("beyond it", &beyond, None, MAX_OBJECT_BYTES, false),
+            ("a status", &beyond, None, MAX_OBJECT_BYTES + STATUS_BYTES, true),
+            ("as stored", &beyond, Some(&stored), MAX_OBJECT_BYTES, true),
+            ("larger than stored", &larger, Some(&stored), MAX_OBJECT_BYTES, false),
+        ] {
+            assert_eq!(check_size(draft, stored, limit).is_ok(), is_accepted, "{case}");
+        }
+    }
 }

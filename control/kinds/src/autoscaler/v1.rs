@@ -5,6 +5,7 @@ use k8s_openapi::api::autoscaling::v1::HorizontalPodAutoscaler;
 use naru_model::{
     ResourceInfo,
     json::{DecodeError, from_value_reporting},
+    json_memory,
 };
 use serde::de::Error as _;
 use serde_json::{Map, Value, json};
@@ -134,6 +135,7 @@ fn to_stored(value: Value, unknown: OnUnknown<'_>) -> Result<Value, DecodeError>
             return Ok(None);
         };
         let Some(Value::String(text)) = annotations.remove(name) else { return Ok(None) };
+        json_memory::check(text.as_bytes()).map_err(DecodeError::custom)?;
         Ok(Some(serde_json::from_str(&text)?))
     };
     let (metrics, behavior) = (annotation(METRICS)?, annotation(BEHAVIOR)?);

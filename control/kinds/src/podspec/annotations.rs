@@ -48,7 +48,7 @@ pub(crate) fn annotated_list<T: DeserializeOwned>(
 ) -> Vec<T> {
     let text = meta.annotations.as_ref().and_then(|annotations| annotations.get(key));
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Vec::new() };
-    naru_model::json::from_slice(text.as_bytes()).unwrap_or_else(|error| {
+    naru_model::json::from_slice_reporting(text.as_bytes(), &mut |_| ()).unwrap_or_else(|error| {
         errors.invalid(path, key, &error.to_string());
         Vec::new()
     })

@@ -138,6 +138,55 @@ async fn bodies_that_expand_are_refused() {
     }
 }
 
+/// A length-delimited field of protobuf, with a length of four bytes.
+fn protobuf_field(number: u8, content: &[u8]) -> Vec<u8> {
+    let septet = |index: usize| (content.len() >> (7 * index)) as u8 & 0x7f;
+    let head = [(number << 3) | 2, septet(0) | 0x80, septet(1) | 0x80, septet(2) | 0x80, septet(3)];
+    [head.as_slice(), content].concat()
+}
+
+fn protobuf_body(api_version: &str, kind: &str, object: &[u8]) -> Vec<u8> {
+    let type_meta = [protobuf_field(1, api_version.as_bytes()), protobuf_field(2, kind.as_bytes())].concat();
+    [b"k8s\0".to_vec(), protobuf_field(1, &type_meta), protobuf_field(2, object)].concat()
+}
+
+#[tokio::test]
+async fn tiny_maps_are_refused_before_they_are_parsed() {
+    const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+    const JSON_PATCH: &str = "application/json-patch+json";
+    const TOO_MANY: &str = "maps and lists take more than 60 MiB once parsed";
+    let cluster = Cluster::start().await;
+    cluster.post(MAPS, &config_map("m", json!({}))).await.expect(201);
+    let one = format!("{MAPS}/m");
+    let revisions = "/apis/apps/v1/namespaces/shop/controllerrevisions";
+    let maps = format!("[{}0]", r#"{"a":0},"#.repeat(100_000));
+    let object = format!(r#"{{"metadata":{{"name":"m"}},"unknown":{maps}}}"#).into_bytes();
+    let add = format!(r#"[{{"op":"add","path":"/unknown","value":{maps}}}]"#).into_bytes();
+    // `metadata.ownerReferences`, each with a name.
+    let owners = protobuf_field(1, &protobuf_field(13, &protobuf_field(3, b"a")).repeat(100_000));
+    // `data`, which is JSON inside of protobuf.
+    let raw = protobuf_field(2, &protobuf_field(1, maps.as_bytes()));
+    // 32,768 maps from 1 kB.
+    let mut copies = vec![json!({ "op": "add", "path": "/unknown", "value": { "a": 0 } })];
+    copies.extend(
+        (0..15).map(|at| json!({ "op": "copy", "from": "/unknown", "path": format!("/unknown/k{at}") })),
+    );
+    let copies = Value::from(copies).to_string().into_bytes();
+    for (method, path, kind, body, status, expected) in [
+        ("POST", MAPS, JSON, object.clone(), 400, TOO_MANY),
+        ("PUT", one.as_str(), JSON, object.clone(), 400, TOO_MANY),
+        ("PATCH", one.as_str(), MERGE, object, 400, TOO_MANY),
+        ("PATCH", one.as_str(), JSON_PATCH, add, 400, TOO_MANY),
+        ("PATCH", one.as_str(), JSON_PATCH, copies, 422, "copies take more than 8 MiB once parsed"),
+        ("POST", MAPS, PROTOBUF, protobuf_body("v1", "ConfigMap", &owners), 400, TOO_MANY),
+        ("POST", revisions, PROTOBUF, protobuf_body("apps/v1", "ControllerRevision", &raw), 400, TOO_MANY),
+    ] {
+        let response = cluster.exchange(method, path, kind, JSON, body.into()).await;
+        assert_eq!(response.status, status, "{method} {kind}");
+        assert!(response.message().contains(expected), "{method} {kind}: {}", response.message());
+    }
+}
+
 #[tokio::test]
 async fn patches_cannot_grow_an_object_without_limit() {
     let cluster = Cluster::start().await;

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Cluster, GATEWAY_CONTROLLER, Objects, Routing,
-    backends::{Backends, UsedPolicies},
+    backends::{Backends, TlsTarget, UsedTargets, targets},
     budget::{self, Budgets},
     default_gateway, expressions, filters,
+    grants::Grants,
     host_owners::HostOwners,
     hostnames::common,
     listeners::Listeners,
@@ -30,19 +31,20 @@ struct AnyRoute<'a> {
     /// Why no listener accepts the route.
     unsupported: Option<Problem>,
     unresolved: Option<Problem>,
-    policies: UsedPolicies,
+    tls_targets: UsedTargets,
 }
 
 /// Attaches all Gateway API routes to their listeners.
 pub(super) fn attach(
     objects: &Objects,
+    grants: &Grants<'_>,
     cluster: &dyn Cluster,
     owners: &HostOwners<'_>,
     listeners: &mut Listeners<'_>,
     routing: &mut Routing,
 ) {
-    let backends = Backends::new(objects, cluster);
-    let mut ancestors: BTreeMap<ObjectKey, BTreeSet<ObjectKey>> = BTreeMap::new();
+    let backends = Backends::new(objects, grants, cluster);
+    let mut ancestors: BTreeMap<TlsTarget, BTreeSet<ObjectKey>> = BTreeMap::new();
     let http = objects.http_routes.iter().map(|route| http_route(route, &backends));
     let grpc = objects.grpc_routes.iter().map(|route| {
         let mut builder = filters::RuleBuilder::new(&backends, "GRPCRoute", &route.metadata.namespace);
@@ -72,8 +74,8 @@ pub(super) fn attach(
     });
     for route in routes {
         let gateways = attach_one(route, cluster, owners, listeners, routing);
-        for (policy, gateways) in gateways {
-            ancestors.entry(policy).or_default().extend(gateways);
+        for (target, gateways) in gateways {
+            ancestors.entry(target).or_default().extend(gateways);
         }
     }
     report_policies(&backends, &ancestors, routing);
@@ -114,19 +116,19 @@ impl filters::RuleBuilder<'_> {
         hostnames: &'r [String],
         rules: Vec<Rule>,
     ) -> AnyRoute<'r> {
-        let (unsupported, unresolved, policies) = self.into_problems();
-        AnyRoute { kind, resource, metadata, parents, hostnames, rules, unsupported, unresolved, policies }
+        let (unsupported, unresolved, tls_targets) = self.into_problems();
+        AnyRoute { kind, resource, metadata, parents, hostnames, rules, unsupported, unresolved, tls_targets }
     }
 }
 
-/// Adds the route to the routing table and records its status. Returns the Gateways to which its policies apply.
+/// Adds the route to the routing table and records its status. Returns its Gateways, for each target of policies that it uses.
 fn attach_one(
     route: AnyRoute<'_>,
     cluster: &dyn Cluster,
     owners: &HostOwners<'_>,
     listeners: &mut Listeners<'_>,
     routing: &mut Routing,
-) -> Vec<(ObjectKey, BTreeSet<ObjectKey>)> {
+) -> Vec<(TlsTarget, BTreeSet<ObjectKey>)> {
     let key = ObjectKey::new(&route.metadata.namespace, &route.metadata.name);
     let (mut attachments, mut statuses, mut gateways) = (Vec::new(), Vec::new(), BTreeSet::new());
     let mut parents = Vec::new();
@@ -174,7 +176,7 @@ fn attach_one(
     if !statuses.is_empty() {
         routing.statuses.routes.insert((route.resource, key), statuses);
     }
-    route.policies.into_iter().map(|policy| (policy, gateways.clone())).collect()
+    route.tls_targets.into_iter().map(|target| (target, gateways.clone())).collect()
 }
 
 /// The condition of a route that has these hostnames on these listeners. It is false if other namespaces own all of them.
@@ -253,12 +255,13 @@ fn find(
 
 fn report_policies(
     backends: &Backends<'_>,
-    ancestors: &BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
+    ancestors: &BTreeMap<TlsTarget, BTreeSet<ObjectKey>>,
     routing: &mut Routing,
 ) {
     for (policy, (unaccepted, unresolved)) in backends.policies() {
         let generation = policy.metadata.generation;
-        let gateways = ancestors.get(&policy.key()).into_iter().flatten();
+        let gateways: BTreeSet<&ObjectKey> =
+            targets(policy).filter_map(|target| ancestors.get(&target)).flatten().collect();
         let status = |gateway: &ObjectKey| PolicyAncestorStatus {
             ancestor_ref: ParentReference {
                 name: gateway.name.clone(),
@@ -273,6 +276,9 @@ fn report_policies(
                 unless("ResolvedRefs", unresolved.as_ref(), generation),
             ],
         };
-        routing.statuses.backend_tls_policies.insert(policy.key(), gateways.map(status).collect());
+        routing
+            .statuses
+            .backend_tls_policies
+            .insert(policy.key(), gateways.into_iter().map(status).collect());
     }
 }

@@ -10,44 +10,47 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 
 use super::{
     Cluster, GatewayPort, MANAGED_BY, Objects,
+    grants::Grants,
     objects::{BackendReference, BackendTlsPolicy, ObjectKey},
-    references::{Referrer, is_permitted},
+    references::Referrer,
     service_ports::IndexedServices,
     status::Problem,
     table::{BackendService, BackendTls, CaBundle, Transport},
 };
 
-/// The keys of BackendTLSPolicies that a route uses.
-pub(super) type UsedPolicies = BTreeSet<ObjectKey>;
+/// The target of a BackendTLSPolicy: a Service, and the name of a port unless it is for all ports.
+pub(super) type TlsTarget = (ObjectKey, Option<String>);
+/// The targets whose policies a route uses. The policies themselves are not listed: a target can have any number.
+pub(super) type UsedTargets = BTreeSet<TlsTarget>;
 /// Why a policy is not accepted, and which of its references is invalid.
 type PolicyProblems = (Option<Problem>, Option<Problem>);
 
 /// Resolves routes' backend references to Services.
 pub(super) struct Backends<'a> {
     objects: &'a Objects,
+    grants: &'a Grants<'a>,
     cluster: &'a dyn Cluster,
     services: IndexedServices<'a>,
     /// The CA certificates of the ConfigMaps that have been read, in PEM.
     config_maps: RefCell<BTreeMap<ObjectKey, Option<Arc<str>>>>,
-    /// The BackendTLSPolicies of each Service, oldest first.
-    policies: BTreeMap<ObjectKey, Vec<&'a Arc<BackendTlsPolicy>>>,
+    /// The oldest BackendTLSPolicy of each target, which is the one that applies.
+    policies: BTreeMap<TlsTarget, &'a BackendTlsPolicy>,
 }
 
 impl<'a> Backends<'a> {
-    pub(super) fn new(objects: &'a Objects, cluster: &'a dyn Cluster) -> Self {
-        let mut policies: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let mut all: Vec<_> = objects.backend_tls_policies.iter().collect();
+    pub(super) fn new(objects: &'a Objects, grants: &'a Grants<'a>, cluster: &'a dyn Cluster) -> Self {
+        let mut policies = BTreeMap::new();
+        let mut all: Vec<&BackendTlsPolicy> =
+            objects.backend_tls_policies.iter().map(|policy| &**policy).collect();
         all.sort_by_cached_key(|policy| (policy.metadata.creation_timestamp.clone(), policy.key()));
         for policy in all {
-            for target in
-                policy.spec.target_refs.iter().filter(|of| of.group.is_empty() && of.kind == "Service")
-            {
-                let service = ObjectKey::new(&policy.metadata.namespace, &target.name);
-                policies.entry(service).or_default().push(policy);
+            for target in targets(policy) {
+                policies.entry(target).or_insert(policy);
             }
         }
         Self {
             objects,
+            grants,
             cluster,
             services: IndexedServices::new(cluster),
             config_maps: RefCell::default(),
@@ -60,7 +63,7 @@ impl<'a> Backends<'a> {
         &self,
         from: Referrer<'_>,
         reference: &BackendReference,
-        used: &mut UsedPolicies,
+        used: &mut UsedTargets,
     ) -> Result<BackendService, Problem> {
         let is_service = reference.group.as_deref().is_none_or(str::is_empty)
             && reference.kind.as_deref().is_none_or(|kind| kind == "Service");
@@ -69,7 +72,7 @@ impl<'a> Backends<'a> {
             return Err(Problem::new("InvalidKind", format!("a backend cannot be of kind {kind}")));
         }
         let key = ObjectKey::new(reference.namespace.as_deref().unwrap_or(from.namespace), &reference.name);
-        if !is_permitted(&self.objects.reference_grants, from, "Service", &key) {
+        if !self.grants.permit(from, "Service", &key) {
             let message = format!("no ReferenceGrant permits the use of the Service {key}");
             return Err(Problem::new("RefNotPermitted", message));
         }
@@ -112,24 +115,14 @@ impl<'a> Backends<'a> {
         &self,
         service: &ObjectKey,
         port: &ServicePort,
-        used: &mut UsedPolicies,
+        used: &mut UsedTargets,
     ) -> Result<Option<BackendTls>, Problem> {
-        let Some(policies) = self.policies.get(service) else { return Ok(None) };
-        let names = |policy: &BackendTlsPolicy, section: Option<&str>| {
-            policy
-                .spec
-                .target_refs
-                .iter()
-                .any(|of| of.name == service.name && of.section_name.as_deref() == section)
-        };
-        let of_port =
-            policies.iter().find(|policy| port.name.is_some() && names(policy, port.name.as_deref()));
-        let Some(policy) = of_port.or_else(|| policies.iter().find(|policy| names(policy, None))) else {
+        let candidates = [(service.clone(), port.name.clone()), (service.clone(), None)];
+        let Some(&policy) = candidates.iter().find_map(|target| self.policies.get(target)) else {
             return Ok(None);
         };
         // Policies that lose against this one need a status, too.
-        let for_port = policies.iter().filter(|of| names(of, port.name.as_deref()) || names(of, None));
-        used.extend(for_port.map(|of| of.key()));
+        used.extend(candidates);
         let ca_certs = match self.ca_certs(policy) {
             Ok(ca_certs) => ca_certs,
             // Connecting without TLS would be worse than not connecting.
@@ -196,18 +189,17 @@ impl<'a> Backends<'a> {
 
     /// An older policy that conflicts with this one because it has the same target.
     fn rival(&self, policy: &BackendTlsPolicy) -> Option<ObjectKey> {
-        policy.spec.target_refs.iter().find_map(|target| {
-            let service = ObjectKey::new(&policy.metadata.namespace, &target.name);
-            let is_same = |of: &BackendTlsPolicy| {
-                of.spec
-                    .target_refs
-                    .iter()
-                    .any(|of| of.name == target.name && of.section_name == target.section_name)
-            };
-            let oldest = self.policies.get(&service)?.iter().find(|of| is_same(of))?;
-            (oldest.key() != policy.key()).then(|| oldest.key())
-        })
+        let oldest = targets(policy).filter_map(|target| self.policies.get(&target).copied());
+        oldest.map(BackendTlsPolicy::key).find(|oldest| *oldest != policy.key())
     }
+}
+
+/// The Services and ports that a policy names.
+pub(super) fn targets(policy: &BackendTlsPolicy) -> impl Iterator<Item = TlsTarget> {
+    let references = policy.spec.target_refs.iter();
+    references
+        .filter(|target| target.group.is_empty() && target.kind == "Service")
+        .map(|target| (ObjectKey::new(&policy.metadata.namespace, &target.name), target.section_name.clone()))
 }
 
 /// Rejects ExternalName Services. With them, a route could forward to any address that nodes reach.

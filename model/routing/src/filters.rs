@@ -3,7 +3,7 @@
 use naru_model::duration::parse_go;
 
 use super::{
-    backends::{Backends, UsedPolicies},
+    backends::{Backends, UsedTargets},
     objects::{
         BackendReference, CorsSpec, GrpcMatch, GrpcRule, HeaderModifier, HttpFilter, HttpMatch, HttpRetry,
         HttpRule, NamedMatch, PathModifier, RedirectSpec, StreamRule,
@@ -30,7 +30,7 @@ pub(super) struct RuleBuilder<'b> {
     lacks_filter: bool,
     unsupported: Option<Problem>,
     unresolved: Option<Problem>,
-    policies: UsedPolicies,
+    tls_targets: UsedTargets,
 }
 
 impl<'b> RuleBuilder<'b> {
@@ -42,13 +42,13 @@ impl<'b> RuleBuilder<'b> {
             lacks_filter: false,
             unsupported: None,
             unresolved: None,
-            policies: UsedPolicies::new(),
+            tls_targets: UsedTargets::new(),
         }
     }
 
-    /// Why the route is not accepted, which reference is invalid, and the policies that it uses.
-    pub(super) fn into_problems(self) -> (Option<Problem>, Option<Problem>, UsedPolicies) {
-        (self.unsupported, self.unresolved, self.policies)
+    /// Why the route is not accepted, which reference is invalid, and the targets of the policies that it uses.
+    pub(super) fn into_problems(self) -> (Option<Problem>, Option<Problem>, UsedTargets) {
+        (self.unsupported, self.unresolved, self.tls_targets)
     }
 
     pub(super) fn http_rule(&mut self, rule: &HttpRule) -> Rule {
@@ -96,7 +96,7 @@ impl<'b> RuleBuilder<'b> {
     }
 
     fn backend(&mut self, reference: &BackendReference) -> Backend {
-        let found = self.backends.find(self.from, reference, &mut self.policies);
+        let found = self.backends.find(self.from, reference, &mut self.tls_targets);
         let service = found.map_err(|problem| self.unresolved.get_or_insert(problem).clone()).ok();
         Backend { weight: reference.weight.unwrap_or(1), service, filters: self.filters(&reference.filters) }
     }

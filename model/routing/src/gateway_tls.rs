@@ -1,10 +1,11 @@
 //! `spec.tls` of a Gateway: the certificates that its clients need, and the one that it presents to backends.
 
 use super::{
-    Cluster, Objects,
+    Cluster,
     certificate::read_ca_certs,
+    grants::Grants,
     objects::{FrontendValidation, Gateway, ObjectKey, ObjectReference},
-    references::{Referrer, find_certificate, is_permitted},
+    references::{Referrer, find_certificate},
     status::{Condition, INSECURE_VALIDATION, Problem},
     table::ClientValidation,
 };
@@ -46,13 +47,13 @@ impl FrontendValidation {
 pub(super) fn client_validation(
     gateway: &Gateway,
     spec: &FrontendValidation,
-    objects: &Objects,
+    grants: &Grants<'_>,
     cluster: &dyn Cluster,
 ) -> (Option<ClientValidation>, Option<Problem>) {
     let (mut ca_certs, mut problem) = (String::new(), None);
     for reference in &spec.ca_certificate_refs {
         let remaining = MAX_CA_BYTES.saturating_sub(ca_certs.len());
-        match config_map(gateway, reference, objects).and_then(|key| ca_certs_in(&key, remaining, cluster)) {
+        match config_map(gateway, reference, grants).and_then(|key| ca_certs_in(&key, remaining, cluster)) {
             Ok(found) => ca_certs.extend([&found, "\n"]),
             Err(found) => problem = problem.or(Some(found)),
         }
@@ -65,7 +66,7 @@ pub(super) fn client_validation(
 pub(super) fn config_map(
     gateway: &Gateway,
     reference: &ObjectReference,
-    objects: &Objects,
+    grants: &Grants<'_>,
 ) -> Result<ObjectKey, Problem> {
     let kind = reference.kind.as_deref().unwrap_or_default();
     if kind != "ConfigMap" || reference.group.as_deref().is_some_and(|group| !group.is_empty()) {
@@ -73,7 +74,7 @@ pub(super) fn config_map(
         return Err(Problem::new("InvalidCACertificateKind", message));
     }
     let key = reference.key(&gateway.metadata.namespace);
-    if !is_permitted(&objects.reference_grants, gateway.referrer(), "ConfigMap", &key) {
+    if !grants.permit(gateway.referrer(), "ConfigMap", &key) {
         let message = format!("no ReferenceGrant permits the use of the ConfigMap {key}");
         return Err(Problem::new("RefNotPermitted", message));
     }
@@ -94,10 +95,10 @@ fn ca_certs_in(key: &ObjectKey, max_bytes: usize, cluster: &dyn Cluster) -> Resu
 /// The Secret with the client certificate for backends, if the Gateway names one.
 pub(super) fn backend_certificate(
     gateway: &Gateway,
-    objects: &Objects,
+    grants: &Grants<'_>,
     cluster: &dyn Cluster,
 ) -> Result<Option<ObjectKey>, Problem> {
-    let find = |of| find_certificate(gateway.referrer(), of, "InvalidClientCertificateRef", objects, cluster);
+    let find = |of| find_certificate(gateway.referrer(), of, "InvalidClientCertificateRef", grants, cluster);
     gateway.client_certificate_ref().map(find).transpose()
 }
 

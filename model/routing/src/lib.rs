@@ -15,12 +15,13 @@ mod expressions; // Regular expressions.
 mod filters; // Matches and filters of rules.
 pub mod floating_address;
 mod gateway_tls; // Certificates of clients, and for backends.
+mod grants; // An index of ReferenceGrants.
 mod host_owners; // The namespace of each host name.
 mod hostnames;
 mod ingress; // Ingresses, as routes.
 mod listeners; // The listeners of Gateways.
 mod objects; // The fields of the Gateway API that matter here.
-mod references; // References and ReferenceGrants.
+mod references; // References between objects.
 mod service_ports; // An index of the ports of Services.
 mod status; // Conditions.
 mod table; // The routing table for nodes.
@@ -148,10 +149,11 @@ pub fn route(objects: &Objects, cluster: &dyn Cluster) -> Routing {
     for class in objects.gateway_classes.iter().filter(|class| is_own(class)) {
         routing.statuses.gateway_classes.insert(class.key(), status::of_class(class));
     }
-    let mut listeners = listeners::Listeners::new(objects, cluster);
+    let grants = grants::Grants::new(objects);
+    let mut listeners = listeners::Listeners::new(objects, &grants, cluster);
     let owners = host_owners::HostOwners::new(objects);
-    attachment::attach(objects, cluster, &owners, &mut listeners, &mut routing);
-    listeners.report(objects, cluster, &mut routing);
+    attachment::attach(objects, &grants, cluster, &owners, &mut listeners, &mut routing);
+    listeners.report(&grants, cluster, &mut routing);
     ingress::route(objects, cluster, &owners, &mut routing);
     let of_default = listeners.all.iter().filter(|listener| default_gateway::is_key(&listener.gateway));
     for name in of_default.map(|listener| listener.part.as_str()).chain([ingress::HTTP, ingress::HTTPS]) {

@@ -13,6 +13,7 @@ use super::{
     Cluster, GatewayPort, GatewayService, MANAGED_BY, Objects, Routing,
     backends::port_of,
     gateway_tls,
+    grants::Grants,
     hostnames::covers,
     objects::{
         AllowedNamespaces, GATEWAY_GROUP, Gateway, GatewayStatus, ListenerSet, ListenerSpec, ListenerStatus,
@@ -55,13 +56,13 @@ pub(super) struct CheckedListener<'a> {
 }
 
 impl<'a> Listeners<'a> {
-    pub(super) fn new(objects: &'a Objects, cluster: &dyn Cluster) -> Self {
+    pub(super) fn new(objects: &'a Objects, grants: &Grants<'_>, cluster: &dyn Cluster) -> Self {
         let mut listeners = Self { gateways: vec![], sets: vec![], all: vec![], by_parent: BTreeMap::new() };
         for gateway in own_gateways(objects).filter(|gateway| gateway.metadata.deletion_timestamp.is_none()) {
             let (key, namespace) = (gateway.key(), gateway.metadata.namespace.as_str());
             let entries = gateway.spec.listeners.iter();
             let entries = entries
-                .map(|spec| check_listener("Gateway", &key, gateway, namespace, spec, objects, cluster));
+                .map(|spec| check_listener("Gateway", &key, gateway, namespace, spec, grants, cluster));
             listeners.add("Gateway", &key, entries.collect());
             listeners.gateways.push((gateway, key));
         }
@@ -85,7 +86,7 @@ impl<'a> Listeners<'a> {
             if problem.is_none() {
                 let entries = set.spec.listeners.iter();
                 let entries = entries.map(|spec| {
-                    check_listener("ListenerSet", &key, gateway, namespace, spec, objects, cluster)
+                    check_listener("ListenerSet", &key, gateway, namespace, spec, grants, cluster)
                 });
                 listeners.add("ListenerSet", &key, entries.collect());
             }
@@ -118,7 +119,7 @@ impl<'a> Listeners<'a> {
     }
 
     /// Records the statuses of Gateways and ListenerSets, and adds their listeners to the routing table.
-    pub(super) fn report(&self, objects: &Objects, cluster: &dyn Cluster, routing: &mut Routing) {
+    pub(super) fn report(&self, grants: &Grants<'_>, cluster: &dyn Cluster, routing: &mut Routing) {
         for (gateway, key) in &self.gateways {
             let options = Options::from_annotations(&gateway.metadata.annotations);
             let service_key = service_of(gateway);
@@ -128,7 +129,7 @@ impl<'a> Listeners<'a> {
             // Listeners that cannot be used now keep their ports. Otherwise the Service would be deleted while the only
             // certificate is replaced, and come back with another address.
             let ports: BTreeSet<_> = of_gateway().filter_map(CheckedListener::port).collect();
-            let certificate = gateway_tls::backend_certificate(gateway, objects, cluster);
+            let certificate = gateway_tls::backend_certificate(gateway, grants, cluster);
             for listener in of_gateway().filter(|listener| listener.is_usable()) {
                 let node_port = service.and_then(|service| node_port(service, listener.port()?));
                 if let Some(node_port) = node_port {
@@ -323,7 +324,7 @@ fn check_listener<'a>(
     gateway: &Gateway,
     namespace: &'a str,
     spec: &'a ListenerSpec,
-    objects: &Objects,
+    grants: &Grants<'_>,
     cluster: &dyn Cluster,
 ) -> CheckedListener<'a> {
     let passes_through = spec.tls.as_ref().is_some_and(|tls| tls.mode.as_deref() == Some("Passthrough"));
@@ -367,11 +368,11 @@ fn check_listener<'a>(
     }
     if listener.needs_certificate() {
         let from = Referrer { kind: parent_kind, namespace };
-        let problem = listener.find_certificates(from, objects, cluster);
+        let problem = listener.find_certificates(from, grants, cluster);
         listener.unresolved = listener.unresolved.take().or(problem);
     }
     if protocol == Some(Protocol::Https) {
-        listener.find_client_validation(gateway, objects, cluster);
+        listener.find_client_validation(gateway, grants, cluster);
     }
     listener
 }
@@ -380,7 +381,7 @@ impl CheckedListener<'_> {
     fn find_certificates(
         &mut self,
         from: Referrer<'_>,
-        objects: &Objects,
+        grants: &Grants<'_>,
         cluster: &dyn Cluster,
     ) -> Option<Problem> {
         let references =
@@ -389,7 +390,7 @@ impl CheckedListener<'_> {
             .is_empty()
             .then(|| Problem::new("InvalidCertificateRef", "the listener names no certificate"));
         for of in references {
-            match find_certificate(from, of, "InvalidCertificateRef", objects, cluster) {
+            match find_certificate(from, of, "InvalidCertificateRef", grants, cluster) {
                 Ok(secret) => self.certificates.push(Certificate { hostname: self.hostname.clone(), secret }),
                 Err(found) => problem = Some(found),
             }
@@ -398,9 +399,9 @@ impl CheckedListener<'_> {
     }
 
     /// A listener that must verify client certificates but has no CA serves no clients.
-    fn find_client_validation(&mut self, gateway: &Gateway, objects: &Objects, cluster: &dyn Cluster) {
+    fn find_client_validation(&mut self, gateway: &Gateway, grants: &Grants<'_>, cluster: &dyn Cluster) {
         let Some(spec) = gateway.validation(self.spec.port) else { return };
-        let (validation, problem) = gateway_tls::client_validation(gateway, spec, objects, cluster);
+        let (validation, problem) = gateway_tls::client_validation(gateway, spec, grants, cluster);
         if validation.is_none() {
             let message = "there is no valid CA for the certificates of clients";
             self.unaccepted = Some(Problem::new("NoValidCACertificate", message));

@@ -3,10 +3,11 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    Cluster, Objects, gateway_tls, ingress, is_own,
+    Cluster, Objects, gateway_tls,
+    grants::Grants,
+    ingress, is_own,
     objects::{
         GATEWAY_GROUP, Gateway, ListenerSet, ListenerSpec, ObjectKey, ObjectReference, ParentReference,
-        ReferenceGrant,
     },
     status::Problem,
 };
@@ -16,34 +17,6 @@ use super::{
 pub(super) struct Referrer<'a> {
     pub kind: &'static str,
     pub namespace: &'a str,
-}
-
-/// Whether `from` may refer to an object of a core kind.
-pub(super) fn is_permitted(
-    grants: &[Arc<ReferenceGrant>],
-    from: Referrer<'_>,
-    to_kind: &str,
-    to: &ObjectKey,
-) -> bool {
-    let is_from = |grant: &ReferenceGrant| {
-        grant
-            .spec
-            .from
-            .iter()
-            .any(|of| of.group == GATEWAY_GROUP && of.kind == from.kind && of.namespace == from.namespace)
-    };
-    let is_to = |grant: &ReferenceGrant| {
-        grant.spec.to.iter().any(|of| {
-            of.group.is_empty()
-                && of.kind == to_kind
-                && of.name.as_ref().is_none_or(|name| name.is_empty() || *name == to.name)
-        })
-    };
-    from.namespace == to.namespace
-        || grants
-            .iter()
-            .filter(|grant| grant.metadata.namespace == to.namespace)
-            .any(|grant| is_from(grant) && is_to(grant))
 }
 
 /// The kind and key of a route's parent, if it is a Gateway API object.
@@ -63,7 +36,7 @@ pub(super) fn find_certificate(
     from: Referrer<'_>,
     reference: &ObjectReference,
     invalid: &'static str,
-    objects: &Objects,
+    grants: &Grants<'_>,
     cluster: &dyn Cluster,
 ) -> Result<ObjectKey, Problem> {
     let kind = reference.kind.as_deref().unwrap_or("Secret");
@@ -71,7 +44,7 @@ pub(super) fn find_certificate(
         return Err(Problem::new(invalid, format!("a certificate cannot be of kind {kind}")));
     }
     let secret = reference.key(from.namespace);
-    if !is_permitted(&objects.reference_grants, from, "Secret", &secret) {
+    if !grants.permit(from, "Secret", &secret) {
         let message = format!("no ReferenceGrant permits the use of the Secret {secret}");
         return Err(Problem::new("RefNotPermitted", message));
     }
@@ -88,18 +61,19 @@ pub(super) fn own_gateways(objects: &Objects) -> impl Iterator<Item = &Arc<Gatew
 /// The ConfigMaps with the CA certificates that gateways need to verify backends and clients.
 pub fn ca_config_maps(objects: &Objects) -> BTreeSet<ObjectKey> {
     let of_backends = objects.backend_tls_policies.iter().flat_map(|policy| policy.config_maps());
+    let grants = &Grants::new(objects);
     let of_clients = own_gateways(objects).flat_map(|gateway| {
         let references = gateway.validations().flat_map(|validation| &validation.ca_certificate_refs);
-        references.filter_map(|of| gateway_tls::config_map(gateway, of, objects).ok())
+        references.filter_map(|of| gateway_tls::config_map(gateway, of, grants).ok())
     });
     of_backends.chain(of_clients).collect()
 }
 
 /// Whether a Gateway, ListenerSet or Ingress that Naru serves has a permitted certificate reference to the Secret.
 pub fn is_certificate(objects: &Objects, secret: &ObjectKey) -> bool {
+    let grants = Grants::new(objects);
     let is_meant = |from: Referrer<'_>, reference: &ObjectReference| {
-        reference.key(from.namespace) == *secret
-            && is_permitted(&objects.reference_grants, from, "Secret", secret)
+        reference.key(from.namespace) == *secret && grants.permit(from, "Secret", secret)
     };
     let is_named = |kind, namespace: &str, listeners: &[ListenerSpec]| {
         let tls = listeners.iter().filter_map(|listener| listener.tls.as_ref());

@@ -1,7 +1,12 @@
 //! Tests of the budget of each namespace.
 
 use super::*;
-use crate::budget::{MAX_EXPRESSIONS, MAX_MATCHES};
+use crate::{
+    backends::Backends,
+    budget::{MAX_EXPRESSIONS, MAX_MATCHES},
+    grants::Grants,
+    references::Referrer,
+};
 
 fn ingress(key: (&str, &str), annotations: Value, paths: impl Iterator<Item = String>) -> Arc<Ingress> {
     let backend = json!({ "service": { "name": "back", "port": { "number": 8080 } } });
@@ -137,6 +142,69 @@ fn the_largest_accepted_routes_make_a_bounded_table() {
         assert!(!is_refused && bytes <= 16 << 20, "{name}: {bytes} bytes");
         assert!(cost(&objects(largest + 1)).0, "{name}");
     }
+}
+
+/// A grant of the namespace `bank` for one referrer and one target.
+fn grant(from: (&str, &str), to: Value) -> Arc<ReferenceGrant> {
+    let from = json!([{ "group": GATEWAY_GROUP, "kind": from.0, "namespace": from.1 }]);
+    object("bank", "grant", json!({ "from": from, "to": [to] }))
+}
+
+/// Why an HTTPRoute of `shop` with `count` references to the Service `bank/safe` is resolved or not.
+fn resolve(reference_grants: Vec<Arc<ReferenceGrant>>, count: usize) -> String {
+    let rules = json!([{ "backendRefs": [{ "name": "safe", "namespace": "bank", "port": 1 }] }]);
+    let mut http_route: Arc<HttpRoute> =
+        object("shop", "api", json!({ "parentRefs": [{ "name": "web" }], "rules": rules }));
+    let backends = &mut Arc::make_mut(&mut http_route).spec.rules[0].backend_refs;
+    *backends = vec![backends[0].clone(); count];
+    let routing = route(&Objects { http_routes: vec![http_route], reference_grants, ..gateway() }, &known());
+    let parents = &routing.statuses.routes[&("httproutes", ObjectKey::new("shop", "api"))];
+    reason(&parents[0].conditions, "ResolvedRefs").1.to_owned()
+}
+
+#[test]
+fn a_reference_finds_its_grant_without_a_search() {
+    let (shop, safe) = (("HTTPRoute", "shop"), json!({ "kind": "Service", "name": "safe" }));
+    let other = grant(shop, json!({ "kind": "Service", "name": "other" }));
+    let mut elsewhere = grant(shop, safe.clone());
+    "blog".clone_into(&mut Arc::make_mut(&mut elsewhere).metadata.namespace);
+    for (last, expected) in [
+        (grant(shop, safe.clone()), "ResolvedRefs"),
+        (grant(shop, json!({ "kind": "Service" })), "ResolvedRefs"),
+        (grant(shop, json!({ "kind": "Secret" })), "RefNotPermitted"),
+        (grant(shop, json!({ "group": "example.com", "kind": "Service" })), "RefNotPermitted"),
+        (grant(("GRPCRoute", "shop"), safe.clone()), "RefNotPermitted"),
+        (grant(("HTTPRoute", "blog"), safe.clone()), "RefNotPermitted"),
+        (elsewhere, "RefNotPermitted"),
+    ] {
+        assert_eq!(resolve(vec![Arc::clone(&other), Arc::clone(&last)], 1), expected, "{last:?}");
+    }
+    // A search would compare 2 × 10¹⁰ pairs, and the test would be terminated.
+    let mut many = vec![other; 400_000];
+    many.push(grant(shop, safe));
+    assert_eq!(resolve(many, 50_000), "ResolvedRefs");
+}
+
+#[test]
+fn a_route_holds_nothing_for_each_policy_of_its_backend() {
+    let mut objects = with_tls_backends(1);
+    let spec = json!({
+        "targetRefs": [{ "kind": "Service", "name": "back" }],
+        "validation": { "hostname": "a.org", "wellKnownCACertificates": "System" },
+    });
+    objects.backend_tls_policies =
+        (0..100).map(|number| object("shop", &format!("p{number}"), spec.clone())).collect();
+    let (cluster, grants, mut used) = (known(), Grants::new(&objects), BTreeSet::new());
+    let from = Referrer { kind: "HTTPRoute", namespace: "shop" };
+    let reference = &objects.http_routes[0].spec.rules[0].backend_refs[0];
+    let found = Backends::new(&objects, &grants, &cluster).find(from, reference, &mut used);
+    assert!(found.is_ok_and(|service| service.tls.is_some()));
+    assert_eq!(used.len(), 1);
+
+    let statuses = route(&objects, &cluster).statuses.backend_tls_policies;
+    let conflicts =
+        statuses.values().filter(|ancestors| reason(&ancestors[0].conditions, "Accepted").1 == "Conflicted");
+    assert_eq!(conflicts.count(), 99);
 }
 
 #[test]

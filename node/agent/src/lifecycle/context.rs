@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use naru_shares::PerNamespace;
 use tokio::sync::Semaphore;
 
+use super::probes::ProbeSlots;
 use crate::{
     cluster::Objects,
     images::ImagePuller,
@@ -30,6 +32,7 @@ pub struct WorkerContext {
     pub(super) facts: NodeFacts,
     pub(super) allocatable: Allocatable,
     pub(super) start_permits: Semaphore,
+    pub(super) probe_slots: PerNamespace<ProbeSlots>,
 }
 
 impl WorkerContext {
@@ -59,6 +62,7 @@ impl WorkerContext {
             facts: NodeFacts { host_ips, runtime_name: "naru".into() },
             allocatable,
             start_permits: Semaphore::new(CONCURRENT_STARTS),
+            probe_slots: PerNamespace::new(),
             node,
             network,
             storage,

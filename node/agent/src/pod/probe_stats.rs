@@ -19,7 +19,7 @@ pub struct ProbeStats {
 }
 
 impl ProbeStats {
-    pub(super) fn new(container: &str, kind: ProbeKind) -> Self {
+    pub fn new(container: &str, kind: ProbeKind) -> Self {
         Self {
             container: container.to_owned(),
             kind,

@@ -15,6 +15,7 @@ use super::{
     counter::{Counter, Outcome, Timing},
     grpc,
     http_client::{HttpTarget, connect},
+    slots::{MIN_SLOT_TIME, ProbeSlots},
 };
 use crate::{
     identity::PodIdentity,
@@ -27,6 +28,8 @@ use crate::{
 pub const USER_AGENT: &str = "kube-probe/1.37";
 /// The maximum size of the probe output included in an event, in bytes.
 const OUTPUT_LIMIT: usize = 1024;
+const DELAYED: &str = "A probe waited for longer than its period, because the namespace has too many probes in flight on \
+                       this node. Raise periodSeconds, or lower timeoutSeconds.";
 
 /// Runs one probe for one run of a container.
 pub struct Prober {
@@ -40,6 +43,8 @@ pub struct Prober {
     /// The last reported result, if the container was already running when the agent started.
     pub known: Option<bool>,
     pub stats: Arc<ProbeStats>,
+    /// The slots of the pod's namespace.
+    pub slots: Arc<ProbeSlots>,
     pub runtime: Arc<dyn Runtime>,
     pub events: Events,
 }
@@ -84,20 +89,27 @@ impl Prober {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            let due = Instant::now();
+            let _slot = self.slots.take(&probe).await;
             let started = Instant::now();
+            if started.duration_since(due) >= timing.period {
+                // The overdue tick would repeat the attempt at once, and reach a threshold too early.
+                ticks.reset();
+                self.events.pod(&self.pod, EventKind::Warning, "ProbeDelayed", DELAYED);
+            }
             let result = self.attempt(&probe, timing).await;
             self.count(&result, started.elapsed());
             self.tell(&result);
             // An attempt that could not be made does not count.
-            if matches!(result, ProbeResult::Error(_)) {
-                continue;
-            }
-            if let Outcome::Changed(success) = counter.record(result.is_success()) {
+            if !matches!(result, ProbeResult::Error(_))
+                && let Outcome::Changed(success) = counter.record(result.is_success())
+            {
                 report(&self.container_id, self.kind, success);
                 if self.kind == ProbeKind::Startup || (self.kind == ProbeKind::Liveness && !success) {
                     return; // The container has passed its startup probe, or is about to be killed.
                 }
             }
+            tokio::time::sleep_until((started + MIN_SLOT_TIME).into()).await;
         }
     }
 
@@ -238,7 +250,8 @@ mod tests {
     use serde_json::json;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    use super::*;
+    use super::{super::slots::NETWORK_SLOTS, *};
+    use crate::fakes::{FakeCluster, FakeRuntime};
 
     #[test]
     fn a_probe_can_use_a_named_container_port() {
@@ -301,6 +314,50 @@ mod tests {
         assert_eq!(probe("/away").await, ProbeResult::Warning(away.into()));
         let round = format!("Get \"http://127.0.0.1:{port}/round\": stopped after 10 redirects");
         assert_eq!(probe("/round").await, ProbeResult::Failure(round));
+    }
+
+    #[tokio::test]
+    async fn probes_that_hang_hold_only_the_slots_of_their_namespace() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let supervisor = naru_tasks::Supervisor::default();
+        let events = Events::start(Arc::new(FakeCluster::default()), "amber", &supervisor);
+        let start = |namespace: &str, count: usize| {
+            let probe = json!({ "httpGet": { "path": namespace, "port": port }, "timeoutSeconds": 3600 });
+            let container: Container =
+                serde_json::from_value(json!({ "name": "web", "readinessProbe": probe })).unwrap();
+            let slots = Arc::new(ProbeSlots::default());
+            for _ in 0..count {
+                let prober = Prober {
+                    pod: PodIdentity { namespace: namespace.into(), name: "p".into(), uid: "u".into() },
+                    pod_ip: "127.0.0.1".into(),
+                    container: container.clone(),
+                    role: Role::Main,
+                    container_id: "c".into(),
+                    started_at: Timestamp::now(),
+                    kind: ProbeKind::Readiness,
+                    known: None,
+                    stats: Arc::new(ProbeStats::new("web", ProbeKind::Readiness)),
+                    slots: slots.clone(),
+                    runtime: Arc::new(FakeRuntime::default()),
+                    events: events.clone(),
+                };
+                let report = |_: &str, _: ProbeKind, _: bool| ();
+                tokio::spawn(async move { prober.run(&report).await });
+            }
+        };
+        // The connections stay open, and get no response.
+        let mut open = Vec::new();
+        for (namespace, probes, expected) in [("a", NETWORK_SLOTS + 50, NETWORK_SLOTS), ("b", 1, 1)] {
+            start(namespace, probes);
+            for _ in 0..expected {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut request = [0; 6];
+                stream.read_exact(&mut request).await.unwrap();
+                assert_eq!(String::from_utf8_lossy(&request), format!("GET /{namespace}"));
+                open.push(stream);
+            }
+        }
     }
 
     #[tokio::test]

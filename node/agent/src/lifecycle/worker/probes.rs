@@ -7,7 +7,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Worker;
 use crate::{
-    lifecycle::probes::Prober,
+    lifecycle::probes::{ProbeSlots, Prober},
     pod::{ProbeKind, Role},
 };
 
@@ -61,6 +61,10 @@ impl Worker {
                 kind,
                 known,
                 stats: self.inbox.stats_of_probe(&container.name, kind),
+                slots: self
+                    .context
+                    .probe_slots
+                    .get_or_insert_with(&self.pod.identity.namespace, ProbeSlots::default),
                 runtime: self.context.node.runtime.clone(),
                 events: self.context.node.events.clone(),
             };

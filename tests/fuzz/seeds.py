@@ -135,14 +135,18 @@ def worker_message():
     yield from (bytes([2, 2, report]) + bytes(64) for report in range(8))
 
 
-def bridge_head():
-    fields = b"\1\6accept\3*/*"
-    yield b"\3GET\x0chttp://a/b?c\0" + fields + b"\0"
-    yield b"\0\xc8\1" + fields
+def bridge_frames():
+    def strings(*all):
+        return b"".join(struct.pack("<I", len(string)) + string for string in all)
+
+    fields = strings(b"accept", b"*/*")
+    for head in (b"\0\0\1\2" + strings(b"GET", b"http://a/b?c"), b"\0\xc8\1\1\2"):
+        frames = [(0, head + fields), (6, bytes(4)), (2, b"ab"), (4, fields), (7, b"")]
+        yield b"".join(struct.pack("<QB", 1, kind) + strings(payload) for kind, payload in frames)
 
 
 for target in (
-    bridge_head, cel, json_body, key_value, layer, postgres, protobuf, proxy_protocol, raft_message, redis, registry_response, spdy,
+    bridge_frames, cel, json_body, key_value, layer, postgres, protobuf, proxy_protocol, raft_message, redis, registry_response, spdy,
     worker_message, yaml,
 ):
     directory = Path(sys.argv[1], target.__name__)

@@ -13,7 +13,7 @@ use std::{
 use naru_connections::real_address;
 use socket2::SockRef;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::TcpStream,
 };
 
@@ -67,8 +67,17 @@ impl BackendStream {
 impl Observer {
     /// Whether the connection is open and has no unread data.
     pub fn is_at_rest(&self) -> bool {
-        let peeked = SockRef::from(&*self.0).peek(&mut [MaybeUninit::uninit()]);
+        self.peek().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// As [`Self::is_at_rest`], as of the last poll for events. It takes no system call for a silent connection.
+    pub fn was_at_rest(&self) -> bool {
+        let peeked = self.0.try_io(Interest::READABLE, || self.peek());
         peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    fn peek(&self) -> io::Result<usize> {
+        SockRef::from(&*self.0).peek(&mut [MaybeUninit::uninit()])
     }
 }
 
@@ -80,7 +89,14 @@ impl AsyncRead for BackendStream {
     ) -> Poll<io::Result<()>> {
         loop {
             ready!(self.stream.poll_read_ready(context))?;
-            match self.stream.try_read_buf(buffer) {
+            let mut result = Err(io::ErrorKind::WouldBlock.into());
+            // A read that leaves space has emptied the socket. Reporting that as `WouldBlock` saves the next system call.
+            let _ = self.stream.try_io(Interest::READABLE, || {
+                result = self.stream.try_read_buf(buffer);
+                let is_drained = matches!(result, Ok(1..)) && buffer.remaining() > 0;
+                if is_drained { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+            });
+            match result {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return Poll::Ready(result.map(drop)),
             }

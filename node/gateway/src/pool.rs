@@ -65,11 +65,13 @@ pub struct Connection {
 }
 
 impl Pool {
-    /// Takes an idle connection from the pool. The endpoint may close it at any moment.
-    fn kept(&self, endpoint: SocketAddr) -> Option<Box<Connection>> {
+    /// Takes an idle connection from the pool. The endpoint may close it at any moment. For a request that cannot be repeated
+    /// then, a system call checks whether it has.
+    fn kept(&self, endpoint: SocketAddr, is_repeatable: bool) -> Option<Box<Connection>> {
+        let is_at_rest = if is_repeatable { Observer::was_at_rest } else { Observer::is_at_rest };
         loop {
             let (connection, since) = self.lock().connections.get_mut(&endpoint)?.pop()?;
-            if since.elapsed() < IDLE_TIMEOUT && connection.observer.is_at_rest() {
+            if since.elapsed() < IDLE_TIMEOUT && is_at_rest(&connection.observer) {
                 return Some(connection);
             }
         }
@@ -135,7 +137,10 @@ impl Pool {
             let not_accepted = move |reason: String| {
                 if is_repeat { NoResponse::failed(reason) } else { NoResponse::refused(reason) }
             };
-            let kept = if is_repeat { None } else { self.kept(endpoint) };
+            // RFC 9110, section 9.2.2: a client can repeat such a request when the connection closes before the
+            // response.
+            let is_repeatable = original.parts.method.is_idempotent() && original.is_empty();
+            let kept = if is_repeat { None } else { self.kept(endpoint, is_repeatable) };
             let was_used = kept.is_some();
             let mut connection = match kept {
                 Some(kept) => kept,
@@ -153,9 +158,7 @@ impl Pool {
                 let whole = Arc::downgrade(&guard);
                 (request.map(|body| BodyWith::new(body, guard).boxed_unsync()), Some(whole))
             };
-            // RFC 9110, section 9.2.2: a client can repeat such a request when the connection closes before the
-            // response.
-            let can_repeat = was_used && whole.is_none() && request.method().is_idempotent();
+            let can_repeat = was_used && is_repeatable;
             delivery.set_sent(true);
             let mut pending = pin!(connection.sender.try_send_request(request));
             let outcome = poll_fn(|context| {
@@ -378,7 +381,7 @@ mod tests {
         let pool = Arc::new(Pool::default());
         assert_eq!(text(send(&pool, address, get()).await).await, "1");
         tell.send(()).unwrap();
-        let is_at_rest = || pool.lock().connections[&address][0].0.observer.is_at_rest();
+        let is_at_rest = || pool.lock().connections[&address][0].0.observer.was_at_rest();
         while is_at_rest() {
             tokio::task::yield_now().await;
         }

@@ -76,6 +76,11 @@ impl<E: 'static> Resendable<E> {
         self.body.as_ref().is_none_or(|body| body.lock().is_some())
     }
 
+    /// Whether the body is known to be empty.
+    pub fn is_empty(&self) -> bool {
+        self.body.as_ref().is_none_or(|body| body.lock().as_ref().is_some_and(|body| body.is_end_stream()))
+    }
+
     pub fn progress(&self, delivery: &Delivery) -> Progress {
         if !self.is_whole() {
             Progress::Committed

@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn the_counters_of_many_routes_make_room_for_new_ones() {
         let counters = RouteCounters::default();
-        counters.of("used").begin();
+        counters.of("used").add(1, 0);
         for number in 0..=MAX_ROUTES {
             counters.of(&number.to_string());
         }

@@ -92,8 +92,19 @@ impl Traffic {
         }
     }
 
-    pub fn begin(&self) {
-        self.begin_at(Instant::now());
+    /// Counts requests that have begun, and those that have ended, with or without a response.
+    pub fn add(&self, begun: u64, ended: u64) {
+        self.begun.fetch_add(begun, Relaxed);
+        self.ended.fetch_add(ended, Relaxed);
+        if begun > 0 || ended > 0 {
+            self.touch();
+        }
+    }
+
+    /// As [`Self::add`], for requests that do not keep the pod awake.
+    pub fn add_direct(&self, begun: u64, ended: u64) {
+        self.direct_begun.fetch_add(begun, Relaxed);
+        self.direct_ended.fetch_add(ended, Relaxed);
     }
 
     fn begin_at(&self, now: Instant) {
@@ -113,23 +124,9 @@ impl Traffic {
         }
     }
 
-    /// Records the end of a request, with or without a response.
-    pub fn end(&self) {
-        self.end_at(Instant::now());
-    }
-
     fn end_at(&self, now: Instant) {
         self.ended.fetch_add(1, Relaxed);
         self.touch_at(now);
-    }
-
-    /// As [`Self::begin`], for a request that does not keep the pod awake.
-    pub fn begin_direct(&self) {
-        self.direct_begun.fetch_add(1, Relaxed);
-    }
-
-    pub fn end_direct(&self) {
-        self.direct_ended.fetch_add(1, Relaxed);
     }
 
     /// Records that the pod is in use, without a new request.

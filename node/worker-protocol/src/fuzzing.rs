@@ -1,12 +1,16 @@
 //! The entry points for `tests/fuzz`.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
-use http::{HeaderMap, HeaderValue};
-use http_body_util::{BodyExt as _, Empty};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use http_body_util::BodyExt as _;
 use naru_wasi_shim::HttpBody;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{ExecOutput, FromWorker, SocketQuery, Usage, bridge, complete_request, decode, encode};
+use crate::{
+    ExecOutput, FromWorker, SocketQuery, Usage,
+    bridge::{channel::Channel, head},
+    complete_request, decode, encode,
+};
 
 /// Decodes `input` as each type that a worker sends. Returns whether it is a [`FromWorker`].
 ///
@@ -24,32 +28,66 @@ pub fn worker_message(input: &[u8]) -> bool {
     check::<FromWorker>(input)
 }
 
-/// Decodes `input` as the head of a worker's request, and of its response. Returns whether each is valid.
-pub fn bridge_head(input: &[u8]) -> [bool; 2] {
-    let head = HeaderValue::try_from(STANDARD_NO_PAD.encode(input)).expect("base64 is a valid value");
-    let outer = HeaderMap::from_iter([(bridge::HEAD, head)]);
-    let body = || -> HttpBody { Empty::new().map_err(|never| match never {}).boxed_unsync() };
-    let request = bridge::inner_request::<()>(&outer, body());
-    [
-        request.and_then(|((), mut request)| complete_request(&mut request)).is_ok(),
-        bridge::inner_response(&outer, body()).is_ok(),
-    ]
+/// Receives `input` as a worker's frames, at both ends of a bridge. Returns whether it has a complete and valid request, and such
+/// a response.
+pub fn bridge_frames(input: &[u8]) -> [bool; 2] {
+    [has_request(input), has_response(input).is_some()]
+}
+
+fn has_request(input: &[u8]) -> bool {
+    let mut requests = Vec::new();
+    let _ = Channel::of_server(4).receive(input, &mut requests);
+    let is_valid = |head: &Bytes| {
+        let (((), request), length) = head::decode_request(head).ok()?;
+        complete_request(&mut request.map(|()| HttpBody::default())).ok().map(|_| length)
+    };
+    let valid = requests.into_iter().filter_map(|request| {
+        let length = is_valid(&request.head)?;
+        let Some(mut body) = request.body else { return Some(()) };
+        body.length = length;
+        body.collect().now_or_never()?.ok().map(drop)
+    });
+    valid.count() > 0
+}
+
+fn has_response(input: &[u8]) -> Option<()> {
+    let channel = Channel::of_client();
+    let (mut body, _upload) = channel.open(channel.reserve(0).now_or_never()??, &[], true)?;
+    let _ = channel.receive(input, &mut Vec::new());
+    let head = std::future::poll_fn(|context| body.poll_head(context)).now_or_never()?.ok()?;
+    (_, body.length) = head::decode_response(&head).ok()?;
+    body.collect().now_or_never()?.ok().map(drop)
 }
 
 #[cfg(test)]
 mod tests {
-    use naru_records::{RequestRecord, Span, TraceContext, Trigger};
+    use http::{HeaderMap, HeaderValue, Request, Response, header};
+    use naru_records::{RequestRecord, Span, Trigger};
     use naru_test_needs::mutations;
 
     use super::*;
-    use crate::{Query, Report, WireError};
+    use crate::{
+        Query, Report,
+        bridge::channel::{Kind, put_frame},
+    };
 
-    fn heads(fields: usize) -> [Vec<u8>; 2] {
-        let fields = vec![("accept", b"*/*".to_vec()); fields];
-        [
-            encode(&("GET", "http://back:80/a?b", false, &fields, None::<TraceContext>)),
-            encode(&Ok::<_, WireError>((200_u16, &fields))),
-        ]
+    /// A request and a response, each with `fields` headers, data and trailers.
+    fn messages(fields: usize) -> [Vec<u8>; 2] {
+        let headers: HeaderMap =
+            (0..fields).map(|_| (header::ACCEPT, HeaderValue::from_static("*"))).collect();
+        let body = || http_body_util::Full::from("ab").map_err(|never| match never {}).boxed_unsync();
+        let (mut request, mut response) =
+            (Request::get("http://back:80/a?b").body(body()).unwrap(), Response::new(body()));
+        (*request.headers_mut(), *response.headers_mut()) = (headers.clone(), headers);
+        let trailers = HeaderMap::from_iter([(header::ETAG, HeaderValue::from_static("1"))]);
+        [head::encode_request(&(), &request), head::encode_response(&response)].map(|encoded| {
+            let mut frames = Vec::new();
+            put_frame(&mut frames, 1, Kind::Head, &encoded);
+            put_frame(&mut frames, 1, Kind::Credit, &[1; 4]);
+            put_frame(&mut frames, 1, Kind::Data, b"ab");
+            put_frame(&mut frames, 1, Kind::Trailers, &head::encode_fields(Vec::new(), &trailers));
+            frames
+        })
     }
 
     #[test]
@@ -72,13 +110,13 @@ mod tests {
     }
 
     #[test]
-    fn damaged_heads_cause_no_panic_and_their_fields_are_bounded() {
+    fn damaged_frames_cause_no_panic_and_their_fields_are_bounded() {
         let are_valid =
-            |[request, response]: [Vec<u8>; 2]| [bridge_head(&request)[0], bridge_head(&response)[1]];
-        assert_eq!(are_valid(heads(bridge::MAX_FIELDS)), [true; 2]);
-        assert_eq!(are_valid(heads(bridge::MAX_FIELDS + 1)), [false; 2]);
-        for input in heads(1).iter().flat_map(|valid| mutations(valid)) {
-            bridge_head(&input);
+            |[request, response]: [Vec<u8>; 2]| [bridge_frames(&request)[0], bridge_frames(&response)[1]];
+        assert_eq!(are_valid(messages(head::MAX_FIELDS)), [true; 2]);
+        assert_eq!(are_valid(messages(head::MAX_FIELDS + 1)), [false; 2]);
+        for input in messages(1).iter().flat_map(|valid| mutations(valid)) {
+            bridge_frames(&input);
         }
     }
 }

@@ -61,6 +61,16 @@ pub struct WorkerSettings {
     pub max_instances: Option<u32>,
 }
 
+impl WorkerSettings {
+    /// The number of the worker's event loops, and of its threads for other tasks.
+    pub fn threads(&self) -> usize {
+        /// Each thread costs memory in every idle worker.
+        const MAX_IF_DEDICATED: usize = 2;
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        if self.is_shared { cpus } else { cpus.min(MAX_IF_DEDICATED) }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub enum ToWorker {
     /// Gets a [`FromWorker::Reply`].
@@ -73,9 +83,10 @@ pub enum ToWorker {
         call: u64,
         value: Vec<u8>,
     },
-    /// With a socket for requests to the container.
+    /// With a socket for requests to the container. Each of its lanes is served by another event loop.
     Bridge {
         container: ContainerId,
+        lane: usize,
     },
     /// With an accepted TCP connection.
     Connection {
@@ -262,7 +273,7 @@ pub enum Report {
         host: String,
         is_error: bool,
     },
-    Event(Counter, RequestEvent),
+    Counts(Counter, Counts),
     DatagramFrom(SocketAddr),
     Exited(ExitStatus, Stats),
 }
@@ -284,6 +295,25 @@ pub enum Counter {
     Direct,
     /// A Service, by its index among those of the container.
     Service(usize),
+}
+
+/// The [`RequestEvent`]s of one [`Counter`] since its last report.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Counts {
+    pub begun: u32,
+    /// The status of each response, and the time until it began.
+    pub responses: Vec<(u16, Duration)>,
+    pub ended: u32,
+}
+
+impl Counts {
+    pub fn add(&mut self, event: RequestEvent) {
+        match event {
+            RequestEvent::Began => self.begun += 1,
+            RequestEvent::Responded { after, status } => self.responses.push((status, after)),
+            RequestEvent::Ended => self.ended += 1,
+        }
+    }
 }
 
 /// The sender of a request that the runtime passes to a worker.

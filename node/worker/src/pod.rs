@@ -27,7 +27,13 @@ use naru_worker_protocol::{
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
-use crate::{log_queue::LogQueue, modules::Modules, outbox::Outbox, shortcuts::Shortcuts, sockets};
+use crate::{
+    log_queue::LogQueue,
+    modules::Modules,
+    outbox::{Outbox, RequestCounters},
+    shortcuts::Shortcuts,
+    sockets,
+};
 
 /// The most bytes of a text that a guest can influence. The runtime kills a worker whose message is too long.
 const MAX_TEXT: usize = 16 << 10;
@@ -47,6 +53,7 @@ pub struct RemotePod {
     reporter: Reporter,
     /// The same reporter.
     records: Arc<dyn RecordSink>,
+    counters: Arc<RequestCounters>,
     /// The targets of shortcuts.
     containers: Arc<Containers>,
     modules: Arc<Modules>,
@@ -86,13 +93,14 @@ impl RemotePod {
         let reporter = Reporter { container, outbox, sampler: start.sampler };
         Arc::new(Self {
             records: Arc::new(reporter.clone()),
+            counters: RequestCounters::new(container),
             reporter,
             log,
             containers,
             modules,
             is_unconfined,
             namespace: start.namespace.clone(),
-            outgoing: bridge::Client::default(),
+            outgoing: bridge::Client::new(bridge::MAX_OUTGOING, 1),
             shortcuts: Shortcuts::default(),
             address: start.address,
             ipv6: start.ipv6,
@@ -111,8 +119,8 @@ impl RemotePod {
 
     /// Counts requests for the Service that they came through.
     pub fn observer(&self, service: Option<Counter>) -> Option<RequestObserver> {
-        let (service, reporter) = (service?, self.reporter.clone());
-        Some(Arc::new(move |event| reporter.report(Report::Event(service, event))))
+        let (service, outbox, counters) = (service?, self.reporter.outbox.clone(), self.counters.clone());
+        Some(Arc::new(move |event| outbox.count(&counters, service, event)))
     }
 
     async fn call<T: DeserializeOwned>(&self, query: Query) -> Result<T, NetworkError> {
@@ -190,9 +198,10 @@ impl PodNetwork for RemotePod {
             Some((target.container.admit(caller).ok()?, *service))
         });
         let Some((admitted, service)) = admitted else {
-            let connect = async {
+            let connect = |_| async {
                 let ((), socket) = self.call_for_descriptor(Query::Bridge).await?;
-                protocol::stream(socket.expect("it comes with the reply")).map_err(bridge::broken)
+                let socket = protocol::stream(socket.expect("it comes with the reply"));
+                Ok((socket.map_err(bridge::broken)?, None))
             };
             return self.outgoing.send(connect, (), request).await;
         };
@@ -210,11 +219,11 @@ impl PodNetwork for RemotePod {
     }
 
     fn observe(&self, event: RequestEvent) {
-        self.reporter.report(Report::Event(Counter::Pod, event));
+        self.reporter.outbox.count(&self.counters, Counter::Pod, event);
     }
 
     fn observe_direct(&self, event: RequestEvent) {
-        self.reporter.report(Report::Event(Counter::Direct, event));
+        self.reporter.outbox.count(&self.counters, Counter::Direct, event);
     }
 }
 

@@ -37,10 +37,6 @@ use crate::{
     sockets,
 };
 
-/// A dedicated worker's most threads for connections, and for other tasks. Each costs memory in every idle worker.
-const MAX_THREADS: usize = 2;
-/// The most requests from gateways and guests to one container at a time. Further ones wait in the runtime.
-const MAX_INCOMING: u32 = 16_384;
 const EXITED: &str = "the container does not run any more";
 
 struct WorkerState {
@@ -60,8 +56,7 @@ struct WorkerState {
 pub fn run_worker(settings: &str) -> io::Result<()> {
     let settings: WorkerSettings = serde_json::from_str(settings)?;
     let control = io::stdin().as_fd().try_clone_to_owned()?;
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = if settings.is_shared { cpus } else { cpus.min(MAX_THREADS) };
+    let threads = settings.threads();
     sockets::request_from(io::stdout().as_fd().try_clone_to_owned()?)?;
     confinement::enter(&settings)?;
     naru_wasi_shim::event_loops::set_count(threads);
@@ -129,11 +124,14 @@ impl WorkerState {
                 });
             }
             ToWorker::Reply { call, value } => self.outbox.deliver(call, (value, descriptors.pop())),
-            ToWorker::Bridge { container } => {
+            ToWorker::Bridge { container, lane } => {
                 let running = self.running(container).as_ref().map(Arc::downgrade).unwrap_or_default();
-                if let Some(Ok(socket)) = descriptors.pop().map(stream) {
-                    tokio::spawn(Running::serve_bridge(running, socket));
-                }
+                // The first lanes of all containers are spread over the event loops. If none can start, the socket is closed.
+                let _ = self.engine.event_loops().spawn(container as usize + lane, async move {
+                    if let Some(Ok(socket)) = descriptors.pop().map(stream) {
+                        Running::serve_bridge(running, socket).await;
+                    }
+                });
             }
             ToWorker::Connection { container, service, wake_up } => {
                 let stream = descriptors.pop().and_then(|socket| TcpStream::from_std(socket.into()).ok());
@@ -312,7 +310,7 @@ impl WorkerState {
 impl Running {
     /// Ends when the runtime has read the last response, and has closed the bridge.
     async fn serve_bridge(weak: Weak<Self>, socket: UnixStream) {
-        bridge::serve(socket, MAX_INCOMING, move |sender: Sender, request| {
+        bridge::serve(socket, bridge::MAX_INCOMING, move |sender: Sender, request| {
             let running = weak.upgrade();
             async move {
                 let running = running.ok_or_else(|| naru_wasi_shim::NetworkError::Refused(EXITED.into()))?;

@@ -9,10 +9,10 @@ use std::{
 use k8s_cri::v1::ContainerState;
 use naru_protocol::dataplane::{TrafficRequest, WarningsRequest};
 use naru_records::{Backend, Failure, Period, RequestRecord, Span, Timestamp, Trigger};
-use naru_wasi_shim::{EngineKind, ExitReason, ExitStatus, LogStream, NextTier, RequestEvent, Stats};
+use naru_wasi_shim::{EngineKind, ExitReason, ExitStatus, LogStream, NextTier, Stats};
 use naru_worker_protocol::{
-    self as protocol, Counter, FromWorker, MAX_CALLS, MAX_MESSAGE, MAX_OUTPUT, MAX_OUTPUT_LINES, MAX_QUERY,
-    Query, Report, SocketQuery,
+    self as protocol, Counter, Counts, FromWorker, MAX_CALLS, MAX_MESSAGE, MAX_OUTPUT, MAX_OUTPUT_LINES,
+    MAX_QUERY, Query, Report, SocketQuery,
 };
 use nix::libc;
 use tokio::io::AsyncReadExt as _;
@@ -158,12 +158,12 @@ async fn absurd_and_damaged_reports_cause_no_panic() {
         dropped_spans: u64::MAX,
         ..RequestRecord::default()
     };
-    let (unknown, responded) =
-        (Counter::Service(usize::MAX), RequestEvent::Responded { after: Duration::MAX, status: u16::MAX });
+    let unknown = Counter::Service(usize::MAX);
+    let counts = || Counts { begun: u32::MAX, responses: vec![(u16::MAX, Duration::MAX)], ended: u32::MAX };
     for report in [
         Report::Request(Box::new(record)),
-        Report::Event(Counter::Pod, responded),
-        Report::Event(unknown, RequestEvent::Ended),
+        Report::Counts(Counter::Pod, counts()),
+        Report::Counts(unknown, counts()),
         Report::LocalCall { service: Some(unknown), host: "é".into(), is_error: true },
         Report::BackendCall { backend: Backend::Sql, peer: "é".into(), is_error: true },
         log(b"\xff\n\n\xc3".to_vec()),
@@ -210,8 +210,11 @@ async fn floods_of_warnings_and_of_requests_in_flight_are_cut_off() {
     drop(warnings);
     assert_eq!(reasons.iter().filter(|reason| *reason == "WorkerWarning").count(), 10, "{reasons:?}");
 
-    let event = |event| frame(&FromWorker::Report { container, report: Report::Event(Counter::Pod, event) });
-    let flood = [event(RequestEvent::Ended).repeat(10), event(RequestEvent::Began).repeat(66_000)].concat();
+    let report = |begun, ended| {
+        let report = Report::Counts(Counter::Pod, Counts { begun, ended, ..Counts::default() });
+        frame(&FromWorker::Report { container, report })
+    };
+    let flood = [report(0, 10), report(1, 0).repeat(60_000), report(u32::MAX, 0)].concat();
     let flooding = async {
         worker.write(&flood).await;
         worker.barrier().await;

@@ -15,7 +15,7 @@ use naru_host_network::Namespace;
 use naru_model::telemetry::PeerKind;
 use naru_network::{Choice, DnsView, EndpointWatch, Frontend, Listen, Network, Protocol, Route, Traffic};
 use naru_telemetry::PodRecorder;
-use naru_wasi_shim::{NetworkError, RequestEvent};
+use naru_wasi_shim::NetworkError;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -236,24 +236,6 @@ impl PodNet {
         if senders.len() < MAX_SENDERS || senders.contains_key(&sender) {
             senders.insert(sender, Instant::now());
         }
-    }
-
-    /// Counts a request that does not keep the pod awake.
-    pub fn observe_direct(&self, event: RequestEvent) {
-        match event {
-            RequestEvent::Began => self.traffic.begin_direct(),
-            RequestEvent::Responded { .. } => count(&self.traffic, event),
-            RequestEvent::Ended => self.traffic.end_direct(),
-        }
-    }
-}
-
-/// Records a request event in the counters.
-pub fn count(traffic: &Traffic, event: RequestEvent) {
-    match event {
-        RequestEvent::Began => traffic.begin(),
-        RequestEvent::Responded { after, status } => traffic.record_response(after, Some(status)),
-        RequestEvent::Ended => traffic.end(),
     }
 }
 

@@ -27,7 +27,7 @@ pub enum Protocol {
 }
 
 /// A lifecycle event of a request to a wasi:http container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestEvent {
     Began,
     /// The response begins.

@@ -72,17 +72,23 @@ impl EventLoops {
         F: Future<Output = ()> + Send,
     {
         let event_loop = self.all()?.iter().min_by_key(|event_loop| event_loop.connections.load(Relaxed));
-        let event_loop = event_loop.expect("there is a CPU");
-        event_loop.connections.fetch_add(1, Relaxed);
-        let counted = Counted(event_loop.connections.clone());
         let stream = stream.into_std()?;
-        event_loop.handle.spawn(async move {
-            let _counted = counted;
+        event_loop.expect("there is a CPU").spawn(async move {
             match TcpStream::from_std(stream) {
                 Ok(stream) => serve(stream).await,
                 Err(error) => tracing::warn!(%error, "cannot serve a connection"),
             }
         });
+        Ok(())
+    }
+
+    /// Runs the task of a connection on the event loop `number`, modulo their count.
+    ///
+    /// # Errors
+    /// The system refuses threads or file descriptors.
+    pub fn spawn(&self, number: usize, task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+        let all = self.all()?;
+        all[number % all.len()].spawn(task);
         Ok(())
     }
 
@@ -97,6 +103,17 @@ impl EventLoops {
 }
 
 impl EventLoop {
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.connections.fetch_add(1, Relaxed);
+        let counted = Counted(self.connections.clone());
+        // Boxed, or else the new future would have the size of two.
+        let task = Box::pin(task);
+        self.handle.spawn(async move {
+            let _counted = counted;
+            task.await;
+        });
+    }
+
     fn start(number: usize) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();

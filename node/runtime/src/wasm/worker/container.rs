@@ -22,12 +22,12 @@ use naru_records::{Arrival, Period, RecordSink, RequestRecord, Timestamp, trunca
 use naru_shares::{Permit, Pool};
 use naru_wasi_shim::{
     Engine, EngineKind, ExitReason, ExitStatus, HttpBody, Limits, LogStream, LogWriter, Module, ModuleCode,
-    Mount, NetworkError, NextTier, PodHost, Program, RequestEvent, Reuse, Stats,
+    Mount, NetworkError, NextTier, PodHost, Program, Reuse, Stats,
 };
 use naru_wasm_settings::{BlobStore, ContainerSettings, DataDir, KeyValueAccess, Triggers};
 use naru_worker_protocol::{
-    self as protocol, Command, Component, ContainerId, Counter, ExecOutput, ExecRefusal, MountPoint, Query,
-    Report, Sender, Shortcut, Start, ToWorker, WireError, bridge, encode, socket_pair,
+    self as protocol, Command, Component, ContainerId, Counter, Counts, ExecOutput, ExecRefusal, MountPoint,
+    Query, Report, Sender, Shortcut, Start, ToWorker, WireError, bridge, encode, socket_pair,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -46,16 +46,13 @@ use super::{
 use crate::{
     backend::{ExecRequest, Input, Output, Session},
     error::PodError,
-    wasm::{
-        blocking::blocking,
-        outgoing::Outgoing,
-        pod_network::{PodNet, count},
-        resolver,
-    },
+    wasm::{blocking::blocking, outgoing::Outgoing, pod_network::PodNet, resolver},
 };
 
-/// The most outgoing HTTP requests of a container at a time. Further ones wait in the worker.
-const MAX_OUTGOING: u32 = 1024;
+/// The most lanes of the bridge to one container.
+const MAX_LANES: usize = 16;
+/// The lanes of all containers beside their first. Each takes a descriptor in both processes.
+static FURTHER_LANES: LazyLock<Pool> = LazyLock::new(|| Pool::new("further lanes of bridges", 512));
 /// The bytes of the heads of outgoing requests that wait for their responses. Only an honest worker charges them to its guests.
 static HEADS: LazyLock<Pool> = LazyLock::new(|| Pool::new("headers of outgoing requests", 256 << 20));
 const TOO_MANY_HEADS: &str =
@@ -178,7 +175,7 @@ impl RemoteContainer {
             id: NEXT_ID.fetch_add(1, Relaxed),
             link: link.clone(),
             namespace: spec.namespace,
-            requests: bridge::Client::default(),
+            requests: bridge::Client::new(bridge::MAX_INCOMING, link.threads.min(MAX_LANES)),
             running: Mutex::new(Some(Running {
                 worker,
                 bridges: [None, None],
@@ -417,7 +414,7 @@ impl RemoteContainer {
                 outgoing.send(request).await
             }
         };
-        let task = AbortOnDropHandle::new(tokio::spawn(bridge::serve(ours, MAX_OUTGOING, handle)));
+        let task = AbortOnDropHandle::new(tokio::spawn(bridge::serve(ours, bridge::MAX_OUTGOING, handle)));
         let mut running = self.running.lock();
         let [latest, previous] = &mut running.as_mut().ok_or_else(exited)?.bridges;
         *previous = latest.replace(task);
@@ -450,35 +447,28 @@ impl RemoteContainer {
         Some(Shortcut { targets: targets.collect::<Option<_>>()?, service: self.counter(service.as_ref()) })
     }
 
-    fn record_event(&self, counter: Counter, mut event: RequestEvent) {
+    fn record_counts(&self, counter: Counter, counts: Counts) {
         let mut counters = self.counters.lock();
-        if counters.is_closed
-            || matches!(counter, Counter::Service(index) if index >= counters.services.len())
-        {
-            return;
-        }
-        let Counters { open, all_open, .. } = &mut *counters;
+        let Counters { services, open, all_open, last_request, is_closed } = &mut *counters;
+        let Some(traffic) = self.traffic(services, counter).filter(|_| !*is_closed) else { return };
         let open = open.entry(counter).or_default();
-        match &mut event {
-            RequestEvent::Began if *all_open == MAX_OPEN => return,
-            RequestEvent::Began => (*open, *all_open) = (*open + 1, *all_open + 1),
-            RequestEvent::Ended if *open == 0 => return,
-            RequestEvent::Ended => (*open, *all_open) = (*open - 1, *all_open - 1),
-            RequestEvent::Responded { after, status } => {
-                (*after, *status) = ((*after).min(LONGEST), (*status).clamp(100, 999));
-            }
+        let ended = u64::from(counts.ended).min(*open + u64::from(counts.begun)).min(MAX_OPEN);
+        let begun = u64::from(counts.begun).min(MAX_OPEN - *all_open + ended);
+        (*open, *all_open) = (*open + begun - ended, *all_open + begun - ended);
+        for (status, after) in counts.responses {
+            traffic.record_response(after.min(LONGEST), Some(status.clamp(100, 999)));
         }
-        if matches!(event, RequestEvent::Ended) {
-            counters.last_request = Some(Instant::now());
+        add_requests(traffic, counter, begun, ended);
+        if ended > 0 {
+            *last_request = Some(Instant::now());
         }
-        self.forward_event(&counters, counter, event);
     }
 
-    fn forward_event(&self, counters: &Counters, counter: Counter, event: RequestEvent) {
+    /// `None` for a Service that the worker has made up.
+    fn traffic<'a>(&'a self, services: &'a [Arc<Traffic>], counter: Counter) -> Option<&'a Arc<Traffic>> {
         match counter {
-            Counter::Pod => count(&self.network().traffic, event),
-            Counter::Direct => self.network().observe_direct(event),
-            Counter::Service(index) => count(&counters.services[index], event),
+            Counter::Pod | Counter::Direct => Some(&self.network().traffic),
+            Counter::Service(index) => services.get(index),
         }
     }
 
@@ -501,7 +491,9 @@ impl RemoteContainer {
         let mut counters = self.counters.lock();
         counters.is_closed = true;
         for (counter, open) in &counters.open {
-            (0..*open).for_each(|_| self.forward_event(&counters, *counter, RequestEvent::Ended));
+            if let Some(traffic) = self.traffic(&counters.services, *counter) {
+                add_requests(traffic, *counter, 0, *open);
+            }
         }
         // The supervisor's thread may drop the last reference, and is not part of the async runtime.
         if lingers && let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -522,18 +514,24 @@ impl RemoteContainer {
         request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError> {
         let sender = Sender { address: client, service: self.counter(service), arrival };
-        let connect = async {
-            let (ours, theirs) = socket_pair().map_err(bridge::broken)?;
-            let message = ToWorker::Bridge { container: self.id };
-            if self.has_exited() || !self.link.send_connection(&message, &self.namespace, theirs) {
-                return Err(NetworkError::Refused("the container accepts no requests".into()));
-            }
-            Ok(ours)
-        };
+        let connect = |lane| std::future::ready(self.connect(lane));
         let pending = self.link.abandoned.begin(&self.records, request.method());
         let response = self.requests.send(connect, sender, request).await;
         pending.finish();
         response.map_err(plausible_error)
+    }
+
+    /// Hands the worker a socket for a lane of the bridge, and returns the other end.
+    fn connect(&self, lane: usize) -> Result<bridge::LaneSocket, NetworkError> {
+        let refused = || NetworkError::Refused("the container accepts no requests".into());
+        let permit = (lane > 0).then(|| FURTHER_LANES.share(&self.namespace).try_take(1));
+        let permit = permit.transpose().map_err(|_| refused())?;
+        let (ours, theirs) = socket_pair().map_err(bridge::broken)?;
+        let message = ToWorker::Bridge { container: self.id, lane };
+        if self.has_exited() || !self.link.send_connection(&message, &self.namespace, theirs) {
+            return Err(refused());
+        }
+        Ok((ours, permit))
     }
 
     pub fn serve_connection(
@@ -636,7 +634,7 @@ impl HostedContainer for RemoteContainer {
                 };
                 self.network().record_call(service.as_deref(), || truncated(&host, 300).to_owned(), is_error);
             }
-            Report::Event(counter, event) => self.record_event(counter, event),
+            Report::Counts(counter, counts) => self.record_counts(counter, counts),
             Report::DatagramFrom(sender) => self.network().record_sender(sender),
             Report::Exited(status, stats) => {
                 self.set_stats(stats);
@@ -658,6 +656,13 @@ impl HostedContainer for RemoteContainer {
 impl Drop for RemoteContainer {
     fn drop(&mut self) {
         self.release();
+    }
+}
+
+fn add_requests(traffic: &Traffic, counter: Counter, begun: u64, ended: u64) {
+    match counter {
+        Counter::Direct => traffic.add_direct(begun, ended),
+        Counter::Pod | Counter::Service(_) => traffic.add(begun, ended),
     }
 }
 

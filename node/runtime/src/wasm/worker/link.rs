@@ -67,6 +67,8 @@ pub struct Link {
     /// For the log.
     group: String,
     is_shared: bool,
+    /// The number of the worker's event loops.
+    pub threads: usize,
     queue: mpsc::Sender<Queued>,
     /// The runtime's end of the socket for [`SocketQuery`](protocol::SocketQuery)s.
     sockets: OwnedFd,
@@ -141,6 +143,7 @@ impl Link {
         let link = Arc::new(Self {
             group: launch.settings.group.clone(),
             is_shared: launch.settings.is_shared,
+            threads: launch.settings.threads(),
             queue,
             sockets,
             pid: SetOnce::new(),

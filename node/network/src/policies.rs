@@ -279,7 +279,12 @@ impl Network {
                 let mut policies = self.policies_mut();
                 let is_due = policies.is_told && (policies.is_changed || !is_written);
                 policies.is_changed &= !is_due;
-                is_due.then(|| (policies.table.clone(), policies.has_namespaces))?
+                // Without policies there are no rules, but the table has the address of every pod. A copy at each
+                // start of a pod would make a rollout quadratic.
+                let table = || {
+                    if policies.table.is_in_use() { policies.table.clone() } else { PolicyTable::default() }
+                };
+                is_due.then(|| (table(), policies.has_namespaces))?
             };
             // Connections need the lock, and generating the rules for many pods takes a while.
             Some(families.iter().map(|family| Ruleset::new(*family, &table, has_namespaces)).collect())

@@ -237,12 +237,13 @@ fn connect(
 struct TextObject {
     /// Holds only the `resourceVersion`, which `kube` needs to resume a watch.
     metadata: ObjectMeta,
-    json: Box<RawValue>,
+    /// Has null for `metadata.managedFields`, which the agent never reads, and which are a third of the work to decode a pod.
+    json: Box<str>,
 }
 
 impl TextObject {
     fn decode<K: DeserializeOwned>(&self) -> Result<K, watcher::Error> {
-        let object = json::from_slice(self.json.get().as_bytes());
+        let object = json::from_slice(self.json.as_bytes());
         object.map_err(|error| {
             watcher::Error::WatchFailed(kube::Error::SerdeError(serde::de::Error::custom(error)))
         })
@@ -252,18 +253,29 @@ impl TextObject {
 impl<'de> Deserialize<'de> for TextObject {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
-        struct Head {
-            metadata: Version,
+        struct Head<'a> {
+            #[serde(borrow)]
+            metadata: Metadata<'a>,
         }
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
-        struct Version {
+        struct Metadata<'a> {
             resource_version: Option<String>,
+            #[serde(borrow)]
+            managed_fields: Option<&'a RawValue>,
         }
         let json = Box::<RawValue>::deserialize(deserializer)?;
-        let head: Head = serde_json::from_str(json.get()).map_err(serde::de::Error::custom)?;
-        let metadata = ObjectMeta { resource_version: head.metadata.resource_version, ..Default::default() };
-        Ok(Self { metadata, json })
+        let text = json.get();
+        let head: Head<'_> = serde_json::from_str(text).map_err(serde::de::Error::custom)?;
+        let Metadata { resource_version, managed_fields } = head.metadata;
+        let metadata = ObjectMeta { resource_version, ..Default::default() };
+        let Some(managers) = managed_fields.map(RawValue::get) else {
+            return Ok(Self { metadata, json: json.into() });
+        };
+        // `managers` is a slice of `text`.
+        let start = managers.as_ptr().addr() - text.as_ptr().addr();
+        let json = [&text[..start], "null", &text[start + managers.len()..]].concat();
+        Ok(Self { metadata, json: json.into() })
     }
 }
 
@@ -319,5 +331,14 @@ mod tests {
         check(&object);
         let list = format!(r#"{{"kind":"List","apiVersion":"v1","metadata":{{}},"items":[{OBJECT}]}}"#);
         check(&serde_json::from_str::<ObjectList<TextObject>>(&list).unwrap().items[0]);
+    }
+
+    #[test]
+    fn managed_fields_are_not_decoded() {
+        let text = OBJECT.replace(r#""a","#, r#""ä", "managedFields": [{"manager":"kubectl"}] ,"#);
+        let object: TextObject = serde_json::from_str(&text).unwrap();
+        check(&object);
+        let metadata = object.decode::<ConfigMap>().unwrap().metadata;
+        assert_eq!((metadata.name.as_deref(), metadata.managed_fields), (Some("ä"), None));
     }
 }

@@ -8,6 +8,7 @@ use naru_model::{
     patch::{PatchError, apply_json, apply_merge, apply_strategic, go_type},
 };
 use naru_store::Entry;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -35,8 +36,15 @@ impl Registry {
                 return Ok(new);
             }
             // `managedFields` are long, so they are only read for the few patches that need them.
-            let mut value =
-                if is_about_managers { call.served.value(entry)? } else { call.served.plain_value(entry)? };
+            let mut value = if is_about_managers {
+                call.served.value(entry)?
+            } else if is_about_pod_status(call.served, subresource, patch)
+                && let Some(value) = without_spec(entry)
+            {
+                value
+            } else {
+                call.served.plain_value(entry)?
+            };
             apply(patch, &call.served.type_name, &mut value)?;
             // As in Kubernetes, errors show the patch itself if it is a strategic one, and otherwise the
             // patched object.
@@ -83,6 +91,35 @@ fn with_patched_metadata(served: &Served, entry: &Entry, patch: &Patch) -> Optio
     let mut object = served.kind.load(entry).ok().filter(|_| is_known)?.boxed();
     *object.meta_mut() = metadata;
     Some(NewState { object, survives_round_trip: true })
+}
+
+/// Whether the patch needs no spec of a pod. A write of the status gets the stored spec, whatever it has itself.
+fn is_about_pod_status(served: &Served, subresource: Subresource, patch: &Patch) -> bool {
+    let (Patch::Merge(changes) | Patch::Strategic(changes)) = patch else { return false };
+    let is_known = |name: &String| matches!(name.as_str(), "metadata" | "status");
+    subresource == Subresource::Status
+        && &*served.storage == "pods"
+        && changes.as_object().is_some_and(|changes| changes.keys().all(is_known))
+}
+
+/// A stored pod without `spec` and `managedFields`. `None` if it lacks another top-level field.
+fn without_spec(entry: &Entry) -> Option<Value> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Rest {
+        api_version: String,
+        kind: String,
+        metadata: Map<String, Value>,
+        status: Map<String, Value>,
+    }
+    let Rest { api_version, kind, metadata, status } = serde_json::from_slice(&entry.plain_json()).ok()?;
+    let fields = [
+        ("apiVersion", Value::String(api_version)),
+        ("kind", kind.into()),
+        ("metadata", metadata.into()),
+        ("status", status.into()),
+    ];
+    Some(fields.into_iter().collect())
 }
 
 /// Whether a merge patch of metadata only sets and removes labels and annotations.

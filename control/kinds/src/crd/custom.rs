@@ -19,7 +19,7 @@ use naru_model::{
     validation::{FieldError, FieldErrorKind, FieldErrors, Path},
 };
 use serde::de::Error as _;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value, json, value::RawValue};
 
 use super::{conversion::Conversion, jsonpath::JsonPath, rules::Rules, schema::Schema};
 use crate::{
@@ -136,8 +136,8 @@ pub struct CustomKind {
     pub schema: Arc<Schema>,
     /// Compiled at the first write, because many installed kinds are never used.
     pub rules: OnceLock<Option<Rules>>,
-    /// The schema as written in the CRD, for OpenAPI. As `JSONSchemaProps`, it would take several times the memory.
-    pub props: Value,
+    /// The schema as written in the CRD, for OpenAPI and server-side apply. Parsed, it would take several times the memory.
+    pub props: Box<RawValue>,
     pub has_status: bool,
     pub scale: Option<ScalePaths>,
     /// The columns after the name.
@@ -156,6 +156,12 @@ impl CustomKind {
     /// Records that this schema is served from `revision` on.
     pub fn mark_served(&self, revision: Revision) {
         self.since.fetch_min(revision.0, Ordering::Release);
+    }
+
+    fn parsed_props(&self) -> Value {
+        // The text is valid, but serde_json refuses a field that has the name of its own marker for raw values.
+        serde_json::from_str(self.props.get())
+            .unwrap_or_else(|_| json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true }))
     }
 
     fn object(&self, value: Value, unknown: OnUnknown<'_>) -> Result<CustomObject, DecodeError> {
@@ -228,7 +234,7 @@ impl ErasedKind for CustomKind {
     fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
         generator.subschema_for::<ObjectMeta>();
         let is_v2 = generator.settings().definitions_path.contains("definitions");
-        let mut schema = super::openapi::document(self.props.clone(), is_v2);
+        let mut schema = super::openapi::document(self.parsed_props(), is_v2);
         super::openapi::add_selectable(&mut schema, &self.field_names());
         generator.definitions_mut().insert(self.type_name.clone(), schema);
     }
@@ -336,7 +342,7 @@ impl ErasedKind for CustomKind {
     }
 
     fn object_type(&self) -> Option<ObjectType> {
-        Some(ObjectType::of_custom_resource(&self.props))
+        Some(ObjectType::of_custom_resource(&self.parsed_props()))
     }
 
     fn columns(&self) -> Vec<ColumnOf<'_>> {

@@ -9,6 +9,7 @@ use std::{
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceColumnDefinition, CustomResourceDefinition, CustomResourceDefinitionVersion,
+    JSONSchemaProps,
 };
 use naru_apimachinery::Catalog;
 use naru_model::custom_resource::is_true;
@@ -200,11 +201,18 @@ fn serve(
 type Schemas = BTreeMap<String, Arc<Schema>>;
 
 fn schemas(definition: &CustomResourceDefinition) -> Schemas {
-    let of = |version: &CustomResourceDefinitionVersion| {
-        let schema = Schema::build(version.schema.as_ref()?.open_api_v3_schema.as_ref()?).ok()?;
-        Some((format!("{}/{}", definition.spec.group, version.name), Arc::new(schema)))
-    };
-    definition.spec.versions.iter().filter_map(of).collect()
+    let mut schemas = Schemas::new();
+    // Versions often differ only in their names, and then share one compiled schema.
+    let mut previous: Option<(&JSONSchemaProps, Arc<Schema>)> = None;
+    for version in &definition.spec.versions {
+        let props = version.schema.as_ref().and_then(|schema| schema.open_api_v3_schema.as_ref());
+        let Some(props) = props else { continue };
+        let same = previous.take().filter(|(known, _)| *known == props).map(|(_, schema)| schema);
+        let Some(schema) = same.or_else(|| Schema::build(props).ok().map(Arc::new)) else { continue };
+        schemas.insert(format!("{}/{}", definition.spec.group, version.name), schema.clone());
+        previous = Some((props, schema));
+    }
+    schemas
 }
 
 fn kind(
@@ -268,7 +276,7 @@ fn kind(
         type_name: type_name(&spec.group, &version.name, &names.kind),
         rules: OnceLock::new(),
         schema,
-        props: serde_json::to_value(props).map_err(|error| error.to_string())?,
+        props: serde_json::value::to_raw_value(props).map_err(|error| error.to_string())?,
         has_status,
         scale,
         columns,
@@ -314,5 +322,30 @@ fn column(of: &CustomResourceColumnDefinition) -> CustomColumn {
         }),
         // Kubernetes accepts a definition with an invalid path. Its author gets a warning.
         path: JsonPath::parse(&of.json_path).unwrap_or_else(|_| JsonPath::nowhere()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn versions_share_a_schema_only_if_it_is_the_same() {
+        let version = |name: &str, field: &str| {
+            let schema = json!({ "type": "object", "properties": { field: { "type": "string" } } });
+            json!({ "name": name, "served": true, "storage": false, "schema": { "openAPIV3Schema": schema } })
+        };
+        let spec = json!({
+            "group": "example.com", "scope": "Cluster", "names": { "kind": "Widget", "plural": "widgets" },
+            "versions": [version("v1", "size"), version("v2", "size"), version("v3", "color")],
+        });
+        let definition =
+            serde_json::from_value(json!({ "metadata": {}, "spec": spec })).expect("a definition");
+        let schemas = schemas(&definition);
+        assert!(Arc::ptr_eq(&schemas["example.com/v1"], &schemas["example.com/v2"]));
+        let last = &schemas["example.com/v3"];
+        assert!(last.child("color").is_some() && last.child("size").is_none());
     }
 }

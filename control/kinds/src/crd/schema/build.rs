@@ -31,7 +31,7 @@ impl Schema {
             _ => None,
         };
         let properties = props.properties.iter().flatten();
-        let properties = properties.map(|(name, schema)| Ok((name.clone(), Self::build(schema)?)));
+        let properties = properties.map(|(name, schema)| Ok((name.clone(), Box::new(Self::build(schema)?))));
         let mut schema = Self {
             kind: props.type_.as_deref().and_then(Type::parse),
             nullable: props.nullable == Some(true),
@@ -77,7 +77,7 @@ impl Schema {
             Additional::Schema(schema) => Some(&**schema),
             _ => None,
         };
-        self.properties.values().chain(additional).chain(self.items.as_deref())
+        self.properties.values().map(Box::as_ref).chain(additional).chain(self.items.as_deref())
     }
 }
 

@@ -99,7 +99,8 @@ pub struct Schema {
     pub max_properties: Option<i64>,
     pub min_properties: Option<i64>,
     pub required: Vec<String>,
-    pub properties: BTreeMap<String, Self>,
+    /// Boxed, because each node of the map has space for eleven values, and most objects have few fields.
+    pub properties: BTreeMap<String, Box<Self>>,
     pub additional: Additional,
     pub items: Option<Box<Self>>,
     pub all_of: Vec<Self>,
@@ -118,10 +119,10 @@ pub struct Schema {
 impl Schema {
     /// The schema of the field or entry `key`.
     pub fn child(&self, key: &str) -> Option<&Self> {
-        self.properties.get(key).or(match &self.additional {
-            Additional::Schema(schema) => Some(schema),
-            _ => None,
-        })
+        match (self.properties.get(key), &self.additional) {
+            (Some(schema), _) | (None, Additional::Schema(schema)) => Some(&**schema),
+            (None, Additional::Unsaid | Additional::Any) => None,
+        }
     }
 }
 

@@ -51,7 +51,8 @@ struct EventRequest {
 /// Queues events, which are written in the background.
 #[derive(Clone)]
 pub struct Recorder {
-    queue: mpsc::Sender<EventRequest>,
+    /// Boxed, because the empty channel of each controller has space for 32 items.
+    queue: mpsc::Sender<Box<EventRequest>>,
 }
 
 impl Recorder {
@@ -75,7 +76,7 @@ impl Recorder {
             at: Timestamp::now(),
             due: Instant::now() + DELAY,
         };
-        if self.queue.try_send(request).is_err() {
+        if self.queue.try_send(Box::new(request)).is_err() {
             tracing::debug!(
                 reason = &*event.reason,
                 message,
@@ -166,7 +167,7 @@ impl Correlator {
     }
 }
 
-async fn write_all(client: &ApiClient, component: &str, queue: &mut mpsc::Receiver<EventRequest>) {
+async fn write_all(client: &ApiClient, component: &str, queue: &mut mpsc::Receiver<Box<EventRequest>>) {
     let mut correlator = Correlator::default();
     while let Some(request) = queue.recv().await {
         // Events that have waited in the queue need no timer.

@@ -8,7 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts,
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header,
+    request::Parts,
 };
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
@@ -223,6 +224,7 @@ impl Exchange<'_> {
             return Ok(response);
         }
         let limits = TimeLimits::from_now(rule.timeout, None);
+        let is_head = parts.method == Method::HEAD;
         let forwarding = self.forward(parts, body);
         let (mut response, target) = match limits {
             Some(limits) => {
@@ -233,7 +235,7 @@ impl Exchange<'_> {
         };
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             remove_connection_headers(response.headers_mut());
-            merge_lengths(response.headers_mut());
+            correct_length(&mut response, is_head);
         }
         rule.backends[target].changes.change_response(origin.as_ref(), response.headers_mut());
         rule.changes.change_response(origin.as_ref(), response.headers_mut());
@@ -553,14 +555,44 @@ fn remove_connection_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Merges duplicate `Content-Length` values into one (RFC 9110, section 8.6). Conflicting values were rejected earlier.
-fn merge_lengths(headers: &mut HeaderMap) {
-    let mut lengths = headers.get_all(header::CONTENT_LENGTH).iter();
-    if let (Some(length), Some(_)) = (lengths.next().cloned(), lengths.next()) {
-        headers.insert(header::CONTENT_LENGTH, length);
+/// Leaves one `Content-Length` (RFC 9110, section 8.6), and makes it agree with a body of a known length.
+///
+/// The HTTP server enforces the header only for other bodies. A guest could otherwise append a forged response to its own, or
+/// take the next one as its body, on a connection that a proxy also uses for other tenants.
+fn correct_length(response: &mut Response<Body>, is_head: bool) {
+    // The header of these describes a body that is not sent.
+    let is_sent = !is_head && response.status() != StatusCode::NOT_MODIFIED;
+    let known = response.body().size_hint().exact().filter(|_| is_sent);
+    if let header::Entry::Occupied(mut lengths) = response.headers_mut().entry(header::CONTENT_LENGTH) {
+        let length = known.map_or_else(|| lengths.get().clone(), HeaderValue::from);
+        lengths.insert(length);
     }
 }
 
 pub fn full(bytes: &Bytes) -> Body {
     Full::new(bytes.clone()).map_err(|never| match never {}).boxed_unsync()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_cannot_name_another_length_than_its_body_has() {
+        for (is_head, status, named, expected) in [
+            (false, 200, &["0"][..], &["4"][..]),
+            (false, 200, &["100"], &["4"]),
+            (false, 200, &["4", "+9"], &["4"]),
+            (false, 200, &[], &[]),
+            (true, 200, &["100", "100"], &["100"]),
+            (false, 304, &["100"], &["100"]),
+        ] {
+            let head = Response::builder().status(status);
+            let head = named.iter().fold(head, |head, length| head.header(header::CONTENT_LENGTH, *length));
+            let mut response = head.body(full(&"body".into())).unwrap();
+            correct_length(&mut response, is_head);
+            let lengths: Vec<_> = response.headers().get_all(header::CONTENT_LENGTH).iter().collect();
+            assert_eq!(lengths, expected, "{named:?}");
+        }
+    }
 }

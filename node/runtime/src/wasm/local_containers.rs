@@ -15,7 +15,7 @@ use naru_gateway::{Body, LocalServices, NoResponse, ResponseFuture};
 use naru_network::{Network, ServesConnections, Traffic};
 use naru_records::{Arrival, Period};
 use naru_wasi_shim::{HttpBody, NetworkError};
-use naru_worker_protocol::{ContainerId, Counter};
+use naru_worker_protocol::{ContainerId, Counter, bridge::CutOff};
 use parking_lot::RwLock;
 use tokio::net::TcpStream;
 
@@ -93,6 +93,10 @@ impl LocalServices for LocalContainers {
         let service = service.clone();
         Ok(Box::pin(async move {
             match container.handle_request(Some(&service), Some(client), arrival, request).await {
+                // The client would only see its connection close, without a status or the request's ID.
+                Ok(response) if response.extensions().get::<CutOff>().is_some() => {
+                    Err(NoResponse { is_refused: false, reason: "its response was cut off at once".into() })
+                }
                 Ok(response) => Ok(response.map(|body| body.map_err(Into::into).boxed_unsync())),
                 Err(error) => Err(NoResponse {
                     is_refused: matches!(error, NetworkError::Refused(_)),

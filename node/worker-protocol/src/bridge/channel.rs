@@ -423,6 +423,12 @@ impl Receiver {
         Poll::Pending
     }
 
+    /// Whether the body is known to fail after the data that has arrived.
+    pub fn is_cut_off(&self) -> bool {
+        let is_cut_off = |inbound: &Inbound| matches!(inbound.end, Some(End::CutOff(_)));
+        !self.is_done && self.channel.state.lock().inbound.get(&self.id).is_some_and(is_cut_off)
+    }
+
     /// The data that has arrived, or else the message's end.
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<u8>, End>> {
         let state = &mut *self.channel.state.lock();

@@ -42,6 +42,10 @@ pub struct Client {
     connecting: tokio::sync::Mutex<()>,
 }
 
+/// An extension of a response whose body had already failed when its head was read.
+#[derive(Clone, Copy)]
+pub struct CutOff;
+
 /// The socket for a new lane, and the permit that is held until the lane is closed.
 pub type LaneSocket = (UnixStream, Option<Permit>);
 
@@ -202,8 +206,11 @@ impl InFlight {
         head: &Bytes,
         mut body: Receiver,
     ) -> Result<Response<HttpBody>, NetworkError> {
-        let (response, length) = head::decode_response(head)?;
+        let (mut response, length) = head::decode_response(head)?;
         body.length = length;
+        if body.is_cut_off() {
+            response.extensions_mut().insert(CutOff);
+        }
         Ok(response.map(|()| BodyWith::new(body, self.clone()).boxed_unsync()))
     }
 }

@@ -13,7 +13,7 @@ mod tests;
 
 use naru_wasi_shim::NetworkError;
 
-pub use client::{Client, LaneSocket};
+pub use client::{Client, CutOff, LaneSocket};
 pub use server::serve;
 
 /// The most requests from gateways and guests to one container at a time. Further ones wait in the runtime.

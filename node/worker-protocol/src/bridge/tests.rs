@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    Client,
+    Client, CutOff,
     channel::{Channel, Kind, MAX_HEAD, MAX_TRAILERS, WINDOW, put_frame},
     head, serve,
 };
@@ -158,7 +158,8 @@ async fn a_body_that_fails_does_not_look_complete() {
     let (writer, body) = streamed();
     write(&writer, "begun");
     writer.unbounded_send(Err(NetworkError::Other("failed".into()))).unwrap();
-    let mut body = fixture.send(Request::new(body)).await.unwrap().unwrap().into_body();
+    let (head, mut body) = fixture.send(Request::new(body)).await.unwrap().unwrap().into_parts();
+    assert!(head.extensions.get::<CutOff>().is_some());
     assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "begun");
     assert!(!body.is_end_stream() && body.frame().await.unwrap().is_err());
 }

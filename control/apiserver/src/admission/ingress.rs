@@ -105,6 +105,6 @@ fn routes<T: DeserializeOwned + Send + Sync + 'static>(view: &Snapshot, plural: 
     view.range(&Scope::all(&resource), None).filter_map(|entry| entry.brief().ok()).collect()
 }
 
-fn all<T: Object>(view: &Snapshot, resource: &str) -> Vec<Arc<T>> {
+pub(super) fn all<T: Object>(view: &Snapshot, resource: &str) -> Vec<Arc<T>> {
     view.range(&Scope::all(resource), None).filter_map(|entry| entry.typed().ok()).collect()
 }

@@ -104,7 +104,7 @@ pub fn has_address(service: &Service, cluster: Block) -> bool {
 /// Assigns floating addresses or else node addresses to each Service, keyed by uid, or gives the reason why it gets none. Services that need the
 /// cluster's load balancer range are omitted.
 ///
-/// On a port conflict, a Service that already holds its ports keeps them; otherwise the oldest wins.
+/// On a port conflict, a Service that already holds the port there keeps it; otherwise the oldest wins.
 pub fn share(
     services: &[Arc<Service>],
     cluster: Block,
@@ -122,7 +122,9 @@ pub fn share(
         let is_floating = addresses(service).iter().any(|address| floating.contains(address));
         (!is_floating, !has_address(service, cluster), service.metadata.creation_timestamp.clone())
     });
-    let (mut owners, mut shares) = (Owners::new(), HashMap::new());
+    let holders =
+        wanting.iter().map(|service| &***service).filter(|service| entrances.conflict(service).is_none());
+    let (mut owners, mut shares) = (held_ports(holders, &hosts), HashMap::new());
     for service in wanting {
         if let Some((port, owner)) = entrances.conflict(service) {
             let is_outside = |requested: &str| {
@@ -158,6 +160,30 @@ pub fn share(
     shares
 }
 
+/// The ports that Services have now: first on the addresses in their status, then on the other nodes that go with those. A Service
+/// that requests other addresses therefore takes them from nobody. Admission keeps it from adding another's port to its own.
+fn held_ports<'a>(services: impl Iterator<Item = &'a Service> + Clone, hosts: &[Host]) -> Owners {
+    let of_nodes: Vec<IpAddr> = hosts.iter().map(|host| host.address.into()).collect();
+    let on_all_nodes = services.clone().filter(|service| {
+        requested_address(service).is_none()
+            && addresses(service).iter().any(|address| of_nodes.contains(address))
+    });
+    let named = services.map(|service| (service, addresses(service)));
+    let mut owners = Owners::new();
+    for (service, addresses) in named.chain(on_all_nodes.map(|service| (service, of_nodes.clone()))) {
+        for port in ports(service) {
+            for address in &addresses {
+                owners.entry((*address, port.clone())).or_insert_with(|| full_name(service));
+            }
+        }
+    }
+    owners
+}
+
+fn full_name(service: &Service) -> String {
+    format!("{}/{}", service.namespace(), service.name())
+}
+
 /// Gives the Service its ports on a floating address of each of its IP families, preferably the ones that it has. `None`
 /// if the Service needs the nodes' addresses instead.
 fn claim_floating(
@@ -166,9 +192,11 @@ fn claim_floating(
     api_ports: &[i32],
     owners: &mut Owners,
 ) -> Option<Result<Vec<IpAddr>, String>> {
+    let name = full_name(service);
     let conflict = |address: IpAddr| {
         ports(service).into_iter().find_map(|(protocol, port)| {
-            let owner = match owners.get(&(address, (protocol.clone(), port))) {
+            let owner = match owners.get(&(address, (protocol.clone(), port))).filter(|owner| **owner != name)
+            {
                 Some(owner) => format!("the Service {owner}"),
                 None if protocol == "TCP" && api_ports.contains(&port) => "the API server".into(),
                 None => return None,
@@ -197,7 +225,6 @@ fn claim_floating(
         if has_family(service, Ipv4Addr::UNSPECIFIED.into()) { ipv4 } else { ipv6 }?;
         ipv4.into_iter().chain(ipv6).collect()
     };
-    let name = format!("{}/{}", service.namespace(), service.name());
     for address in &chosen {
         owners.extend(ports(service).into_iter().map(|port| ((*address, port), name.clone())));
     }
@@ -206,7 +233,7 @@ fn claim_floating(
 
 /// Gives the Service all of its ports on these nodes, or none.
 fn claim(service: &Service, hosts: &[&Host], api_ports: &[i32], owners: &mut Owners) -> Result<(), String> {
-    let mut claims = Vec::new();
+    let (name, mut claims) = (full_name(service), Vec::new());
     for (protocol, port) in ports(service) {
         let rejection = |owner: &str| format!("port {port}/{protocol} of the nodes belongs to {owner}");
         // A Service must not lock administrators out, or partition the cluster.
@@ -222,13 +249,12 @@ fn claim(service: &Service, hosts: &[&Host], api_ports: &[i32], owners: &mut Own
         }
         for host in hosts {
             let claim = (host.address.into(), (protocol.clone(), port));
-            if let Some(owner) = owners.get(&claim) {
+            if let Some(owner) = owners.get(&claim).filter(|owner| **owner != name) {
                 return Err(rejection(&format!("the Service {owner}")));
             }
             claims.push(claim);
         }
     }
-    let name = format!("{}/{}", service.namespace(), service.name());
     owners.extend(claims.into_iter().map(|claim| (claim, name.clone())));
     Ok(())
 }

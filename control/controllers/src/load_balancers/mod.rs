@@ -416,6 +416,42 @@ mod tests {
         }
     }
 
+    #[test]
+    fn an_older_service_takes_no_port_by_requesting_another_address() {
+        use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+        let range = Block::new(1).unwrap().on_host().load_balancer_range().to_string();
+        let at = |address: &str| json!({ "loadBalancerIP": address });
+        for (thief, victim, changed) in [
+            (at("10.0.0.100"), at("10.0.0.101"), Some("10.0.0.101")),
+            (at("10.0.0.100"), json!({ "externalTrafficPolicy": "Local" }), Some("10.0.0.1")),
+            (at("10.0.0.1"), at("10.0.0.2"), Some("10.0.0.2")),
+            (json!({ "loadBalancerIP": "10.0.0.1", "externalTrafficPolicy": "Local" }), at("10.0.0.2"), None),
+        ] {
+            let mut cluster = SimulatedCluster::default();
+            for (name, ip) in [("amber", "10.0.0.1"), ("birch", "10.0.0.2")] {
+                let status = json!({ "addresses": [{ "type": "InternalIP", "address": ip }] });
+                let node = json!({ "metadata": { "name": name }, "status": status });
+                cluster.add::<Node>(serde_json::from_value(node).unwrap());
+            }
+            for name in ["10.0.0.100", "10.0.0.101"] {
+                let metadata =
+                    json!({ "name": name, "namespace": naru_routing::floating_address::NAMESPACE });
+                cluster.add::<Lease>(serde_json::from_value(json!({ "metadata": metadata })).unwrap());
+            }
+            create(&mut cluster, "thief", thief);
+            create(&mut cluster, "victim", victim);
+            reconcile_with_range(&mut cluster, &range);
+            let held = address(&cluster, "victim");
+            assert!(held.starts_with("10.0.0."), "{held}");
+            cluster.edit::<Service>("shop", "thief", |service| {
+                service.spec.as_mut().unwrap().load_balancer_ip = changed.map(Into::into);
+            });
+            reconcile_with_range(&mut cluster, &range);
+            assert_eq!(address(&cluster, "victim"), held, "{changed:?}");
+            assert!(!address(&cluster, "thief").starts_with("10.0.0."), "{changed:?}");
+        }
+    }
+
     fn create_as_tenant(cluster: &mut SimulatedCluster, name: &str, spec: Value) {
         create(cluster, name, spec);
         let mark = [(naru_model::load_balancer::NO_ENTRANCE_PORTS.to_owned(), "true".to_owned())];

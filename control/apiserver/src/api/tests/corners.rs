@@ -532,3 +532,33 @@ async fn a_crd_without_a_storage_version_is_refused_with_both_errors() {
     definition["spec"]["versions"][0]["storage"] = true.into();
     cluster.post(path, &definition).await.expect(201);
 }
+
+#[tokio::test]
+async fn a_load_balancer_that_adds_the_port_of_another_loses_its_addresses() {
+    const SERVICES: &str = "/api/v1/namespaces/shop/services";
+    let cluster = Cluster::start().await;
+    for (name, address) in [("amber", "192.0.2.1"), ("birch", "192.0.2.2")] {
+        cluster.post("/api/v1/nodes", &json!({ "metadata": { "name": name } })).await.expect(201);
+        let status = json!({ "status": { "addresses": [{ "type": "InternalIP", "address": address }] } });
+        cluster.patch(&format!("/api/v1/nodes/{name}/status"), MERGE, &status).await.expect(200);
+    }
+    let create = async |name: &str, address: &str, port: u16| {
+        let spec = json!({ "type": "LoadBalancer", "ports": [{ "port": port }] });
+        cluster.post(SERVICES, &json!({ "metadata": { "name": name }, "spec": spec })).await.expect(201);
+        let status = json!({ "status": { "loadBalancer": { "ingress": [{ "ip": address }] } } });
+        cluster.patch(&format!("{SERVICES}/{name}/status"), MERGE, &status).await.expect(200);
+    };
+    create("holder", "192.0.2.1", 9100).await;
+    for (name, address, port, keeps_address) in [
+        ("same-address", "192.0.2.1", 9100, false),
+        ("other-node", "192.0.2.2", 9100, false),
+        ("other-address", "192.0.2.100", 9100, true),
+        ("free-port", "192.0.2.1", 9200, true),
+    ] {
+        create(name, address, 9000).await;
+        let patch = json!({ "spec": { "ports": [{ "port": port }] } });
+        let changed = cluster.patch(&format!("{SERVICES}/{name}"), MERGE, &patch).await;
+        assert_eq!(changed.status, 200, "{name}: {}", changed.message());
+        assert_eq!(changed.body["status"]["loadBalancer"]["ingress"].is_array(), keeps_address, "{name}");
+    }
+}

@@ -11,6 +11,7 @@ mod backends; // The Services behind routes.
 mod budget; // What the routes of a namespace may cost.
 mod certificate;
 pub mod default_gateway;
+pub mod entrance;
 mod expressions; // Regular expressions.
 mod filters; // Matches and filters of rules.
 pub mod floating_address;

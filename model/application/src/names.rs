@@ -1,0 +1,160 @@
+//! The names, labels and annotations of an application and its objects.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use naru_model::validation::names::dns1035_label;
+
+/// Selects the objects of all applications.
+pub const MANAGED: &str = "app.kubernetes.io/managed-by=naru-deploy";
+/// The name of the container that runs the program.
+pub const CONTAINER: &str = "main";
+/// The label of an application's pods with their [`Track`].
+pub const TRACK: &str = "deploy.naru.dev/track";
+/// The Application's annotation with the user who last changed its version. Only the API server sets it.
+pub const AUTHOR: &str = "deploy.naru.dev/author";
+/// The Application's annotation with the settings that came from `naru.toml`, as a JSON list of its keys.
+pub const FILE_KEYS: &str = "deploy.naru.dev/file-keys";
+/// The key of the [Secret](ApplicationName::secrets) with Spin's runtime configuration. It is a file, and no variable.
+pub const RUNTIME_CONFIG_KEY: &str = ".runtime-config.toml";
+
+const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+const MANAGER: &str = "naru-deploy";
+const INSTANCE: &str = "app.kubernetes.io/instance";
+const CANARY_SUFFIX: &str = "-canary";
+/// The canary's Service must have a valid name, too.
+const MAX_NAME_LENGTH: usize = 63 - CANARY_SUFFIX.len();
+
+/// Identifies an application.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ApplicationName {
+    pub namespace: String,
+    /// Also the name of its key-value store.
+    pub name: String,
+}
+
+/// One of the two versions that can serve an application's requests. Each has a Deployment and a Service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Track {
+    Stable,
+    Canary,
+}
+
+impl Track {
+    /// The value of the label [`TRACK`].
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Stable => "stable",
+            Self::Canary => "canary",
+        }
+    }
+}
+
+impl ApplicationName {
+    /// # Errors
+    /// If no application can have this name. The message says why, without the name.
+    pub fn new(namespace: &str, name: &str) -> Result<Self, String> {
+        if !dns1035_label(name).is_empty() || name.len() > MAX_NAME_LENGTH {
+            return Err(format!(
+                "a name begins with a letter, and has up to {MAX_NAME_LENGTH} lower-case letters, digits and inner '-'"
+            ));
+        }
+        if name.ends_with(CANARY_SUFFIX) {
+            return Err(format!("names that end in {CANARY_SUFFIX} are for canaries"));
+        }
+        if name == "default" {
+            return Err("the key-value store of this name belongs to the whole namespace".into());
+        }
+        Ok(Self { namespace: namespace.into(), name: name.into() })
+    }
+
+    /// The application to which an object belongs by its labels, if any.
+    pub fn of(metadata: &ObjectMeta) -> Option<Self> {
+        let name = Self::in_labels(metadata.labels.as_ref()?)?;
+        Some(Self { namespace: metadata.namespace.clone()?, name: name.into() })
+    }
+
+    /// The name of the application whose objects have these labels.
+    pub fn in_labels(labels: &BTreeMap<String, String>) -> Option<&str> {
+        labels.get(MANAGED_BY).filter(|manager| *manager == MANAGER)?;
+        labels.get(INSTANCE).map(String::as_str)
+    }
+
+    /// The words that name it in a suggested command. With the namespace, since the user's default may be another.
+    pub fn arguments(&self) -> String {
+        format!("{} -n {}", self.name, self.namespace)
+    }
+
+    /// Selects all of its objects.
+    pub fn selector(&self) -> String {
+        format!("{MANAGED},{INSTANCE}={}", self.name)
+    }
+
+    /// The labels of all of its objects.
+    pub fn labels(&self) -> BTreeMap<String, String> {
+        [(MANAGED_BY.into(), MANAGER.into()), (INSTANCE.into(), self.name.clone())].into()
+    }
+
+    /// The labels of the track's pods.
+    pub fn pod_labels(&self, track: Track) -> BTreeMap<String, String> {
+        let mut labels = self.labels();
+        labels.insert(TRACK.into(), track.as_str().into());
+        labels
+    }
+
+    /// The metadata of its object `name`, without an owner.
+    pub fn metadata(&self, name: &str) -> ObjectMeta {
+        ObjectMeta {
+            name: Some(name.into()),
+            namespace: Some(self.namespace.clone()),
+            labels: Some(self.labels()),
+            ..ObjectMeta::default()
+        }
+    }
+
+    /// The name of the track's Deployment and Service.
+    pub fn name_of(&self, track: Track) -> String {
+        match track {
+            Track::Stable => self.name.clone(),
+            Track::Canary => format!("{}{CANARY_SUFFIX}", self.name),
+        }
+    }
+
+    /// The name of the claim, and of the ConfigMap that records a deleted application's stores.
+    pub fn data_name(&self) -> String {
+        format!("{}-data", self.name)
+    }
+
+    /// The name of the Secret whose keys are variables of all versions. It counts only with the application's labels.
+    pub fn secrets(&self) -> String {
+        format!("{}-secrets", self.name)
+    }
+
+    /// The name of a ConfigMap with migrations. `suffix` identifies their content.
+    pub fn migrations(&self, suffix: &str) -> String {
+        format!("{}-migrations-{suffix}", self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_would_collide_are_refused() {
+        for name in ["web-canary", "default", "Web", "1st", "a.b", "", &"a".repeat(57)] {
+            assert!(ApplicationName::new("shop", name).is_err(), "{name}");
+        }
+        let longest = ApplicationName::new("shop", &"a".repeat(56)).unwrap();
+        assert!(dns1035_label(&longest.name_of(Track::Canary)).is_empty());
+    }
+
+    #[test]
+    fn only_labelled_objects_belong_to_an_application() {
+        let web = ApplicationName::new("shop", "web").unwrap();
+        let mut metadata = web.metadata("web-canary");
+        assert_eq!(ApplicationName::of(&metadata), Some(web));
+        metadata.labels.as_mut().unwrap().insert(MANAGED_BY.into(), "Helm".into());
+        assert_eq!(ApplicationName::of(&metadata), None);
+    }
+}

@@ -1,0 +1,241 @@
+//! The object and its spec. The docstrings of fields are the texts of `kubectl explain`.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::{
+    NamespaceResourceScope,
+    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta, runtime::RawExtension},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::ApplicationStatus;
+
+/// A program with its versions, its URL and its data. The cluster rolls out each new version, and keeps the last good one
+/// serving if that fails.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Application {
+    /// `naru.dev/v1alpha1`.
+    pub api_version: String,
+    /// `Application`.
+    pub kind: String,
+    /// The standard metadata. The name is also that of the Deployment, the Service, the route and the key-value store.
+    pub metadata: ObjectMeta,
+    /// The desired state. The cluster never changes it.
+    pub spec: ApplicationSpec,
+    /// The observed state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<ApplicationStatus>,
+}
+
+/// The desired version, and the settings that all versions share.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ApplicationSpec {
+    #[serde(flatten)]
+    pub version: Version,
+    /// Runs this version beside the stable one, instead of replacing it. Removing this field promotes the version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Canary>,
+    /// Who can connect to the application. The default is `Public`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expose: Option<Exposure>,
+    /// The host names of a public application, which its namespace then owns. The default is a name under the cluster's
+    /// domain, or else under `.localhost`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
+    /// A certificate of your own. Without one, a cluster that has an ACME account orders certificates for the hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Tls>,
+    /// The number of pods. They never idle unless `idleTimeout` or `scaleToZero` is set, too. The default is 1, or 2 for a
+    /// stateless WebAssembly service on several nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<i32>,
+    /// The time without requests after which a WebAssembly service is unloaded, and any other HTTP server is scaled to
+    /// zero, such as `10m`. The default is `1m`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idle_timeout: Option<String>,
+    /// Deletes the pods of an idle WebAssembly service, too. Its next request then needs the control plane.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub scale_to_zero: bool,
+    /// The data that the claim `NAME-data` keeps. The claim outlives the application.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub storage: Option<Storage>,
+    /// The time in which a version must become ready. The default is 180.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress_deadline_seconds: Option<i32>,
+}
+
+/// All that a rollback restores.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Version {
+    /// The image of the program: WebAssembly or Linux. Required.
+    pub image: String,
+    /// The kind of program in the image, which decides about replicas and idling. The default is `Process`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub program: Option<ProgramKind>,
+    /// The program's arguments. They are literal: `$(NAME)` is not expanded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub args: Vec<String>,
+    /// Environment variables, with literal values. The keys of the Secret `NAME-secrets` are added, and take precedence.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+    /// The limits of each pod.
+    #[serde(skip_serializing_if = "Limits::is_empty")]
+    pub limits: Limits,
+    /// The port on which a `Process` listens. The default is 8080.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<i32>,
+    /// A path that must respond with success before a pod gets requests, such as `/healthz`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health_path: Option<String>,
+    /// The name of a ConfigMap with migrations for the SQLite database. Each is applied once, before the version starts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migrations: Option<String>,
+    /// For labels that guests open, the key-value store of the namespace that each one means. Applications that name the
+    /// same store share it. By default, each label is a store of this application alone.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub key_value_stores: BTreeMap<String, String>,
+    /// A strategic merge patch of the pod template, for all else. The program's container is called `main`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_template_patch: Option<RawExtension>,
+    /// The commit of the source code, for the history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    /// Any text, usually a time. Changing it makes a new version with new pods: to pull a tag again, or to retry a version
+    /// that has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restarted_at: Option<String>,
+}
+
+/// The properties of a program that decide about its default scaling.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ProgramKind {
+    /// A `wasi:http` service of which several replicas may run.
+    Stateless,
+    /// A `wasi:http` service that has local data, or may have.
+    Stateful,
+    /// WebAssembly with a message trigger. It never idles, and may also serve HTTP.
+    Subscriber,
+    /// A Linux container or a WebAssembly command, which a node cannot unload.
+    #[default]
+    Process,
+}
+
+/// The ways in which an application can be reached.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Exposure {
+    /// HTTP at its hosts, and as `http://NAME` in the cluster.
+    #[default]
+    Public,
+    /// HTTP as `http://NAME` in the cluster only.
+    Private,
+    /// Plain TCP as `NAME:PORT` in the cluster only. Its pods keep running by default.
+    #[serde(rename = "TCP")]
+    Tcp,
+    /// No port, as for a worker. Its pods keep running.
+    None,
+}
+
+/// The limits of a pod.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Limits {
+    /// Memory, such as `128Mi`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<Quantity>,
+    /// Cores, such as `500m`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<Quantity>,
+    /// The time in which a WebAssembly guest must begin a response, such as `30s`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub request_timeout: Option<String>,
+}
+
+/// The share of a version that runs beside the stable one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Canary {
+    /// The canary's share of the requests to the application's hosts, from 0 to 100.
+    pub percent: i32,
+}
+
+/// A certificate for the application's hosts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Tls {
+    /// The name of a Secret of the type `kubernetes.io/tls`.
+    pub secret_name: String,
+}
+
+/// The data in an application's claim.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Storage {
+    /// The size of a new claim. The default is `1Gi`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<Quantity>,
+    /// Keeps the SQLite databases of WebAssembly. The application can then have one replica only.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sqlite: bool,
+    /// Keeps the blobs of WebAssembly. All replicas then run on one node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub blobs: bool,
+    /// Directories of the container to keep. The application can then have one replica only, and no canary.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
+}
+
+impl Application {
+    /// An application without a status.
+    pub fn new(namespace: &str, name: &str, spec: ApplicationSpec) -> Self {
+        let metadata = ObjectMeta {
+            namespace: Some(namespace.into()),
+            name: Some(name.into()),
+            ..ObjectMeta::default()
+        };
+        Self { metadata, spec, ..Self::default() }
+    }
+}
+
+impl Default for Application {
+    fn default() -> Self {
+        Self {
+            api_version: <Self as k8s_openapi::Resource>::API_VERSION.into(),
+            kind: <Self as k8s_openapi::Resource>::KIND.into(),
+            metadata: ObjectMeta::default(),
+            spec: ApplicationSpec::default(),
+            status: None,
+        }
+    }
+}
+
+impl k8s_openapi::Resource for Application {
+    const API_VERSION: &'static str = "naru.dev/v1alpha1";
+    const GROUP: &'static str = "naru.dev";
+    const KIND: &'static str = "Application";
+    const VERSION: &'static str = "v1alpha1";
+    const URL_PATH_SEGMENT: &'static str = "applications";
+    type Scope = NamespaceResourceScope;
+}
+
+impl k8s_openapi::Metadata for Application {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl Limits {
+    /// Whether no limit is set.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}

@@ -1,0 +1,122 @@
+//! The status of an application, with its history. The docstrings of fields are the texts of `kubectl explain`.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Version;
+
+/// The types of an application's conditions, and their reasons. Each message is one sentence for the user.
+pub mod conditions {
+    /// True while all of the spec is in place: its version serves with the current secrets, and its route is accepted.
+    pub const READY: &str = "Ready";
+    /// True while each host has a valid certificate whose renewal has not failed. Absent without HTTPS.
+    pub const CERTIFICATE_READY: &str = "CertificateReady";
+
+    /// The reason of a true condition.
+    pub const AVAILABLE: &str = "Available";
+    /// Waiting may be enough. The message says for what.
+    pub const PROGRESSING: &str = "Progressing";
+    /// The spec's version has failed, and the last good one serves, if there is one. Final until the spec or a secret changes.
+    pub const VERSION_FAILED: &str = "VersionFailed";
+    /// A good version does not start with the current secrets. Its earlier pods serve as long as they last.
+    pub const SECRETS_FAILED: &str = "SecretsFailed";
+    /// The version was ready before, and has no ready pod now.
+    pub const UNAVAILABLE: &str = "Unavailable";
+    /// An object or a host name that the application needs is another's, or the API refuses one of its objects.
+    pub const REFUSED: &str = "Refused";
+    /// An order for a certificate has failed, or the user's own certificate is unusable.
+    pub const CERTIFICATE_FAILED: &str = "CertificateFailed";
+}
+
+/// The observed state of an application.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ApplicationStatus {
+    /// The generation of the spec that this status is about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+    /// The resource version of the Secret `NAME-secrets` that this status is about. Absent without that Secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub observed_secrets: Option<String>,
+    /// `Ready`, and with HTTPS `CertificateReady`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
+    /// The URL of the first host. For an application that is not public, its address in the cluster, if it has a port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// The number of the stable version: the last that became ready, other than as a canary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<i64>,
+    /// The number of the spec's version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub desired_version: Option<i64>,
+    /// The number of the version that serves as the canary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary_version: Option<i64>,
+    /// The share of the requests that the route gives the canary now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary_percent: Option<i32>,
+    /// The number of stable pods.
+    pub replicas: i32,
+    /// The number of stable pods that are ready.
+    pub ready_replicas: i32,
+    /// The label selector of the stable pods, for autoscalers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selector: Option<String>,
+    /// Versions, oldest first: those that serve or start, the five good ones before them, and the latest others.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<VersionRecord>,
+}
+
+/// A version in an application's history.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct VersionRecord {
+    /// Counts from 1. A number is never used for another version.
+    pub number: i64,
+    /// The time at which the cluster first saw the version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<Time>,
+    /// The user who wrote it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
+    /// The outcome of its rollout.
+    pub state: VersionState,
+    /// The reason for which it failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// The last lines of the failed container's log, if it had any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<String>,
+    /// The fields that a rollback restores.
+    pub version: Version,
+}
+
+/// The outcome of a version's rollout.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum VersionState {
+    /// It has not been ready yet.
+    #[default]
+    Starting,
+    /// It has been ready as a canary only.
+    Canary,
+    /// It has been the stable version. A rollback may choose it.
+    Good,
+    /// It exited, could not start, or missed its deadline.
+    Failed,
+    /// The spec changed before it was ready.
+    Superseded,
+}
+
+impl ApplicationStatus {
+    /// The record of the version with this number, while the history has it.
+    pub fn record(&self, number: i64) -> Option<&VersionRecord> {
+        self.history.iter().find(|record| record.number == number)
+    }
+
+    /// The condition of this type: one of [`conditions`].
+    pub fn condition(&self, type_: &str) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| condition.type_ == type_)
+    }
+}

@@ -65,6 +65,9 @@ impl ApplicationName {
         if name == "default" {
             return Err("the key-value store of this name belongs to the whole namespace".into());
         }
+        if name == "naru-owned" {
+            return Err("the key-value stores below this name are temporary".into());
+        }
         Ok(Self { namespace: namespace.into(), name: name.into() })
     }
 
@@ -142,7 +145,7 @@ mod tests {
 
     #[test]
     fn names_that_would_collide_are_refused() {
-        for name in ["web-canary", "default", "Web", "1st", "a.b", "", &"a".repeat(57)] {
+        for name in ["web-canary", "default", "naru-owned", "Web", "1st", "a.b", "", &"a".repeat(57)] {
             assert!(ApplicationName::new("shop", name).is_err(), "{name}");
         }
         let longest = ApplicationName::new("shop", &"a".repeat(56)).unwrap();

@@ -1,6 +1,6 @@
 //! The options that a pod sets for a WebAssembly container.
 
-use std::{num::NonZeroU32, time::Duration};
+use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
 
 use naru_model::{duration::parse_go, quantity::Quantity};
 use naru_wasm_settings::{AllowedHosts, RequestLimits};
@@ -23,6 +23,9 @@ pub struct WasmOptions {
     pub key_value_store: Option<String>,
     /// Further stores of the cluster, which guests open by their names.
     pub key_value_stores: Vec<String>,
+    /// Stores of the cluster that guests open by another label, written as `LABEL=STORE`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub key_value_labels: BTreeMap<String, String>,
     pub requests: RequestLimits,
     /// The time without requests after which the node unloads a service. `None` keeps it loaded.
     pub idle_timeout: Option<Duration>,
@@ -93,7 +96,12 @@ impl WasmOptions {
             }
             "key-value-store" => self.key_value_store = Some(store_name(text)?),
             "key-value-stores" => {
-                self.key_value_stores = items(text).map(store_name).collect::<Result<_, _>>()?;
+                let names = items(text).filter(|item| !item.contains('='));
+                self.key_value_stores = names.map(store_name).collect::<Result<_, _>>()?;
+                self.key_value_labels.clear();
+                for (label, store) in items(text).filter_map(|item| item.split_once('=')) {
+                    self.key_value_labels.insert(store_name(label)?, store_name(store)?);
+                }
             }
             _ => {
                 return Err(
@@ -172,6 +180,18 @@ mod tests {
                 assert!(parse(option, value).unwrap_err().contains("above zero"), "{option}: {value}");
             }
         }
+    }
+
+    #[test]
+    fn a_store_is_opened_by_its_name_or_by_a_label() {
+        let parse = |value: &str| {
+            let annotations = HashMap::from([(format!("{PREFIX}key-value-stores"), value.to_owned())]);
+            WasmOptions::from_annotations(&annotations, "web")
+        };
+        let options = parse("carts, cache=shared").unwrap();
+        assert_eq!(options.key_value_stores, ["carts"]);
+        assert_eq!(options.key_value_labels, BTreeMap::from([("cache".to_owned(), "shared".to_owned())]));
+        assert!(["a=", "=b", "a=b=c"].iter().all(|value| parse(value).is_err()));
     }
 
     #[test]

@@ -19,10 +19,16 @@ pub use allowed_hosts::{AllowedHosts, InvalidHost};
 pub use secret::Secret;
 use serde::{Deserialize, Serialize};
 pub use triggers::{HttpTarget, HttpTrigger, MessageTrigger, StaticResponse, Triggers};
-pub use variables::{is_variable_name, variable_in};
+pub use variables::{is_injected, is_variable_name, variable_in};
 
 /// The label of the store and of the database that every guest has unless its manifest says otherwise.
 pub const DEFAULT_LABEL: &str = "default";
+
+/// The name of the cluster's store behind a label of an application, such as `shop.cache`. Names of applications have no
+/// dot, so no label leads to the store of another one.
+pub fn store_of_label(application_store: &str, label: &str) -> String {
+    if label == DEFAULT_LABEL { application_store.to_owned() } else { format!("{application_store}.{label}") }
+}
 
 /// Settings that all components of a container share.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -31,6 +37,8 @@ pub struct ContainerSettings {
     pub allowed_hosts: Option<AllowedHosts>,
     /// Key-value stores, by the label with which guests open them.
     pub key_value_stores: BTreeMap<String, KeyValueStore>,
+    /// The name of the application's own store in the cluster. With one, any other label means [`store_of_label`].
+    pub application_store: Option<String>,
     pub blob_store: BlobStore,
     pub sqlite: SqliteSettings,
     pub requests: RequestLimits,

@@ -12,11 +12,15 @@ pub fn is_variable_name(name: &str) -> bool {
 pub fn variable_in<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
     let name = name.to_ascii_uppercase();
     let find = |prefix| env.iter().find(|(key, _)| key.strip_prefix(prefix) == Some(&name));
-    // Every container has its pod's name, and a `REDIS_PORT=tcp://…` for a Service `redis`.
-    let is_injected = |value: &str| name == "HOSTNAME" || name.ends_with("_PORT") && value.contains("://");
     find("SPIN_VARIABLE_")
-        .or_else(|| find("").filter(|(_, value)| !is_injected(value)))
+        .or_else(|| find("").filter(|(_, value)| !is_injected(&name, value)))
         .map(|(_, value)| value.as_str())
+}
+
+/// Whether Kubernetes has set this environment variable, under a name that applications use, too. Every container has its
+/// pod's name, and a `REDIS_PORT=tcp://…` for a Service `redis`.
+pub fn is_injected(name: &str, value: &str) -> bool {
+    name == "HOSTNAME" || name.ends_with("_PORT") && value.contains("://")
 }
 
 #[cfg(test)]

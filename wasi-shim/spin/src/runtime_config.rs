@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use naru_wasm_settings::{BlobStore, ContainerSettings, DEFAULT_LABEL, KeyValueStore, S3Settings, Secret};
+use naru_wasm_settings::{
+    BlobStore, ContainerSettings, DEFAULT_LABEL, KeyValueStore, S3Settings, Secret, store_of_label,
+};
 use serde::{Deserialize, de::IgnoredAny};
 
 use crate::toml_file;
@@ -55,12 +57,7 @@ impl RuntimeConfig {
                 StoreConfig::Redis { url } => KeyValueStore::Redis { url },
                 StoreConfig::Spin { path } => {
                     ignored.extend(path.map(|_| format!("key_value_store.{label}.path")));
-                    let name = if label == DEFAULT_LABEL {
-                        default_store.to_owned()
-                    } else {
-                        format!("{default_store}.{label}")
-                    };
-                    KeyValueStore::Cluster { name }
+                    KeyValueStore::Cluster { name: store_of_label(default_store, &label) }
                 }
             };
             settings.key_value_stores.insert(label, store);

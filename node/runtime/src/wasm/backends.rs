@@ -74,7 +74,7 @@ impl BackendMounts {
         host: &dyn PodHost,
     ) -> Result<ContainerSettings, String> {
         let default_store =
-            options.key_value_store.unwrap_or_else(|| store_name(application.unwrap_or_default()));
+            options.key_value_store.clone().unwrap_or_else(|| store_name(application.unwrap_or_default()));
         let named = options.key_value_stores.into_iter().map(|name| (name.clone(), name));
         let stores = named.chain([(DEFAULT_LABEL.to_owned(), default_store.clone())]);
         let temporary = |name| DataDir { path: own_dir.join(name), is_temporary: true };
@@ -84,6 +84,7 @@ impl BackendMounts {
             manifest_bytes: 0,
             gateway_tokens: Default::default(),
             key_value_stores: stores.map(|(label, name)| (label, KeyValueStore::Cluster { name })).collect(),
+            application_store: options.key_value_store,
             blob_store: BlobStore::Directory(temporary("blobs")),
             sqlite: SqliteSettings {
                 dir: temporary("sqlite"),
@@ -109,6 +110,14 @@ impl BackendMounts {
             }
         }
         let ignored = config.apply(&mut settings, &default_store)?;
+        for (label, name) in options.key_value_labels {
+            if matches!(settings.key_value_stores.get(&label), Some(KeyValueStore::Redis { .. })) {
+                return Err(format!(
+                    "the key-value store \"{label}\" is both the cluster's store \"{name}\" and a server in {RUNTIME_CONFIG}: remove one"
+                ));
+            }
+            settings.key_value_stores.insert(label, KeyValueStore::Cluster { name });
+        }
         if !ignored.is_empty() {
             host.warn(
                 "SettingsIgnored",
@@ -128,7 +137,7 @@ pub fn check_grants(component: &ComponentSettings, settings: &ContainerSettings)
         })
     };
     check(&component.key_value_stores, "key_value_store", &|label| {
-        settings.key_value_stores.contains_key(label)
+        settings.application_store.is_some() || settings.key_value_stores.contains_key(label)
     })?;
     check(&component.databases, "sqlite_database", &|label| settings.sqlite.labels.contains(label))
 }

@@ -151,8 +151,9 @@ impl Wasm {
         let resources = request.config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
         let memory_limit = limits(resources).memory_bytes.unwrap_or(self.engine.default_memory_limit());
         let (env, namespace) = (request.env(), request.sandbox.metadata().namespace);
+        let is_env_shared = spin::shares_environment(&request.sandbox.config.labels);
         let read = self.engine.with_manifest_reader(&namespace, move |reader| {
-            spin::read(reader, &files, &file, layout, env, memory_limit)
+            spin::read(reader, &files, &file, layout, env, is_env_shared, memory_limit)
         });
         read.await.and_then(|application| application).map_err(|error| error.to_string())
     }

@@ -122,7 +122,9 @@ fn bindings(interface: &str, settings: &ContainerSettings, program: &Program) ->
                 KeyValueStore::Cluster { name } => format!("{label}: the cluster's store \"{name}\""),
                 KeyValueStore::Redis { .. } => format!("{label}: a Redis server"),
             };
-            granted.map(describe).collect()
+            let others = settings.application_store.iter();
+            let others = others.map(|name| format!("other labels: the cluster's store \"{name}.LABEL\""));
+            granted.map(describe).chain(others).collect()
         }
         "wasi:blobstore/blobstore" => vec![match &settings.blob_store {
             BlobStore::Directory(dir) => location(dir).to_owned(),

@@ -4,15 +4,20 @@
 //! only the files of the image.
 
 use std::{
+    collections::{BTreeMap, HashMap},
     fs, io,
     path::{Path, PathBuf},
 };
 
 use naru_oci_fallback::{FileEntry, FileTree, ImageFiles, WasmLayout};
 use naru_wasi_shim::{ManifestReader, Mount, Program};
-use naru_wasm_settings::Triggers;
+use naru_wasm_settings::{Secret, Triggers, is_injected, is_variable_name};
 use naru_wasm_spin::{Description, FileContent, LockedApplication};
 
+use super::environment;
+
+/// The estimated memory of a variable beyond its text, in bytes.
+const VARIABLE_BYTES: usize = 128;
 /// The largest locked application or manifest, in bytes.
 const MAX_DESCRIPTION: u64 = 16 << 20;
 
@@ -30,18 +35,33 @@ pub struct SpinComponent {
     pub program: Program,
 }
 
-/// Reads the application for a container with this environment and this limit in bytes. `file` is the image's file. Blocks.
+/// Whether a pod with these labels is one of `naru deploy`, `naru dev` or `naru run`. Its variables are meant for the
+/// program, as those of `spin up --env` are. In other pods they are meant for Spin, and components must not see them.
+pub fn shares_environment(labels: &HashMap<String, String>) -> bool {
+    let manager = labels.get("app.kubernetes.io/managed-by");
+    manager.is_some_and(|manager| matches!(manager.as_str(), "naru-deploy" | "naru-run"))
+}
+
+/// Reads the application for a container with this environment and this limit in bytes. `file` is the image's file. See
+/// [`shares_environment`] for `is_env_shared`. Blocks.
 pub fn read(
     reader: &ManifestReader,
     files: &ImageFiles,
     file: &Path,
     layout: WasmLayout,
     env: Vec<(String, String)>,
+    is_env_shared: bool,
     memory_limit: u64,
 ) -> io::Result<SpinApplication> {
+    let mut shared = if is_env_shared { environment::limited(env.clone()) } else { Vec::new() };
+    shared.retain(|(name, value)| !name.starts_with("SPIN_VARIABLE_") && !is_injected(name, value));
     let description = description(files, file, layout)?;
     let (application, kept_bytes) =
         description.application(env, |request| reader.read(request)).map_err(io::Error::other)?;
+    // The runtime and the worker have each component's copy twice: as environment, and as variables.
+    let shared_bytes: usize =
+        shared.iter().map(|(name, value)| name.len() + value.len() + VARIABLE_BYTES).sum();
+    let kept_bytes = kept_bytes + (4 * shared_bytes * application.components.len()) as u64;
     if kept_bytes > memory_limit {
         return Err(io::Error::other(format!(
             "the variables, routes and other settings of its Spin application take {kept_bytes} bytes, and the container's \
@@ -58,7 +78,7 @@ pub fn read(
             guest_path: "/".into(),
             read_only: true,
         });
-        let program = Program {
+        let mut program = Program {
             args: vec![component.settings.id.clone()],
             env: component.env,
             working_dir: None,
@@ -66,6 +86,7 @@ pub fn read(
             owner: None,
             settings: component.settings,
         };
+        share(&shared, &mut program);
         components.push(SpinComponent {
             file: files.content(&component.digest)?,
             digest: component.digest,
@@ -73,6 +94,23 @@ pub fn read(
         });
     }
     Ok(SpinApplication { name: application.name, components, triggers: application.triggers, kept_bytes })
+}
+
+/// Adds `env` to a component's environment, where it overrides the manifest. Adds it in lower case to the variables, too,
+/// but the manifest's stay: their templates have used it already.
+fn share(env: &[(String, String)], program: &mut Program) {
+    if env.is_empty() {
+        return;
+    }
+    let merged: BTreeMap<_, _> = program.env.drain(..).chain(env.iter().cloned()).collect();
+    program.env = merged.into_iter().collect();
+    let variables = program.settings.variables.get_or_insert_default();
+    for (name, value) in env {
+        let name = name.to_ascii_lowercase();
+        if is_variable_name(&name) {
+            variables.entry(name).or_insert_with(|| Secret::new(value));
+        }
+    }
 }
 
 /// The application of an image with one of Spin's layouts. `file` is the image's file. It is parsed in this process,

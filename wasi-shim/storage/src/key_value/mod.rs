@@ -14,8 +14,9 @@ mod wasi;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use naru_keyvalue_client::Client;
 use naru_wasm_engine::{Capability, ContainerContext, Environment, Guest, Linkers, SettingsError};
-use naru_wasm_settings::{DEFAULT_LABEL, KeyValueStore};
+use naru_wasm_settings::{DEFAULT_LABEL, KeyValueStore, store_of_label};
 
 use self::{
     backend::Backend,
@@ -30,9 +31,32 @@ const SHOWN_LABEL_CHARS: usize = 128;
 
 pub struct KeyValue;
 
+/// The stores of a container.
+pub struct Stores {
+    configured: BTreeMap<String, Arc<Store>>,
+    client: Client,
+    context: Arc<ContainerContext>,
+}
+
+impl Stores {
+    /// The store behind a label, or the reason why there is none. One that nothing configures lives only as long as its
+    /// handles, so labels that a guest invents cost no memory.
+    fn open(&self, label: &str) -> Result<Arc<Store>, &'static str> {
+        const UNDEFINED: &str = "is not defined: add it to the pod's annotation wasm.naru.dev/key-value-stores, or to runtime-config.toml";
+        const INVALID: &str =
+            "cannot be a store's label: use a shorter one, of letters, digits, '.', '_' and '-'";
+        if let Some(store) = self.configured.get(label) {
+            return Ok(store.clone());
+        }
+        let application = self.context.settings.application_store.as_ref().ok_or(UNDEFINED)?;
+        let backend =
+            ClusterBackend::new(&self.client, &store_of_label(application, label)).map_err(|_| INVALID)?;
+        Ok(Arc::new(Store::new(label, Box::new(backend), &self.context)))
+    }
+}
+
 impl Capability for KeyValue {
-    /// The stores by label.
-    type Container = BTreeMap<String, Arc<Store>>;
+    type Container = Stores;
     type Instance = Arc<Self::Container>;
 
     const IMPORTS: &'static [&'static str] = &["wasi:keyvalue/", "fermyon:spin/key-value", "spin:key-value/"];
@@ -60,7 +84,7 @@ impl Capability for KeyValue {
             };
             stores.insert(label.clone(), Arc::new(Store::new(label, backend, context)));
         }
-        Ok(stores)
+        Ok(Stores { configured: stores, client, context: context.clone() })
     }
 
     fn instantiate(stores: &Arc<Self::Container>, _: &Arc<Environment>) -> Self::Instance {
@@ -71,14 +95,13 @@ impl Capability for KeyValue {
 impl OpenBucket for KeyValue {
     fn open(guest: &mut Guest, label: &str) -> Result<Bucket, StoreError> {
         let label = if label.is_empty() { DEFAULT_LABEL } else { label };
-        let (error, reason) = if !guest.environment().program.settings.key_value_stores.allows(label) {
-            (StoreError::AccessDenied, "is not allowed: add it to the component's key_value_stores")
-        } else if let Some(store) = guest.state::<Self>().get(label) {
-            return Ok(Bucket::new(store.clone()));
+        let (error, reason) = if guest.environment().program.settings.key_value_stores.allows(label) {
+            match guest.state::<Self>().open(label) {
+                Ok(store) => return Ok(Bucket::new(store)),
+                Err(reason) => (StoreError::NoSuchStore, reason),
+            }
         } else {
-            let reason = "is not defined: add it to the pod's annotation wasm.naru.dev/key-value-stores, \
-                          or to runtime-config.toml";
-            (StoreError::NoSuchStore, reason)
+            (StoreError::AccessDenied, "is not allowed: add it to the component's key_value_stores")
         };
         let label: String = label.chars().take(SHOWN_LABEL_CHARS).collect();
         guest.environment().warn("KeyValueDenied", format!("key-value store {label:?} {reason}"));

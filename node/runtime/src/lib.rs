@@ -36,6 +36,7 @@ mod image_cleanup; // Removes unused images and compiled code.
 mod image_volumes; // Mounts whose source is an image.
 mod key_value; // Pods' credentials for the cluster's key-value store.
 mod linux; // Linux containers.
+mod localhost_tunnel; // Guests' connections to the localhost of a client.
 mod log_tail; // Log lines of Linux containers, for the telemetry API.
 mod messages; // Records as CRI messages.
 mod metrics; // The usage of pods and containers.

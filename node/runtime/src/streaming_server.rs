@@ -18,7 +18,7 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_cri::v1 as cri;
 use naru_protocol::dataplane::{AttachStart, ExecStart, stream_request};
-use naru_streaming::{NewSocket, Options, Program, Target, Upgrade, UpgradeError};
+use naru_streaming::{NewSocket, OpenTunnel, Options, Program, Target, Upgrade, UpgradeError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
@@ -185,6 +185,7 @@ fn target(sandbox: &Sandbox) -> Target {
         address: if namespace.is_some() { Ipv4Addr::LOCALHOST.into() } else { sandbox.address },
         new_socket: namespace
             .map(|namespace| Arc::new(move || namespace.within(TcpSocket::new_v4)?) as NewSocket),
+        tunnel: sandbox.tunnel.clone().map(|tunnel| Arc::new(move || tunnel.open_stream()) as OpenTunnel),
         pod: format!("{}_{}", metadata.name, metadata.namespace),
         uid: metadata.uid,
     }

@@ -12,11 +12,12 @@ mod negotiation; // Chooses the protocol of a connection.
 mod port_forward;
 mod remote_command; // exec and attach.
 mod spdy;
+pub mod tunnel; // Port-forward from a pod to its client.
 mod upgrade; // Upgrades an HTTP request and serves the connection.
 mod websocket;
 
 pub use negotiation::UpgradeError;
-pub use port_forward::{NewSocket, Target};
+pub use port_forward::{NewSocket, OpenTunnel, Target};
 pub use remote_command::{Options, Program};
 pub use upgrade::Upgrade;
 

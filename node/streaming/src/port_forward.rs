@@ -8,11 +8,8 @@ use std::{collections::HashMap, io, net::IpAddr, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use naru_connections::real_address;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::{
-        TcpSocket, TcpStream,
-        tcp::{OwnedReadHalf, OwnedWriteHalf},
-    },
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream},
+    net::{TcpSocket, TcpStream},
     sync::mpsc,
     task::JoinSet,
 };
@@ -21,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     channel::{self, Input, Output, Queue, Stream},
     negotiation::KnownProtocols,
-    spdy,
+    spdy, tunnel,
     websocket::{self, Dialect},
 };
 
@@ -42,16 +39,20 @@ pub struct Target {
     pub address: IpAddr,
     /// Creates the sockets if `address` is in another network namespace.
     pub new_socket: Option<NewSocket>,
+    /// Stands in for the pod's [`tunnel::PORT`].
+    pub tunnel: Option<OpenTunnel>,
     /// `name_namespace`, as the kubelet calls pods.
     pub pod: String,
     pub uid: String,
 }
 
 pub type NewSocket = Arc<dyn Fn() -> io::Result<TcpSocket> + Send + Sync>;
+/// Returns a new stream of a pod's [`tunnel`], or a message for the client.
+pub type OpenTunnel = Arc<dyn Fn() -> Result<DuplexStream, String> + Send + Sync>;
 
 impl Target {
     async fn connect(&self, port: u16) -> Result<TcpStream, String> {
-        let Self { address, new_socket, pod, uid } = self;
+        let Self { address, new_socket, pod, uid, .. } = self;
         let connect = async {
             match new_socket {
                 Some(new_socket) => new_socket()?.connect((*address, port).into()).await,
@@ -166,12 +167,12 @@ impl Connection {
     async fn serve(self, target: Target) {
         let Self { port, input, data, error, is_reset } = self;
         let forwarded = is_reset.run_until_cancelled(async {
-            let stream = target.connect(port).await?;
-            let (reader, writer) = stream.into_split();
-            // Once the pod has closed its side, further input is of no use.
-            tokio::select! {
-                () = from_pod(reader, &data) => {}
-                () = async { to_pod(input, writer).await; std::future::pending().await } => {}
+            if let Some(open) = target.tunnel.as_ref().filter(|_| port == tunnel::PORT) {
+                let stream = open()?;
+                copy(tokio::io::split(stream), input, &data).await;
+            } else {
+                let stream = target.connect(port).await?;
+                copy(stream.into_split(), input, &data).await;
             }
             Ok::<_, String>(())
         });
@@ -185,7 +186,19 @@ impl Connection {
     }
 }
 
-async fn from_pod(mut reader: OwnedReadHalf, data: &Output) {
+async fn copy(
+    (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    input: Input,
+    data: &Output,
+) {
+    // Once the pod has closed its side, further input is of no use.
+    tokio::select! {
+        () = from_pod(reader, data) => {}
+        () = async { to_pod(input, writer).await; std::future::pending().await } => {}
+    }
+}
+
+async fn from_pod(mut reader: impl AsyncRead + Unpin, data: &Output) {
     let mut buffer = BytesMut::new();
     loop {
         buffer.reserve(PIECE);
@@ -198,7 +211,7 @@ async fn from_pod(mut reader: OwnedReadHalf, data: &Output) {
 }
 
 /// Forwards the input to the pod, including EOF: many servers respond only then.
-async fn to_pod(mut input: Input, mut writer: OwnedWriteHalf) {
+async fn to_pod(mut input: Input, mut writer: impl AsyncWrite + Unpin) {
     while let Some(bytes) = input.recv().await {
         if writer.write_all(&bytes).await.is_err() {
             return;

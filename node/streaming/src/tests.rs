@@ -23,7 +23,13 @@ use super::{
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn target() -> Target {
-    Target { address: [127, 0, 0, 1].into(), new_socket: None, pod: "web_default".into(), uid: "u".into() }
+    Target {
+        address: [127, 0, 0, 1].into(),
+        new_socket: None,
+        tunnel: None,
+        pod: "web_default".into(),
+        uid: "u".into(),
+    }
 }
 
 /// A server that reads until EOF and then echoes what it received.

@@ -177,6 +177,8 @@ pub struct Start {
     pub address: IpAddr,
     pub ipv6: Option<Ipv6Addr>,
     pub has_network_namespace: bool,
+    /// Whether [`Query::Tunnel`] can have a result.
+    pub has_tunnel: bool,
     pub sampler: Option<Sampler>,
 }
 
@@ -233,6 +235,7 @@ pub enum Query {
     Shortcut(String),
     /// The reply has no meaning, except that all earlier reports are handled.
     Barrier,
+    Tunnel(u16),
 }
 
 impl Query {

@@ -64,6 +64,7 @@ pub struct RemotePod {
     address: IpAddr,
     ipv6: Option<Ipv6Addr>,
     has_namespace: AtomicBool,
+    has_tunnel: bool,
     is_unconfined: bool,
 }
 
@@ -105,6 +106,7 @@ impl RemotePod {
             address: start.address,
             ipv6: start.ipv6,
             has_namespace: start.has_network_namespace.into(),
+            has_tunnel: start.has_tunnel,
         })
     }
 
@@ -182,6 +184,13 @@ impl PodNetwork for RemotePod {
 
     async fn connect(&self, protocol: Protocol, address: SocketAddr) -> Result<SocketAddr, NetworkError> {
         self.call(Query::Connect(protocol, address)).await
+    }
+
+    async fn tunnel(&self, port: u16) -> Option<SocketAddr> {
+        if !self.has_tunnel {
+            return None;
+        }
+        self.call(Query::Tunnel(port)).await.ok().flatten()
     }
 
     async fn send(&self, mut request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {

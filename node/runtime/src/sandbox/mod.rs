@@ -18,11 +18,12 @@ use naru_host_network::Namespace;
 use naru_model::telemetry::workload_name;
 use naru_network::{DnsView, HostPort, Network};
 use naru_protocol::{USES_NODE_DNS, WORKLOAD};
+use naru_streaming::tunnel;
 use naru_telemetry::{PodRecorder, Telemetry};
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::now;
+use crate::{clock::now, localhost_tunnel::LocalhostTunnel};
 
 pub(super) use linux::{LinuxSandbox, PORT_MAPPINGS};
 pub(super) use records::{SandboxRecord, StateRecords};
@@ -55,6 +56,8 @@ pub(super) struct Sandbox {
     /// The total sampled CPU time of the pod's current and past containers.
     pub cpu_nanoseconds: AtomicU64,
     pub recorder: Arc<PodRecorder>,
+    /// Set if the pod has the annotation for it.
+    pub tunnel: Option<Arc<LocalhostTunnel>>,
     network: Network,
     is_ready: AtomicBool,
     stopped: CancellationToken,
@@ -79,8 +82,10 @@ impl Sandbox {
             _ => None,
         };
         let dns = dns_view(&config, address, &network.cluster_domain());
+        let has_tunnel = config.annotations.get(tunnel::ANNOTATION).is_some_and(|value| value == "true");
         Self {
             id,
+            tunnel: has_tunnel.then(LocalhostTunnel::new),
             recorder: recorder(network.telemetry(), &config),
             config,
             runtime_handler,

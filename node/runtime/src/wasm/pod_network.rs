@@ -20,7 +20,10 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::lookups::Lookups;
-use crate::sandbox::Sandbox;
+use crate::{
+    localhost_tunnel::{LocalhostTunnel, TunnelPort},
+    sandbox::Sandbox,
+};
 
 /// How long replies to a datagram are allowed, as in Linux' connection tracking.
 const RESPONSE_WINDOW: Duration = Duration::from_mins(2);
@@ -51,6 +54,7 @@ pub struct PodNet {
     senders: Mutex<HashMap<SocketAddr, Instant>>,
     /// Counts the pod's calls.
     pub recorder: Arc<PodRecorder>,
+    pub tunnel: Option<Arc<LocalhostTunnel>>,
 }
 
 /// The endpoint for an HTTP request.
@@ -85,7 +89,14 @@ impl PodNet {
             namespace: Arc::clone(&sandbox.namespace),
             senders: Mutex::default(),
             recorder: Arc::clone(&sandbox.recorder),
+            tunnel: sandbox.tunnel.clone(),
         }
+    }
+
+    /// This port of the localhost behind the pod's tunnel, if it has one.
+    pub fn tunnel_port(&self, port: u16) -> Option<TunnelPort> {
+        let tunnel = self.tunnel.clone()?;
+        Some(TunnelPort { tunnel, port, pod: self.address, namespace: self.namespace.get().cloned() })
     }
 
     /// Without shortcuts, all traffic passes the pod's network namespace. It is addressed to Services, not to their

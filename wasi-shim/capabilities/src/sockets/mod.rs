@@ -109,8 +109,11 @@ async fn remote_address(
     environment.egress.check_socket(protocol, wanted).map_err(AddressError::Network)?;
     let (is_localhost, pod) = (is_localhost(wanted.ip()), network.address());
     let requested = if is_localhost { SocketAddr::new(pod, wanted.port()) } else { wanted };
-    let remote = match network.namespace() {
-        Some(_) if is_localhost => SocketAddr::new(localhost(pod), wanted.port()),
+    let tunnel =
+        if requested.ip() == pod && !is_datagram { network.tunnel(wanted.port()).await } else { None };
+    let remote = match (tunnel, network.namespace()) {
+        (Some(tunnel), _) => tunnel,
+        (None, Some(_)) if is_localhost => SocketAddr::new(localhost(pod), wanted.port()),
         _ => network.connect(protocol, requested).await.map_err(AddressError::Network)?,
     };
     if is_datagram && remote.is_ipv6() && pod.is_ipv4() {

@@ -145,8 +145,11 @@ impl Egress {
             ip == Ipv4Addr::LOCALHOST || ip.is_unspecified() || ip.is_ipv6() && ip.is_loopback();
         address.set_ip(if is_localhost { self.localhost() } else { ip });
         let network = &*self.network;
-        let remote = match network.namespace() {
-            Some(_) if is_localhost => address,
+        let tunnel =
+            if address.ip() == self.localhost() { network.tunnel(address.port()).await } else { None };
+        let remote = match (tunnel, network.namespace()) {
+            (Some(tunnel), _) => tunnel,
+            (None, Some(_)) if is_localhost => address,
             _ => network.connect(Protocol::Tcp, address).await?,
         };
         let connected = async {

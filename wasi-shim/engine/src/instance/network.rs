@@ -66,6 +66,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// Checks whether a guest may connect or send datagrams to `address`. Returns the address to use instead, since a
     /// Service's address is replaced by that of an endpoint.
     async fn connect(&self, protocol: Protocol, address: SocketAddr) -> Result<SocketAddr, NetworkError>;
+    /// The address to use for one TCP connection to this port of localhost, if a tunnel leads it out of the pod.
+    async fn tunnel(&self, _port: u16) -> Option<SocketAddr> {
+        None
+    }
     /// Sends an HTTP request: by a function call to wasm containers on this node, otherwise over TCP.
     async fn send(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError>;
     /// Called for each sender of datagrams that a guest receives. The guest may reply to it, even if

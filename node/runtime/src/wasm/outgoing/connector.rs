@@ -23,7 +23,7 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use tower::Service;
 
 use super::{errors::ConnectError, proxy::Proxy, url::is_tls};
-use crate::wasm::source::Source;
+use crate::{localhost_tunnel::TunnelPort, wasm::source::Source};
 
 /// The timeout for a TCP connection, including a proxy's tunnel.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,6 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Connector {
     pub endpoint: SocketAddr,
     pub source: Source,
+    /// Tried before the endpoint, if that is the localhost of a pod with a tunnel.
+    pub tunnel: Option<TunnelPort>,
     /// Set if the endpoint is a proxy.
     pub proxy: Option<Proxy>,
     pub account: ConnectionAccount,
@@ -55,6 +57,20 @@ pub struct ServerStream {
 impl Connector {
     async fn connect(self, target: Uri) -> Result<ServerStream, ConnectError> {
         let (counted, open) = (self.account.open()?, self.open.token());
+        let stream = self.connect_tcp().await?;
+        let (stream, is_proxy) = match self.proxy {
+            Some(proxy) if is_tls(&target) => (proxy.tunnel(stream, &target).await?, false),
+            proxy => (stream, proxy.is_some()),
+        };
+        Ok(ServerStream { stream, is_proxy, _counted: counted, _open: open })
+    }
+
+    async fn connect_tcp(&self) -> io::Result<TcpStream> {
+        if let Some(tunnel) = &self.tunnel
+            && let Some(stream) = tunnel.connect().await?
+        {
+            return Ok(stream);
+        }
         let create = |to: SocketAddr| if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         let (socket, to) = match &self.source {
             Source::Namespace(namespace, to) => (namespace.within(|| create(*to))??, *to),
@@ -64,12 +80,7 @@ impl Connector {
             socket.bind((address, 0).into())?;
         }
         socket.set_nodelay(true)?;
-        let stream = socket.connect(to).await?;
-        let (stream, is_proxy) = match self.proxy {
-            Some(proxy) if is_tls(&target) => (proxy.tunnel(stream, &target).await?, false),
-            proxy => (stream, proxy.is_some()),
-        };
-        Ok(ServerStream { stream, is_proxy, _counted: counted, _open: open })
+        socket.connect(to).await
     }
 }
 

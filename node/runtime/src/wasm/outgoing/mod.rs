@@ -218,6 +218,8 @@ impl Outgoing {
             delivery.set_sent(true);
             return container.handle_request(service.as_ref(), address, arrival, request).await;
         }
+        let is_own = service.is_none() && endpoint.ip() == self.pod.address;
+        let port_of_pod = is_own.then_some(endpoint.port());
         let active = service.map(|service| ActiveRequest::begin(self.pod.counters(service, endpoint)));
         let endpoint = real_address(endpoint);
         let key = PoolKey {
@@ -239,7 +241,8 @@ impl Outgoing {
                     None => trust::only(&[]),
                 };
                 let (proxy, account, open) = (proxy.cloned(), self.account.clone(), self.pool.open());
-                self.pool.insert(key, Connector { endpoint, source, proxy, account, open }, tls)
+                let tunnel = port_of_pod.and_then(|port| self.pod.tunnel_port(port));
+                self.pool.insert(key, Connector { endpoint, source, tunnel, proxy, account, open }, tls)
             }
         };
         *request.uri_mut() = with_authority(request.uri(), authority.clone())?;

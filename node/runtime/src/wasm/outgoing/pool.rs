@@ -168,6 +168,7 @@ mod tests {
                 Connector {
                     endpoint,
                     source: Source::Node,
+                    tunnel: None,
                     proxy: None,
                     account: ConnectionAccount::of_worker("shop"),
                     open: pool.open(),

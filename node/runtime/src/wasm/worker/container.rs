@@ -597,6 +597,10 @@ impl HostedContainer for RemoteContainer {
             Query::Connect(protocol, address) => {
                 (reply(self.network().connect(protocol, address).await?), None)
             }
+            Query::Tunnel(port) => match self.network().tunnel_port(port) {
+                Some(port) => (reply(port.open().await), None),
+                None => (reply(None::<std::net::SocketAddr>), None),
+            },
             Query::KeyValueAccess => (reply(self.key_value_access().await?), None),
             Query::Bridge => {
                 let turn = self.link.turn_for_descriptor().await;
@@ -760,6 +764,7 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
         address: spec.outgoing.pod.address,
         ipv6: spec.outgoing.pod.ipv6,
         has_network_namespace: spec.outgoing.pod.namespace.get().is_some(),
+        has_tunnel: spec.outgoing.pod.tunnel.is_some(),
         sampler: spec.records.sampler(),
     };
     Ok((start, descriptors))

@@ -24,26 +24,6 @@ pub fn idle_timeout(annotations: &BTreeMap<String, String>) -> Option<Duration> 
     Duration::try_from(timeout).ok().filter(|timeout| *timeout >= SHORTEST)
 }
 
-/// A warning if the annotation [`IDLE_TIMEOUT`] has no effect on the object. `has_scale` says whether the object can be
-/// scaled.
-pub fn warning(annotations: &BTreeMap<String, String>, has_scale: bool) -> Option<String> {
-    let text = annotations.get(IDLE_TIMEOUT)?;
-    if !has_scale {
-        return Some(misplaced("metadata.annotations"));
-    }
-    let has_effect = idle_timeout(annotations).is_some();
-    (!has_effect).then(|| format!(
-        "metadata.annotations[{IDLE_TIMEOUT}]: {text:?} is no duration of at least a second, such as \"30s\", and has no effect"
-    ))
-}
-
-/// A warning for the user who has set [`IDLE_TIMEOUT`] among the annotations at `path`, where it has no effect.
-pub fn misplaced(path: &str) -> String {
-    format!(
-        "{path}[{IDLE_TIMEOUT}]: has no effect here; annotate the workload itself, such as the Deployment"
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,8 +32,6 @@ mod tests {
     fn check(text: &str, expected: Option<u64>) {
         let annotations = [(IDLE_TIMEOUT.to_owned(), text.to_owned())].into();
         assert_eq!(idle_timeout(&annotations), expected.map(Duration::from_secs), "{text}");
-        assert_eq!(warning(&annotations, true).is_none(), expected.is_some(), "{text}");
-        assert!(warning(&annotations, false).is_some());
     }
 
     #[test]
@@ -63,6 +41,5 @@ mod tests {
         for text in ["30", "30sec", "-5s", "0", "", "1ns", "999ms"] {
             check(text, None);
         }
-        assert_eq!(warning(&BTreeMap::new(), false), None);
     }
 }

@@ -3,9 +3,11 @@
 //! The runtime serves [`dataplane`] on the same socket as CRI v1. The constants name what CRI leaves to each runtime.
 
 pub mod hosts_file;
-mod wasm_options;
 
-pub use wasm_options::{WASM_OPTIONS, WasmOptions};
+pub use naru_wasm_options::WasmOptions;
+
+/// A container annotation: its [`WasmOptions`] in JSON, unless they are the default ones. CRI has no field for them.
+pub const WASM_OPTIONS: &str = "naru.dev/wasm-options";
 
 /// A node condition that the runtime reports beside CRI's own: whether there are file descriptors left for more containers.
 pub const DESCRIPTORS_AVAILABLE: &str = "DescriptorsAvailable";

@@ -3,7 +3,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use naru_model::{
-    ApiError, sleep,
+    ApiError,
     validation::{self, FieldError, FieldErrors},
 };
 use naru_store::Entry;
@@ -118,17 +118,6 @@ pub(super) fn finalizer_warnings<'a>(
              accidental conflicts with other finalizer writers"
         )
     })
-}
-
-/// Warnings about annotations that have no effect.
-pub(super) fn annotation_warnings(
-    call: &ApiCall<'_>,
-    object: &dyn AnyObject,
-) -> impl Iterator<Item = String> {
-    let annotations = object.meta().annotations.as_ref().filter(|all| all.contains_key(sleep::IDLE_TIMEOUT));
-    let idle_timeout =
-        annotations.and_then(|all| sleep::warning(all, call.served.kind.scale(object).is_some()));
-    call.served.kind.annotation_warnings(object).into_iter().chain(idle_timeout)
 }
 
 /// Validates an update, by the rules for the whole object or for the subresource that it changes.

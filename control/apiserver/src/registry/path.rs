@@ -32,10 +32,7 @@ use serde_json::Value;
 
 use super::{
     AnyObject, ApiCall, Context, Kinds, Subresource,
-    checks::{
-        annotation_warnings, check_identity, check_update, finalizer_warnings, validate_finalizers,
-        validate_name,
-    },
+    checks::{check_identity, check_update, finalizer_warnings, validate_finalizers, validate_name},
     field_ownership::{self, Owners},
     prepare::{self, Preparation, Stage, generated_name, new_uid},
 };
@@ -224,7 +221,7 @@ impl Registry {
         if let Some(early_warnings) = early_warnings {
             call.warn(early_warnings);
             call.warn(kind.warnings(&*object, None));
-            call.warn(annotation_warnings(call, &*object));
+            call.warn(kind.annotation_warnings(&*object));
             call.warn(finalizer_warnings(call, object.meta(), None));
         }
         let allocates = kind.allocates();
@@ -445,7 +442,7 @@ impl Registry {
             if !kind.behavior().has_generation || generation.is_none() || generation != before {
                 call.warn(kind.warnings(&*object, Some(&*old)));
             }
-            call.warn(annotation_warnings(call, &*object));
+            call.warn(kind.annotation_warnings(&*object));
             call.warn(finalizer_warnings(call, object.meta(), Some(old.meta())));
         }
         if matches!(subresource, Subresource::Whole | Subresource::Scale) {

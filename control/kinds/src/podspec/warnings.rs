@@ -4,10 +4,7 @@ use k8s_openapi::api::core::v1::{
     ContainerPort, EnvVar, NodeSelectorTerm, PersistentVolumeClaimSpec, PodSpec, PodTemplateSpec, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use naru_model::{
-    sleep,
-    validation::{FieldErrors, Path, network::ip_warning},
-};
+use naru_model::validation::{FieldErrors, Path, network::ip_warning};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
@@ -71,9 +68,6 @@ fn texts(meta: &ObjectMeta, spec: &PodSpec, path: &Path, is_template: bool) -> V
         if meta.annotations.as_ref().is_some_and(|map| map.contains_key(*key)) {
             texts.push(format!("{}: {message}", annotations.key(key).as_str()));
         }
-    }
-    if is_template && meta.annotations.as_ref().is_some_and(|map| map.contains_key(sleep::IDLE_TIMEOUT)) {
-        texts.push(sleep::misplaced(annotations.as_str()));
     }
     for (index, volume) in spec.volumes.or_empty().iter().enumerate() {
         volume_plugin(volume, &spec_path.child("volumes").index(index), &mut texts);

@@ -1,4 +1,3 @@
-use k8s_openapi::{api::core::v1::PodSpec, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use naru_model::validation::Path;
 
 use super::pod;
@@ -64,20 +63,6 @@ fn deprecated_and_ineffective_pod_fields_are_warned_of() {
     check(
         "  imagePullSecrets: [{name: s}, {name: s}]\n  containers: [{name: a, image: i}]",
         &["spec.imagePullSecrets[1].name: duplicate name \"s\""],
-    );
-}
-
-#[test]
-fn the_time_after_which_a_workload_sleeps_has_no_effect_on_its_pods() {
-    let annotations = [(naru_model::sleep::IDLE_TIMEOUT.to_owned(), "30s".to_owned())].into();
-    let meta = ObjectMeta { annotations: Some(annotations), ..ObjectMeta::default() };
-    let template = Path::new("spec").child("template");
-    assert_eq!(
-        warnings(&meta, &PodSpec::default(), &template),
-        [
-            "spec.template.metadata.annotations[autoscaling.naru.dev/idle-timeout]: has no effect here; annotate the workload \
-             itself, such as the Deployment"
-        ]
     );
 }
 

@@ -1,4 +1,6 @@
 //! The options that a pod sets for a WebAssembly container.
+//!
+//! The API server and the nodes parse them with the same code, so a value that is stored also starts.
 
 use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
 
@@ -6,12 +8,11 @@ use naru_model::{duration::parse_go, quantity::Quantity};
 use naru_wasm_settings::{AllowedHosts, RequestLimits};
 use serde::{Deserialize, Serialize};
 
-/// A container annotation: its [`WasmOptions`] in JSON, unless they are the default ones. CRI has no field for them.
-pub const WASM_OPTIONS: &str = "naru.dev/wasm-options";
 /// The prefix of the annotations that users write.
-const PREFIX: &str = "wasm.naru.dev/";
+pub const PREFIX: &str = "wasm.naru.dev/";
 /// With a shorter idle timeout, a pod could keep its node busy with loading and unloading.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_STORE_NAME_BYTES: usize = 128;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -70,6 +71,14 @@ impl WasmOptions {
         suffixed.find(|(_, container)| !is_container(container)).map_or(Ok(()), |(option, container)| {
             Err(format!("annotation {PREFIX}{option}.{container}: the pod has no container \"{container}\""))
         })
+    }
+
+    /// Checks the value of the annotation `wasm.naru.dev/OPTION`.
+    ///
+    /// # Errors
+    /// A user-facing message, without the annotation's name.
+    pub fn check(option: &str, text: &str) -> Result<(), String> {
+        Self::default().set(option, text.trim())
     }
 
     fn set(&mut self, option: &str, text: &str) -> Result<(), String> {
@@ -137,9 +146,19 @@ fn duration(text: &str) -> Result<Duration, String> {
     duration.ok_or_else(|| format!("\"{text}\" is not a duration above zero, such as 500ms or 30s"))
 }
 
-fn store_name(name: &str) -> Result<String, String> {
-    naru_keyvalue_client::check_store_name(name).map_err(|error| error.to_string())?;
-    Ok(name.to_owned())
+/// Checks the name of a key-value store.
+///
+/// # Errors
+/// A user-facing message.
+pub fn store_name(name: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if (1..=MAX_STORE_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(name.to_owned());
+    }
+    let shown: String = name.chars().take(MAX_STORE_NAME_BYTES).collect();
+    Err(format!(
+        "invalid store name {shown:?}: use 1 to {MAX_STORE_NAME_BYTES} letters, digits, '.', '_' and '-'"
+    ))
 }
 
 #[cfg(test)]
@@ -147,6 +166,16 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
+
+    /// The store's client has the rule, too, but would bring tokio along.
+    #[test]
+    fn store_names_are_those_that_the_store_accepts() {
+        let letters = (0..=u8::MAX).map(|byte| char::from(byte).to_string());
+        for name in letters.chain([0, 128, 129].map(|length| "a".repeat(length))) {
+            let is_accepted = naru_keyvalue_client::check_store_name(&name).is_ok();
+            assert_eq!(store_name(&name).is_ok(), is_accepted, "{name:?}");
+        }
+    }
 
     #[test]
     fn a_suffix_must_name_a_container() {

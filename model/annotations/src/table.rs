@@ -1,0 +1,177 @@
+//! The table. Descriptions are Markdown, and their links are relative to `docs/reference`.
+
+use crate::value::{self, ValueType, ValueType::WasmOption};
+
+/// A name under `naru.dev`, in one of the places where it has a meaning.
+#[derive(Debug)]
+pub struct Setting {
+    pub name: &'static str,
+    pub field: Field,
+    /// The kinds of objects that it belongs on. `Pod` includes pod templates.
+    pub kinds: &'static [&'static str],
+    /// `None` if Naru alone sets it. Such values are not checked, so that nodes and servers of different builds work together.
+    pub value: Option<ValueType>,
+    pub description: &'static str,
+}
+
+/// The part of an object in which a name occurs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Field {
+    Annotation,
+    Label,
+    /// A key of a ResourceQuota's `spec.hard`.
+    QuotaResource,
+    /// A place that the API server does not check, such as `finalizer`.
+    Other(&'static str),
+}
+
+impl Field {
+    pub(crate) fn noun(self) -> &'static str {
+        match self {
+            Self::Annotation => "annotation",
+            Self::Label => "label",
+            Self::QuotaResource => "quota resource",
+            Self::Other(noun) => noun,
+        }
+    }
+}
+
+impl Setting {
+    /// Where it belongs, such as `annotation of Gateway or IngressClass`.
+    pub fn place(&self) -> String {
+        format!("{} of {}", self.field.noun(), self.kinds.join(" or "))
+    }
+}
+
+type Text = &'static str;
+type Kinds = &'static [&'static str];
+
+const fn annotation(name: Text, kinds: Kinds, value: ValueType, description: Text) -> Setting {
+    Setting { name, field: Field::Annotation, kinds, value: Some(value), description }
+}
+
+const fn label(name: Text, kinds: Kinds, value: ValueType, description: Text) -> Setting {
+    Setting { name, field: Field::Label, kinds, value: Some(value), description }
+}
+
+/// A name that Naru alone sets or defines.
+const fn own(name: Text, field: Field, kinds: Kinds, description: Text) -> Setting {
+    Setting { name, field, kinds, value: None, description }
+}
+
+/// Stands for each kind with a `scale` subresource, other than Application.
+pub(crate) const WORKLOAD: &str = "a workload with replicas";
+const POD: Kinds = &["Pod"];
+const NAMESPACE: Kinds = &["Namespace"];
+const DEPLOYMENT: Kinds = &["Deployment"];
+const APPLICATION: Kinds = &["Application"];
+const CLASS: Kinds = &["IngressClass"];
+const GATEWAYS: Kinds = &["Gateway", "IngressClass"];
+const ROUTES: Kinds = &["Ingress", "HTTPRoute", "GRPCRoute"];
+const DRIVER: Kinds = &["CSIDriver"];
+const GRANTS: Kinds = &["ServiceAccount", "Secret", "RoleBinding", "ClusterRoleBinding"];
+const CRI: Field = Field::Other("CRI annotation");
+
+const COUNT: ValueType = WasmOption("a number above zero");
+const DURATION: ValueType = WasmOption("a duration, such as 500ms or 30s");
+
+/// All names, in the order of the reference page.
+#[rustfmt::skip]
+pub const SETTINGS: &[Setting] = &[
+    annotation("wasm.naru.dev/max-requests-per-instance", POD, WasmOption("a number"),
+        "The requests that an instance of a `wasi:http` container serves. The default is 128 for WASI 0.3, and otherwise 1."),
+    annotation("wasm.naru.dev/max-concurrent-requests", POD, COUNT,
+        "The requests that a container serves at once. [Further ones wait](../concepts.md#a-request-fails-alone)."),
+    annotation("wasm.naru.dev/max-concurrent-requests-per-instance", POD, COUNT,
+        "The requests that a WASI 0.3 instance takes at once before another is made; `\"1\"` never shares one. By default, \
+         [requests share one only if they would otherwise wait](../concepts.md#a-service-has-an-instance-per-request)."),
+    annotation("wasm.naru.dev/request-memory-limit", POD, WasmOption("a size, such as 64Mi"), "The memory of one request."),
+    annotation("wasm.naru.dev/request-cpu-limit", POD, DURATION, "The CPU time of one request."),
+    annotation("wasm.naru.dev/request-timeout", POD, DURATION, "The time until a response begins, without the wait in the queue."),
+    annotation("wasm.naru.dev/idle-timeout", POD, WasmOption("a duration of at least 1s"),
+        "The node unloads a service after this time without requests. [The pod stays ready](../scaling.md#idle-in-place)."),
+    annotation("wasm.naru.dev/allowed-outbound-hosts", POD, WasmOption("SCHEME://HOST:PORT, several with commas"),
+        "[The hosts](../wasm-applications.md#outbound-connections) that guests may connect to."),
+    annotation("wasm.naru.dev/key-value-store", POD, WasmOption("the name of a store"),
+        "[The cluster's store](../wasm-storage.md) that guests open as `default`."),
+    annotation("wasm.naru.dev/key-value-stores", POD, WasmOption("names of stores, with commas"),
+        "[Further stores](../wasm-storage.md) that guests may open."),
+
+    annotation("autoscaling.naru.dev/idle-timeout", &[WORKLOAD], value::IDLE_TIME,
+        "The workload has no pods after this time without requests, until a client connects to one of its Services: see \
+         [Scaling](../scaling.md#sleep-while-idle)."),
+    label("scheduling.naru.dev/spread", &["Deployment", "PodDisruptionBudget"], value::BOOLEAN,
+        "The Deployment's replicas are kept [on several nodes](../scaling.md#replicas-on-several-nodes). Naru labels the budget that it adds."),
+    annotation("scheduling.naru.dev/default-replicas", DEPLOYMENT, ValueType::OneOf(&["1", "2"]),
+        "With that label, `\"1\"` means one replica while there is one node, and two afterwards."),
+
+    label("naru.dev/isolation", NAMESPACE, ValueType::OneOf(&["process"]),
+        "The namespace's new WebAssembly pods get [a worker process of their own](../tenants.md#worker-processes)."),
+    label("naru.dev/tenant", NAMESPACE, value::BOOLEAN,
+        "The namespace can use no [host name](../tenants.md#host-names) outside its own domains."),
+    annotation("gateway.naru.dev/domains", NAMESPACE, value::DOMAINS,
+        "Further domains that belong to the namespace, each with the names below it."),
+    annotation("naru.dev/image-bytes", NAMESPACE, value::SIZE,
+        "The total size of [the namespace's images](../images.md#limits). The default is 2Gi."),
+    Setting { name: "naru.dev/key-value-bytes", field: Field::QuotaResource, kinds: &["ResourceQuota"], value: Some(value::SIZE),
+        description: "The total size of the namespace's [key-value stores](../key-value-store.md). The default is 64Mi." },
+
+    annotation("gateway.naru.dev/tls", ROUTES, value::CERTIFICATE,
+        "HTTPS for the object's hosts, with certificates that the cluster orders, or with that of a Secret."),
+    annotation("gateway.naru.dev/share-hosts-with", ROUTES, value::NAMESPACES,
+        "The namespaces that may use [the hosts that the object claims](../tenants.md#host-names)."),
+    annotation("gateway.naru.dev/access-log", GATEWAYS, value::BOOLEAN,
+        "A line of JSON for each request, in `nodes/NAME/runtime/gateway/access.log`."),
+    annotation("gateway.naru.dev/proxy-protocol", GATEWAYS, value::BOOLEAN,
+        "Connections come through a load balancer that speaks the PROXY protocol, version 1 or 2."),
+    annotation("gateway.naru.dev/exclusive-hosts", CLASS, value::BOOLEAN,
+        "All Ingresses, and all routes on the default Gateway, claim their hosts. `--exclusive-hosts` sets it."),
+    annotation("gateway.naru.dev/domain", CLASS, value::DOMAIN, "The domain under which applications get their names. `--domain` sets it."),
+    annotation("gateway.naru.dev/acme-email", CLASS, value::EMAIL,
+        "The contact of the ACME account, which turns automatic HTTPS on. `--acme-email` sets it."),
+    annotation("gateway.naru.dev/acme-directory", CLASS, value::HTTPS_URL,
+        "The directory of a CA other than Let's Encrypt. `--acme-directory` sets it."),
+    annotation("naru.dev/no-entrance-ports", &["Service"], ValueType::OneOf(&["true"]),
+        "The load balancer gets no [port of the Ingresses or of the default Gateway](../tenants.md#ports-of-the-host). The API \
+         server sets it when a tenant writes the Service, and only administrators can remove it."),
+
+    annotation("naru.dev/csi-sidecars", DRIVER, value::CSI_SIDECARS, "The [sidecars of the driver](../storage.md) that Naru replaces."),
+    annotation("naru.dev/csi-trusted-nodes", DRIVER, value::NODES, "The nodes whose controller service may receive the driver's secrets."),
+    annotation("naru.dev/csi-timeout", DRIVER, value::CSI_TIMEOUT, "The timeout for each call of the driver. The default is 2m."),
+
+    own("deploy.naru.dev/author", Field::Annotation, APPLICATION, "The user who last changed the version. The API server overwrites any other value."),
+    own("deploy.naru.dev/file-keys", Field::Annotation, APPLICATION, "The settings that came from `naru.toml`."),
+    own("deploy.naru.dev/track", Field::Label, POD, "Whether an application's pod is `stable` or a `canary`."),
+    own("deploy.naru.dev/program", Field::Annotation, POD, "The kind of an application's program."),
+    own("deploy.naru.dev/scale-to-zero", Field::Annotation, DEPLOYMENT, "Marks that the user of `naru deploy` has chosen scaling to zero."),
+    own("deploy.naru.dev/suspended-idle-timeout", Field::Annotation, DEPLOYMENT, "The idle timeout, while a rollout keeps the Deployment awake."),
+    own("naru.dev/storage-paths", Field::Annotation, &["PersistentVolumeClaim"], "The directories that an application's claim keeps."),
+    own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),
+    own("access.naru.dev/who", Field::Annotation, GRANTS, "The person or pipeline for whom `naru access grant` made the object."),
+    own("naru.dev/isolation", Field::Annotation, POD, "A copy of the namespace's label."),
+    own("naru.dev/link-local", Field::Annotation, POD, "`deny` in `restricted` namespaces: Linux containers cannot reach link-local addresses."),
+    own("autoscaling.naru.dev/wakes-up", Field::Label, &["EndpointSlice"], "Connections wait for the workload to wake up."),
+    own("autoscaling.naru.dev/counts-requests", Field::Label, &["EndpointSlice"], "Nodes count the Service's requests for an autoscaler."),
+    own("gateway.naru.dev/owned-hosts", Field::Annotation, NAMESPACE, "The host names that the namespace owns."),
+    own("gateway.naru.dev/acme-thumbprint", Field::Annotation, CLASS, "The thumbprint of the ACME account's key."),
+    own("gateway.naru.dev/revision", Field::Annotation, &["CustomResourceDefinition"], "The revision of the Gateway API's definitions that Naru has installed."),
+    own("naru.dev/node-key", Field::Annotation, &["Node"], "The digest of the key with which a token gets the node's certificate again."),
+    own("naru.dev/node", Field::Label, &["PersistentVolume"], "The node that has the volume's directory."),
+    own("naru.dev/offered", Field::Annotation, &["Lease"], "The holder offers a floating address to other nodes."),
+    own("naru.dev/csi-controllers", Field::Annotation, &["CSINode"], "The drivers whose controller service is available on the node."),
+    own("naru.dev/csi-volume-handle", Field::Annotation, &["VolumeAttachment"], "The driver's id of the volume, for detaching it."),
+    own("naru.dev/csi-provisioning", Field::Other("finalizer"), &["PersistentVolumeClaim"], "A driver may be creating the claim's volume."),
+    own("naru.dev/OnAllNodes", Field::Other("condition"), &["Service"], "All nodes serve the load balancer, also those that its status leaves out."),
+    own("naru.dev/directory", Field::Other("`provisioner`"), &["StorageClass"], "[Volumes that are directories of nodes](../storage.md)."),
+    own("naru.dev/load-balancer", Field::Other("`loadBalancerClass`"), &["Service"], "Naru's own load balancers."),
+    own("naru.dev/ingress", Field::Other("`controller`"), CLASS, "Naru serves the class."),
+    own("naru.dev/gateway", Field::Other("`controllerName`"), &["GatewayClass"], "Naru serves the class."),
+    own("naru.dev/scrub", Field::Other("image"), POD, "The built-in program that empties a recycled volume."),
+    own("naru.dev/images", CRI, &["a sandbox"], "The pod's images that might not be WebAssembly."),
+    own("naru.dev/workload", CRI, &["a sandbox"], "The pod's workload, for telemetry."),
+    own("naru.dev/uses-node-dns", CRI, &["a sandbox"], "The node's DNS server comes first."),
+    own("naru.dev/wasm-options", CRI, &["a container"], "The parsed options of a WebAssembly container."),
+    own("naru.dev/strict-groups", CRI, &["a container"], "The image's supplementary groups are ignored."),
+    own("naru.dev/image-sub-path", CRI, &["a mount"], "The `subPath` of an image volume."),
+    own("naru.dev/pod-resources", CRI, &["a resize"], "The limits of the whole pod."),
+];

@@ -6,8 +6,11 @@
 //! Not here: how a rollout proceeds (`control/controllers`), and how a project becomes a spec (`cli`).
 
 pub mod names; // Names, labels and annotations.
+mod schema; // OpenAPI schemas in Kubernetes' form.
 mod spec;
 mod status;
+mod validation;
 
 pub use spec::{Application, ApplicationSpec, Canary, Exposure, Limits, ProgramKind, Storage, Tls, Version};
 pub use status::{ApplicationStatus, VersionRecord, VersionState, conditions};
+pub use validation::validate;

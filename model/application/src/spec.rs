@@ -1,5 +1,7 @@
 //! The object and its spec. The docstrings of fields are the texts of `kubectl explain`.
 
+mod decode;
+
 use std::collections::BTreeMap;
 
 use k8s_openapi::{
@@ -9,16 +11,19 @@ use k8s_openapi::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ApplicationStatus;
+use crate::{ApplicationStatus, schema};
 
 /// A program with its versions, its URL and its data. The cluster rolls out each new version, and keeps the last good one
 /// serving if that fails.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "dev.naru.v1alpha1.Application", transform = schema::object)]
 pub struct Application {
     /// `naru.dev/v1alpha1`.
+    #[serde(deserialize_with = "decode::api_version")]
     pub api_version: String,
     /// `Application`.
+    #[serde(deserialize_with = "decode::kind")]
     pub kind: String,
     /// The standard metadata. The name is also that of the Deployment, the Service, the route and the key-value store.
     pub metadata: ObjectMeta,
@@ -30,8 +35,9 @@ pub struct Application {
 }
 
 /// The desired version, and the settings that all versions share.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "dev.naru.v1alpha1.ApplicationSpec", transform = schema::object)]
 pub struct ApplicationSpec {
     #[serde(flatten)]
     pub version: Version,
@@ -70,6 +76,7 @@ pub struct ApplicationSpec {
 /// All that a rollback restores.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "dev.naru.v1alpha1.Version", transform = schema::object)]
 pub struct Version {
     /// The image of the program: WebAssembly or Linux. Required.
     pub image: String,
@@ -100,6 +107,7 @@ pub struct Version {
     pub key_value_stores: BTreeMap<String, String>,
     /// A strategic merge patch of the pod template, for all else. The program's container is called `main`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true, "x-kubernetes-map-type" = "atomic"))]
     pub pod_template_patch: Option<RawExtension>,
     /// The commit of the source code, for the history.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,6 +120,7 @@ pub struct Version {
 
 /// The properties of a program that decide about its default scaling.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "dev.naru.v1alpha1.ProgramKind", transform = schema::enumeration)]
 pub enum ProgramKind {
     /// A `wasi:http` service of which several replicas may run.
     Stateless,
@@ -126,6 +135,7 @@ pub enum ProgramKind {
 
 /// The ways in which an application can be reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "dev.naru.v1alpha1.Exposure", transform = schema::enumeration)]
 pub enum Exposure {
     /// HTTP at its hosts, and as `http://NAME` in the cluster.
     #[default]
@@ -142,6 +152,7 @@ pub enum Exposure {
 /// The limits of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "dev.naru.v1alpha1.Limits", transform = schema::object)]
 pub struct Limits {
     /// Memory, such as `128Mi`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -157,6 +168,7 @@ pub struct Limits {
 /// The share of a version that runs beside the stable one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "dev.naru.v1alpha1.Canary", transform = schema::object)]
 pub struct Canary {
     /// The canary's share of the requests to the application's hosts, from 0 to 100.
     pub percent: i32,
@@ -165,6 +177,7 @@ pub struct Canary {
 /// A certificate for the application's hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "dev.naru.v1alpha1.Tls", transform = schema::object)]
 pub struct Tls {
     /// The name of a Secret of the type `kubernetes.io/tls`.
     pub secret_name: String,
@@ -173,6 +186,7 @@ pub struct Tls {
 /// The data in an application's claim.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "dev.naru.v1alpha1.Storage", transform = schema::object)]
 pub struct Storage {
     /// The size of a new claim. The default is `1Gi`.
     #[serde(skip_serializing_if = "Option::is_none")]

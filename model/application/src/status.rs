@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Version;
+use crate::{Version, schema};
 
 /// The types of an application's conditions, and their reasons. Each message is one sentence for the user.
 pub mod conditions {
@@ -32,6 +32,7 @@ pub mod conditions {
 /// The observed state of an application.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "dev.naru.v1alpha1.ApplicationStatus", transform = schema::object)]
 pub struct ApplicationStatus {
     /// The generation of the spec that this status is about.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -41,6 +42,7 @@ pub struct ApplicationStatus {
     pub observed_secrets: Option<String>,
     /// `Ready`, and with HTTPS `CertificateReady`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
     /// The URL of the first host. For an application that is not public, its address in the cluster, if it has a port.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,6 +74,7 @@ pub struct ApplicationStatus {
 /// A version in an application's history.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "dev.naru.v1alpha1.VersionRecord", transform = schema::object)]
 pub struct VersionRecord {
     /// Counts from 1. A number is never used for another version.
     pub number: i64,
@@ -95,6 +98,7 @@ pub struct VersionRecord {
 
 /// The outcome of a version's rollout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "dev.naru.v1alpha1.VersionState", transform = schema::enumeration)]
 pub enum VersionState {
     /// It has not been ready yet.
     #[default]

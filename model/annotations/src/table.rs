@@ -154,6 +154,7 @@ pub const SETTINGS: &[Setting] = &[
     own("autoscaling.naru.dev/counts-requests", Field::Label, &["EndpointSlice"], "Nodes count the Service's requests for an autoscaler."),
     own("gateway.naru.dev/owned-hosts", Field::Annotation, NAMESPACE, "The host names that the namespace owns."),
     own("gateway.naru.dev/acme-thumbprint", Field::Annotation, CLASS, "The thumbprint of the ACME account's key."),
+    own("gateway.naru.dev/acme-certificate", Field::Label, &["Secret"], "The Secret has a certificate that the cluster has ordered. Nodes may read it."),
     own("gateway.naru.dev/revision", Field::Annotation, &["CustomResourceDefinition"], "The revision of the Gateway API's definitions that Naru has installed."),
     own("naru.dev/node-key", Field::Annotation, &["Node"], "The digest of the key with which a token gets the node's certificate again."),
     own("naru.dev/node", Field::Label, &["PersistentVolume"], "The node that has the volume's directory."),

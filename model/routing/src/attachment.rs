@@ -6,7 +6,9 @@ use super::{
     Cluster, GATEWAY_CONTROLLER, Objects, Routing,
     backends::{Backends, TlsTarget, UsedTargets, targets},
     budget::{self, Budgets},
-    default_gateway, expressions, filters,
+    default_gateway,
+    entrance::CertificateSource,
+    expressions, filters,
     grants::Grants,
     host_owners::HostOwners,
     hostnames::common,
@@ -16,6 +18,7 @@ use super::{
         StreamRule, TlsRouteSpec,
     },
     references::parent,
+    route_check,
     status::{Condition, Problem, unless},
     table::{Attachment, Match, Part, Route, Rule, part_name},
 };
@@ -140,6 +143,8 @@ fn attach_one(
     let selected = parents.iter().filter_map(|(_, found)| found.as_ref().ok()).flatten();
     let hosts: usize = selected.map(|(_, hostnames)| hostnames.len()).sum();
     let refusal = if parents.is_empty() { None } else { admit(&route, hosts, &mut routing.budgets) };
+    let certificate = CertificateSource::new(&route.metadata.annotations);
+    let unresolved = route.unresolved.clone().or_else(|| certificate?.problem(&key.namespace, cluster));
     for (reference, found) in parents {
         let found = refusal.clone().map_or(found, Err);
         let accepted = match &found {
@@ -151,7 +156,7 @@ fn attach_one(
             controller_name: GATEWAY_CONTROLLER.to_owned(),
             conditions: vec![
                 accepted,
-                unless("ResolvedRefs", route.unresolved.as_ref(), route.metadata.generation),
+                unless("ResolvedRefs", unresolved.as_ref(), route.metadata.generation),
             ],
         });
         for (index, hostnames) in found.unwrap_or_default() {
@@ -170,6 +175,8 @@ fn attach_one(
             attachments,
             is_wildcard_narrow: false,
             rules: route.rules,
+            certificates: Vec::new(),
+            version: route_check::version(route.metadata),
         };
         routing.table.parts.insert(part_name(route.kind, &key), Part::Route(part));
     }

@@ -14,6 +14,8 @@ pub const NAME: &str = "default";
 pub const SERVICE: &str = "default-naru";
 /// The name of its HTTP listener.
 pub const LISTENER: &str = "http";
+/// The name of that listener's entry in the table.
+pub const LISTENER_PART: &str = "Gateway/kube-system/default/http";
 /// The port of that listener, where it is free. Development servers rarely take it, and it needs no root.
 pub const PREFERRED_PORT: u16 = 8800;
 
@@ -32,22 +34,28 @@ pub fn is_wanted(objects: &Objects) -> bool {
 
 /// The hostnames of the routes that name the Gateway, each after its route's namespace.
 pub(super) fn hostnames(objects: &Objects) -> impl Iterator<Item = (&str, &str)> {
-    routes(objects).flat_map(|(route, hostnames)| {
+    routes(objects).flat_map(|(_, route, hostnames)| {
         hostnames.iter().map(move |host| (route.namespace.as_str(), host.as_str()))
     })
 }
 
-/// The HTTPRoutes and GRPCRoutes that name the Gateway, with their hostnames.
-fn routes(objects: &Objects) -> impl Iterator<Item = (&Meta, &[String])> {
-    let http = objects.http_routes.iter().map(|of| (&of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
-    let grpc = objects.grpc_routes.iter().map(|of| (&of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
-    http.chain(grpc).filter_map(|(route, parents, hostnames)| {
-        is_parent(parents, &route.namespace).then_some((route, hostnames.as_slice()))
+/// The HTTPRoutes and GRPCRoutes that name the Gateway, with their kinds and hostnames.
+pub(super) fn routes(objects: &Objects) -> impl Iterator<Item = (&'static str, &Meta, &[String])> {
+    let http = objects
+        .http_routes
+        .iter()
+        .map(|of| ("HTTPRoute", &of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
+    let grpc = objects
+        .grpc_routes
+        .iter()
+        .map(|of| ("GRPCRoute", &of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
+    http.chain(grpc).filter_map(|(kind, route, parents, hostnames)| {
+        is_parent(parents, &route.namespace).then_some((kind, route, hostnames.as_slice()))
     })
 }
 
 /// Whether the Gateway is among the parents of a route of `namespace`.
-pub(super) fn is_parent(parents: &[ParentReference], namespace: &str) -> bool {
+pub fn is_parent(parents: &[ParentReference], namespace: &str) -> bool {
     parents.iter().any(|of| matches!(parent(of, namespace), Some(("Gateway", key)) if is_key(&key)))
 }
 

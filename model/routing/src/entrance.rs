@@ -2,11 +2,22 @@
 //!
 //! The settings are annotations of Naru's IngressClass, which control plane and nodes read, and tenants cannot write.
 
-use std::sync::Arc;
+mod https; // The hosts that request certificates.
+#[cfg(test)]
+mod tests;
+
+pub use https::{ACME_LABEL, ACME_NAMESPACE, acme_hosts, acme_secret, is_acme_secret};
+pub(crate) use https::{CertificateSource, add_certificates, own_secrets};
+
+use std::{net::IpAddr, sync::Arc};
 
 use k8s_openapi::api::networking::v1::IngressClass;
 
-use crate::is_own_class;
+use crate::{
+    EntranceRules, Gateway, Objects, Part, Table, default_gateway,
+    ingress::{HTTP, HTTPS},
+    is_own_class,
+};
 
 /// The IngressClass annotation with the domain under which applications get their names: `--domain`.
 pub const DOMAIN: &str = "gateway.naru.dev/domain";
@@ -55,6 +66,61 @@ impl Entrance {
         match namespace {
             "default" => format!("{name}.{domain}"),
             namespace => format!("{name}.{namespace}.{domain}"),
+        }
+    }
+
+    /// Whether the settings put the routes of the default Gateway on the ports 80 and 443.
+    fn is_public(&self) -> bool {
+        self.domain.is_some() || self.acme_email.is_some()
+    }
+}
+
+/// Whether the lower-case `host` is under `.localhost`. Gateways serve such names only to local clients.
+pub fn is_local(host: &str) -> bool {
+    host.ends_with(".localhost")
+}
+
+/// The URL of a host of the default Gateway's routes. `None` until that Gateway is ready enough to tell.
+///
+/// A cluster without root has loopback addresses, and cannot have the ports 80 and 443. Its URLs have the Gateway's own port,
+/// which redirects to HTTPS on a node port.
+pub fn url(
+    entrance: &Entrance,
+    default_gateway: Option<&Gateway>,
+    host: &str,
+    has_certificate: bool,
+) -> Option<String> {
+    let gateway = default_gateway?;
+    if has_certificate || entrance.is_public() && !is_local(host) {
+        let address = gateway.status.addresses.as_ref()?.first()?;
+        if !address.value.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
+            return Some(format!("{}://{host}", if has_certificate { "https" } else { "http" }));
+        }
+    }
+    Some(match default_gateway::port(gateway)? {
+        80 => format!("http://{host}"),
+        port => format!("http://{host}:{port}"),
+    })
+}
+
+/// Whether the routes of the default Gateway are also served on the ports of the Ingresses.
+pub(crate) fn is_shared(entrance: &Entrance, objects: &Objects) -> bool {
+    let has_own_certificate = || {
+        default_gateway::routes(objects).any(|(_, route, _)| {
+            matches!(CertificateSource::new(&route.annotations), Some(CertificateSource::Secret(_)))
+        })
+    };
+    objects.gateways.iter().any(|gateway| default_gateway::is_key(&gateway.key()))
+        && (entrance.is_public() || has_own_certificate())
+}
+
+/// Marks the listeners that form the entrance.
+pub(crate) fn mark_listeners(entrance: &Entrance, is_shared: bool, table: &mut Table) {
+    let acme_thumbprint = entrance.acme_thumbprint.clone();
+    let rules = EntranceRules { has_default_routes: is_shared, acme_thumbprint };
+    for name in [HTTP, HTTPS].into_iter().chain(is_shared.then_some(default_gateway::LISTENER_PART)) {
+        if let Some(Part::Listener(listener)) = table.parts.get_mut(name) {
+            listener.entrance = Some(rules.clone());
         }
     }
 }

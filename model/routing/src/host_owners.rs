@@ -1,10 +1,11 @@
 //! Decides which namespace a host name belongs to, for Ingresses and the default Gateway.
 //!
 //! In this order:
-//! 1. A name under `.localhost` belongs to the namespace that it spells.
+//! 1. A name under `.localhost` or the cluster's domain belongs to the namespace that it spells, and one in a granted domain to that
+//!    domain's (`domains`). A tenant can use no other name.
 //! 2. A name belongs to the namespace whose record lists it (`records`). Tenants cannot write these.
-//! 3. An Ingress claims the hosts for which it names a certificate, even while the Secret is missing, and an application's route
-//!    claims its hostnames (`claimants`). The oldest claim wins, and is then recorded. A wildcard covers one label, as in
+//! 3. An Ingress claims the hosts for which it names a certificate, even while the Secret is missing, and a route of an application or
+//!    with HTTPS claims its hostnames (`claimants`). The oldest claim wins, and is then recorded. A wildcard covers one label, as in
 //!    certificates, and takes no name from its owner.
 //!
 //! The third step protects a name on a node that has the object but not yet the record, and it gives a cluster without records
@@ -14,12 +15,14 @@
 
 mod changes; // The writes that the API server refuses.
 mod claimants; // The names that each object claims.
+mod domains; // The names that need no claim.
 mod records; // The stored owners.
 #[cfg(test)]
 mod tests;
 
 pub use changes::{ClaimChange, HostError};
 pub use claimants::{ClaimSource, claiming_http_routes};
+pub use domains::Domains;
 pub use records::{OWNED_HOSTS, RecordChanges, record_changes};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +53,7 @@ const SHARE_OVERHEAD: usize = 8;
 /// The owners of all host names.
 #[derive(Default)]
 pub(super) struct HostOwners<'a> {
+    domains: Domains,
     /// The claims that have won, by host name.
     claims: BTreeMap<&'a str, Claim<'a>>,
     share_lists: Vec<BTreeSet<&'a str>>,
@@ -71,22 +75,20 @@ struct Claim<'a> {
     share_lists: BTreeSet<usize>,
 }
 
-/// The namespace that a name spells: `default` for `NAME.localhost`, and `shop` for every name below `shop.localhost`.
-pub(super) fn spelled_owner(host: &str) -> Option<&str> {
-    let labels = host.strip_suffix(".localhost")?;
-    Some(labels.rsplit_once('.').map_or("default", |(_, namespace)| namespace))
-}
-
 impl<'a> HostOwners<'a> {
     pub fn new(objects: &'a Objects) -> Self {
-        Self::recorded(objects).with_claims(&Claimant::all(objects), true)
+        let domains = Domains::new(objects);
+        let claimants = Claimant::all(objects, &domains);
+        Self::recorded(objects, domains).with_claims(&claimants, true)
     }
 
     /// The owners according to the records alone.
-    fn recorded(objects: &'a Objects) -> Self {
-        let mut owners = Self::default();
+    fn recorded(objects: &'a Objects, domains: Domains) -> Self {
+        let mut owners = Self { domains, ..Self::default() };
         for (namespace, entry) in records::entries(objects) {
-            let is_free = spelled_owner(entry.host).is_none() && !owners.claims.contains_key(entry.host);
+            let is_free = owners.domains.allow_claim(entry.host, namespace)
+                && !owners.domains.is_given(entry.host, namespace)
+                && !owners.claims.contains_key(entry.host);
             if is_free && owners.charge(namespace, entry.host.len() + NAME_OVERHEAD) {
                 owners
                     .claims
@@ -97,8 +99,8 @@ impl<'a> HostOwners<'a> {
     }
 
     /// The owners as a node computes them that lacks the records, once all sharing has ended.
-    fn by_age(claimants: &[Claimant<'a>]) -> Self {
-        Self::default().with_claims(claimants, false)
+    fn by_age(claimants: &[Claimant<'a>], domains: Domains) -> Self {
+        Self { domains, ..Self::default() }.with_claims(claimants, false)
     }
 
     fn with_claims(mut self, claimants: &[Claimant<'a>], has_sharing: bool) -> Self {
@@ -123,7 +125,7 @@ impl<'a> HostOwners<'a> {
     fn add_claim(&mut self, host: &'a str, namespace: &'a str) -> bool {
         let known = self.claims.get(host).map(|claim| (claim.namespace, claim.is_in_use));
         if known.is_some_and(|(owner, is_in_use)| owner != namespace || is_in_use)
-            || spelled_owner(host).is_some_and(|owner| owner != namespace)
+            || !self.domains.allow_claim(host, namespace)
             || !self.admit(host, namespace)
         {
             return true;
@@ -188,11 +190,12 @@ impl<'a> HostOwners<'a> {
     }
 
     fn wildcard_claim(&self, host: &str) -> Option<&Claim<'a>> {
-        self.claims.get(wildcard_of(host)?.as_str())
+        let claim = self.claims.get(wildcard_of(host)?.as_str())?;
+        self.domains.owner(host).is_none_or(|owner| owner == claim.namespace).then_some(claim)
     }
 
-    fn owner<'b>(&'b self, host: &'b str) -> Option<&'b str> {
-        spelled_owner(host).or_else(|| Some(self.claim(host)?.namespace))
+    pub fn owner<'b>(&'b self, host: &'b str) -> Option<&'b str> {
+        self.domains.owner(host).or_else(|| Some(self.claim(host)?.namespace))
     }
 
     fn is_shared(&self, claim: &Claim<'_>, namespace: &str) -> bool {
@@ -201,15 +204,15 @@ impl<'a> HostOwners<'a> {
 
     /// Whether rules of `namespace` for `host` have an effect.
     pub fn admit(&self, host: &str, namespace: &str) -> bool {
+        let is_shared =
+            |claim: &Claim<'_>| self.is_shared(claim, namespace) || self.is_shared(claim, EVERYBODY);
         !self.is_foreign(host, namespace)
-            || self
-                .claim(host)
-                .is_some_and(|claim| self.is_shared(claim, namespace) || self.is_shared(claim, EVERYBODY))
+            || !self.domains.is_forbidden(host, namespace) && self.claim(host).is_some_and(is_shared)
     }
 
-    /// Whether `host` belongs to another namespace, which may share it.
+    /// Whether `host` belongs to another namespace, which may share it, or is outside the domains of a tenant.
     pub fn is_foreign(&self, host: &str, namespace: &str) -> bool {
-        self.owner(host).is_some_and(|owner| owner != namespace)
+        self.domains.is_forbidden(host, namespace) || self.owner(host).is_some_and(|owner| owner != namespace)
     }
 
     /// Why the rules of `namespace` for `host` have no effect, if so.
@@ -217,8 +220,13 @@ impl<'a> HostOwners<'a> {
         if self.admit(host, namespace) {
             return None;
         }
-        let reason = match spelled_owner(host) {
-            Some(owner) => format!("the namespace {owner}; use a name such as NAME.{namespace}.localhost"),
+        let example = self.domains.example(host, namespace);
+        let reason = match self.domains.owner(host) {
+            Some(owner) => format!("the namespace {owner}; use a name such as {example}"),
+            None if self.domains.is_forbidden(host, namespace) => {
+                let error = HostError::Forbidden { host: host.to_owned(), example };
+                return Some(Problem::new("HostnameConflict", format!("some rules have no effect: {error}")));
+            }
             None => format!("another namespace, which can share it with the annotation {SHARED_WITH}"),
         };
         let message = format!("the rules for {host} have no effect: it belongs to {reason}");
@@ -239,11 +247,20 @@ impl<'a> HostOwners<'a> {
             hostname: (*hostname).to_owned(),
             namespaces: (!self.is_shared(claim, EVERYBODY)).then(|| vec![claim.namespace.to_owned()]),
             share_lists: claim.share_lists.iter().copied().collect(),
+            sharing_owner: self.is_shared(claim, EVERYBODY).then(|| claim.namespace.to_owned()),
         };
-        listener.host_owners = self.claims.iter().map(owner).collect();
+        // A granted domain needs an entry, because another namespace's wildcard may cover it.
+        let granted = self.domains.granted().filter(|(domain, _)| self.claim(domain).is_none());
+        let granted = granted.map(|(domain, namespace)| HostOwner {
+            hostname: domain.clone(),
+            namespaces: Some(vec![namespace.clone()]),
+            ..HostOwner::default()
+        });
+        listener.host_owners = self.claims.iter().map(owner).chain(granted).collect();
         let list = |names: &BTreeSet<&str>| names.iter().map(|name| (*name).to_owned()).collect();
         let share_lists = self.share_lists.iter().map(list).collect();
-        listener.host_rules = HostRules { has_spelled_owners: true, share_lists };
+        listener.host_rules =
+            HostRules { has_spelled_owners: true, share_lists, domains: self.domains.clone() };
     }
 }
 

@@ -12,6 +12,7 @@ use super::{
     Cluster, GatewayPort, GatewayService, Objects, Routing,
     backends::check_type,
     budget::{self, BYTES_PER_MATCH, Budgets},
+    entrance::CertificateSource,
     expressions,
     host_owners::HostOwners,
     listeners::{gateway_service, node_port},
@@ -77,17 +78,24 @@ pub fn unknown_annotations(ingress: &Ingress) -> Vec<&str> {
     names.filter(|name| name.strip_prefix(PREFIX).is_some_and(|name| !ANNOTATIONS.contains(&name))).collect()
 }
 
-/// Adds the Ingresses that Naru serves to the routing table.
+/// The name of the entry with an Ingress's rules for a host.
+pub(super) fn part_name(ingress: &ObjectKey, host: &str) -> String {
+    format!("Ingress/{ingress}/{host}")
+}
+
+/// Adds the Ingresses that Naru serves to the routing table. If their listeners are shared with the default Gateway, those exist
+/// without an Ingress, too.
 pub(super) fn route(
     objects: &Objects,
     cluster: &dyn Cluster,
     owners: &HostOwners<'_>,
+    is_shared: bool,
     routing: &mut Routing,
 ) {
     let services = &IndexedServices::new(cluster);
     let own: Vec<_> =
         oldest_first(objects).into_iter().map(|ingress| Annotated { ingress, cluster, services }).collect();
-    if own.is_empty() {
+    if own.is_empty() && !is_shared {
         return;
     }
     let (mut budgets, mut admitted) = (Budgets::default(), Vec::new());
@@ -123,6 +131,7 @@ pub(super) fn route(
                     has_default_certificate: protocol == Protocol::Https,
                     host_owners: Vec::new(),
                     host_rules: HostRules::default(),
+                    entrance: None,
                     client_validation: None,
                     backend_certificate: None,
                     options,
@@ -272,6 +281,10 @@ impl Annotated<'_> {
         let ports = backends.filter_map(|backend| self.port(backend.service.as_ref()?).err());
         certificates
             .map(|why| Problem::new("InvalidCertificateRef", why))
+            .chain(
+                CertificateSource::of_ingress(self.ingress)
+                    .and_then(|of| of.problem(self.namespace(), self.cluster)),
+            )
             .chain(ports)
             .chain(self.invalid_values())
             .take(MAX_PROBLEMS)
@@ -281,7 +294,8 @@ impl Annotated<'_> {
     /// Reports the rules and certificates that have no effect, because their hosts belong to another namespace.
     fn conflicts(&self, owners: &HostOwners<'_>) -> Vec<Problem> {
         let namespace = self.namespace();
-        let hosts: BTreeSet<_> = self.paths().map(|(host, _)| host).collect();
+        let default = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
+        let hosts: BTreeSet<_> = self.paths().map(|(host, _)| host).chain(default.map(|_| "")).collect();
         let rules = hosts.into_iter().filter_map(|host| owners.conflict(host, namespace));
         let certificates =
             self.certificates().into_iter().filter(|of| owners.is_foreign(&of.hostname, namespace));
@@ -349,14 +363,16 @@ impl Annotated<'_> {
             rule.filters.extend(self.rewrite());
             by_host.entry(host).or_default().push(rule);
         }
-        if let Some(backend) = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref()) {
+        if let Some(backend) = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref())
+            && owners.admit("", self.namespace())
+        {
             let rule = self.rule(PathMatch::Prefix(String::new()), vec![self.backend(backend)]);
             by_host.entry("").or_default().push(rule);
         }
         let has_tls = self.ingress.spec.as_ref().is_some_and(|spec| spec.tls.is_some());
         let redirects = self.is("force-ssl-redirect") || (has_tls && self.is("ssl-redirect"));
         for (host, rules) in by_host {
-            let part = format!("Ingress/{}/{host}", self.key());
+            let part = part_name(&self.key(), host);
             if redirects {
                 let redirects = rules.iter().map(redirect_to_https).collect();
                 let redirects = self.part(host, &[HTTP], redirects);
@@ -380,6 +396,7 @@ impl Annotated<'_> {
             attachments: listeners.iter().map(attachment).collect(),
             is_wildcard_narrow: true,
             rules,
+            ..Route::default()
         })
     }
 

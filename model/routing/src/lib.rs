@@ -23,6 +23,7 @@ mod ingress; // Ingresses, as routes.
 mod listeners; // The listeners of Gateways.
 mod objects; // The fields of the Gateway API that matter here.
 mod references; // References between objects.
+pub mod route_check;
 mod service_ports; // An index of the ports of Services.
 mod status; // Conditions.
 mod table; // The routing table for nodes.
@@ -33,8 +34,8 @@ pub use budget::Budgets;
 pub use certificate::{read_ca_certs, read_certificate};
 pub use expressions::Expression;
 pub use host_owners::{
-    ClaimChange, ClaimSource, EXCLUSIVE_HOSTS, HostError, OWNED_HOSTS, RecordChanges, claiming_http_routes,
-    record_changes,
+    ClaimChange, ClaimSource, Domains, EXCLUSIVE_HOSTS, HostError, OWNED_HOSTS, RecordChanges,
+    claiming_http_routes, record_changes,
 };
 pub use hostnames::{covers, is_wildcard};
 pub use ingress::{
@@ -155,7 +156,11 @@ pub fn route(objects: &Objects, cluster: &dyn Cluster) -> Routing {
     let owners = host_owners::HostOwners::new(objects);
     attachment::attach(objects, &grants, cluster, &owners, &mut listeners, &mut routing);
     listeners.report(&grants, cluster, &mut routing);
-    ingress::route(objects, cluster, &owners, &mut routing);
+    let settings = entrance::Entrance::of(&objects.ingress_classes);
+    let is_shared = entrance::is_shared(&settings, objects);
+    ingress::route(objects, cluster, &owners, is_shared, &mut routing);
+    entrance::mark_listeners(&settings, is_shared, &mut routing.table);
+    entrance::add_certificates(&settings, objects, &owners, &mut routing.table);
     let of_default = listeners.all.iter().filter(|listener| default_gateway::is_key(&listener.gateway));
     for name in of_default.map(|listener| listener.part.as_str()).chain([ingress::HTTP, ingress::HTTPS]) {
         if let Some(Part::Listener(listener)) = routing.table.parts.get_mut(name) {

@@ -263,6 +263,7 @@ impl CheckedListener<'_> {
         Part::Listener(Listener {
             host_owners: Vec::new(),
             host_rules: HostRules::default(),
+            entrance: None,
             port: self.spec.port,
             node_port,
             protocol: self.protocol.expect("a usable listener has a protocol"),

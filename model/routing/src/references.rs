@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    Cluster, Objects, gateway_tls,
+    Cluster, Objects, entrance, gateway_tls,
     grants::Grants,
     ingress, is_own,
     objects::{
@@ -69,7 +69,7 @@ pub fn ca_config_maps(objects: &Objects) -> BTreeSet<ObjectKey> {
     of_backends.chain(of_clients).collect()
 }
 
-/// Whether a Gateway, ListenerSet or Ingress that Naru serves has a permitted certificate reference to the Secret.
+/// Whether a Gateway, ListenerSet, Ingress or route that Naru serves has a permitted certificate reference to the Secret.
 pub fn is_certificate(objects: &Objects, secret: &ObjectKey) -> bool {
     let grants = Grants::new(objects);
     let is_meant = |from: Referrer<'_>, reference: &ObjectReference| {
@@ -93,6 +93,8 @@ pub fn is_certificate(objects: &Objects, secret: &ObjectKey) -> bool {
             .iter()
             .filter(|set| has_gateway(set))
             .any(|set| is_named("ListenerSet", &set.metadata.namespace, &set.spec.listeners))
+        || entrance::own_secrets(objects)
+            .any(|(namespace, name)| namespace == secret.namespace && name == secret.name)
         || ingress::own(objects).any(|ingress| {
             let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
             ingress.metadata.namespace.as_ref() == Some(&secret.namespace)

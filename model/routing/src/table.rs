@@ -11,7 +11,7 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{host_owners::spelled_owner, objects::ObjectKey};
+use super::{host_owners::Domains, objects::ObjectKey};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Table {
@@ -32,12 +32,12 @@ pub enum Part {
 impl Table {
     /// The Secrets with certificates that nodes need.
     pub fn secrets(&self) -> BTreeSet<&ObjectKey> {
-        let listeners = self.parts.values().filter_map(|part| match part {
-            Part::Listener(listener) => Some(listener),
-            Part::Route(_) => None,
+        let certificates = self.parts.values().map(|part| match part {
+            Part::Listener(listener) => (&listener.certificates, listener.backend_certificate.as_ref()),
+            Part::Route(route) => (&route.certificates, None),
         });
-        listeners
-            .flat_map(|of| of.certificates.iter().map(|of| &of.secret).chain(&of.backend_certificate))
+        certificates
+            .flat_map(|(served, for_backends)| served.iter().map(|of| &of.secret).chain(for_backends))
             .collect()
     }
 }
@@ -100,6 +100,9 @@ pub struct Listener {
     pub host_owners: Vec<HostOwner>,
     #[serde(default)]
     pub host_rules: HostRules,
+    /// Set for the listeners of the Ingresses, and for the default Gateway's while those have its routes.
+    #[serde(default)]
+    pub entrance: Option<EntranceRules>,
     /// How client certificates are validated. Identical for all HTTPS listeners of a port.
     pub client_validation: Option<ClientValidation>,
     /// The Secret with the client certificate for backends. Identical for all listeners of a gateway.
@@ -107,8 +110,18 @@ pub struct Listener {
     pub options: Options,
 }
 
+/// The behaviour of the listeners that serve the [certificates of routes](Route::certificates), or redirect to them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EntranceRules {
+    /// Whether the listener has the routes of the default Gateway's HTTP listener.
+    pub has_default_routes: bool,
+    /// The thumbprint of the ACME account's key, for responses to challenges.
+    pub acme_thumbprint: Option<String>,
+}
+
 /// The namespaces that may route the requests for a host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostOwner {
     /// A `*` matches one label. The most specific entry counts.
     pub hostname: String,
@@ -117,27 +130,42 @@ pub struct HostOwner {
     /// Further namespaces, as indexes in [`HostRules::share_lists`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub share_lists: Vec<usize>,
+    /// The owner, if `namespaces` is `None`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sharing_owner: Option<String>,
 }
 
 /// The part of the ownership of names that is the same for all hosts of a listener.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostRules {
-    /// Whether a name under `.localhost` belongs to the namespace that it spells.
+    /// Whether a name under `.localhost` belongs to the namespace that it spells, and `domains` count.
     pub has_spelled_owners: bool,
     /// Lists of namespaces with which owners share hosts.
     pub share_lists: Vec<BTreeSet<String>>,
+    pub domains: Domains,
 }
 
 impl HostRules {
     /// Whether routes of `namespace` may get requests for `host`, whose most specific entry is `owner`.
     pub fn admit(&self, host: &str, owner: Option<&HostOwner>, namespace: &str) -> bool {
-        let Some(owner) = owner else {
-            return !self.has_spelled_owners || spelled_owner(host).is_none_or(|of| of == namespace);
-        };
+        if self.domains.is_forbidden(host, namespace) {
+            return false;
+        }
+        let Some(owner) = owner else { return !self.is_foreign(host, None, namespace) };
         let mut lists = owner.share_lists.iter().filter_map(|index| self.share_lists.get(*index));
         owner.namespaces.as_ref().is_none_or(|all| all.iter().any(|of| of == namespace))
             || lists.any(|list| list.contains(namespace))
+    }
+
+    /// Whether `host`, whose most specific entry is `owner`, belongs to another namespace. That may share it.
+    pub fn is_foreign(&self, host: &str, owner: Option<&HostOwner>, namespace: &str) -> bool {
+        match owner {
+            Some(owner) => {
+                owner.namespaces.iter().flatten().chain(&owner.sharing_owner).any(|of| of != namespace)
+            }
+            None => self.has_spelled_owners && self.domains.owner(host).is_some_and(|of| of != namespace),
+        }
     }
 }
 
@@ -176,7 +204,7 @@ pub struct Certificate {
     pub secret: ObjectKey,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Route {
     /// The route's name in logs: `HTTPRoute shop/api`.
     pub name: String,
@@ -188,6 +216,12 @@ pub struct Route {
     /// Whether `*` in hostnames matches exactly one DNS label, as in Ingresses, rather than several.
     pub is_wildcard_narrow: bool,
     pub rules: Vec<Rule>,
+    /// The certificates with which the entrance serves the route's hosts. Plain HTTP is redirected while they are valid.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<Certificate>,
+    /// The [version](crate::route_check::version) of the object. Empty for Ingresses.
+    #[serde(default)]
+    pub version: String,
 }
 
 /// A listener that serves a route, and the hostnames for which it does.

@@ -2,23 +2,23 @@
 //!
 //! Only the write shows which came first. Afterwards, the age of an object says nothing about that of its claims.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt};
 
-use k8s_openapi::api::networking::v1::IngressClass;
 use naru_model::Object as _;
 
 use super::{
-    HostOwners, MAX_BYTES, SHARED_WITH,
+    Domains, HostOwners, MAX_BYTES, SHARED_WITH,
     claimants::{ClaimSource, Claimant, rule_hosts},
-    spelled_owner, wildcard_of,
+    wildcard_of,
 };
-use crate::{Objects, default_gateway, ingress};
+use crate::{Objects, default_gateway, entrance::DOMAINS, ingress};
 
 /// The claims and the sharing that a write adds to an Ingress or a route.
 pub struct ClaimChange<'a> {
     new: Claimant<'a>,
     /// The hosts that the stored object does not claim.
     added: BTreeSet<&'a str>,
+    domains: Domains,
 }
 
 /// Why a write of an Ingress or a route is refused.
@@ -30,36 +30,67 @@ pub enum HostError {
     OwnedByNewer(String),
     /// Rules of another namespace would lose the host.
     Routed(String),
+    /// The host is in a domain of the namespace `owner`. `example` is a name that the writer could use.
+    InDomain {
+        host: String,
+        owner: String,
+        example: String,
+    },
+    /// The host is outside the domains of a tenant. It is empty for rules and certificates that name none.
+    Forbidden {
+        host: String,
+        example: String,
+    },
     OverBudget,
 }
 
 impl<'a> ClaimChange<'a> {
-    /// `None` if the write adds nothing, and so needs no check.
+    /// `None` if the write adds no claim, and so needs no further check. `stored` needs only the Namespaces and IngressClasses.
+    ///
+    /// # Errors
+    /// The write adds a host outside the domains of a tenant.
     pub fn new(
-        classes: &[Arc<IngressClass>],
+        stored: &Objects,
         old: Option<ClaimSource<'_>>,
         new: ClaimSource<'a>,
-    ) -> Option<Self> {
-        let new = Claimant::new(classes, new)?;
-        let old = old.and_then(|old| Claimant::new(classes, old));
+    ) -> Result<Option<Self>, HostError> {
+        let (classes, domains, namespace) = (&stored.ingress_classes, Domains::new(stored), new.namespace());
+        let used = old.map(|old| old.used_hosts(classes)).unwrap_or_default();
+        let mut hosts = new.used_hosts(classes).into_iter();
+        if let Some(host) = hosts.find(|host| !used.contains(*host) && domains.is_forbidden(host, namespace))
+        {
+            return Err(HostError::Forbidden {
+                host: host.to_owned(),
+                example: domains.example(host, namespace),
+            });
+        }
+        let Some(new) = Claimant::new(classes, &domains, new) else { return Ok(None) };
+        let old = old.and_then(|old| Claimant::new(classes, &domains, old));
         let known: BTreeSet<&str> = old.iter().flat_map(|old| old.hosts.iter().copied()).collect();
         let added: BTreeSet<&str> = new.hosts.iter().copied().filter(|host| !known.contains(*host)).collect();
         let shares_more =
             new.share_list.map(str::len) > old.as_ref().and_then(|old| old.share_list).map(str::len);
-        (shares_more || !added.is_empty()).then_some(Self { new, added })
+        Ok((shares_more || !added.is_empty()).then_some(Self { new, added, domains }))
     }
 
     /// Checks the change against the stored Namespaces, IngressClasses, Ingresses, HTTPRoutes and GRPCRoutes.
     pub fn check(&self, stored: &Objects) -> Result<(), HostError> {
-        let (namespace, claimants) = (self.new.namespace, Claimant::all(stored));
-        let before = HostOwners::recorded(stored).with_claims(&claimants, true);
+        let (namespace, claimants) = (self.new.namespace, Claimant::all(stored, &self.domains));
+        let before = HostOwners::recorded(stored, self.domains.clone()).with_claims(&claimants, true);
         if let Some(host) = self.added.iter().find(|host| !before.admit(host, namespace)) {
-            return Err(HostError::Owned((*host).to_owned()));
+            return Err(match self.domains.owner(host) {
+                Some(owner) => HostError::InDomain {
+                    host: (*host).to_owned(),
+                    owner: owner.to_owned(),
+                    example: self.domains.example(host, namespace),
+                },
+                None => HostError::Owned((*host).to_owned()),
+            });
         }
         let mut changed = claimants.clone();
         changed.retain(|claimant| claimant.key() != self.new.key());
         changed.push(self.new.clone());
-        let after = HostOwners::recorded(stored).with_claims(&changed, true);
+        let after = HostOwners::recorded(stored, self.domains.clone()).with_claims(&changed, true);
         if after.over_budget.iter().any(|(of, ..)| *of == namespace) {
             return Err(HostError::OverBudget);
         }
@@ -67,7 +98,8 @@ impl<'a> ClaimChange<'a> {
             return Err(HostError::Routed(host.to_owned()));
         }
         // A node may get this write before the record of the name's owner.
-        let (old_by_age, new_by_age) = (HostOwners::by_age(&claimants), HostOwners::by_age(&changed));
+        let old_by_age = HostOwners::by_age(&claimants, self.domains.clone());
+        let new_by_age = HostOwners::by_age(&changed, self.domains.clone());
         let taken = old_by_age.claims.iter().find(|(host, claim)| {
             claim.namespace != namespace
                 && before.is_foreign(host, namespace)
@@ -81,7 +113,7 @@ impl<'a> ClaimChange<'a> {
         let namespace = self.new.namespace;
         let is_gained = |host: &str| {
             self.added.contains(host)
-                && spelled_owner(host).is_none()
+                && self.domains.owner(host).is_none()
                 && !before.claims.contains_key(host)
                 && before.owner(host) != Some(namespace)
         };
@@ -90,6 +122,7 @@ impl<'a> ClaimChange<'a> {
         let mut routed = of_ingresses.chain(default_gateway::hostnames(stored));
         let found = routed.find(|&(other, host)| {
             other != namespace
+                && self.domains.owner(host).is_none()
                 && !before.claims.contains_key(host)
                 && (is_gained(host) || wildcard_of(host).is_some_and(|wildcard| is_gained(&wildcard)))
                 && before.admit(host, other)
@@ -113,6 +146,19 @@ impl fmt::Display for HostError {
                 formatter,
                 "another namespace has rules for the host {host}, so this one cannot claim it: have those rules removed, or have \
                  an administrator give the name to this namespace"
+            ),
+            Self::InDomain { host, owner, example } => write!(
+                formatter,
+                "the host {host} belongs to the namespace {owner}; use a name such as {example}"
+            ),
+            Self::Forbidden { host, example } if host.is_empty() => write!(
+                formatter,
+                "a tenant cannot have a default backend, or a rule or certificate without a host: name a host such as {example}"
+            ),
+            Self::Forbidden { host, example } => write!(
+                formatter,
+                "the host {host} is outside this namespace's domains: use a name such as {example}, or have an administrator add \
+                 the domain to the namespace's annotation {DOMAINS}"
             ),
             Self::OverBudget => write!(
                 formatter,

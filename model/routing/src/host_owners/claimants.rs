@@ -8,8 +8,11 @@ use k8s_openapi::{
 };
 use naru_model::Object as _;
 
-use super::{EXCLUSIVE_HOSTS, SHARED_WITH, spelled_owner};
-use crate::{GrpcRoute, HttpRoute, Meta, ObjectKey, Objects, ParentReference, default_gateway, ingress};
+use super::{Domains, EXCLUSIVE_HOSTS, SHARED_WITH};
+use crate::{
+    GrpcRoute, HttpRoute, Meta, ObjectKey, Objects, ParentReference, default_gateway,
+    entrance::CertificateSource, ingress,
+};
 
 /// The label of the objects of `naru deploy`. Anybody may set it: it gives no more than naming a certificate does.
 const APPLICATION_LABEL: (&str, &str) = ("app.kubernetes.io/managed-by", "naru-deploy");
@@ -36,23 +39,43 @@ pub(super) struct Claimant<'a> {
     pub share_list: Option<&'a str>,
 }
 
+impl<'a> ClaimSource<'a> {
+    pub(super) fn namespace(self) -> &'a str {
+        match self {
+            Self::Ingress(of) => of.namespace(),
+            Self::HttpRoute(of) => &of.metadata.namespace,
+            Self::GrpcRoute(of) => &of.metadata.namespace,
+        }
+    }
+
+    /// The hosts for which the object has rules or certificates at the entrance, claimed or not. "" stands for all hosts.
+    pub(super) fn used_hosts(self, classes: &[Arc<IngressClass>]) -> BTreeSet<&'a str> {
+        let (parents, hostnames) = match self {
+            Self::Ingress(of) if is_served(of, classes) => return used_by_ingress(of),
+            Self::Ingress(_) => return BTreeSet::new(),
+            Self::HttpRoute(of) => (&of.spec.parent_refs, &of.spec.hostnames),
+            Self::GrpcRoute(of) => (&of.spec.parent_refs, &of.spec.hostnames),
+        };
+        if !default_gateway::is_parent(parents, self.namespace()) {
+            return BTreeSet::new();
+        }
+        hostnames.iter().map(String::as_str).chain(hostnames.is_empty().then_some("")).collect()
+    }
+}
+
 impl<'a> Claimant<'a> {
     /// `None` for an Ingress of another controller, and for a route that claims nothing.
-    pub fn new(classes: &[Arc<IngressClass>], source: ClaimSource<'a>) -> Option<Self> {
+    pub fn new(classes: &[Arc<IngressClass>], domains: &Domains, source: ClaimSource<'a>) -> Option<Self> {
         let rules_claim = do_rules_claim(classes);
         match source {
-            ClaimSource::Ingress(of) => {
-                let is_its_class = |class: &Arc<IngressClass>| {
-                    ingress::is_own_class(class) && ingress::class_of(of) == Some(class.name())
-                };
-                classes.iter().any(is_its_class).then(|| Self::of_ingress(of, rules_claim))
-            }
+            ClaimSource::Ingress(of) => is_served(of, classes).then(|| Self::of_ingress(of, rules_claim)),
             ClaimSource::HttpRoute(of) => Self::of_route(
                 "HTTPRoute",
                 &of.metadata,
                 &of.spec.parent_refs,
                 &of.spec.hostnames,
                 rules_claim,
+                domains,
             ),
             ClaimSource::GrpcRoute(of) => Self::of_route(
                 "GRPCRoute",
@@ -60,17 +83,18 @@ impl<'a> Claimant<'a> {
                 &of.spec.parent_refs,
                 &of.spec.hostnames,
                 rules_claim,
+                domains,
             ),
         }
     }
 
     /// The claims of all objects, in no particular order.
-    pub fn all(objects: &'a Objects) -> Vec<Self> {
+    pub fn all(objects: &'a Objects, domains: &Domains) -> Vec<Self> {
         let ingresses = objects.ingresses.iter().map(|of| ClaimSource::Ingress(of));
         let http = objects.http_routes.iter().map(|of| ClaimSource::HttpRoute(of));
         let grpc = objects.grpc_routes.iter().map(|of| ClaimSource::GrpcRoute(of));
         let sources = ingresses.chain(http).chain(grpc);
-        sources.filter_map(|source| Self::new(&objects.ingress_classes, source)).collect()
+        sources.filter_map(|source| Self::new(&objects.ingress_classes, domains, source)).collect()
     }
 
     pub fn key(&self) -> ClaimantKey<'a> {
@@ -82,11 +106,13 @@ impl<'a> Claimant<'a> {
         (self.created, self.key())
     }
 
-    /// An Ingress claims the hosts of its certificates. A certificate without hosts is for those of the rules.
+    /// An Ingress claims the hosts of its certificates. One without hosts, or by annotation, is for those of the rules.
     fn of_ingress(ingress: &'a Ingress, rules_claim: bool) -> Self {
         let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
         let tls = tls.filter(|tls| tls.secret_name.as_ref().is_some_and(|name| !name.is_empty()));
-        let rules_claim = rules_claim || tls.clone().any(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty));
+        let rules_claim = rules_claim
+            || CertificateSource::of_ingress(ingress).is_some()
+            || tls.clone().any(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty));
         let of_certificates = tls.flat_map(|tls| tls.hosts.iter().flatten()).map(String::as_str);
         let hosts = of_certificates.chain(rule_hosts(ingress).filter(|_| rules_claim));
         let share_list = ingress.metadata.annotations.as_ref().and_then(|all| all.get(SHARED_WITH));
@@ -100,23 +126,27 @@ impl<'a> Claimant<'a> {
         }
     }
 
-    /// A route on the default Gateway claims its hostnames if it is an application's, or if all rules claim theirs.
+    /// A route on the default Gateway claims its hostnames if it is an application's, if it requests HTTPS, or if all rules claim theirs.
     fn of_route(
         kind: &'static str,
         route: &'a Meta,
         parents: &[ParentReference],
         hostnames: &'a [String],
         rules_claim: bool,
+        domains: &Domains,
     ) -> Option<Self> {
         let (label, manager) = APPLICATION_LABEL;
         let is_of_application = route.labels.get(label).is_some_and(|value| value == manager);
-        if !(rules_claim || is_of_application) || !default_gateway::is_parent(parents, &route.namespace) {
+        let has_https = CertificateSource::new(&route.annotations).is_some();
+        if !(rules_claim || is_of_application || has_https)
+            || !default_gateway::is_parent(parents, &route.namespace)
+        {
             return None;
         }
         let share_list =
             route.annotations.get(SHARED_WITH).map(String::as_str).filter(|list| !list.is_empty());
         // Most applications have only a name that spells its owner. That needs a claim only to be shared.
-        let needs_claim = |host: &&str| share_list.is_some() || spelled_owner(host).is_none();
+        let needs_claim = |host: &&str| share_list.is_some() || !domains.is_given(host, &route.namespace);
         let hosts: Vec<&str> = hostnames.iter().map(String::as_str).filter(needs_claim).collect();
         (!hosts.is_empty()).then(|| Self {
             namespace: &route.namespace,
@@ -129,16 +159,37 @@ impl<'a> Claimant<'a> {
     }
 }
 
-/// The HTTPRoutes that claim host names. Listeners and Ingresses depend on these, and on no other HTTPRoute.
+/// The HTTPRoutes that claim host names, or have a certificate of their own. Listeners and Ingresses depend on these, and on no other HTTPRoute.
 pub fn claiming_http_routes(objects: &Objects) -> BTreeSet<ObjectKey> {
-    let has_claims =
-        |route: &HttpRoute| Claimant::new(&objects.ingress_classes, ClaimSource::HttpRoute(route)).is_some();
+    let domains = Domains::new(objects);
+    let has_claims = |route: &HttpRoute| {
+        matches!(CertificateSource::new(&route.metadata.annotations), Some(CertificateSource::Secret(_)))
+            || Claimant::new(&objects.ingress_classes, &domains, ClaimSource::HttpRoute(route)).is_some()
+    };
     objects.http_routes.iter().filter(|route| has_claims(route)).map(|route| route.key()).collect()
 }
 
 pub(super) fn rule_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
     rules.filter_map(|rule| rule.host.as_deref())
+}
+
+fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
+    classes
+        .iter()
+        .any(|class| ingress::is_own_class(class) && ingress::class_of(ingress) == Some(class.name()))
+}
+
+fn used_by_ingress(ingress: &Ingress) -> BTreeSet<&str> {
+    let Some(spec) = &ingress.spec else { return BTreeSet::new() };
+    let mut hosts: BTreeSet<&str> =
+        spec.rules.iter().flatten().map(|rule| rule.host.as_deref().unwrap_or_default()).collect();
+    hosts.extend(spec.default_backend.is_some().then_some(""));
+    for tls in spec.tls.iter().flatten().filter(|tls| tls.secret_name.is_some()) {
+        let named = tls.hosts.as_deref().unwrap_or_default();
+        hosts.extend(named.iter().map(String::as_str).chain(named.is_empty().then_some("")));
+    }
+    hosts
 }
 
 fn do_rules_claim(classes: &[Arc<IngressClass>]) -> bool {

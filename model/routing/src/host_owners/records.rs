@@ -11,7 +11,7 @@ use k8s_openapi::{
 };
 use naru_model::Object as _;
 
-use super::{HostOwners, spelled_owner, wildcard_of};
+use super::{HostOwners, wildcard_of};
 use crate::{Objects, hostnames::is_wildcard};
 
 /// The annotation of a Namespace with its host names: a list with commas. A name that no object claims any more has its expiry in
@@ -69,7 +69,9 @@ pub fn record_changes(objects: &Objects, now: Timestamp) -> RecordChanges {
     let mut changes = RecordChanges::default();
     let mut wanted: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (&host, claim) in &owners.claims {
-        if spelled_owner(host).is_some() || (claim.record.is_none() && waiting.contains(host)) {
+        if owners.domains.is_given(host, claim.namespace)
+            || (claim.record.is_none() && waiting.contains(host))
+        {
             continue;
         }
         let expiry = claim.record.and_then(|entry| entry.expiry).unwrap_or(new_expiry);

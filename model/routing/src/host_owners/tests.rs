@@ -6,7 +6,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{GrpcRoute, HttpRoute, INGRESS_CONTROLLER, Options, Protocol};
+use crate::{GrpcRoute, HttpRoute, INGRESS_CONTROLLER, Options, Protocol, entrance};
 
 /// The namespaces `a`, `b` and `c`, and Ingresses from the oldest to the newest: each with its namespace, its spec and the
 /// namespaces to share with.
@@ -77,7 +77,7 @@ fn write_route(stored: &Objects, new: Value) -> Result<(), HostError> {
 }
 
 fn check(stored: &Objects, old: Option<ClaimSource<'_>>, new: ClaimSource<'_>) -> Result<(), HostError> {
-    ClaimChange::new(&stored.ingress_classes, old, new).map_or(Ok(()), |change| change.check(stored))
+    ClaimChange::new(stored, old, new)?.map_or(Ok(()), |change| change.check(stored))
 }
 
 /// A route on the default Gateway, whose name is the second of its creation.
@@ -291,4 +291,107 @@ fn names_and_share_lists_are_stored_once_and_have_a_budget() {
             assert_eq!(["b", "n1599", "a"].map(admits), [true, true, false]);
         }
     }
+}
+
+fn set_domain(objects: &mut Objects, domain: &str) {
+    let class = Arc::make_mut(&mut objects.ingress_classes[0]);
+    class.metadata.annotations.get_or_insert_default().insert(entrance::DOMAIN.to_owned(), domain.to_owned());
+}
+
+/// Makes `c` a tenant with these further domains.
+fn set_tenant(objects: &mut Objects, domains: &str) {
+    objects.namespaces[2] = typed(json!({
+        "metadata": { "name": "c", "labels": { entrance::TENANT: "true" }, "annotations": { entrance::DOMAINS: domains } },
+    }));
+}
+
+/// Like [`admitted`], for a request at a gateway. It asserts that both agree.
+fn admitted_at_gateway(objects: &Objects, host: &str) -> String {
+    let listener = json!({
+        "port": 80, "node_port": 30080, "protocol": Protocol::Http, "hostname": "", "certificates": [],
+        "options": Options::default(),
+    });
+    let mut listener: Listener = serde_json::from_value(listener).unwrap();
+    HostOwners::new(objects).protect(&mut listener);
+    let entry = |name: &str| listener.host_owners.iter().find(|of| of.hostname == name);
+    let entry = entry(host).or_else(|| entry(&wildcard_of(host)?));
+    let found: String = ["a", "b", "c"]
+        .into_iter()
+        .filter(|namespace| listener.host_rules.admit(host, entry, namespace))
+        .collect();
+    assert_eq!(found, admitted(objects, host), "{host}");
+    found
+}
+
+#[test]
+fn the_most_specific_domain_gives_a_name_and_a_tenant_has_no_others() {
+    let mut all = objects(false, &[("b", tls("*.org"), "*"), ("c", tls("taken.net"), "")]);
+    set_domain(&mut all, "example.com");
+    set_tenant(&mut all, "shop.org, www.a.example.com");
+    for (host, expected) in [
+        ("web.a.example.com", "a"),
+        ("x.web.c.example.com", "c"),
+        ("web.example.com", ""),
+        ("example.com", "ab"),
+        ("notexample.com", "ab"),
+        ("www.a.example.com", "c"),
+        ("shop.org", "c"),
+        ("api.shop.org", "c"),
+        ("blog.org", "ab"),
+        ("taken.net", "ab"),
+        ("*.com", "ab"),
+        ("", "ab"),
+    ] {
+        assert_eq!(admitted_at_gateway(&all, host), expected, "{host}");
+    }
+    assert_eq!(record(&mut all, 0), ["b:*.org"]);
+}
+
+#[test]
+fn a_name_that_was_recorded_before_the_domain_was_set_stays_until_it_expires_or_is_granted() {
+    let mut all = objects(false, &[("b", tls("web.a.example.com"), "")]);
+    assert_eq!(record(&mut all, 0), ["b:web.a.example.com"]);
+    set_domain(&mut all, "example.com");
+    assert!(record(&mut all, 0).is_empty());
+    assert_eq!(admitted_at_gateway(&all, "web.a.example.com"), "b");
+    assert!(write_route(&all, route(1, "a", "web.a.example.com", "naru-deploy")).is_err());
+
+    let mut granted = all.clone();
+    set_tenant(&mut granted, "web.a.example.com");
+    assert_eq!(admitted_at_gateway(&granted, "web.a.example.com"), "c");
+
+    all.ingresses.clear();
+    record(&mut all, 0);
+    assert_eq!(record(&mut all, 3600), ["b:"]);
+    assert_eq!(admitted_at_gateway(&all, "web.a.example.com"), "a");
+}
+
+#[test]
+fn a_tenant_cannot_add_a_name_outside_its_domains() {
+    let mut all = objects(false, &[("c", rule("old.net"), "")]);
+    set_domain(&mut all, "example.com");
+    set_tenant(&mut all, "shop.org");
+    let forbidden = |host: &str| {
+        Err(HostError::Forbidden { host: host.to_owned(), example: "NAME.c.example.com".to_owned() })
+    };
+    for (spec, expected) in [
+        (rule("*.c.example.com"), Ok(())),
+        (tls("www.shop.org"), Ok(())),
+        (rule("old.net"), Ok(())),
+        (rule("web.a.example.com"), forbidden("web.a.example.com")),
+        (tls("*.com"), forbidden("*.com")),
+        (json!({ "rules": [{}] }), forbidden("")),
+        (json!({ "defaultBackend": {} }), forbidden("")),
+        (json!({ "tls": [{ "secretName": "tls" }] }), forbidden("")),
+    ] {
+        assert_eq!(write(&all, &ingress(0, "c", &spec, "")), expected, "{spec}");
+    }
+    let mut catch_all = route(1, "c", "", "Helm");
+    catch_all["spec"]["hostnames"] = json!([]);
+    assert_eq!(write_route(&all, catch_all), forbidden(""));
+    let refused = write_route(&all, route(1, "b", "www.shop.org", "naru-deploy")).unwrap_err();
+    assert_eq!(
+        refused.to_string(),
+        "the host www.shop.org belongs to the namespace c; use a name such as NAME.b.example.com"
+    );
 }

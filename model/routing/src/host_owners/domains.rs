@@ -1,0 +1,114 @@
+//! The names that belong to a namespace without any claim: those that spell it, and those that an administrator has granted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use naru_model::Object as _;
+use serde::{Deserialize, Serialize};
+
+use super::records;
+use crate::{
+    Objects,
+    entrance::{DOMAINS, Entrance, TENANT, is_local},
+    is_wildcard,
+};
+
+/// The domains of all namespaces. The most specific one that has a name decides.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Domains {
+    /// The cluster's domain. The names below it spell their owners; it has none itself.
+    cluster: Option<String>,
+    /// The namespace of each domain of [`DOMAINS`].
+    granted: BTreeMap<String, String>,
+    /// The names below the cluster's domain that a record lists, although they spell another namespace. They were claimed before the
+    /// domain was set, and setting it must not take a site down.
+    kept: BTreeMap<String, String>,
+    /// The namespaces that can use no name outside their domains.
+    tenants: BTreeSet<String>,
+}
+
+impl Domains {
+    /// Reads the IngressClasses and the Namespaces.
+    pub(super) fn new(objects: &Objects) -> Self {
+        let cluster = Entrance::of(&objects.ingress_classes).domain.map(|domain| normalize(&domain));
+        let mut domains = Self { cluster, ..Self::default() };
+        for namespace in &objects.namespaces {
+            let metadata = &namespace.metadata;
+            if metadata.labels.as_ref().and_then(|all| all.get(TENANT)).is_some_and(|is| is == "true") {
+                domains.tenants.insert(namespace.name().to_owned());
+            }
+            let list = metadata.annotations.as_ref().and_then(|all| all.get(DOMAINS));
+            for domain in list.into_iter().flat_map(|list| list.split(',')).map(normalize) {
+                if !domain.is_empty() {
+                    domains.granted.entry(domain).or_insert_with(|| namespace.name().to_owned());
+                }
+            }
+        }
+        let Some(suffix) = domains.cluster.as_ref().map(|cluster| format!(".{cluster}")) else {
+            return domains;
+        };
+        for (namespace, records::Entry { host, .. }) in records::entries(objects) {
+            let is_kept = host.ends_with(&suffix)
+                && !is_wildcard(host)
+                && !domains.tenants.contains(namespace)
+                && domains.owner(host) != Some(namespace);
+            if is_kept {
+                domains.kept.entry(host.to_owned()).or_insert_with(|| namespace.to_owned());
+            }
+        }
+        domains
+    }
+
+    /// The namespace in whose domains `host` is.
+    pub(crate) fn owner<'a>(&'a self, host: &'a str) -> Option<&'a str> {
+        if let Some(labels) = host.strip_suffix(".localhost") {
+            return Some(spelled_namespace(labels));
+        }
+        let mut domain = host;
+        loop {
+            if let Some(namespace) = self.granted.get(domain) {
+                return Some(namespace);
+            }
+            domain = domain.split_once('.')?.1;
+            if self.cluster.as_deref() == Some(domain) {
+                let labels = &host[..host.len() - domain.len() - 1];
+                return Some(self.kept.get(host).map_or_else(|| spelled_namespace(labels), String::as_str));
+            }
+        }
+    }
+
+    /// Whether `host` belongs to `namespace` without a claim or a record.
+    pub(super) fn is_given(&self, host: &str, namespace: &str) -> bool {
+        self.owner(host) == Some(namespace) && !self.kept.contains_key(host)
+    }
+
+    /// Whether `namespace` is a tenant, and `host` is outside its domains.
+    pub(crate) fn is_forbidden(&self, host: &str, namespace: &str) -> bool {
+        self.tenants.contains(namespace) && self.owner(host) != Some(namespace)
+    }
+
+    /// Whether a claim of `namespace` to `host` can have an effect.
+    pub(super) fn allow_claim(&self, host: &str, namespace: &str) -> bool {
+        self.owner(host).map_or_else(|| !self.tenants.contains(namespace), |owner| owner == namespace)
+    }
+
+    /// The granted domains, with their namespaces.
+    pub(super) fn granted(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.granted.iter()
+    }
+
+    /// A name that `namespace` could use instead of `host`.
+    pub(super) fn example(&self, host: &str, namespace: &str) -> String {
+        let domain = self.cluster.as_deref().filter(|_| !is_local(host)).unwrap_or("localhost");
+        format!("NAME.{namespace}.{domain}")
+    }
+}
+
+/// The namespace that the labels before a domain spell: `default` for `NAME`, and `shop` for all that end in `.shop`.
+fn spelled_namespace(labels: &str) -> &str {
+    labels.rsplit_once('.').map_or("default", |(_, namespace)| namespace)
+}
+
+fn normalize(domain: &str) -> String {
+    domain.trim().trim_start_matches("*.").trim_matches('.').to_ascii_lowercase()
+}

@@ -1,0 +1,41 @@
+//! The check that gateways follow an HTTPRoute. A route's status says only what the control plane has decided.
+//!
+//! A client requests [`path`]. The API server sends a [`RouteQuery`] to each node, and responds with the worst [`RouteState`].
+
+use naru_model::telemetry::{GROUP, VERSION};
+use serde::{Deserialize, Serialize};
+
+use crate::{Meta, ObjectKey, entrance::CertificateSource};
+
+/// The route that a node's gateways should follow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteQuery {
+    pub route: ObjectKey,
+    /// See [`version`].
+    pub version: String,
+}
+
+/// Whether requests go where a route says, from the best state to the worst. The texts are for the route's user.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", tag = "state", content = "message")]
+pub enum RouteState {
+    Followed,
+    /// Time may change this.
+    Pending(String),
+    /// The route is not accepted, or another one gets its requests.
+    Refused(String),
+}
+
+/// The path of the API that responds with a route's [`RouteState`].
+pub fn path(route: &ObjectKey) -> String {
+    format!("/apis/{GROUP}/{VERSION}/namespaces/{}/routes/{}", route.namespace, route.name)
+}
+
+/// Identifies a route's spec and its certificate, whose annotation does not change the generation.
+pub fn version(route: &Meta) -> String {
+    let secret = match CertificateSource::new(&route.annotations) {
+        Some(CertificateSource::Secret(name)) => name,
+        Some(CertificateSource::Acme) | None => "",
+    };
+    format!("{}/{}/{secret}", route.uid, route.generation)
+}

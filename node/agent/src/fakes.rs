@@ -795,6 +795,10 @@ impl Runtime for FakeRuntime {
         Ok(b"[]".into())
     }
 
+    async fn check_route(&self, _: Vec<u8>) -> RuntimeResult<Vec<u8>> {
+        Ok(br#"{"state":"followed"}"#.into())
+    }
+
     async fn update_routes(&self, _: mpsc::Receiver<dataplane::RoutesRequest>) -> RuntimeResult<()> {
         std::future::pending().await
     }

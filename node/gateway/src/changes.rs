@@ -1,5 +1,6 @@
 //! Changes that a route's filters make to requests and responses.
 
+use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header, request::Parts};
 use http_body_util::BodyExt as _;
 use naru_routing::{Cors, Filter, HeaderChanges, PathChange, Redirect};
@@ -147,6 +148,10 @@ pub fn empty(status: StatusCode) -> Response<Body> {
         Response::new(http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = status;
     response
+}
+
+pub fn full(bytes: &Bytes) -> Body {
+    http_body_util::Full::new(bytes.clone()).map_err(|never| match never {}).boxed_unsync()
 }
 
 fn location(redirect: &Redirect, matched: &MatchedPath, seen: Seen<'_>) -> String {

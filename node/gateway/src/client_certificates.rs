@@ -46,8 +46,8 @@ impl Validator {
     /// expired certificate.
     pub fn config(&self, identity: &Identity) -> Arc<ServerConfig> {
         let builder = tls::builder().with_client_cert_verifier(Arc::clone(&self.verifier));
-        let mut config = builder.with_cert_resolver(Arc::clone(&identity.http.cert_resolver));
-        config.alpn_protocols.clone_from(&identity.http.alpn_protocols);
+        let mut config = builder.with_cert_resolver(Arc::clone(&identity.configs().http.cert_resolver));
+        config.alpn_protocols.clone_from(&identity.configs().http.alpn_protocols);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Arc::new(config)

@@ -13,7 +13,7 @@ use hyper_util::{
 };
 use naru_connections::{BodyWith, Connection, Linger, LingeringStream};
 use naru_network::ServesConnections;
-use naru_routing::Protocol;
+use naru_routing::{Protocol, entrance};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -57,6 +57,8 @@ pub struct Client {
     /// The client's IP address, as a header value for backends.
     pub address_header: HeaderValue,
     pub node_port: u16,
+    /// Whether the client is on this host or in the cluster, and so may use names under `.localhost`.
+    pub is_local: bool,
     /// `None` without TLS.
     pub handshake: Option<Arc<Handshake>>,
     /// Closes the connection once its listener no longer accepts it.
@@ -83,10 +85,14 @@ impl ServesConnections for Entrance {
             return Ok(());
         };
         let (address_header, node_port) = (address_header(address), self.node_port);
+        // A host that connects to one of its own addresses does so from that address.
+        let is_local = self.gateways.shared.network.is_local_client(address.ip())
+            || stream.local_addr().is_ok_and(|own| own.ip() == address.ip());
         let client = Client {
             address,
             address_header,
             node_port,
+            is_local,
             handshake: None,
             outdated: Arc::default(),
             connection,
@@ -109,6 +115,8 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
         match tokio::time::timeout(TIMEOUT, proxy_protocol::read(&mut stream)).await {
             Ok(Ok(Some(address))) => {
                 (client.address, client.address_header) = (address, address_header(address));
+                // A balancer on this host may have remote clients. A remote one cannot make a client local.
+                client.is_local &= gateways.shared.network.is_local_client(address.ip());
             }
             Ok(Ok(None)) => {}
             Ok(Err(error)) => {
@@ -133,6 +141,9 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
         Err(_) => return tracing::debug!(client = %client.address, "the TLS handshake takes too long"),
     };
     let (name, stream) = hello;
+    if !client.is_local && entrance::is_local(name.trim_end_matches('.')) {
+        return refuse_name(&gateways, &client, stream).await;
+    }
     // A connection must not keep an old table.
     let found =
         gateways.shared.router.load().port(client.node_port).and_then(|port| port.listener(&name)).map(
@@ -152,7 +163,7 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
     let is_http = protocol == Protocol::Https;
     let config = match &validator {
         Some(validator) => validator.config(&identity),
-        None => Arc::clone(if is_http { &identity.http } else { &identity.stream }),
+        None => Arc::clone(if is_http { &identity.configs().http } else { &identity.configs().stream }),
     };
     let accepting = TlsAcceptor::from(config).accept(stream);
     match tokio::time::timeout(TIMEOUT, accepting).await {

@@ -19,11 +19,17 @@ use super::{
     tls::Identity,
 };
 
+/// The maximum number of pending updates that are applied as one. The router is rebuilt once for them.
+const MAX_BATCH: usize = 1024;
+
+/// Certificates as they were sent, and ready for handshakes, by their Secrets.
+type Identities = HashMap<ObjectKey, (Arc<Certificate>, Arc<Identity>)>;
+
 /// The last table that the agent sent.
 #[derive(Default)]
 pub struct ReceivedTable {
     parts: BTreeMap<String, ReadyPart>,
-    identities: HashMap<ObjectKey, (Certificate, Arc<Identity>)>,
+    identities: Identities,
     /// The node ports that the gateways serve.
     node_ports: HashSet<u16>,
     /// The sequence number of the newest update stream; older streams are ignored.
@@ -39,7 +45,7 @@ impl Gateways {
     /// The stream broke, or was superseded by a newer one.
     pub async fn follow(
         &self,
-        mut stream: impl Stream<Item = Result<RoutesRequest, Status>> + Unpin,
+        stream: impl Stream<Item = Result<RoutesRequest, Status>> + Unpin,
     ) -> Result<(), Status> {
         let number = {
             let mut known = self.known();
@@ -49,6 +55,7 @@ impl Gateways {
         let (mut parts, mut identities) = (BTreeMap::new(), HashMap::new());
         // The pieces of an incomplete entry, and the names of the entries that this version cannot read.
         let (mut begun, mut unreadable) = (Vec::new(), BTreeSet::new());
+        let mut stream = stream.ready_chunks(MAX_BATCH).map(with_last_sync).flat_map(futures::stream::iter);
         while let Some(request) = stream.next().await {
             match request?.update {
                 Some(Update::Upsert(RoutingPart { name, json, has_more })) => {
@@ -87,17 +94,13 @@ impl Gateways {
         Ok(())
     }
 
-    fn add(
-        &self,
-        certificate: Certificate,
-        identities: &mut HashMap<ObjectKey, (Certificate, Arc<Identity>)>,
-    ) {
+    fn add(&self, certificate: Certificate, identities: &mut Identities) {
         let key = certificate.secret.clone().unwrap_or_default();
         let key = ObjectKey { namespace: key.namespace, name: key.name };
         // A certificate that is the same as before keeps its sessions.
-        let same = self.known().identities.get(&key).filter(|(of, _)| *of == certificate).cloned();
+        let same = self.known().identities.get(&key).filter(|(of, _)| **of == certificate).cloned();
         let read = || read_certificate(&certificate.chain, &certificate.key).map(Identity::new).map(Arc::new);
-        match same.map_or_else(|| read().map(|identity| (certificate.clone(), identity)), Ok) {
+        match same.map_or_else(|| read().map(|identity| (Arc::new(certificate.clone()), identity)), Ok) {
             Ok(identity) => _ = identities.insert(key, identity),
             Err(error) => {
                 tracing::warn!(secret = %key, error, "a certificate cannot be used");
@@ -110,7 +113,7 @@ impl Gateways {
         &self,
         number: u64,
         parts: &BTreeMap<String, ReadyPart>,
-        identities: &HashMap<ObjectKey, (Certificate, Arc<Identity>)>,
+        identities: &Identities,
     ) -> Result<(), Status> {
         let mut known = self.known();
         if known.stream != number {
@@ -142,42 +145,35 @@ impl Gateways {
         Ok(())
     }
 
+    /// An entry of the table that is in force.
+    pub(super) fn part(&self, name: &str) -> Option<ReadyPart> {
+        self.known().parts.get(name).cloned()
+    }
+
     fn known(&self) -> parking_lot::MutexGuard<'_, ReceivedTable> {
         self.shared.known.lock()
     }
 }
 
+/// Removes each `Synced` that has a later one in the batch.
+fn with_last_sync(batch: Vec<Result<RoutesRequest, Status>>) -> Vec<Result<RoutesRequest, Status>> {
+    let is_sync = |request: &Result<RoutesRequest, Status>| {
+        matches!(request, Ok(RoutesRequest { update: Some(Update::Synced(_)) }))
+    };
+    let last = batch.iter().rposition(is_sync);
+    let kept =
+        batch.into_iter().enumerate().filter(|(index, request)| !is_sync(request) || Some(*index) == last);
+    kept.map(|(_, request)| request).collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-
-    use http::Request;
-    use naru_network::{Network, Traffic};
+    use naru_network::Network;
     use naru_protocol::dataplane::Synced;
-    use naru_records::Arrival;
     use serde_json::json;
 
     use super::*;
-    use crate::{Body, LocalServices, ResponseFuture};
-
-    struct NoServices;
-
-    impl LocalServices for NoServices {
-        fn serves(&self, _: SocketAddr) -> bool {
-            false
-        }
-
-        fn call(
-            &self,
-            _: SocketAddr,
-            _: &Arc<Traffic>,
-            _: SocketAddr,
-            _: Arrival,
-            request: Request<Body>,
-        ) -> Result<ResponseFuture, Request<Body>> {
-            Err(request)
-        }
-    }
+    use crate::tests::NoServices;
 
     #[tokio::test]
     async fn an_entry_of_a_later_version_stays_as_it_is_and_the_others_are_applied() {

@@ -6,19 +6,18 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header,
     request::Parts,
 };
 use http_body::Body as _;
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_network::ActiveRequest;
 use naru_records::{CLIENT_HEADER, REQUEST_ID, TraceId, failure_response};
-use naru_routing::Retry;
+use naru_routing::{Retry, entrance};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
@@ -26,13 +25,12 @@ use super::{
     access_log::{AccessLog, Record},
     backend::{BackendError, BackendSession, is_grpc},
     backend_tls::GatewayCertificate,
-    changes::{Changes, Origin, Seen, empty, is_preflight},
+    changes::{Changes, Origin, Seen, empty, full, is_preflight},
     connection::Client,
     paths::{MatchBudget, MatchedPath},
     plain_path::{has_dot_elements, plain},
     recording::Recording,
     resend::Resendable,
-    route_check,
     router::Rule,
     shares::RequestPermit,
     time_limits::TimeLimits,
@@ -66,6 +64,10 @@ const LATE: RouteError = RouteError(StatusCode::GATEWAY_TIMEOUT, "the backend do
 const DOTS: RouteError = RouteError(StatusCode::BAD_REQUEST, "the path has elements of dots");
 const INVALID_BODY: RouteError =
     RouteError(StatusCode::BAD_REQUEST, "the request's body is invalid or incomplete");
+const NOT_LOCAL: RouteError = RouteError(
+    StatusCode::NOT_FOUND,
+    "names under .localhost are served only to clients on the cluster's own host",
+);
 const TOO_LARGE: RouteError = RouteError(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large");
 const TOO_COSTLY: RouteError = RouteError(
     StatusCode::BAD_REQUEST,
@@ -133,6 +135,9 @@ async fn route(
     mut request: Request<Incoming>,
 ) -> Result<Response<Counted>, RouteError> {
     let host = host_of(&request)?;
+    if !client.is_local && entrance::is_local(&host) {
+        return Err(NOT_LOCAL);
+    }
     let (rule, matched, port, is_tls, certificate) = {
         let router = gateways.shared.router.load();
         let not_found = || RouteError(StatusCode::NOT_FOUND, "no route for this host and path");
@@ -140,6 +145,11 @@ async fn route(
         let listener = port.listener(&host).ok_or_else(not_found)?;
         if !port.admits(client, listener) {
             return Err(RouteError(StatusCode::MISDIRECTED_REQUEST, "this request needs a new connection"));
+        }
+        if let Some(response) =
+            router.respond_for_https(port, listener, &host, request.uri(), &gateways.shared.network)
+        {
+            return Ok(response.map(|body| BodyWith::new(body, None)));
         }
         let budget = MatchBudget::default();
         let find = |path: &str| listener.find(&host, path, &request, &budget);
@@ -154,9 +164,6 @@ async fn route(
         }
         (Arc::clone(rule), matched, port.number, port.is_tls, port.backend_certificate.clone())
     };
-    if let Some(status) = route_check::status(&request, &rule) {
-        return Ok(empty(status).map(|body| BodyWith::new(body, None)));
-    }
     let uri = request.uri().clone();
     let seen = Seen { host: &host, uri: &uri, port, is_tls };
     let counters = gateways.shared.routes.of(&rule.route);
@@ -567,10 +574,6 @@ fn correct_length(response: &mut Response<Body>, is_head: bool) {
         let length = known.map_or_else(|| lengths.get().clone(), HeaderValue::from);
         lengths.insert(length);
     }
-}
-
-pub fn full(bytes: &Bytes) -> Body {
-    Full::new(bytes.clone()).map_err(|never| match never {}).boxed_unsync()
 }
 
 #[cfg(test)]

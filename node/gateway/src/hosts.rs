@@ -34,12 +34,21 @@ impl<T: Default> Hosts<T> {
 impl<T> Hosts<T> {
     /// The entries that match the lower-case `host`, most specific first.
     pub fn covering(&self, host: &str) -> impl Iterator<Item = &T> {
+        self.exact(host).into_iter().chain(self.wildcards(host))
+    }
+
+    pub fn exact(&self, host: &str) -> Option<&T> {
+        self.exact.get(host)
+    }
+
+    /// Like [`Self::covering`], without the entry for the host itself.
+    pub fn wildcards(&self, host: &str) -> impl Iterator<Item = &T> {
         let domains = host.match_indices('.').map(move |(at, _)| &host[at..]);
         let below = domains.enumerate().flat_map(move |(index, domain)| {
             let narrow = if index == 0 { self.right_below.get(domain) } else { None };
             narrow.into_iter().chain(self.below.get(domain))
         });
-        self.exact.get(host).into_iter().chain(below).chain(&self.any)
+        below.chain(&self.any)
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {

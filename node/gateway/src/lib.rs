@@ -22,6 +22,7 @@ mod forward; // Routes and forwards one request.
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod hosts; // Look-ups by hostname.
+mod https; // Redirects to HTTPS, and ACME's challenges.
 mod mirror; // Copies of requests.
 mod paths; // Look-ups by path.
 mod plain_path; // Ambiguous paths.
@@ -29,10 +30,12 @@ mod pool; // Pooled connections to endpoints.
 mod proxy_protocol; // Client addresses from load balancers in front.
 mod recording; // Bodies that are kept for retries.
 mod resend; // Requests that can be sent again.
-mod route_check; // Tells clients whether a route is in effect.
+mod route_check; // Tells whether a route is in effect.
 mod route_counters; // Request counts by route.
 mod router; // The table, ready for look-ups.
 mod shares; // The capacity of each namespace.
+#[cfg(test)]
+mod tests;
 mod time_limits; // Backend timeouts.
 mod tls;
 mod trace; // A request's span.
@@ -59,7 +62,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use backend::innermost;
 pub use resend::{Delivery, Resendable};
-pub use route_check::{ROUTE_CHECK, ROUTE_CHECK_WEIGHTS};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;

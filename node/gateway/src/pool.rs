@@ -285,7 +285,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::forward::full;
+    use crate::changes::full;
 
     fn get() -> Request<Body> {
         let body = Empty::new().map_err(|never| match never {}).boxed_unsync();

@@ -145,7 +145,7 @@ mod tests {
     use http_body_util::StreamBody;
 
     use super::*;
-    use crate::forward::full;
+    use crate::changes::full;
 
     fn share(bytes: u64) -> Share {
         naru_shares::Pool::with_reserve("bytes", bytes, 0).share("shop")

@@ -10,19 +10,22 @@ use std::{
 };
 
 use ahash::AHashMap;
-use http::Request;
+use http::{Request, Response, Uri};
 use ipnet::IpNet;
+use naru_network::Network;
 use naru_routing::{
-    Backend, BackendService, Expression, HostOwner, HostRules, Match, ObjectKey, Options, Part, Protocol,
-    Retry, Route, is_wildcard, source_range,
+    Backend, BackendService, EntranceRules, Expression, HostOwner, HostRules, Match, ObjectKey, Options,
+    Part, Protocol, Retry, Route, default_gateway, is_wildcard, source_range,
 };
 
 use super::{
+    Body,
     backend_tls::GatewayCertificate,
     changes::Changes,
     client_certificates::Validator,
     connection::Client,
     hosts::Hosts,
+    https::{self, CHALLENGE_PATH, HttpsHosts},
     paths::{MatchBudget, MatchedPath, Paths},
     shares::{GatewayPools, NamespaceShares},
     tls::Identity,
@@ -34,6 +37,10 @@ pub struct Router {
     ports: AHashMap<u16, Port>,
     /// The rules of the UDP listeners that have a route, by node port.
     pub udp_rules: AHashMap<u16, Arc<Rule>>,
+    /// The listeners for TCP, by the names of their entries.
+    pub listeners: HashMap<String, Arc<Listener>>,
+    /// `None` while no route requests a certificate.
+    https: Option<HttpsHosts>,
 }
 
 /// A port of a gateway, which several listeners may share.
@@ -52,6 +59,9 @@ pub struct Port {
 #[derive(Debug)]
 pub struct Listener {
     pub protocol: Protocol,
+    /// The port number as clients see it.
+    pub port: u16,
+    entrance: Option<EntranceRules>,
     pub validator: Option<Arc<Validator>>,
     identities: Hosts<Vec<Arc<Identity>>>,
     has_default_certificate: bool,
@@ -128,6 +138,10 @@ impl ReadyPart {
         Self { part: Arc::new(part), rules, validator }
     }
 
+    pub fn part(&self) -> &Part {
+        &self.part
+    }
+
     /// The route's name, if this is a route with rules.
     pub fn route(&self) -> Option<&str> {
         self.rules.first().map(|rule| rule.route.as_str())
@@ -141,6 +155,8 @@ impl Router {
             let (Part::Listener(of), Ok(validator)) = (&*part.part, &part.validator) else { continue };
             let mut listener = Listener {
                 protocol: of.protocol,
+                port: of.port,
+                entrance: of.entrance.clone(),
                 validator: validator.clone(),
                 identities: Hosts::default(),
                 has_default_certificate: of.has_default_certificate,
@@ -158,16 +174,27 @@ impl Router {
             }
             listeners.insert(name, (of, listener));
         }
+        let is_shared =
+            |name: &&str| *name != default_gateway::LISTENER_PART && listeners[*name].1.has_default_routes();
+        let shared: Vec<&str> = listeners.keys().copied().filter(is_shared).collect();
         for ReadyPart { part, rules, .. } in parts.values() {
             let Part::Route(route) = &**part else { continue };
             for attachment in &route.attachments {
-                if let Some((_, listener)) = listeners.get_mut(attachment.listener.as_str()) {
-                    listener.add(route, rules, &attachment.hostnames);
+                let own = attachment.listener.as_str();
+                let others = shared.iter().copied().filter(|_| own == default_gateway::LISTENER_PART);
+                for name in others.chain([own]) {
+                    if let Some((_, listener)) = listeners.get_mut(name) {
+                        listener.add(route, rules, &attachment.hostnames);
+                    }
                 }
             }
         }
-        let (mut ports, mut udp_rules) = (AHashMap::new(), AHashMap::new());
-        for (of, mut listener) in listeners.into_values() {
+        let secure =
+            listeners.values_mut().find(|(of, _)| of.entrance.is_some() && of.protocol == Protocol::Https);
+        let https =
+            secure.and_then(|(of, listener)| listener.add_certificates(of.node_port, parts, identities));
+        let (mut ports, mut udp_rules, mut by_name) = (AHashMap::new(), AHashMap::new(), HashMap::new());
+        for (name, (of, mut listener)) in listeners {
             if of.protocol == Protocol::Udp {
                 udp_rules.extend(listener.stream("").map(|rule| (of.node_port, Arc::clone(rule))));
                 continue;
@@ -183,9 +210,36 @@ impl Router {
                 listeners: Hosts::default(),
             });
             port.has_https_listener |= of.protocol == Protocol::Https;
-            *port.listeners.entry(&of.hostname, false) = Some(Arc::new(listener));
+            let listener = Arc::new(listener);
+            *port.listeners.entry(&of.hostname, false) = Some(Arc::clone(&listener));
+            by_name.insert(name.to_owned(), listener);
         }
-        Self { ports, udp_rules }
+        Self { ports, udp_rules, listeners: by_name, https }
+    }
+
+    /// The response to a plain request at the entrance that comes before all routes: to a challenge, or a redirect to HTTPS.
+    ///
+    /// Challenges for other hosts are not redirected, so that routes such as cert-manager's get them.
+    pub fn respond_for_https(
+        &self,
+        port: &Port,
+        listener: &Listener,
+        host: &str,
+        uri: &Uri,
+        network: &Network,
+    ) -> Option<Response<Body>> {
+        let hosts = self.https.as_ref().filter(|_| !port.is_tls)?;
+        let entrance = listener.entrance.as_ref()?;
+        if let Some(token) = uri.path().strip_prefix(CHALLENGE_PATH) {
+            return hosts.challenge(host, token, entrance.acme_thumbprint.as_deref());
+        }
+        if !hosts.has_certificate(host, |namespace| !listener.is_foreign(host, namespace)) {
+            return None;
+        }
+        // A node without root cannot have port 443. Clients of its port 80 come through a forwarder, which has 443, too.
+        let lacks_port =
+            port.number != 80 && network.node_address().is_some_and(|address| address.is_loopback());
+        https::redirect(host, lacks_port.then_some(hosts.node_port), uri)
     }
 
     pub fn port(&self, node_port: u16) -> Option<&Port> {
@@ -222,6 +276,34 @@ impl Port {
 }
 
 impl Listener {
+    /// Whether this is one of the listeners that share the routes of the default Gateway.
+    pub fn has_default_routes(&self) -> bool {
+        self.entrance.as_ref().is_some_and(|entrance| entrance.has_default_routes)
+    }
+
+    /// Makes this listener serve the certificates of all routes. `None` if there are none.
+    fn add_certificates(
+        &mut self,
+        node_port: u16,
+        parts: &BTreeMap<String, ReadyPart>,
+        identities: &HashMap<ObjectKey, Arc<Identity>>,
+    ) -> Option<HttpsHosts> {
+        let mut hosts = None;
+        for ready in parts.values() {
+            let Part::Route(route) = ready.part() else { continue };
+            for certificate in &route.certificates {
+                let identity = identities.get(&certificate.secret);
+                self.identities.entry(&certificate.hostname, false).extend(identity.cloned());
+                hosts.get_or_insert_with(|| HttpsHosts::new(node_port)).add(
+                    &route.namespace,
+                    certificate,
+                    identity,
+                );
+            }
+        }
+        hosts
+    }
+
     fn add(&mut self, route: &Route, rules: &[Arc<Rule>], hostnames: &[String]) {
         for hostname in hostnames {
             // A rule that may not get the host's requests must not hide the owner's either.
@@ -254,8 +336,15 @@ impl Listener {
         request: &Request<B>,
         budget: &MatchBudget,
     ) -> Option<(&Arc<Rule>, MatchedPath)> {
-        let mut matches = self.hosts.covering(host).filter_map(|paths| paths.find(path, request, budget));
-        matches.find(|(rule, _)| self.admits(host, &rule.namespace))
+        // The rules for the host itself were admitted when they were added.
+        let exact = self.hosts.exact(host).and_then(|paths| paths.find(path, request, budget));
+        let found = exact.or_else(|| {
+            let mut matches =
+                self.hosts.wildcards(host).filter_map(|paths| paths.find(path, request, budget));
+            matches.find(|(rule, _)| self.admits(host, &rule.namespace))
+        });
+        // A namespace with which the host is shared could otherwise get a certificate for it.
+        found.filter(|(rule, _)| !path.starts_with(CHALLENGE_PATH) || !self.is_foreign(host, &rule.namespace))
     }
 
     pub fn stream(&self, host: &str) -> Option<&Arc<Rule>> {
@@ -266,6 +355,11 @@ impl Listener {
     /// Whether routes of `namespace` may get the traffic for `host`.
     fn admits(&self, host: &str, namespace: &str) -> bool {
         self.host_rules.admit(host, self.owners.covering(host).flatten().next(), namespace)
+    }
+
+    /// Whether `host` belongs to another namespace.
+    fn is_foreign(&self, host: &str, namespace: &str) -> bool {
+        self.host_rules.is_foreign(host, self.owners.covering(host).flatten().next(), namespace)
     }
 
     /// Selects a certificate among those of the most specific matching hostname: the first that is valid for the name,
@@ -335,20 +429,14 @@ mod tests {
     fn route(rule: naru_routing::Rule) -> Route {
         let attachment =
             naru_routing::Attachment { listener: "http".to_owned(), hostnames: vec![String::new()] };
-        Route {
-            name: "r".to_owned(),
-            namespace: String::new(),
-            created: String::new(),
-            attachments: vec![attachment],
-            is_wildcard_narrow: false,
-            rules: vec![rule],
-        }
+        Route { name: "r".to_owned(), attachments: vec![attachment], rules: vec![rule], ..Route::default() }
     }
 
     fn listener(protocol: Protocol) -> ReadyPart {
         let listener = naru_routing::Listener {
             host_owners: Vec::new(),
             host_rules: HostRules::default(),
+            entrance: None,
             port: 443,
             node_port: 30443,
             protocol,
@@ -379,9 +467,8 @@ mod tests {
                 name: name.to_owned(),
                 created: created.to_owned(),
                 attachments: vec![naru_routing::Attachment { listener: "tls".to_owned(), hostnames }],
-                namespace: String::new(),
-                is_wildcard_narrow: false,
                 rules: vec![naru_routing::Rule::default()],
+                ..Route::default()
             };
             parts.insert(name.to_owned(), ReadyPart::new(Part::Route(route), &GatewayPools::default()));
         }
@@ -400,7 +487,7 @@ mod tests {
         http.host_owners.push(HostOwner {
             hostname: "a.test".to_owned(),
             namespaces,
-            share_lists: Vec::new(),
+            ..HostOwner::default()
         });
         let ready = |part| ReadyPart::new(part, &GatewayPools::default());
         let mut parts = BTreeMap::from([("http".to_owned(), ready(Part::Listener(http)))]);

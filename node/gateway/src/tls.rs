@@ -3,7 +3,7 @@
 use std::{
     io::{self, Cursor},
     pin::Pin,
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, OnceLock},
     task::{Context, Poll},
 };
 
@@ -30,6 +30,12 @@ const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 #[derive(Debug)]
 pub struct Identity {
     pub certificate: Arc<CertifiedKey>,
+    /// Made at the first handshake, because of the cache of sessions: most of a thousand certificates may never have one.
+    configs: OnceLock<ServerConfigs>,
+}
+
+#[derive(Debug)]
+pub struct ServerConfigs {
     pub http: Arc<ServerConfig>,
     /// The TLS configuration for non-HTTP connections.
     pub stream: Arc<ServerConfig>,
@@ -37,11 +43,23 @@ pub struct Identity {
 
 impl Identity {
     pub fn new(certificate: Arc<CertifiedKey>) -> Self {
-        let resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&certificate)));
-        let stream = builder().with_no_client_auth().with_cert_resolver(resolver);
-        let mut http = stream.clone();
-        http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Self { certificate, http: Arc::new(http), stream: Arc::new(stream) }
+        Self { certificate, configs: OnceLock::new() }
+    }
+
+    pub fn configs(&self) -> &ServerConfigs {
+        self.configs.get_or_init(|| {
+            let resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&self.certificate)));
+            let stream = builder().with_no_client_auth().with_cert_resolver(resolver);
+            let mut http = stream.clone();
+            http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            ServerConfigs { http: Arc::new(http), stream: Arc::new(stream) }
+        })
+    }
+
+    /// The end of the certificate's validity, in seconds since 1970.
+    pub fn expiry(&self) -> Option<i64> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(self.certificate.cert.first()?).ok()?;
+        Some(parsed.validity().not_after.timestamp())
     }
 
     /// The self-signed fallback for hostnames without a certificate. Each process generates it on first use.

@@ -148,7 +148,7 @@ impl Frontend {
     }
 
     /// Whether connections are accepted: the Service has endpoints, or is scaled to zero and can be woken.
-    pub(super) fn accepts(&self) -> bool {
+    pub fn accepts(&self) -> bool {
         let targets = self.targets();
         targets.has_endpoints() || targets.sleeper.is_some()
     }

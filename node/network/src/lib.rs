@@ -313,6 +313,18 @@ impl Network {
         self.table().settings.node_addresses.first().copied()
     }
 
+    /// Whether a client with this address is on this host, or has an address of the cluster's own range, as pods do.
+    pub fn is_local_client(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        let mut families = self.shared.host.get().into_iter().flat_map(|(_, families)| families);
+        if address.is_loopback() || families.any(|family| family.cluster.contains(&address)) {
+            return true;
+        }
+        let table = self.table();
+        table.settings.node_addresses.contains(&address)
+            || table.settings.optional_addresses.contains(&address)
+    }
+
     pub fn cluster_domain(&self) -> String {
         self.table().settings.cluster_domain.clone()
     }

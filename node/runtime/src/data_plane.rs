@@ -73,6 +73,17 @@ impl DataPlane for DataPlaneService {
         followed.unwrap_or(Ok(())).map(|()| Response::new(RoutesResponse {}))
     }
 
+    async fn check_route(
+        &self,
+        request: Request<wire::CheckRouteRequest>,
+    ) -> Result<Response<wire::CheckRouteResponse>, Status> {
+        let query = serde_json::from_slice(&request.get_ref().query);
+        let query = query.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let state = serde_json::to_vec(&self.gateways.check_route(&query).await);
+        let state = state.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(wire::CheckRouteResponse { state }))
+    }
+
     async fn import_image(
         &self,
         request: Request<Streaming<ImportImageRequest>>,

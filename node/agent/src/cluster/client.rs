@@ -135,6 +135,16 @@ impl KubeClient {
         decode_events(watcher(api, watcher::Config::default()).boxed())
     }
 
+    /// Watches the objects of a namespace that match a label selector.
+    pub fn watch_selected<K: Kind>(
+        &self,
+        namespace: &str,
+        labels: &str,
+    ) -> BoxStream<'static, WatchEvent<K>> {
+        let api = Api::namespaced_with(self.client.clone(), namespace, &ApiResource::erase::<K>(&()));
+        decode_events(watcher(api, watcher::Config::default().labels(labels)).boxed())
+    }
+
     /// Watches a single object.
     pub fn watch_one<K: Kind>(&self, namespace: &str, name: &str) -> BoxStream<'static, WatchEvent<K>> {
         let api = Api::namespaced_with(self.client.clone(), namespace, &ApiResource::erase::<K>(&()));

@@ -113,6 +113,7 @@ impl Context {
             ["metrics"] => metrics::serve(self, format).await,
             ["traffic"] => traffic::requests(&self.node).await,
             ["telemetry"] => traffic::telemetry(&self.node, streams::query(request)).await,
+            ["route"] => traffic::route(&self.node, streams::query(request)).await,
             ["wanted"] => traffic::wanted(&self.node).await,
             ["metrics", "resource"] => stats::resource(self).await,
             ["metrics", "cadvisor"] => cadvisor::serve(self, format).await,

@@ -1,5 +1,5 @@
-//! Requests to pods (`/traffic`), the sleeping Services for which connections wait (`/wanted`), and the records of
-//! workloads (`/telemetry`). Only for Naru's control plane.
+//! Requests to pods (`/traffic`), the sleeping Services for which connections wait (`/wanted`), the records of
+//! workloads (`/telemetry`), and whether the gateways follow a route (`/route`). Only for Naru's control plane.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use naru_model::telemetry::TelemetryQuery;
 use serde_json::json;
 
 use super::{Body, json_body, text};
-use crate::node::NodeContext;
+use crate::{node::NodeContext, runtime::RuntimeResult};
 
 /// The longest time between two lines of `/wanted`. The control plane reconnects after 10 s without one.
 const HEARTBEAT: Duration = Duration::from_secs(3);
@@ -76,7 +76,17 @@ pub(super) async fn telemetry(context: &NodeContext, parameters: Vec<(String, St
     if let Err(error) = serde_json::from_str::<TelemetryQuery>(&query) {
         return text(StatusCode::BAD_REQUEST, format!("the parameter query is invalid: {error}\n"));
     }
-    match context.runtime.telemetry(query.into()).await {
+    from_runtime(context.runtime.telemetry(query.into()).await)
+}
+
+/// Serves the state of the route for the `RouteQuery` in the parameter `query`.
+pub(super) async fn route(context: &NodeContext, parameters: Vec<(String, String)>) -> Response<Body> {
+    let query = parameters.into_iter().find(|(name, _)| name == "query").unwrap_or_default().1;
+    from_runtime(context.runtime.check_route(query.into()).await)
+}
+
+fn from_runtime(json: RuntimeResult<Vec<u8>>) -> Response<Body> {
+    match json {
         Ok(json) => Response::builder()
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::new(Bytes::from(json)).boxed_unsync())

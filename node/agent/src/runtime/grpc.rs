@@ -366,6 +366,16 @@ impl Runtime for GrpcRuntime {
         Ok(self.data_plane.clone().telemetry(dataplane::TelemetryRequest { query }).await?.into_inner().json)
     }
 
+    async fn check_route(&self, query: Vec<u8>) -> RuntimeResult<Vec<u8>> {
+        Ok(self
+            .data_plane
+            .clone()
+            .check_route(dataplane::CheckRouteRequest { query })
+            .await?
+            .into_inner()
+            .state)
+    }
+
     async fn update_routes(&self, updates: mpsc::Receiver<dataplane::RoutesRequest>) -> RuntimeResult<()> {
         self.data_plane.clone().update_routes(ReceiverStream::new(updates)).await?;
         Ok(())

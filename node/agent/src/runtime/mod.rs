@@ -149,6 +149,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn request_metrics(&self) -> RuntimeResult<String>;
     /// The response to a `TelemetryQuery`. Both are JSON.
     async fn telemetry(&self, query: Vec<u8>) -> RuntimeResult<Vec<u8>>;
+    /// The `RouteState` for a `RouteQuery`. Both are JSON.
+    async fn check_route(&self, query: Vec<u8>) -> RuntimeResult<Vec<u8>>;
     /// Streams route updates to the gateways until the stream breaks or `updates` is closed.
     async fn update_routes(&self, updates: mpsc::Receiver<dataplane::RoutesRequest>) -> RuntimeResult<()>;
 }

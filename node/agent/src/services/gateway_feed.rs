@@ -28,13 +28,16 @@ use naru_protocol::{
     MAX_UPDATE_BYTES,
     dataplane::{self as wire, routes_request::Update},
 };
-use naru_routing::{Budgets, Cluster, GATEWAY_GROUP, ObjectKey, Objects, Part, Routing};
+use naru_routing::{
+    Budgets, Cluster, GATEWAY_GROUP, ObjectKey, Objects, Part, Routing, entrance::is_acme_secret,
+};
 use serde::de::DeserializeOwned;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     NetworkState,
+    acme_certificates::{AcmeCertificates, certificate_of, secret_key},
     port_events::PortEvents,
     single_objects::{SingleObjects, apply_event},
 };
@@ -51,6 +54,9 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_QUEUED_UPDATES: usize = 256;
 /// The maximum number of pending events applied in one batch. The table is rebuilt once per batch.
 const MAX_EVENTS_PER_UPDATE: usize = 256;
+/// After a computation, changes are collected for this many times as long as it took. So a burst leaves CPU time to others.
+const REST_FACTOR: u32 = 3;
+const MAX_REST: Duration = Duration::from_millis(500);
 /// The maximum number of watched Secrets with certificates. Each watch is a long-running request, and the API server
 /// serves at most 1000 concurrent requests per connection.
 const MAX_SECRETS: usize = 800;
@@ -70,6 +76,27 @@ enum Change {
     Anything,
 }
 
+/// The changes that the table does not have yet.
+#[derive(Default)]
+struct PendingChanges {
+    http_routes: BTreeSet<ObjectKey>,
+    is_anything: bool,
+}
+
+impl PendingChanges {
+    fn add(&mut self, change: Change) {
+        match change {
+            Change::Nothing => (),
+            Change::HttpRoute(key) => _ = self.http_routes.insert(key),
+            Change::Anything => self.is_anything = true,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        !self.is_anything && self.http_routes.is_empty()
+    }
+}
+
 pub struct GatewayFeed {
     context: Arc<NodeContext>,
     network: Arc<NetworkState>,
@@ -79,6 +106,7 @@ pub struct GatewayFeed {
     single_object_client: KubeClient,
     objects: RouteObjects,
     certificates: SingleObjects<Secret, wire::Certificate>,
+    acme_certificates: AcmeCertificates,
     /// The CA certificates for verifying backends and clients, in PEM.
     ca_certs: SingleObjects<ConfigMap, String>,
     /// The routing table as last sent to the runtime.
@@ -148,6 +176,7 @@ impl GatewayFeed {
             single_object_client,
             objects: RouteObjects::default(),
             certificates: SingleObjects::new("Secrets", MAX_SECRETS, certificate_of),
+            acme_certificates: AcmeCertificates::default(),
             ca_certs: SingleObjects::new("ConfigMaps", MAX_CONFIG_MAPS, ca_certs_of),
             parts: BTreeMap::new(),
             budgets: Budgets::default(),
@@ -171,6 +200,7 @@ impl GatewayFeed {
         let mut connection: BoxFuture<'static, RuntimeResult<()>> = pending().boxed();
         let mut connect_at = Some(Instant::now());
         let mut overdue_at: Option<Instant> = None;
+        let (mut changes, mut update_at) = (PendingChanges::default(), Instant::now());
         loop {
             let is_waiting =
                 !self.objects.are_complete() || self.runtime.sender.is_some() && !self.runtime.is_synced;
@@ -182,32 +212,31 @@ impl GatewayFeed {
                     overdue_at = None;
                 }
                 Some(arrived) = events.next() => {
-                    let (mut routes, mut is_more) = (BTreeSet::new(), false);
                     for apply in arrived {
-                        match apply(&mut self.objects) {
-                            Change::Nothing => (),
-                            Change::HttpRoute(key) => _ = routes.insert(key),
-                            Change::Anything => is_more = true,
-                        }
+                        changes.add(apply(&mut self.objects));
                     }
                     if !watches_all && self.objects.has_gateways() {
                         watches_all = true;
                         events.get_mut().extend(self.watch_other_kinds());
                     }
-                    if is_more {
-                        self.update().await;
-                    } else if !routes.is_empty() {
-                        self.update_http_routes(&routes).await;
-                    }
                 }
-                Ok(()) = service_changes.changed(), if self.objects.has_gateways() => self.update().await,
+                () = tokio::time::sleep_until(update_at), if !changes.is_empty() => {
+                    let started = Instant::now();
+                    self.apply(std::mem::take(&mut changes)).await;
+                    update_at = Instant::now() + (started.elapsed() * REST_FACTOR).min(MAX_REST);
+                }
+                Ok(()) = service_changes.changed(), if self.objects.has_gateways() => changes.add(Change::Anything),
                 Ok(()) = unavailable_ports.changed() => self.report_ports(&self.objects.to_routing()),
                 Some(secret) = self.certificates.changed() => {
-                    let update = match self.certificates.get(&secret) {
-                        Some(certificate) => Update::Certificate(certificate.clone()),
-                        None => Update::DeleteCertificate(secret_key(&secret)),
-                    };
+                    let update = certificate_update(&secret, self.certificates.get(&secret));
                     self.runtime.send(update).await;
+                    self.sync().await;
+                }
+                Some(secrets) = self.acme_certificates.changed() => {
+                    for secret in secrets {
+                        let update = certificate_update(&secret, self.acme_certificates.get(&secret));
+                        self.runtime.send(update).await;
+                    }
                     self.sync().await;
                 }
                 Some(_) = self.ca_certs.changed() => self.update().await,
@@ -222,6 +251,8 @@ impl GatewayFeed {
                 () = tokio::time::sleep_until(connect_at.unwrap_or_else(Instant::now)),
                     if connect_at.is_some() && self.objects.are_complete() =>
                 {
+                    // The first sync removes all that the table lacks.
+                    self.apply(std::mem::take(&mut changes)).await;
                     let (sender, receiver) = mpsc::channel(MAX_QUEUED_UPDATES);
                     let runtime = self.context.runtime.clone();
                     connection = tokio::spawn(async move { runtime.update_routes(receiver).await })
@@ -316,6 +347,14 @@ impl GatewayFeed {
         apply_events(self.client.watch_custom(&resource, config()), list, entry, change)
     }
 
+    async fn apply(&mut self, changes: PendingChanges) {
+        if changes.is_anything {
+            self.update().await;
+        } else if !changes.http_routes.is_empty() {
+            self.update_http_routes(&changes.http_routes).await;
+        }
+    }
+
     /// Recomputes all routes, and sends the differences.
     async fn update(&mut self) {
         if !self.objects.are_complete() {
@@ -329,7 +368,11 @@ impl GatewayFeed {
         let Routing { table, budgets, .. } = self.routing(&objects);
         self.budgets = budgets;
         self.claiming_routes = naru_routing::claiming_http_routes(&objects);
-        let secrets = table.secrets().into_iter().cloned().collect();
+        let (ordered, secrets): (BTreeSet<_>, BTreeSet<_>) =
+            table.secrets().into_iter().cloned().partition(is_acme_secret);
+        if !ordered.is_empty() {
+            self.acme_certificates.follow(&self.client);
+        }
         let unused = self.certificates.follow(secrets, |key| client.watch_one(&key.namespace, &key.name));
         for secret in unused {
             self.runtime.send(Update::DeleteCertificate(secret_key(&secret))).await;
@@ -370,6 +413,9 @@ impl GatewayFeed {
         if changed.iter().any(|key| self.budgets.is_exceeded(&key.namespace)) {
             return self.update().await;
         }
+        if table.secrets().into_iter().any(is_acme_secret) {
+            self.acme_certificates.follow(&self.client);
+        }
         for key in changed {
             let name = naru_routing::part_name("HTTPRoute", key);
             match table.parts.remove(&name) {
@@ -398,7 +444,8 @@ impl GatewayFeed {
 
     /// Sends the full state at the start of a new stream.
     async fn send_all(&mut self) {
-        let certificates: Vec<_> = self.certificates.values().cloned().collect();
+        let certificates: Vec<_> =
+            self.certificates.values().chain(self.acme_certificates.values()).cloned().collect();
         for certificate in certificates {
             self.runtime.send(Update::Certificate(certificate)).await;
         }
@@ -411,7 +458,11 @@ impl GatewayFeed {
     /// Lets the gateways apply the last updates, once all certificates and CAs are known. Until then, they keep their
     /// last table.
     async fn sync(&mut self) {
-        if !self.runtime.is_synced && self.certificates.is_complete() && self.ca_certs.is_complete() {
+        if !self.runtime.is_synced
+            && self.certificates.is_complete()
+            && self.acme_certificates.is_complete()
+            && self.ca_certs.is_complete()
+        {
             self.runtime.send(Update::Synced(wire::Synced { id: 0 })).await;
         }
     }
@@ -530,14 +581,8 @@ fn key_of(metadata: &ObjectMeta) -> ObjectKey {
     ObjectKey { namespace: text(&metadata.namespace), name: text(&metadata.name) }
 }
 
-fn secret_key(key: &ObjectKey) -> wire::SecretKey {
-    wire::SecretKey { namespace: key.namespace.clone(), name: key.name.clone() }
-}
-
-fn certificate_of(key: &ObjectKey, secret: Secret) -> Option<wire::Certificate> {
-    let mut data = secret.data?;
-    let (chain, private) = (data.remove("tls.crt")?, data.remove("tls.key")?);
-    Some(wire::Certificate { secret: Some(secret_key(key)), chain: chain.0, key: private.0 })
+fn certificate_update(secret: &ObjectKey, certificate: Option<&wire::Certificate>) -> Update {
+    certificate.cloned().map_or_else(|| Update::DeleteCertificate(secret_key(secret)), Update::Certificate)
 }
 
 fn ca_certs_of(_: &ObjectKey, config_map: ConfigMap) -> Option<String> {

@@ -3,6 +3,7 @@
 //!
 //! Not here: connections to Services (the data plane, in the runtime's process).
 
+mod acme_certificates; // The certificates that the cluster has ordered.
 mod data_plane_feed; // Sends Services and EndpointSlices to the runtime.
 mod draining; // Waits until no Service routes to a pod any more.
 mod environment; // `NAME_SERVICE_HOST` and the other variables.

@@ -102,18 +102,23 @@ pub fn apply_event<O, K: Ord + Clone, V: PartialEq>(
     absent: &[u16],
     entry: impl FnOnce(O) -> (K, Option<V>),
 ) -> bool {
-    let event = match event {
-        Ok(event) => event,
+    let Some(event) = usable_event(event, absent) else { return false };
+    let was_complete = listed.is_complete();
+    !listed.apply(event, entry).is_empty() || !was_complete && listed.is_complete()
+}
+
+/// The event to apply. A list that fails with a status code in `absent` is empty; other errors give `None`.
+pub fn usable_event<O>(event: WatchEvent<O>, absent: &[u16]) -> Option<watcher::Event<O>> {
+    match event {
+        Ok(event) => Some(event),
         Err(watcher::Error::InitialListFailed(kube::Error::Api(status))) if absent.contains(&status.code) => {
-            watcher::Event::InitDone
+            Some(watcher::Event::InitDone)
         }
         Err(error) => {
             tracing::debug!(%error, "a watch broke off and will be resumed");
-            return false;
+            None
         }
-    };
-    let was_complete = listed.is_complete();
-    !listed.apply(event, entry).is_empty() || !was_complete && listed.is_complete()
+    }
 }
 
 /// Selects at most `limit` objects to watch. If there are more, the limit is split equally between namespaces.

@@ -1,0 +1,192 @@
+//! Tests of the entrance: the routes that its listeners share, redirects, challenges, and checks of routes.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use http::{Request, Uri, header};
+use http_body_util::BodyExt as _;
+use naru_network::{Network, Traffic};
+use naru_protocol::dataplane::{self as wire, routes_request::Update};
+use naru_records::Arrival;
+use naru_routing::{
+    Attachment, Certificate, Match, ObjectKey, Options, Part, PathMatch, Route, Rule,
+    default_gateway::LISTENER_PART,
+    entrance::acme_secret,
+    route_check::{RouteQuery, RouteState},
+};
+use serde_json::json;
+
+use super::{Body, Gateways, LocalServices, ResponseFuture, paths::MatchBudget};
+
+const CHALLENGE: &str = "/.well-known/acme-challenge/";
+
+pub struct NoServices;
+
+impl LocalServices for NoServices {
+    fn serves(&self, _: SocketAddr) -> bool {
+        false
+    }
+
+    fn call(
+        &self,
+        _: SocketAddr,
+        _: &Arc<Traffic>,
+        _: SocketAddr,
+        _: Arrival,
+        request: Request<Body>,
+    ) -> Result<ResponseFuture, Request<Body>> {
+        Err(request)
+    }
+}
+
+/// A route `NAMESPACE/NAME` for a host and a prefix, on the default Gateway.
+fn route(namespace: &str, name: &str, host: &str, prefix: &str, secret: Option<ObjectKey>) -> Route {
+    let all = Match {
+        path: PathMatch::Prefix(prefix.to_owned()),
+        method: None,
+        headers: Vec::new(),
+        query: Vec::new(),
+    };
+    Route {
+        name: format!("HTTPRoute {namespace}/{name}"),
+        namespace: namespace.to_owned(),
+        attachments: vec![Attachment {
+            listener: LISTENER_PART.to_owned(),
+            hostnames: vec![host.to_owned()],
+        }],
+        rules: vec![Rule { matches: vec![all], ..Rule::default() }],
+        certificates: secret
+            .into_iter()
+            .map(|secret| Certificate { hostname: host.to_owned(), secret })
+            .collect(),
+        version: "2".to_owned(),
+        ..Route::default()
+    }
+}
+
+fn certificate(secret: ObjectKey, host: &str, last_year: i32) -> Update {
+    let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    Update::Certificate(wire::Certificate {
+        secret: Some(wire::SecretKey { namespace: secret.namespace, name: secret.name }),
+        chain: params.self_signed(&key).unwrap().pem().into_bytes(),
+        key: key.serialize_pem().into_bytes(),
+    })
+}
+
+/// Gateways with the entrance's three listeners and the listener `other`, whose node ports are their ports. The namespace `shop`
+/// shares `shared.org` with everybody.
+async fn gateways(routes: Vec<Route>, certificates: Vec<Update>) -> Gateways {
+    let listeners = [("Ingress/http", 80), ("Ingress/https", 443), (LISTENER_PART, 8800), ("other", 9000)];
+    let listeners = listeners.map(|(name, port)| {
+        let protocol = if port == 443 { "Https" } else { "Http" };
+        let entrance =
+            (name != "other").then(|| json!({ "has_default_routes": true, "acme_thumbprint": "print" }));
+        let listener = json!({ "Listener": {
+            "port": port, "node_port": port, "protocol": protocol, "hostname": "", "certificates": [],
+            "options": Options::default(), "entrance": entrance,
+            "host_owners": [{ "hostname": "shared.org", "sharing_owner": "shop" }],
+        } });
+        (name.to_owned(), listener)
+    });
+    let routes = routes.into_iter().map(|route| (route.name.replace(' ', "/"), json!(Part::Route(route))));
+    let parts = listeners.into_iter().chain(routes).map(|(name, part)| {
+        Update::Upsert(wire::RoutingPart { name, json: part.to_string().into_bytes(), has_more: false })
+    });
+    let updates = parts.chain(certificates).chain([Update::Synced(wire::Synced { id: 0 })]);
+    let requests: Vec<_> = updates.map(|update| wire::RoutesRequest { update: Some(update) }).collect();
+    let gateways = Gateways::new(Network::new(), Arc::new(NoServices), "unused".into());
+    gateways.follow(futures::stream::iter(requests.into_iter().map(Ok))).await.unwrap();
+    gateways
+}
+
+/// The gateway's own response with its `Location` or body, or else the name of the route that gets the request.
+async fn outcome(gateways: &Gateways, port: u16, host: &str, path: &str) -> String {
+    let (router, uri) = (gateways.shared.router.load_full(), path.parse::<Uri>().unwrap());
+    let port = router.port(port).unwrap();
+    let listener = port.listener(host).unwrap();
+    let Some(response) = router.respond_for_https(port, listener, host, &uri, &gateways.shared.network)
+    else {
+        let found = listener.find(host, uri.path(), &Request::new(()), &MatchBudget::default());
+        return found.map_or_else(|| "no route".to_owned(), |(rule, _)| rule.route.clone());
+    };
+    let (parts, body) = response.into_parts();
+    let body = body.collect().await.unwrap().to_bytes();
+    let text = parts.headers.get(header::LOCATION).map_or(&body[..], |location| location.as_bytes());
+    format!("{} {}", parts.status.as_u16(), String::from_utf8_lossy(text))
+}
+
+#[tokio::test]
+async fn only_a_host_with_a_valid_certificate_is_redirected() {
+    let secret = |name: &str| ObjectKey::new("shop", name);
+    let names = ["valid", "missing", "expired", "misnamed"];
+    let routes = names.map(|name| route("shop", name, &format!("{name}.org"), "/", Some(secret(name))));
+    let certificates = vec![
+        certificate(secret("valid"), "valid.org", 2999),
+        certificate(secret("expired"), "expired.org", 2001),
+        certificate(secret("misnamed"), "valid.org", 2999),
+    ];
+    let gateways = gateways(routes.into(), certificates).await;
+    for port in [80, 8800] {
+        assert_eq!(outcome(&gateways, port, "valid.org", "/a?b").await, "308 https://valid.org/a?b");
+        for name in &names[1..] {
+            assert_eq!(
+                outcome(&gateways, port, &format!("{name}.org"), "/").await,
+                format!("HTTPRoute shop/{name}")
+            );
+        }
+    }
+    assert_eq!(outcome(&gateways, 443, "valid.org", "/").await, "HTTPRoute shop/valid");
+    assert_eq!(outcome(&gateways, 9000, "valid.org", "/").await, "no route");
+    let router = gateways.shared.router.load_full();
+    assert!(router.listeners["Ingress/https"].identity("valid.org").unwrap().has_name("valid.org"));
+}
+
+#[tokio::test]
+async fn challenges_come_before_routes_and_redirects_and_reach_only_the_owner_of_their_host() {
+    let (ordered, own) = (acme_secret("shop", "shop.org"), ObjectKey::new("shop", "own"));
+    let routes = vec![
+        route("shop", "ordered", "shop.org", "/", Some(ordered.clone())),
+        route("shop", "own", "own.org", "/", Some(own.clone())),
+        route("blog", "guest", "shared.org", "/", None),
+    ];
+    let certificates = vec![certificate(ordered, "shop.org", 2999), certificate(own, "own.org", 2999)];
+    let gateways = gateways(routes, certificates).await;
+    for (host, token, expected) in [
+        ("shop.org", "a-B_9", "200 a-B_9.print"),
+        ("shop.org", "%3Cscript%3E", "404 "),
+        ("shop.org", "", "404 "),
+        ("own.org", "token", "HTTPRoute shop/own"),
+        ("shared.org", "token", "no route"),
+    ] {
+        assert_eq!(
+            outcome(&gateways, 80, host, &format!("{CHALLENGE}{token}")).await,
+            expected,
+            "{host} {token}"
+        );
+    }
+    assert_eq!(outcome(&gateways, 80, "shared.org", "/").await, "HTTPRoute blog/guest");
+}
+
+#[tokio::test]
+async fn a_check_needs_the_current_route_its_hosts_and_its_endpoints() {
+    let mut routes = [("first", "shop.org"), ("second", "shop.org"), ("unready", "blog.org")]
+        .map(|(name, host)| route("shop", name, host, "/", None));
+    for route in &mut routes {
+        "other".clone_into(&mut route.attachments[0].listener);
+    }
+    let service = json!({ "key": { "namespace": "shop", "name": "web" }, "port": 80, "is_http2": false });
+    routes[2].rules[0].backends =
+        serde_json::from_value(json!([{ "weight": 1, "service": service, "filters": [] }])).unwrap();
+    let gateways = gateways(routes.into(), Vec::new()).await;
+    let check = |name: &str, version: &str| {
+        gateways.check_now(&RouteQuery { route: ObjectKey::new("shop", name), version: version.to_owned() })
+    };
+    assert_eq!(check("first", "2"), Ok(()));
+    assert!(matches!(check("first", "3"), Err(RouteState::Pending(_))));
+    assert!(matches!(check("second", "2"), Err(RouteState::Refused(_))));
+    assert_eq!(
+        check("unready", "2"),
+        Err(RouteState::Pending("the Service shop/web has no ready endpoint".to_owned()))
+    );
+}

@@ -1,115 +1,92 @@
-//! The cluster's default Gateway, as its clients see it.
-//!
-//! The cluster creates it when the first route names it as its parent. So apply the route first, and then call
-//! [`DefaultGateway::find`].
+//! The cluster's gateways, as clients of the API see them.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use http::Request;
 use naru_routing::{
-    GATEWAY_GROUP, Gateway,
+    GATEWAY_GROUP, Gateway, ObjectKey,
     default_gateway::{self, NAME, NAMESPACE},
+    route_check::{self, RouteState},
 };
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
-/// The time that the cluster gets to create the Gateway and give it an address.
-const READY_DEADLINE: Duration = Duration::from_secs(15);
+use crate::output;
+
+/// The time that gateways get to follow a route.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time for which a refusal must last. It may come from a node or a status that lags behind another object.
+const REFUSAL_TIME: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The entry of a route's `parentRefs` that attaches it to the default Gateway.
-pub fn parent_ref() -> Value {
-    json!({ "group": GATEWAY_GROUP, "kind": "Gateway", "namespace": NAMESPACE, "name": NAME })
+/// Waits until the gateways of all responsive nodes send requests where the HTTPRoute says, and its backends take them.
+///
+/// It needs only the API and the role `view`, and no request reaches a backend. If that cannot be confirmed in time, it warns.
+///
+/// # Errors
+/// The route does not exist or is not accepted, or another route gets the requests for one of its hosts.
+pub async fn confirm_route(client: &kube::Client, namespace: &str, route: &str) -> anyhow::Result<()> {
+    let (key, deadline) = (ObjectKey::new(namespace, route), Instant::now() + CONFIRM_TIMEOUT);
+    let mut refused_at = None;
+    loop {
+        let (reason, is_final) = match route_state(client, &key).await {
+            Ok(RouteState::Followed) => return Ok(()),
+            Ok(RouteState::Refused(message)) => {
+                if refused_at.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_TIME {
+                    bail!("{}", output::printable(&message, &[]));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            Ok(RouteState::Pending(reason)) => (reason, false),
+            // A server of an earlier build has no such check.
+            Err(kube::Error::Api(status)) => (status.message.clone(), matches!(status.code, 403 | 404)),
+            Err(error) => (error.to_string(), false),
+        };
+        if is_final || Instant::now() >= deadline {
+            let reason = output::printable(&reason, &[]);
+            eprintln!("naru: warning: not all gateways have confirmed the route {route}: {reason}");
+            return Ok(());
+        }
+        refused_at = None;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn route_state(client: &kube::Client, route: &ObjectKey) -> kube::Result<RouteState> {
+    let get = |path: String| Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError);
+    // A consistent read brings the member up to date, whose copy of the route the check uses.
+    let path = format!("/apis/{GATEWAY_GROUP}/v1/namespaces/{}/httproutes/{}", route.namespace, route.name);
+    match client.request_text(get(path)?).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => (),
+        read => _ = read?,
+    }
+    client.request(get(route_check::path(route))?).await
 }
 
 /// The HTTP listener of the default Gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DefaultGateway {
-    address: SocketAddr,
+    port: u16,
 }
 
 impl DefaultGateway {
-    /// Waits until the Gateway has an address. Every authenticated user may call this.
-    ///
-    /// # Errors
-    /// Also if no route names the Gateway, after waiting in vain.
-    pub async fn find(client: &kube::Client) -> anyhow::Result<Self> {
-        let deadline = Instant::now() + READY_DEADLINE;
-        loop {
-            let gateway = get(client, "").await?;
-            let found = gateway.context("no route names it").and_then(|gateway| Self::of(&gateway));
-            match found {
-                Ok(found) => return Ok(found),
-                Err(why) if Instant::now() >= deadline => bail!(
-                    "the default Gateway is not ready: {why}; see `kubectl describe gateway {NAME} -n {NAMESPACE}`"
-                ),
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        }
-    }
-
-    /// Like [`Self::find`], but does not wait, not even for a leader: `None` if the Gateway does not exist, or is not ready.
+    /// `None` if the Gateway does not exist. It does not wait for a leader, and every authenticated user may call it.
     pub async fn current(client: &kube::Client) -> anyhow::Result<Option<Self>> {
-        Ok(get(client, "?resourceVersion=0").await?.and_then(|gateway| Self::of(&gateway).ok()))
+        let path =
+            format!("/apis/{GATEWAY_GROUP}/v1/namespaces/{NAMESPACE}/gateways/{NAME}?resourceVersion=0");
+        let gateway: Gateway = match client.request(Request::get(path).body(Vec::new())?).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
+            gateway => gateway.context("cannot read the default Gateway")?,
+        };
+        Ok(default_gateway::port(&gateway).map(|port| Self { port }))
     }
 
-    /// The URL of a route's hostname, such as `http://shop.localhost:8800`.
-    pub fn url(&self, host: &str) -> String {
-        match self.address.port() {
+    /// The URL of a route's hostname on this listener, such as `http://shop.localhost:8800`.
+    pub fn url(self, host: &str) -> String {
+        match self.port {
             80 => format!("http://{host}"),
             port => format!("http://{host}:{port}"),
         }
-    }
-
-    /// The Gateway's own address, which works on the cluster's hosts. Unlike localhost, it cannot belong to another
-    /// program.
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    fn of(gateway: &Gateway) -> anyhow::Result<Self> {
-        let port = default_gateway::port(gateway)
-            .with_context(|| format!("it has no listener named {}", default_gateway::LISTENER))?;
-        let programmed = gateway.status.conditions.iter().find(|of| of.r#type == "Programmed");
-        let programmed = programmed.filter(|of| of.observed_generation == gateway.metadata.generation);
-        let programmed = programmed.context("its controller has not seen it yet")?;
-        if programmed.status != "True" {
-            return Err(anyhow!(programmed.message.clone()));
-        }
-        let ip = gateway.status.addresses.iter().flatten().find_map(|address| address.value.parse().ok());
-        Ok(Self { address: SocketAddr::new(ip.context("it has no IP address")?, port) })
-    }
-}
-
-async fn get(client: &kube::Client, query: &str) -> anyhow::Result<Option<Gateway>> {
-    let path = format!("/apis/{GATEWAY_GROUP}/v1/namespaces/{NAMESPACE}/gateways/{NAME}{query}");
-    match client.request(Request::get(path).body(Vec::new())?).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-        gateway => gateway.map(Some).context("cannot read the default Gateway"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_status_counts_only_for_the_current_port() {
-        let found = |port: u16, generation: i64| {
-            let spec = json!({ "listeners": [{ "name": "http", "port": port }] });
-            let mut gateway = json!({ "metadata": { "generation": generation }, "spec": spec });
-            let programmed = json!({
-                "type": "Programmed", "status": "True", "observedGeneration": 1,
-                "reason": "Programmed", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z",
-            });
-            gateway["status"] =
-                json!({ "conditions": [programmed], "addresses": [{ "value": "127.4.128.1" }] });
-            DefaultGateway::of(&serde_json::from_value(gateway).unwrap())
-        };
-        assert_eq!(found(8800, 1).unwrap().address().to_string(), "127.4.128.1:8800");
-        assert_eq!(found(8800, 1).unwrap().url("shop.localhost"), "http://shop.localhost:8800");
-        assert_eq!(found(80, 1).unwrap().url("shop.example.com"), "http://shop.example.com");
-        assert!(found(8801, 2).is_err());
     }
 }

@@ -17,7 +17,11 @@ use naru_model::{
     storage::{claim_ref, volume_name},
     version::RUNTIME_UPGRADE_LEASE,
 };
-use naru_routing::{GATEWAY_GROUP, ObjectKey, Objects, floating_address};
+use naru_routing::{
+    GATEWAY_GROUP, ObjectKey, Objects,
+    entrance::{ACME_LABEL, ACME_NAMESPACE},
+    floating_address,
+};
 use naru_store::{Entry, Key, Scope, Snapshot, Store};
 use serde::de::DeserializeOwned;
 
@@ -41,6 +45,7 @@ pub fn decide(store: Option<&Store>, user: &User, attributes: &Attributes<'_>) -
     let view = || store.map(Store::snapshot).unwrap_or_default();
     let no_relation = no_relation(node);
     Some(match (attributes.group, attributes.resource) {
+        ("", "secrets") if lists_acme_certificates(attributes) => Ok(()),
         ("", "secrets" | "configmaps") => {
             let reads = matches!(attributes.verb, "get" | "list" | "watch");
             if !reads || !attributes.subresource.is_empty() {
@@ -244,12 +249,33 @@ fn has_ca_certs_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> bo
     naru_routing::ca_config_maps(&objects).contains(&ObjectKey::new(attributes.namespace, attributes.name))
 }
 
+/// Whether the request is for the certificates that the cluster has ordered, and for no other Secret. A `get` ignores selectors.
+fn lists_acme_certificates(attributes: &Attributes<'_>) -> bool {
+    matches!(attributes.verb, "list" | "watch")
+        && attributes.subresource.is_empty()
+        && attributes.name.is_empty()
+        && attributes.namespace == ACME_NAMESPACE
+        && attributes.label_selector == ACME_LABEL
+}
+
+/// The routes of a kind in a namespace.
+fn routes<T: DeserializeOwned + Send + Sync + 'static>(
+    view: &Snapshot,
+    plural: &str,
+    namespace: &str,
+) -> Vec<Arc<T>> {
+    let entries = view.range(&Scope::namespace(&format!("{plural}.{GATEWAY_GROUP}"), namespace), None);
+    entries.filter_map(|entry| entry.brief().ok()).collect()
+}
+
 /// Whether the Secret is a gateway's certificate. Gateways run on every node.
 fn is_certificate_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> bool {
     let objects = Objects {
         gateway_classes: all(view, "gatewayclasses"),
         gateways: all(view, "gateways"),
         listener_sets: all(view, "listenersets"),
+        http_routes: routes(view, "httproutes", attributes.namespace),
+        grpc_routes: routes(view, "grpcroutes", attributes.namespace),
         reference_grants: all(view, "referencegrants"),
         ingress_classes: view
             .range(&Scope::all("ingressclasses.networking.k8s.io"), None)
@@ -341,6 +367,33 @@ mod tests {
     use super::*;
 
     use naru_store::{Change, Draft, Op, Precondition};
+
+    #[test]
+    fn a_node_may_list_the_ordered_certificates_and_no_other_secrets() {
+        let amber = User::new("system:node:amber", vec!["system:nodes".into()]);
+        for (verb, namespace, name, label_selector, expected) in [
+            ("list", ACME_NAMESPACE, "", ACME_LABEL, true),
+            ("watch", ACME_NAMESPACE, "", ACME_LABEL, true),
+            ("list", ACME_NAMESPACE, "", "", false),
+            ("list", "shop", "", ACME_LABEL, false),
+            ("get", ACME_NAMESPACE, "account", ACME_LABEL, false),
+            ("deletecollection", ACME_NAMESPACE, "", ACME_LABEL, false),
+        ] {
+            let attributes = Attributes {
+                verb,
+                resource: "secrets",
+                namespace,
+                name,
+                label_selector,
+                ..Attributes::default()
+            };
+            assert_eq!(
+                decide(None, &amber, &attributes).expect("a node").is_ok(),
+                expected,
+                "{verb} {namespace}"
+            );
+        }
+    }
 
     #[tokio::test]
     async fn a_node_may_read_only_objects_that_its_pods_refer_to() {

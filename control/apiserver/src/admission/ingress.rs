@@ -1,4 +1,4 @@
-//! Ingresses: one that names no class gets the default one. Neither they nor routes take a host from another namespace.
+//! Ingresses: one that names no class gets the default one. Neither they, routes nor Applications take a host from another namespace.
 
 use std::sync::Arc;
 
@@ -6,10 +6,12 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde::de::DeserializeOwned;
 
 use super::{
+    application_hosts,
     chain::{Plugin, Write},
     default_class,
 };
 use naru_apimachinery::AnyObject;
+use naru_application::Application;
 use naru_model::{ApiError, Object};
 use naru_routing::{ClaimChange, ClaimSource, GATEWAY_GROUP, GrpcRoute, HostError, HttpRoute, Objects};
 use naru_store::{Scope, Snapshot};
@@ -45,6 +47,9 @@ pub(super) struct HostOwnership;
 impl Plugin for HostOwnership {
     fn validate(&self, write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ApiError> {
         let info = &write.call.served.info;
+        if let Some(application) = object.get::<Application>() {
+            return check_application(write, application).map_err(|message| write.refuse(object, message));
+        }
         let checked = match (info.group, info.plural) {
             ("networking.k8s.io", "ingresses") => {
                 let old = write.old.and_then(|old| old.get::<Ingress>());
@@ -76,22 +81,35 @@ impl Plugin for HostOwnership {
     }
 }
 
+/// Checks the route that the controller will write for the application.
+fn check_application(write: &Write<'_>, new: &Application) -> Result<(), String> {
+    let old = write.old.and_then(|old| old.get::<Application>());
+    let classes = all::<IngressClass>(write.view, CLASSES);
+    let Some(change) = application_hosts::RouteChange::new(write.view, &classes, old, new) else {
+        return Ok(());
+    };
+    let (old, new) = (change.old.as_ref().map(ClaimSource::HttpRoute), ClaimSource::HttpRoute(&change.new));
+    check(write.view, old, Some(new)).map_err(|error| error.to_string())?;
+    change.check_rivals(write.view)
+}
+
 fn check(
     view: &Snapshot,
     old: Option<ClaimSource<'_>>,
     new: Option<ClaimSource<'_>>,
 ) -> Result<(), HostError> {
-    let ingress_classes = all::<IngressClass>(view, CLASSES);
-    let Some(change) = new.and_then(|new| ClaimChange::new(&ingress_classes, old, new)) else {
-        return Ok(());
-    };
-    change.check(&Objects {
-        ingress_classes,
-        ingresses: all(view, INGRESSES),
+    let Some(new) = new else { return Ok(()) };
+    let stored = Objects {
+        ingress_classes: all(view, CLASSES),
         namespaces: all(view, "namespaces"),
+        ..Objects::default()
+    };
+    let Some(change) = ClaimChange::new(&stored, old, new)? else { return Ok(()) };
+    change.check(&Objects {
+        ingresses: all(view, INGRESSES),
         http_routes: routes(view, "httproutes"),
         grpc_routes: routes(view, "grpcroutes"),
-        ..Objects::default()
+        ..stored
     })
 }
 

@@ -13,6 +13,7 @@
 //!
 //! **Boundary:** admission reads the store and the catalog of kinds. It never gets the registry, so it starts no request of its own.
 
+mod application_hosts;
 mod certificates;
 mod chain;
 mod declared_features;

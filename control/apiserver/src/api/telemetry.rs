@@ -1,5 +1,5 @@
-//! The API group `telemetry.naru.dev`. [`naru_model::telemetry`] lists its paths, which have the form of resources, so
-//! that RBAC and audit policies can name them. Responses never reach the audit log.
+//! The API group `telemetry.naru.dev`. [`naru_model::telemetry`] and [`naru_routing::route_check`] list its paths, which have the form of
+//! resources, so that RBAC and audit policies can name them. Responses never reach the audit log.
 
 use bytes::Bytes;
 use http::Response;
@@ -9,6 +9,7 @@ use naru_model::{
         GROUP, KEPT_SECONDS, LIST_SECONDS, LogLine, RequestRecord, TelemetryQuery, VERSION, Workload,
     },
 };
+use naru_routing::ObjectKey;
 use serde_json::{Value, json};
 
 use super::{aggregated, body::Body, exchange::Exchange, form, query::Query, responses::unaudited};
@@ -36,6 +37,9 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
                 return Err(ApiError::NotFound { resource: "namespaces".into(), name: namespace.into() });
             }
             get(&telemetry, (namespace, name), subresource, query).await?
+        }
+        [VERSION, "namespaces", namespace, "routes", name] => {
+            form::to_bytes(&telemetry.route_state(ObjectKey::new(namespace, name)).await)
         }
         _ => return Err(ApiError::NoSuchPath),
     };

@@ -1,6 +1,7 @@
 //! The records of workloads. Nodes keep them; each request queries all nodes, and merges their shares.
 
 mod merge;
+mod routes; // Whether the gateways follow a route.
 
 use std::time::Duration;
 

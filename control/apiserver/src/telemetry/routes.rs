@@ -1,0 +1,88 @@
+//! Queries the gateways of all nodes for the state of one route. See [`naru_routing::route_check`].
+
+use std::{future::ready, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use k8s_openapi::api::core::v1::{Node, Service};
+use naru_model::{Object as _, pod::is_node_ready};
+use naru_routing::{
+    GATEWAY_GROUP, HttpRoute, INGRESS_SERVICE, ObjectKey, default_gateway,
+    route_check::{self, RouteQuery, RouteState},
+};
+use naru_store::{Key, Scope, Snapshot};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::NodeTelemetry;
+
+/// The timeout for one node, which waits half of this time for the route.
+const TIMEOUT: Duration = Duration::from_secs(1);
+const CONCURRENT_QUERIES: usize = 128;
+const MAX_STATE_BYTES: usize = 4 << 10;
+
+impl NodeTelemetry<'_> {
+    /// The worst state that a node has for the HTTPRoute. Nodes that do not respond, or not to this query, are left out.
+    pub async fn route_state(&self, route: ObjectKey) -> RouteState {
+        let (path, nodes) = {
+            let view = self.store.snapshot();
+            let query = match query(&view, route) {
+                Ok(query) => serde_json::to_string(&query).expect("a query is plain data"),
+                Err(state) => return state,
+            };
+            let mut nodes = Vec::new();
+            for node in view.list::<Node>(&Scope::all("nodes")) {
+                if is_node_ready(&node) {
+                    nodes.push(node.name().to_owned());
+                }
+            }
+            (format!("/route?query={}", utf8_percent_encode(&query, NON_ALPHANUMERIC)), nodes)
+        };
+        let states =
+            stream::iter(nodes).map(|node| self.state_at(node, &path)).buffer_unordered(CONCURRENT_QUERIES);
+        states.fold(RouteState::Followed, |worst, state| ready(worst.max(state))).await
+    }
+
+    async fn state_at(&self, node: String, path: &str) -> RouteState {
+        let state =
+            self.nodes.get_json::<RouteState>(self.store, &node, path, MAX_STATE_BYTES, self.shutdown);
+        let state = tokio::time::timeout(TIMEOUT, state).await;
+        match state.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}"))) {
+            Ok(RouteState::Pending(why)) => RouteState::Pending(format!("at the node {node}, {why}")),
+            Ok(state) => state,
+            Err(error) => {
+                tracing::debug!(node, error, "cannot check a route at a node");
+                RouteState::Followed
+            }
+        }
+    }
+}
+
+/// The query for nodes, or the state if the stored objects decide it.
+fn query(view: &Snapshot, key: ObjectKey) -> Result<RouteQuery, RouteState> {
+    let entry = view.get(&Key::new(&format!("httproutes.{GATEWAY_GROUP}"), &key.namespace, &key.name));
+    let route = entry.and_then(|entry| entry.brief::<HttpRoute>().ok());
+    let route = route.ok_or_else(|| RouteState::Refused(format!("the HTTPRoute {key} does not exist")))?;
+    let mut conditions = route.status.parents.iter().flat_map(|parent| &parent.conditions);
+    let rejection = conditions.find(|of| {
+        of.r#type == "Accepted" && of.status == "False" && of.observed_generation == route.metadata.generation
+    });
+    if let Some(rejection) = rejection {
+        let message = format!("the gateway does not accept the route {}: {}", key.name, rejection.message);
+        return Err(RouteState::Refused(message));
+    }
+    // With several hosts, a node opens a gateway's own ports only once the Service has addresses.
+    for (namespace, name) in [(default_gateway::NAMESPACE, default_gateway::SERVICE), INGRESS_SERVICE] {
+        let service = view.get(&Key::new("services", namespace, name));
+        if service
+            .and_then(|entry| entry.typed::<Service>().ok())
+            .is_some_and(|service| !has_address(&service))
+        {
+            return Err(RouteState::Pending(format!("the Service {namespace}/{name} has no address")));
+        }
+    }
+    Ok(RouteQuery { route: key, version: route_check::version(&route.metadata) })
+}
+
+fn has_address(service: &Service) -> bool {
+    let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    balancer.and_then(|balancer| balancer.ingress.as_ref()).is_some_and(|addresses| !addresses.is_empty())
+}

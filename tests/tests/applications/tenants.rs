@@ -222,6 +222,36 @@ async fn a_name_under_localhost_leads_only_to_the_namespace_that_it_spells() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_application_is_refused_if_its_host_is_taken_or_not_allowed() {
+    let cluster = Cluster::start();
+    let kubectl = cluster.kubectl();
+    kubectl.established("httproutes.gateway.networking.k8s.io");
+    kubectl.apply(
+        "{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {naru.dev/tenant: 'true'}, \
+         annotations: {gateway.naru.dev/domains: shop.test}}}\n---\n\
+         {apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: old, namespace: shop}, \
+         spec: {parentRefs: [{name: default, namespace: kube-system}], hostnames: [old.shop.test], rules: [{}]}}\n",
+    );
+    let create = |namespace: &str, host: &str| {
+        let application = json!({
+            "apiVersion": "naru.dev/v1alpha1", "kind": "Application", "metadata": { "name": "web" },
+            "spec": { "image": "hello:v1", "hosts": [host] },
+        });
+        kubectl
+            .run_with(&["-n", namespace, "create", "--dry-run=server", "-f", "-"], &application.to_string())
+    };
+    create("shop", "www.shop.test").ok();
+    for (namespace, host, expected) in [
+        ("shop", "blog.test", "the host blog.test is outside this namespace's domains"),
+        ("shop", "old.shop.test", "the HTTPRoute old has the host old.shop.test already"),
+        ("default", "www.shop.test", "the host www.shop.test belongs to the namespace shop"),
+    ] {
+        let refusal = create(namespace, host).refused();
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_regular_expressions_of_a_namespace_have_a_budget() {
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();

@@ -110,16 +110,19 @@ async fn start_cluster(hosts: &mut [Host; 3], binary: &Path) -> Kubectl {
         }
     }
     let hello = sample("hello").display().to_string();
-    hosts[0].naru(&["deploy", &hello, "--name", "hello", "--replicas", "2"]).ok();
+    hosts[0].naru(&["deploy", &hello, "--name", "hello", "--replicas", "2", "--host", "hello.test"]).ok();
     kubectl
 }
 
 /// Requests the application `hello` from a host's gateway, on a new connection.
 fn get_hello(host: Ipv4Addr) -> Result<(), String> {
+    // Names under `.localhost` are not served to other hosts.
+    let name = if host.is_loopback() { "hello.localhost" } else { "hello.test" };
     let exchange = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&(host, GATEWAY_PORT).into(), REQUEST_TIMEOUT)?;
         stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: hello.localhost\r\nConnection: close\r\n\r\n")?;
+        stream
+            .write_all(format!("GET / HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n").as_bytes())?;
         std::io::read_to_string(stream)
     };
     let response = exchange().map_err(|error| error.to_string())?;

@@ -4,7 +4,9 @@
 
 use std::net::{TcpListener, TcpStream};
 
-use naru_tests::{Cluster, Echo, Options, eventually, hosts::Network, is_soak, linux::leave_network, web};
+use naru_tests::{
+    Cluster, Echo, Options, eventually, hosts::Network, https::tls_secret, is_soak, linux::leave_network, web,
+};
 use tokio::process::Command;
 
 const ROUTE: &str = "\
@@ -95,4 +97,57 @@ async fn ingresses_get_the_free_ports_of_the_host_and_an_event_for_the_others() 
 
     kubectl.run(&["delete", "ingress", "--all"]).ok();
     eventually("the host has its port back", async || TcpListener::bind("0.0.0.0:80")).await;
+}
+
+#[tokio::test]
+async fn a_domain_and_a_certificate_serve_other_hosts_and_localhost_does_not() {
+    let mut network = Network::start();
+    let neighbour = network.host("amber");
+    let args = vec!["--domain".to_owned(), "example.test".to_owned()];
+    let cluster = Cluster::start_with(Options { is_on_host: true, args, ..Options::default() });
+    let kubectl = cluster.kubectl();
+    cluster.import_samples(&["hello"]);
+    kubectl.established("httproutes.gateway.networking.k8s.io");
+    kubectl.apply(&web(1));
+    kubectl.apply(&ROUTE.replace("[web.localhost]", "[web.localhost, web.example.test]"));
+    kubectl.run(&["create", "rolebinding", "jane", "--clusterrole=edit", "--user=jane"]).ok();
+    let confirm = async || {
+        let path = "/apis/telemetry.naru.dev/v1alpha1/namespaces/default/routes/web";
+        eventually("the gateway follows the route", async || {
+            let state = kubectl.run(&["--as=jane", "get", "--raw", path]);
+            if state.stdout.contains("followed") { Ok(()) } else { Err(state.stdout + &state.stderr) }
+        })
+        .await;
+    };
+    let from_outside = |port: u16, host: &str| {
+        let (header, url) = (format!("Host: {host}"), format!("http://10.0.0.254:{port}/healthz"));
+        let format = "%{http_code} %{redirect_url}";
+        neighbour
+            .run("curl", &["-sS", "--noproxy", "*", "-o", "/dev/null", "-w", format, "-H", &header, &url])
+            .ok()
+    };
+
+    confirm().await;
+    for port in [80, 8800] {
+        assert_eq!(from_outside(port, "web.example.test").trim(), "200", "{port}");
+        assert_eq!(from_outside(port, "web.localhost").trim(), "404", "{port}");
+    }
+    until_served(&["http://web.localhost:8800/"], "Hello").await;
+    until_served(&["-H", "Host: web.localhost", "http://10.0.0.254/"], "Hello").await;
+
+    let identity = rcgen::generate_simple_self_signed(["web.example.test".to_owned()]).unwrap();
+    kubectl.apply(&tls_secret("own", &identity));
+    kubectl.run(&["annotate", "httproute", "web", "gateway.naru.dev/tls=secret/own"]).ok();
+    confirm().await;
+    for port in [80, 8800] {
+        assert_eq!(
+            from_outside(port, "web.example.test").trim(),
+            "308 https://web.example.test/healthz",
+            "{port}"
+        );
+    }
+    let ca = cluster.temp_dir().join("own.pem");
+    std::fs::write(&ca, identity.cert.pem()).unwrap();
+    let (ca, resolve) = (ca.display().to_string(), "web.example.test:443:10.0.0.254");
+    until_served(&["--cacert", &ca, "--resolve", resolve, "https://web.example.test/"], "Hello").await;
 }

@@ -51,7 +51,12 @@ impl Deployment {
     }
 
     fn deploy(&self, name: &str, file: &Path, flags: &[&str]) {
-        self.naru(&[&["deploy", &file.display().to_string(), "--name", name], flags].concat()).ok();
+        // Names under `.localhost` are not served to other hosts.
+        let host = format!("{name}.test");
+        self.naru(
+            &[&["deploy", &file.display().to_string(), "--name", name, "--host", &host], flags].concat(),
+        )
+        .ok();
     }
 
     /// Runs `naru` on the test's own host.

@@ -237,7 +237,7 @@ async fn send(client: reqwest::Client, gateway: SocketAddr, stream: Stream) -> O
         Stream::Idle(name) => (name, client.get(format!("http://{gateway}/"))),
     };
     let exchange = async {
-        let response = request.header("host", format!("{application}.localhost")).send().await?;
+        let response = request.header("host", format!("{application}.test")).send().await?;
         reqwest::Result::Ok((response.status(), response.text().await?))
     };
     match exchange.await {

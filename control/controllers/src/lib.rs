@@ -7,6 +7,7 @@
 //! first run, a restart and a retry are the same. (Exceptions say so in their docs.)
 
 mod accounts;
+mod acme;
 mod autoscaler;
 mod bootstrap_tokens;
 mod certificates;
@@ -183,6 +184,7 @@ fn controllers(settings: ControllerSettings, client: &ApiClient) -> Vec<Arc<dyn 
         Arc::new(Typed(namespace::Namespaces::new(settings.other_servers))),
         Arc::new(event_ttl::EventTtl),
         Arc::new(gateway::Gateways::new(settings.default_gateway_port)),
+        Arc::new(acme::Acme::default()),
         Arc::new(cluster_roles::ClusterRoleAggregation),
         Arc::new(Typed(definitions::Definitions)),
         Arc::new(Typed(policy_status::PolicyStatus { catalog: catalog.clone() })),

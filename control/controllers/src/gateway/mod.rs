@@ -34,6 +34,7 @@ use super::{
 };
 
 pub use default_gateway::DefaultGatewayPort;
+pub use objects::{CachedCluster, from_cache as routing_objects};
 
 const GATEWAY_CLASSES: &str = "gatewayclasses.gateway.networking.k8s.io";
 const GATEWAYS: &str = "gateways.gateway.networking.k8s.io";

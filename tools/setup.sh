@@ -178,6 +178,7 @@ declare_needs() {
         want docker-registry docker-registry -
         want '/usr/lib/postgresql/*/bin/postgres' postgresql -
         want /usr/lib/cni/bridge containernetworking-plugins -
+        want pebble-challtestsrv pebble -
         want promtool prometheus -
         want chromium chromium - -
         ;;

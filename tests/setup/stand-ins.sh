@@ -101,7 +101,7 @@ says "/install-packages.sh .* nginx valkey-compat-redis "
 
 new_host "Ubuntu's Chromium is not installed" ubuntu 24.04 0 debian
 run 0 setup.sh system
-calls '^apt-get install .* postgresql '
+calls '^apt-get install .* postgresql .* pebble '
 never_calls chromium
 
 new_host 'an unknown distribution gets the names of programs' arch '' 0

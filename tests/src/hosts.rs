@@ -123,6 +123,7 @@ impl Network {
             name,
             address,
             binary: naru_binary(),
+            env: Vec::new(),
             disk,
             dir,
             _logs: logs,
@@ -181,6 +182,8 @@ pub struct Host {
     pub address: Ipv4Addr,
     /// The build of `naru` that is started from now on.
     pub binary: PathBuf,
+    /// Further environment variables of the servers and nodes that are started from now on.
+    pub env: Vec<(&'static str, &'static str)>,
     /// Mounted on `dir`, and so declared and dropped before it.
     disk: Option<Disk>,
     dir: TempDir,
@@ -282,6 +285,7 @@ impl Host {
             .current_dir(self.dir())
             .env("HOME", self.dir())
             .env("NARU_LOG_DIR", self.dir().join("var-log"))
+            .envs(self.env.iter().copied())
             .stdin(Stdio::null())
             .stdout(File::create(self.output_file(name)).expect("an output file"))
             .stderr(log);

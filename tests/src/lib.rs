@@ -24,6 +24,7 @@ pub mod load_client;
 pub mod members;
 pub mod memory_cgroup;
 mod namespace;
+pub mod pebble;
 pub mod prepared;
 pub mod raw_client;
 mod reader;

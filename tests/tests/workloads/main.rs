@@ -1,5 +1,6 @@
 //! WebAssembly pods with their images, volumes, Services and gateways.
 
+mod acme;
 mod autoscaler;
 mod connections;
 mod csi;

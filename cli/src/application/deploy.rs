@@ -1,360 +1,294 @@
-//! `naru deploy`: takes a project, a file or an image to a URL.
+//! `naru deploy`: builds and uploads a program, writes its Application, and watches the cluster roll it out.
+//!
+//! All checks come before the first change. The rollout is one conditional write, so a killed command leaves none half done.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::Path};
 
-use anyhow::{Context as _, bail, ensure};
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::{
-    apps::v1::Deployment,
-    core::v1::{ConfigMap, LimitRangeItem, PersistentVolumeClaim, Secret, Service},
+use anyhow::{Context as _, anyhow, bail, ensure};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::PostParams;
+use naru_application::{
+    Application, Canary, Exposure, Version, VersionState,
+    names::{ApplicationName, FILE_KEYS, RUNTIME_CONFIG_KEY},
 };
-use naru_model::{duration, quantity::Quantity, validation::names::config_map_key};
+use naru_model::{
+    Object as _,
+    validation::{FieldErrors, summary},
+};
 use serde_json::{Value, json};
 
 use super::{
     api::{self, ApplicationApi},
-    migrations,
-    objects::{Application, Track, typed},
-    route::{self, HttpRoute},
-    scaling::{ProgramKind, Scaling, scales_to_zero},
-    storage::{self, Data, StorageRequest},
-    transaction::{Transaction, interruptible},
-    version::{self, VersionChanges},
+    retry::{retry, status_code},
+    rollout,
 };
 use crate::{
-    args::{self, DeployArgs, ManifestFormat},
+    args::{DeployArgs, ManifestFormat},
     cluster::NotRunning,
+    needs::{Existing, Inputs, Needs, Source, Target},
     output,
-    program::{DataUse, Program, Trigger},
     project::Project,
     signals,
 };
 
-const DEFAULT_STORAGE: &str = "1Gi";
+const CONFLICT: Option<u16> = Some(409);
 
-/// The values of the flags that are read from files and from the environment.
-struct Inputs {
-    variables: BTreeMap<String, String>,
-    secrets: BTreeMap<String, String>,
-    migrations: BTreeMap<String, String>,
-}
-
-/// The objects that the application has before the command.
-#[derive(Default)]
-struct CurrentObjects {
-    stable: Option<Deployment>,
-    canary: Option<Deployment>,
-    route: Option<HttpRoute>,
-    claim: Option<PersistentVolumeClaim>,
-    /// Whether the namespace enforces the Pod Security Standard `restricted`.
-    is_restricted: bool,
-    limit_ranges: Vec<LimitRangeItem>,
-}
-
-/// The objects that the command writes.
-struct Manifests {
-    secret: Option<Secret>,
+/// The writes of a deployment.
+struct Plan {
+    application: Application,
     migrations: Option<ConfigMap>,
-    claim: Option<PersistentVolumeClaim>,
-    deployment: Deployment,
-    service: Service,
-    route: HttpRoute,
-    /// Warnings and notices, for stderr.
-    notes: Vec<String>,
+    secrets: BTreeMap<String, String>,
+    removed_secrets: Vec<String>,
+}
+
+/// A deployment that the cluster has accepted.
+struct Written {
+    api: ApplicationApi,
+    application: Application,
+    secrets_version: Option<String>,
 }
 
 pub async fn deploy(args: DeployArgs) -> anyhow::Result<()> {
-    // Everything that can be checked without a build comes first.
-    let inputs = Inputs::read(&args)?;
-    if let Some(name) = &args.name {
-        application("default", name)?;
-    }
-    let project = Project::detect(Path::new(&args.program))?;
-    let connection = match api::connect(&args.cluster).await {
-        Err(error) if args.dry_run && error.is::<NotRunning>() => None,
-        connection => Some(connection?),
-    };
     let interrupt = signals::shutdown_token()?;
-    let (program, default_name) = interruptible(&interrupt, load(&args.program, project)).await?;
-    let name = args.name.as_ref().unwrap_or(&default_name);
-    if program.serves_http() == Some(false) && args.port.is_none() {
-        bail!("{} is not an HTTP service: use `naru run`, or --port if it listens on a socket", args.program);
-    }
-    let data_use = async { Ok(program.data_use(connection.as_ref().map(|(cluster, _)| cluster)).await) };
-    let data_use = interruptible(&interrupt, data_use).await?;
-    let plan = |application: &Application, current: &CurrentObjects, image: String| {
-        Manifests::new(
-            application,
-            current,
-            &args,
-            &data_use,
-            inputs.changes(application, &args, &program, image),
-        )
-    };
-    let Some((cluster, namespace)) = connection else {
-        let application = application(args.cluster.namespace.as_deref().unwrap_or("default"), name)?;
-        let image = program.reference(&application.namespace);
-        return plan(&application, &CurrentObjects::default(), image)?.print(args.output);
-    };
-
-    let api = ApplicationApi { client: cluster.client.clone(), application: application(&namespace, name)? };
-    let current = CurrentObjects::read(&api, track(&args)).await?;
-    let manifests = plan(&api.application, &current, program.reference(&namespace))?;
-    route::check_hosts(&api, &manifests.route).await?;
-    if args.dry_run {
-        return manifests.print(args.output);
-    }
-    let image = interruptible(&interrupt, program.upload(&cluster, &namespace)).await?;
-    let manifests = plan(&api.application, &current, image)?;
-
-    let (previous, after_undo) = match (track(&args), &current.stable) {
-        (Track::Stable, None) => (None, "nothing was deployed"),
-        (Track::Stable, Some(stable)) => (Some(stable), "the previous version stays in place"),
-        (Track::Canary, _) => (current.canary.as_ref(), "requests go where they went before"),
-    };
-    manifests.print_notes();
-    eprintln!("naru: starting {}", api.application.name_of(track(&args)));
-    let url = Transaction::run(&api, &interrupt, after_undo, async |transaction| {
-        manifests.write(transaction, previous, args.rollout.timeout).await
-    })
-    .await?;
-    api.collect_garbage().await?;
-    match args.canary {
-        Some(percent) => eprintln!(
-            "naru: the canary gets {percent}% of the requests; finish with `naru promote {0}` or `naru rollback {0}`",
-            api.application.arguments()
-        ),
-        None => eprintln!("naru: {name} is ready"),
-    }
-    output::say(url)
+    let written = interrupt.run_until_cancelled(build_and_write(&args)).await.context("interrupted")??;
+    let Some(Written { api, application, secrets_version }) = written else { return Ok(()) };
+    rollout::finish(&api, &application, secrets_version.as_deref()).await
 }
 
-/// Builds the project, if there is one. Returns the program, and the application's default name.
-async fn load(source: &str, project: Option<Project>) -> anyhow::Result<(Program, String)> {
-    let Some(project) = project else {
-        let program = Program::load(source)?;
-        let name = program.name();
-        return Ok((program, name));
-    };
-    let built = project.build().await?;
-    Ok((Program::load(&built.to_string_lossy())?, project.name()))
-}
-
-fn application(namespace: &str, name: &str) -> anyhow::Result<Application> {
-    let invalid = |error| {
-        anyhow::anyhow!("an application cannot be called {name:?}: {error}; choose a name with --name")
-    };
-    Application::new(namespace, name).map_err(invalid)
-}
-
-fn track(args: &DeployArgs) -> Track {
-    if args.canary.is_some() { Track::Canary } else { Track::Stable }
-}
-
-impl Inputs {
-    fn read(args: &DeployArgs) -> anyhow::Result<Self> {
-        let secrets = args.secret.iter().map(|text| args::variable(text).context("--secret"));
-        let secrets: BTreeMap<_, _> = secrets.collect::<Result<_, _>>()?;
-        let is_valid = |name: &String| config_map_key(name).is_empty();
-        ensure!(secrets.keys().all(is_valid), "--secret: a name may have letters, digits, '-', '_' and '.'");
-        let migrations = args
-            .migrations
-            .as_deref()
-            .map(migrations::read)
-            .transpose()
-            .context("--migrations")?
-            .unwrap_or_default();
-        Ok(Self { variables: args.environment.variables()?, secrets, migrations })
+/// `None` for a dry run.
+async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
+    // Everything that can be checked without a build comes first.
+    let source = open(args)?;
+    let inputs = Inputs::of_deployment(&source, args)?;
+    if let Some(name) = &args.name {
+        application_name("default", name)?;
     }
-
-    fn changes(
-        &self,
-        application: &Application,
-        args: &DeployArgs,
-        program: &Program,
-        image: String,
-    ) -> VersionChanges {
-        // A hash of the values would let those who can only read pods guess them.
-        let suffix = format!("{:08x}", rand::random::<u32>());
-        let given = |values: &BTreeMap<String, String>| (!values.is_empty()).then(|| values.clone());
-        VersionChanges {
-            image,
-            deployed_at: Timestamp::now().to_string(),
-            is_http_component: program.serves_http() == Some(true),
-            variables: self.variables.clone(),
-            secret: given(&self.secrets).map(|values| application.secret(&suffix, values)),
-            unset: args.unset.clone(),
-            migrations: given(&self.migrations).map(|files| application.migrations(&suffix, files)),
-            args: args.args.clone(),
-            port: args.port,
-            health_path: args.health_path.clone(),
-            memory: args.memory,
-            cpu: args.cpu,
-            request_timeout: args.request_timeout.map(go_duration),
+    let (cluster, namespace) = match api::connect(&args.cluster).await {
+        Ok((cluster, namespace)) => (Some(cluster), namespace),
+        Err(error) if args.dry_run && error.is::<NotRunning>() => {
+            (None, args.cluster.namespace.clone().unwrap_or_else(|| "default".into()))
         }
+        Err(error) => return Err(error),
+    };
+    // The build may write files that Git does not ignore.
+    let commit = match source.project() {
+        Some(project) => project.commit().await,
+        None => None,
+    };
+    let program = source.load(!args.no_build).await?;
+    let data_use = program.data_use(cluster.as_ref()).await;
+    let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| source.name(&program)))?;
+
+    let api = cluster.as_ref().map(|cluster| ApplicationApi::new(cluster, name.clone()));
+    let existing = match &api {
+        Some(api) => read_existing(api, args).await?,
+        None => Existing::default(),
+    };
+    check_canary(&name, existing.application.as_ref(), args.canary.is_some())?;
+    let target = Target {
+        name: &name,
+        image: program.reference(&namespace),
+        data_use: &data_use,
+        existing: Some(&existing),
+    };
+    let needs = Needs::derive(&inputs, &target)?;
+    let notes = needs.notes.clone();
+    let plan = Plan::new(&name, existing.application, needs, args, commit)?;
+    for note in notes {
+        eprintln!("naru: {}", output::printable(&note, &[]));
     }
-}
+    let Some((cluster, api)) = cluster.zip(api).filter(|_| !args.dry_run) else {
+        return plan.print(args.output).map(|()| None);
+    };
 
-fn go_duration(time: Duration) -> String {
-    duration::go(SignedDuration::try_from(time).unwrap_or(SignedDuration::MAX))
-}
-
-impl CurrentObjects {
-    /// Fails if an object that `track` needs is not the application's.
-    async fn read(api: &ApplicationApi, track: Track) -> anyhow::Result<Self> {
-        let application = &api.application;
-        api.get::<Service>(&application.name_of(track)).await?;
-        Ok(Self {
-            stable: api.get(&application.name).await?,
-            canary: match track {
-                Track::Stable => api.canary().await?,
-                Track::Canary => api.get(&application.name_of(track)).await?,
-            },
-            route: api.get(&application.name).await?,
-            claim: api.list().await?.pop(),
-            is_restricted: api.is_restricted().await,
-            limit_ranges: api.limit_ranges().await,
-        })
+    plan.check_admission(&api).await?;
+    program.upload(&cluster, &namespace).await?;
+    if let Some(migrations) = &plan.migrations {
+        create_migrations(&api, migrations).await?;
     }
+    let secrets_version = api.change_secrets(&plan.secrets, &plan.removed_secrets).await?;
+    let application = api.write(&plan.application).await?;
+    eprintln!("naru: starting {}", name.name);
+    Ok(Some(Written { api, application, secrets_version }))
 }
 
-impl Manifests {
-    fn new(
-        application: &Application,
-        current: &CurrentObjects,
-        args: &DeployArgs,
-        data_use: &DataUse,
-        changes: VersionChanges,
-    ) -> anyhow::Result<Self> {
-        let (name, track) = (&application.name, track(args));
-        match (track, &current.stable, &current.canary) {
-            (Track::Canary, None, _) => {
-                bail!("{name} has no version that a canary could join: deploy it without --canary")
-            }
-            (Track::Stable, Some(_), Some(_)) => {
-                bail!(
-                    "{name} has a canary: replace it with --canary, or run `naru promote {0}` or `naru rollback {0}`",
-                    application.arguments()
-                )
-            }
-            _ => {}
-        }
-        let base = current.canary.as_ref().or(current.stable.as_ref());
-        let mut deployment = application.deployment(track, base.unwrap_or(&application.first_deployment()));
-        let kept = current.claim.iter().filter(|_| base.is_none()).flat_map(storage::recorded_paths);
-        let paths: BTreeSet<_> = kept.chain(args.storage_path.iter().cloned()).collect();
-        let paths: Vec<_> = paths.into_iter().collect();
-        let storage = StorageRequest {
-            data_use,
-            has_storage_flag: args.storage.is_some(),
-            has_claim: current.claim.is_some(),
-            paths: &paths,
-            has_migrations: args.migrations.is_some(),
-            no_storage: args.no_storage,
-        };
-        changes.apply(&mut deployment.spec.template)?;
-        storage.apply(application, &mut deployment.spec.template)?;
-        if current.is_restricted {
-            version::restrict(&mut deployment.spec.template);
-        }
-
-        let kind = ProgramKind::new(data_use, ProgramKind::of(&deployment.spec.template));
-        kind.record(&mut deployment.spec.template);
-        version::set_requests(&mut deployment.spec.template, &current.limit_ranges)?;
-        let scaling = chosen_scaling(name, current.stable.as_ref(), args, data_use, kind)?;
-        scaling.apply_to_template(&mut deployment.spec.template);
-        deployment.spec.replicas = None;
-        scaling.apply(&mut deployment);
-        // The Deployment in the cluster may keep replicas that kubectl or an autoscaler has set.
-        let mut live = current.stable.clone().unwrap_or_default();
-        live.spec.template = deployment.spec.template.clone();
-        scaling.apply(&mut live);
-        let has_several_replicas = live.spec.replicas > Some(1);
-
-        let data = Data::of(application, &deployment.spec.template);
-        let is_exclusive =
-            |deployment: &Deployment| storage::is_exclusive(application, &deployment.spec.template);
-        if is_exclusive(&deployment) {
-            ensure!(
-                !has_several_replicas,
-                "two pods must not write the files in the claim of {name}, so it can have one replica only: give --replicas 1"
-            );
-            deployment.spec.strategy = Some(typed(json!({ "type": "Recreate" })));
-        }
-        ensure!(
-            track == Track::Stable || !(is_exclusive(&deployment) || current.stable.iter().any(is_exclusive)),
-            "two pods must not write the files in the claim of {name}, so it can have no canary: leave out --canary"
+fn open(args: &DeployArgs) -> anyhow::Result<Source> {
+    if let Some(name) = &args.name
+        && args.source == "."
+        && !args.program.secret.is_empty()
+        && Project::detect(Path::new("."))?.is_none()
+    {
+        bail!(
+            "this directory has no project: to change only a secret, use `naru secret set NAME --app {name}`"
         );
-        if data.contains(&Data::Sqlite) && has_several_replicas {
-            bail!(
-                "{name} uses SQLite, so it can have one replica only: give --replicas 1, or --no-storage if it only imports SQLite"
+    }
+    Source::open(&args.source)
+}
+
+async fn read_existing(api: &ApplicationApi, args: &DeployArgs) -> anyhow::Result<Existing> {
+    let environment = &args.program.environment;
+    let changes_variables =
+        !(args.unset.is_empty() && environment.env.is_empty() && environment.env_file.is_empty());
+    let application = match api.read().await? {
+        // The secrets of an application of an earlier release are in its Secret only after its adoption.
+        Some(unsaved) if unsaved.metadata.uid.is_none() && changes_variables && !args.dry_run => {
+            Some(rollout::observed(api, unsaved).await?)
+        }
+        application => application,
+    };
+    let (claim, secret_names) = tokio::try_join!(api.claim(), api.secret_names())?;
+    Ok(Existing { application, claim, secret_names })
+}
+
+fn application_name(namespace: &str, name: &str) -> anyhow::Result<ApplicationName> {
+    ApplicationName::new(namespace, name).map_err(|error| {
+        anyhow!("an application cannot be called {name:?}: {error}; choose a name with --name")
+    })
+}
+
+/// Fails if a new version cannot join, or replace, the versions that serve.
+fn check_canary(
+    name: &ApplicationName,
+    current: Option<&Application>,
+    is_canary: bool,
+) -> anyhow::Result<()> {
+    let status = current.and_then(|current| current.status.as_ref());
+    if is_canary {
+        // An application of an earlier release is unsaved, and has a stable version.
+        let is_unsaved = current.is_some_and(|current| current.metadata.uid.is_none());
+        ensure!(
+            is_unsaved || status.is_some_and(|status| status.version.is_some()),
+            "{} has no version that a canary could join: deploy it without --canary",
+            name.name
+        );
+    } else if let Some(current) = current.filter(|current| current.spec.canary.is_some()) {
+        let is_over = has_failed(current, &current.spec.version)
+            && status.is_some_and(|status| status.canary_version.is_none());
+        ensure!(
+            is_over,
+            "{1} has a canary: replace it with --canary, or run `naru promote {0}` or `naru rollback {0}`",
+            name.arguments(),
+            name.name
+        );
+    }
+    Ok(())
+}
+
+/// Whether the latest rollout of `version` has failed.
+fn has_failed(application: &Application, version: &Version) -> bool {
+    let mut history = application.status.iter().flat_map(|status| &status.history);
+    history
+        .rfind(|record| record.version == *version)
+        .is_some_and(|record| record.state == VersionState::Failed)
+}
+
+/// Creates the ConfigMap, unless an earlier deployment has.
+async fn create_migrations(api: &ApplicationApi, migrations: &ConfigMap) -> anyhow::Result<()> {
+    match api.create(migrations).await {
+        Err(error) if status_code(&error) == CONFLICT => {}
+        created => return created.map(drop),
+    }
+    let name = migrations.name();
+    let found = api.get::<ConfigMap>(name).await?;
+    ensure!(
+        found.is_some_and(|found| found.data == migrations.data),
+        "the ConfigMap {name} does not have these migrations: delete it, and deploy again"
+    );
+    Ok(())
+}
+
+impl Plan {
+    fn new(
+        name: &ApplicationName,
+        current: Option<Application>,
+        needs: Needs,
+        args: &DeployArgs,
+        commit: Option<String>,
+    ) -> anyhow::Result<Self> {
+        let Needs { mut spec, mut secrets, removed_secrets, migrations, runtime_config, file_keys, .. } =
+            needs;
+        let mut application =
+            current.unwrap_or_else(|| Application::new(&name.namespace, &name.name, Default::default()));
+        spec.canary = args.canary.map(|percent| Canary { percent: percent.into() });
+        spec.progress_deadline_seconds =
+            args.timeout.map(|timeout| i32::try_from(timeout.as_secs().max(1)).unwrap_or(i32::MAX));
+        if commit.is_some() || spec.version.image != application.spec.version.image {
+            spec.version.commit = commit;
+        }
+        // A tag may mean another image now, and the cause of a failure may be gone.
+        if !spec.version.image.contains("@sha256:") || has_failed(&application, &spec.version) {
+            spec.version.restarted_at = Some(Timestamp::now().to_string());
+        }
+        if spec.canary.is_some() {
+            ensure!(
+                spec.expose.unwrap_or_default() == Exposure::Public,
+                "{} is not public, so it has no requests to share with a canary: leave out --canary",
+                name.name
+            );
+            ensure!(
+                spec.storage.iter().all(|storage| storage.paths.is_empty()),
+                "two pods must not write the files in the claim of {}, so it can have no canary: leave out --canary",
+                name.name
             );
         }
-        let has_stopped_scaling_to_zero = current.stable.as_ref().is_some_and(scales_to_zero)
-            && !scales_to_zero(&deployment)
-            && args.replicas.is_none()
-            && args.scale_to_zero.is_none();
-        let idling = has_stopped_scaling_to_zero.then(|| {
-            format!("this version of {name} keeps its pods while it is idle; --scale-to-zero deletes them, as before")
-        });
-        let warning = storage.warning(application, &deployment.spec.template);
-        let unprotected = (!data.is_empty()).then(|| {
-            let (data, claim) = (Data::describe(&data), application.data_name());
-            format!("the claim {claim} has the only copy of the {data}: snapshots leave it out")
-        });
-        Ok(Self {
-            notes: warning
-                .map(|warning| format!("warning: {warning}"))
-                .into_iter()
-                .chain(unprotected)
-                .chain(idling)
-                .collect(),
-            secret: changes.secret,
-            migrations: changes.migrations,
-            claim: (!data.is_empty())
-                .then(|| claim(application, current.claim.as_ref(), args.storage))
-                .transpose()?,
-            deployment,
-            service: application.service(track),
-            route: HttpRoute::new(application, current.route.as_ref(), &args.host, args.canary),
-        })
+        let migrations =
+            spec.version.migrations.as_ref().filter(|_| !migrations.is_empty()).map(|map_name| ConfigMap {
+                metadata: name.metadata(map_name),
+                data: Some(migrations),
+                immutable: Some(true),
+                ..ConfigMap::default()
+            });
+        secrets.extend(runtime_config.map(|text| (RUNTIME_CONFIG_KEY.to_owned(), text)));
+
+        application.spec = spec;
+        application.status = None;
+        if !file_keys.is_empty() {
+            application
+                .metadata
+                .annotations
+                .get_or_insert_default()
+                .insert(FILE_KEYS.into(), json!(file_keys).to_string());
+        } else if let Some(annotations) = &mut application.metadata.annotations {
+            annotations.remove(FILE_KEYS);
+        }
+        let mut errors = FieldErrors::default();
+        naru_application::validate(&application, &mut errors);
+        ensure!(errors.is_empty(), "cannot deploy {}: {}", name.name, summary(&errors.0));
+        Ok(Self { application, migrations, secrets, removed_secrets })
     }
 
-    /// Returns the URL.
-    async fn write(
-        &self,
-        transaction: &mut Transaction<'_>,
-        previous: Option<&Deployment>,
-        timeout: Duration,
-    ) -> anyhow::Result<String> {
-        if let Some(secret) = &self.secret {
-            transaction.ensure(secret).await?;
+    /// Fails if the API server would refuse the Application, so that no secret changes for a version that cannot follow.
+    async fn check_admission(&self, api: &ApplicationApi) -> anyhow::Result<()> {
+        let (applications, wanted) = (api.namespaced::<Application>(), &self.application);
+        let params = PostParams { dry_run: true, ..PostParams::default() };
+        let outcome = if wanted.metadata.uid.is_some() {
+            retry(|| applications.replace(wanted.name(), &params, wanted)).await
+        } else {
+            retry(|| applications.create(&params, wanted)).await
+        };
+        match outcome {
+            // The write itself tells a new status from another client's spec.
+            Err(error) if status_code(&error) != CONFLICT => {
+                Err(error.context(format!("cannot deploy {}", wanted.name())))
+            }
+            _ => Ok(()),
         }
-        if let Some(migrations) = &self.migrations {
-            transaction.ensure(migrations).await?;
-        }
-        if let Some(claim) = &self.claim {
-            transaction.ensure(claim).await?;
-        }
-        transaction.ensure(&self.service).await?;
-        transaction.roll_out(previous, &self.deployment, timeout).await?;
-        transaction.route(&self.route).await
     }
 
-    fn print_notes(&self) {
-        self.notes.iter().for_each(|note| eprintln!("naru: {}", output::printable(note, &[])));
-    }
-
+    /// Prints the objects as manifests. Secrets are only named.
     fn print(&self, format: ManifestFormat) -> anyhow::Result<()> {
-        self.print_notes();
-        let Self { secret, migrations, claim, deployment, service, route, .. } = self;
-        let objects =
-            [json!(secret), json!(migrations), json!(claim), json!(deployment), json!(service), json!(route)];
-        let objects: Vec<Value> = objects.into_iter().filter(|object| !object.is_null()).collect();
+        if !self.secrets.is_empty() {
+            let names: Vec<_> = self.secrets.keys().map(String::as_str).collect();
+            eprintln!("naru: the output leaves out the secrets {}", names.join(", "));
+        }
+        let wanted = &self.application;
+        let mut application = Application::new(wanted.namespace(), wanted.name(), wanted.spec.clone());
+        let file_keys = wanted.metadata.annotations.as_ref().and_then(|all| all.get(FILE_KEYS));
+        application.metadata.annotations =
+            file_keys.map(|keys| [(FILE_KEYS.to_owned(), keys.clone())].into());
+        let objects: Vec<Value> =
+            self.migrations.iter().map(|map| json!(map)).chain([json!(application)]).collect();
         match format {
             ManifestFormat::Json => output::say(format_args!(
                 "{:#}",
@@ -368,49 +302,24 @@ impl Manifests {
     }
 }
 
-/// The scaling of `stable`, as the flags change it. Fails if they would have no effect on the program.
-fn chosen_scaling(
-    name: &str,
-    stable: Option<&Deployment>,
-    args: &DeployArgs,
-    data_use: &DataUse,
-    kind: ProgramKind,
-) -> anyhow::Result<Scaling> {
-    let current = stable.map(Scaling::of).unwrap_or_default();
-    if args.idle_timeout.is_none() && args.scale_to_zero.is_none() {
-        return Ok(args.replicas.map_or(current, Scaling::Fixed));
-    }
-    ensure!(
-        !matches!(data_use, DataUse::Wasm { trigger: Trigger::Messages { .. }, .. })
-            || (args.idle_timeout.is_none() && args.scale_to_zero == Some(false)),
-        "{name} subscribes to messages, so it is never idle: leave out --idle-timeout and --scale-to-zero"
-    );
-    ensure!(
-        kind != ProgramKind::Process || args.scale_to_zero != Some(false),
-        "{name} is not known to be a wasi:http service, so it cannot idle in place: give --replicas to keep it running"
-    );
-    Ok(current.with_idling(args.idle_timeout.map(go_duration), args.scale_to_zero))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The application's claim. An existing one keeps its size, because growth could not be undone.
-fn claim(
-    application: &Application,
-    current: Option<&PersistentVolumeClaim>,
-    size: Option<Quantity>,
-) -> anyhow::Result<PersistentVolumeClaim> {
-    let name = application.data_name();
-    if current.is_some_and(|claim| claim.metadata.deletion_timestamp.is_some()) {
-        bail!("the claim {name} is being deleted: deploy again when it is gone");
+    #[test]
+    fn only_a_canary_that_has_failed_and_does_not_serve_is_replaced_by_a_stable_version() {
+        let name = ApplicationName::new("shop", "web").unwrap();
+        let check = |state: &str, mut status: Value, is_canary: bool| {
+            status["history"] = json!([{ "number": 2, "state": state, "version": { "image": "web:v2" } }]);
+            let spec = json!({ "image": "web:v2", "canary": { "percent": 10 } });
+            let current = json!({ "metadata": { "uid": "one" }, "spec": spec, "status": status });
+            check_canary(&name, Some(&serde_json::from_value(current).unwrap()), is_canary).is_ok()
+        };
+        assert!(check("Failed", json!({ "version": 1 }), false));
+        assert!(!check("Failed", json!({ "version": 1, "canaryVersion": 1 }), false));
+        assert!(!check("Starting", json!({ "version": 1 }), false));
+        assert!(check("Canary", json!({ "version": 1 }), true));
+        assert!(!check("Failed", json!({}), true));
+        assert!(check_canary(&name, None, true).is_err());
     }
-    let current_size = current.and_then(|claim| {
-        claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.parse::<Quantity>().ok()
-    });
-    if let (Some(current), Some(size)) = (current_size, size)
-        && current.value() != size.value()
-    {
-        bail!(
-            "the claim {name} has {current} already: leave out --storage, and enlarge the claim with kubectl"
-        );
-    }
-    Ok(application.claim(&current_size.or(size).map_or(DEFAULT_STORAGE.into(), |size| size.to_string())))
 }

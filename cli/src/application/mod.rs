@@ -11,15 +11,11 @@ mod canary; // `naru promote` and `naru rollback`.
 mod delete;
 mod deploy;
 mod logs;
-mod migrations;
 mod objects; // Names, labels and manifests. Pure.
 mod rollout; // Waits for the pods of a version.
 mod route; // The HTTPRoute, and whether the gateway follows it.
-mod scaling; // Replicas, idling and tolerations. Pure.
 mod status;
-mod storage; // What the claim keeps, and where. Pure.
 mod transaction; // Undoes the writes of a command that fails.
-mod version; // Applies flags to a pod template. Pure.
 
 pub use canary::{promote, rollback};
 pub use delete::delete;

@@ -5,34 +5,57 @@ use std::{collections::BTreeMap, path::PathBuf};
 use anyhow::{Context as _, bail};
 use clap::Args;
 
+use super::checks;
+use crate::dotenv;
+
+/// The settings that `naru dev`, `naru run` and `naru deploy` share. Each takes precedence over `naru.toml`.
+#[derive(Debug, Clone, Default, Args)]
+pub struct ProgramArgs {
+    #[command(flatten)]
+    pub environment: EnvironmentArgs,
+    /// An environment variable that is kept in a Secret; a name alone takes its value from this shell. May be repeated.
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    pub secret: Vec<String>,
+    /// A directory of migrations for the SQLite database. Each is applied once, in the order of their numbers.
+    #[arg(long, value_name = "DIR")]
+    pub migrations: Option<PathBuf>,
+    /// Spin's runtime configuration, which names backends such as Redis and S3. It is kept in a Secret.
+    #[arg(long, value_name = "FILE")]
+    pub runtime_config: Option<PathBuf>,
+    /// The memory limit of a pod, such as 128Mi.
+    #[arg(long, value_name = "SIZE", value_parser = checks::size)]
+    pub memory: Option<String>,
+    /// The CPU limit of a pod, such as 500m for half a core.
+    #[arg(long, value_name = "CORES", value_parser = checks::cores)]
+    pub cpu: Option<String>,
+    /// How long a WebAssembly guest may take to begin a response.
+    #[arg(long, value_name = "TIME", value_parser = checks::timeout)]
+    pub request_timeout: Option<String>,
+    /// The program's arguments.
+    #[arg(last = true, value_name = "ARGS")]
+    pub args: Vec<String>,
+}
+
 /// The environment of a program.
 #[derive(Debug, Clone, Default, Args)]
 pub struct EnvironmentArgs {
     /// An environment variable; a name alone takes its value from this shell. May be repeated.
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
-    /// A file with a NAME=VALUE on each line. --env takes precedence. May be repeated.
+    /// A .env file, with a NAME=VALUE on each line. --env takes precedence. May be repeated.
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<PathBuf>,
 }
 
 impl EnvironmentArgs {
-    /// The variables of all files and flags. Values are literal, as for `docker run`: quotes are part of them.
+    /// The variables of all files and flags. The values of flags are literal.
     ///
     /// # Errors
     /// If a file cannot be read, a name is invalid, or a name without a value is not set in this process.
     pub fn variables(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let mut variables = BTreeMap::new();
         for file in &self.env_file {
-            let path = file.display();
-            let text = std::fs::read_to_string(file)
-                .with_context(|| format!("cannot read {path} for --env-file"))?;
-            for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim_start))
-            {
-                if !line.is_empty() && !line.starts_with('#') {
-                    variables.extend([variable(line).with_context(|| format!("line {number} of {path}"))?]);
-                }
-            }
+            variables.extend(dotenv::read(file).context("--env-file")?);
         }
         for text in &self.env {
             variables.extend([variable(text).context("--env")?]);
@@ -85,8 +108,8 @@ mod tests {
 
     #[test]
     fn a_bad_line_is_named_by_its_number_only() {
-        let error = format!("{:#}", variables("A=1\nexport B=secret\n", &[]).unwrap_err());
-        assert!(error.starts_with("line 2 of") && !error.contains("secret"), "{error}");
+        let error = format!("{:#}", variables("A=1\nB=a secret\n", &[]).unwrap_err());
+        assert!(error.starts_with("--env-file: line 2 of") && !error.contains("secret"), "{error}");
         assert!(variables("", &["NARU_TEST_NOT_SET"]).is_err());
     }
 }

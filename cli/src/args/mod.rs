@@ -3,8 +3,10 @@
 mod admin;
 mod api;
 mod application;
+pub mod checks;
 mod console;
 mod container;
+mod deploy;
 mod host;
 mod image;
 mod inspect;
@@ -28,6 +30,7 @@ pub use api::*;
 pub use application::*;
 pub use console::*;
 pub use container::*;
+pub use deploy::*;
 pub use host::*;
 pub use image::*;
 pub use inspect::*;
@@ -114,8 +117,8 @@ pub enum Command {
     Run(RunArgs),
     /// Deploy a project, a WebAssembly file or an image as an application, and print its URL.
     ///
-    /// A new version replaces the old one once it is ready, and keeps the settings that no flag changes. If it fails, the
-    /// old one keeps serving.
+    /// A new version replaces the old one once it is ready, and keeps the settings that neither naru.toml nor a flag
+    /// changes. If it fails, the old one keeps serving.
     Deploy(Box<DeployArgs>),
     /// Make an application's canary its stable version.
     Promote(PromoteArgs),

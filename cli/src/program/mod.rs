@@ -64,11 +64,16 @@ impl Program {
         if !text.is_empty() && manifest.is_file() {
             return spin::load(&manifest);
         }
-        // `web` means the image, even if a directory `web` exists.
-        if path.is_dir() && text.contains(['/', '.']) {
+        // A directory is never an image's name: `web` would otherwise run a stranger's image.
+        if path.is_dir() {
+            ensure!(
+                !path.join("Dockerfile").exists(),
+                "the directory {text} has only a Dockerfile, which Naru does not build: build and push its image, and give \
+                 that by its name and tag, or as `image` in naru.toml"
+            );
             bail!(
-                "the directory {text} has no project that this command can use: create one with `naru new NAME`, or give a .wasm file, \
-                 a directory with a spin.toml, or an image's name with its tag"
+                "the directory {text} has no project: create one with `naru new NAME`, add a naru.toml with [build] or \
+                 `image`, or give a .wasm file, or an image's name with its tag"
             );
         }
         if text.ends_with(".toml") {
@@ -78,8 +83,12 @@ impl Program {
         if path.is_file() || text.ends_with(".wasm") || text.starts_with(['.', '/']) {
             return Self::of_file(path);
         }
-        let image = ImageName::parse(text)
-            .map_err(|reason| anyhow!("\"{text}\" is neither a file nor the name of an image: {reason}"))?;
+        Self::of_image(text).with_context(|| format!("\"{text}\" is neither a file nor the name of an image"))
+    }
+
+    /// The image of this name, which is not read.
+    pub fn of_image(text: &str) -> anyhow::Result<Self> {
+        let image = ImageName::parse(text).map_err(|reason| anyhow!("{reason}"))?;
         let (name, content) = (service_name(image.base_name()), Content::Image(text.to_owned()));
         Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None })
     }

@@ -10,11 +10,15 @@ use super::process;
 
 pub const TARGET: &str = "wasm32-wasip2";
 
-pub async fn build(dir: &Path) -> anyhow::Result<PathBuf> {
+/// Returns `output`, or else the only program that cargo wrote.
+pub async fn build(dir: &Path, output: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     // Only cargo knows its target directory, so it reports its files. The compiler's errors still go to stderr.
     let mut command = Command::new("cargo");
     command.args(["build", "--release", "--target", TARGET, "--message-format=json-render-diagnostics"]);
     let messages = process::output("cargo build", command.current_dir(dir)).await?;
+    if let Some(output) = output {
+        return Ok(output);
+    }
     match wasm_files(&messages).as_slice() {
         [file] => Ok(file.clone()),
         [] => bail!("cargo wrote no .wasm file: add `crate-type = [\"cdylib\"]` to [lib] in Cargo.toml"),
@@ -24,6 +28,23 @@ pub async fn build(dir: &Path) -> anyhow::Result<PathBuf> {
             other.display()
         ),
     }
+}
+
+/// The file of the package in `dir`, found without cargo, which a host that only deploys may lack.
+pub fn usual_output(dir: &Path, package: &str) -> PathBuf {
+    // A library has `_` for each `-`. A workspace has its target directory above the package.
+    let files =
+        [package.replace('-', "_"), package.into()].map(|name| format!("{TARGET}/release/{name}.wasm"));
+    let targets: Vec<_> = match std::env::var_os("CARGO_TARGET_DIR") {
+        Some(target) => vec![dir.join(target)],
+        None => dir
+            .ancestors()
+            .filter(|dir| dir.join("Cargo.toml").is_file())
+            .map(|dir| dir.join("target"))
+            .collect(),
+    };
+    let mut candidates = targets.iter().flat_map(|target| files.iter().map(move |file| target.join(file)));
+    candidates.find(|file| file.is_file()).unwrap_or_else(|| dir.join("target").join(&files[0]))
 }
 
 /// The WebAssembly files in cargo's messages, without those of dependencies.

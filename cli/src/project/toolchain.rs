@@ -64,7 +64,7 @@ impl Toolchain {
 }
 
 /// The standard output of a program; `None` if it is missing or fails.
-async fn query(dir: &Path, program: &str, args: &[&str]) -> Option<String> {
+pub async fn query(dir: &Path, program: &str, args: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
     let output = command.args(args).current_dir(dir).stdin(Stdio::null()).kill_on_drop(true).output().await;
     String::from_utf8(output.ok().filter(|output| output.status.success())?.stdout).ok()

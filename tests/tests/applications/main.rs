@@ -12,6 +12,7 @@ mod documentation;
 mod interpreters;
 mod key_value;
 mod legacy;
+mod project_file;
 mod requests;
 mod spin;
 mod tenants;

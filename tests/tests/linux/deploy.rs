@@ -13,12 +13,13 @@ async fn the_claim_keeps_an_images_volume_for_one_pod_at_a_time() {
     assert!(deploy(&image("nginx"), &["--storage", "1Gi"]).refused().contains("has no VOLUME"));
     // The cluster's own images are read, too.
     linux.cluster.naru(&["image", "pull", &redis]).ok();
-    let warning = deploy(&redis, &["--dry-run"]).stderr;
-    assert!(warning.contains("VOLUME /data has no claim"), "{warning}");
+    let note = deploy(&redis, &["--dry-run"]).stderr;
+    assert!(note.contains("has the only copy of the files in /data"), "{note}");
     linux.cluster.naru(&["image", "rm", &redis]).ok();
 
-    deploy(&redis, &["--replicas", "1"]).ok();
-    deploy(&redis, &["--storage", "1Gi"]).ok();
+    deploy(&redis, &["--replicas", "1", "--no-storage"]).ok();
+    // A VOLUME gets a claim without a flag.
+    deploy(&redis, &[]).ok();
     assert_eq!(kubectl.field("deployment/db", ".spec.strategy.type"), "Recreate");
     // Redis saves this only when it exits.
     shell("redis-cli set key kept");

@@ -1,4 +1,4 @@
-//! Reads the directory of `--migrations`.
+//! Reads a directory of migrations.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -38,7 +38,7 @@ pub fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
             // goose and Flyway also have migrations in programming languages.
             let has_version = name.trim_start_matches('V').starts_with(|first: char| first.is_ascii_digit());
             ensure!(!has_version, "cannot use {name} as a migration: only .sql files can be applied");
-            eprintln!("naru: warning: --migrations leaves out {name}, which is not a .sql file");
+            eprintln!("naru: warning: the migrations leave out {name}, which is not a .sql file");
         }
     }
     ensure!(!files.is_empty(), "{} has no .sql file to apply", dir.display());

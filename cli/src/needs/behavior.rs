@@ -1,0 +1,116 @@
+//! Fits an application's exposure and scaling to its program, and refuses the settings that the program would ignore.
+
+use anyhow::ensure;
+use naru_application::{Exposure, ProgramKind};
+use serde_json::json;
+
+use super::{
+    Target,
+    merge::{IDLING_KEYS, Merged},
+};
+use crate::program::{DataUse, Trigger};
+
+pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
+    let name = &target.name.name;
+    let previous = merged.spec.version.program;
+    let kind = program_kind(target.data_use, previous);
+    merged.spec.version.program = Some(kind);
+    choose_exposure(merged, target, previous)?;
+
+    let exposure = merged.spec.expose.unwrap_or_default();
+    if exposure == Exposure::None {
+        let reason = format!("{name} has no port, unless --expose gives it one");
+        merged.exclude(&["port", "health-path"], &reason)?;
+        merged.exclude(&IDLING_KEYS, &reason)?;
+    }
+    if exposure != Exposure::Public {
+        merged.exclude(&["hosts", "tls-secret"], &format!("{name} is not public"))?;
+    }
+    if kind == ProgramKind::Subscriber {
+        merged.exclude(&IDLING_KEYS, &format!("{name} subscribes to messages, so it is never idle"))?;
+    }
+    ensure!(
+        kind != ProgramKind::Process
+            || matches!(exposure, Exposure::Tcp | Exposure::None)
+            || merged.given.get("scaling.scale-to-zero") != Some(&json!(false)),
+        "{name} is not known to be a wasi:http service, so it cannot idle in place: give --replicas to keep it running"
+    );
+    match target.data_use {
+        DataUse::Linux { .. } => {
+            let stores = merged.spec.version.key_value_stores.keys().map(|label| format!("stores.{label}"));
+            let stores: Vec<_> = stores.collect();
+            let keys = ["limits.request-timeout", "migrations", "runtime-config"].into_iter();
+            let keys: Vec<_> = keys.chain(stores.iter().map(String::as_str)).collect();
+            merged.exclude(&keys, &format!("{name} is a Linux image"))
+        }
+        DataUse::Wasm { trigger: Trigger::Command, .. } => merged
+            .exclude(&["limits.request-timeout"], &format!("{name} is a command, not a wasi:http service")),
+        DataUse::Wasm { is_spin: true, .. } => merged
+            .exclude(&["args"], &format!("{name} is a Spin application, whose components get no arguments")),
+        _ => Ok(()),
+    }
+}
+
+/// A program that cannot be read is taken to be like the `previous` one.
+fn program_kind(data_use: &DataUse, previous: Option<ProgramKind>) -> ProgramKind {
+    match data_use {
+        DataUse::Wasm { trigger: Trigger::Command, .. } | DataUse::Linux { .. } => ProgramKind::Process,
+        DataUse::Wasm { trigger: Trigger::Messages { .. }, .. } => ProgramKind::Subscriber,
+        DataUse::Wasm { volumes, .. } if volumes.is_empty() => ProgramKind::Stateless,
+        DataUse::Wasm { .. } => ProgramKind::Stateful,
+        DataUse::WasmImage => previous.unwrap_or(ProgramKind::Stateful),
+        DataUse::Unknown { .. } => previous.unwrap_or(ProgramKind::Process),
+    }
+}
+
+/// Leaves a new application without a port if its program has no HTTP. Only the user changes that of an existing one.
+fn choose_exposure(
+    merged: &mut Merged,
+    target: &Target<'_>,
+    previous: Option<ProgramKind>,
+) -> anyhow::Result<()> {
+    let (name, spec) = (&target.name.name, &merged.spec);
+    let is_given = merged.given.contains_key("expose");
+    let DataUse::Wasm { trigger, .. } = target.data_use else { return Ok(()) };
+    if spec.expose == Some(Exposure::None) {
+        if !is_given && matches!(trigger, Trigger::Http | Trigger::Messages { and_http: true }) {
+            merged.warn(format!(
+                "{name} serves HTTP, but has no port: give --expose public or --expose private"
+            ));
+        }
+        return Ok(());
+    }
+    let had_port = target.current().is_some_and(|current| current.expose != Some(Exposure::None));
+    let remedy = match trigger {
+        Trigger::Http | Trigger::Messages { and_http: true } => return Ok(()),
+        Trigger::Messages { and_http: false } => {
+            ensure!(
+                !is_given,
+                "{name} only subscribes to messages, so it has no port: leave out {}",
+                merged.origin("expose")
+            );
+            "give --expose none"
+        }
+        Trigger::Command => {
+            let is_said_to_listen = is_given
+                || spec.version.port.is_some()
+                || ["hosts", "health-path"].iter().any(|key| merged.given.contains_key(*key))
+                || (had_port && previous.unwrap_or_default() == ProgramKind::Process);
+            if is_said_to_listen {
+                return Ok(());
+            }
+            "give --port if it listens on a socket, or else --expose none"
+        }
+    };
+    ensure!(
+        !had_port,
+        "this version of {name} is not an HTTP service, and would take the application offline: {remedy}"
+    );
+    if target.existing.is_some() && *trigger == Trigger::Command {
+        merged.notes.push(format!(
+            "{name} is not an HTTP service, so it gets no URL; if it listens on a socket, give --expose public and --port"
+        ));
+    }
+    merged.spec.expose = Some(Exposure::None);
+    Ok(())
+}

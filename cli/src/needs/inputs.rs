@@ -1,0 +1,156 @@
+//! Reads all that the user has given: `naru.toml`, the flags, and the files that these name.
+
+use std::{
+    collections::BTreeMap,
+    num::NonZeroU16,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, anyhow, ensure};
+use naru_application::names::RUNTIME_CONFIG_KEY;
+use naru_model::validation::names::config_map_key;
+use naru_wasm_spin::RuntimeConfig;
+use serde_json::{Value, json};
+
+use super::{Source, migrations};
+use crate::{
+    args::{self, DeployArgs, ProgramArgs},
+    project::file::{Limits, ProjectFile, Scaling, Storage},
+};
+
+/// The tables of `naru.toml` whose entries are merged one by one.
+const TABLES: [&str; 5] = ["env", "limits", "scaling", "storage", "stores"];
+
+/// Values by their dotted key in `naru.toml`, such as `limits.memory`.
+pub type Settings = BTreeMap<String, Value>;
+
+/// The user's settings, read and checked.
+#[derive(Default)]
+pub struct Inputs {
+    /// `None` without a `naru.toml`.
+    pub(super) file: Option<Settings>,
+    pub(super) flags: Settings,
+    pub(super) unset: Vec<String>,
+    pub(super) secrets: BTreeMap<String, String>,
+    pub(super) migrations: BTreeMap<String, String>,
+    pub(super) runtime_config: Option<String>,
+    pub(super) is_project: bool,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Inputs {
+    pub fn of_deployment(source: &Source, args: &DeployArgs) -> anyhow::Result<Self> {
+        let flags = ProjectFile {
+            expose: args.expose,
+            hosts: given(&args.host),
+            tls_secret: args.tls_secret.clone(),
+            port: args.port.and_then(NonZeroU16::new),
+            health_path: args.health_path.clone(),
+            scaling: Scaling {
+                replicas: args.replicas.and_then(NonZeroU16::new),
+                idle_timeout: args.idle_timeout.clone(),
+                scale_to_zero: args.scale_to_zero,
+            },
+            storage: Storage {
+                size: args.storage.clone(),
+                paths: given(&args.storage_path),
+                enabled: args.no_storage.then_some(false),
+            },
+            ..ProjectFile::default()
+        };
+        Self::read(source, &args.program, flags, args.unset.clone())
+    }
+
+    pub(super) fn of_session(source: &Source, args: &ProgramArgs) -> anyhow::Result<Self> {
+        Self::read(source, args, ProjectFile::default(), Vec::new())
+    }
+
+    /// `flags` has the values of the flags other than `args`.
+    fn read(
+        source: &Source,
+        args: &ProgramArgs,
+        flags: ProjectFile,
+        unset: Vec<String>,
+    ) -> anyhow::Result<Self> {
+        let text = |path: &PathBuf| path.display().to_string();
+        let flags = ProjectFile {
+            args: given(&args.args),
+            env: args.environment.variables()?,
+            migrations: args.migrations.as_ref().map(text),
+            runtime_config: args.runtime_config.as_ref().map(text),
+            limits: Limits {
+                memory: args.memory.clone(),
+                cpu: args.cpu.clone(),
+                request_timeout: args.request_timeout.clone(),
+            },
+            ..flags
+        };
+        let project = source.project();
+        let file = project.and_then(|project| project.file()).map(settings);
+        let path_in_file = |key: &str| {
+            let path = file.as_ref()?.get(key)?.as_str().filter(|_| unset.iter().all(|name| name != key))?;
+            Some(project?.dir().join(path))
+        };
+        let migrations_dir = args.migrations.clone().or_else(|| path_in_file("migrations"));
+        let config_file = args.runtime_config.clone().or_else(|| path_in_file("runtime-config"));
+        let migrations = migrations_dir.as_deref().map(migrations::read).transpose().context("migrations")?;
+        let runtime_config = config_file.as_deref().map(read_runtime_config).transpose()?;
+        let mut warnings = source.warnings();
+        warnings.extend(runtime_config.as_deref().and_then(ignored_paths));
+        Ok(Self {
+            file,
+            flags: settings(&flags),
+            unset,
+            secrets: read_secrets(&args.secret)?,
+            migrations: migrations.unwrap_or_default(),
+            runtime_config,
+            is_project: project.is_some(),
+            warnings,
+        })
+    }
+}
+
+/// The keys that `file` sets.
+fn settings(file: &ProjectFile) -> Settings {
+    let mut settings = Settings::new();
+    for (key, value) in json!(file).as_object().into_iter().flatten() {
+        match value.as_object().filter(|_| TABLES.contains(&key.as_str())) {
+            Some(table) => {
+                settings.extend(table.iter().map(|(name, value)| (format!("{key}.{name}"), value.clone())));
+            }
+            None => settings.extend([(key.clone(), value.clone())]),
+        }
+    }
+    settings.retain(|_, value| !value.is_null());
+    settings
+}
+
+fn given(values: &[String]) -> Option<Vec<String>> {
+    (!values.is_empty()).then(|| values.to_vec())
+}
+
+fn read_secrets(texts: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+    let secrets = texts.iter().map(|text| args::variable(text).context("--secret"));
+    let secrets: BTreeMap<_, _> = secrets.collect::<Result<_, _>>()?;
+    let is_valid = |name: &String| config_map_key(name).is_empty() && name != RUNTIME_CONFIG_KEY;
+    ensure!(secrets.keys().all(is_valid), "--secret: a name may have letters, digits, '-', '_' and '.'");
+    Ok(secrets)
+}
+
+fn read_runtime_config(path: &Path) -> anyhow::Result<String> {
+    let context = || format!("cannot use the runtime configuration {}", path.display());
+    let text = std::fs::read_to_string(path).with_context(context)?;
+    RuntimeConfig::parse(&text).map_err(|error| anyhow!(error)).with_context(context)?;
+    Ok(text)
+}
+
+/// A warning if a key-value store has a `path`, by which two Spin applications would share it.
+fn ignored_paths(runtime_config: &str) -> Option<String> {
+    let config: toml::Table = toml::from_str(runtime_config).ok()?;
+    let (label, _) =
+        config.get("key_value_store")?.as_table()?.iter().find(|(_, store)| store.get("path").is_some())?;
+    Some(format!(
+        "key_value_store.{label}.path of the runtime configuration has no effect, since the store is the cluster's: to \
+         share a store, name it under [stores] in naru.toml"
+    ))
+}

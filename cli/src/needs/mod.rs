@@ -1,0 +1,161 @@
+//! The needs of a program: the spec, secrets and migrations that follow from its `naru.toml`, the flags, its imports and the
+//! application as it is now. `naru dev`, `naru run` and `naru deploy` all get them from [`Needs::derive`].
+//!
+//! **Invariant:** each need gets lasting backing or a refusal, and each setting takes effect or is an error.
+//! Not here: building (`project`), and the objects that stand for a spec (`naru_application`).
+
+mod behavior; // Fits exposure and scaling to the program. Pure.
+mod inputs; // Reads the flags, and the files that they name.
+mod merge; // Merges the file and the flags into the current spec. Pure.
+mod migrations;
+mod source;
+mod storage; // Decides what the claim keeps. Pure.
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{bail, ensure};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use naru_application::{Application, ApplicationSpec, names::ApplicationName};
+use naru_oci_fallback::content_digest;
+use serde_json::json;
+
+use crate::{
+    args::ProgramArgs,
+    program::{DataUse, Program},
+};
+pub use inputs::Inputs;
+use merge::Merged;
+pub use source::Source;
+
+/// The hexadecimal digits of the migrations' digest in the name of their ConfigMap.
+const DIGEST_DIGITS: usize = 12;
+
+/// All that must be in the cluster for a program to run.
+pub struct Needs {
+    pub spec: ApplicationSpec,
+    /// The secrets to set, by name.
+    pub secrets: BTreeMap<String, String>,
+    /// The keys to remove from the application's Secret.
+    pub removed_secrets: Vec<String>,
+    /// The content of the ConfigMap that the spec names. Empty if there is none, or if it is that of the current version.
+    pub migrations: BTreeMap<String, String>,
+    /// Spin's runtime configuration, if it is to be set.
+    pub runtime_config: Option<String>,
+    /// The keys whose values are from `naru.toml`.
+    pub file_keys: BTreeSet<String>,
+    /// Warnings and notices, for stderr.
+    pub notes: Vec<String>,
+}
+
+/// A program, and the application that is to run it.
+pub struct Target<'a> {
+    pub name: &'a ApplicationName,
+    pub image: String,
+    pub data_use: &'a DataUse,
+    /// `None` for a session, whose data is temporary.
+    pub existing: Option<&'a Existing>,
+}
+
+/// The objects of an application before a deployment.
+#[derive(Default)]
+pub struct Existing {
+    pub application: Option<Application>,
+    /// It may be left over from a deleted application.
+    pub claim: Option<PersistentVolumeClaim>,
+    pub secret_names: BTreeSet<String>,
+}
+
+impl Needs {
+    /// The needs under `naru dev` and `naru run`. Reads the files that the settings name.
+    pub fn of_session(
+        source: &Source,
+        program: &Program,
+        data_use: &DataUse,
+        flags: &ProgramArgs,
+    ) -> anyhow::Result<Self> {
+        let name = ApplicationName { namespace: "default".into(), name: source.name(program) };
+        let target =
+            Target { name: &name, image: program.reference(&name.namespace), data_use, existing: None };
+        Self::derive(&Inputs::of_session(source, flags)?, &target)
+    }
+
+    /// Pure. Leaves the spec's canary, commit, restart time and deadline as they are.
+    ///
+    /// # Errors
+    /// If a setting would have no effect, or data would have no place.
+    pub fn derive(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<Self> {
+        let mut merged = Merged::new(inputs, target)?;
+        merged.spec.version.image.clone_from(&target.image);
+        behavior::fit(&mut merged, target)?;
+        name_migrations(&mut merged, inputs, target)?;
+        storage::fit(&mut merged, target)?;
+        check_hidden_variables(&mut merged, inputs, target)?;
+        let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
+        Ok(Self {
+            spec,
+            secrets: inputs.secrets.clone(),
+            removed_secrets,
+            migrations: inputs.migrations.clone(),
+            runtime_config: inputs.runtime_config.clone(),
+            file_keys,
+            notes: inputs.warnings.iter().map(|warning| format!("warning: {warning}")).chain(notes).collect(),
+        })
+    }
+}
+
+impl Target<'_> {
+    fn current(&self) -> Option<&ApplicationSpec> {
+        self.existing?.application.as_ref().map(|application| &application.spec)
+    }
+
+    fn has_secret(&self, name: &str) -> bool {
+        self.existing.is_some_and(|existing| existing.secret_names.contains(name))
+    }
+}
+
+/// Names the ConfigMap of the migrations by their content. New code must not run on an old schema unnoticed.
+///
+/// The directory of `--migrations` is not remembered: whoever can write the Application would choose files of this host.
+fn name_migrations(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+    let name = &target.name.name;
+    if !inputs.migrations.is_empty() {
+        let digest = content_digest(json!(inputs.migrations).to_string().as_bytes());
+        merged.spec.version.migrations =
+            Some(target.name.migrations(&digest[digest.len() - DIGEST_DIGITS..]));
+    } else if merged.spec.version.migrations.is_some() {
+        let is_same_program = target.current().is_some_and(|current| current.version.image == target.image);
+        ensure!(
+            merged.file_keys.contains("migrations") || (is_same_program && !inputs.is_project),
+            "{name} has migrations, and new ones would be missed: give --migrations again, or name their directory as \
+             `migrations` in naru.toml; `--unset migrations` stops applying any"
+        );
+        merged
+            .warn(format!("{name} keeps the migrations of its last deployment: new ones need --migrations"));
+    }
+    Ok(())
+}
+
+/// A secret takes precedence over the variable of its name.
+fn check_hidden_variables(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+    let is_secret = |name: &&String| {
+        inputs.secrets.contains_key(*name)
+            || (target.has_secret(name) && !merged.removed_secrets.contains(*name))
+    };
+    let hidden: Vec<String> = merged.spec.version.env.keys().filter(is_secret).cloned().collect();
+    for name in hidden {
+        let key = format!("env.{name}");
+        match (inputs.flags.contains_key(&key), inputs.secrets.contains_key(&name)) {
+            (true, true) => bail!("{name} is both a variable and a secret: give it once"),
+            (true, false) => bail!(
+                "{name} is a secret, which would hide the variable: change it with --secret, or remove it with --unset {name}"
+            ),
+            (false, true) if !merged.file_keys.contains(&key) => {
+                merged.spec.version.env.remove(&name);
+            }
+            (false, _) => merged.warn(format!("the secret {name} hides the variable of that name")),
+        }
+    }
+    Ok(())
+}

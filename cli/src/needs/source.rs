@@ -1,0 +1,78 @@
+//! The argument of `naru dev`, `naru run` and `naru deploy`: a project, a file or an image.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Instant,
+};
+
+use anyhow::Context as _;
+
+use crate::{
+    program::Program,
+    project::{Project, file::FILE_NAME},
+};
+
+/// The origin of a program, with its `naru.toml` as it was when it was opened.
+pub struct Source {
+    text: String,
+    project: Option<Project>,
+}
+
+impl Source {
+    /// # Errors
+    /// If `text` is a directory without a project, or a project whose manifest or `naru.toml` is wrong.
+    pub fn open(text: &str) -> anyhow::Result<Self> {
+        let path = Path::new(text);
+        let project = Project::detect(path)?;
+        if project.is_none() && path.is_dir() {
+            Program::load(text)?; // It says what the directory lacks.
+        }
+        Ok(Self { text: text.into(), project })
+    }
+
+    pub fn project(&self) -> Option<&Project> {
+        self.project.as_ref()
+    }
+
+    /// Reads the program. With `build`, builds a project first, and says so on stderr. Dropping the future stops the build.
+    pub async fn load(&self, build: bool) -> anyhow::Result<Program> {
+        let path = match &self.project {
+            None => PathBuf::from(&self.text),
+            Some(project) => match project.file().and_then(|file| file.image.as_deref()) {
+                Some(image) => return Program::of_image(image),
+                None if build => {
+                    eprintln!("naru: building {}", project.name());
+                    let started = Instant::now();
+                    let built = project.build().await?;
+                    eprintln!("naru: built in {:.1} s", started.elapsed().as_secs_f64());
+                    built
+                }
+                None => project.built()?,
+            },
+        };
+        let load = move || Program::load(path.to_str().context("the project's path is not UTF-8")?);
+        tokio::task::spawn_blocking(load).await?
+    }
+
+    /// The application's default name.
+    pub fn name(&self, program: &Program) -> String {
+        self.project.as_ref().map_or_else(|| program.name(), Project::name)
+    }
+
+    /// See [`Project::watch_patterns`].
+    pub fn watch_patterns(&self) -> Option<Vec<String>> {
+        self.project.as_ref()?.watch_patterns()
+    }
+
+    /// A sentence for each setting beside the program that has no effect.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let path = Path::new(&self.text);
+        match &self.project {
+            Some(project) => project.warnings(),
+            None if path.is_file() && path.with_file_name(FILE_NAME).is_file() => {
+                vec![format!("the {FILE_NAME} beside {} is not used: give its directory instead", self.text)]
+            }
+            None => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,303 @@
+use std::fs;
+
+use clap::Parser as _;
+use naru_application::names::{FILE_KEYS, RUNTIME_CONFIG_KEY};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    args::{Cli, Command},
+    output::sentence,
+    program::Trigger,
+};
+
+/// An application `web`, and the directory of its project.
+struct Fixture {
+    dir: TempDir,
+    data_use: DataUse,
+    existing: Existing,
+    notes: String,
+}
+
+impl Fixture {
+    fn new(data_use: DataUse) -> Self {
+        let fixture = Self {
+            dir: tempfile::tempdir().unwrap(),
+            data_use,
+            existing: Existing::default(),
+            notes: String::new(),
+        };
+        fs::create_dir(fixture.dir.path().join("sql")).unwrap();
+        fixture.write("sql/1.sql", "SELECT 1");
+        fixture.write("package.json", "{}");
+        fixture
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        fs::write(self.dir.path().join(path), text).unwrap();
+    }
+
+    /// Deploys the project with this `naru.toml`, if any. `@` in `flags` is its directory. Returns the spec without its
+    /// image and kind.
+    fn deploy(&mut self, file: Option<&str>, flags: &str) -> Result<Value, String> {
+        let _ = fs::remove_file(self.dir.path().join("naru.toml"));
+        if let Some(text) = file {
+            self.write("naru.toml", text);
+        }
+        let line = format!("naru deploy @ {flags}").replace('@', self.dir.path().to_str().unwrap());
+        let Command::Deploy(args) = Cli::try_parse_from(line.split_whitespace()).unwrap().command else {
+            unreachable!()
+        };
+        let name = ApplicationName::new("shop", "web").unwrap();
+        let target = Target {
+            name: &name,
+            image: "web:v1".into(),
+            data_use: &self.data_use,
+            existing: Some(&self.existing),
+        };
+        let inputs = Source::open(&args.source).and_then(|source| Inputs::of_deployment(&source, &args));
+        let needs =
+            inputs.and_then(|inputs| Needs::derive(&inputs, &target)).map_err(|error| sentence(&error))?;
+
+        let mut spec = json!(needs.spec);
+        spec.as_object_mut().unwrap().retain(|key, _| key != "image" && key != "program");
+        let mut application = Application::new("shop", "web", needs.spec);
+        application.metadata.annotations =
+            Some([(FILE_KEYS.into(), json!(needs.file_keys).to_string())].into());
+        self.existing.application = Some(application);
+        self.existing.secret_names.retain(|name| !needs.removed_secrets.contains(name));
+        self.existing.secret_names.extend(needs.secrets.into_keys());
+        self.existing.secret_names.extend(needs.runtime_config.map(|_| RUNTIME_CONFIG_KEY.to_owned()));
+        self.notes = needs.notes.join("\n");
+        Ok(spec)
+    }
+
+    #[track_caller]
+    fn check(&mut self, file: Option<&str>, flags: &str, expected: Value) {
+        assert_eq!(self.deploy(file, flags), Ok(expected));
+    }
+
+    #[track_caller]
+    fn check_refused(&mut self, file: Option<&str>, flags: &str, expected: &str) {
+        let error = self.deploy(file, flags).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+
+    #[track_caller]
+    fn check_note(&self, expected: &str) {
+        assert!(self.notes.contains(expected), "{}", self.notes);
+    }
+}
+
+fn wasm(trigger: Trigger, sqlite: bool, blobs: bool) -> DataUse {
+    DataUse::Wasm { sqlite, blobs, is_spin: false, volumes: Vec::new(), trigger }
+}
+
+fn service() -> Fixture {
+    Fixture::new(wasm(Trigger::Http, false, false))
+}
+
+fn linux(volumes: &[&str]) -> Fixture {
+    Fixture::new(DataUse::Linux { volumes: volumes.iter().map(ToString::to_string).collect() })
+}
+
+#[test]
+fn each_key_reaches_the_spec_and_leaves_it_with_the_file() {
+    let file = "
+        expose = 'public'
+        hosts = ['Shop.example.com']
+        tls-secret = 'own'
+        port = 80
+        args = ['-v']
+        health-path = '/healthz'
+        env = { A = 1, 'b.c' = 'x' }
+        stores.cache = 'shared'
+        limits = { memory = '64Mi', cpu = 2, request-timeout = '30s' }
+        scaling = { replicas = 3, idle-timeout = '10s', scale-to-zero = true }
+        pod-template-patch.spec.nodeSelector.disk = 'fast'";
+    let expected = json!({
+        "expose": "Public", "hosts": ["shop.example.com"], "tls": { "secretName": "own" }, "port": 80, "args": ["-v"],
+        "healthPath": "/healthz", "env": { "A": "1", "b.c": "x" }, "keyValueStores": { "cache": "shared" },
+        "limits": { "memory": "64Mi", "cpu": "2", "requestTimeout": "30s" },
+        "replicas": 3, "idleTimeout": "10s", "scaleToZero": true,
+        "podTemplatePatch": { "spec": { "nodeSelector": { "disk": "fast" } } },
+    });
+    let mut web = service();
+    web.check(Some(file), "", expected.clone());
+    web.check(None, "", expected);
+    web.check(Some(""), "", json!({}));
+}
+
+#[test]
+fn a_flag_wins_once_over_the_file_and_otherwise_stays_until_it_is_unset() {
+    let (mut web, file) = (service(), Some("env.A = 'file'"));
+    let limits = json!({ "memory": "64Mi" });
+    web.check(
+        file,
+        "-e A=flag -e B=flag --memory 64Mi",
+        json!({ "env": { "A": "flag", "B": "flag" }, "limits": limits }),
+    );
+    assert_eq!(web.notes, "--env overrides `env.A` of naru.toml this time");
+    web.check(file, "", json!({ "env": { "A": "file", "B": "flag" }, "limits": limits }));
+    assert_eq!(web.notes, "");
+    web.check(file, "--unset A --unset B --unset ABSENT --unset limits.memory", json!({}));
+    web.check(file, "", json!({ "env": { "A": "file" } }));
+    web.check(None, "-e A=flag", json!({ "env": { "A": "flag" } }));
+    web.check(Some(""), "", json!({ "env": { "A": "flag" } }));
+}
+
+#[test]
+fn replicas_and_idling_replace_each_other_unless_both_are_given() {
+    let mut web = service();
+    web.check(None, "--idle-timeout 5s --scale-to-zero", json!({ "idleTimeout": "5s", "scaleToZero": true }));
+    web.check(None, "--replicas 3", json!({ "replicas": 3 }));
+    web.check(None, "--idle-timeout 5s", json!({ "idleTimeout": "5s" }));
+    web.check(None, "--replicas 3 --idle-timeout 6s", json!({ "replicas": 3, "idleTimeout": "6s" }));
+    web.check(None, "--idle-timeout 7s", json!({ "replicas": 3, "idleTimeout": "7s" }));
+}
+
+#[test]
+fn no_secret_hides_a_variable_unnoticed() {
+    let mut web = service();
+    web.check_refused(None, "-e A=1 --secret A=2", "both a variable and a secret");
+    web.check(None, "-e A=1", json!({ "env": { "A": "1" } }));
+    web.check(None, "--secret A=2", json!({}));
+    web.check_refused(None, "-e A=3", "A is a secret");
+    web.check(Some("env.A = '4'"), "", json!({ "env": { "A": "4" } }));
+    web.check_note("the secret A hides the variable");
+    web.check(None, "-e A=5 --unset A", json!({ "env": { "A": "5" } }));
+    assert!(web.existing.secret_names.is_empty());
+}
+
+#[test]
+fn migrations_never_go_stale() {
+    let (mut web, file) = (service(), Some("migrations = 'sql'"));
+    let first = web.deploy(None, "--migrations @/sql").unwrap();
+    assert_eq!(first["storage"], json!({ "sqlite": true }));
+    web.check_refused(None, "", "give --migrations again");
+    web.check(file, "", first.clone());
+    web.write("sql/2.sql", "SELECT 2");
+    let second = web.deploy(file, "").unwrap();
+    assert_ne!(second["migrations"], first["migrations"]);
+    web.check(None, "", second);
+    web.check_note("keeps the migrations of its last deployment");
+    web.check(Some(""), "", json!({ "storage": { "sqlite": true } }));
+}
+
+#[test]
+fn the_runtime_configuration_is_checked_and_leaves_with_its_key() {
+    let (mut web, file) = (service(), Some("runtime-config = 'config'"));
+    web.write("config", "key_value_store.cache = { type = 'spin', path = 'a.db' }");
+    web.check(file, "", json!({}));
+    web.check_note("key_value_store.cache.path of the runtime configuration has no effect");
+    assert!(web.existing.secret_names.contains(RUNTIME_CONFIG_KEY));
+    web.check(Some(""), "", json!({}));
+    assert!(web.existing.secret_names.is_empty());
+    web.write("config", "\nkey_value_store.cache = 'redis://:hunter2@a'");
+    let error = web.deploy(file, "").unwrap_err();
+    assert!(error.contains("line 2") && !error.contains("hunter2"), "{error}");
+}
+
+#[test]
+fn a_program_without_http_gets_no_port_and_takes_no_site_offline() {
+    let command = || wasm(Trigger::Command, false, false);
+    let mut worker = Fixture::new(wasm(Trigger::Messages { and_http: false }, false, false));
+    worker.check_refused(None, "--port 80", "leave out --port");
+    worker.check_refused(None, "--expose public", "only subscribes to messages");
+    worker.check(None, "", json!({ "expose": "None" }));
+    worker.data_use = command();
+    worker.check(None, "", json!({ "expose": "None" }));
+    worker.check(None, "--expose tcp --port 5432", json!({ "expose": "TCP", "port": 5432 }));
+    Fixture::new(command()).check(None, "--port 80", json!({ "port": 80 }));
+
+    let mut web = service();
+    web.check(None, "--host a.example", json!({ "hosts": ["a.example"] }));
+    web.data_use = command();
+    web.check_refused(None, "", "would take the application offline");
+    web.check(None, "--expose none", json!({ "expose": "None" }));
+    web.check_note("its setting `hosts` is removed");
+}
+
+#[test]
+fn a_setting_without_effect_is_refused_by_its_origin() {
+    service().check_refused(
+        Some("hosts = ['a.example']"),
+        "--expose private",
+        "leave out `hosts` in naru.toml",
+    );
+    service().check_refused(None, "--storage 5Gi", "has no VOLUME, SQLite or blobs");
+    service().check_refused(Some("storage.paths = ['/a']"), "--no-storage", "`storage.paths` in naru.toml");
+    linux(&[]).check_refused(None, "--request-timeout 1s", "Linux image: leave out --request-timeout");
+    linux(&[]).check_refused(Some("stores.a = 'b'"), "", "leave out `stores.a` in naru.toml");
+    linux(&[]).check_refused(Some("migrations = 'sql'"), "", "leave out `migrations` in naru.toml");
+    linux(&[]).check_refused(None, "--scale-to-zero=false", "cannot idle in place");
+    let trigger = Trigger::Messages { and_http: true };
+    let mut spin = Fixture::new(DataUse::Wasm {
+        sqlite: false,
+        blobs: false,
+        is_spin: true,
+        volumes: Vec::new(),
+        trigger,
+    });
+    spin.check_refused(None, "--storage-path /data", "see no volumes");
+    spin.check_refused(None, "--idle-timeout 5s", "never idle");
+    spin.check_refused(None, "-- a", "get no arguments");
+}
+
+#[test]
+fn webassembly_keeps_what_any_version_has_imported() {
+    let mut web = Fixture::new(wasm(Trigger::Http, true, false));
+    web.check_refused(None, "--replicas 2", "one replica only");
+    web.check(None, "--no-storage", json!({}));
+    web.check(None, "", json!({ "storage": { "sqlite": true } }));
+    web.data_use = wasm(Trigger::Http, false, true);
+    web.check(None, "", json!({ "storage": { "sqlite": true, "blobs": true } }));
+    web.check(None, "--no-storage", json!({ "storage": { "sqlite": true, "blobs": true } }));
+}
+
+#[test]
+fn volumes_and_named_directories_stay_kept() {
+    let mut db = linux(&["/a", "/b/c"]);
+    let kept = json!({ "storage": { "paths": ["/b", "/a"] } });
+    db.check(Some("storage.paths = ['/b']"), "", kept.clone());
+    db.check(Some(""), "", kept);
+    db.check_note("has the only copy of the files in /b and files in /a");
+    db.check(None, "--unset storage.paths --no-storage", json!({}));
+
+    let patch =
+        "pod-template-patch.spec.containers = [{ name = 'main', volumeMounts = [{ mountPath = '/b' }] }]";
+    assert_eq!(db.deploy(Some(patch), "").unwrap()["storage"], json!({ "paths": ["/a"] }));
+}
+
+#[test]
+fn a_left_over_claim_is_used_again_with_its_size() {
+    let claim = |annotations: Value| {
+        let spec = json!({ "resources": { "requests": { "storage": "2Gi" } } });
+        serde_json::from_value::<PersistentVolumeClaim>(
+            json!({ "metadata": { "annotations": annotations }, "spec": spec }),
+        )
+        .ok()
+    };
+    let mut db = linux(&[]);
+    db.existing.claim = claim(json!({ "naru.dev/storage-paths": r#"["/data"]"# }));
+    db.check_refused(None, "--storage 5Gi", "has 2Gi already");
+    db.check(None, "", json!({ "storage": { "paths": ["/data"] } }));
+
+    let mut unknown = Fixture::new(DataUse::Unknown { reason: "denied".into() });
+    unknown.check(None, "", json!({}));
+    unknown.check_note("cannot tell whether the image stores data (denied)");
+    unknown.existing = Existing { claim: claim(json!({})), ..Existing::default() };
+    unknown.check_refused(None, "", "cannot tell where");
+    unknown.check(None, "--storage-path /.naru", json!({ "storage": { "sqlite": true, "blobs": true } }));
+}
+
+#[test]
+fn a_directory_is_never_an_image() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("Dockerfile"), "").unwrap();
+    let error = Source::open(dir.path().to_str().unwrap()).err().unwrap().to_string();
+    assert!(error.contains("has only a Dockerfile"), "{error}");
+    // Tests run in the package's directory.
+    assert!(Source::open("templates").err().unwrap().to_string().contains("has no project"));
+}

@@ -1,0 +1,272 @@
+//! `naru.toml`. Each value is checked as it is read, so that an error has its line.
+//!
+//! The docstrings of the fields are the text of `docs/reference/naru-toml.md`.
+
+use std::{collections::BTreeMap, io::ErrorKind, num::NonZeroU16, path::Path};
+
+use anyhow::{Context as _, anyhow};
+use naru_application::names::ApplicationName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
+
+use crate::{
+    args::{Expose, checks, container_dir},
+    program::Program,
+};
+
+pub const FILE_NAME: &str = "naru.toml";
+
+/// Keys that users may expect, each with the thing to do instead.
+const UNSUPPORTED: [(&str, &str); 4] = [
+    ("assets", "embed the files in the program, or name them in `files` of a spin.toml"),
+    ("queues", "use a Redis trigger in a spin.toml"),
+    ("schedules", "call the application from a CronJob"),
+    ("secrets", "keep them out of the file, and use `naru secret set` or --secret"),
+];
+
+/// The content of a `naru.toml`. Serializing it leaves out the keys that do not go to the cluster.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", default, deny_unknown_fields)]
+pub struct ProjectFile {
+    /// The application's name. The default is the name in the project's manifest, or else the directory's. Flag: `--name`.
+    #[serde(deserialize_with = "name", skip_serializing)]
+    pub name: Option<String>,
+    /// An image to run, for a project that Naru does not build.
+    #[serde(deserialize_with = "image", skip_serializing)]
+    pub image: Option<String>,
+    /// Who can connect: `public` (HTTP at its hosts), `private` (HTTP in the cluster), `tcp` (plain TCP in the cluster) or
+    /// `none`. The default is `public`, or `none` for a program without HTTP. Flag: `--expose`.
+    #[schemars(with = "Option<String>")]
+    pub expose: Option<Expose>,
+    /// The host names of a public application. The default is a name under the cluster's domain, or else under
+    /// `.localhost`. Flag: `--host`.
+    #[serde(deserialize_with = "hosts")]
+    pub hosts: Option<Vec<String>>,
+    /// The name of a Secret of the type `kubernetes.io/tls`, with your own certificate for the hosts. Flag: `--tls-secret`.
+    #[serde(deserialize_with = "object_name")]
+    pub tls_secret: Option<String>,
+    /// The port on which a Linux container or a WebAssembly command listens. The default is 8080. Flag: `--port`.
+    pub port: Option<NonZeroU16>,
+    /// The program's arguments. On the command line, they follow `--`.
+    pub args: Option<Vec<String>>,
+    /// A path that must respond with success before a pod gets requests, such as `/healthz`. Flag: `--health-path`.
+    #[serde(deserialize_with = "url_path")]
+    pub health_path: Option<String>,
+    /// A directory of migrations for the SQLite database. Each is applied once. Flag: `--migrations`.
+    pub migrations: Option<String>,
+    /// A file with Spin's runtime configuration, which names backends such as Redis and S3. It is kept with the application's
+    /// secrets. Flag: `--runtime-config`.
+    pub runtime_config: Option<String>,
+    /// Environment variables, which are also the configuration of components and the variables of Spin. Flags: `--env`,
+    /// `--env-file`.
+    #[serde(deserialize_with = "variables")]
+    pub env: BTreeMap<String, String>,
+    /// For a label that guests open, the key-value store of the namespace that it means: `cache = "shared"`. Applications
+    /// that name the same store share it. By default, each label is a store of this application alone.
+    pub stores: BTreeMap<String, String>,
+    /// A strategic merge patch of the pod template, for all else. The program's container is called `main`.
+    pub pod_template_patch: Option<BTreeMap<String, serde_json::Value>>,
+    #[serde(skip_serializing)]
+    pub build: Build,
+    pub limits: Limits,
+    pub scaling: Scaling,
+    pub storage: Storage,
+}
+
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Build {
+    /// A shell command that builds the program, in place of the usual build of the project's language. `--no-build` skips it.
+    pub command: Option<String>,
+    /// The `.wasm` file or the Spin manifest to run. The default is the project's `spin.toml`, the file that cargo writes, or
+    /// else `app.wasm`.
+    pub output: Option<String>,
+    /// Glob patterns of the files whose change makes `naru dev` build again.
+    #[serde(deserialize_with = "patterns")]
+    pub watch: Option<Vec<String>>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", default, deny_unknown_fields)]
+pub struct Limits {
+    /// The memory of a pod, such as `128Mi`. Flag: `--memory`.
+    #[serde(deserialize_with = "size")]
+    pub memory: Option<String>,
+    /// The cores of a pod, such as `500m`. Flag: `--cpu`.
+    #[serde(deserialize_with = "cores")]
+    pub cpu: Option<String>,
+    /// The time in which a WebAssembly guest must begin a response, such as `30s`. Flag: `--request-timeout`.
+    #[serde(deserialize_with = "timeout")]
+    pub request_timeout: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", default, deny_unknown_fields)]
+pub struct Scaling {
+    /// The number of pods. They never idle unless `idle-timeout` or `scale-to-zero` is set, too. The default is 1, or 2 for a
+    /// stateless WebAssembly service on several nodes. Flag: `--replicas`.
+    pub replicas: Option<NonZeroU16>,
+    /// The time without requests after which a WebAssembly service is unloaded, and any other HTTP server is scaled to zero.
+    /// The default is `1m`. Flag: `--idle-timeout`.
+    #[serde(deserialize_with = "idle_timeout")]
+    pub idle_timeout: Option<String>,
+    /// Deletes the pods of an idle WebAssembly service, too. Flag: `--scale-to-zero`.
+    pub scale_to_zero: Option<bool>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Storage {
+    /// The size of the claim for SQLite, blobs and kept directories. The default is `1Gi`. Flag: `--storage`.
+    #[serde(deserialize_with = "size")]
+    pub size: Option<String>,
+    /// Directories of the container that the claim keeps, beside each `VOLUME` of the image. Flag: `--storage-path`.
+    #[serde(deserialize_with = "directories")]
+    pub paths: Option<Vec<String>>,
+    /// With `false`, nothing is added to the claim: for a program that does not use its SQLite, blobs or `VOLUME`. Flag:
+    /// `--no-storage`.
+    pub enabled: Option<bool>,
+}
+
+impl ProjectFile {
+    /// The file in `dir`, if there is one.
+    pub fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let path = dir.join(FILE_NAME);
+        let text = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            text => text.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        Self::parse(&text).map(Some).map_err(|error| anyhow!("{}, {error}", path.display()))
+    }
+
+    /// # Errors
+    /// The first mistake, as `line 3: …`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let file: Self = toml::from_str(text).map_err(|error: toml::de::Error| {
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            let message = unknown_key(error.message()).unwrap_or_else(|| error.message().to_owned());
+            format!("line {}: {message}", before.matches('\n').count() + 1)
+        })?;
+        let Build { command, output, watch } = &file.build;
+        if file.image.is_some() && (command.is_some() || output.is_some() || watch.is_some()) {
+            return Err("[build]: a project with an `image` is not built: remove one of the two".into());
+        }
+        Ok(file)
+    }
+}
+
+/// Rewrites serde's message about an unknown field, which lists that field and then the known ones in backticks.
+fn unknown_key(message: &str) -> Option<String> {
+    let mut names = message.strip_prefix("unknown field ")?.split('`').skip(1).step_by(2);
+    let key = names.next()?;
+    if let Some((_, remedy)) = UNSUPPORTED.iter().find(|(name, _)| *name == key) {
+        return Some(format!("this version of Naru does not support `{key}`: {remedy}"));
+    }
+    let known: Vec<_> = names.collect();
+    let nearest = known.iter().min_by_key(|name| edit_distance(key, name))?;
+    Some(if edit_distance(key, nearest) <= key.len().div_ceil(2) {
+        format!("unknown key `{key}`: did you mean `{nearest}`?")
+    } else {
+        format!("unknown key `{key}`: this table has {}", known.join(", "))
+    })
+}
+
+/// The Levenshtein distance, in bytes.
+fn edit_distance(one: &str, other: &str) -> usize {
+    let mut row: Vec<_> = (0..=other.len()).collect();
+    for first in one.bytes() {
+        let mut next = vec![row[0] + 1];
+        for (index, second) in other.bytes().enumerate() {
+            let replaced = row[index] + usize::from(first != second);
+            next.push(replaced.min(row[index + 1] + 1).min(next[index] + 1));
+        }
+        row = next;
+    }
+    row[other.len()]
+}
+
+/// A string, or an integer or a boolean as its text. A float is none, since `1.10` would become `1.1`.
+struct Text(String);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        match toml::Value::deserialize(input)? {
+            toml::Value::String(text) => Ok(Self(text)),
+            toml::Value::Integer(number) => Ok(Self(number.to_string())),
+            toml::Value::Boolean(value) => Ok(Self(value.to_string())),
+            _ => Err(D::Error::custom("the value must be a string, in quotes")),
+        }
+    }
+}
+
+type Check = fn(&str) -> Result<String, String>;
+
+fn one<'de, D: Deserializer<'de>>(input: D, check: Check) -> Result<Option<String>, D::Error> {
+    let Text(text) = Text::deserialize(input)?;
+    check(&text).map(Some).map_err(|reason| D::Error::custom(format!("{text:?}: {reason}")))
+}
+
+fn each<'de, D: Deserializer<'de>>(input: D, check: Check) -> Result<Option<Vec<String>>, D::Error> {
+    let checked =
+        |text: String| check(&text).map_err(|reason| D::Error::custom(format!("{text:?}: {reason}")));
+    Vec::<String>::deserialize(input)?.into_iter().map(checked).collect::<Result<Vec<_>, _>>().map(Some)
+}
+
+/// Defines functions for `deserialize_with`, which takes no closure.
+macro_rules! checked {
+    ($($name:ident: $read:ident($check:expr) -> $value:ty;)*) => {$(
+        fn $name<'de, D: Deserializer<'de>>(input: D) -> Result<Option<$value>, D::Error> {
+            $read(input, $check)
+        }
+    )*};
+}
+
+checked! {
+    name: one(|text| ApplicationName::new("default", text).map(|application| application.name)) -> String;
+    image: one(|text| Program::of_image(text).map(|_| text.to_owned()).map_err(|error| error.to_string())) -> String;
+    object_name: one(checks::object_name) -> String;
+    url_path: one(checks::url_path) -> String;
+    size: one(checks::size) -> String;
+    cores: one(checks::cores) -> String;
+    timeout: one(checks::timeout) -> String;
+    idle_timeout: one(checks::idle_timeout) -> String;
+    hosts: each(checks::host) -> Vec<String>;
+    directories: each(container_dir) -> Vec<String>;
+    patterns: each(|text| glob::Pattern::new(text).map(|_| text.to_owned()).map_err(|error| error.msg.to_owned())) -> Vec<String>;
+}
+
+fn variables<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let variables = BTreeMap::<String, Text>::deserialize(input)?;
+    Ok(variables.into_iter().map(|(name, Text(value))| (name, value)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistake_is_named_with_its_line_and_a_remedy() {
+        for (text, expected) in [
+            ("name = 'a'\nhost = ['a.example']", "line 2: unknown key `host`: did you mean `hosts`?"),
+            (
+                "[limits]\n\nrequest_timeout = '1s'",
+                "line 3: unknown key `request_timeout`: did you mean `request-timeout`?",
+            ),
+            ("[limits]\nzzz = 1", "line 2: unknown key `zzz`: this table has memory, cpu, request-timeout"),
+            ("assets = 'dist'", "line 1: this version of Naru does not support `assets`: embed"),
+            ("\n[[schedules]]\nname = 'a'", "line 2: this version of Naru does not support `schedules`"),
+            ("[limits]\nmemory = 128", "line 2: \"128\": must be a size of at least 1M"),
+            ("hosts = ['https://a.example']", "line 1: \"https://a.example\": must be a DNS name"),
+            ("[env]\nA = 1\nB = 1.10", "line 3: the value must be a string"),
+            ("name = 'My Shop'", "line 1: \"My Shop\": a name begins with a letter"),
+            (
+                "expose = 'internal'",
+                "line 1: unknown variant `internal`, expected one of `public`, `private`, `tcp`, `none`",
+            ),
+            ("image = 'web:v1'\nbuild.command = 'make'", "[build]: a project with an `image` is not built"),
+        ] {
+            let error = ProjectFile::parse(text).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

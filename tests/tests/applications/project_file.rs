@@ -1,0 +1,113 @@
+//! `naru.toml`: its settings reach the guest, and leave the cluster with their keys.
+
+use std::{fs, path::PathBuf};
+
+use naru_tests::{Cluster, CommandOutput, DEADLINE, guest, sample};
+
+/// A cluster, and a project's directory.
+struct Fixture {
+    cluster: Cluster,
+    dir: PathBuf,
+}
+
+impl Fixture {
+    fn start() -> Self {
+        let cluster = Cluster::start();
+        cluster.restore_modules();
+        let dir = cluster.temp_dir().join("shop");
+        fs::create_dir_all(dir.join("sql")).unwrap();
+        Self { cluster, dir }
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        fs::write(self.dir.join(path), text).unwrap();
+    }
+
+    fn path(&self, path: &str) -> String {
+        self.dir.join(path).display().to_string()
+    }
+
+    fn deploy(&self, path: &str, flags: &[&str]) -> CommandOutput {
+        self.cluster.naru(&[&["deploy", self.path(path).as_str()], flags].concat())
+    }
+}
+
+/// The response to `script` at the URL that a deployment has printed.
+async fn call(url: &str, script: &str) -> String {
+    let url: reqwest::Url = url.trim().parse().unwrap();
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(DEADLINE);
+    let client = client.resolve(url.host_str().unwrap(), ([127, 0, 0, 1], 0).into()).build().unwrap();
+    let response = client.post(url).body(script.to_owned()).send().await.unwrap();
+    response.text().await.unwrap().trim_end().to_owned()
+}
+
+#[tokio::test]
+async fn the_file_builds_configures_and_migrates_and_its_keys_leave_with_it() {
+    let shop = Fixture::start();
+    let build =
+        format!("[build]\ncommand = \"cp '{}' shop.wasm\"\noutput = 'shop.wasm'", guest("spin5").display());
+    shop.write("naru.toml", &format!("migrations = 'sql'\nhost = ['shop.example.com']\n{build}"));
+    let error = shop.deploy(".", &[]).refused();
+    assert!(error.contains("naru.toml, line 2: unknown key `host`: did you mean `hosts`?"), "{error}");
+
+    shop.write(
+        "naru.toml",
+        &format!("migrations = 'sql'\nhosts = ['shop.example.com']\nenv.A = 'file'\n{build}"),
+    );
+    shop.write("sql/1.sql", "CREATE TABLE t AS SELECT 1 AS a");
+    shop.write(".env", "export B=\"Hello there\" # note");
+    let plan = shop.deploy(".", &["--secret", "C=hunter2", "--dry-run"]);
+    assert!(plan.stdout.contains("kind: ConfigMap") && !plan.stderr.contains("hunter2"), "{plan:?}");
+    assert!(!plan.ok().contains("hunter2"));
+    let url = shop.deploy(".", &["--env-file", &shop.path(".env"), "--secret", "C=hunter2"]).ok();
+    assert!(url.starts_with("http://shop.example.com"), "{url}");
+    let read =
+        "env | A\nenv | B\nenv | C\nsqlite | open | default\nsqlite | query | SELECT group_concat(a) FROM t";
+    assert_eq!(call(&url, read).await, "file\nHello there\nhunter2\nok\nText(\"1\")");
+
+    shop.write("naru.toml", &format!("migrations = 'sql'\n{build}"));
+    shop.write("sql/2.sql", "INSERT INTO t VALUES (2)");
+    let url = shop.deploy(".", &["--unset", "C"]).ok();
+    assert!(url.starts_with("http://shop.localhost"), "{url}");
+    assert_eq!(call(&url, read).await, "none\nHello there\nnone\nok\nText(\"1,2\")");
+}
+
+#[tokio::test]
+async fn a_spin_application_gets_its_variables_and_named_stores() {
+    let shop = Fixture::start();
+    fs::copy(guest("spin5"), shop.dir.join("web.wasm")).unwrap();
+    let manifest = "
+        spin_manifest_version = 2
+        application.name = 'shop'
+        trigger.http = [{ route = '/...', component = 'web' }]
+        variables.token.required = true
+        [component.web]
+        source = 'web.wasm'
+        variables.token = '{{ token }}'
+        key_value_stores = ['cache', 'carts']
+        ai_models = ['llama2-chat']
+        build.command = 'false'";
+    shop.write("spin-prod.toml", manifest);
+    shop.write("naru.toml", "env.GREETING = 'hi'\nstores.carts = 'shared'");
+    assert!(shop.deploy("spin-prod.toml", &[]).refused().contains("`false` failed"));
+
+    let deployed = shop.deploy("spin-prod.toml", &["--no-build", "--secret", "TOKEN=t"]);
+    assert!(deployed.stderr.contains("no effect in Naru: component.*.ai_models"), "{deployed:?}");
+    let script =
+        "env | GREETING\nvariable | token\nkv | cache | set | a | own\nkv | carts | set | a | common";
+    assert_eq!(call(&deployed.ok(), script).await, "hi\nt\nok\nok");
+    assert_eq!(shop.cluster.naru(&["kv", "get", "a", "--store", "shop.cache"]).ok(), "own");
+    assert_eq!(shop.cluster.naru(&["kv", "get", "a", "--store", "shared"]).ok(), "common");
+}
+
+#[tokio::test]
+async fn a_program_without_http_runs_without_a_route() {
+    let shop = Fixture::start();
+    fs::copy(sample("worker"), shop.dir.join("worker.wasm")).unwrap();
+    shop.write("naru.toml", "args = ['tick', '600']\nbuild.output = 'worker.wasm'");
+    assert_eq!(shop.deploy(".", &[]).ok(), "");
+    let kubectl = shop.cluster.kubectl();
+    assert_eq!(kubectl.field("application/shop", ".spec.expose"), "None");
+    assert_eq!(kubectl.field("deployment/shop", ".status.readyReplicas"), "1");
+    assert_eq!(kubectl.run(&["get", "httproutes", "-o", "name"]).ok(), "");
+}

@@ -5,12 +5,29 @@
 //! **Invariant:** no I/O and no clock.
 //! Not here: how a rollout proceeds (`control/controllers`), and how a project becomes a spec (`cli`).
 
+mod adoption;
+pub mod claim; // The claim with the application's data.
+mod defaults; // Comparison of pod templates.
+mod failure; // Failed pods.
+mod manifest;
 pub mod names; // Names, labels and annotations.
+mod objects; // Deployments and Services.
+mod requests; // The requests that limits bring along.
+pub mod route;
+mod scaling;
 mod schema; // OpenAPI schemas in Kubernetes' form.
+pub mod secrets;
 mod spec;
 mod status;
+mod template;
 mod validation;
 
+pub use adoption::{adopted_spec, adopted_version};
+pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
+pub use failure::{failure_log, is_failure};
+pub use objects::{deployment, internal_address, service};
+pub use scaling::{keep_awake, scales_to_zero};
 pub use spec::{Application, ApplicationSpec, Canary, Exposure, Limits, ProgramKind, Storage, Tls, Version};
 pub use status::{ApplicationStatus, VersionRecord, VersionState, conditions};
+pub use template::{TemplateContext, pod_template};
 pub use validation::validate;

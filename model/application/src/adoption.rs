@@ -1,0 +1,320 @@
+//! Derives a spec from live objects: those of an earlier release, or of an Application whose status is lost.
+//!
+//! **Invariant:** nothing in a pod template is lost. All that no field of the spec explains becomes the version's patch,
+//! apart from secrets, which the controller moves to the application's Secret.
+
+use k8s_openapi::{
+    api::{
+        apps::v1::Deployment,
+        core::v1::{Container, PersistentVolumeClaim, PodTemplateSpec},
+    },
+    apimachinery::pkg::{runtime::RawExtension, util::intstr::IntOrString},
+};
+use naru_routing::entrance::Entrance;
+use serde_json::{Map, Value, json};
+
+use crate::{
+    ApplicationSpec, Canary, Limits, ProgramKind, Storage, Version, claim,
+    defaults::without_defaults,
+    manifest::{annotation, main_container, main_container_mut, volumes},
+    names::{ApplicationName, TRACK},
+    requests, route,
+    scaling::{self, POD_IDLE_TIMEOUT},
+    secrets,
+    template::{
+        DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
+        program_name, unpatched,
+    },
+};
+
+/// The spec that stands for the objects which `naru deploy` of an earlier release has made. `route` is the whole
+/// HTTPRoute. With a canary, the spec's version is the canary's.
+pub fn adopted_spec(
+    stable: &Deployment,
+    canary: Option<&Deployment>,
+    route: Option<&Value>,
+    claim: Option<&PersistentVolumeClaim>,
+) -> ApplicationSpec {
+    let name = ApplicationName {
+        namespace: stable.metadata.namespace.clone().unwrap_or_default(),
+        name: stable.metadata.name.clone().unwrap_or_default(),
+    };
+    let mut spec = ApplicationSpec::default();
+    scaling::adopt(stable, &mut spec);
+    let default_hosts = [Entrance::default().default_host(&name.namespace, &name.name)];
+    spec.hosts = route.map(route::hosts).filter(|hosts| *hosts != default_hosts).unwrap_or_default();
+    spec.canary = canary.map(|_| Canary {
+        percent: route.and_then(|route| route::canary_percent(&name, route)).unwrap_or(0),
+    });
+
+    let mut storage = Storage::default();
+    for pod in std::iter::once(stable).chain(canary).filter_map(|track| track.spec.template.spec.as_ref()) {
+        claim::add_mounted(&name, pod, &mut storage);
+    }
+    if storage != Storage::default() {
+        let size = claim
+            .and_then(|claim| claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage"));
+        storage.size = size.filter(|size| size.0 != claim::DEFAULT_SIZE).cloned();
+        spec.storage = Some(storage);
+    }
+    spec.version = adopted_version(&name, &spec, &canary.unwrap_or(stable).spec.template);
+    spec
+}
+
+/// The version whose pods, with the application's settings in `spec`, are those of `template`.
+pub fn adopted_version(
+    name: &ApplicationName,
+    spec: &ApplicationSpec,
+    template: &PodTemplateSpec,
+) -> Version {
+    let mut version = fields_of(template);
+    let base = unpatched(name, spec, &version);
+    let mut live = template.clone();
+
+    let metadata = live.metadata.get_or_insert_default();
+    metadata.labels.get_or_insert_default().retain(|label, _| label != TRACK && label != "pod-template-hash");
+    let annotations = metadata.annotations.get_or_insert_default();
+    for derived in [PROGRAM, POD_IDLE_TIMEOUT, KEY_VALUE_STORES, secrets::HASH] {
+        match base.metadata.as_ref().and_then(|metadata| annotation(metadata, derived)) {
+            Some(value) => annotations.insert(derived.into(), value.into()),
+            None => annotations.remove(derived),
+        };
+    }
+    let pod = live.spec.get_or_insert_default();
+    secrets::remove(name, pod);
+    claim::unmount(name, pod);
+    scaling::remove_tolerations(pod);
+    if let (Some(container), Some(rendered)) =
+        (main_container_mut(pod), base.spec.as_ref().and_then(main_container))
+    {
+        align(container, rendered, &version);
+    }
+    let patch = difference(&without_defaults(&base), &without_defaults(&live), "");
+    version.pod_template_patch = patch.map(RawExtension);
+    version
+}
+
+/// The version's fields, without a patch.
+fn fields_of(template: &PodTemplateSpec) -> Version {
+    let annotated = |name: &str| annotation(template.metadata.as_ref()?, name).map(str::to_owned);
+    let Some(pod) = &template.spec else { return Version::default() };
+    let Some(container) = main_container(pod) else { return Version::default() };
+
+    let programs =
+        [ProgramKind::Stateless, ProgramKind::Stateful, ProgramKind::Subscriber, ProgramKind::Process];
+    let program = annotated(PROGRAM).unwrap_or_default();
+    let args = container.args.iter().flatten().map(|arg| unescaped(arg));
+    let plain = container.env.iter().flatten().filter(|variable| variable.value_from.is_none());
+    let env = plain.filter_map(|variable| {
+        Some((variable.name.clone(), unescaped(variable.value.as_deref().unwrap_or_default())?))
+    });
+    let limit = |name: &str| container.resources.as_ref()?.limits.as_ref()?.get(name).cloned();
+    let port = container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(PORT_NAME));
+    let health_request = container.readiness_probe.as_ref().and_then(|probe| probe.http_get.as_ref());
+    let migrations = volumes(pod).find(|volume| volume.name == MIGRATIONS_VOLUME);
+    let stores = annotated(KEY_VALUE_STORES).unwrap_or_default();
+    let stores = stores.split([',', ' ', '\n']).filter(|item| !item.is_empty());
+    Version {
+        image: container.image.clone().unwrap_or_default(),
+        program: programs.into_iter().find(|kind| program_name(*kind) == program),
+        args: args.collect::<Option<_>>().unwrap_or_default(),
+        env: env.collect(),
+        limits: Limits {
+            memory: limit("memory"),
+            cpu: limit("cpu"),
+            request_timeout: annotated(REQUEST_TIMEOUT),
+        },
+        port: port.map(|port| port.container_port).filter(|port| *port != DEFAULT_PORT),
+        health_path: health_request
+            .filter(|request| request.port == IntOrString::String(PORT_NAME.into()))
+            .and_then(|request| request.path.clone()),
+        migrations: migrations.and_then(|volume| Some(volume.config_map.as_ref()?.name.clone())),
+        key_value_stores: stores
+            .map(|item| item.split_once('=').unwrap_or((item, item)))
+            .map(|(label, store)| (label.to_owned(), store.to_owned()))
+            .collect(),
+        restarted_at: annotated(RESTARTED_AT),
+        ..Version::default()
+    }
+}
+
+/// Removes differences from the `rendered` container that have no meaning. In a patch, they would override the fields of
+/// all later versions.
+fn align(container: &mut Container, rendered: &Container, version: &Version) {
+    if let Some(resources) = &mut container.resources {
+        requests::remove(resources, version.program.unwrap_or_default());
+    }
+    if !version.args.is_empty() {
+        container.args.clone_from(&rendered.args);
+    }
+    for variable in container.env.iter_mut().flatten() {
+        if let Some(same) = rendered.env.iter().flatten().find(|other| other.name == variable.name) {
+            variable.clone_from(same);
+        }
+    }
+    let is_own = |port: &IntOrString| *port == IntOrString::String(PORT_NAME.into());
+    let probe = container.readiness_probe.as_ref();
+    if probe.is_none_or(|probe| probe.tcp_socket.as_ref().is_some_and(|socket| is_own(&socket.port))) {
+        container.readiness_probe.clone_from(&rendered.readiness_probe);
+    }
+    if rendered.ports.is_none() {
+        container.ports.take_if(|ports| ports.len() == 1);
+    }
+}
+
+/// The text that Kubernetes makes of an argument or a value. `None` if that depends on a variable.
+fn unescaped(text: &str) -> Option<String> {
+    (!text.replace("$$", "").contains("$(")).then(|| text.replace("$$", "$"))
+}
+
+/// The strategic merge patch that turns `base` into `live`, which are values of `field`. `None` if they are equal.
+fn difference(base: &Value, live: &Value, field: &str) -> Option<Value> {
+    // Of the lists that are merged by key, an unpatched template has only these.
+    let merge_key = match field {
+        "containers" | "env" | "volumes" => Some("name"),
+        "ports" => Some("containerPort"),
+        "volumeMounts" => Some("mountPath"),
+        _ => None,
+    };
+    match (base, live, merge_key) {
+        (Value::Object(base), Value::Object(live), _) => {
+            let removed = base.keys().filter(|name| !live.contains_key(*name));
+            let mut patch: Map<_, _> = removed.map(|name| (name.clone(), Value::Null)).collect();
+            for (name, new) in live {
+                let change =
+                    base.get(name).map_or_else(|| Some(new.clone()), |old| difference(old, new, name));
+                patch.extend(change.map(|change| (name.clone(), change)));
+            }
+            (!patch.is_empty()).then_some(Value::Object(patch))
+        }
+        (Value::Array(base), Value::Array(live), Some(key)) => {
+            let removed = base.iter().filter(|old| live.iter().all(|new| new[key] != old[key]));
+            let mut patch: Vec<_> = removed.map(|old| json!({ key: old[key], "$patch": "delete" })).collect();
+            patch.extend(live.iter().filter_map(|new| {
+                let Some(old) = base.iter().find(|old| old[key] == new[key]) else {
+                    return Some(new.clone());
+                };
+                let mut change = difference(old, new, "")?;
+                change[key] = new[key].clone();
+                Some(change)
+            }));
+            (!patch.is_empty()).then_some(Value::Array(patch))
+        }
+        _ => (base != live).then(|| live.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{TemplateContext, is_equivalent, manifest::typed, names::Track, pod_template};
+
+    fn web() -> ApplicationName {
+        ApplicationName::new("shop", "web").unwrap()
+    }
+
+    /// A Deployment as the API stored it for `naru deploy` of an earlier release.
+    fn earlier() -> Value {
+        let term = json!({ "labelSelector": { "matchLabels": web().labels() }, "topologyKey": "kubernetes.io/hostname" });
+        let container = json!({
+            "name": "main", "image": "web:v1", "imagePullPolicy": "IfNotPresent", "args": ["$$HOME"],
+            "env": [{ "name": "Z", "value": "$$(A)" }, { "name": "EMPTY" }],
+            "ports": [{ "name": "http", "containerPort": 8080, "protocol": "TCP" }],
+            "readinessProbe": {
+                "httpGet": { "path": "/up", "port": "http", "scheme": "HTTP" },
+                "periodSeconds": 2, "timeoutSeconds": 2, "successThreshold": 1, "failureThreshold": 3,
+            },
+            "resources": { "limits": { "cpu": "500m", "memory": "64Mi" }, "requests": { "cpu": "10m", "memory": "1Mi" } },
+            "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "File",
+            "volumeMounts": [
+                { "name": "migrations", "mountPath": "/.naru/migrations" },
+                { "name": "naru-data", "mountPath": "/.naru/sqlite" },
+            ],
+        });
+        let pod = json!({
+            "automountServiceAccountToken": false, "enableServiceLinks": false, "dnsPolicy": "ClusterFirst",
+            "restartPolicy": "Always", "schedulerName": "default-scheduler", "securityContext": {},
+            "terminationGracePeriodSeconds": 30, "containers": [container],
+            "affinity": { "podAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } },
+            "volumes": [
+                { "name": "migrations", "configMap": { "name": "web-migrations-1", "defaultMode": 420 } },
+                { "name": "naru-data", "persistentVolumeClaim": { "claimName": "web-data" } },
+            ],
+        });
+        let annotations = json!({
+            "wasm.naru.dev/key-value-store": "web", "wasm.naru.dev/idle-timeout": "10m",
+            "deploy.naru.dev/program": "stateful", "kubectl.kubernetes.io/restartedAt": "noon",
+        });
+        let metadata = json!({ "labels": web().pod_labels(Track::Stable), "annotations": annotations });
+        json!({
+            "metadata": web().metadata("web"),
+            "spec": { "replicas": 1, "selector": {}, "template": { "metadata": metadata, "spec": pod } },
+        })
+    }
+
+    fn rendered(spec: &ApplicationSpec) -> PodTemplateSpec {
+        pod_template(&web(), spec, &spec.version, Track::Stable, &TemplateContext::default()).unwrap()
+    }
+
+    #[test]
+    fn an_application_of_an_earlier_release_needs_no_patch_and_keeps_its_pods() {
+        let stable: Deployment = typed(earlier());
+        let spec = adopted_spec(&stable, None, None, None);
+        let expected = json!({
+            "image": "web:v1", "program": "Stateful", "args": ["$HOME"], "env": { "EMPTY": "", "Z": "$(A)" },
+            "limits": { "cpu": "500m", "memory": "64Mi" }, "healthPath": "/up", "migrations": "web-migrations-1",
+            "idleTimeout": "10m", "storage": { "sqlite": true },
+        });
+        assert_eq!(json!(spec), expected);
+        assert!(is_equivalent(&rendered(&spec), &stable.spec.template));
+    }
+
+    #[test]
+    fn changes_with_kubectl_become_the_patch() {
+        let mut stable = earlier();
+        let pod = &mut stable["spec"]["template"]["spec"];
+        pod["nodeSelector"] = json!({ "disk": "ssd" });
+        pod.as_object_mut().unwrap().remove("automountServiceAccountToken");
+        let own_secret =
+            json!({ "name": "KEY", "valueFrom": { "secretKeyRef": { "name": "vault", "key": "KEY" } } });
+        let reference = json!({ "name": "URL", "value": "http://$(Z)" });
+        let container = &mut pod["containers"][0];
+        container["env"].as_array_mut().unwrap().extend([own_secret.clone(), reference.clone()]);
+        container["volumeMounts"][1]["readOnly"] = json!(true);
+        let mount = container["volumeMounts"][1].clone();
+        let volume = pod["volumes"][1].clone();
+
+        let spec = adopted_spec(&typed(stable), None, None, None);
+        let main = json!({ "name": "main", "env": [own_secret, reference], "volumeMounts": [mount] });
+        let expected = json!({ "spec": {
+            "automountServiceAccountToken": null, "nodeSelector": { "disk": "ssd" },
+            "containers": [main], "volumes": [volume],
+        } });
+        assert_eq!(spec.version.pod_template_patch, Some(RawExtension(expected)));
+        let template = rendered(&spec);
+        assert_eq!(claim::mounts(&web(), template.spec.as_ref().unwrap()).len(), 1);
+        assert_eq!(adopted_version(&web(), &spec, &template), spec.version);
+    }
+
+    #[test]
+    fn a_canary_is_the_specs_version_and_secrets_are_no_part_of_it() {
+        let mut canary = earlier();
+        let container = &mut canary["spec"]["template"]["spec"]["containers"][0];
+        container["image"] = json!("web:v2");
+        let reference = json!({ "name": "web-0123abcd", "key": "TOKEN" });
+        container["env"] = json!([{ "name": "TOKEN", "valueFrom": { "secretKeyRef": reference } }]);
+        let canary: Deployment = typed(canary);
+        assert_eq!(secrets::of_versions(&web(), &canary.spec.template), [("TOKEN", "web-0123abcd")]);
+
+        for (host, expected) in
+            [("web.shop.localhost", vec![]), ("shop.example.com", vec!["shop.example.com"])]
+        {
+            let route =
+                route::manifest(&web(), &ApplicationSpec::default(), &[host.to_owned()], Some(30), None);
+            let spec = adopted_spec(&typed(earlier()), Some(&canary), Some(&route), None);
+            assert_eq!((spec.version.image.as_str(), spec.canary), ("web:v2", Some(Canary { percent: 30 })));
+            assert!(spec.version.env.is_empty() && spec.version.pod_template_patch.is_none());
+            assert_eq!(spec.hosts, expected);
+        }
+    }
+}

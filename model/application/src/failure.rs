@@ -1,0 +1,82 @@
+//! Tells a pod that has failed from one that is still starting.
+
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
+
+use crate::names::CONTAINER;
+
+/// The reason for which a pod that is not ready will not become so by waiting, in one line.
+pub fn is_failure(pod: &Pod) -> Option<String> {
+    let status = pod.status.as_ref()?;
+    let explained =
+        |summary: String, message: Option<&String>| match message.and_then(|text| text.lines().next()) {
+            Some(line) => format!("{summary}: {line}"),
+            None => summary,
+        };
+    if status.phase.as_deref() == Some("Failed") {
+        return Some(explained(status.reason.clone().unwrap_or("Failed".into()), status.message.as_ref()));
+    }
+    containers(pod).find_map(|container| {
+        if let Some(exit) = failed_exit(container) {
+            let reason = exit.reason.as_deref().unwrap_or("Error");
+            return Some(explained(
+                format!("it exited with code {} ({reason})", exit.exit_code),
+                exit.message.as_ref(),
+            ));
+        }
+        let waiting = container.state.as_ref()?.waiting.as_ref()?;
+        let reason = waiting.reason.clone()?;
+        let is_normal = matches!(reason.as_str(), "ContainerCreating" | "PodInitializing");
+        (!is_normal).then(|| explained(reason, waiting.message.as_ref()))
+    })
+}
+
+/// The termination message of the pod's failed container: usually the end of its log.
+pub fn failure_log(pod: &Pod) -> Option<&str> {
+    containers(pod).find_map(failed_exit)?.message.as_deref()
+}
+
+fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status
+        .iter()
+        .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses))
+        .flatten()
+}
+
+fn failed_exit(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+    let exit =
+        container.state.iter().chain(&container.last_state).find_map(|state| state.terminated.as_ref())?;
+    match exit.reason.as_deref() {
+        Some("Completed") if container.name != CONTAINER => None,
+        // The node has lost the container, and starts it again. If that keeps happening, the container waits in a back-off.
+        Some("WorkerLost" | "ContainerStatusUnknown") => None,
+        _ => Some(exit),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::manifest::typed;
+
+    #[test]
+    fn a_container_that_starts_or_was_lost_has_not_failed() {
+        for (state, expected) in [
+            (json!({ "waiting": { "reason": "ContainerCreating" } }), None),
+            (json!({ "terminated": { "exitCode": 137, "reason": "WorkerLost" } }), None),
+            (
+                json!({ "waiting": { "reason": "ErrImagePull", "message": "no such image" } }),
+                Some("ErrImagePull: no such image"),
+            ),
+            (
+                json!({ "terminated": { "exitCode": 134, "message": "unreachable\n  0: main" } }),
+                Some("it exited with code 134 (Error): unreachable"),
+            ),
+        ] {
+            let status = json!({ "name": "main", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state });
+            let pod: Pod = typed(json!({ "status": { "containerStatuses": [status] } }));
+            assert_eq!(is_failure(&pod).as_deref(), expected);
+        }
+    }
+}

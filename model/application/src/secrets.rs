@@ -1,0 +1,80 @@
+//! The variables and the file that pods get from an application's Secret.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{EnvVar, PodSpec, PodTemplateSpec};
+use serde_json::json;
+
+use crate::{
+    manifest::{annotation, main_container, main_container_mut, retain, typed},
+    names::{ApplicationName, RUNTIME_CONFIG_KEY},
+};
+
+/// The pod annotation with a salted hash of the Secret's values, so that new values make new pods.
+pub(crate) const HASH: &str = "deploy.naru.dev/secrets";
+
+const RUNTIME_CONFIG_VOLUME: &str = "naru-runtime-config";
+const RUNTIME_CONFIG_FILE: &str = "runtime-config.toml";
+
+/// The hash of the secrets that the template's pods start with. `None` without secrets.
+pub fn hash_in(template: &PodTemplateSpec) -> Option<&str> {
+    annotation(template.metadata.as_ref()?, HASH)
+}
+
+/// Whether `secret` is named as those that earlier releases made for each version: `NAME-` and eight hexadecimal digits.
+pub fn is_of_one_version(name: &ApplicationName, secret: &str) -> bool {
+    let suffix = secret.strip_prefix(name.name.as_str()).and_then(|rest| rest.strip_prefix('-'));
+    suffix.is_some_and(|suffix| suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// The variables that the template has from [Secrets of one version](is_of_one_version), each with the Secret's name.
+pub fn of_versions<'a>(name: &ApplicationName, template: &'a PodTemplateSpec) -> Vec<(&'a str, &'a str)> {
+    let container = template.spec.as_ref().and_then(main_container);
+    let variables = container.into_iter().flat_map(|container| container.env.iter().flatten());
+    let from_secrets = variables.filter_map(|variable| Some((variable.name.as_str(), source(variable)?)));
+    from_secrets.filter(|(_, secret)| is_of_one_version(name, secret)).collect()
+}
+
+/// Gives the program the Secret's `keys`, in place of variables of the same names.
+///
+/// The references are optional, so that an old pod can still restart after a key was removed.
+pub(crate) fn add(name: &ApplicationName, keys: &BTreeSet<String>, pod: &mut PodSpec) {
+    let Some(container) = main_container_mut(pod) else { return };
+    let secret = name.secrets();
+    let variable = |key: &String| -> EnvVar {
+        let reference = json!({ "name": secret, "key": key, "optional": true });
+        typed(json!({ "name": key, "valueFrom": { "secretKeyRef": reference } }))
+    };
+    // Secrets come first, because a variable can refer only to earlier ones.
+    let mut variables: Vec<_> = keys.iter().filter(|key| *key != RUNTIME_CONFIG_KEY).map(variable).collect();
+    variables.extend(container.env.take().into_iter().flatten().filter(|other| !keys.contains(&other.name)));
+    container.env = Some(variables).filter(|variables| !variables.is_empty());
+    if keys.contains(RUNTIME_CONFIG_KEY) {
+        let path = format!("/{RUNTIME_CONFIG_FILE}");
+        retain(&mut container.volume_mounts, |mount| mount.mount_path != path);
+        container.volume_mounts.get_or_insert_default().push(typed(json!({
+            "name": RUNTIME_CONFIG_VOLUME, "mountPath": path, "subPath": RUNTIME_CONFIG_FILE, "readOnly": true,
+        })));
+        let items = json!([{ "key": RUNTIME_CONFIG_KEY, "path": RUNTIME_CONFIG_FILE }]);
+        pod.volumes.get_or_insert_default().push(typed(json!({
+            "name": RUNTIME_CONFIG_VOLUME, "secret": { "secretName": secret, "items": items, "optional": true },
+        })));
+    }
+}
+
+/// Undoes [`add`], and removes the variables of [`of_versions`].
+pub(crate) fn remove(name: &ApplicationName, pod: &mut PodSpec) {
+    retain(&mut pod.volumes, |volume| volume.name != RUNTIME_CONFIG_VOLUME);
+    let Some(container) = main_container_mut(pod) else { return };
+    retain(&mut container.volume_mounts, |mount| mount.name != RUNTIME_CONFIG_VOLUME);
+    let own = name.secrets();
+    retain(&mut container.env, |variable| {
+        source(variable).is_none_or(|secret| secret != own && !is_of_one_version(name, secret))
+    });
+}
+
+/// The name of the Secret that has the variable's value under the variable's name.
+fn source(variable: &EnvVar) -> Option<&str> {
+    let reference = variable.value_from.as_ref()?.secret_key_ref.as_ref()?;
+    (reference.key == variable.name).then_some(reference.name.as_str())
+}

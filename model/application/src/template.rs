@@ -1,0 +1,292 @@
+//! Makes the pod template of a version.
+//!
+//! The version's fields come first, then its patch, and last all that belongs to the application or its namespace:
+//! secrets, data and bounds. So no patch can remove those, and they take the patch's volumes and limits into account.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::{
+    api::core::v1::{Container, EnvVar, LimitRangeItem, PodSpec, PodTemplateSpec, Probe},
+    apimachinery::pkg::api::resource::Quantity,
+};
+use naru_model::patch::{apply_strategic, merge_keys};
+use serde_json::{Value, json};
+
+use crate::{
+    ApplicationSpec, Exposure, ProgramKind, Version, claim,
+    manifest::{main_container_mut, typed},
+    names::{ApplicationName, CONTAINER, Track},
+    requests,
+    scaling::{self, Idling, POD_IDLE_TIMEOUT},
+    secrets,
+};
+
+/// The name of the container's port. The Service refers to it by name, so that versions may differ in its number.
+pub(crate) const PORT_NAME: &str = "http";
+pub(crate) const DEFAULT_PORT: i32 = 8080;
+pub(crate) const MIGRATIONS_VOLUME: &str = "migrations";
+/// The pod annotation with the [`ProgramKind`].
+pub(crate) const PROGRAM: &str = "deploy.naru.dev/program";
+/// The pod annotation with [`Version::restarted_at`].
+pub(crate) const RESTARTED_AT: &str = "deploy.naru.dev/restarted-at";
+pub(crate) const REQUEST_TIMEOUT: &str = "wasm.naru.dev/request-timeout";
+pub(crate) const KEY_VALUE_STORES: &str = "wasm.naru.dev/key-value-stores";
+const KEY_VALUE_STORE: &str = "wasm.naru.dev/key-value-store";
+
+/// The state of the cluster on which a pod template depends. The default is that of an empty namespace.
+#[derive(Debug, Clone, Default)]
+pub struct TemplateContext {
+    /// The keys of the application's Secret.
+    pub secret_keys: BTreeSet<String>,
+    /// Changes with the Secret's values, and must not reveal them.
+    pub secrets_hash: Option<String>,
+    /// The bounds of the namespace's LimitRanges.
+    pub limit_ranges: Vec<LimitRangeItem>,
+    /// Whether the namespace enforces the Pod Security Standard `restricted`.
+    pub is_restricted: bool,
+}
+
+/// The template of the track's pods for `version`, without the API's defaults. The version in `spec` is not used.
+///
+/// # Errors
+/// If the version's patch does not apply, or its result is no pod template with the container `main`. The message does
+/// not name the field.
+pub fn pod_template(
+    name: &ApplicationName,
+    spec: &ApplicationSpec,
+    version: &Version,
+    track: Track,
+    context: &TemplateContext,
+) -> Result<PodTemplateSpec, String> {
+    let mut template = unpatched(name, spec, version);
+    if let Some(patch) = &version.pod_template_patch {
+        template = patched(&template, &patch.0)?;
+    }
+    let metadata = template.metadata.get_or_insert_default();
+    metadata.labels.get_or_insert_default().extend(name.pod_labels(track));
+    if let Some(hash) = &context.secrets_hash {
+        metadata.annotations.get_or_insert_default().insert(secrets::HASH.into(), hash.clone());
+    }
+
+    let pod = template.spec.get_or_insert_default();
+    // A merge puts new items first, but kubectl chooses the first container, and variables refer to earlier ones.
+    pod.containers.sort_by_key(|container| container.name != CONTAINER);
+    let container = main_container_mut(pod).ok_or_else(|| format!("it removes the container {CONTAINER}"))?;
+    if let Some(variables) = &mut container.env {
+        variables.sort_by_key(|variable| !version.env.contains_key(&variable.name));
+    }
+    if let Some(resources) = &mut container.resources {
+        requests::add(resources, version.program.unwrap_or_default(), &context.limit_ranges);
+    }
+    secrets::add(name, &context.secret_keys, pod);
+    if let Some(storage) = &spec.storage {
+        claim::mount(name, storage, pod);
+    }
+    scaling::add_tolerations(pod);
+    if context.is_restricted {
+        restrict(pod);
+    }
+    Ok(template)
+}
+
+/// The template to which the version's patch applies.
+pub(crate) fn unpatched(
+    name: &ApplicationName,
+    spec: &ApplicationSpec,
+    version: &Version,
+) -> PodTemplateSpec {
+    let volumes = version
+        .migrations
+        .as_ref()
+        .map(|config_map| json!([{ "name": MIGRATIONS_VOLUME, "configMap": { "name": config_map } }]));
+    typed(json!({
+        "metadata": { "labels": name.labels(), "annotations": annotations(name, spec, version) },
+        "spec": {
+            "automountServiceAccountToken": false,
+            // A variable such as `DB_PORT` of a Service `db` would look like the program's configuration.
+            "enableServiceLinks": false,
+            "containers": [container(spec, version)],
+            "volumes": volumes,
+        },
+    }))
+}
+
+pub(crate) fn program_name(program: ProgramKind) -> &'static str {
+    match program {
+        ProgramKind::Stateless => "stateless",
+        ProgramKind::Stateful => "stateful",
+        ProgramKind::Subscriber => "subscriber",
+        ProgramKind::Process => "process",
+    }
+}
+
+fn annotations(
+    name: &ApplicationName,
+    spec: &ApplicationSpec,
+    version: &Version,
+) -> BTreeMap<&'static str, String> {
+    let program = version.program.unwrap_or_default();
+    let mut annotations =
+        BTreeMap::from([(KEY_VALUE_STORE, name.name.clone()), (PROGRAM, program_name(program).to_owned())]);
+    annotations.extend(version.restarted_at.clone().map(|time| (RESTARTED_AT, time)));
+    annotations.extend(version.limits.request_timeout.clone().map(|timeout| (REQUEST_TIMEOUT, timeout)));
+    if let Idling::InPlace(timeout) = Idling::of(spec, program) {
+        annotations.insert(POD_IDLE_TIMEOUT, timeout.into());
+    }
+    if !version.key_value_stores.is_empty() {
+        let stores = version.key_value_stores.iter();
+        let stores = stores
+            .map(|(label, store)| if label == store { label.clone() } else { format!("{label}={store}") });
+        annotations.insert(KEY_VALUE_STORES, stores.collect::<Vec<_>>().join(","));
+    }
+    annotations
+}
+
+fn container(spec: &ApplicationSpec, version: &Version) -> Container {
+    let variable = |(name, value): (&String, &String)| EnvVar {
+        name: name.clone(),
+        value: Some(literal(value)),
+        value_from: None,
+    };
+    let mut container = Container {
+        name: CONTAINER.into(),
+        image: Some(version.image.clone()),
+        args: (!version.args.is_empty()).then(|| version.args.iter().map(|arg| literal(arg)).collect()),
+        env: (!version.env.is_empty()).then(|| version.env.iter().map(variable).collect()),
+        // The pod of a failed version is deleted, so the end of its log must be in its status.
+        termination_message_policy: Some("FallbackToLogsOnError".into()),
+        ..Container::default()
+    };
+    for (resource, limit) in [("memory", &version.limits.memory), ("cpu", &version.limits.cpu)] {
+        if let Some(limit) = limit {
+            let limits = container.resources.get_or_insert_default().limits.get_or_insert_default();
+            limits.insert(resource.into(), canonical(limit));
+        }
+    }
+    if spec.expose != Some(Exposure::None) {
+        let port = json!({ "name": PORT_NAME, "containerPort": version.port.unwrap_or(DEFAULT_PORT) });
+        container.ports = Some(vec![typed(port)]);
+        container.readiness_probe = probe(version);
+    }
+    if version.migrations.is_some() {
+        let mount = json!({ "name": MIGRATIONS_VOLUME, "mountPath": "/.naru/migrations" });
+        container.volume_mounts = Some(vec![typed(mount)]);
+    }
+    container
+}
+
+/// A `wasi:http` service listens as soon as it runs, and needs no probe.
+fn probe(version: &Version) -> Option<Probe> {
+    let probe = match &version.health_path {
+        Some(path) => {
+            json!({ "httpGet": { "path": path, "port": PORT_NAME }, "periodSeconds": 2, "timeoutSeconds": 2 })
+        }
+        None if version.program.unwrap_or_default() == ProgramKind::Process => {
+            json!({ "tcpSocket": { "port": PORT_NAME }, "periodSeconds": 1 })
+        }
+        None => return None,
+    };
+    Some(typed(probe))
+}
+
+fn patched(template: &PodTemplateSpec, patch: &Value) -> Result<PodTemplateSpec, String> {
+    let mut document = json!(template);
+    apply_strategic(&mut document, patch, &merge_keys::type_name("", "v1", "PodTemplateSpec"))
+        .map_err(|error| error.to_string())?;
+    serde_json::from_value(document).map_err(|error| format!("its result is no pod template: {error}"))
+}
+
+/// Makes the containers that have no security context meet the Pod Security Standard `restricted`.
+fn restrict(pod: &mut PodSpec) {
+    for container in pod.containers.iter_mut().chain(pod.init_containers.iter_mut().flatten()) {
+        container.security_context.get_or_insert_with(|| {
+            typed(json!({
+                "runAsNonRoot": true, "allowPrivilegeEscalation": false,
+                "capabilities": { "drop": ["ALL"] }, "seccompProfile": { "type": "RuntimeDefault" },
+            }))
+        });
+    }
+}
+
+/// Escapes a value in which Kubernetes would expand `$(NAME)`.
+fn literal(text: &str) -> String {
+    text.replace('$', "$$")
+}
+
+/// The quantity as the API stores it.
+fn canonical(quantity: &Quantity) -> Quantity {
+    naru_model::quantity::Quantity::try_from(quantity).map_or_else(|_| quantity.clone(), Into::into)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn render(spec: Value, context: &TemplateContext) -> Result<Value, String> {
+        let (web, spec) = (ApplicationName::new("shop", "web").unwrap(), typed::<ApplicationSpec>(spec));
+        pod_template(&web, &spec, &spec.version, Track::Canary, context).map(|template| json!(template))
+    }
+
+    fn main_of(spec: Value) -> Value {
+        render(spec, &TemplateContext::default()).unwrap()["spec"]["containers"][0].clone()
+    }
+
+    #[test]
+    fn secrets_replace_variables_and_the_runtime_configuration_is_a_file() {
+        let context = TemplateContext {
+            secret_keys: ["TOKEN", ".runtime-config.toml"].map(String::from).into(),
+            secrets_hash: Some("1a".into()),
+            ..TemplateContext::default()
+        };
+        let template = render(json!({ "env": { "KEPT": "$(A)", "TOKEN": "plain" } }), &context).unwrap();
+        let container = &template["spec"]["containers"][0];
+        let reference = json!({ "name": "web-secrets", "key": "TOKEN", "optional": true });
+        let token = json!({ "name": "TOKEN", "valueFrom": { "secretKeyRef": reference } });
+        assert_eq!(container["env"], json!([token, { "name": "KEPT", "value": "$$(A)" }]));
+        assert_eq!(container["volumeMounts"][0]["mountPath"], "/runtime-config.toml");
+        assert_eq!(template["metadata"]["annotations"][secrets::HASH], "1a");
+    }
+
+    #[test]
+    fn the_probe_follows_the_program_and_the_exposure() {
+        assert_eq!(main_of(json!({}))["readinessProbe"]["tcpSocket"]["port"], "http");
+        assert_eq!(main_of(json!({ "program": "Stateless" }))["readinessProbe"], Value::Null);
+        assert_eq!(main_of(json!({ "healthPath": "/up" }))["readinessProbe"]["httpGet"]["path"], "/up");
+        let worker = main_of(json!({ "expose": "None" }));
+        assert_eq!((&worker["ports"], &worker["readinessProbe"]), (&Value::Null, &Value::Null));
+    }
+
+    #[test]
+    fn a_patch_adds_to_the_template_but_cannot_leave_its_track() {
+        let patch = json!({
+            "metadata": { "labels": { "deploy.naru.dev/track": "stable", "team": "a" } },
+            "spec": { "containers": [
+                { "name": "proxy", "image": "proxy" },
+                { "name": "main", "env": [{ "name": "A", "value": "$(Z)" }] },
+            ] },
+        });
+        let context = TemplateContext { is_restricted: true, ..TemplateContext::default() };
+        let spec = json!({ "image": "web", "env": { "Z": "1" }, "podTemplatePatch": patch });
+        let template = render(spec, &context).unwrap();
+        let (labels, containers) = (&template["metadata"]["labels"], &template["spec"]["containers"]);
+        assert_eq!((&labels["deploy.naru.dev/track"], &labels["team"]), (&json!("canary"), &json!("a")));
+        assert_eq!(containers[0]["image"], "web");
+        assert_eq!(
+            containers[0]["env"],
+            json!([{ "name": "Z", "value": "1" }, { "name": "A", "value": "$(Z)" }])
+        );
+        assert_eq!(containers[1]["securityContext"]["runAsNonRoot"], true);
+
+        let removal = json!({ "spec": { "containers": [{ "name": "main", "$patch": "delete" }] } });
+        let error = render(json!({ "podTemplatePatch": removal }), &context).unwrap_err();
+        assert_eq!(error, "it removes the container main");
+    }
+
+    #[test]
+    fn only_a_pod_without_a_claim_leaves_a_lost_node_soon() {
+        let tolerations =
+            |spec| render(spec, &TemplateContext::default()).unwrap()["spec"]["tolerations"].clone();
+        assert_eq!(tolerations(json!({}))[1]["tolerationSeconds"], 10);
+        assert_eq!(tolerations(json!({ "storage": { "blobs": true } })), Value::Null);
+    }
+}

@@ -59,11 +59,10 @@ pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
     };
     let Cluster { client, config } = cluster?.without_retries()?;
     let namespace = args.namespace.unwrap_or(config.default_namespace);
-    let (stores, store) =
-        (stores_path(&namespace), KeyValueStore::new(client.clone(), &namespace, &args.store));
+    let store = KeyValueStore::new(client.clone(), &namespace, &args.store);
     match args.command {
         KeyValueCommand::Ls { stores: true, output: format } => {
-            let list: StoreList = client.request(Request::get(&stores).body(Vec::new())?).await?;
+            let list = list_stores(&client, &namespace).await?;
             output::say(match format {
                 OutputFormat::Table => table(&list),
                 OutputFormat::Json => serde_json::to_string_pretty(&list)?,
@@ -83,6 +82,11 @@ pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
             Ok(())
         }
     }
+}
+
+/// The stores of the namespace that have keys.
+pub async fn list_stores(client: &kube::Client, namespace: &str) -> anyhow::Result<StoreList> {
+    Ok(client.request(Request::get(stores_path(namespace)).body(Vec::new())?).await?)
 }
 
 fn stores_path(namespace: &str) -> String {

@@ -1,37 +1,58 @@
-//! Reads and writes the objects of one application, and no others.
+//! Reads and writes one Application and its objects, and no others.
 
-use std::{collections::BTreeSet, fmt::Debug};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    net::UdpSocket,
+};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use k8s_openapi::{
-    NamespaceResourceScope,
+    ByteString, NamespaceResourceScope, Resource as _,
     api::{
-        apps::v1::{Deployment, ReplicaSet},
-        core::v1::{ConfigMap, LimitRange, LimitRangeItem, Namespace, Secret},
+        apps::v1::Deployment,
+        core::v1::{PersistentVolumeClaim, Secret, Service},
     },
 };
 use kube::{
     Api, Client,
     api::{DeleteParams, ListParams, PostParams, Preconditions},
 };
-use naru_model::Object;
+use naru_application::{
+    Application, adopted_spec,
+    names::{ApplicationName, FILE_KEYS, Track},
+};
+use naru_model::{Object, owner::controller_of};
+use serde_json::json;
 
 use super::{
-    objects::{Application, Track},
-    version,
+    retry::{is_transient, retry, status_code},
+    route::HttpRoute,
 };
 use crate::{
     args::NamespaceArgs,
     cluster::{self, Cluster},
+    output,
 };
 
-/// Attempts at an update. Controllers write the status of the same objects.
-const UPDATE_ATTEMPTS: usize = 20;
+/// Attempts at an update. Controllers and other clients write the same objects.
+const UPDATE_ATTEMPTS: usize = 50;
+const NOT_FOUND: Option<u16> = Some(404);
+const FORBIDDEN: Option<u16> = Some(403);
+const CONFLICT: Option<u16> = Some(409);
 
 /// A kind of object that an application can have.
 pub trait Kind: Object + k8s_openapi::Resource<Scope = NamespaceResourceScope> + Debug {}
 
 impl<K: Object + k8s_openapi::Resource<Scope = NamespaceResourceScope> + Debug> Kind for K {}
+
+/// The API, limited to the objects of one application.
+pub struct ApplicationApi {
+    pub client: Client,
+    pub application: ApplicationName,
+    /// The URL of the API server.
+    pub server: http::Uri,
+}
 
 /// Connects to the cluster that the flags choose. Also returns the namespace.
 pub async fn connect(args: &NamespaceArgs) -> anyhow::Result<(Cluster, String)> {
@@ -40,32 +61,18 @@ pub async fn connect(args: &NamespaceArgs) -> anyhow::Result<(Cluster, String)> 
     Ok((cluster, namespace))
 }
 
-/// The API, limited to the objects of one application.
-pub struct ApplicationApi {
-    pub client: Client,
-    pub application: Application,
-}
-
 impl ApplicationApi {
-    pub async fn connect(args: &NamespaceArgs, name: &str) -> anyhow::Result<Self> {
+    pub fn new(cluster: &Cluster, application: ApplicationName) -> Self {
+        Self { client: cluster.client.clone(), application, server: cluster.config.cluster_url.clone() }
+    }
+
+    /// Without `name`, the application is that of the project in the current directory.
+    pub async fn connect(args: &NamespaceArgs, name: Option<&str>) -> anyhow::Result<Self> {
+        let name = name.map_or_else(crate::project::default_application_name, |name| Ok(name.to_owned()))?;
         let (cluster, namespace) = connect(args).await?;
-        let application = Application::new(&namespace, name);
-        let application =
-            application.with_context(|| format!("{name:?} is not the name of an application"))?;
-        Ok(Self { client: cluster.client, application })
-    }
-
-    /// Whether the namespace enforces the Pod Security Standard `restricted`. False if the user may not know.
-    pub async fn is_restricted(&self) -> bool {
-        let namespace = Api::<Namespace>::all(self.client.clone()).get(&self.application.namespace).await;
-        let labels = namespace.ok().and_then(|namespace| namespace.metadata.labels).unwrap_or_default();
-        labels.get("pod-security.kubernetes.io/enforce").is_some_and(|level| level == "restricted")
-    }
-
-    /// The bounds of the namespace's LimitRanges. Empty if the user may not know.
-    pub async fn limit_ranges(&self) -> Vec<LimitRangeItem> {
-        let ranges = self.namespaced::<LimitRange>().list(&ListParams::default()).await;
-        ranges.into_iter().flatten().filter_map(|range| range.spec).flat_map(|spec| spec.limits).collect()
+        let application = ApplicationName::new(&namespace, &name)
+            .map_err(|error| anyhow!("{name:?} is not the name of an application: {error}"))?;
+        Ok(Self::new(&cluster, application))
     }
 
     /// The API for all objects of a kind in the namespace.
@@ -73,14 +80,136 @@ impl ApplicationApi {
         Api::namespaced(self.client.clone(), &self.application.namespace)
     }
 
+    /// The Application, or an unsaved one for the objects that `naru deploy` of an earlier release has made.
+    ///
+    /// # Errors
+    /// Also if there is no Application, and its name is that of another's Deployment, Service or route.
+    pub async fn read(&self) -> anyhow::Result<Option<Application>> {
+        let ApplicationName { namespace, name } = &self.application;
+        if let Some(stored) = self.stored().await? {
+            ensure!(
+                stored.metadata.deletion_timestamp.is_none(),
+                "{name} is being deleted: repeat the command when it is gone"
+            );
+            return Ok(Some(stored));
+        }
+        let (stable, route, _) = tokio::try_join!(
+            self.get::<Deployment>(name),
+            self.get::<HttpRoute>(name),
+            self.get::<Service>(name)
+        )?;
+        let Some(stable) = stable.filter(is_unadopted) else { return Ok(None) };
+        let canary_name = self.application.name_of(Track::Canary);
+        let canary = self.list::<Deployment>().await?.into_iter().find(|other| other.name() == canary_name);
+        let (route, claim) = (route.map(|route| json!(route)), self.claim().await?);
+        let spec = adopted_spec(&stable, canary.as_ref(), route.as_ref(), claim.as_ref());
+        Ok(Some(Application::new(namespace, name, spec)))
+    }
+
+    /// Like [`Self::read`], for an application that must exist.
+    pub async fn existing(&self) -> anyhow::Result<Application> {
+        self.read().await?.ok_or_else(|| not_found(&self.application))
+    }
+
+    /// The Application as the API has it.
+    pub async fn stored(&self) -> anyhow::Result<Option<Application>> {
+        let (api, name) = (self.namespaced::<Application>(), &self.application.name);
+        let error = match retry(|| api.get(name)).await {
+            Ok(stored) => return Ok(Some(stored)),
+            Err(error) => error,
+        };
+        check_kind_is_served(&self.client, &error).await?;
+        if status_code(&error) == NOT_FOUND {
+            return Ok(None);
+        }
+        Err(error.context(format!("cannot read the application {name}")))
+    }
+
+    /// Creates or updates the Application, unless its spec has changed since `wanted` was [read](Self::read).
+    pub async fn write(&self, wanted: &Application) -> anyhow::Result<Application> {
+        let (api, name, params) =
+            (self.namespaced::<Application>(), &self.application.name, PostParams::default());
+        let mut next = Application { status: None, ..wanted.clone() };
+        for _ in 0..UPDATE_ATTEMPTS {
+            let written = match next.metadata.uid {
+                None => retry(|| api.create(&params, &next)).await,
+                Some(_) => retry(|| api.replace(name, &params, &next)).await,
+            };
+            match written {
+                Ok(written) => return Ok(written),
+                Err(error) if status_code(&error) == CONFLICT => {}
+                Err(error) if is_transient(&error) => bail!(
+                    "cannot tell whether {name} was changed ({}): see `naru status {}`, and repeat the command",
+                    output::sentence(&error),
+                    self.application.arguments()
+                ),
+                Err(error) => return Err(error.context(format!("cannot write the application {name}"))),
+            }
+            let current = self.stored().await?.with_context(|| format!("{name} was deleted meanwhile"))?;
+            next = rebased(wanted, current).with_context(|| {
+                format!(
+                    "somebody else has changed {name} meanwhile, so this command has not: see `naru history {}`, and \
+                     repeat it if you still want to",
+                    self.application.arguments()
+                )
+            })?;
+        }
+        bail!("cannot write the application {name}, because others keep changing it")
+    }
+
+    /// Sets and removes secrets. Returns the resource version of their Secret, if there is one.
+    pub async fn change_secrets(
+        &self,
+        set: &BTreeMap<String, String>,
+        remove: &[String],
+    ) -> anyhow::Result<Option<String>> {
+        let (api, name, params) =
+            (self.namespaced::<Secret>(), self.application.secrets(), PostParams::default());
+        for _ in 0..UPDATE_ATTEMPTS {
+            let old = self.get::<Secret>(&name).await?;
+            let old = old.unwrap_or_else(|| Secret {
+                metadata: self.application.metadata(&name),
+                ..Secret::default()
+            });
+            let old_data = old.data.clone().unwrap_or_default();
+            let mut data = old_data.clone();
+            data.retain(|key, _| !remove.contains(key));
+            data.extend(set.iter().map(|(key, value)| (key.clone(), ByteString(value.clone().into_bytes()))));
+            if data == old_data {
+                return Ok(old.metadata.resource_version);
+            }
+            let new = Secret { data: Some(data), ..old };
+            let written = match new.metadata.uid {
+                None => retry(|| api.create(&params, &new)).await,
+                Some(_) => retry(|| api.replace(&name, &params, &new)).await,
+            };
+            match written {
+                Ok(written) => return Ok(written.metadata.resource_version),
+                Err(error) if status_code(&error) == CONFLICT => {}
+                Err(error) => return Err(error.context(format!("cannot write the Secret {name}"))),
+            }
+        }
+        bail!("cannot write the Secret {name}, because others keep changing it")
+    }
+
+    pub async fn secret_names(&self) -> anyhow::Result<BTreeSet<String>> {
+        let secret = self.get::<Secret>(&self.application.secrets()).await?;
+        Ok(secret.and_then(|secret| secret.data).unwrap_or_default().into_keys().collect())
+    }
+
+    pub async fn claim(&self) -> anyhow::Result<Option<PersistentVolumeClaim>> {
+        let claims = self.list::<PersistentVolumeClaim>().await?;
+        Ok(claims.into_iter().find(|claim| claim.name() == self.application.data_name()))
+    }
+
     /// # Errors
     /// Also if the object exists, but is not the application's.
     pub async fn get<K: Kind>(&self, name: &str) -> anyhow::Result<Option<K>> {
-        let (kind, namespace) = (K::KIND, &self.application.namespace);
-        let object = self.namespaced::<K>().get_opt(name).await;
-        let object = object.with_context(|| format!("cannot read the {kind} {name}"))?;
+        let (api, kind, namespace) = (self.namespaced::<K>(), K::KIND, &self.application.namespace);
+        let object =
+            retry(|| api.get_opt(name)).await.with_context(|| format!("cannot read the {kind} {name}"))?;
         if let Some(object) = &object
-            && Application::of(object.metadata()).as_ref() != Some(&self.application)
+            && ApplicationName::of(object.metadata()).as_ref() != Some(&self.application)
         {
             bail!(
                 "the {kind} {name} in the namespace {namespace} was not made by `naru deploy`: use another name, or \
@@ -90,86 +219,124 @@ impl ApplicationApi {
         Ok(object)
     }
 
-    /// The Deployment of an application that must exist.
-    pub async fn stable(&self) -> anyhow::Result<Deployment> {
-        self.get(&self.application.name).await?.ok_or_else(|| not_found(&self.application))
-    }
-
-    pub async fn canary(&self) -> anyhow::Result<Option<Deployment>> {
-        let name = self.application.name_of(Track::Canary);
-        Ok(self.list::<Deployment>().await?.into_iter().find(|deployment| deployment.name() == name))
-    }
-
     pub async fn list<K: Kind>(&self) -> anyhow::Result<Vec<K>> {
-        let list =
-            self.namespaced::<K>().list(&ListParams::default().labels(&self.application.selector())).await;
+        let (api, params) =
+            (self.namespaced::<K>(), ListParams::default().labels(&self.application.selector()));
+        let list = retry(|| api.list(&params)).await;
         Ok(list
             .with_context(|| format!("cannot list the {} of {}", K::URL_PATH_SEGMENT, self.application.name))?
             .items)
     }
 
     pub async fn create<K: Kind>(&self, object: &K) -> anyhow::Result<K> {
-        let created = self.namespaced().create(&PostParams::default(), object).await;
+        let (api, params) = (self.namespaced::<K>(), PostParams::default());
+        let created = retry(|| api.create(&params, object)).await;
         created.with_context(|| format!("cannot create the {} {}", K::KIND, object.name()))
     }
 
-    /// Applies `change` to the object's latest state, and writes the result if it differs.
-    pub async fn update<K: Kind>(
-        &self,
-        name: &str,
-        change: impl Fn(&mut K) -> anyhow::Result<()>,
-    ) -> anyhow::Result<K> {
-        for _ in 0..UPDATE_ATTEMPTS {
-            let old: K =
-                self.get(name).await?.with_context(|| format!("the {} {name} was deleted", K::KIND))?;
-            let mut new = old.clone();
-            change(&mut new)?;
-            if new == old {
-                return Ok(old);
-            }
-            match self.namespaced().replace(name, &PostParams::default(), &new).await {
-                Err(kube::Error::Api(status)) if status.is_conflict() => {}
-                written => return written.with_context(|| format!("cannot update the {} {name}", K::KIND)),
-            }
-        }
-        bail!("cannot update the {} {name}, because others keep changing it", K::KIND)
-    }
-
     /// Deletes those of the application's objects of one kind that `is_chosen` accepts.
-    pub async fn delete<K: Kind>(&self, is_chosen: impl Fn(&K) -> bool) -> anyhow::Result<()> {
+    pub async fn delete_all<K: Kind>(&self, is_chosen: impl Fn(&K) -> bool) -> anyhow::Result<()> {
         for object in self.list::<K>().await?.into_iter().filter(is_chosen) {
-            // Another object may have taken the name since the list was read.
-            let same_object = Preconditions { uid: Some(object.uid().into()), resource_version: None };
-            let params = DeleteParams::background().preconditions(same_object);
-            match self.namespaced::<K>().delete(object.name(), &params).await {
-                Err(kube::Error::Api(status)) if status.is_not_found() || status.is_conflict() => {}
-                deleted => {
-                    deleted.with_context(|| format!("cannot delete the {} {}", K::KIND, object.name()))?;
-                }
-            }
+            self.delete(&object).await?;
         }
         Ok(())
     }
 
-    /// Deletes the Secrets and ConfigMaps that no kept version uses.
-    pub async fn collect_garbage(&self) -> anyhow::Result<()> {
-        let (deployments, sets) = (self.list::<Deployment>().await?, self.list::<ReplicaSet>().await?);
-        // The sets of a deleted Deployment exist a moment longer.
-        let kept_sets = sets.iter().filter(|set| {
-            deployments
-                .iter()
-                .any(|deployment| naru_model::owner::is_controlled_by(&set.metadata, deployment))
-        });
-        let templates = deployments.iter().map(|deployment| &deployment.spec.template);
-        let templates = templates.chain(kept_sets.flat_map(|set| &set.spec.template));
-        let used: BTreeSet<_> = templates.flat_map(version::references).collect();
-        self.delete(|secret: &Secret| !used.contains(secret.name())).await?;
-        self.delete(|map: &ConfigMap| !used.contains(map.name())).await
+    /// Deletes the object, unless another one has taken its name.
+    pub async fn delete<K: Kind>(&self, object: &K) -> anyhow::Result<()> {
+        let same_object = Preconditions { uid: Some(object.uid().into()), resource_version: None };
+        let (api, params) = (self.namespaced::<K>(), DeleteParams::background().preconditions(same_object));
+        match retry(|| api.delete(object.name(), &params)).await {
+            Err(error) if ![NOT_FOUND, CONFLICT].contains(&status_code(&error)) => {
+                Err(error.context(format!("cannot delete the {} {}", K::KIND, object.name())))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
-pub fn not_found(Application { namespace, name }: &Application) -> anyhow::Error {
-    anyhow::anyhow!(
-        "the namespace {namespace} has no application {name}: `naru status` lists those that it has"
-    )
+/// Whether the Deployment is of an application of an earlier release. A deleted Application's have an owner.
+pub fn is_unadopted(deployment: &Deployment) -> bool {
+    controller_of(&deployment.metadata).is_none() && deployment.metadata.deletion_timestamp.is_none()
+}
+
+/// Fails if a request for Applications got `error` because the server is of an earlier release.
+pub async fn check_kind_is_served(client: &Client, error: &anyhow::Error) -> anyhow::Result<()> {
+    // The roles of such a server lack the kind, too.
+    if [NOT_FOUND, FORBIDDEN].contains(&status_code(error))
+        && let Err(error) = retry(|| client.list_api_group_resources(Application::API_VERSION)).await
+        && status_code(&error) == NOT_FOUND
+    {
+        bail!(
+            "the cluster's server is older than this command, and has no Applications: upgrade all servers first"
+        );
+    }
+    Ok(())
+}
+
+/// Whether `url` has a name under `.localhost`, which only the cluster's own hosts can use, and `server` is elsewhere.
+pub async fn is_out_of_reach(url: &str, server: &http::Uri) -> bool {
+    let is_local = |url: http::Uri| url.host().is_some_and(naru_routing::entrance::is_local);
+    if !url.parse().is_ok_and(is_local) {
+        return false;
+    }
+    let host = server.host().unwrap_or_default().trim_matches(['[', ']']);
+    // Only an address of this host can be bound.
+    let addresses = tokio::net::lookup_host((host, 0)).await;
+    addresses.is_ok_and(|mut addresses| addresses.all(|address| UdpSocket::bind(address).is_err()))
+}
+
+pub fn not_found(ApplicationName { namespace, name }: &ApplicationName) -> anyhow::Error {
+    anyhow!("the namespace {namespace} has no application {name}: `naru status` lists those that it has")
+}
+
+/// `wanted` as an update of `current`. `None` if another client has written another spec since `wanted` was read.
+fn rebased(wanted: &Application, current: Application) -> Option<Application> {
+    let is_unchanged =
+        current.uid() == wanted.uid() && current.metadata.generation == wanted.metadata.generation;
+    // The specs are equal after an attempt whose response was lost.
+    if !is_unchanged && current.spec != wanted.spec {
+        return None;
+    }
+    let mut metadata = current.metadata;
+    let annotations = metadata.annotations.get_or_insert_default();
+    match wanted.metadata.annotations.as_ref().and_then(|all| all.get(FILE_KEYS)) {
+        Some(keys) => annotations.insert(FILE_KEYS.into(), keys.clone()),
+        None => annotations.remove(FILE_KEYS),
+    };
+    Some(Application { metadata, spec: wanted.spec.clone(), ..Application::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn application(generation: i64, revision: &str, image: &str) -> Application {
+        let metadata = json!({ "uid": "one", "generation": generation, "resourceVersion": revision });
+        serde_json::from_value(json!({ "metadata": metadata, "spec": { "image": image } })).unwrap()
+    }
+
+    #[test]
+    fn only_another_spec_is_a_conflict() {
+        let wanted = application(1, "10", "ours");
+        let after_status = rebased(&wanted, application(1, "11", "old")).unwrap();
+        assert_eq!(
+            (after_status.spec, after_status.metadata.resource_version),
+            (wanted.spec.clone(), Some("11".into()))
+        );
+        assert!(rebased(&wanted, application(2, "11", "ours")).is_some());
+        assert_eq!(rebased(&wanted, application(2, "11", "theirs")), None);
+        assert_eq!(
+            rebased(&Application::new("shop", "web", wanted.spec), application(1, "11", "theirs")),
+            None
+        );
+    }
+
+    #[tokio::test]
+    async fn a_name_under_localhost_is_useless_with_a_server_elsewhere() {
+        let check = async |url: &str, server: &str| is_out_of_reach(url, &server.parse().unwrap()).await;
+        assert!(check("http://web.localhost:8800", "https://192.0.2.1:6443").await);
+        assert!(!check("http://web.localhost:8800", "https://127.0.0.1:6443").await);
+        assert!(!check("https://web.example.com", "https://192.0.2.1:6443").await);
+    }
 }

@@ -8,9 +8,11 @@ use std::{
 use anyhow::Context as _;
 use http::Request;
 use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::Deployment;
+use naru_application::names::Track;
 use naru_model::telemetry::{GROUP, LogLine, Page, VERSION, workload_name};
 
-use super::{api::ApplicationApi, objects::Track};
+use super::api::ApplicationApi;
 use crate::{args::LogsArgs, output, signals};
 
 /// The most lines that the API returns at once.
@@ -28,13 +30,11 @@ struct LogReader {
 }
 
 pub async fn logs(args: LogsArgs) -> anyhow::Result<()> {
-    let api = ApplicationApi::connect(&args.cluster, &args.name).await?;
+    let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
     // Nodes may still have the lines of a deleted application of the same name.
-    let created_at = api.stable().await?.metadata.creation_timestamp.map(|time| time.0).unwrap_or_default();
-    let reader =
-        |track, kind| LogReader { track, kind, cursor: String::new(), unreachable_nodes: Vec::new() };
-    let mut readers =
-        [Track::Stable, Track::Canary].map(|track| ["Deployment", "Service"].map(|kind| reader(track, kind)));
+    let created_at = created_at(&api).await?;
+    let mut readers = [Track::Stable, Track::Canary]
+        .map(|track| ["Deployment", "Service"].map(|kind| LogReader::new(track, kind)));
     let interrupt = signals::shutdown_token()?;
     let mut tail = args.tail;
     loop {
@@ -53,7 +53,7 @@ pub async fn logs(args: LogsArgs) -> anyhow::Result<()> {
         }
         if !args.follow {
             if lines.is_empty() {
-                eprintln!("naru: {} has logged nothing yet", args.name);
+                eprintln!("naru: {} has logged nothing yet", api.application.name);
             }
             return Ok(());
         }
@@ -61,7 +61,34 @@ pub async fn logs(args: LogsArgs) -> anyhow::Result<()> {
     }
 }
 
+/// The lines of the track's pods from `since` on, oldest first.
+pub async fn kept_lines(
+    api: &ApplicationApi,
+    track: Track,
+    since: Timestamp,
+) -> anyhow::Result<Vec<LogLine>> {
+    let mut lines = LogReader::new(track, "Deployment").read(api).await?;
+    lines.retain(|line| time_of(line) >= since);
+    lines.sort_by_key(|line| line.sequence);
+    Ok(lines)
+}
+
+/// The application's age is that of its Deployment if that was adopted.
+async fn created_at(api: &ApplicationApi) -> anyhow::Result<Timestamp> {
+    let (application, deployments) = (api.existing().await?, api.list::<Deployment>().await?);
+    let objects = deployments.into_iter().map(|deployment| deployment.metadata).chain([application.metadata]);
+    Ok(objects
+        .filter_map(|metadata| metadata.creation_timestamp)
+        .map(|time| time.0)
+        .min()
+        .unwrap_or_default())
+}
+
 impl LogReader {
+    fn new(track: Track, kind: &'static str) -> Self {
+        Self { track, kind, cursor: String::new(), unreachable_nodes: Vec::new() }
+    }
+
     async fn read(&mut self, api: &ApplicationApi) -> anyhow::Result<Vec<LogLine>> {
         let (namespace, name) = (&api.application.namespace, api.application.name_of(self.track));
         let query = form_urlencoded::Serializer::new(String::new())

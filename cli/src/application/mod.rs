@@ -1,24 +1,33 @@
-//! Applications: `naru deploy`, `promote`, `rollback`, `delete`, `status` and `logs`.
+//! Applications: `naru deploy`, `promote`, `rollback`, `history`, `secret`, `delete`, `status` and `logs`.
 //!
-//! An application is a set of ordinary objects with the same labels. They are its only state, so kubectl may change them
-//! between two commands, and the role `edit` in one namespace suffices.
+//! A command writes the Application or its Secret once, and then only watches. So it may be killed at any time, and the role
+//! `edit` in one namespace suffices.
 //!
 //! **Invariant:** an object without the application's labels is never changed or deleted.
-//! Not here: building a project (`project`), and uploading its image (`program`).
+//! Not here: how a rollout proceeds (the Application's controller), building a project (`project`), and uploading its image
+//! (`program`).
 
 mod api; // Reads and writes the objects of one application.
-mod canary; // `naru promote` and `naru rollback`.
 mod delete;
 mod deploy;
+mod diagnostics; // Warning events and the log of a failed version.
+mod history;
 mod logs;
-mod objects; // Names, labels and manifests. Pure.
-mod rollout; // Waits for the pods of a version.
-mod route; // The HTTPRoute, and whether the gateway follows it.
+mod progress; // Interprets an Application's status. Pure.
+mod promote;
+mod retry; // Repeats requests after transient errors.
+mod rollback;
+mod rollout; // Waits for a write to take effect.
+mod route; // The type of HTTPRoutes.
+mod secret;
+mod secret_input; // The arguments, standard input and prompt of `naru secret set`.
 mod status;
-mod transaction; // Undoes the writes of a command that fails.
 
-pub use canary::{promote, rollback};
 pub use delete::delete;
 pub use deploy::deploy;
+pub use history::history;
 pub use logs::logs;
+pub use promote::promote;
+pub use rollback::rollback;
+pub use secret::secret;
 pub use status::status;

@@ -1,4 +1,4 @@
-//! Flags of `naru promote`, `rollback`, `delete`, `status` and `logs`.
+//! Flags of `naru promote`, `rollback`, `history`, `delete`, `status` and `logs`.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -18,40 +18,54 @@ pub struct NamespaceArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct RolloutArgs {
-    /// How long a version may take to become ready.
-    #[arg(long, value_name = "TIME", default_value = "3m", value_parser = duration)]
-    pub timeout: Duration,
-}
-
-#[derive(Debug, Args)]
 pub struct PromoteArgs {
-    /// The application.
-    pub name: String,
+    /// The application [default: that of the project in this directory].
+    pub name: Option<String>,
     /// Only change the canary's share of the requests.
     #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u8).range(0..=100))]
     pub to: Option<u8>,
     #[command(flatten)]
-    pub rollout: RolloutArgs,
+    pub wait: WaitArgs,
     #[command(flatten)]
     pub cluster: NamespaceArgs,
 }
 
 #[derive(Debug, Args)]
 pub struct RollbackArgs {
-    /// The application.
-    pub name: String,
+    /// The application [default: that of the project in this directory].
+    pub name: Option<String>,
+    /// The number of a good version in `naru history`.
+    #[arg(long, value_name = "VERSION", value_parser = value_parser!(i64).range(1..))]
+    pub to: Option<i64>,
     #[command(flatten)]
-    pub rollout: RolloutArgs,
+    pub wait: WaitArgs,
+    #[command(flatten)]
+    pub cluster: NamespaceArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct WaitArgs {
+    /// How long to wait. The cluster carries on afterwards [default: until the rollout succeeds or fails].
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub timeout: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub struct HistoryArgs {
+    /// The application [default: that of the project in this directory].
+    pub name: Option<String>,
+    /// The output format.
+    #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
+    pub output: OutputFormat,
     #[command(flatten)]
     pub cluster: NamespaceArgs,
 }
 
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
-    /// The application.
-    pub name: String,
-    /// Also delete its key-value store and its claim, with the databases, blobs and files in that, for good.
+    /// The application [default: that of the project in this directory].
+    pub name: Option<String>,
+    /// Also delete its own key-value stores and its claim, with the databases, blobs and files in that, for good.
     #[arg(long)]
     pub data: bool,
     #[command(flatten)]
@@ -71,8 +85,8 @@ pub struct StatusArgs {
 
 #[derive(Debug, Args)]
 pub struct LogsArgs {
-    /// The application.
-    pub name: String,
+    /// The application [default: that of the project in this directory].
+    pub name: Option<String>,
     /// Keep printing new lines, until Ctrl-C.
     #[arg(short, long)]
     pub follow: bool,

@@ -13,6 +13,7 @@ mod inspect;
 mod key_value;
 mod node;
 mod run;
+mod secret;
 mod server;
 mod up;
 mod values;
@@ -37,6 +38,7 @@ pub use inspect::*;
 pub use key_value::*;
 pub use node::*;
 pub use run::*;
+pub use secret::*;
 pub use server::*;
 pub use up::*;
 pub use values::*;
@@ -122,8 +124,15 @@ pub enum Command {
     Deploy(Box<DeployArgs>),
     /// Make an application's canary its stable version.
     Promote(PromoteArgs),
-    /// Remove an application's canary. Without one, return to the previous version.
+    /// Return an application to the last good version, or remove its canary. Secrets, hosts, scaling and data stay.
     Rollback(RollbackArgs),
+    /// List an application's versions, with their time, author, commit and changes.
+    History(HistoryArgs),
+    /// Manage the secrets of an application. They are environment variables of all its versions.
+    Secret {
+        #[command(subcommand)]
+        command: SecretCommand,
+    },
     /// List the applications, with their state, recent traffic and URL.
     Status(StatusArgs),
     /// Print the latest log lines of an application, also if it has no pods.

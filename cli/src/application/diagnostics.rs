@@ -1,0 +1,107 @@
+//! Shows on stderr what the pods of a rollout have to say: warning events, and the log of one that has failed.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{Event, Pod};
+use kube::api::{ListParams, LogParams};
+use naru_application::{
+    Application, VersionRecord,
+    names::{CONTAINER, Track},
+};
+use naru_model::{Object as _, pod::is_ready};
+
+use super::{api::ApplicationApi, logs, progress::revision, retry::ATTEMPT_TIMEOUT};
+use crate::output;
+
+const LOG_LINES: usize = 20;
+const LOG_BYTES: i64 = 64 << 10;
+
+/// Prints each message about a rollout once.
+pub struct Reporter<'a> {
+    api: &'a ApplicationApi,
+    /// Events up to this revision are older than the command's write.
+    since: Option<u64>,
+    shown: BTreeSet<String>,
+}
+
+impl<'a> Reporter<'a> {
+    pub fn new(api: &'a ApplicationApi, written: &Application) -> Self {
+        Self { api, since: revision(written.metadata.resource_version.as_deref()), shown: BTreeSet::new() }
+    }
+
+    pub fn show(&mut self, message: String) {
+        if !self.shown.contains(&message) {
+            eprintln!("naru: {}", output::printable(&message, &[]));
+            self.shown.insert(message);
+        }
+    }
+
+    /// Shows the warning events of the application's pods. Errors are ignored: the rollout does not depend on this.
+    pub async fn show_warnings(&mut self) {
+        let warnings = tokio::time::timeout(ATTEMPT_TIMEOUT, self.warnings()).await;
+        for warning in warnings.ok().flatten().unwrap_or_default() {
+            self.show(format!("warning: {warning}"));
+        }
+    }
+
+    async fn warnings(&self) -> Option<Vec<String>> {
+        let params = ListParams::default().fields("type=Warning,involvedObject.kind=Pod");
+        let mut events = self.api.namespaced::<Event>().list(&params).await.ok()?.items;
+        let revision_of = |event: &Event| revision(event.metadata.resource_version.as_deref());
+        events.retain(|event| revision_of(event) > self.since);
+        if events.is_empty() {
+            return None;
+        }
+        events.sort_by_key(revision_of);
+        let pods = self.api.list::<Pod>().await.ok()?;
+        let is_relevant = |event: &Event| {
+            let pod = pods.iter().find(|pod| event.involved_object.name.as_deref() == Some(pod.name()));
+            // A pod that is ready now had only failed its probe while it started.
+            let is_transient = matches!(event.reason.as_deref(), Some("Unhealthy" | "FailedScheduling"));
+            pod.is_some_and(|pod| {
+                pod.metadata.deletion_timestamp.is_none() && !(is_transient && is_ready(pod))
+            })
+        };
+        Some(events.into_iter().filter(is_relevant).filter_map(|event| event.message).collect())
+    }
+}
+
+/// Shows the end of the log of a version that has failed. A container that never ran has none.
+pub async fn show_log(api: &ApplicationApi, record: &VersionRecord, track: Track) {
+    let log = match record.log.clone().filter(|log| !log.is_empty()) {
+        Some(log) => Some(log),
+        None => tokio::time::timeout(ATTEMPT_TIMEOUT, find_log(api, record, track)).await.ok().flatten(),
+    };
+    let lines: Vec<_> = log.iter().flat_map(|log| log.lines()).collect();
+    if !lines.is_empty() {
+        eprintln!("naru: the log of version {} ends with:", record.number);
+    }
+    for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
+        eprintln!("  {}", output::printable(line, &['\t']));
+    }
+}
+
+/// The log of a pod that is not ready. If those are gone, the lines that their nodes keep.
+async fn find_log(api: &ApplicationApi, record: &VersionRecord, track: Track) -> Option<String> {
+    let since = record.time.as_ref()?.0;
+    let (ready, others): (Vec<_>, Vec<_>) = api.list::<Pod>().await.ok()?.into_iter().partition(is_ready);
+    let is_new = |pod: &&Pod| pod.metadata.creation_timestamp.as_ref().is_some_and(|time| time.0 >= since);
+    for pod in others.iter().filter(is_new) {
+        for previous in [false, true] {
+            let params = LogParams {
+                container: Some(CONTAINER.into()),
+                previous,
+                tail_lines: Some(LOG_LINES as i64),
+                limit_bytes: Some(LOG_BYTES),
+                ..LogParams::default()
+            };
+            let log = api.namespaced::<Pod>().logs(pod.name(), &params).await.unwrap_or_default();
+            if !log.is_empty() {
+                return Some(log);
+            }
+        }
+    }
+    let mut lines = logs::kept_lines(api, track, since).await.ok()?;
+    lines.retain(|line| ready.iter().all(|pod| pod.name() != line.pod));
+    Some(lines.into_iter().map(|line| line.text).collect::<Vec<_>>().join("\n"))
+}

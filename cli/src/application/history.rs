@@ -1,0 +1,172 @@
+//! `naru history`: the versions of an application, and how each differs from the one before.
+
+use std::collections::BTreeSet;
+
+use naru_application::{ApplicationStatus, Version, VersionRecord, VersionState};
+use serde::Serialize;
+
+use super::api::ApplicationApi;
+use crate::{
+    args::{HistoryArgs, OutputFormat},
+    output,
+};
+
+/// The hexadecimal digits that are shown of a digest or a commit.
+const SHORT_DIGITS: usize = 12;
+
+/// One row of the table, and one item of `-o json`. It has no values of variables, which may be confidential.
+#[derive(Serialize)]
+struct VersionSummary<'a> {
+    version: i64,
+    time: Option<String>,
+    author: Option<&'a str>,
+    commit: Option<&'a str>,
+    state: &'static str,
+    /// The reason for which it failed.
+    problem: Option<&'a str>,
+    image: &'a str,
+    changes: Vec<String>,
+}
+
+pub async fn history(args: HistoryArgs) -> anyhow::Result<()> {
+    let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
+    let status = api.existing().await?.status.unwrap_or_default();
+    let rows = summaries(&status);
+    if let OutputFormat::Json = args.output {
+        return output::say(serde_json::to_string_pretty(&rows)?);
+    }
+    if rows.is_empty() {
+        eprintln!("naru: {} has no history yet: it begins with the next `naru deploy`", api.application.name);
+        return Ok(());
+    }
+    let header = ["VERSION", "TIME", "AUTHOR", "COMMIT", "STATE", "CHANGES"];
+    output::say(output::table(header, rows.iter().map(VersionSummary::cells)))?;
+    for row in &rows {
+        if let Some(problem) = row.problem {
+            output::say(format_args!("version {}: {}", row.version, output::printable(problem, &[])))?;
+        }
+    }
+    Ok(())
+}
+
+fn summaries(status: &ApplicationStatus) -> Vec<VersionSummary<'_>> {
+    let before = std::iter::once(None).chain(status.history.iter().map(Some));
+    let pairs = status.history.iter().zip(before);
+    pairs
+        .map(|(record, before)| VersionSummary {
+            version: record.number,
+            time: record.time.as_ref().map(|time| time.0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
+            author: record.author.as_deref(),
+            commit: record.version.commit.as_deref(),
+            state: state(status, record),
+            problem: record.message.as_deref().filter(|_| record.state == VersionState::Failed),
+            image: &record.version.image,
+            changes: changes(before.map(|before| &before.version), &record.version),
+        })
+        .collect()
+}
+
+fn state(status: &ApplicationStatus, record: &VersionRecord) -> &'static str {
+    match record.state {
+        _ if status.version == Some(record.number) => "serving",
+        _ if status.canary_version == Some(record.number) => "canary",
+        VersionState::Good => "good",
+        VersionState::Starting => "starting",
+        VersionState::Canary => "withdrawn",
+        VersionState::Failed => "failed",
+        VersionState::Superseded => "superseded",
+    }
+}
+
+/// The differences in words. The oldest version has only its image.
+fn changes(old: Option<&Version>, new: &Version) -> Vec<String> {
+    let image = format!("image {}", short_image(&new.image));
+    let Some(old) = old else { return vec![image] };
+    let mut changes = Vec::from_iter((old.image != new.image).then_some(image));
+    for name in old.env.keys().chain(new.env.keys()).collect::<BTreeSet<_>>() {
+        match (old.env.get(name), new.env.get(name)) {
+            (None, _) => changes.push(format!("added {name}")),
+            (_, None) => changes.push(format!("removed {name}")),
+            (old, new) if old != new => changes.push(format!("changed {name}")),
+            _ => {}
+        }
+    }
+    let fields = [
+        ("arguments", old.args != new.args),
+        ("memory limit", old.limits.memory != new.limits.memory),
+        ("CPU limit", old.limits.cpu != new.limits.cpu),
+        ("request timeout", old.limits.request_timeout != new.limits.request_timeout),
+        ("kind of program", old.program != new.program),
+        ("port", old.port != new.port),
+        ("health path", old.health_path != new.health_path),
+        ("migrations", old.migrations != new.migrations),
+        ("key-value stores", old.key_value_stores != new.key_value_stores),
+        ("pod template", old.pod_template_patch != new.pod_template_patch),
+    ];
+    changes.extend(fields.into_iter().filter(|(_, differs)| *differs).map(|(field, _)| field.to_owned()));
+    if changes.is_empty() && old.restarted_at != new.restarted_at {
+        changes.push("restarted".into());
+    }
+    changes
+}
+
+/// An image with a digest as its last path segment and the digest's beginning.
+fn short_image(image: &str) -> String {
+    match image.split_once("@sha256:") {
+        Some((name, digest)) => {
+            format!("{}@{digest:.SHORT_DIGITS$}", name.rsplit('/').next().unwrap_or(name))
+        }
+        None => image.to_owned(),
+    }
+}
+
+/// Shortens a commit's hash, and keeps a suffix such as `-dirty`.
+fn short_commit(commit: &str) -> String {
+    let end = commit.find(|letter: char| !letter.is_ascii_hexdigit()).unwrap_or(commit.len());
+    format!("{}{}", &commit[..end.min(SHORT_DIGITS)], &commit[end..])
+}
+
+impl VersionSummary<'_> {
+    fn cells(&self) -> [String; 6] {
+        let cells = [
+            self.version.to_string(),
+            self.time.clone().unwrap_or_default(),
+            self.author.unwrap_or_default().to_owned(),
+            self.commit.map(short_commit).unwrap_or_default(),
+            self.state.to_owned(),
+            self.changes.join(", "),
+        ];
+        cells.map(|cell| if cell.is_empty() { "-".into() } else { output::printable(&cell, &[]) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn changes_name_variables_without_their_values() {
+        let image = |digit: &str| format!("registry/shop/web@sha256:{}", digit.repeat(64));
+        let first =
+            json!({ "image": image("a"), "env": { "GONE": "hidden", "KEY": "hidden", "SAME": "hidden" } });
+        let second = json!({
+            "image": image("b"), "env": { "KEY": "hidden too", "NEW": "hidden", "SAME": "hidden" },
+            "limits": { "memory": "64Mi" }, "commit": format!("{}-dirty", "c".repeat(40)),
+        });
+        let history = json!([
+            { "number": 1, "state": "Good", "version": first },
+            { "number": 2, "state": "Failed", "author": "kim", "time": "2026-01-02T03:04:05Z", "version": second },
+        ]);
+        let status = serde_json::from_value(json!({ "version": 1, "history": history })).unwrap();
+        let rows = summaries(&status);
+        assert_eq!(rows[0].cells().join("|"), "1|-|-|-|serving|image web@aaaaaaaaaaaa");
+        assert_eq!(
+            rows[1].cells().join("|"),
+            "2|2026-01-02T03:04:05Z|kim|cccccccccccc-dirty|failed|\
+             image web@bbbbbbbbbbbb, removed GONE, changed KEY, added NEW, memory limit"
+        );
+        assert!(!json!(rows).to_string().contains("hidden"));
+    }
+}

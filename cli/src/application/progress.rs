@@ -1,0 +1,163 @@
+//! Reads from an Application how far the cluster is with a command's write, and puts a failure into words.
+
+use k8s_openapi::{api::apps::v1::Deployment, apimachinery::pkg::apis::meta::v1::Condition};
+use naru_application::{
+    Application, VersionRecord,
+    conditions::{READY, REFUSED, SECRETS_FAILED, VERSION_FAILED},
+    names::ApplicationName,
+};
+use naru_model::Object as _;
+
+/// The writes whose outcome a command waits for.
+pub struct Goal<'a> {
+    pub written: &'a Application,
+    /// The resource version of the application's Secret.
+    pub secrets_version: Option<&'a str>,
+    /// Whether the version and the canary's share must remain those of `written`.
+    pub is_version_fixed: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Progress<'a> {
+    /// With the controller's message, once it has seen the writes.
+    Waiting(Option<&'a str>),
+    /// The application is ready, or has a [`failure`].
+    Settled,
+    Replaced,
+    Deleted,
+}
+
+impl Goal<'_> {
+    pub fn progress<'a>(&self, live: &'a Application) -> Progress<'a> {
+        if live.uid() != self.written.uid() || live.metadata.deletion_timestamp.is_some() {
+            return Progress::Deleted;
+        }
+        let (ours, theirs) = (&self.written.spec, &live.spec);
+        if self.is_version_fixed && (ours.version != theirs.version || ours.canary != theirs.canary) {
+            return Progress::Replaced;
+        }
+        let observed_secrets = live.status.as_ref().and_then(|status| status.observed_secrets.as_deref());
+        if !is_observed(live) || revision(observed_secrets) < revision(self.secrets_version) {
+            return Progress::Waiting(None);
+        }
+        match condition(live, READY) {
+            Some(ready) if ready.status == "True" || failure(live).is_some() => Progress::Settled,
+            ready => Progress::Waiting(ready.map(|ready| ready.message.as_str())),
+        }
+    }
+}
+
+/// Whether the status is about the current spec.
+pub fn is_observed(application: &Application) -> bool {
+    let observed = application.status.as_ref().and_then(|status| status.observed_generation);
+    observed.is_some() && observed >= application.metadata.generation
+}
+
+/// Whether all of the Deployment's pods are of its current template, and available.
+pub fn is_rolled_out(deployment: &Deployment) -> bool {
+    deployment.status.as_ref().is_some_and(|status| {
+        let counts = [status.replicas, status.updated_replicas, status.available_replicas];
+        status.observed_generation >= deployment.metadata.generation
+            && counts.iter().all(|count| count.unwrap_or(0) == deployment.spec.replicas.unwrap_or(1))
+    })
+}
+
+pub fn condition<'a>(application: &'a Application, type_: &str) -> Option<&'a Condition> {
+    application.status.as_ref()?.condition(type_)
+}
+
+/// The condition `Ready`, if waiting will not make it true.
+pub fn failure(application: &Application) -> Option<&Condition> {
+    let is_final =
+        |ready: &&Condition| [VERSION_FAILED, SECRETS_FAILED, REFUSED].contains(&ready.reason.as_str());
+    condition(application, READY).filter(|ready| ready.status != "True").filter(is_final)
+}
+
+/// The record of the spec's version, if that has failed.
+pub fn failed_version(application: &Application) -> Option<&VersionRecord> {
+    failure(application).filter(|ready| ready.reason == VERSION_FAILED)?;
+    let status = application.status.as_ref()?;
+    status.record(status.desired_version?)
+}
+
+/// The [`failure`] as one sentence. For a failed version, that has the reason, the version that serves, and the next step.
+pub fn describe_failure(name: &ApplicationName, application: &Application) -> Option<String> {
+    let message = with_hint(&failure(application)?.message);
+    let Some(status) = application.status.as_ref().filter(|_| failed_version(application).is_some()) else {
+        return Some(message);
+    };
+    let other_way = match status.version {
+        Some(_) => "withdraw the failed one with `naru rollback",
+        None => "run `naru delete",
+    };
+    Some(format!("{message}: deploy a fix, or {other_way} {}`", name.arguments()))
+}
+
+/// Whether the message is that of a quota that admits only pods with limits.
+pub fn demands_limits(message: &str) -> bool {
+    message.contains("failed quota") && message.contains("must specify")
+}
+
+/// The controller's message, with the flags that help, if any.
+pub fn with_hint(message: &str) -> String {
+    let hint = if demands_limits(message) { " (set the limits with --cpu and --memory)" } else { "" };
+    format!("{}{hint}", message.trim_end_matches('.'))
+}
+
+/// A resource version as a number. In Naru, they are the store's revisions.
+pub fn revision(resource_version: Option<&str>) -> Option<u64> {
+    resource_version?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn application(generation: i64, image: &str, status: Value) -> Application {
+        let metadata = json!({ "uid": "one", "generation": generation });
+        serde_json::from_value(json!({ "metadata": metadata, "spec": { "image": image }, "status": status }))
+            .unwrap()
+    }
+
+    fn status(generation: i64, secrets: &str, reason: &str) -> Value {
+        let ready = json!({
+            "type": "Ready", "status": if reason == "Available" { "True" } else { "False" }, "reason": reason,
+            "message": "text", "lastTransitionTime": "2026-01-01T00:00:00Z",
+        });
+        json!({ "observedGeneration": generation, "observedSecrets": secrets, "conditions": [ready] })
+    }
+
+    #[test]
+    fn only_a_status_of_our_version_and_secrets_counts() {
+        let written = application(2, "ours", Value::Null);
+        let goal = Goal { written: &written, secrets_version: Some("20"), is_version_fixed: true };
+        for (generation, image, status, expected) in [
+            (2, "ours", status(1, "20", "Available"), Progress::Waiting(None)),
+            (2, "ours", status(2, "9", "VersionFailed"), Progress::Waiting(None)),
+            (2, "ours", status(2, "20", "Unavailable"), Progress::Waiting(Some("text"))),
+            (2, "ours", status(2, "20", "Refused"), Progress::Settled),
+            (3, "ours", status(3, "100", "Available"), Progress::Settled),
+            (3, "theirs", status(3, "20", "Available"), Progress::Replaced),
+        ] {
+            assert_eq!(goal.progress(&application(generation, image, status)), expected);
+        }
+        let theirs = application(3, "theirs", status(3, "20", "Available"));
+        assert_eq!(Goal { is_version_fixed: false, ..goal }.progress(&theirs), Progress::Settled);
+    }
+
+    #[test]
+    fn a_failure_names_the_next_step() {
+        let mut status = status(2, "20", "VersionFailed");
+        (status["version"], status["desiredVersion"]) = (json!(1), json!(2));
+        status["history"] = json!([{ "number": 2 }]);
+        status["conditions"][0]["message"] = json!("failed quota: all: must specify limits.cpu");
+        let web = ApplicationName::new("shop", "web").unwrap();
+        assert_eq!(
+            describe_failure(&web, &application(2, "ours", status)).unwrap(),
+            "failed quota: all: must specify limits.cpu (set the limits with --cpu and --memory): deploy a fix, or \
+             withdraw the failed one with `naru rollback web -n shop`"
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! `naru secret`: the variables that all versions of an application share, and that no rollback restores.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use anyhow::{Context as _, bail, ensure};
+use k8s_openapi::api::apps::v1::Deployment;
+use naru_application::{Application, conditions::SECRETS_FAILED};
+use tokio::time::Instant;
+
+use super::{
+    api::ApplicationApi,
+    progress::{self, Goal},
+    rollout, secret_input,
+};
+use crate::{
+    args::{EnvironmentArgs, SecretCommand, SecretTargetArgs},
+    output,
+};
+
+pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
+    match command {
+        SecretCommand::Set { secrets, env_file, wait, target } => {
+            let api = connect(&target).await?;
+            let mut values = EnvironmentArgs { env: Vec::new(), env_file }.variables()?;
+            values
+                .iter()
+                .try_for_each(|(name, value)| secret_input::check(name, value))
+                .context("--env-file")?;
+            values.extend(secret_input::read(&secrets)?);
+            ensure!(!values.is_empty(), "--env-file has no variables");
+            change(&api, &values, &[], wait.timeout).await
+        }
+        SecretCommand::Rm { names, wait, target } => {
+            change(&connect(&target).await?, &BTreeMap::new(), &names, wait.timeout).await
+        }
+        SecretCommand::Ls { target } => list(&connect(&target).await?).await,
+    }
+}
+
+async fn connect(target: &SecretTargetArgs) -> anyhow::Result<ApplicationApi> {
+    ApplicationApi::connect(&target.cluster, target.app.as_deref()).await
+}
+
+async fn list(api: &ApplicationApi) -> anyhow::Result<()> {
+    let (name, secrets) = (&api.application.name, api.secret_names().await?);
+    match api.read().await? {
+        Some(application) if application.metadata.uid.is_none() => eprintln!(
+            "naru: {name} is of an earlier release: the secrets of its versions are listed after its next change"
+        ),
+        None if secrets.is_empty() => return Err(super::api::not_found(&api.application)),
+        _ if secrets.is_empty() => eprintln!("naru: {name} has no secrets"),
+        _ => {}
+    }
+    secrets.iter().try_for_each(output::say)
+}
+
+async fn change(
+    api: &ApplicationApi,
+    set: &BTreeMap<String, String>,
+    remove: &[String],
+    timeout: Option<Duration>,
+) -> anyhow::Result<()> {
+    let (name, arguments) = (&api.application.name, api.application.arguments());
+    // The adoption of an application of an earlier release moves its secrets into the Secret.
+    let application = match api.read().await? {
+        Some(unsaved) if unsaved.metadata.uid.is_none() => Some(rollout::observed(api, unsaved).await?),
+        application => application,
+    };
+    let known = api.secret_names().await?;
+    // A mistaken argument may be a value.
+    if let Some(index) = remove.iter().position(|secret| !known.contains(secret)) {
+        bail!("name {} is not that of a secret of {name}: see `naru secret ls --app {arguments}`", index + 1);
+    }
+    let secrets_version = api.change_secrets(set, remove).await?;
+    let Some(application) = application else {
+        eprintln!(
+            "naru: {name} is not deployed in this namespace yet: its first version will have the secrets"
+        );
+        return Ok(());
+    };
+    let goal =
+        Goal { written: &application, secrets_version: secrets_version.as_deref(), is_version_fixed: false };
+    let live = rollout::watch(api, taken_up(api, &goal, timeout)).await.context("the secrets are changed")?;
+    for variable in remove.iter().filter(|secret| live.spec.version.env.contains_key(*secret)) {
+        eprintln!("naru: {name} also has a plain variable {variable}, which applies again");
+    }
+    eprintln!("naru: all versions of {name} that serve have the changed secrets");
+    Ok(())
+}
+
+/// Waits until the versions that serve have the secrets. Another version that has failed is only worth a warning.
+async fn taken_up(
+    api: &ApplicationApi,
+    goal: &Goal<'_>,
+    timeout: Option<Duration>,
+) -> anyhow::Result<Application> {
+    let (started, limit) =
+        (Instant::now(), timeout.unwrap_or_else(|| rollout::default_timeout(goal.written)));
+    loop {
+        let live = rollout::settled(api, goal, timeout).await?;
+        let Some(failure) = progress::failure(&live) else {
+            rollout::drain(api).await;
+            return Ok(live);
+        };
+        let is_served = live.status.as_ref().is_some_and(|status| status.version.is_some());
+        if failure.reason == SECRETS_FAILED || !is_served || started.elapsed() > limit {
+            rollout::check(api, &live).await?;
+        }
+        // The condition is about the failure, and says nothing of the other pods.
+        if api.list::<Deployment>().await?.iter().all(progress::is_rolled_out) {
+            let failure = progress::describe_failure(&api.application, &live).unwrap_or_default();
+            eprintln!("naru: warning: {}", output::printable(&failure, &[]));
+            rollout::drain(api).await;
+            return Ok(live);
+        }
+        rollout::poll_delay(started).await;
+    }
+}

@@ -1,0 +1,101 @@
+//! `naru status`: the applications of a namespace, with their state and recent traffic.
+
+mod objects; // Reads the namespace.
+mod rows; // The state of each version. Pure.
+mod traffic; // Requests, errors and latency. Pure.
+
+use kube::api::ListParams;
+use naru_application::names::ApplicationName;
+use naru_model::telemetry::LIST_SECONDS;
+
+use self::{objects::NamespaceObjects, rows::TrackStatus};
+use super::api::{self, not_found};
+use crate::{
+    args::{OutputFormat, StatusArgs},
+    output,
+};
+
+pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
+    let (cluster, namespace) = api::connect(&args.cluster).await?;
+    let objects = match NamespaceObjects::read(&cluster.client, &namespace, ListParams::default()).await {
+        Err(error) if has_no_leader(&error) => {
+            eprintln!(
+                "naru: warning: the control plane has no leader, because a majority of its members is missing (see `naru \
+                 member ls`); running and idle applications go on serving, but nothing can change, and this is the last \
+                 known state"
+            );
+            NamespaceObjects::read(&cluster.client, &namespace, ListParams::default().match_any()).await?
+        }
+        objects => objects?,
+    };
+    let mut rows = rows::rows(&objects);
+    if let Some(name) = args.name {
+        rows.retain(|row| row.name == name);
+        if rows.is_empty() {
+            return Err(not_found(&ApplicationName { namespace, name }));
+        }
+    }
+    for node in &objects.telemetry.unreachable_nodes {
+        eprintln!(
+            "naru: warning: the node {node} does not respond, so its pods and requests are not counted"
+        );
+    }
+    if let OutputFormat::Json = args.output {
+        return output::say(serde_json::to_string_pretty(&rows)?);
+    }
+    let server = &cluster.config.cluster_url;
+    if rows.is_empty() {
+        return output::say(format_args!(
+            "the cluster at {} runs, and its namespace {namespace} has no applications: add one with `naru deploy`",
+            server.to_string().trim_end_matches('/')
+        ));
+    }
+    let requests = format!("REQUESTS/{}M", LIST_SECONDS / 60);
+    let header = ["NAME", "STATE", "PODS", "TRAFFIC", "VERSION", &requests, "ERRORS", "P95", "URL"];
+    output::say(output::table(header, rows.iter().map(cells)))?;
+    rows.iter().flat_map(notes).try_for_each(|note| output::say(output::printable(&note, &[])))?;
+    let local_url = rows.iter().filter_map(|row| row.url.as_deref()).find(|url| url.contains(".localhost"));
+    if let Some(url) = local_url
+        && api::is_out_of_reach(url, server).await
+    {
+        output::say("URLs under .localhost work only on the cluster's own hosts: deploy with --host")?;
+    }
+    Ok(())
+}
+
+fn has_no_leader(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref::<kube::Error>(),
+        Some(kube::Error::Api(status)) if status.code == 503 && status.message.contains("has no leader")
+    )
+}
+
+fn title(row: &TrackStatus) -> String {
+    if row.is_canary() { format!("{} (canary)", row.name) } else { row.name.clone() }
+}
+
+fn cells(row: &TrackStatus) -> [String; 9] {
+    let latency =
+        |seconds: f64| if seconds < 1.0 { format!("{}ms", seconds * 1000.0) } else { format!("{seconds}s") };
+    [
+        title(row),
+        row.state.into(),
+        format!("{}/{}", row.ready_replicas, row.replicas),
+        format!("{}%", row.traffic_percent),
+        row.version.map_or("-".into(), |version| version.to_string()),
+        row.requests.to_string(),
+        row.errors.to_string(),
+        row.p95_seconds.map_or("-".into(), latency),
+        output::printable(row.url.as_deref().unwrap_or("-"), &[]),
+    ]
+}
+
+/// The lines below the table.
+fn notes(row: &TrackStatus) -> Vec<String> {
+    let local_volume = row.local_volume_node.as_ref().filter(|_| !row.is_canary()).map(|node| {
+        format!("its data is in a local volume of the node {node}, so it does not stay up if that host fails")
+    });
+    let notes =
+        row.problem.iter().chain(&row.rollout_problem).chain(&row.certificate_problem).chain(&local_volume);
+    notes.map(|note| format!("{}: {note}", title(row))).collect()
+}

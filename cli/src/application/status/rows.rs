@@ -1,0 +1,304 @@
+//! Derives the rows of `naru status`: one for each stable version, canary, and deleted application that has left data.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
+use naru_application::{
+    Application, ApplicationStatus, adopted_spec,
+    conditions::{CERTIFICATE_READY, VERSION_FAILED},
+    is_failure,
+    names::{ApplicationName, CONTAINER, Track},
+    scales_to_zero,
+};
+use naru_model::{
+    Object as _,
+    pod::{is_active, is_ready, node_name},
+    selector::matches_api,
+    storage::{DIRECTORY_PROVISIONER, PROVISIONER, SELECTED_NODE},
+    telemetry::workload_name,
+};
+use serde::Serialize;
+use serde_json::json;
+
+use super::{
+    objects::NamespaceObjects,
+    traffic::{mostly_failed, p95_seconds},
+};
+use crate::application::{api::is_unadopted, progress};
+
+/// One row of the table, and one item of `-o json`.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TrackStatus {
+    pub name: String,
+    pub track: &'static str,
+    pub state: &'static str,
+    /// The number of the version that serves.
+    pub version: Option<i64>,
+    /// The reason for the state, if that is a bad one.
+    pub problem: Option<String>,
+    /// The reason for which the spec is not in place, such as a version that has failed.
+    pub rollout_problem: Option<String>,
+    pub certificate_problem: Option<String>,
+    /// The node whose disk has the only copy of the application's claim.
+    pub local_volume_node: Option<String>,
+    /// The ready pods on nodes that respond, including idle ones.
+    pub ready_replicas: usize,
+    pub replicas: i32,
+    pub traffic_percent: i32,
+    /// Within the two minutes of the telemetry's list, as are the next two.
+    pub requests: u64,
+    pub errors: u64,
+    /// The upper bound of the 95th percentile's bucket.
+    pub p95_seconds: Option<f64>,
+    pub image: String,
+    pub url: Option<String>,
+}
+
+impl TrackStatus {
+    fn new(name: &ApplicationName, track: Track, state: &'static str) -> Self {
+        Self { name: name.name.clone(), track: track.as_str(), state, ..Self::default() }
+    }
+
+    pub fn is_canary(&self) -> bool {
+        self.track == Track::Canary.as_str()
+    }
+}
+
+pub fn rows(objects: &NamespaceObjects) -> Vec<TrackStatus> {
+    let unadopted: Vec<_> =
+        objects.deployments.iter().filter_map(|stable| unadopted(objects, stable)).collect();
+    let applications = objects.applications.iter().chain(&unadopted);
+    let mut rows: Vec<_> = applications.flat_map(|application| rows_of(objects, application)).collect();
+    // Migrations are uploaded before their application is created.
+    let data = objects.claims.iter().chain(&objects.config_maps);
+    for name in
+        data.filter_map(|data| ApplicationName::of(data).filter(|name| data.name == Some(name.data_name())))
+    {
+        if rows.iter().all(|row| row.name != name.name) {
+            let problem =
+                Some(format!("its data is kept; `naru delete {} --data` deletes it", name.arguments()));
+            rows.push(TrackStatus { problem, ..TrackStatus::new(&name, Track::Stable, "deleted") });
+        }
+    }
+    rows.sort_by_key(|row| (row.name.clone(), row.is_canary()));
+    rows
+}
+
+/// Stands in for the Application of an earlier release's stable Deployment.
+fn unadopted(objects: &NamespaceObjects, stable: &Deployment) -> Option<Application> {
+    let name = ApplicationName::of(&stable.metadata).filter(|name| name.name == stable.name())?;
+    if !is_unadopted(stable) || objects.applications.iter().any(|application| application.name() == name.name)
+    {
+        return None;
+    }
+    let route = objects.routes.iter().find(|route| route.name() == name.name).map(|route| json!(route));
+    let spec = adopted_spec(stable, deployment(objects, &name, Track::Canary), route.as_ref(), None);
+    let host = route.as_ref().and_then(|route| route["spec"]["hostnames"][0].as_str());
+    let status = ApplicationStatus {
+        url: objects.gateway.zip(host).map(|(gateway, host)| gateway.url(host)),
+        canary_percent: spec.canary.map(|canary| canary.percent),
+        ..ApplicationStatus::default()
+    };
+    Some(Application { status: Some(status), ..Application::new(&name.namespace, &name.name, spec) })
+}
+
+fn deployment<'a>(
+    objects: &'a NamespaceObjects,
+    name: &ApplicationName,
+    track: Track,
+) -> Option<&'a Deployment> {
+    let name = name.name_of(track);
+    objects.deployments.iter().find(|deployment| deployment.name() == name)
+}
+
+fn rows_of(objects: &NamespaceObjects, application: &Application) -> Vec<TrackStatus> {
+    let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
+    let status = application.status.clone().unwrap_or_default();
+    let canary_percent = status.canary_percent.unwrap_or(0);
+    let row = |track, version, traffic_percent| {
+        let pods =
+            deployment(objects, &name, track).map(|deployment| observe(objects, &name, track, deployment));
+        TrackStatus {
+            version,
+            traffic_percent,
+            url: status.url.clone(),
+            local_volume_node: local_volume_node(objects, &name),
+            ..pods.unwrap_or_else(|| TrackStatus::new(&name, track, "starting"))
+        }
+    };
+    let mut stable = row(Track::Stable, status.version, 100 - canary_percent);
+    stable.rollout_problem = progress::describe_failure(&name, application);
+    match progress::failure(application) {
+        Some(_) if status.version.is_none() => (stable.state, stable.problem) = ("failing", None),
+        Some(failure) if failure.reason != VERSION_FAILED && stable.problem.is_none() => {
+            stable.state = "degraded";
+        }
+        _ => {}
+    }
+    let certificate = status.condition(CERTIFICATE_READY).filter(|ready| ready.status != "True");
+    stable.certificate_problem = certificate.map(|ready| ready.message.clone());
+    let has_canary = deployment(objects, &name, Track::Canary).is_some();
+    let canary = has_canary.then(|| row(Track::Canary, status.canary_version, canary_percent));
+    std::iter::once(stable).chain(canary).collect()
+}
+
+/// The fields of a row that come from the Deployment, its pods and their requests.
+fn observe(
+    objects: &NamespaceObjects,
+    name: &ApplicationName,
+    track: Track,
+    deployment: &Deployment,
+) -> TrackStatus {
+    let replicas = deployment.spec.replicas.unwrap_or(1);
+    let workload = Some(workload_name("Deployment", deployment.name()));
+    let traffic = objects.telemetry.items.iter().find(|traffic| traffic.metadata.name == workload);
+    let intervals = traffic.map(|traffic| traffic.intervals.as_slice()).unwrap_or_default();
+    let is_own =
+        |pod: &&Pod| matches_api(&deployment.spec.selector, pod.metadata.labels.as_ref()) && is_active(pod);
+    let pods: Vec<_> = objects.pods.iter().filter(is_own).collect();
+    let (ready_replicas, silent_nodes) = count_pods(&pods, &objects.telemetry.unreachable_nodes);
+    let failed_requests = mostly_failed(intervals).map(|(errors, requests)| {
+        format!("{errors} of its last {requests} requests have failed: see `naru logs {}`", name.arguments())
+    });
+    let (state, problem) = if !silent_nodes.is_empty() {
+        let problem =
+            format!("it has pods on nodes that do not respond: {}", Vec::from_iter(silent_nodes).join(", "));
+        (if ready_replicas > 0 { "degraded" } else { "failing" }, Some(problem))
+    } else if let Some(problem) = obstacle(deployment, &pods).or(failed_requests) {
+        ("failing", Some(problem))
+    } else if replicas == 0 {
+        (if scales_to_zero(deployment) { "asleep" } else { "stopped" }, None)
+    } else if !progress::is_rolled_out(deployment) {
+        ("starting", None)
+    } else if traffic.is_some_and(|traffic| traffic.idle_pods >= ready_replicas.max(1)) {
+        ("idle", None)
+    } else {
+        ("running", None)
+    };
+    let mut containers = deployment.spec.template.spec.iter().flat_map(|pod| &pod.containers);
+    let image = containers.find(|container| container.name == CONTAINER).and_then(|main| main.image.clone());
+    TrackStatus {
+        problem,
+        ready_replicas,
+        replicas,
+        requests: intervals.iter().map(|interval| interval.requests).sum(),
+        errors: intervals.iter().map(|interval| interval.errors).sum(),
+        p95_seconds: p95_seconds(intervals),
+        image: image.unwrap_or_default(),
+        ..TrackStatus::new(name, track, state)
+    }
+}
+
+/// The number of ready pods, and the nodes of those that may be gone. The API counts these as ready until their node has
+/// been silent for most of a minute.
+fn count_pods<'a>(pods: &[&'a Pod], unreachable_nodes: &[String]) -> (usize, BTreeSet<&'a str>) {
+    let (mut ready, mut silent_nodes) = (0, BTreeSet::new());
+    for &pod in pods {
+        match node_name(pod).filter(|node| unreachable_nodes.iter().any(|silent| silent == node)) {
+            Some(node) => _ = silent_nodes.insert(node),
+            None => ready += usize::from(is_ready(pod)),
+        }
+    }
+    (ready, silent_nodes)
+}
+
+/// The reason for which a pod of the Deployment crashes, is refused, or has no node.
+fn obstacle(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
+    let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let rejection = conditions.find(|condition| {
+        condition.type_.as_deref() == Some("ReplicaFailure") && condition.status.as_deref() == Some("True")
+    });
+    let unschedulable = |pod: &Pod| {
+        let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+        conditions.find(|condition| condition.reason.as_deref() == Some("Unschedulable"))?.message.clone()
+    };
+    let mut starting = pods.iter().copied().filter(|pod| !is_ready(pod));
+    let of_pod = starting.find_map(|pod| is_failure(pod).or_else(|| unschedulable(pod)));
+    of_pod.or_else(|| rejection?.message.as_deref().map(progress::with_hint))
+}
+
+fn local_volume_node(objects: &NamespaceObjects, application: &ApplicationName) -> Option<String> {
+    let name = Some(application.data_name());
+    let annotations = objects.claims.iter().find(|claim| claim.name == name)?.annotations.as_ref()?;
+    let is_local = annotations.get(PROVISIONER)? == DIRECTORY_PROVISIONER;
+    annotations.get(SELECTED_NODE).filter(|_| is_local).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+    use serde_json::Value;
+
+    use super::*;
+
+    fn typed<T: DeserializeOwned>(value: Value) -> T {
+        serde_json::from_value(value).unwrap()
+    }
+
+    /// The row of an application with a ready pod on each of the nodes amber and birch.
+    fn row(status: Value, mut traffic: Value, silent: &[&str]) -> TrackStatus {
+        let web = ApplicationName::new("shop", "web").unwrap();
+        let labels = web.pod_labels(Track::Stable);
+        let deployment = json!({
+            "metadata": web.metadata("web"),
+            "spec": { "replicas": 2, "selector": { "matchLabels": labels }, "template": {} },
+            "status": { "replicas": 2, "updatedReplicas": 2, "availableReplicas": 2 },
+        });
+        let pods = ["amber", "birch"].map(|node| {
+            typed::<Pod>(json!({
+                "metadata": { "labels": labels },
+                "spec": { "nodeName": node, "containers": [] },
+                "status": { "conditions": [{ "type": "Ready", "status": "True" }] },
+            }))
+        });
+        traffic["metadata"] = json!({ "name": "deployment.web" });
+        let objects = NamespaceObjects {
+            applications: vec![typed(json!({ "metadata": web.metadata("web"), "status": status }))],
+            deployments: vec![typed(deployment)],
+            pods: pods.into(),
+            telemetry: typed(json!({ "items": [traffic], "unreachableNodes": silent })),
+            ..NamespaceObjects::default()
+        };
+        rows(&objects).pop().unwrap()
+    }
+
+    fn summary(row: TrackStatus) -> String {
+        format!("{} {}/2 {}", row.state, row.ready_replicas, row.problem.unwrap_or_default())
+    }
+
+    #[test]
+    fn pods_of_a_silent_node_are_not_counted() {
+        let check =
+            |silent: &[&str], idle: usize| summary(row(json!({}), json!({ "idlePods": idle }), silent));
+        assert_eq!(check(&[], 1), "running 2/2 ");
+        assert_eq!(check(&["cedar"], 2), "idle 2/2 ");
+        assert_eq!(check(&["birch"], 1), "degraded 1/2 it has pods on nodes that do not respond: birch");
+        assert!(check(&["amber", "birch"], 0).starts_with("failing 0/2"));
+    }
+
+    #[test]
+    fn ready_pods_whose_requests_fail_are_not_running() {
+        let interval = json!({ "start": 0, "requests": 4, "errors": 3, "coldStarts": 0, "durations": [] });
+        assert_eq!(
+            summary(row(json!({}), json!({ "intervals": [interval] }), &[])),
+            "failing 2/2 3 of its last 4 requests have failed: see `naru logs web -n shop`"
+        );
+    }
+
+    #[test]
+    fn a_failed_version_and_a_failed_certificate_leave_the_state_alone() {
+        let condition = |type_: &str, reason: &str| json!({ "type": type_, "status": "False", "reason": reason, "message": "text", "lastTransitionTime": "2026-01-01T00:00:00Z" });
+        let conditions =
+            [condition("Ready", "VersionFailed"), condition("CertificateReady", "CertificateFailed")];
+        let status = json!({ "version": 1, "desiredVersion": 2, "history": [{ "number": 2 }], "conditions": conditions });
+        let row = row(status, json!({}), &[]);
+        assert_eq!(
+            (row.state, row.version, row.certificate_problem.as_deref()),
+            ("running", Some(1), Some("text"))
+        );
+        assert!(
+            row.rollout_problem.unwrap().starts_with("text: deploy a fix")
+        );
+    }
+}

@@ -1,0 +1,49 @@
+//! Flags of `naru secret`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use super::application::{NamespaceArgs, WaitArgs};
+
+#[derive(Debug, Subcommand)]
+pub enum SecretCommand {
+    /// Set secrets, and wait until all versions that serve have them.
+    Set {
+        /// A name alone takes its value from this shell, else from standard input or a hidden prompt.
+        #[arg(value_name = "NAME[=VALUE]", required_unless_present = "env_file")]
+        secrets: Vec<String>,
+        /// Set all variables of a .env file as secrets. May be repeated.
+        #[arg(long, value_name = "FILE")]
+        env_file: Vec<PathBuf>,
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        target: SecretTargetArgs,
+    },
+    /// List the names of the secrets.
+    Ls {
+        #[command(flatten)]
+        target: SecretTargetArgs,
+    },
+    /// Remove secrets, and wait until no version that serves has them.
+    Rm {
+        /// The names of the secrets.
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        target: SecretTargetArgs,
+    },
+}
+
+/// Chooses the application whose secrets are meant.
+#[derive(Debug, Args)]
+pub struct SecretTargetArgs {
+    /// The application [default: that of the project in this directory].
+    #[arg(long, value_name = "NAME")]
+    pub app: Option<String>,
+    #[command(flatten)]
+    pub cluster: NamespaceArgs,
+}

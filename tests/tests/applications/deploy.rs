@@ -1,13 +1,15 @@
 //! `naru deploy` and the commands around it, as a user with the role `edit` in one namespace.
 
+mod rollouts; // Overlapping and killed commands, rollbacks and the history.
+mod secrets; // Secrets, and the adoption of an earlier release's objects.
+
 use std::{
     collections::BTreeMap,
-    io::{BufRead as _, BufReader},
     path::PathBuf,
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
 };
 
-use naru_tests::{Cluster, CommandOutput, Options, eventually, guest, naru_binary, sample, signal};
+use naru_tests::{Cluster, CommandOutput, Options, eventually, finish, guest, naru_command, sample};
 use serde_json::{Value, json};
 
 /// A cluster with the namespace `shop`, and the kubeconfig of a user who may edit that.
@@ -50,8 +52,19 @@ subjects: [{kind: ServiceAccount, name: kim, namespace: shop}]
 
     /// Runs `naru` with the words of `line`, in which `@NAME` is a sample's file.
     fn naru(&self, line: &str) -> CommandOutput {
-        let args = self.args(line);
-        self.cluster.naru(&args.iter().map(String::as_str).collect::<Vec<_>>())
+        finish(&mut self.command(line))
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = naru_command();
+        command.args(self.args(line)).env("HOME", self.cluster.temp_dir());
+        command
+    }
+
+    /// Like [`Self::naru`], but does not wait.
+    fn spawn(&self, line: &str) -> Child {
+        let mut command = self.command(line);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 
     fn args(&self, line: &str) -> Vec<String> {
@@ -64,16 +77,25 @@ subjects: [{kind: ServiceAccount, name: kim, namespace: shop}]
     /// Runs a command that prints a URL.
     #[track_caller]
     fn url(&self, line: &str) -> String {
-        self.naru(line).ok().lines().last().expect("a URL").to_owned()
+        let stdout = self.naru(line).ok();
+        assert!(stdout.starts_with("http://") && stdout.lines().count() == 1, "{stdout}");
+        stdout.trim_end().to_owned()
     }
 
     fn status(&self, name: &str) -> Value {
         serde_json::from_str(&self.naru(&format!("status {name} -o json")).ok()).unwrap()
     }
 
+    /// Each version in the application's history, as `NUMBER STATE`.
+    fn history(&self, name: &str) -> Vec<String> {
+        let rows: Vec<Value> =
+            serde_json::from_str(&self.naru(&format!("history {name} -o json")).ok()).unwrap();
+        rows.iter().map(|row| format!("{} {}", row["version"], row["state"].as_str().unwrap())).collect()
+    }
+
     /// The objects of the namespace that are of a kind that applications have, as `KIND/NAME`.
     fn objects(&self) -> Vec<String> {
-        let kinds = "deployments,services,httproutes,secrets,configmaps,persistentvolumeclaims";
+        let kinds = "applications,deployments,services,httproutes,secrets,configmaps,persistentvolumeclaims";
         let names = self.cluster.kubectl().run(&["get", kinds, "-n", "shop", "-o", "name"]).ok();
         names.lines().filter(|name| !name.contains("kube-root-ca")).map(str::to_owned).collect()
     }
@@ -87,12 +109,17 @@ subjects: [{kind: ServiceAccount, name: kim, namespace: shop}]
     }
 }
 
-/// The body of a successful response to `script`. Like browsers and curl, the client takes `*.localhost` for this host.
-async fn call(url: &str, script: &str) -> String {
+/// Like browsers and curl, the client takes `*.localhost` for this host.
+async fn post(url: &str, body: &str) -> reqwest::Response {
     let url: reqwest::Url = url.parse().unwrap();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(naru_tests::DEADLINE);
     let client = client.resolve(url.host_str().unwrap(), ([127, 0, 0, 1], 0).into()).build().unwrap();
-    let response = client.post(url).body(script.to_owned()).send().await.unwrap();
+    client.post(url).body(body.to_owned()).send().await.unwrap()
+}
+
+/// The body of a successful response to `script`.
+async fn call(url: &str, script: &str) -> String {
+    let response = post(url, script).await;
     let (status, body) = (response.status(), response.text().await.unwrap());
     assert_eq!(status, 200, "{body}");
     body.trim_end().to_owned()
@@ -107,21 +134,25 @@ async fn responses(url: &str) -> BTreeMap<String, u32> {
     counts
 }
 
+/// The [`responses`] if all are `text`.
+fn only(text: &str) -> BTreeMap<String, u32> {
+    BTreeMap::from([(text.to_owned(), 20)])
+}
+
 #[tokio::test]
 async fn versions_are_tried_promoted_and_rolled_back() {
     let shop = Fixture::start();
-    let only = |text: &str| BTreeMap::from([(text.to_owned(), 20)]);
     let manifests = shop.naru("deploy @hello --dry-run -o yaml").ok();
     let kinds: Vec<_> = manifests.lines().filter_map(|line| line.strip_prefix("kind: ")).collect();
-    assert_eq!(kinds, ["Deployment", "Service", "HTTPRoute"]);
+    assert_eq!(kinds, ["Application"]);
     assert_eq!(shop.objects(), [""; 0]);
 
     // The URL works as soon as it is printed.
-    let url = shop.url("deploy @hello --secret GREETING=one");
+    let url = shop.url("deploy @hello --env GREETING=one");
     assert!(url.starts_with("http://hello.shop.localhost"), "{url}");
     assert_eq!(call(&url, "").await, "one");
 
-    shop.url("deploy @hello --secret GREETING=bad --canary 25");
+    shop.url("deploy @hello --env GREETING=bad --canary 25");
     let counts = responses(&url).await;
     assert!((4..=6).contains(&counts["bad"]), "{counts:?}");
     let canary = &shop.status("hello")[1];
@@ -136,16 +167,22 @@ async fn versions_are_tried_promoted_and_rolled_back() {
     shop.url("promote hello");
     assert_eq!(responses(&url).await, only("two"));
 
-    // A version that fails is undone, and is not the target of a rollback.
-    let error = shop.naru("deploy @worker --name hello --port 9000 --secret A=b").refused();
+    // A version that fails replaces nothing.
+    let error = shop.naru("deploy @worker --name hello --port 9000").refused();
     assert!(
-        error.contains("the log of hello-") && error.contains("hello did not start: it exited"),
+        error.contains("counting primes") && error.contains("hello: version 4 did not start"),
         "{error}"
     );
+    assert!(error.contains("version 3 serves instead: deploy a fix"), "{error}");
+    assert_eq!(call(&url, "").await, "two");
+    assert!(shop.naru("status").ok().contains("hello: version 4 did not start"));
+    assert_eq!(shop.history("hello"), ["1 good", "2 withdrawn", "3 serving", "4 failed"]);
+
+    // The first rollback withdraws it. Neither it nor the bad canary is the target of the next.
+    shop.url("rollback hello");
     assert_eq!(call(&url, "").await, "two");
     shop.url("rollback hello");
     assert_eq!(call(&url, "").await, "one");
-    assert_eq!(shop.objects().len(), 4, "the Secret of the first version is the only one");
 
     assert_eq!(shop.naru("delete hello").ok(), "deleted hello\n");
     assert_eq!(shop.objects(), [""; 0]);
@@ -186,7 +223,7 @@ async fn two_replicas_are_apart_after_rollouts_and_drains() {
     kubectl.run(&["uncordon", "naru-1"]).ok();
     eventually_on(["naru-1", "naru-2"]).await;
 
-    kubectl.run(&["scale", "deployment/hello", "-n", "shop", "--replicas=1"]).ok();
+    kubectl.run(&["scale", "application/hello", "-n", "shop", "--replicas=1"]).ok();
     shop.url("deploy @hello --env GREETING=three");
     assert_eq!(shop.status("hello")[0]["replicas"], 1);
 }
@@ -217,12 +254,16 @@ async fn data_and_logs_outlive_the_pods() {
     let read = "sqlite | open | default\nsqlite | query | SELECT * FROM notes\nkv | default | get | key";
     assert_eq!(call(&url, read).await, "ok\nText(\"kept\")\nkept");
 
-    shop.naru("kv put key other").ok();
+    for store in ["default", "notes.cache", "notes-cache"] {
+        shop.naru(&format!("kv put key other --store {store}")).ok();
+    }
     shop.naru("delete notes").ok();
     shop.naru("delete notes --data").ok();
     assert!(shop.objects().iter().all(|name| name.ends_with("/hello")));
-    assert_eq!(shop.naru("kv ls --store notes").ok(), "");
-    assert_eq!(shop.naru("kv ls").ok(), "key\n");
+    for (store, keys) in [("notes", ""), ("notes.cache", ""), ("notes-cache", "key\n"), ("default", "key\n")]
+    {
+        assert_eq!(shop.naru(&format!("kv ls --store {store}")).ok(), keys, "{store}");
+    }
 }
 
 #[tokio::test]
@@ -261,8 +302,8 @@ async fn an_image_gets_a_claim_for_what_it_imports_or_a_warning_if_it_cannot_be_
     shop.cluster.import(&guest("wasmcloud"), "blobs:v1");
     shop.cluster.import_samples(&["hello"]);
     let plan = |image| shop.cluster.naru(&["deploy", image, "--dry-run", "-o", "yaml"]).ok();
-    assert!(plan("blobs:v1").contains("/.naru/blobs"));
-    assert!(!plan("hello:v1").contains("PersistentVolumeClaim"));
+    assert!(plan("blobs:v1").contains("blobs: true"));
+    assert!(!plan("hello:v1").contains("storage:"));
     let of_tenant = shop.naru("deploy blobs:v1 --dry-run -o yaml");
     assert!(of_tenant.stderr.contains("cannot tell whether the image stores data"), "{of_tenant:?}");
 }
@@ -291,8 +332,11 @@ async fn migrations_of_other_tools_only_go_up() {
     std::fs::create_dir(dir.join("11_f")).unwrap();
     std::fs::write(dir.join("11_f/migration.sql"), "INSERT INTO t VALUES (11)").unwrap();
     let volume = json!({ "name": "migrations", "configMap": null, "hostPath": { "path": dir } });
-    let patch = json!({ "spec": { "template": { "spec": { "volumes": [volume] } } } }).to_string();
-    shop.cluster.kubectl().run(&["patch", "deployment/notes", "-n", "shop", "-p", &patch]).ok();
+    let patch = json!([{ "op": "add", "path": "/spec/podTemplatePatch", "value": { "spec": { "volumes": [volume] } } }]);
+    shop.cluster
+        .kubectl()
+        .run(&["patch", "application/notes", "-n", "shop", "--type=json", "-p", &patch.to_string()])
+        .ok();
     shop.url(&format!("deploy {} --name notes", guest("spin5").display()));
     assert_eq!(call(&url, read).await, "ok\nText(\"2,3,9,10,11\")");
 
@@ -301,7 +345,7 @@ async fn migrations_of_other_tools_only_go_up() {
 }
 
 #[tokio::test]
-async fn nothing_is_taken_over_or_left_half_made() {
+async fn nothing_is_taken_over() {
     let shop = Fixture::start();
     shop.cluster.kubectl().run(&["create", "service", "clusterip", "taken", "--tcp=80", "-n", "shop"]).ok();
     shop.naru("kv put key theirs --store taken").ok();
@@ -309,31 +353,12 @@ async fn nothing_is_taken_over_or_left_half_made() {
     assert!(shop.naru("delete taken --data").refused().contains("has no application taken"));
     assert_eq!(shop.naru("kv get key --store taken").ok(), "theirs");
 
-    // Ctrl-C, while a first version and then a later one is not ready.
-    let interrupt = |line: &str| {
-        let mut command = Command::new(naru_binary());
-        command.args(shop.args(line)).env("HOME", shop.cluster.temp_dir()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
-        assert!(lines.any(|line| line.contains("statuscode: 404")));
-        signal(child.id(), rustix::process::Signal::INT);
-        let last = lines.last().unwrap();
-        assert_eq!(child.wait().unwrap().code(), Some(1));
-        last
-    };
-    let never_ready = "deploy @hello --health-path /missing --secret GREETING=new --storage 1Mi";
-    assert_eq!(interrupt(never_ready), "naru: interrupted; nothing was deployed");
-    eventually("only the stranger's Service is left", async || {
-        let objects = shop.objects();
-        if objects == ["service/taken"] { Ok(()) } else { Err(objects.join(" ")) }
-    })
-    .await;
-    let url = shop.url("deploy @hello --env GREETING=old --host hello.example.com");
-    assert_eq!(interrupt(never_ready), "naru: interrupted; the previous version stays in place");
-    assert_eq!(call(&url, "").await, "old");
+    assert_eq!(shop.objects(), ["service/taken"]);
 
+    let url = shop.url("deploy @hello --env GREETING=first --host hello.example.com");
     let error = shop.naru("deploy @hello --name twin --host hello.example.com").refused();
     assert!(error.contains("the HTTPRoute hello has the host hello.example.com already"), "{error}");
+    assert_eq!(call(&url, "").await, "first");
 }
 
 #[tokio::test]
@@ -359,41 +384,28 @@ spec:
     let hello = sample("hello").display().to_string();
     let error = shop.cluster.naru(&["deploy", &hello, "--host", "shop.example.com"]).refused();
     assert!(error.contains("the host shop.example.com belongs to another namespace"), "{error}");
-    assert!(error.contains("nothing was deployed"), "{error}");
     assert_eq!(call(&url, "").await, "owner");
 }
 
 #[tokio::test]
-async fn a_deployment_that_fails_keeps_a_later_one() {
+async fn an_owner_sees_that_requests_fail_and_finds_the_reason() {
     let shop = Fixture::start();
-    shop.url("deploy @hello");
-    shop.cluster.kubectl().apply(
-        "
-apiVersion: gateway.networking.k8s.io/v1
-kind: HTTPRoute
-metadata: {name: older, namespace: shop}
-spec:
-  parentRefs: [{name: default, namespace: kube-system}]
-  hostnames: [taken.example.com]
-  rules: [{matches: [{path: {type: Exact, value: /}}]}]
-",
-    );
-    let mut first = Command::new(naru_binary());
-    first.args(shop.args("deploy @hello --name pair --storage 1Mi --host taken.example.com"));
-    let first = first.env("HOME", shop.cluster.temp_dir()).stderr(Stdio::piped()).spawn().unwrap();
-    eventually("the first waits for its route", async || {
-        shop.objects()
-            .into_iter()
-            .find(|name| name.starts_with("httproute") && name.ends_with("/pair"))
-            .ok_or("no route")
+    let url = shop.url(&format!("deploy {} --name web", guest("service03").display()));
+    let response = post(&format!("{url}/error"), "").await;
+    assert_eq!(response.status(), 500);
+    let id = response.headers()["x-request-id"].to_str().unwrap().to_owned();
+    assert!(!response.text().await.unwrap().contains("as asked"));
+
+    shop.eventually_state("web", "failing").await;
+    eventually("the log has the reason", async || {
+        let log = shop.naru("logs web").ok();
+        if log.lines().any(|line| line.contains(&id) && line.contains("as asked")) {
+            Ok(())
+        } else {
+            Err(log)
+        }
     })
     .await;
-    let url = shop.url("deploy @hello --name pair --host pair.shop.localhost --env GREETING=later");
-
-    let said = String::from_utf8(first.wait_with_output().unwrap().stderr).unwrap();
-    assert!(said.contains("somebody else has deployed another version"), "{said}");
-    assert!(shop.objects().contains(&"persistentvolumeclaim/pair-data".to_owned()));
-    assert_eq!(call(&url, "").await, "later");
 }
 
 #[test]

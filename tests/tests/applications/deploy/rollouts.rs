@@ -1,0 +1,110 @@
+//! Rollouts happen in the cluster, whatever becomes of the command that has started them.
+
+use std::{
+    io::{BufRead as _, BufReader},
+    process::Child,
+};
+
+use naru_tests::{eventually, signal};
+use rustix::process::Signal;
+
+use super::{Fixture, call, only, responses};
+
+/// A version whose readiness probe always fails.
+const NEVER_READY: &str = "deploy @hello --env GREETING=broken --health-path /missing";
+
+/// Reads the command's stderr until it shows the event of the failed probe. Returns the further lines.
+fn after_the_probe_failed(command: &mut Child) -> impl Iterator<Item = String> + use<> {
+    let mut lines = BufReader::new(command.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("statuscode: 404")));
+    lines
+}
+
+#[tokio::test]
+async fn of_two_deployments_at_once_one_that_succeeds_is_in_place() {
+    let shop = Fixture::start();
+    let url = shop.url("deploy @hello --env GREETING=one");
+    let commands =
+        ["two", "three"].map(|text| (text, shop.spawn(&format!("deploy @hello --env GREETING={text}"))));
+    let mut winners = Vec::new();
+    for (text, command) in commands {
+        let output = command.wait_with_output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        if output.status.success() {
+            winners.push(text);
+        } else {
+            assert!(said.contains("somebody else has") && output.stdout.is_empty(), "{said}");
+        }
+    }
+    let served = call(&url, "").await;
+    assert!(winners.contains(&served.as_str()), "{served} is not one of {winners:?}");
+
+    // A command whose version is replaced while it waits.
+    let mut replaced = shop.spawn(NEVER_READY);
+    let rest = after_the_probe_failed(&mut replaced);
+    shop.url("deploy @hello --env GREETING=later --health-path /healthz");
+    assert!(rest.last().unwrap().contains("somebody else has deployed another version of hello"));
+    assert_eq!(replaced.wait().unwrap().code(), Some(1));
+    assert_eq!(responses(&url).await, only("later"));
+}
+
+#[tokio::test]
+async fn the_version_of_a_killed_command_fails_without_it_and_is_never_rolled_back_to() {
+    let shop = Fixture::start();
+    let url = shop.url("deploy @hello --env GREETING=one --health-path /healthz");
+
+    let mut interrupted = shop.spawn(NEVER_READY);
+    let rest = after_the_probe_failed(&mut interrupted);
+    signal(interrupted.id(), Signal::INT);
+    assert_eq!(
+        rest.last().unwrap(),
+        "naru: interrupted; the cluster carries on: see `naru status hello -n shop`"
+    );
+    assert_eq!(interrupted.wait().unwrap().code(), Some(1));
+
+    let mut killed = shop.spawn(&format!("{NEVER_READY} --env ATTEMPT=2"));
+    let _rest = after_the_probe_failed(&mut killed);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    assert_eq!(responses(&url).await, only("one"));
+
+    // Instead of three minutes.
+    let deadline = r#"{"spec":{"progressDeadlineSeconds":1}}"#;
+    shop.cluster
+        .kubectl()
+        .run(&["patch", "application/hello", "-n", "shop", "--type=merge", "-p", deadline])
+        .ok();
+    eventually("the version has failed", async || {
+        let history = shop.history("hello");
+        if history == ["1 serving", "2 superseded", "3 failed"] { Ok(()) } else { Err(history.join(", ")) }
+    })
+    .await;
+    shop.eventually_state("hello", "running").await;
+    assert_eq!(responses(&url).await, only("one"));
+
+    shop.url("deploy @hello --env GREETING=four --health-path /healthz --timeout 3m");
+    assert!(shop.naru("rollback hello --to 3").refused().contains("give one of 1, 4"));
+    shop.url("rollback hello");
+    assert_eq!(responses(&url).await, only("one"));
+}
+
+#[tokio::test]
+async fn the_history_says_who_changed_what_and_any_good_version_returns() {
+    let shop = Fixture::start();
+    let url = shop.url("deploy @hello --env GREETING=first-value");
+    shop.url("deploy @hello --env GREETING=second-value --memory 64Mi");
+    shop.url("deploy @hello --env GREETING=third-value");
+
+    let table = shop.naru("history hello").ok();
+    let second = table.lines().nth(2).unwrap();
+    assert!(second.contains("system:serviceaccount:shop:kim"), "{table}");
+    assert!(second.ends_with("changed GREETING, memory limit") && !table.contains("-value"), "{table}");
+
+    // In a project's directory, the name is optional.
+    let project = shop.cluster.temp_dir().join("project");
+    std::fs::create_dir(&project).unwrap();
+    std::fs::write(project.join("naru.toml"), "name = 'hello'\n[build]\ncommand = 'true'\noutput = 'a.wasm'")
+        .unwrap();
+    naru_tests::finish(shop.command("rollback --to 1").current_dir(project)).ok();
+    assert_eq!(call(&url, "").await, "first-value");
+}

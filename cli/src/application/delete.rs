@@ -119,10 +119,12 @@ async fn finish(api: &ApplicationApi, has_run: bool, deletes_data: bool) -> anyh
 
 /// Records on the claim which directories it keeps, for a later deployment. For an Application, its controller does that.
 async fn record_paths(api: &ApplicationApi, application: &Application) -> anyhow::Result<()> {
-    let claim = application.spec.storage.as_ref().and_then(|storage| claim::manifest(&api.application, storage));
+    let claim =
+        application.spec.storage.as_ref().and_then(|storage| claim::manifest(&api.application, storage));
     let Some(annotations) = claim.and_then(|claim| claim.metadata.annotations) else { return Ok(()) };
     let (claims, name) = (api.namespaced::<PersistentVolumeClaim>(), api.application.data_name());
-    let (params, patch) = (PatchParams::default(), Patch::Merge(json!({ "metadata": { "annotations": annotations } })));
+    let (params, patch) =
+        (PatchParams::default(), Patch::Merge(json!({ "metadata": { "annotations": annotations } })));
     let patched = retry(|| claims.patch(&name, &params, &patch)).await;
     patched.map(drop).with_context(|| format!("cannot update the claim {name}"))
 }

@@ -154,7 +154,8 @@ pub async fn observed(api: &ApplicationApi, application: Application) -> anyhow:
     let mut live =
         if application.metadata.uid.is_some() { application } else { api.write(&application).await? };
     // The history stays empty while an adoption copies the secrets.
-    let has_history = |live: &Application| live.status.as_ref().is_some_and(|status| !status.history.is_empty());
+    let has_history =
+        |live: &Application| live.status.as_ref().is_some_and(|status| !status.history.is_empty());
     while !(progress::is_observed(&live) && has_history(&live)) {
         if progress::is_observed(&live) {
             check(api, &live).await?;

@@ -169,10 +169,7 @@ async fn versions_are_tried_promoted_and_rolled_back() {
 
     // A version that fails replaces nothing.
     let error = shop.naru("deploy @worker --name hello --port 9000").refused();
-    assert!(
-        error.contains("counting primes") && error.contains("hello: version 4 did not start"),
-        "{error}"
-    );
+    assert!(error.contains("counting primes") && error.contains("hello: version 4 did not start"), "{error}");
     assert!(error.contains("version 3 serves instead: deploy a fix"), "{error}");
     assert_eq!(call(&url, "").await, "two");
     assert!(shop.naru("status").ok().contains("hello: version 4 did not start"));

@@ -297,8 +297,6 @@ mod tests {
             (row.state, row.version, row.certificate_problem.as_deref()),
             ("running", Some(1), Some("text"))
         );
-        assert!(
-            row.rollout_problem.unwrap().starts_with("text: deploy a fix")
-        );
+        assert!(row.rollout_problem.unwrap().starts_with("text: deploy a fix"));
     }
 }

@@ -1,38 +1,33 @@
 //! `naru run`: runs a WebAssembly file, a Spin application or an image until it exits or the user presses Ctrl-C.
 
-use std::{path::Path, process::ExitCode};
+use std::process::ExitCode;
 
 use anyhow::bail;
 
 use crate::{
     args::RunArgs,
+    needs::Source,
     program::Program,
-    project::Project,
-    session::{Launch, LogEnd, Needs, Session, Settings, with_session},
+    session::{ClusterNeeds, Launch, LogEnd, Session, Settings, with_session},
 };
 
 /// Returns the program's exit code.
 pub async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     // Files are checked first: a bad one needs no cluster.
-    let program = load(&args.program)?;
+    let source = Source::open(&args.source)?;
+    let program = source.load(false).await?;
     let settings = Settings::read(args.session)?;
-    let needs = Needs { linux: program.serves_http().is_none(), lasting_cache: true };
-    with_session(&program.name(), &settings, needs, async |session| attend(session, &program).await).await
-}
-
-fn load(text: &str) -> anyhow::Result<Program> {
-    Program::load(text).or_else(|error| match Project::detect(Path::new(text)) {
-        Ok(Some(project)) if !project.is_spin() => {
-            bail!("{text} is source code: build and run it with `naru dev {text}`")
-        }
-        _ => Err(error),
+    let needs = ClusterNeeds { linux: program.serves_http().is_none(), lasting_cache: true };
+    with_session(&source.name(&program), &settings, needs, async |session| {
+        attend(session, &source, &program).await
     })
+    .await
 }
 
-async fn attend(session: &Session, program: &Program) -> anyhow::Result<ExitCode> {
-    let pod = session.launch(program, Launch::Only).await?;
+async fn attend(session: &Session, source: &Source, program: &Program) -> anyhow::Result<ExitCode> {
+    let pod = session.launch(source, program, Launch::Only).await?;
     let end = tokio::select! {
-        end = pod.follow_log() => end?,
+        end = pod.attend() => end?,
         Err(error) = pod.forward_stdin() => return Err(error),
         Err(error) = session.publish(&pod) => return Err(error),
     };

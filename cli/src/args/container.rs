@@ -83,11 +83,6 @@ pub fn container_dir(text: &str) -> Result<String, String> {
         .ok_or_else(|| "must be an absolute path, such as /data".into())
 }
 
-/// Escapes a value in which Kubernetes would expand `$(NAME)`.
-pub fn literal(text: &str) -> String {
-    text.replace('$', "$$")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

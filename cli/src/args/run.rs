@@ -4,13 +4,13 @@ use std::{path::PathBuf, str::FromStr};
 
 use clap::{Args, ValueEnum};
 
-use super::EnvironmentArgs;
+use super::ProgramArgs;
 
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// A .wasm file, the directory of a built Spin application, or the name of an image.
+    /// A .wasm file, the directory of a project that is built, or the name of an image.
     #[arg(value_name = "FILE|DIR|IMAGE")]
-    pub program: String,
+    pub source: String,
     #[command(flatten)]
     pub session: SessionArgs,
 }
@@ -28,23 +28,20 @@ pub struct DevArgs {
 #[derive(Debug, Args)]
 pub struct SessionArgs {
     /// The port on localhost; 0 chooses a free one. CONTAINER is the port on which the program listens, if that is not
-    /// 8080. A wasi:http component needs none [default: the first free port from 8080].
+    /// 8080 or the port in naru.toml. A wasi:http component needs none [default: the first free port from 8080].
     #[arg(short, long, value_name = "LOCAL[:CONTAINER]")]
     pub port: Option<PortMapping>,
     #[command(flatten)]
-    pub environment: EnvironmentArgs,
+    pub program: ProgramArgs,
     /// Show a directory or file of this host to the program at PATH; with :ro, read-only. May be repeated.
     #[arg(long, value_name = "DIR:PATH[:ro]")]
     pub volume: Vec<Volume>,
     /// SQL, or @ and a file of it, to apply to the default SQLite database before the program starts. May be repeated.
-    #[arg(long, value_name = "SQL|@FILE")]
+    #[arg(long, value_name = "SQL|@FILE", conflicts_with = "migrations")]
     pub sqlite: Vec<String>,
     /// The kubeconfig of the cluster [default: a Naru cluster that is running, else a temporary one].
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// The program's arguments.
-    #[arg(last = true, value_name = "ARGS")]
-    pub args: Vec<String>,
 }
 
 #[derive(Debug, Args)]

@@ -1,4 +1,4 @@
-//! The rules of a `.gitignore` file.
+//! Git's ignore rules: <https://git-scm.com/docs/gitignore>. The user's own file, `core.excludesFile`, is not read.
 
 use std::path::{Path, PathBuf};
 
@@ -21,13 +21,35 @@ impl Gitignore {
         Self::parse(dir, &std::fs::read_to_string(dir.join(".gitignore")).unwrap_or_default())
     }
 
+    /// The rules that apply to `root` from its repository and the directories above it, the weakest first. None if they
+    /// ignore `root` itself: it is then no part of that repository.
+    pub fn above(root: &Path) -> Vec<Self> {
+        let Some(top) = root.ancestors().find(|dir| dir.join(".git").exists()) else { return Vec::new() };
+        let excluded = std::fs::read_to_string(git_dir(top).join("info/exclude")).unwrap_or_default();
+        let mut all = vec![Self::parse(top, &excluded)];
+        let mut dir = top.to_owned();
+        for name in root.strip_prefix(top).into_iter().flatten() {
+            all.push(Self::read(&dir));
+            dir.push(name);
+            if Self::any_ignores(&all, &dir, true) {
+                return Vec::new();
+            }
+        }
+        all
+    }
+
+    /// Whether `path` is ignored, by the last of `all` that has a rule for it.
+    pub fn any_ignores(all: &[Self], path: &Path, is_dir: bool) -> bool {
+        all.iter().rev().find_map(|rules| rules.ignores(path, is_dir)) == Some(true)
+    }
+
     fn parse(dir: &Path, text: &str) -> Self {
         let lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#'));
         Self { dir: dir.to_owned(), rules: lines.filter_map(IgnoreRule::parse).collect() }
     }
 
     /// Whether `path` is ignored, by the last rule that matches it. `None` if none does.
-    pub fn ignores(&self, path: &Path, is_dir: bool) -> Option<bool> {
+    fn ignores(&self, path: &Path, is_dir: bool) -> Option<bool> {
         let path = path.strip_prefix(&self.dir).ok()?;
         let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
         let mut rules = self.rules.iter().rev().filter(|rule| is_dir || !rule.is_for_directories);
@@ -35,12 +57,21 @@ impl Gitignore {
     }
 }
 
+/// The repository's `.git`. In a worktree or submodule, that is a file which leads to it.
+fn git_dir(top: &Path) -> PathBuf {
+    let read = |file: PathBuf| std::fs::read_to_string(file).unwrap_or_default();
+    let dir = top.join(read(top.join(".git")).strip_prefix("gitdir:").map_or(".git", str::trim));
+    dir.join(read(dir.join("commondir")).trim())
+}
+
 impl IgnoreRule {
     fn parse(line: &str) -> Option<Self> {
         let text = line.strip_prefix('!').unwrap_or(line).trim_end_matches('/');
+        // A backslash escapes a first `#` or `!`.
+        let text = text.strip_prefix('\\').unwrap_or(text).replace("[^", "[!");
         // A pattern without a slash applies at any depth.
         let pattern =
-            if text.contains('/') { text.trim_start_matches('/').into() } else { format!("**/{text}") };
+            if text.contains('/') { text.trim_start_matches('/').to_owned() } else { format!("**/{text}") };
         Some(Self {
             pattern: Pattern::new(&pattern).ok()?,
             is_negated: line.starts_with('!'),
@@ -62,5 +93,30 @@ mod tests {
         assert_eq!([check("dist", true), check("x/dist", true)], [Some(true), None]);
         assert_eq!([check("x/out", true), check("x/out", false)], [Some(true), None]);
         assert_eq!([check("docs/a.html", false), check("docs/x/a.html", false)], [Some(true), None]);
+    }
+
+    #[test]
+    fn the_repository_s_rules_apply_unless_they_ignore_the_whole_project() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().join("repository");
+        for (name, text) in [
+            (".git/info/exclude", "*.tmp"),
+            ("../.gitignore", "*.rs"),
+            (".gitignore", "*.log\n!kept.tmp\n/scratch"),
+            ("apps/.gitignore", "!kept.log"),
+        ] {
+            std::fs::create_dir_all(top.join(name).parent().unwrap()).unwrap();
+            std::fs::write(top.join(name), text).unwrap();
+        }
+        let ignored = |project: &str| {
+            let (root, names) = (top.join(project), ["a.rs", "a.tmp", "kept.tmp", "a.log", "kept.log"]);
+            let all = Gitignore::above(&root);
+            names
+                .into_iter()
+                .filter(|name| Gitignore::any_ignores(&all, &root.join(name), false))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(ignored("apps/shop"), ["a.tmp", "a.log"]);
+        assert!(ignored("scratch/shop").is_empty());
     }
 }

@@ -5,97 +5,125 @@
 
 mod gitignore;
 mod sources; // Notices changed files.
+mod watched;
 
 use std::{
-    path::{Path, PathBuf},
+    path::Path,
     pin::pin,
     process::ExitCode,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use tokio::task::JoinSet;
 
 use crate::{
     args::DevArgs,
+    needs::Source,
     output,
     program::{Program, service_name},
-    project::Project,
-    session::{Exit, Launch, LogEnd, Needs, ProgramPod, Session, Settings, with_session},
+    project::file::FILE_NAME,
+    session::{ClusterNeeds, Exit, Launch, LogEnd, ProgramPod, Session, Settings, with_session},
 };
 use sources::Sources;
+use watched::Watched;
 
 /// The time for a command to listen. Then the old version is removed all the same, since it may not be a server.
 const LISTEN_DEADLINE: Duration = Duration::from_secs(1);
 
 pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
-    let input = Input::find(&args.dir)?;
+    let input = Input::open(&args.dir)?;
     let settings = Settings::read(args.session)?;
-    if let Input::Project(project) = &input {
+    let (project, stem) = (input.source.project(), args.dir.file_stem().unwrap_or_default());
+    if let Some(project) = project {
         project.check_tools().await?;
     }
-    // What the program writes to its volumes is no reason to build it again.
-    let written = settings.volumes.iter().filter(|volume| !volume.is_read_only);
-    let sources = Sources::read(input.path(), written.map(|volume| volume.source.clone()).collect()).await?;
-    let needs = Needs { linux: false, lasting_cache: false };
-    with_session(&input.name(), &settings, needs, async |session| develop(session, &input, sources).await)
+    let name = project.map_or_else(|| service_name(&stem.to_string_lossy()), |project| project.name());
+    let has_image = project.and_then(|project| project.file()).is_some_and(|file| file.image.is_some());
+    let needs = ClusterNeeds { linux: has_image, lasting_cache: false };
+    let mut sources = Sources::default();
+    sources.watch(input.watched(&settings)?).await?;
+    with_session(&name, &settings, needs, async |session| develop(session, &settings, input, sources).await)
         .await
 }
 
-/// What is watched.
-enum Input {
-    Project(Project),
-    /// A WebAssembly file, which another tool builds.
-    File(PathBuf),
+/// A project, or a WebAssembly file that another tool builds.
+struct Input<'a> {
+    path: &'a Path,
+    source: Source,
+    /// The `naru.toml` with which `source` was opened.
+    project_file: Option<Vec<u8>>,
 }
 
-impl Input {
-    fn find(path: &Path) -> anyhow::Result<Self> {
-        let found = path.canonicalize();
-        let found =
-            found.with_context(|| format!("cannot use {}; give a project's directory", path.display()))?;
-        match Project::detect(path)? {
-            Some(project) => Ok(Self::Project(project)),
-            None if found.is_file() => Ok(Self::File(path.to_owned())),
-            None => bail!(
-                "{} has no spin.toml, Cargo.toml, package.json or pyproject.toml: create a project with `naru new NAME`",
-                found.display()
-            ),
-        }
+impl<'a> Input<'a> {
+    fn open(path: &'a Path) -> anyhow::Result<Self> {
+        path.metadata()
+            .with_context(|| format!("cannot use {}; give a project's directory", path.display()))?;
+        let project_file = read_project_file(path);
+        let source = Source::open(path.to_str().context("the project's path is not UTF-8")?)?;
+        Ok(Self { path, source, project_file })
     }
 
-    fn path(&self) -> &Path {
-        match self {
-            Self::Project(project) => project.dir(),
-            Self::File(file) => file,
+    /// Builds the program with the current `naru.toml`, and watches the files that the current settings name.
+    async fn build(&mut self, settings: &Settings, sources: &mut Sources) -> anyhow::Result<Program> {
+        // A project that is opened again searches for its tools again, which takes time.
+        if read_project_file(self.path) != self.project_file {
+            *self = Self::open(self.path)?;
         }
+        sources.watch(self.watched(settings)?).await?;
+        self.source.load(true).await
     }
 
-    fn name(&self) -> String {
-        match self {
-            Self::Project(project) => project.name(),
-            Self::File(file) => service_name(&file.file_stem().unwrap_or_default().to_string_lossy()),
+    fn watched(&self, settings: &Settings) -> anyhow::Result<Watched> {
+        let mut watched = Watched::default();
+        // The program's writes to its volumes are no reason to build it again.
+        let written = settings.volumes.iter().filter(|volume| !volume.is_read_only);
+        watched.excluded.extend(written.map(|volume| volume.source.clone()));
+        let flags = &settings.program;
+        for path in flags.environment.env_file.iter().chain(&flags.migrations).chain(&flags.runtime_config) {
+            watched.add(path);
         }
-    }
-
-    /// Returns the path of the program.
-    async fn build(&self) -> anyhow::Result<PathBuf> {
-        let Self::Project(project) = self else { return Ok(std::path::absolute(self.path())?) };
-        eprintln!("naru: building {}", project.name());
-        let started = Instant::now();
-        let built = project.build().await?;
-        eprintln!("naru: built in {:.1} s", started.elapsed().as_secs_f64());
-        Ok(built)
+        let Some(project) = self.source.project() else {
+            watched.add(self.path);
+            return Ok(watched);
+        };
+        let dir = project.dir();
+        match self.source.watch_patterns() {
+            Some(patterns) => patterns.iter().try_for_each(|pattern| watched.add_pattern(dir, pattern))?,
+            None => watched.add(dir),
+        }
+        if let Some(file) = project.file() {
+            // Git may ignore these. Without a command, another tool writes the output.
+            let output = file
+                .build
+                .output
+                .iter()
+                .filter(|_| file.build.command.is_none() && !project.has_usual_build());
+            for path in file.migrations.iter().chain(&file.runtime_config).chain(output) {
+                watched.add(&dir.join(path));
+            }
+        }
+        Ok(watched)
     }
 }
 
-async fn develop(session: &Session, input: &Input, mut sources: Sources) -> anyhow::Result<ExitCode> {
+/// The `naru.toml` in the directory `path`, or beside the file `path`.
+fn read_project_file(path: &Path) -> Option<Vec<u8>> {
+    std::fs::read(if path.is_dir() { path.join(FILE_NAME) } else { path.with_file_name(FILE_NAME) }).ok()
+}
+
+async fn develop(
+    session: &Session,
+    settings: &Settings,
+    mut input: Input<'_>,
+    mut sources: Sources,
+) -> anyhow::Result<ExitCode> {
     let mut versions = Versions { session, serving: None, logs: JoinSet::new() };
     loop {
-        let built = input.build().await;
+        let built = input.build(settings, &mut sources).await;
         let update = async {
             let outcome = match built {
-                Ok(path) => versions.replace(path).await,
+                Ok(program) => versions.replace(&input.source, &program).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = outcome {
@@ -122,17 +150,12 @@ struct Versions<'a> {
 }
 
 impl Versions<'_> {
-    /// Starts the program at `path` in place of the version that serves.
-    async fn replace(&mut self, path: PathBuf) -> anyhow::Result<()> {
+    /// Starts `program` in place of the version that serves.
+    async fn replace(&mut self, source: &Source, program: &Program) -> anyhow::Result<()> {
         let (session, started) = (self.session, Instant::now());
-        let load = async {
-            let load = move || Program::load(path.to_str().context("the project's path is not UTF-8")?);
-            tokio::task::spawn_blocking(load).await?
-        };
         // Versions that failed or became obsolete stay until now, so that their logs are complete.
-        let (program, ()) = tokio::try_join!(load, session.retire_all_but(self.serving.as_ref()))?;
-        tracing::debug!("checked the program");
-        let pod = session.launch(&program, Launch::Replaceable).await?;
+        session.retire_all_but(self.serving.as_ref()).await?;
+        let pod = session.launch(source, program, Launch::Replaceable).await?;
         self.logs.spawn(print_log(pod.clone()));
         let mut published = pin!(session.publish(&pod));
         let outcome = tokio::select! {
@@ -166,7 +189,7 @@ impl Versions<'_> {
 
 /// Prints a pod's log, and how its program exited. Returns whether standard output was closed.
 async fn print_log(pod: ProgramPod) -> bool {
-    match pod.follow_log().await {
+    match pod.attend().await {
         Ok(LogEnd::OutputClosed) => return true,
         Ok(LogEnd::Exited(exit)) => eprintln!("naru: {} {exit}; waiting for a change", pod.program()),
         Ok(LogEnd::Deleted) => {}

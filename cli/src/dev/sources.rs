@@ -1,7 +1,7 @@
 //! Notices when a project's source files change.
 //!
 //! Files are polled, because notifications get lost when an editor or a build replaces a directory, and on network file
-//! systems. Left out are hidden files, what `.gitignore` names, and what builds are known to write.
+//! systems.
 
 use std::{
     collections::BTreeMap,
@@ -14,9 +14,8 @@ use std::{
 };
 
 use anyhow::ensure;
-use walkdir::{DirEntry, WalkDir};
 
-use super::gitignore::Gitignore;
+use super::watched::Watched;
 
 /// The least time between scans. Large projects are scanned for at most a tenth of the time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,11 +24,10 @@ const SETTLE_TIME: Duration = Duration::from_millis(30);
 const MAX_FILES: usize = 20_000;
 /// The largest file whose content is compared, in bytes.
 const MAX_COMPARED: u64 = 16 << 20;
-const OUTPUT_NAMES: [&str; 5] = ["target", "node_modules", "__pycache__", "Cargo.lock", "package-lock.json"];
 
+#[derive(Default)]
 pub struct Sources {
-    root: PathBuf,
-    excluded: Arc<[PathBuf]>,
+    watched: Arc<Watched>,
     files: Arc<Files>,
 }
 
@@ -51,11 +49,14 @@ struct Stamp {
 }
 
 impl Sources {
-    /// Reads the files below `root`, which may itself be a file, without those below `excluded`.
-    pub async fn read(root: &Path, excluded: Vec<PathBuf>) -> anyhow::Result<Self> {
-        let mut sources = Self { root: root.to_owned(), excluded: excluded.into(), files: Arc::default() };
-        sources.files = Arc::new(sources.scan().await?);
-        Ok(sources)
+    /// Watches these files from now on. If they are others than before, their current state counts as unchanged.
+    pub async fn watch(&mut self, watched: Watched) -> anyhow::Result<()> {
+        if *self.watched != watched {
+            let mut next = Self { watched: Arc::new(watched), files: self.files.clone() };
+            next.files = Arc::new(next.scan().await?);
+            *self = next;
+        }
+        Ok(())
     }
 
     /// Waits until the files differ from those of the last call.
@@ -84,14 +85,14 @@ impl Sources {
     }
 
     async fn scan(&self) -> anyhow::Result<Files> {
-        let (root, excluded, known) = (self.root.clone(), self.excluded.clone(), self.files.clone());
-        tokio::task::spawn_blocking(move || scan(&root, &excluded, &known)).await?
+        let (watched, known) = (self.watched.clone(), self.files.clone());
+        tokio::task::spawn_blocking(move || scan(&watched, &known)).await?
     }
 }
 
-fn scan(root: &Path, excluded: &[PathBuf], known: &Files) -> anyhow::Result<Files> {
+fn scan(watched: &Watched, known: &Files) -> anyhow::Result<Files> {
     let mut files = Files::new();
-    for path in walk(root, excluded) {
+    for path in watched.paths() {
         let Some(metadata) = path.metadata().ok().filter(Metadata::is_file) else { continue };
         let modified = (metadata.mtime(), metadata.mtime_nsec());
         let stamp = Stamp { inode: metadata.ino(), size: metadata.len(), modified };
@@ -100,38 +101,10 @@ fn scan(root: &Path, excluded: &[PathBuf], known: &Files) -> anyhow::Result<File
         files.insert(path, version);
         ensure!(
             files.len() <= MAX_FILES,
-            "{} has more than {MAX_FILES} files to watch: name those that are not source code in .gitignore",
-            root.display()
+            "the project has more than {MAX_FILES} files to watch: name its source code in build.watch, or the rest in .gitignore"
         );
     }
     Ok(files)
-}
-
-/// `root`, and the paths below it that are source code. A `.gitignore` above `root` does not count: it may ignore the
-/// whole project.
-fn walk(root: &Path, excluded: &[PathBuf]) -> impl Iterator<Item = PathBuf> {
-    // Those of the directories that lead to the current entry.
-    let mut gitignores: Vec<Gitignore> = Vec::new();
-    let is_wanted = move |entry: &DirEntry| {
-        let (path, is_dir) = (entry.path(), entry.file_type().is_dir());
-        gitignores.truncate(entry.depth());
-        let is_ignored = gitignores.iter().rev().find_map(|rules| rules.ignores(path, is_dir)) == Some(true);
-        let is_excluded = excluded.iter().any(|other| other == path);
-        if entry.depth() > 0 && (is_ignored || is_excluded || !is_source(entry)) {
-            return false;
-        }
-        gitignores.extend(is_dir.then(|| Gitignore::read(path)));
-        true
-    };
-    WalkDir::new(root).into_iter().filter_entry(is_wanted).flatten().map(DirEntry::into_path)
-}
-
-fn is_source(entry: &DirEntry) -> bool {
-    let name = entry.file_name().to_string_lossy();
-    let is_virtual_environment = entry.file_type().is_dir() && entry.path().join("pyvenv.cfg").exists();
-    let is_output = OUTPUT_NAMES.contains(&&*name) || name.ends_with(".wasm") || is_virtual_environment;
-    // `~` and `#` end the names of editors' backups.
-    !(is_output || name.starts_with('.') || name.ends_with(['~', '#']))
 }
 
 fn hash(file: &Path, size: u64) -> Option<u64> {
@@ -160,31 +133,13 @@ mod tests {
         std::fs::rename(dir.join(".new"), file).unwrap();
     }
 
-    #[test]
-    fn outputs_ignored_files_and_volumes_are_not_sources() {
-        let dir = tempfile::tempdir().unwrap();
-        write(dir.path(), ".gitignore", "/dist\n");
-        let others =
-            ["dist/a.js", "target/a", "app.wasm", "src/a.rs~", ".git/index", "env/pyvenv.cfg", "data/a"];
-        for name in ["src/a.rs", "src/dist/b.rs"].iter().chain(&others) {
-            write(dir.path(), name, "");
-        }
-        let found = |root: &Path| {
-            let files = scan(root, &[dir.path().join("data")], &Files::new()).unwrap();
-            files
-                .keys()
-                .map(|file| file.strip_prefix(dir.path()).unwrap().display().to_string())
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(found(dir.path()), ["src/a.rs", "src/dist/b.rs"]);
-        assert_eq!(found(&dir.path().join("app.wasm")), ["app.wasm"]);
-    }
-
     #[tokio::test]
     async fn a_build_that_writes_the_same_file_again_starts_no_other() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), "generated.js", "one");
-        let mut sources = Sources::read(dir.path(), Vec::new()).await.unwrap();
+        let (mut sources, mut watched) = (Sources::default(), Watched::default());
+        watched.add(dir.path());
+        sources.watch(watched).await.unwrap();
         write(dir.path(), "generated.js", "one");
         assert!(tokio::time::timeout(POLL_INTERVAL * 3, sources.changed()).await.is_err());
         // An edit during a build is not lost.

@@ -120,16 +120,6 @@ impl Program {
         self.name.clone()
     }
 
-    /// Whether a file imports SQLite, or a Spin manifest grants a database. `false` for an image, which is not read.
-    pub fn uses_sqlite(&self) -> bool {
-        self.uses_sqlite
-    }
-
-    /// Whether a file or a component imports `wasi:blobstore`. `false` for an image.
-    pub fn uses_blobs(&self) -> bool {
-        self.uses_blobs
-    }
-
     /// Reads an image from the cluster's store, or from its registry.
     pub async fn data_use(&self, cluster: Option<&Cluster>) -> DataUse {
         match &self.content {

@@ -58,7 +58,7 @@ fn services_are_named_like_the_file_or_image() {
 fn a_file_is_named_by_its_namespace_and_digest() {
     let program = load(&dir_with(&[("job.wasm", COMMAND)]), "job.wasm").unwrap();
     assert_eq!(program.reference("shop"), format!("naru.internal/shop/job@{}", content_digest(COMMAND)));
-    assert_eq!((program.serves_http(), program.uses_sqlite()), (Some(false), false));
+    assert_eq!((program.serves_http(), program.uses_sqlite), (Some(false), false));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_node_finds_exactly_the_selected_files_of_a_spin_application() {
     );
     let program = load(&dir, "app").unwrap();
     assert_eq!(
-        (program.name().as_str(), program.serves_http(), program.uses_sqlite()),
+        (program.name().as_str(), program.serves_http(), program.uses_sqlite),
         ("my-shop", Some(true), true)
     );
     let Content::Local { bytes, .. } = &program.content else { panic!("it is local") };

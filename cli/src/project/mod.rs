@@ -138,6 +138,16 @@ impl Project {
         Some(patterns.iter().map(|pattern| pattern.trim_start_matches("./").to_owned()).collect())
     }
 
+    /// Whether it has the manifest of a language or of Spin, by which it is built unless `naru.toml` has a command.
+    pub fn has_usual_build(&self) -> bool {
+        self.kind != ProjectKind::Other
+    }
+
+    /// The text of its manifest, if that is Spin's.
+    pub fn spin_manifest_text(&self) -> Option<String> {
+        std::fs::read_to_string(&self.manifest).ok().filter(|_| self.kind == ProjectKind::Spin)
+    }
+
     fn spin_manifest(&self) -> Option<Table> {
         read_toml(&self.manifest).ok().filter(|_| self.kind == ProjectKind::Spin)
     }

@@ -4,6 +4,9 @@
 //! application, and leaves none behind. It has no Service: only the local port leads to the version that was published last.
 
 mod local_port; // Forwards connections from localhost.
+mod localhost; // Forwards the guest's connections to localhost.
+mod named_ports;
+mod notices; // Warning events, and other lines that are printed once.
 mod objects; // The objects that a session creates. Pure.
 mod pod; // One version: its state, log and standard input.
 mod pod_state;
@@ -12,34 +15,40 @@ mod settings;
 mod stdin;
 mod temporary_cluster;
 
-use std::{process::ExitCode, time::Duration};
+use std::{collections::HashMap, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::{
     NamespaceResourceScope,
-    api::core::v1::{ConfigMap, Node, Pod},
+    api::core::v1::{ConfigMap, LimitRange, Namespace, Node, Pod},
 };
 use kube::{
     Api, Resource, ResourceExt as _,
     api::{DeleteParams, ListParams, PostParams},
 };
+use naru_application::{TemplateContext, names::RUNTIME_CONFIG_KEY};
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::{self, Cluster, NotRunning},
+    needs::{Needs, Source},
     output,
-    program::Program,
+    program::{DataUse, Program},
     signals,
 };
 use local_port::{LocalPort, Target};
+use localhost::LocalhostTunnel;
+use named_ports::NamedPorts;
+use notices::{Notices, PodWarnings};
 use objects::{GRACE_SECONDS, Objects, PodParts};
 pub use pod::{LogEnd, ProgramPod};
 pub use pod_state::Exit;
 use pod_state::PodState;
 pub use settings::Settings;
-pub use temporary_cluster::Needs;
+pub use temporary_cluster::ClusterNeeds;
 
 /// The port in the container, for programs that choose their own.
 const DEFAULT_PORT: u16 = 8080;
@@ -47,6 +56,8 @@ const DEFAULT_PORT: u16 = 8080;
 const DRAIN_SECONDS: u32 = 30;
 /// Timeout for removing the objects. The client would retry for minutes.
 const REMOVE_DEADLINE: Duration = Duration::from_secs(10);
+/// Timeout for reading the last events.
+const EVENTS_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Starts a session that is named like `name`, awaits `work` until Ctrl-C, and removes everything again.
 ///
@@ -54,7 +65,7 @@ const REMOVE_DEADLINE: Duration = Duration::from_secs(10);
 pub async fn with_session(
     name: &str,
     settings: &Settings,
-    needs: Needs,
+    needs: ClusterNeeds,
     work: impl AsyncFnOnce(&Session) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
     let port = LocalPort::bind(settings.local_port).await?;
@@ -62,12 +73,17 @@ pub async fn with_session(
     let found = shutdown.run_until_cancelled(cluster::any_running(settings.kubeconfig.as_deref())).await;
     let serve = async |cluster: Cluster, is_temporary: bool| {
         let session = Session::begin(cluster, name, settings, port, is_temporary).await?;
+        let events = Api::default_namespaced(session.cluster.client.clone());
+        let warnings = PodWarnings { events, prefix: format!("{}-", session.objects.name()) };
         let outcome = tokio::select! {
             biased;
             () = shutdown.cancelled() => Ok(ExitCode::SUCCESS),
             outcome = work(&session) => outcome,
             never = session.port.serve() => match never {},
+            never = warnings.follow(&session.notices) => match never {},
         };
+        let remaining = tokio::time::timeout(EVENTS_DEADLINE, warnings.print_remaining(&session.notices));
+        shutdown.run_until_cancelled(remaining).await;
         let removed = session.remove(&hurry).await;
         let code = outcome?;
         removed.map(|()| code)
@@ -95,9 +111,12 @@ pub struct Session {
     port: LocalPort,
     /// The nodes whose pods this process can reach, and which see its files.
     local_nodes: Vec<String>,
-    /// The ConfigMap with the values of `--sqlite`.
-    migrations: OnceCell<String>,
-    /// The claim that keeps SQLite databases and blobs from one version to the next.
+    /// The namespace's rules for pods.
+    context: TemplateContext,
+    notices: Arc<Notices>,
+    /// The names of ConfigMaps and Secrets that versions share, by their JSON. Never locked over an await.
+    shared: Mutex<HashMap<String, String>>,
+    /// The claim that keeps data from one version to the next.
     claim: OnceCell<String>,
 }
 
@@ -118,7 +137,7 @@ impl Session {
         port: LocalPort,
         is_temporary: bool,
     ) -> anyhow::Result<Self> {
-        let local_nodes = local_nodes(&cluster).await;
+        let (local_nodes, context) = tokio::join!(local_nodes(&cluster), template_context(&cluster));
         ensure!(
             settings.volumes.is_empty() || !local_nodes.is_empty(),
             "--volume needs a node on this host, and the cluster shows none: leave it out, or use a cluster of `naru up`"
@@ -131,7 +150,9 @@ impl Session {
             objects: Objects::owned_by(&owner),
             pods: Api::default_namespaced(cluster.client.clone()),
             settings: settings.clone(),
-            migrations: OnceCell::new(),
+            context,
+            notices: Arc::default(),
+            shared: Mutex::default(),
             claim: OnceCell::new(),
             cluster,
             is_temporary,
@@ -141,43 +162,112 @@ impl Session {
     }
 
     /// Creates a pod with `program`, and waits until it has started. The local port does not lead to it yet.
-    pub async fn launch(&self, program: &Program, launch: Launch) -> anyhow::Result<ProgramPod> {
-        let image = program.upload(&self.cluster, self.cluster.client.default_namespace()).await?;
-        tracing::debug!(image, "uploaded");
-        let is_component = program.serves_http() == Some(true);
-        // Naru opens any port for a component. The local one is known to be free, which matters where pods share the
-        // host's ports.
-        let default_port = if is_component { self.port.number() } else { DEFAULT_PORT };
-        let keeps_data = launch == Launch::Replaceable && (program.uses_sqlite() || program.uses_blobs());
-        let claim = if keeps_data { Some(self.claim().await?) } else { None };
-        let parts = PodParts {
-            image: &image,
-            port: self.settings.container_port.unwrap_or(default_port),
-            needs_probe: !is_component,
-            has_stdin: launch == Launch::Only && !is_component && stdin::is_readable(),
-            node: self.local_nodes.first().filter(|_| !self.settings.volumes.is_empty()),
-            migrations: self.migrations().await?,
-            databases: claim.filter(|_| program.uses_sqlite()),
-            blobs: claim.filter(|_| program.uses_blobs()),
+    pub async fn launch(
+        &self,
+        source: &Source,
+        program: &Program,
+        launch: Launch,
+    ) -> anyhow::Result<ProgramPod> {
+        let data_use = self.data_use(source, program).await;
+        let needs = Needs::of_session(source, program, &data_use, &self.settings.program)?;
+        for note in &needs.notes {
+            self.notices.print(note);
+        }
+        let parts = self.create_parts(program, &needs, launch).await?;
+        let tunnel = LocalhostTunnel {
+            pods: self.pods.clone(),
+            pod: self.create(&self.objects.pod(&needs.spec, &parts)?).await?,
+            program: self.name.clone(),
+            own_port: parts.port,
+            named: named_ports(source, &needs),
+            allows_all: self.is_temporary,
+            notices: Arc::clone(&self.notices),
         };
-        let pod = self.create(&self.objects.pod(&self.settings, &parts)).await?;
-        let pod = ProgramPod::new(self.pods.clone(), pod, self.name.clone(), parts.port, parts.has_stdin);
+        if matches!(data_use, DataUse::Wasm { .. }) {
+            tunnel.announce();
+        }
+        let pod = ProgramPod::new(tunnel, parts.has_stdin);
         pod.until(|state| matches!(state, PodState::Running | PodState::Ready { .. } | PodState::Exited(_)))
             .await?;
         tracing::debug!(pod = pod.name(), "started");
         Ok(pod)
     }
 
-    async fn migrations(&self) -> anyhow::Result<Option<&String>> {
-        if self.settings.migrations.is_empty() {
-            return Ok(None);
+    /// Reading an image may take as long as pulling it, so that is done only to check settings which depend on it.
+    async fn data_use(&self, source: &Source, program: &Program) -> DataUse {
+        let flags = &self.settings.program;
+        let is_for_wasm =
+            flags.migrations.is_some() || flags.runtime_config.is_some() || flags.request_timeout.is_some();
+        if program.serves_http().is_some() || source.project().is_some() || is_for_wasm {
+            program.data_use(Some(&self.cluster)).await
+        } else {
+            DataUse::Unknown { reason: "it was not read".into() }
         }
-        let create = async || self.create(&self.objects.migrations(&self.settings.migrations)).await;
-        self.migrations.get_or_try_init(create).await.map(Some)
     }
 
-    async fn claim(&self) -> anyhow::Result<&String> {
-        self.claim.get_or_try_init(async || self.create(&self.objects.claim()).await).await
+    /// Uploads the program, and creates the objects that its pod refers to.
+    async fn create_parts(
+        &self,
+        program: &Program,
+        needs: &Needs,
+        launch: Launch,
+    ) -> anyhow::Result<PodParts<'_>> {
+        let settings = &self.settings;
+        ensure!(
+            needs.migrations.is_empty() || settings.migrations.is_empty(),
+            "{} has migrations in naru.toml: add the SQL of --sqlite to them, or leave it out",
+            self.name
+        );
+        let is_component = program.serves_http() == Some(true);
+        let port_in_file = needs.spec.version.port.and_then(|port| u16::try_from(port).ok());
+        // Naru opens any port for a component. The local one is known to be free, which matters where pods share the
+        // host's ports.
+        let default_port =
+            if is_component { self.port.number() } else { port_in_file.unwrap_or(DEFAULT_PORT) };
+        let mut secrets = needs.secrets.clone();
+        secrets.extend(needs.runtime_config.clone().map(|text| (RUNTIME_CONFIG_KEY.to_owned(), text)));
+        let mut parts = PodParts {
+            image: program.upload(&self.cluster, self.cluster.client.default_namespace()).await?,
+            port: settings.container_port.unwrap_or(default_port),
+            needs_probe: !is_component,
+            has_stdin: launch == Launch::Only && !is_component && stdin::is_readable(),
+            volumes: &settings.volumes,
+            node: self.local_nodes.first().filter(|_| !settings.volumes.is_empty()),
+            context: TemplateContext {
+                secret_keys: secrets.keys().cloned().collect(),
+                ..self.context.clone()
+            },
+            ..PodParts::default()
+        };
+        tracing::debug!(image = parts.image, "uploaded");
+        if let Some(files) =
+            [&needs.migrations, &settings.migrations].into_iter().find(|files| !files.is_empty())
+        {
+            parts.migrations = Some(self.create_once(&self.objects.migrations(files)).await?);
+        }
+        if !secrets.is_empty() {
+            parts.secret = Some(self.create_once(&self.objects.secret(&secrets)).await?);
+        }
+        if let Some(storage) = needs.spec.storage.as_ref().filter(|_| launch == Launch::Replaceable) {
+            let claim = self.objects.claim(storage);
+            parts.claim = Some(self.claim.get_or_try_init(|| self.create(&claim)).await?);
+        }
+        Ok(parts)
+    }
+
+    /// As [`Self::create`], unless an earlier version has created the same.
+    async fn create_once<K>(&self, object: &K) -> anyhow::Result<String>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
+        K: Clone + Serialize + DeserializeOwned + std::fmt::Debug,
+    {
+        let json = serde_json::to_string(object)?;
+        if let Some(name) = self.shared.lock().get(&json) {
+            return Ok(name.clone());
+        }
+        let name = self.create(object).await?;
+        self.shared.lock().insert(json, name.clone());
+        Ok(name)
     }
 
     /// Creates an object, and returns its name.
@@ -256,6 +346,38 @@ impl Session {
             ),
             _ => Ok(()),
         }
+    }
+}
+
+/// The ports of localhost in all that the user has written for the program.
+fn named_ports(source: &Source, needs: &Needs) -> NamedPorts {
+    let (version, manifest) =
+        (&needs.spec.version, source.project().and_then(|project| project.spin_manifest_text()));
+    let values = version.env.values().chain(needs.secrets.values()).chain(&version.args);
+    let mut ports = NamedPorts::default();
+    for text in values.chain(&needs.runtime_config).chain(&manifest) {
+        ports.add_from(text);
+    }
+    ports
+}
+
+/// The rules of the namespace that a pod must follow, as far as the user may read them.
+async fn template_context(cluster: &Cluster) -> TemplateContext {
+    let client = &cluster.client;
+    let namespace = Api::<Namespace>::all(client.clone()).get(client.default_namespace()).await;
+    let labels = namespace.ok().and_then(|namespace| namespace.metadata.labels).unwrap_or_default();
+    let ranges = Api::<LimitRange>::default_namespaced(client.clone()).list(&ListParams::default()).await;
+    TemplateContext {
+        is_restricted: labels
+            .get("pod-security.kubernetes.io/enforce")
+            .is_some_and(|level| level == "restricted"),
+        limit_ranges: ranges
+            .into_iter()
+            .flatten()
+            .filter_map(|range| range.spec)
+            .flat_map(|spec| spec.limits)
+            .collect(),
+        ..TemplateContext::default()
     }
 }
 

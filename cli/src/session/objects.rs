@@ -1,33 +1,39 @@
-//! The Kubernetes objects of a session.
+//! The Kubernetes objects of a session. Its pod is that of a deployed application, with data of its own.
 
 use std::collections::BTreeMap;
 
+use anyhow::anyhow;
 use k8s_openapi::{
-    api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod},
-    apimachinery::pkg::apis::meta::v1::OwnerReference,
+    api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, PodSpec, Secret},
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
 use kube::{Resource as _, ResourceExt as _};
+use naru_application::{
+    ApplicationSpec, ProgramKind, Storage, TemplateContext, Version, claim,
+    names::{ApplicationName, Track},
+    pod_template,
+};
 use naru_keyvalue::OWNED_STORE_PREFIX;
+use naru_streaming::tunnel;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::settings::Settings;
-use crate::args::literal;
+use crate::{args::Volume, program::service_name};
 
 /// The grace period for a program to exit after SIGTERM.
 pub const GRACE_SECONDS: u32 = 5;
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 const MANAGER: &str = "naru-run";
 const INSTANCE: &str = "app.kubernetes.io/instance";
-/// The name of the container and of its port.
-const MAIN: &str = "main";
+const KEY_VALUE_STORE: &str = "wasm.naru.dev/key-value-store";
+const KEY_VALUE_STORES: &str = "wasm.naru.dev/key-value-stores";
+const DATA_VOLUME: &str = "naru-data";
 
 /// The object that owns all others of a session, and its key-value stores. It is no Service, whose name could take the
 /// calls that are meant for a deployed application.
 pub fn owner(program: &str) -> ConfigMap {
-    typed(
-        json!({ "metadata": { "generateName": format!("{program}-run-"), "labels": { MANAGED_BY: MANAGER } } }),
-    )
+    let prefix = format!("{}-run-", service_name(program));
+    typed(json!({ "metadata": { "generateName": prefix, "labels": { MANAGED_BY: MANAGER } } }))
 }
 
 /// Makes the objects that belong to a session's [`owner`].
@@ -38,22 +44,24 @@ pub struct Objects {
     store: String,
 }
 
-/// What a pod has beside the user's settings.
+/// The properties of a pod that are not in an application's spec.
 #[derive(Default)]
 pub struct PodParts<'a> {
-    pub image: &'a str,
+    pub image: String,
     pub port: u16,
     /// Whether the program may run without listening. A component listens as soon as it has started.
     pub needs_probe: bool,
     pub has_stdin: bool,
+    pub volumes: &'a [Volume],
     /// The node on which it must run.
     pub node: Option<&'a String>,
     /// The name of [`Objects::migrations`].
-    pub migrations: Option<&'a String>,
-    /// The name of [`Objects::claim`], for SQLite.
-    pub databases: Option<&'a String>,
-    /// The same, for blobs.
-    pub blobs: Option<&'a String>,
+    pub migrations: Option<String>,
+    /// The name of [`Objects::secret`], whose keys are in `context`.
+    pub secret: Option<String>,
+    /// The name of [`Objects::claim`]. Without one, data lasts as long as the pod.
+    pub claim: Option<&'a String>,
+    pub context: TemplateContext,
 }
 
 impl Objects {
@@ -62,6 +70,7 @@ impl Objects {
         Self { name: owner.name_any(), owner: owner.owner_ref(&()), store }
     }
 
+    /// The names of the session's other objects begin with it, and a dash.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -74,78 +83,130 @@ impl Objects {
         typed(json!({ "metadata": self.metadata("-migrations"), "data": files }))
     }
 
-    pub fn claim(&self) -> PersistentVolumeClaim {
+    pub fn secret(&self, values: &BTreeMap<String, String>) -> Secret {
+        typed(json!({ "metadata": self.metadata("-secrets"), "stringData": values }))
+    }
+
+    pub fn claim(&self, storage: &Storage) -> PersistentVolumeClaim {
+        let size = storage.size.as_ref().map_or(claim::DEFAULT_SIZE, |size| size.0.as_str());
         typed(json!({
             "metadata": self.metadata("-data"),
-            "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Gi" } } },
+            "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": size } } },
         }))
     }
 
-    pub fn pod(&self, settings: &Settings, parts: &PodParts) -> Pod {
-        let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
-        let mut mount = |path: &str, is_read_only: bool, kind: &str, source: Value| {
-            let name = format!("volume-{}", volumes.len() + 1);
-            volumes.push(json!({ "name": name, kind: source }));
-            mounts.push(json!({ "name": name, "mountPath": path, "readOnly": is_read_only }));
+    /// # Errors
+    /// If the spec's patch of the pod template does not apply.
+    pub fn pod(&self, spec: &ApplicationSpec, parts: &PodParts) -> anyhow::Result<Pod> {
+        let version = Version {
+            image: parts.image.clone(),
+            port: Some(parts.port.into()),
+            program: if parts.needs_probe { Some(ProgramKind::Process) } else { spec.version.program },
+            migrations: parts.migrations.clone(),
+            ..spec.version.clone()
         };
-        for volume in &settings.volumes {
-            mount(&volume.path, volume.is_read_only, "hostPath", json!({ "path": volume.source }));
-        }
-        if let Some(name) = parts.migrations {
-            mount("/.naru/migrations", true, "configMap", json!({ "name": name }));
-        }
-        let mut claim = None;
-        for (name, path, sub_path) in
-            [(parts.databases, "/.naru/sqlite", None), (parts.blobs, "/.naru/blobs", Some("blobs"))]
-        {
-            if name.is_some() && settings.volumes.iter().all(|volume| volume.path != path) {
-                claim = name;
-                mounts.push(json!({ "name": "data", "mountPath": path, "subPath": sub_path }));
-            }
-        }
-        volumes.extend(
-            claim.map(|name| json!({ "name": "data", "persistentVolumeClaim": { "claimName": name } })),
-        );
+        // One pod with a port, which never idles.
+        let single = ApplicationSpec { replicas: Some(1), ..ApplicationSpec::default() };
+        let name = ApplicationName { namespace: String::new(), name: self.name.clone() };
+        let template = pod_template(&name, &single, &version, Track::Stable, &parts.context)
+            .map_err(|error| anyhow!("cannot apply pod-template-patch of naru.toml: {error}"))?;
+        // The patch's labels are left out: a Service could select the pod by them.
         let mut metadata = self.metadata("");
-        metadata["annotations"] = json!({ "wasm.naru.dev/key-value-store": self.store });
-        let variables = settings.variables.iter();
-        let env: Vec<_> =
-            variables.map(|(name, value)| json!({ "name": name, "value": literal(value) })).collect();
-        let args: Vec<_> = settings.args.iter().map(|arg| literal(arg)).collect();
-        let probe =
-            parts.needs_probe.then(|| json!({ "tcpSocket": { "port": parts.port }, "periodSeconds": 1 }));
-        let affinity = parts.node.map(|node| {
-            let term = json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] });
-            json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } } })
-        });
-        typed(json!({
-            "metadata": metadata,
-            "spec": {
-                "restartPolicy": "Never",
-                "terminationGracePeriodSeconds": GRACE_SECONDS,
-                "affinity": affinity,
-                "volumes": volumes,
-                "containers": [{
-                    "name": MAIN,
-                    "image": parts.image,
-                    "args": args,
-                    "env": env,
-                    "stdin": parts.has_stdin,
-                    "stdinOnce": parts.has_stdin,
-                    "volumeMounts": mounts,
-                    "ports": [{ "name": MAIN, "containerPort": parts.port }],
-                    "readinessProbe": probe,
-                }],
-            },
-        }))
+        let annotations = template.metadata.and_then(|metadata| metadata.annotations).unwrap_or_default();
+        metadata.annotations = Some(self.annotations(annotations, &version));
+
+        let mut pod = template.spec.unwrap_or_default();
+        pod.restart_policy = Some("Never".into());
+        pod.termination_grace_period_seconds = Some(GRACE_SECONDS.into());
+        let container = &mut pod.containers[0];
+        (container.stdin, container.stdin_once) = (Some(parts.has_stdin), Some(parts.has_stdin));
+        container.termination_message_policy = None; // The terminal has the log already.
+        if let Some(secret) = &parts.secret {
+            replace_secret(&mut pod, &name.secrets(), secret);
+        }
+        mount_volumes(&mut pod, parts);
+        if let Some(storage) = &spec.storage {
+            mount_data(&mut pod, storage, parts.claim);
+        }
+        Ok(Pod { metadata, spec: Some(pod), status: None })
     }
 
-    fn metadata(&self, suffix: &str) -> Value {
-        json!({
+    /// The template's annotations, with the session's own stores in place of all others.
+    fn annotations(&self, mut all: BTreeMap<String, String>, version: &Version) -> BTreeMap<String, String> {
+        all.retain(|name, _| !name.starts_with(KEY_VALUE_STORE) && !name.starts_with("deploy.naru.dev/"));
+        all.insert(KEY_VALUE_STORE.into(), self.store.clone());
+        all.insert(tunnel::ANNOTATION.into(), "true".into());
+        let shared = version.key_value_stores.iter();
+        let shared: Vec<_> =
+            shared.map(|(label, store)| format!("{label}={}.shared.{store}", self.store)).collect();
+        if !shared.is_empty() {
+            all.insert(KEY_VALUE_STORES.into(), shared.join(","));
+        }
+        all
+    }
+
+    fn metadata(&self, suffix: &str) -> ObjectMeta {
+        typed(json!({
             "generateName": format!("{}{suffix}-", self.name),
             "labels": { MANAGED_BY: MANAGER, INSTANCE: self.name },
             "ownerReferences": self.owner.as_slice(),
-        })
+        }))
+    }
+}
+
+/// Makes the pod require the Secret `new` in place of `old`. Other values get another Secret, since a node may have cached
+/// the earlier ones.
+fn replace_secret(pod: &mut PodSpec, old: &str, new: &str) {
+    let variables = pod.containers[0].env.iter_mut().flatten();
+    for key in variables.filter_map(|variable| variable.value_from.as_mut()?.secret_key_ref.as_mut()) {
+        if key.name == old {
+            (key.name, key.optional) = (new.to_owned(), None);
+        }
+    }
+    for source in pod.volumes.iter_mut().flatten().filter_map(|volume| volume.secret.as_mut()) {
+        if source.secret_name.as_deref() == Some(old) {
+            (source.secret_name, source.optional) = (Some(new.to_owned()), None);
+        }
+    }
+}
+
+/// Mounts the directories of `--volume`, on the node that has them.
+fn mount_volumes(pod: &mut PodSpec, parts: &PodParts) {
+    for (number, volume) in (1..).zip(parts.volumes) {
+        let name = format!("naru-host-{number}");
+        let mount = json!({ "name": name, "mountPath": volume.path, "readOnly": volume.is_read_only });
+        pod.containers[0].volume_mounts.get_or_insert_default().push(typed(mount));
+        pod.volumes
+            .get_or_insert_default()
+            .push(typed(json!({ "name": name, "hostPath": { "path": volume.source } })));
+    }
+    if let Some(node) = parts.node {
+        let term = json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] });
+        let required =
+            json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
+        pod.affinity.get_or_insert_default().node_affinity = Some(typed(required));
+    }
+}
+
+/// Mounts the data of `storage`, except where the pod has a mount already. Without a claim, the runtime has a place for
+/// databases and blobs itself.
+fn mount_data(pod: &mut PodSpec, storage: &Storage, claim: Option<&String>) {
+    let stores =
+        [(storage.sqlite, "/.naru/sqlite", None), (storage.blobs, "/.naru/blobs", Some("blobs".to_owned()))];
+    let stores = stores.into_iter().filter(|(is_used, ..)| *is_used && claim.is_some());
+    let files = storage.paths.iter().map(|path| (path.as_str(), Some(format!("files{path}"))));
+    let mounts = pod.containers[0].volume_mounts.get_or_insert_default();
+    let count = mounts.len();
+    for (path, sub_path) in stores.map(|(_, path, sub_path)| (path, sub_path)).chain(files) {
+        if mounts.iter().all(|mount| mount.mount_path != path) {
+            mounts.push(typed(json!({ "name": DATA_VOLUME, "mountPath": path, "subPath": sub_path })));
+        }
+    }
+    if mounts.len() > count {
+        pod.volumes.get_or_insert_default().push(typed(match claim {
+            Some(name) => json!({ "name": DATA_VOLUME, "persistentVolumeClaim": { "claimName": name } }),
+            None => json!({ "name": DATA_VOLUME, "emptyDir": {} }),
+        }));
     }
 }
 
@@ -156,18 +217,43 @@ fn typed<T: DeserializeOwned>(object: Value) -> T {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Volume;
+
+    fn pod(spec: Value, parts: &PodParts) -> Pod {
+        let owner = typed(json!({ "metadata": { "name": "web-run-a", "uid": "u" } }));
+        Objects::owned_by(&owner).pod(&typed(spec), parts).unwrap()
+    }
 
     #[test]
     fn a_volume_for_the_databases_replaces_the_claim() {
-        let (objects, claim) = (Objects::owned_by(&owner("web")), "claim".to_owned());
-        let parts = PodParts { databases: Some(&claim), ..PodParts::default() };
-        let is_claim = |volumes: Vec<Volume>| {
-            let pod = objects.pod(&Settings { volumes, ..Settings::default() }, &parts);
-            let volumes = pod.spec.unwrap().volumes.unwrap();
+        let claim = "claim".to_owned();
+        let is_claim = |volume: &str| {
+            let volumes = [volume.parse::<Volume>().unwrap()];
+            let parts = PodParts { volumes: &volumes, claim: Some(&claim), ..PodParts::default() };
+            let volumes =
+                pod(json!({ "storage": { "sqlite": true } }), &parts).spec.unwrap().volumes.unwrap();
             volumes.iter().map(|volume| volume.persistent_volume_claim.is_some()).collect::<Vec<_>>()
         };
-        assert_eq!(is_claim(vec!["/srv:/data".parse().unwrap()]), [false, true]);
-        assert_eq!(is_claim(vec!["/srv:/.naru/sqlite".parse().unwrap()]), [false]);
+        assert_eq!(is_claim("/srv:/data"), [false, true]);
+        assert_eq!(is_claim("/srv:/.naru/sqlite"), [false]);
+    }
+
+    #[test]
+    fn no_setting_gives_the_pod_live_stores_or_the_labels_of_a_service() {
+        let annotations = json!({ "wasm.naru.dev/key-value-store.main": "live", "example.com/kept": "1" });
+        let spec = json!({
+            "program": "Stateless",
+            "idleTimeout": "5s",
+            "keyValueStores": { "cache": "carts" },
+            "podTemplatePatch": { "metadata": { "labels": { "app": "web" }, "annotations": annotations } },
+        });
+        let metadata = pod(spec, &PodParts::default()).metadata;
+        assert_eq!(json!(metadata.labels), json!({ MANAGED_BY: MANAGER, INSTANCE: "web-run-a" }));
+        let expected = json!({
+            "example.com/kept": "1",
+            "naru.dev/localhost-tunnel": "true",
+            KEY_VALUE_STORE: "naru-owned.u",
+            KEY_VALUE_STORES: "cache=naru-owned.u.shared.carts",
+        });
+        assert_eq!(json!(metadata.annotations), expected);
     }
 }

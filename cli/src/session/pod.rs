@@ -15,9 +15,11 @@ use kube::{
     api::{AttachParams, LogParams},
     runtime::wait::await_condition,
 };
+use naru_application::names::CONTAINER;
 use tokio::io::AsyncWriteExt as _;
 
 use super::{
+    localhost::LocalhostTunnel,
     pod_state::{Exit, PodState},
     stdin,
 };
@@ -34,6 +36,7 @@ pub struct ProgramPod {
     program: String,
     port: u16,
     has_stdin: bool,
+    tunnel: LocalhostTunnel,
 }
 
 /// Why a log has ended.
@@ -45,8 +48,10 @@ pub enum LogEnd {
 }
 
 impl ProgramPod {
-    pub(super) fn new(pods: Api<Pod>, name: String, program: String, port: u16, has_stdin: bool) -> Self {
-        Self { pods, name, program, port, has_stdin }
+    /// The pod that `tunnel` belongs to.
+    pub(super) fn new(tunnel: LocalhostTunnel, has_stdin: bool) -> Self {
+        let LocalhostTunnel { pods, pod: name, program, own_port: port, .. } = tunnel.clone();
+        Self { pods, name, program, port, has_stdin, tunnel }
     }
 
     pub fn name(&self) -> &str {
@@ -93,12 +98,25 @@ impl ProgramPod {
         }
     }
 
-    /// Copies the pod's log to standard output until the program ends.
-    pub async fn follow_log(&self) -> anyhow::Result<LogEnd> {
+    /// Copies the pod's log to standard output, and serves its connections to localhost, until the program ends.
+    pub async fn attend(&self) -> anyhow::Result<LogEnd> {
+        tokio::select! {
+            end = self.follow_log() => end,
+            never = self.tunnel.serve() => match never {},
+        }
+    }
+
+    async fn follow_log(&self) -> anyhow::Result<LogEnd> {
         let (mut text, mut end) = (LogText::new(), None);
         loop {
             let since_time = text.resume();
-            let params = LogParams { follow: true, timestamps: true, since_time, ..LogParams::default() };
+            let params = LogParams {
+                container: Some(CONTAINER.into()),
+                follow: true,
+                timestamps: true,
+                since_time,
+                ..LogParams::default()
+            };
             let mut log = match self.pods.log_stream(&self.name, &params).await {
                 Err(kube::Error::Api(status)) if status.reason == "NotFound" => return Ok(LogEnd::Deleted),
                 log => {
@@ -133,7 +151,7 @@ impl ProgramPod {
             return Ok(());
         }
         let forward = async {
-            let params = AttachParams::default().stdin(true).stdout(false).stderr(false);
+            let params = AttachParams::default().container(CONTAINER).stdin(true).stdout(false).stderr(false);
             let mut attached = self.pods.attach(&self.name, &params.max_stdin_buf_size(stdin::CHUNK)).await?;
             let mut input = attached.stdin().context("the cluster offers no input")?;
             let mut ended = pin!(attached.join());

@@ -3,6 +3,7 @@
 use std::{fmt, net::IpAddr};
 
 use k8s_openapi::api::core::v1::Pod;
+use naru_application::names::CONTAINER;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum PodState {
@@ -41,7 +42,7 @@ impl PodState {
         let Some(status) = &pod.status else { return Self::Starting };
         let condition =
             |kind: &str| status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
-        let container = status.container_statuses.iter().flatten().next();
+        let container = status.container_statuses.iter().flatten().find(|status| status.name == CONTAINER);
         let container = container.and_then(|container| container.state.clone()).unwrap_or_default();
         if let Some(end) = container.terminated {
             let reason = end.message.or(end.reason).unwrap_or_default();

@@ -4,19 +4,19 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::Context as _;
 
-use crate::args::{SessionArgs, Volume};
+use crate::args::{ProgramArgs, SessionArgs, Volume};
 
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     pub kubeconfig: Option<PathBuf>,
     pub local_port: Option<u16>,
     pub container_port: Option<u16>,
-    pub variables: BTreeMap<String, String>,
+    /// The files that these name are read again for each version.
+    pub program: ProgramArgs,
     /// With absolute sources, which exist.
     pub volumes: Vec<Volume>,
     /// The SQL of each `--sqlite`, under file names that sort in the order of the flags.
     pub migrations: BTreeMap<String, String>,
-    pub args: Vec<String>,
 }
 
 impl Settings {
@@ -28,14 +28,14 @@ impl Settings {
             source.to_str().with_context(|| format!("the path {} is not UTF-8", source.display()))?;
             anyhow::Ok(Volume { source, ..volume })
         };
+        args.program.environment.variables()?;
         Ok(Self {
             kubeconfig: args.kubeconfig,
             local_port: args.port.map(|ports| ports.local),
             container_port: args.port.and_then(|ports| ports.container),
-            variables: args.environment.variables()?,
             volumes: args.volume.into_iter().map(absolute).collect::<Result<_, _>>()?,
             migrations: read_migrations(&args.sqlite)?,
-            args: args.args,
+            program: args.program,
         })
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 
 /// What a command needs of a temporary cluster.
 #[derive(Debug, Clone, Copy)]
-pub struct Needs {
+pub struct ClusterNeeds {
     /// Whether the program may be a Linux container. Otherwise the host's network is left alone, also as root.
     pub linux: bool,
     /// Whether compiled code is kept for later commands. That is of no use for a program that changes all the time.
@@ -29,7 +29,7 @@ pub struct Needs {
 
 /// Starts a cluster, awaits `work` with it, and deletes it. `work` must return soon after `shutdown`.
 pub async fn with(
-    needs: Needs,
+    needs: ClusterNeeds,
     shutdown: &CancellationToken,
     hurry: &CancellationToken,
     work: impl AsyncFnOnce(Cluster) -> anyhow::Result<ExitCode>,

@@ -94,8 +94,8 @@ pub const SETTINGS: &[Setting] = &[
         "[The hosts](../wasm-applications.md#outbound-connections) that guests may connect to."),
     annotation("wasm.naru.dev/key-value-store", POD, WasmOption("the name of a store"),
         "[The cluster's store](../wasm-storage.md) that guests open as `default`."),
-    annotation("wasm.naru.dev/key-value-stores", POD, WasmOption("names of stores, with commas"),
-        "[Further stores](../wasm-storage.md) that guests may open."),
+    annotation("wasm.naru.dev/key-value-stores", POD, WasmOption("STORE or LABEL=STORE, several with commas"),
+        "[Further stores](../wasm-storage.md#choose-a-store) that guests may open."),
 
     annotation("autoscaling.naru.dev/idle-timeout", &[WORKLOAD], value::IDLE_TIME,
         "The workload has no pods after this time without requests, until a client connects to one of its Services: see \
@@ -153,6 +153,8 @@ pub const SETTINGS: &[Setting] = &[
     own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),
     own("access.naru.dev/who", Field::Annotation, GRANTS, "The person or pipeline for whom `naru access grant` made the object."),
     own("naru.dev/isolation", Field::Annotation, POD, "A copy of the namespace's label."),
+    own("naru.dev/localhost-tunnel", Field::Annotation, POD,
+        "Guests' connections to localhost are offered to a port-forward of `naru dev` or `naru run` first."),
     own("naru.dev/link-local", Field::Annotation, POD, "`deny` in `restricted` namespaces: Linux containers cannot reach link-local addresses."),
     own("autoscaling.naru.dev/wakes-up", Field::Label, &["EndpointSlice"], "Connections wait for the workload to wake up."),
     own("autoscaling.naru.dev/counts-requests", Field::Label, &["EndpointSlice"], "Nodes count the Service's requests for an autoscaler."),

@@ -102,6 +102,82 @@ async fn naru_dev_swaps_versions_without_losing_a_request_or_data() {
     .await;
 }
 
+const SHOP_MANIFEST: &str = r#"
+spin_manifest_version = 2
+application.name = "shop"
+trigger.http = [{ route = "/...", component = "shop" }]
+component.shop = { source = "shop.wasm", sqlite_databases = ["default"], key_value_stores = ["cache", "carts"] }
+"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn naru_dev_follows_the_project_file_and_stays_off_live_stores() {
+    let cluster = Cluster::start();
+    let project = cluster.temp_dir().join("project");
+    fs::create_dir_all(project.join("migrations")).unwrap();
+    fs::copy(guest("spin5"), project.join("shop.wasm")).unwrap();
+    let write = |name: &str, text: &str| {
+        // The watcher must not see half a file.
+        fs::write(project.join(".new"), text).unwrap();
+        fs::rename(project.join(".new"), project.join(name)).unwrap();
+    };
+    let settings = |currency: &str| {
+        let rest = "migrations = 'migrations'\nruntime-config = 'runtime.toml'\nstores.carts = 'shared'";
+        write("naru.toml", &format!("env.CURRENCY = '{currency}'\n{rest}"));
+    };
+    settings("EUR");
+    write("spin.toml", SHOP_MANIFEST);
+    write("runtime.toml", "llm_compute.type = 'spin'");
+    write("migrations/1_table.sql", "CREATE TABLE t (a)");
+    for store in ["shop.cache", "shared"] {
+        cluster.naru(&["kv", "put", "key", "live", "--store", store]).ok();
+    }
+    let mut command = naru_command();
+    command.args(["dev", "--port", "0", "--secret", "API_KEY=hunter2", "--env", "SPIN_VARIABLE_HIDDEN=1"]);
+    let mut dev = Foreground::start(command.current_dir(&project).env("KUBECONFIG", cluster.kubeconfig()));
+    let shop = Guest::at(&dev.address().await);
+    shop.check(&[
+        ("env | CURRENCY", "EUR"),
+        ("variable | currency", "EUR"),
+        ("env | API_KEY", "hunter2"),
+        ("variable | api_key", "hunter2"),
+        ("env | SPIN_VARIABLE_HIDDEN", "none"),
+        ("kv | cache | get | key", "none"),
+        ("kv | carts | get | key", "none"),
+        ("kv | cache | set | key | trial", "ok"),
+        ("kv | carts | get | key", "none"),
+        ("kv | carts | set | key | trial", "ok"),
+    ])
+    .await;
+    assert!(!cluster.kubectl().run(&["get", "pods", "-o", "yaml"]).ok().contains("hunter2"));
+    eventually("the pod's warning is printed", async || {
+        if dev.output().contains("no effect here: llm_compute") { Ok(()) } else { Err(dev.output()) }
+    })
+    .await;
+
+    settings("KRW");
+    dev.address().await;
+    shop.check(&[("env | CURRENCY", "KRW"), ("kv | carts | get | key", "trial")]).await;
+    write("migrations/2_row.sql", "INSERT INTO t VALUES (7)");
+    dev.address().await;
+    shop.check(&[("sqlite2 | open | default", "ok"), ("sqlite2 | query | SELECT a FROM t", "Integer(7)")])
+        .await;
+
+    assert_eq!(dev.stop(), Some(0), "{}", dev.output());
+    assert_eq!(dev.output().matches("no effect here: llm_compute").count(), 1, "{}", dev.output());
+    for store in ["shop.cache", "shared"] {
+        assert_eq!(cluster.naru(&["kv", "get", "key", "--store", store]).ok(), "live");
+    }
+    eventually("the session's Secret and stores are gone", async || {
+        let left = cluster
+            .kubectl()
+            .run(&["get", "secrets", "-l", "app.kubernetes.io/managed-by", "-o", "name"])
+            .ok();
+        let stores = cluster.naru(&["kv", "ls", "--stores"]).ok();
+        if left.is_empty() && !stores.contains("naru-owned") { Ok(()) } else { Err(left + &stores) }
+    })
+    .await;
+}
+
 #[test]
 fn a_missing_toolchain_is_named_with_the_command_that_installs_it() {
     let dir = tempfile::tempdir().unwrap();

@@ -79,6 +79,56 @@ async fn a_user_who_may_only_edit_gets_a_service_on_localhost_until_ctrl_c() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_component_reaches_the_named_ports_of_the_user_s_localhost_and_has_any_store() {
+    let cluster = Cluster::start();
+    let (named, other) = (serve_http_and_redis(), serve_http_and_redis());
+    let mut command = naru_command();
+    command.arg("run").arg(guest("spin5")).args([
+        "--port",
+        "0",
+        "--env",
+        &format!("SERVER=localhost:{named}"),
+    ]);
+    let mut run = Foreground::start(command.env("KUBECONFIG", cluster.kubeconfig()));
+    run.prints(&format!("forwarding localhost:{named} to this host")).await;
+    let component = Guest::at(&run.address().await);
+    component
+        .check(&[
+            (&format!("repeat | 3 | fetch | http://localhost:{named}/"), "200 from the host"),
+            (&format!("redis | open | redis://localhost:{named}"), "ok"),
+            ("redis | get | key", "from the host"),
+            (&format!("connect | 127.0.0.1:{named}"), "ok"),
+            (&format!("fetch | http://localhost:{other}/"), "error: *"),
+            (&format!("connect | 127.0.0.1:{other}"), "error: *"),
+            ("wasi-kv | in_memory | set | key | 1", "ok"),
+            ("wasi-kv | in_memory | get | key", "1"),
+            ("wasi-kv | default | get | key", "none"),
+            ("wasi-kv | no store | get | key", "error: *NoSuchStore"),
+        ])
+        .await;
+    run.prints(&format!("localhost:{other} is not forwarded")).await;
+    assert_eq!(run.stop(), Some(0), "{}", run.output());
+}
+
+/// Returns a port of 127.0.0.1 that responds to one HTTP request or Redis `GET key` on each connection, and closes it.
+fn serve_http_and_redis() -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let response = match lines.find(|line| line.is_empty() || line == "key").as_deref() {
+                Some("") => "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nfrom the host",
+                Some(_) => "$13\r\nfrom the host\r\n",
+                None => continue,
+            };
+            stream.write_all(response.as_bytes()).unwrap();
+        }
+    });
+    port
+}
+
 #[test]
 fn naru_run_starts_a_temporary_cluster_if_none_is_running() {
     let text = r#"(module

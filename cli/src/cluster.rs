@@ -7,9 +7,8 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use bytes::Bytes;
-use http::{Request, Response};
-use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
+use http::{Request, Response, Uri};
+use http_body_util::BodyExt as _;
 use kube::{
     client::ConfigExt as _,
     config::{KubeConfigOptions, Kubeconfig},
@@ -17,6 +16,8 @@ use kube::{
 use naru_access::auth::pki::CA_COMMON_NAME;
 use serde::de::DeserializeOwned;
 use tower::ServiceExt as _;
+
+use crate::failover::{Payload, Servers, members};
 
 /// The default data directory, `~/.naru`.
 pub fn default_data_dir() -> anyhow::Result<PathBuf> {
@@ -46,15 +47,17 @@ pub async fn client(kubeconfig: &Path) -> anyhow::Result<kube::Client> {
     Ok(open(kubeconfig).await?.client)
 }
 
-/// Like [`client`], but also returns the connection's settings.
+/// Like [`client`], but also returns the connection's settings. Neither fails over to other members.
 pub async fn open(kubeconfig: &Path) -> anyhow::Result<Cluster> {
-    connect(read(kubeconfig)?).await
+    connect(client_config(read(kubeconfig)?).await?, &[]).await
 }
 
 /// A reachable cluster.
 pub struct Cluster {
     pub client: kube::Client,
+    /// Its URL is that of the member that responded first. A client that is made from it does not fail over.
     pub config: kube::Config,
+    pub servers: Servers,
 }
 
 impl Cluster {
@@ -62,23 +65,24 @@ impl Cluster {
     /// minutes.
     pub fn without_retries(mut self) -> anyhow::Result<Self> {
         self.config.default_retry = false;
-        self.client = kube::Client::try_from(self.config.clone())?;
+        self.client = self.servers.client(&self.config)?;
         Ok(self)
     }
 
-    /// Sends a request with a streamed body. `kube`'s client would need the whole body in memory.
+    /// Sends an idempotent request with a streamed body, which `body` makes anew if the request goes to another member. `kube`'s
+    /// client would need the whole body in memory.
     pub async fn send<T: DeserializeOwned>(
         &self,
-        request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
+        head: Request<()>,
+        body: impl Fn() -> Payload,
     ) -> anyhow::Result<T> {
-        let http = naru_http_client::builder().build(self.config.rustls_https_connector()?);
-        let service = tower::ServiceBuilder::new()
-            .layer(self.config.base_uri_layer())
+        // The layers only add headers, so this service returns the request.
+        let authorize = tower::ServiceBuilder::new()
             .option_layer(self.config.auth_layer()?)
             .layer(self.config.extra_headers_layer()?)
-            .map_err(Into::<tower::BoxError>::into)
-            .service(http);
-        let response: Response<_> = service.oneshot(request).await.map_err(anyhow::Error::from_boxed)?;
+            .service_fn(|head: Request<String>| std::future::ready(Ok::<_, tower::BoxError>(Response::new(head))));
+        let authorized = authorize.oneshot(head.map(|()| String::new())).await.map_err(anyhow::Error::from_boxed)?;
+        let response = self.servers.clone().upload(authorized.into_body().map(drop), body).await?;
         let is_success = response.status().is_success();
         let body = response.into_body().collect().await?.to_bytes();
         if !is_success {
@@ -221,18 +225,23 @@ async fn find(kubeconfig: Option<&Path>, if_unknown: IfUnknown) -> anyhow::Resul
         Some(file) => Some((file.to_owned(), read(file)?)),
         None => kubeconfig_of_kubectl(&own, if_unknown).await?,
     };
-    let (file, config) = match named {
+    let (file, kubeconfig) = match named {
         Some(named) => named,
         None if own.exists() => (own.clone(), read(&own)?),
         None => bail!(NotRunning(
             "no cluster found: start one with `naru up`, or set its kubeconfig with --kubeconfig or KUBECONFIG".into(),
         )),
     };
-    let cluster = connect(config).await?;
+    let of_extensions = current_cluster(&kubeconfig).map(members::of_extensions).unwrap_or_default();
+    let config = client_config(kubeconfig).await?;
+    let known = members::cached(&config).unwrap_or(of_extensions);
+    let cluster = connect(config.clone(), &known).await?;
     let of = format!("the cluster of the kubeconfig {}", file.display());
     let response = tokio::time::timeout(RESPONSE_DEADLINE, cluster.client.apiserver_version()).await;
     let why = match response {
-        Ok(Ok(version)) if version.git_version.contains("naru") => return Ok(cluster),
+        Ok(Ok(version)) if version.git_version.contains("naru") => {
+            return learn_members(cluster, config, &known).await;
+        }
         Ok(Ok(version)) => bail!(
             "{of} is not Naru but Kubernetes {}; name that of a Naru cluster with --kubeconfig, such as {}",
             version.git_version,
@@ -247,15 +256,56 @@ async fn find(kubeconfig: Option<&Path>, if_unknown: IfUnknown) -> anyhow::Resul
     // `naru kubeconfig --merge` copies the cluster of `own` to another file.
     let of_own = open(&own).await.ok().map(|own| own.config.root_cert);
     let is_own = of_own.is_some_and(|cas| cas == cluster.config.root_cert);
-    let start = if is_own { "start it with `naru up`" } else { "start it" };
+    let url = &config.cluster_url;
+    let advice = advice(url, &why, is_own);
+    let others = if known.is_empty() { "" } else { ", nor does another member" };
     let silence = format!(
-        "the server {} of the kubeconfig {} does not respond: {why}; {start}, or name the kubeconfig of another \
+        "the server {} of the kubeconfig {} does not respond{others}: {why}; {advice}, or name the kubeconfig of another \
          server with --kubeconfig",
-        cluster.config.cluster_url.to_string().trim_end_matches('/'),
+        members::text(url),
         file.display()
     );
     let has_other = !is_own && own.exists();
     bail!(NotRunning(if has_other { format!("{silence}, such as {}", own.display()) } else { silence }))
+}
+
+/// The next step after the server at `url` has failed with the error `why`. `is_own` is true for the cluster of `~/.naru`.
+fn advice(url: &Uri, why: &str, is_own: bool) -> String {
+    if why.contains("not valid for name") {
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        return format!("start the server again with --tls-san {host}");
+    }
+    let advice = if why.contains("certificate") {
+        "check this host's clock, get a new kubeconfig from the cluster's administrator"
+    } else if !is_loopback(url) {
+        "check that it runs, that its --listen has this address, and that no firewall blocks the port"
+    } else if is_own {
+        "start it with `naru up`"
+    } else {
+        "start it"
+    };
+    advice.to_owned()
+}
+
+/// Whether only this host reaches the server at `url`.
+pub fn is_loopback(url: &Uri) -> bool {
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+/// Requests the list of members. If it is not the `known` one, caches it, and connects with it. `config` is the kubeconfig's.
+async fn learn_members(cluster: Cluster, config: kube::Config, known: &[Uri]) -> anyhow::Result<Cluster> {
+    // Behind a load balancer with another certificate, the members themselves are not trusted.
+    if !has_ca(&config, CA_COMMON_NAME) {
+        return Ok(cluster);
+    }
+    let Some(mut listed) = members::list(&cluster.client).await else { return Ok(cluster) };
+    listed.sort_by_key(Uri::to_string);
+    if listed == known || (listed.len() < 2 && known.is_empty()) {
+        return Ok(cluster);
+    }
+    members::cache(&config, &listed);
+    connect(config, &listed).await
 }
 
 /// The client settings for the current context of `kubeconfig`.
@@ -279,17 +329,21 @@ pub async fn client_config(kubeconfig: Kubeconfig) -> anyhow::Result<kube::Confi
 
 /// The proxy that the kubeconfig names for its current context.
 fn proxy_of(kubeconfig: &Kubeconfig) -> Option<&str> {
-    let current = kubeconfig.current_context.as_ref()?;
-    let context = kubeconfig.contexts.iter().find(|context| context.name == *current)?.context.as_ref()?;
-    let cluster = kubeconfig.clusters.iter().find(|cluster| cluster.name == context.cluster)?;
-    cluster.cluster.as_ref()?.proxy_url.as_deref().filter(|proxy| !proxy.is_empty())
+    current_cluster(kubeconfig)?.proxy_url.as_deref().filter(|proxy| !proxy.is_empty())
 }
 
-async fn connect(kubeconfig: Kubeconfig) -> anyhow::Result<Cluster> {
-    let config = client_config(kubeconfig).await?;
-    let client =
-        kube::Client::try_from(config.clone()).context("cannot create a client from the kubeconfig")?;
-    Ok(Cluster { client, config })
+fn current_cluster(kubeconfig: &Kubeconfig) -> Option<&kube::config::Cluster> {
+    let current = kubeconfig.current_context.as_ref()?;
+    let context = kubeconfig.contexts.iter().find(|context| context.name == *current)?.context.as_ref()?;
+    kubeconfig.clusters.iter().find(|cluster| cluster.name == context.cluster)?.cluster.as_ref()
+}
+
+async fn connect(mut config: kube::Config, members: &[Uri]) -> anyhow::Result<Cluster> {
+    const UNUSABLE: &str = "cannot create a client from the kubeconfig";
+    let servers = Servers::new(&config, members).context(UNUSABLE)?;
+    config.cluster_url = servers.responding().await;
+    let client = servers.client(&config).context(UNUSABLE)?;
+    Ok(Cluster { client, config, servers })
 }
 
 /// Reads the kubeconfig `file`.
@@ -317,6 +371,16 @@ mod tests {
         assert_eq!(client_config(kubeconfig("near")).await.unwrap().proxy_url, None);
         let refused = client_config(kubeconfig("far")).await.unwrap_err().to_string();
         assert!(refused.contains("names the proxy http://192.0.2.2:3128"), "{refused}");
+    }
+
+    #[test]
+    fn the_advice_fits_the_server_and_the_error() {
+        let advice = |url, why| advice(&Uri::from_static(url), why, true);
+        assert_eq!(advice("https://127.0.0.1:6443", "Connection refused"), "start it with `naru up`");
+        assert!(advice("https://10.0.0.1:6443", "Connection refused").contains("--listen"));
+        let other_name = "invalid peer certificate: certificate not valid for name \"10.0.0.1\"";
+        assert!(advice("https://10.0.0.1:6443", other_name).ends_with("--tls-san 10.0.0.1"));
+        assert!(advice("https://127.0.0.1:6443", "invalid peer certificate: BadSignature").contains("new kubeconfig"));
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use naru_console::{Console, SignIn};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use tokio::{net::TcpListener, process::Command};
 
-use crate::{args::ConsoleArgs, cluster, output, signals};
+use crate::{args::ConsoleArgs, cluster, failover::Servers, output, signals};
 
 /// The time that a browser has to read the file with the link.
 const BROWSER_START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,9 +29,9 @@ pub async fn run(args: ConsoleArgs) -> anyhow::Result<()> {
     );
     let sign_in = if is_loopback && !args.require_token { SignIn::Link } else { SignIn::Token };
 
-    let mut config = cluster::running_or_own(args.kubeconfig.as_deref()).await?.config;
+    let cluster::Cluster { mut config, servers, .. } = cluster::running_or_own(args.kubeconfig.as_deref()).await?;
     config.default_namespace = args.namespace.unwrap_or(config.default_namespace);
-    let console = Console::new(config, sign_in).context("cannot create a client from the kubeconfig")?;
+    let console = Console::new(config, sign_in, move |config| Servers::new(config, &servers.urls())?.client(config)).context("cannot create a client from the kubeconfig")?;
     let listener =
         TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen))?;
     let scheme = if tls.is_some() { "https" } else { "http" };

@@ -1,7 +1,11 @@
 //! The host's own addresses, on which a cluster without other hosts serves node ports, host ports and published ports.
 
-use std::{net::Ipv4Addr, time::Duration};
+use std::{
+    net::{Ipv4Addr, UdpSocket},
+    time::Duration,
+};
 
+use naru_model::loopback::Block;
 use naru_tasks::Supervisor;
 use tokio::sync::watch;
 
@@ -18,6 +22,18 @@ pub async fn follow(node: Ipv4Addr, supervisor: &Supervisor) -> anyhow::Result<w
     let (sender, receiver) = watch::channel(with_localhost(naru_host_network::host_addresses(node).await?));
     supervisor.keep_endless("host addresses", move || update(node, sender.clone()));
     Ok(receiver)
+}
+
+/// The IPv4 addresses at which other hosts may reach this one, that of the default route first. Those of `cluster` are left out.
+pub async fn external(cluster: Option<Block>) -> Vec<Ipv4Addr> {
+    // A loopback block leaves nothing out.
+    let Some(node) = cluster.or(Block::new(1)).and_then(|block| block.node_address(0)) else { return Vec::new() };
+    let mut addresses = Vec::from_iter(naru_host_network::host_addresses(node).await.unwrap_or_default());
+    // Sends nothing: the kernel only chooses the route to an address that is reserved for documentation.
+    let socket = UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9").map(|()| socket));
+    let source = socket.and_then(|socket| socket.local_addr()).ok().map(|source| source.ip());
+    addresses.sort_by_key(|address| source != Some((*address).into()));
+    addresses
 }
 
 async fn update(node: Ipv4Addr, addresses: watch::Sender<Vec<String>>) {

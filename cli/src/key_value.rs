@@ -57,7 +57,7 @@ pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
         KeyValueCommand::Ls { .. } | KeyValueCommand::Get { .. } => cluster::running_or_own(kubeconfig).await,
         _ => cluster::running(kubeconfig).await,
     };
-    let Cluster { client, config } = cluster?.without_retries()?;
+    let Cluster { client, config, .. } = cluster?.without_retries()?;
     let namespace = args.namespace.unwrap_or(config.default_namespace);
     let store = KeyValueStore::new(client.clone(), &namespace, &args.store);
     match args.command {

@@ -7,14 +7,22 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use http::Uri;
+use naru_access::auth::pki;
 use naru_files::durable::{self, Flush};
 use serde_json::{Value, json};
 
-use crate::{args::KubeconfigArgs, cluster, output};
+use crate::{
+    args::KubeconfigArgs,
+    cluster::{self, Cluster},
+    failover::{Servers, members},
+    host_addresses, output,
+};
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 
-pub fn run(args: &KubeconfigArgs) -> anyhow::Result<()> {
+pub async fn run(args: &KubeconfigArgs) -> anyhow::Result<()> {
     let dir = args.data_dir.clone().map_or_else(cluster::default_data_dir, Ok)?;
     let file = dir.join("kubeconfig");
     let text = fs::read_to_string(&file).with_context(|| {
@@ -24,10 +32,21 @@ pub fn run(args: &KubeconfigArgs) -> anyhow::Result<()> {
             dir.display()
         )
     })?;
+    let mut own: Value = serde_yaml::from_str(&text).with_context(|| format!("{} is damaged", file.display()))?;
+    let mut remote = remote_cluster_entry(&cluster::open(&file).await?.without_retries()?).await?;
+    let entry = own.pointer_mut("/clusters/0/cluster").with_context(|| format!("{} is damaged", file.display()))?;
+    if args.merge {
+        // On this host, a loopback address also works after a change of network.
+        remote["server"] = entry["server"].clone();
+    }
+    let is_changed = remote["server"] != entry["server"] || remote.get("extensions").is_some();
+    if is_changed {
+        *entry = remote;
+    }
     if !args.merge {
+        let text = if is_changed { serde_yaml::to_string(&own)? } else { text };
         return output::say(text.trim_end());
     }
-    let own = serde_yaml::from_str(&text).with_context(|| format!("{} is damaged", file.display()))?;
     let (name, files) = (&args.context, files_of_kubectl(&file)?);
     // An entry in an earlier file would hide one of the same name.
     let target = files.iter().find(|file| has_entry(file, name));
@@ -42,6 +61,45 @@ pub fn run(args: &KubeconfigArgs) -> anyhow::Result<()> {
         format!("`kubectl config use-context {name}` selects it")
     };
     output::say(format_args!("the context {name} is in {}; {next}", target.display()))
+}
+
+/// The value of `clusters[0].cluster` in a kubeconfig for another host: the server, its CA, and the other members. Any
+/// authenticated user can get it. The server has a loopback address if other hosts do not reach it.
+pub async fn remote_cluster_entry(cluster: &Cluster) -> anyhow::Result<Value> {
+    let config = &cluster.config;
+    let listed = members::list(&cluster.client).await.or_else(|| members::cached(config)).unwrap_or_default();
+    let mut entry = json!({ "server": members::text(&remote_url(config, &listed).await?) });
+    if let Some(cas) = &config.root_cert {
+        let pem: String = cas.iter().map(|der| pki::to_pem(der)).collect();
+        entry["certificate-authority-data"] = BASE64.encode(pem).into();
+    }
+    if let Some(name) = &config.tls_server_name {
+        entry["tls-server-name"] = name.as_str().into();
+    }
+    if listed.len() > 1 {
+        entry["extensions"] = members::to_extensions(&listed);
+    }
+    Ok(entry)
+}
+
+/// The URL at which other hosts reach the server of `config` or one of the `members`. If there is none, that of `config`.
+pub async fn remote_url(config: &kube::Config, members: &[Uri]) -> anyhow::Result<Uri> {
+    let own = &config.cluster_url;
+    if !cluster::is_loopback(own) {
+        return Ok(own.clone());
+    }
+    if let Some(member) = members.first() {
+        return Ok(member.clone());
+    }
+    // The server may listen on all addresses. A probe also shows that its certificate has the address.
+    let mut candidate = config.clone();
+    for address in host_addresses::external(None).await {
+        candidate.cluster_url = format!("https://{address}:{}", own.port_u16().unwrap_or(443)).parse()?;
+        if Servers::new(&candidate, &[])?.responds().await {
+            return Ok(candidate.cluster_url);
+        }
+    }
+    Ok(own.clone())
 }
 
 /// The files of `KUBECONFIG` other than `own`, else `~/.kube/config`. Never empty.

@@ -1,7 +1,7 @@
 //! `naru token`: the tokens with which other hosts join a cluster.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     path::Path,
     time::Duration,
 };
@@ -20,7 +20,8 @@ use serde_json::{Value, json};
 use crate::{
     args::{OutputFormat, TokenArgs, TokenCommand},
     cluster::{self, Cluster},
-    join, node, output,
+    failover::members,
+    kubeconfig, output,
 };
 
 /// The description of the join tokens that a server creates at start-up.
@@ -33,14 +34,14 @@ const SERVER_DEADLINE: Duration = Duration::from_secs(30);
 
 pub async fn run(args: TokenArgs) -> anyhow::Result<()> {
     let cluster = cluster::running(args.kubeconfig.as_deref()).await?;
-    let tokens = Tokens::of(&cluster)?;
+    let tokens = Tokens::of(&cluster).await?;
     match args.command {
         TokenCommand::Create { purpose, ttl, description } => {
             let token = tokens.create(purpose, ttl, &description).await?;
-            if tokens.has_loopback_url() {
+            if cluster::is_loopback(&tokens.url) {
                 eprintln!(
                     "naru: other hosts do not reach {}; start the server with --listen and an address that they reach",
-                    tokens.url
+                    members::text(&tokens.url)
                 );
             }
             output::say(tokens.command(purpose, &token))
@@ -74,7 +75,7 @@ pub async fn run(args: TokenArgs) -> anyhow::Result<()> {
 
 /// Prints the command with which one other host becomes a member of the control plane.
 pub async fn print_member_command(cluster: &Cluster) -> anyhow::Result<()> {
-    let tokens = Tokens::of(cluster)?;
+    let tokens = Tokens::of(cluster).await?;
     let token = JoinToken::random(&tokens.ca);
     tokens.store(&token.to_secret_for_one_member(Timestamp::now() + SERVER_TTL)).await?;
     output::say(tokens.command(JoinPurpose::Member, &token))
@@ -87,11 +88,7 @@ pub async fn tell_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
         return;
     }
     let telling = async {
-        let mut tokens = Tokens::of(&cluster::open(kubeconfig).await?)?;
-        if listen.ip().is_unspecified() {
-            // The server's certificate is valid for the host's name, but not for all of its addresses.
-            tokens.url = format!("https://{}:{}", node::host_name()?, tokens.port);
-        }
+        let tokens = Tokens::of(&cluster::open(kubeconfig).await?).await?;
         let member = tokens.command(JoinPurpose::Member, &tokens.of_server(JoinPurpose::Member).await?);
         let node = tokens.command(JoinPurpose::Node, &tokens.of_server(JoinPurpose::Node).await?);
         output::say(format_args!(
@@ -111,20 +108,18 @@ pub async fn tell_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
 struct Tokens {
     secrets: Api<Secret>,
     /// The URL at which hosts join: `https://10.0.0.1:6443`.
-    url: String,
-    port: u16,
+    url: http::Uri,
     /// The cluster's CA certificate, in DER.
     ca: Vec<u8>,
 }
 
 impl Tokens {
-    fn of(cluster: &Cluster) -> anyhow::Result<Self> {
+    async fn of(cluster: &Cluster) -> anyhow::Result<Self> {
         let config = &cluster.config;
         let ca = config.root_cert.iter().flatten().next().cloned();
         Ok(Self {
             secrets: Api::namespaced(cluster.client.clone(), "kube-system"),
-            url: config.cluster_url.to_string().trim_end_matches('/').to_owned(),
-            port: config.cluster_url.port_u16().unwrap_or(443),
+            url: kubeconfig::remote_url(config, &[]).await?,
             ca: ca.context("the kubeconfig has no certificate-authority-data")?,
         })
     }
@@ -180,12 +175,7 @@ impl Tokens {
             JoinPurpose::Node => "node",
             JoinPurpose::Member => "server",
         };
-        format!("naru {subcommand} --join {} --token {token}", self.url)
-    }
-
-    fn has_loopback_url(&self) -> bool {
-        let host = join::host_and_port(&self.url).map(|(host, _)| host).unwrap_or_default();
-        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        format!("naru {subcommand} --join {} --token {token}", members::text(&self.url))
     }
 }
 

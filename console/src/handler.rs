@@ -40,7 +40,12 @@ pub struct Console {
 }
 
 impl Console {
-    pub fn new(mut config: kube::Config, sign_in: SignIn) -> Result<Self, kube::Error> {
+    /// `connect` makes the client, from settings that have only the credentials that the console may use.
+    pub fn new(
+        mut config: kube::Config,
+        sign_in: SignIn,
+        connect: impl FnOnce(&kube::Config) -> Result<kube::Client, kube::Error>,
+    ) -> Result<Self, kube::Error> {
         if sign_in == SignIn::Token {
             config.auth_info = AuthInfo::default();
             config.headers.clear();
@@ -51,7 +56,7 @@ impl Console {
             server: config.cluster_url.authority().map(Authority::to_string).unwrap_or_default(),
             namespace: config.default_namespace.clone(),
             session: (sign_in == SignIn::Link).then(Session::new),
-            client: kube::Client::try_from(config)?,
+            client: connect(&config)?,
         })
     }
 

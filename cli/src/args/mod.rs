@@ -142,6 +142,8 @@ pub enum Command {
     /// Show workloads, their traffic and the nodes in a browser. Prints the page's URL, and serves it until Ctrl-C.
     Console(ConsoleArgs),
     /// Print the kubeconfig of this host's cluster, or add it to that of kubectl.
+    ///
+    /// While the cluster runs, and listens on an address that other hosts reach, the printed one works there, too.
     Kubeconfig(KubeconfigArgs),
     /// Print the version.
     Version(VersionArgs),

@@ -108,13 +108,16 @@ impl LocalImages {
     /// Puts an image into the cluster's store. An older image of this name loses the name.
     pub async fn upload(&self, image: &Image, name: &str, cluster: &Cluster) -> anyhow::Result<StoredImage> {
         let progress = Progress::default();
-        progress.begin(image.size);
-        let sent = progress.clone();
-        let pieces = self.archive(image).inspect_ok(move |piece| sent.add(piece.len() as u64));
+        let body = || {
+            progress.begin(image.size);
+            let sent = progress.clone();
+            let pieces = self.archive(image).inspect_ok(move |piece| sent.add(piece.len() as u64));
+            StreamBody::new(pieces.map_ok(Frame::data)).boxed_unsync()
+        };
         let request = Request::put(path(&[("name", name), ("id", &image.digest)]))
             .header("content-type", "application/x-tar")
-            .body(StreamBody::new(pieces.map_ok(Frame::data)).boxed_unsync())?;
-        let sent = shown(&format!("uploading {name}"), &progress, cluster.send(request)).await;
+            .body(())?;
+        let sent = shown(&format!("uploading {name}"), &progress, cluster.send(request, body)).await;
         sent.with_context(|| format!("cannot import image {name}"))
     }
 

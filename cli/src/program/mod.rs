@@ -157,18 +157,21 @@ impl Program {
             .extend_pairs(is_archive.then_some(("id", digest)))
             .finish();
         let progress = Progress::default();
-        progress.begin(bytes.len() as u64);
-        let chunks: Vec<_> = bytes.chunks(CHUNK_BYTES).map(|chunk| bytes.slice_ref(chunk)).collect();
-        let sent = progress.clone();
-        let frames = stream::iter(chunks).map(move |chunk| {
-            sent.add(chunk.len() as u64);
-            std::io::Result::Ok(Frame::data(chunk))
-        });
+        let body = || {
+            progress.begin(bytes.len() as u64);
+            let chunks: Vec<_> = bytes.chunks(CHUNK_BYTES).map(|chunk| bytes.slice_ref(chunk)).collect();
+            let sent = progress.clone();
+            let frames = stream::iter(chunks).map(move |chunk| {
+                sent.add(chunk.len() as u64);
+                std::io::Result::Ok(Frame::data(chunk))
+            });
+            StreamBody::new(frames).boxed_unsync()
+        };
         let request = Request::put(format!("/naru/v1/namespaces/{namespace}/images?{query}"))
             .header("content-type", if *is_archive { "application/x-tar" } else { "application/wasm" })
-            .body(StreamBody::new(frames).boxed_unsync())
+            .body(())
             .with_context(|| format!("\"{namespace}\" is not the name of a namespace"))?;
-        let stored = shown(&format!("uploading {}", self.name), &progress, cluster.send(request)).await;
+        let stored = shown(&format!("uploading {}", self.name), &progress, cluster.send(request, body)).await;
         let stored: StoredImage = stored.with_context(|| format!("cannot upload {}", self.name))?;
         if let Some(warning) = stored.warning {
             eprintln!("naru: {}: {warning}", self.name);

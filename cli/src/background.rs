@@ -1,4 +1,4 @@
-//! `naru up --detach` and `naru down`: a cluster that runs in the background.
+//! `naru up --detach`: a cluster that runs in the background.
 //!
 //! The command starts itself again, and passes on what that process prints until the cluster is ready. From then on, the
 //! output goes to a file. A cluster whose start nobody waits for any more is stopped.
@@ -10,24 +10,20 @@ use std::{
     path::Path,
     pin::pin,
     process::{ExitCode, Stdio},
-    time::Duration,
 };
 
 use anyhow::{Context as _, bail, ensure};
-use naru_runtime::until_exit;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::{
     io::AsyncReadExt as _,
     process::{ChildStderr, Command},
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{args::DownArgs, cluster, data_lock, log_file, output, signals};
+use crate::{log_file, output, signals};
 
 /// The log of a detached cluster, in its data directory.
 const LOG_FILE: &str = "naru.log";
-/// The time after which `naru down` says what it waits for.
-const QUIET_STOP: Duration = Duration::from_secs(3);
 
 /// Runs this process's command line in the background, and returns when its cluster is ready or has failed.
 pub async fn detach() -> anyhow::Result<ExitCode> {
@@ -46,7 +42,7 @@ pub async fn detach() -> anyhow::Result<ExitCode> {
         let mut output = pin!(futures::future::join(stdout.read_to_string(&mut ready), pass_on(stderr)));
         let is_interrupted = interrupt.run_until_cancelled(&mut output).await.is_none();
         if is_interrupted {
-            send(child.id().context("the cluster's process is gone")? as i32, Signal::TERM)?;
+            signals::send(child.id().context("the cluster's process is gone")? as i32, Signal::TERM)?;
             let _ = output.await;
         }
         is_interrupted
@@ -83,58 +79,4 @@ pub fn report_ready(data_dir: &Path, text: &str) -> anyhow::Result<AbortOnDropHa
     output::say(text)?;
     writeln!(waiting, "{text}").context("`naru up --detach` was killed before the cluster was ready")?;
     Ok(rotation)
-}
-
-/// Stops the cluster of a data directory as Ctrl-C would, and waits until its process has exited.
-pub async fn down(args: DownArgs) -> anyhow::Result<()> {
-    let data_dir = args.data_dir.map_or_else(cluster::default_data_dir, Ok)?;
-    if let Some(pid) = runtime_of_node(&data_dir) {
-        return stop_node(pid).await;
-    }
-    let Some(pid) = data_lock::owner(&data_dir)? else {
-        return output::say(format_args!("no cluster runs in {}", data_dir.display()));
-    };
-    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    if line.split('\0').skip(1).find(|word| !word.starts_with('-')) == Some("server") {
-        bail!(
-            "{} belongs to `naru server` (process {pid}), whose nodes are other processes; stop them as they were started, \
-             such as with `systemctl stop naru-node naru-server`",
-            data_dir.display()
-        );
-    }
-    let mut exit = pin!(until_exit(pid));
-    send(pid, Signal::TERM)?;
-    let exited = match tokio::time::timeout(QUIET_STOP, &mut exit).await {
-        Ok(exited) => exited,
-        Err(_) => {
-            eprintln!("naru: waiting for the pods to stop; another `naru down` kills them");
-            exit.await
-        }
-    };
-    exited.with_context(|| format!("cannot wait for process {pid}"))?;
-    output::say(format_args!("naru is stopped; its data stays in {}", data_dir.display()))
-}
-
-/// The process id of the runtime that `naru node` has started for `data_dir`, if it runs.
-fn runtime_of_node(data_dir: &Path) -> Option<i32> {
-    let pid = std::fs::read_to_string(data_dir.join("runtime/runtime.pid")).ok()?.trim().parse().ok()?;
-    // The id may be that of another process by now.
-    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-    let agent_dir = line.split('\0').skip_while(|word| *word != "--agent-dir").nth(1)?;
-    (Path::new(agent_dir).canonicalize().ok()? == data_dir.canonicalize().ok()?).then_some(pid)
-}
-
-async fn stop_node(runtime: i32) -> anyhow::Result<()> {
-    send(runtime, Signal::USR1)?;
-    until_exit(runtime).await.with_context(|| format!("cannot wait for process {runtime}"))?;
-    output::say(
-        "the node's runtime and containers are stopped; a `naru node` that still runs starts them again",
-    )
-}
-
-fn send(pid: i32, signal: Signal) -> anyhow::Result<()> {
-    match kill_process(Pid::from_raw(pid).context("0 is no process id")?, signal) {
-        Err(rustix::io::Errno::SRCH) => Ok(()),
-        sent => sent.with_context(|| format!("cannot stop process {pid}")),
-    }
 }

@@ -123,16 +123,18 @@ impl Runtime {
         let _ = self.child.wait().await;
     }
 
-    /// Stops the runtime with SIGTERM, and kills it if it still runs after `grace`.
-    pub async fn stop(&mut self, grace: Duration) {
+    /// Stops the runtime with `signal`, and kills it if it still runs after `grace`. Returns whether it has stopped in order.
+    pub async fn stop(&mut self, signal: Signal, grace: Duration) -> bool {
         let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
         let Some(pid) = pid.and_then(Pid::from_raw) else {
-            return; // The process has already exited.
+            return false; // The process has already exited.
         };
-        let _ = rustix::process::kill_process(pid, Signal::TERM);
-        if tokio::time::timeout(grace, self.child.wait()).await.is_err() {
+        let _ = rustix::process::kill_process(pid, signal);
+        let Ok(status) = tokio::time::timeout(grace, self.child.wait()).await else {
             let _ = self.child.kill().await;
-        }
+            return false;
+        };
+        status.is_ok_and(|status| status.success())
     }
 }
 

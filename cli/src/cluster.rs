@@ -80,8 +80,11 @@ impl Cluster {
         let authorize = tower::ServiceBuilder::new()
             .option_layer(self.config.auth_layer()?)
             .layer(self.config.extra_headers_layer()?)
-            .service_fn(|head: Request<String>| std::future::ready(Ok::<_, tower::BoxError>(Response::new(head))));
-        let authorized = authorize.oneshot(head.map(|()| String::new())).await.map_err(anyhow::Error::from_boxed)?;
+            .service_fn(|head: Request<String>| {
+                std::future::ready(Ok::<_, tower::BoxError>(Response::new(head)))
+            });
+        let authorized =
+            authorize.oneshot(head.map(|()| String::new())).await.map_err(anyhow::Error::from_boxed)?;
         let response = self.servers.clone().upload(authorized.into_body().map(drop), body).await?;
         let is_success = response.status().is_success();
         let body = response.into_body().collect().await?.to_bytes();
@@ -380,7 +383,10 @@ mod tests {
         assert!(advice("https://10.0.0.1:6443", "Connection refused").contains("--listen"));
         let other_name = "invalid peer certificate: certificate not valid for name \"10.0.0.1\"";
         assert!(advice("https://10.0.0.1:6443", other_name).ends_with("--tls-san 10.0.0.1"));
-        assert!(advice("https://127.0.0.1:6443", "invalid peer certificate: BadSignature").contains("new kubeconfig"));
+        assert!(
+            advice("https://127.0.0.1:6443", "invalid peer certificate: BadSignature")
+                .contains("new kubeconfig")
+        );
     }
 
     #[tokio::test]

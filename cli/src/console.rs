@@ -29,9 +29,12 @@ pub async fn run(args: ConsoleArgs) -> anyhow::Result<()> {
     );
     let sign_in = if is_loopback && !args.require_token { SignIn::Link } else { SignIn::Token };
 
-    let cluster::Cluster { mut config, servers, .. } = cluster::running_or_own(args.kubeconfig.as_deref()).await?;
+    let cluster::Cluster { mut config, servers, .. } =
+        cluster::running_or_own(args.kubeconfig.as_deref()).await?;
     config.default_namespace = args.namespace.unwrap_or(config.default_namespace);
-    let console = Console::new(config, sign_in, move |config| Servers::new(config, &servers.urls())?.client(config)).context("cannot create a client from the kubeconfig")?;
+    let console =
+        Console::new(config, sign_in, move |config| Servers::new(config, &servers.urls())?.client(config))
+            .context("cannot create a client from the kubeconfig")?;
     let listener =
         TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen))?;
     let scheme = if tls.is_some() { "https" } else { "http" };

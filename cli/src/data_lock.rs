@@ -1,4 +1,4 @@
-//! The lock of a data directory, so that only one server uses it.
+//! The lock of a data directory, so that only one server or node agent uses it.
 
 use std::{
     fs::{File, TryLockError},

@@ -27,10 +27,13 @@ pub async fn follow(node: Ipv4Addr, supervisor: &Supervisor) -> anyhow::Result<w
 /// The IPv4 addresses at which other hosts may reach this one, that of the default route first. Those of `cluster` are left out.
 pub async fn external(cluster: Option<Block>) -> Vec<Ipv4Addr> {
     // A loopback block leaves nothing out.
-    let Some(node) = cluster.or(Block::new(1)).and_then(|block| block.node_address(0)) else { return Vec::new() };
+    let Some(node) = cluster.or(Block::new(1)).and_then(|block| block.node_address(0)) else {
+        return Vec::new();
+    };
     let mut addresses = Vec::from_iter(naru_host_network::host_addresses(node).await.unwrap_or_default());
     // Sends nothing: the kernel only chooses the route to an address that is reserved for documentation.
-    let socket = UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9").map(|()| socket));
+    let socket =
+        UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9").map(|()| socket));
     let source = socket.and_then(|socket| socket.local_addr()).ok().map(|source| source.ip());
     addresses.sort_by_key(|address| source != Some((*address).into()));
     addresses

@@ -32,9 +32,11 @@ pub async fn run(args: &KubeconfigArgs) -> anyhow::Result<()> {
             dir.display()
         )
     })?;
-    let mut own: Value = serde_yaml::from_str(&text).with_context(|| format!("{} is damaged", file.display()))?;
+    let mut own: Value =
+        serde_yaml::from_str(&text).with_context(|| format!("{} is damaged", file.display()))?;
     let mut remote = remote_cluster_entry(&cluster::open(&file).await?.without_retries()?).await?;
-    let entry = own.pointer_mut("/clusters/0/cluster").with_context(|| format!("{} is damaged", file.display()))?;
+    let entry =
+        own.pointer_mut("/clusters/0/cluster").with_context(|| format!("{} is damaged", file.display()))?;
     if args.merge {
         // On this host, a loopback address also works after a change of network.
         remote["server"] = entry["server"].clone();

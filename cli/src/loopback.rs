@@ -192,7 +192,8 @@ pub fn is_routed(range: Ipv4Net) -> bool {
     })
 }
 
-fn try_claim(block: Block) -> anyhow::Result<Option<Claim>> {
+/// Reserves `block`. `None` if another process has it.
+pub fn try_claim(block: Block) -> anyhow::Result<Option<Claim>> {
     match reserve(&format!("loopback-block-{}", block.number())) {
         Ok(socket) => {
             Ok(Some(Claim { block, load_balancer_range: block.load_balancer_range(), _socket: socket }))

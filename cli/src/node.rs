@@ -2,7 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -22,11 +22,15 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     args::NodeArgs,
     children::{RuntimeSpec, ensure_runtime, keep_runtime},
-    cluster, join, kubelet_dir,
+    data_lock::lock,
+    join, kubelet_dir,
+    leftovers::HostRecord,
     node_credentials::NodeCredentials,
-    output,
+    node_dir, output,
     own_runtime::OwnRuntime,
-    pod_shutdown, signals, systemd,
+    pod_shutdown,
+    settings::Settings,
+    signals, systemd,
 };
 
 /// Timeout for querying whether the runtime can run Linux containers.
@@ -40,34 +44,48 @@ const EXIT_TIME: Duration = Duration::from_secs(30);
 const CONTACT_BACKOFF: BackoffSchedule =
     BackoffSchedule::new(Duration::from_millis(200), Duration::from_secs(1));
 
-pub async fn run(args: NodeArgs) -> anyhow::Result<()> {
+pub async fn run(args: NodeArgs, mut settings: Settings) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;
+    let down = signals::down_token(&shutdown)?;
     naru_runtime::raise_file_limit(); // For the copies of the runtime's listening sockets.
+    let data_dir = node_dir::choose(args.data_dir.clone(), args.name.as_deref())?;
+    let name = node_dir::name(&data_dir, args.name.as_deref())?;
+    naru_files::data_dir::create(&data_dir)
+        .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
+    let _lock = lock(&data_dir)?;
     while !shutdown.is_cancelled() {
-        serve(args.clone(), &shutdown).await?;
+        let outcome =
+            serve(args.clone(), name.clone(), data_dir.clone(), &mut settings, &shutdown, &down).await;
+        outcome.map_err(|error| settings.explain(error))?;
     }
     Ok(())
 }
 
-/// Runs the agent until `shutdown`, or until the host has another address.
-async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<()> {
-    let name = args.name.map_or_else(host_name, Ok)?;
-    let data_dir = match args.data_dir {
-        Some(dir) => dir,
-        None => cluster::default_data_dir()?.join("nodes").join(&name),
-    };
-    // Containers have other working directories.
-    let data_dir = std::path::absolute(data_dir)?;
-    naru_files::data_dir::create(&data_dir)
-        .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
+/// Runs the agent until `shutdown`, or until the host has another address. After `down`, the shutdown includes the pods.
+async fn serve(
+    args: NodeArgs,
+    name: String,
+    data_dir: PathBuf,
+    saved_settings: &mut Settings,
+    shutdown: &CancellationToken,
+    down: &CancellationToken,
+) -> anyhow::Result<()> {
     let credentials = NodeCredentials::open(args.credentials, &name, &data_dir).await?;
     let reached = shutdown.run_until_cancelled(wait_for_cluster(&credentials)).await;
     let Some((config, service_ip)) = reached.transpose()? else { return Ok(()) };
     let socket = args.runtime_socket.unwrap_or_else(|| data_dir.join("runtime.sock"));
-    let plugins = Plugins::new(args.cni_conf_dir, args.cni.cni_bin_dir);
+    let plugins = Plugins::new(args.cni_conf_dir.clone(), args.cni.cni_bin_dir.clone());
     // A configuration that cannot be used counts, too: the runtime says what is wrong.
     let has_plugins = !matches!(plugins.network(), Ok(None));
     let addresses = NodeAddresses::find(&config, &service_ip, &name, args.address, has_plugins).await?;
+    let record = HostRecord {
+        host_address: addresses.on_host,
+        load_balancer_range: None,
+        oci_runtime: args.linux.oci_runtime.clone(),
+        network_plugins: Some((std::path::absolute(args.cni_conf_dir)?, args.cni.cni_bin_dir)),
+    };
+    record.save(&data_dir);
+    node_dir::save_name(&data_dir, &name);
     join::warn_of_other_clock(config.clone()).await;
     let runtime = RuntimeSpec {
         socket: socket.clone(),
@@ -99,6 +117,7 @@ async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<(
     if let Some(claimed_dir) = &claimed_dir {
         settings.kubelet_dir.clone_from(&claimed_dir.path);
     }
+    saved_settings.save();
     let supervisor = Supervisor::default();
     settings.published.default_gateway = true;
     // Among other hosts, Ingresses have the node's address, as all load balancers do.
@@ -122,7 +141,7 @@ async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<(
         Some(addresses.all[0]).filter(|_| addresses.has_other_hosts && args.address.is_none());
     let stop = async {
         tokio::select! {
-            () = shutdown.cancelled() => stop_pods_with_host(pods, args.shutdown_grace_period).await,
+            () = shutdown.cancelled() => stop_pods_with_host(pods, args.shutdown_grace_period, down.is_cancelled()).await,
             Some(new) = async { Some(next_address(&config, found_address?).await) } => {
                 tracing::warn!(%new, "the host has another address, with which the agent starts again");
             }
@@ -136,9 +155,9 @@ async fn serve(args: NodeArgs, shutdown: &CancellationToken) -> anyhow::Result<(
     }
 }
 
-/// Stops the pods within `period` if the host shuts down. Otherwise they wait for the next agent.
-async fn stop_pods_with_host(pods: PodShutdown, period: Duration) {
-    if period.is_zero() || !systemd::is_shutting_down().await {
+/// Stops the pods within `period` if the host shuts down, or for `naru down`. Otherwise they wait for the next agent.
+async fn stop_pods_with_host(pods: PodShutdown, period: Duration, is_down: bool) {
+    if period.is_zero() || !(is_down || systemd::is_shutting_down().await) {
         return;
     }
     systemd::stopping_within(period + EXIT_TIME);
@@ -209,17 +228,6 @@ async fn tell_linux_obstacle(runtime: &Path) -> anyhow::Result<()> {
         Ok(Ok(Some(reason))) => output::say(Error::Unavailable(reason)),
         _ => Ok(()),
     }
-}
-
-/// The host's name in lower case, as node names must be.
-pub fn host_name() -> anyhow::Result<String> {
-    let name = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
-    let name: String =
-        name.chars().filter(|letter| letter.is_ascii_alphanumeric() || "-.".contains(*letter)).collect();
-    if name.is_empty() {
-        bail!("this host has no name; name the node with --name");
-    }
-    Ok(name)
 }
 
 /// A node's addresses, according to the cluster's network mode.

@@ -16,51 +16,47 @@ use naru_plane::{
 };
 use naru_store::MemberStatus;
 use serde::{Deserialize, Serialize};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    args::{self, ApiArgs, ServerArgs},
+    api_port,
+    args::{ApiArgs, ServerArgs},
     cluster,
     data_lock::lock,
-    join,
+    entrance, host_addresses, inherited, join,
     loopback::{self, Claim},
-    member, node,
+    member, node_dir,
     other_clusters::OtherClusters,
-    output, signals, state_file, token,
+    output,
+    settings::Settings,
+    signals, state_file, token,
 };
 
 /// The default prefix length of a node's pod CIDR: 96 nodes with 2,046 pods each.
 const DEFAULT_MASK_SIZE: u8 = 21;
-/// The file with the prefix length that the user chose. New members get a copy.
-const MASK_SIZE_FILE: &str = "node-cidr-mask-size";
-/// The file with the further names of the server's certificate, one per line. New members get a copy.
-const TLS_SAN_FILE: &str = "tls-san";
 /// The file with the keys for encryption at rest that a new member gets.
 const ENCRYPTION_FILE: &str = "encryption.yaml";
 
-pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
+pub async fn run(args: ServerArgs, mut settings: Settings) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;
-    let data_dir = std::path::absolute(args.data_dir.map_or_else(cluster::default_data_dir, Ok)?)?;
-    let grace = args.node_monitor_grace_period.map(Duration::from_secs);
-    let authentication = args.authentication.into();
+    let data_dir = std::path::absolute(args.data_dir.clone().map_or_else(cluster::default_data_dir, Ok)?)?;
     naru_files::data_dir::create(&data_dir)
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
     naru_plane::finish_restore(&data_dir)?;
     let _lock = lock(&data_dir)?;
-    let saved = Contact::load(&data_dir);
-    let saved_name = saved.as_ref().map(|saved| saved.name.clone());
-    let name = args.name.or(saved_name).map_or_else(node::host_name, Ok)?;
-    let mut contact =
-        Contact { listen: args.listen.unwrap_or(DEFAULT_LISTEN), advertised: args.advertise_address, name };
-    if let Some(saved) = saved.filter(|_| args.listen.is_none()) {
-        // The other members expect this member at its last address.
-        contact.listen = saved.listen;
-        if args.join.is_none() {
-            contact.advertised = contact.advertised.or(saved.advertised);
-        } else if !is_of_this_host(saved.listen.ip()) {
-            contact.listen.set_ip(Ipv4Addr::LOCALHOST.into()); // Replaced by the new address below.
-        }
-    }
+    let outcome = serve(args, &mut settings, &data_dir, &shutdown).await;
+    outcome.map_err(|error| settings.explain(error))
+}
+
+async fn serve(
+    args: ServerArgs,
+    settings: &mut Settings,
+    data_dir: &Path,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<()> {
+    let grace = args.node_monitor_grace_period.map(Duration::from_secs);
+    let mut contact = Contact::choose(&args, settings, data_dir)?;
+    let authentication = args.authentication.into();
     let mut api = args.api;
     if let Some(url) = &args.join {
         if contact.listen.ip().is_loopback() {
@@ -76,7 +72,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
             network: args.network.map(|mode| mode.to_string()),
             attempt: JoinAttempt::default(),
         };
-        member::join(url, args.token.as_deref(), &data_dir, candidate).await?;
+        member::join(url, args.token.as_deref(), data_dir, candidate).await?;
     }
     let is_hidden = contact.listen.ip().is_loopback() && contact.advertised.is_none();
     if is_hidden && !args.force_new_cluster && naru_plane::has_others(&data_dir.join("server")) {
@@ -90,28 +86,34 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     let keys = Some(data_dir.join(ENCRYPTION_FILE)).filter(|path| path.exists());
     api.encryption_provider_config = api.encryption_provider_config.or(keys);
     if args.force_new_cluster {
-        member::leave_others(&data_dir, api.encryption_provider_config.as_deref()).await?;
+        member::leave_others(data_dir, api.encryption_provider_config.as_deref()).await?;
     }
-    loopback::repair(&data_dir, api.encryption_provider_config.as_deref()).await?;
-    let others = OtherClusters::register(&data_dir);
-    let claim = loopback::claim(&data_dir, &others, args.network, loopback::default_mode().await)?;
-    let mask_size = settle_mask_size(&data_dir, args.node_cidr_mask_size)?;
-    check_floating_addresses(&args.floating_address, claim.block, &contact)?;
+    loopback::repair(data_dir, api.encryption_provider_config.as_deref()).await?;
+    let others = OtherClusters::register(data_dir);
+    let claim = loopback::claim(data_dir, &others, args.network, loopback::default_mode().await)?;
+    let mask_size = inherited::mask_size(data_dir, settings, args.node_cidr_mask_size)?;
+    let block = claim.block;
+    entrance::check(&api.entrance, block, true)?;
+    check_floating_addresses(&args.floating_address, block, &contact)?;
     api.tls_san.extend(args.floating_address.iter().map(ToString::to_string));
-    let nodes = NodeSettings { cidr_prefix: mask_size, grace, gateway_port: None };
+    let nodes =
+        NodeSettings { cidr_prefix: mask_size.unwrap_or(DEFAULT_MASK_SIZE), grace, gateway_port: None };
     // Without a majority of the members, a start takes as long as they need to come back.
-    let starting = Member::start(&data_dir, claim, contact.clone(), nodes, authentication, api);
+    let starting = Member::start(data_dir, claim, contact.clone(), nodes, authentication, api, settings);
     let Some(member) = shutdown.run_until_cancelled(starting).await.transpose()? else { return Ok(()) };
-    contact.save(&data_dir);
-    for address in args.floating_address {
+    contact.save(data_dir);
+    for &address in &args.floating_address {
         let added = member.plane.add_floating_address(address).await;
         added.with_context(|| format!("cannot add the floating address {address}"))?;
     }
     if args.exclusive_hosts {
         member.plane.make_hosts_exclusive().await.context("cannot apply --exclusive-hosts")?;
     }
+    inherited::save(data_dir, settings);
+    let dns_advice = entrance::dns_advice(&member.plane, block, &args.floating_address).await;
     crate::systemd::ready();
     output::say(format_args!("naru server is ready; KUBECONFIG={}", member.kubeconfig.display()))?;
+    dns_advice.map(output::say).transpose()?;
     let mut others = member.plane.client().store().members();
     others.retain(|other| other.name != contact.name);
     let _clocks = AbortOnDropHandle::new(tokio::spawn(compare_clocks(member.kubeconfig.clone(), others)));
@@ -122,33 +124,6 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
     };
     member.plane.shutdown().await;
     failure.map_or(Ok(()), |failure| bail!("the server cannot go on: {failure}"))
-}
-
-/// The prefix length of new nodes' pod CIDRs. The user's choice is saved for later starts.
-fn settle_mask_size(data_dir: &Path, chosen: Option<u8>) -> anyhow::Result<u8> {
-    let path = data_dir.join(MASK_SIZE_FILE);
-    if let Some(size) = chosen {
-        state_file::save(&path, &format!("{size}\n"))?;
-    }
-    let Ok(text) = std::fs::read_to_string(&path) else { return Ok(DEFAULT_MASK_SIZE) };
-    let size = text.trim().parse().ok().filter(|size| args::MASK_SIZES.contains(&i64::from(*size)));
-    size.with_context(|| format!("{} is damaged; start with --node-cidr-mask-size", path.display()))
-}
-
-/// Adds `given` to the saved names for the server's certificate, and returns all.
-fn settle_tls_sans(data_dir: &Path, given: &[String]) -> anyhow::Result<Vec<String>> {
-    let path = data_dir.join(TLS_SAN_FILE);
-    let parse =
-        |line| args::tls_san(line).map_err(|why| anyhow::anyhow!("{line:?} in {} {why}", path.display()));
-    let saved = std::fs::read_to_string(&path).unwrap_or_default();
-    let mut names = saved.split_whitespace().map(parse).collect::<anyhow::Result<Vec<_>>>()?;
-    if !given.iter().all(|name| names.contains(name)) {
-        names.extend_from_slice(given);
-        names.sort_unstable();
-        names.dedup();
-        state_file::save(&path, &(names.join("\n") + "\n"))?;
-    }
-    Ok(names)
 }
 
 fn check_floating_addresses(addresses: &[IpAddr], block: Block, contact: &Contact) -> anyhow::Result<()> {
@@ -190,9 +165,6 @@ fn is_of_this_host(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// The server's default listen address.
-const DEFAULT_LISTEN: SocketAddr =
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), crate::api_port::PREFERRED);
 /// The file in which a server keeps its [`Contact`].
 const CONTACT_FILE: &str = "contact.json";
 
@@ -207,6 +179,36 @@ pub struct Contact {
 }
 
 impl Contact {
+    /// The contact of the flags and settings. Without `--listen`, a member stays where the others expect it.
+    fn choose(args: &ServerArgs, settings: &mut Settings, data_dir: &Path) -> anyhow::Result<Self> {
+        let saved = Self::load(data_dir);
+        let saved_name = saved.as_ref().map(|saved| saved.name.clone());
+        let name = args.name.clone().or(saved_name).map_or_else(node_dir::host_name, Ok)?;
+        // Copies of the kubeconfig of `naru up` stay valid.
+        let port = api_port::saved(data_dir).unwrap_or(api_port::PREFERRED);
+        let listen = args.listen.unwrap_or((Ipv4Addr::LOCALHOST, port).into());
+        let mut contact = Self { listen, advertised: args.advertise_address, name };
+        let has_others = naru_plane::has_others(&data_dir.join("server"));
+        // Earlier builds have no other record of --listen.
+        let is_binding = has_others || args.join.is_some() || !inherited::is_imported(data_dir);
+        let Some(saved) = saved.filter(|_| args.listen.is_none() && is_binding) else { return Ok(contact) };
+        contact.listen = saved.listen;
+        if args.join.is_some() {
+            if !is_of_this_host(saved.listen.ip()) {
+                contact.listen.set_ip(Ipv4Addr::LOCALHOST.into()); // The caller finds the new address.
+            }
+            return Ok(contact);
+        }
+        contact.advertised = contact.advertised.or(saved.advertised);
+        if !has_others || args.force_new_cluster {
+            settings.set("listen", contact.listen);
+            if let Some(address) = contact.advertised {
+                settings.set("advertise-address", address);
+            }
+        }
+        Ok(contact)
+    }
+
     /// Loads the contact of the last start, if other hosts could reach the server there.
     fn load(data_dir: &Path) -> Option<Self> {
         let text = std::fs::read(data_dir.join(CONTACT_FILE)).ok()?;
@@ -247,15 +249,28 @@ impl Member {
         contact: Contact,
         nodes: NodeSettings,
         authentication: AuthenticationSettings,
-        api: ApiArgs,
+        mut api: ApiArgs,
+        settings: &mut Settings,
     ) -> anyhow::Result<Self> {
         let kubeconfig = data_dir.join("kubeconfig");
+        api.tls_san.extend(api.entrance.domain.clone().filter(|domain| !domain.is_empty()));
+        let mut tls_sans = inherited::tls_sans(data_dir, settings, &api.tls_san)?;
+        if contact.listen.ip().is_unspecified() {
+            tls_sans
+                .extend(host_addresses::external(Some(claim.block)).await.iter().map(ToString::to_string));
+        }
         let backup = BackupSources {
             root: data_dir.to_owned(),
-            paths: vec![NETWORK_FILE, loopback::BLOCK_FILE, MASK_SIZE_FILE, TLS_SAN_FILE, "server/pki"],
+            paths: vec![
+                NETWORK_FILE,
+                loopback::BLOCK_FILE,
+                inherited::MASK_SIZE,
+                inherited::TLS_SAN,
+                "server/pki",
+            ],
             encryption: api.encryption_provider_config.clone(),
         };
-        let settings = PlaneSettings {
+        let plane_settings = PlaneSettings {
             data_dir: data_dir.join("server"),
             backup,
             snapshots: api.snapshots.interval.map(|interval| SnapshotSchedule {
@@ -263,7 +278,7 @@ impl Member {
                 retention: api.snapshots.retention.get(),
                 dir: api.snapshots.dir.clone().unwrap_or_else(|| data_dir.join("snapshots")),
             }),
-            tls_sans: settle_tls_sans(data_dir, &api.tls_san)?,
+            tls_sans,
             admin_kubeconfig: kubeconfig.clone(),
             bootstrap_kubeconfig: data_dir.join("bootstrap-kubeconfig"),
             listen: contact.listen,
@@ -285,11 +300,15 @@ impl Member {
             request_timeout: api.request_timeout,
             encryption: api.encryption_provider_config.clone(),
             audit: api.audit(),
-            flags: args::flags(),
+            flags: settings.flags(),
             build: output::build(),
             node_monitor_grace_period: nodes.grace,
         };
-        let plane = ControlPlane::start(settings).await?;
+        let plane = ControlPlane::start(plane_settings).await?;
+        if let Err(error) = entrance::apply(&api.entrance, &plane).await {
+            plane.shutdown().await;
+            return Err(error);
+        }
         Ok(Self { plane, kubeconfig, claim })
     }
 }

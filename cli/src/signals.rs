@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
+use rustix::process::{self, Pid, kill_process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +42,31 @@ pub fn tokens<const N: usize>() -> anyhow::Result<[CancellationToken; N]> {
         std::process::exit(1);
     });
     Ok(tokens)
+}
+
+/// A token that the SIGUSR1 of `naru down` cancels, before `shutdown`. A second one terminates the process at once.
+pub fn down_token(shutdown: &CancellationToken) -> anyhow::Result<CancellationToken> {
+    let (token, mut signals) = (CancellationToken::new(), signal(SignalKind::user_defined1())?);
+    let (down, shutdown) = (token.clone(), shutdown.clone());
+    tokio::spawn(async move {
+        if signals.recv().await.is_some() {
+            down.cancel();
+            shutdown.cancel();
+        }
+        if signals.recv().await.is_some() {
+            std::process::exit(0); // After a failure, systemd would start it again.
+        }
+    });
+    Ok(token)
+}
+
+/// Sends a signal to a process, which may have exited, and continues it if it is suspended.
+pub fn send(pid: i32, signal: process::Signal) -> anyhow::Result<()> {
+    let target = Pid::from_raw(pid).context("0 is no process id")?;
+    match kill_process(target, signal).and_then(|()| kill_process(target, process::Signal::CONT)) {
+        Err(rustix::io::Errno::SRCH) => Ok(()),
+        sent => sent.with_context(|| format!("cannot stop process {pid}")),
+    }
 }
 
 struct Signals {

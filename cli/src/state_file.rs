@@ -5,6 +5,9 @@ use std::path::Path;
 use anyhow::Context as _;
 use naru_files::durable::{self, Flush};
 
+/// The name of the file with the settings of a data directory.
+pub const SETTINGS: &str = "settings.toml";
+
 /// Replaces the file with one that only its owner can read. It is on disk when this returns.
 pub fn save(path: &Path, text: &str) -> anyhow::Result<()> {
     durable::replace(path, text, 0o600, Flush::ToDisk)

@@ -4,6 +4,7 @@
 //! process. For a quick start, the runtimes start at the same time as the control plane.
 
 use std::{
+    fs::File,
     net::Ipv4Addr,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -18,10 +19,11 @@ use kube::config::Kubeconfig;
 use naru_agent::{AgentError, AgentSettings, PodShutdown, PublishedGateways};
 use naru_files::{durable, memory_dir};
 use naru_host_network::HostNetwork;
-use naru_linux_containers::{Error, Settings, find_runtime};
+use naru_linux_containers::{Error, Settings as LinuxSettings, find_runtime};
 use naru_model::loopback::Block;
 use naru_store::{Revision, Scope, Store};
 use naru_tasks::Supervisor;
+use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -32,16 +34,18 @@ use crate::{
     children::{Runtime, RuntimeSpec},
     cluster,
     data_lock::lock,
+    entrance,
     gateway_port::GatewayPort,
-    host_addresses,
+    host_addresses, inherited,
     kubelet_dir::{self, KubeletDir},
-    loopback, manifests,
-    node::host_name,
+    leftovers::{self, HostRecord},
+    loopback, manifests, node_dir,
     other_clusters::OtherClusters,
     output,
     own_runtime::OwnRuntime,
     pod_shutdown,
     server::{Contact, Member, NodeSettings},
+    settings::Settings,
     signals,
 };
 
@@ -50,8 +54,8 @@ const READY_DEADLINE: Duration = Duration::from_mins(1);
 /// The grace period for a runtime to stop its containers.
 const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
-pub async fn run(args: UpArgs) -> anyhow::Result<ExitCode> {
-    args.check().unwrap_or_else(|error| error.exit());
+pub async fn run(args: UpArgs, mut settings: Settings) -> anyhow::Result<ExitCode> {
+    args.check().unwrap_or_else(|error| settings.exit(&error));
     if args.in_background {
         background::leave_terminal()?;
     } else if args.detach {
@@ -67,7 +71,7 @@ pub async fn run(args: UpArgs) -> anyhow::Result<ExitCode> {
         log_rotation = Some(background::report_ready(data_dir, text)?);
         Ok(())
     };
-    serve(&args, &shutdown, &hurry, tell).await?;
+    serve_with(&args, &mut settings, &shutdown, &hurry, tell).await?;
     drop(log_rotation);
     Ok(ExitCode::SUCCESS)
 }
@@ -76,6 +80,17 @@ pub async fn run(args: UpArgs) -> anyhow::Result<ExitCode> {
 /// After `hurry`, the shutdown no longer waits for the grace periods of pods.
 pub async fn serve(
     args: &UpArgs,
+    shutdown: &CancellationToken,
+    hurry: &CancellationToken,
+    tell: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    serve_with(args, &mut Settings::default(), shutdown, hurry, tell).await
+}
+
+/// As [`serve`], and saves `settings` when the cluster is ready.
+async fn serve_with(
+    args: &UpArgs,
+    settings: &mut Settings,
     shutdown: &CancellationToken,
     hurry: &CancellationToken,
     tell: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
@@ -95,7 +110,7 @@ pub async fn serve(
     let _lock = lock(&data_dir)?;
     let mut running = Running::default();
     let outcome = tokio::select! {
-        outcome = running.start_and_serve(args, &data_dir, shutdown, tell) => outcome,
+        outcome = running.start_and_serve(args, settings, &data_dir, shutdown, tell) => outcome,
         () = shutdown.cancelled() => Ok(()),
     };
     // After a failure, statuses may not be writable.
@@ -103,7 +118,7 @@ pub async fn serve(
         hurry.run_until_cancelled(running.stop_pods(args.shutdown_grace_period)).await;
     }
     running.stop().await;
-    outcome
+    outcome.map_err(|error| settings.explain(error))
 }
 
 /// Everything that was started so far. All of it is stopped at the end, even if the start failed halfway.
@@ -115,8 +130,10 @@ struct Running {
     agents: JoinSet<Result<(), AgentError>>,
     /// One for each agent.
     pod_shutdowns: Vec<PodShutdown>,
-    /// The agents' data directories.
-    agent_dirs: Vec<PathBuf>,
+    /// The nodes' data directories.
+    node_dirs: Vec<PathBuf>,
+    /// Keeps `naru node` out of the directory of the only node.
+    node_lock: Option<File>,
     /// Supervises the tasks of all agents, and the runtimes.
     supervisor: Supervisor,
     /// The address range that is assigned to this host while the cluster runs, in network mode `host`.
@@ -133,6 +150,7 @@ impl Running {
     async fn start_and_serve(
         &mut self,
         args: &UpArgs,
+        saved_settings: &mut Settings,
         data_dir: &Path,
         shutdown: &CancellationToken,
         tell: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
@@ -141,6 +159,14 @@ impl Running {
         let others = OtherClusters::register(data_dir);
         let mut claim = loopback::claim(data_dir, &others, args.network, loopback::default_mode().await)?;
         claim.load_balancer_range = args.load_balancer_range.unwrap_or(claim.load_balancer_range);
+        entrance::check(&args.api.entrance, claim.block, !args.ingress.no_host_ingress)?;
+        // For a later `naru server`.
+        inherited::mask_size(data_dir, saved_settings, None)?;
+        let nodes: Vec<NodePlan> =
+            (0..args.nodes).map(|index| NodePlan::new(data_dir, args.nodes, index)).collect();
+        for (index, node) in (0..).zip(&nodes) {
+            self.open_node_dir(args, &node.data_dir, claim.block, index).await?;
+        }
         self.open_network(claim.block, args.load_balancer_range).await?;
         let host_addresses = match &self.network {
             Some((network, _)) => host_addresses::follow(network.node_address(), &self.supervisor).await?,
@@ -150,19 +176,18 @@ impl Running {
         let own: Vec<Ipv4Addr> = host_addresses.borrow().iter().filter_map(|own| own.parse().ok()).collect();
         let has_own = |range: &Ipv4Net| own.iter().any(|own| !own.is_loopback() && range.contains(own));
         let balancers = args.load_balancer_range.filter(|range| !has_own(range));
-        let nodes: Vec<NodePlan> =
-            (0..args.nodes).map(|index| NodePlan::new(data_dir, args.nodes, index)).collect();
         for (index, node) in (0..).zip(&nodes) {
-            durable::create_dirs(&node.data_dir, 0o777)
-                .with_context(|| format!("cannot use the data directory {}", node.data_dir.display()))?;
             let runtime = node.runtime(args, claim.block, balancers, index);
             self.runtimes.push((node.name.clone(), Runtime::start(runtime)?));
         }
         let authentication = args.authentication.clone().into();
         let api = args.api.clone();
         let usual = || (Ipv4Addr::LOCALHOST, api_port::choose(data_dir, &others, claim.block)).into();
-        let contact =
-            Contact { listen: args.listen.unwrap_or_else(usual), advertised: None, name: host_name()? };
+        let contact = Contact {
+            listen: args.listen.unwrap_or_else(usual),
+            advertised: None,
+            name: node_dir::host_name()?,
+        };
         if GatewayPort::saved(data_dir).is_some() {
             // After a crash, the earlier runtime has the port until the new one replaces it.
             self.runtimes[0].1.wait_for_socket().await?;
@@ -170,7 +195,9 @@ impl Running {
         let gateway_port = Arc::new(GatewayPort::open(data_dir, others, claim.block, args.gateway_port)?);
         let cidr_prefix = Block::node_cidr_prefix(args.nodes);
         let node_settings = NodeSettings { cidr_prefix, grace: None, gateway_port: Some(gateway_port) };
-        let member = Member::start(data_dir, claim, contact, node_settings, authentication, api).await?;
+        let member =
+            Member::start(data_dir, claim, contact, node_settings, authentication, api, saved_settings)
+                .await?;
         let member = self.member.insert(member);
         api_port::save(data_dir, &member.plane.url());
         // Node statuses up to this revision are from an earlier run of the cluster.
@@ -206,7 +233,6 @@ impl Running {
             let (_, runtime) = &mut self.runtimes[index as usize];
             runtime.wait_for_socket().await?;
             settings.own_runtime = Some(OwnRuntime::start(runtime.spec().clone(), &self.supervisor));
-            self.agent_dirs.push(node.data_dir.clone());
             self.pod_shutdowns.push(settings.pod_shutdown.clone());
             self.agents.spawn(naru_agent::run(settings, self.supervisor.clone()));
         }
@@ -214,6 +240,7 @@ impl Running {
         tokio::time::timeout(READY_DEADLINE, ready).await.with_context(|| {
             format!("not all nodes were Ready after {READY_DEADLINE:?}; run with -v for details")
         })?;
+        inherited::save(data_dir, saved_settings);
         let client = cluster::client(&member.kubeconfig).await?;
         for manifest in &args.manifests {
             manifests::apply(&client, manifest).await?;
@@ -225,8 +252,41 @@ impl Running {
         if let Some(obstacle) = obstacle {
             text = format!("{text}\n{obstacle}");
         }
+        if let Some(advice) = entrance::dns_advice(&member.plane, member.claim.block, &[]).await {
+            text = format!("{text}\n{advice}");
+        }
         tell(kubeconfig, &text)?;
         self.watch_over(shutdown).await
+    }
+
+    /// Takes the directory of the node with this index, and records there what it is about to change on the host.
+    async fn open_node_dir(
+        &mut self,
+        args: &UpArgs,
+        dir: &Path,
+        block: Block,
+        index: u32,
+    ) -> anyhow::Result<()> {
+        durable::create_dirs(dir, 0o777)
+            .with_context(|| format!("cannot use the data directory {}", dir.display()))?;
+        if args.nodes == 1 {
+            self.node_lock = Some(lock(dir)?);
+            if leftovers::running_runtime(dir).is_some_and(leftovers::outlives_agent) {
+                leftovers::remove(dir).await.context("cannot stop the runtime that `naru node` has left")?;
+            }
+        }
+        let record = HostRecord {
+            host_address: block.node_address(index).filter(|_| block.is_on_host()),
+            load_balancer_range: args
+                .load_balancer_range
+                .filter(|_| block.is_on_host())
+                .map(|range| range.to_string()),
+            oci_runtime: args.linux.oci_runtime.clone(),
+            network_plugins: None,
+        };
+        record.save(dir);
+        self.node_dirs.push(dir.to_owned());
+        Ok(())
     }
 
     /// Assigns the cluster's addresses to this host, in network mode `host`.
@@ -282,10 +342,11 @@ impl Running {
     async fn stop(&mut self) {
         self.supervisor.shutdown().cancel();
         while self.agents.join_next().await.is_some() {}
-        let runtimes = self.runtimes.iter_mut().map(|(_, runtime)| runtime.stop(RUNTIME_GRACE));
-        futures::future::join_all(runtimes).await;
+        let runtimes = self.runtimes.iter_mut().map(|(_, runtime)| runtime.stop(Signal::TERM, RUNTIME_GRACE));
+        let stopped = futures::future::join_all(runtimes).await;
+        let mut is_clean = stopped.len() == self.node_dirs.len() && !stopped.contains(&false);
         // All containers have stopped, so nothing uses the volumes any more.
-        for data_dir in &self.agent_dirs {
+        for data_dir in &self.node_dirs {
             memory_dir::remove(data_dir);
             if let Err(error) = naru_files::unmount_below(data_dir) {
                 tracing::warn!(%error, "volumes in memory stay mounted");
@@ -298,12 +359,17 @@ impl Running {
         if let Some((network, range)) = self.network.take() {
             let mut released = network.release(range).await;
             if let Some(range) = self.load_balancer_range.take() {
-                released = released.and(network.release_addresses(range).await);
+                released = released.and(HostNetwork::release_addresses(range).await);
             }
             if let Err(error) = released {
                 tracing::warn!(%error, "the route of the cluster's addresses stays");
+                is_clean = false;
             }
         }
+        if is_clean {
+            self.node_dirs.iter().for_each(|dir| HostRecord::remove(dir));
+        }
+        drop(self.node_lock.take());
     }
 }
 
@@ -317,7 +383,8 @@ async fn linux_obstacle(args: &UpArgs, block: Block, runtime: &Path) -> Option<E
         // A runtime that does not respond is reported when it is restarted.
         return naru_runtime::linux_obstacle(runtime).await.ok()?.map(Error::Unavailable);
     }
-    let settings = Settings { oci_runtime: args.linux.oci_runtime.clone(), ..Settings::new(PathBuf::new()) };
+    let settings =
+        LinuxSettings { oci_runtime: args.linux.oci_runtime.clone(), ..LinuxSettings::new(PathBuf::new()) };
     let by_mode = "the cluster was created without them; use another --data-dir";
     Some(find_runtime(&settings).err().unwrap_or_else(|| Error::Unavailable(by_mode.to_owned())))
 }
@@ -338,9 +405,13 @@ struct NodePlan {
 }
 
 impl NodePlan {
-    /// The node is called `naru`, or `naru-1` to `naru-N` if there are several.
+    /// Several nodes are called `naru-1` to `naru-N`.
     fn new(data_dir: &Path, nodes: u32, index: u32) -> Self {
-        let name = if nodes == 1 { "naru".to_owned() } else { format!("naru-{}", index + 1) };
+        if nodes == 1 {
+            let (name, data_dir) = node_dir::of_up(data_dir);
+            return Self { name, data_dir };
+        }
+        let name = format!("naru-{}", index + 1);
         Self { data_dir: data_dir.join("nodes").join(&name), name }
     }
 

@@ -8,7 +8,10 @@ use naru_access::{
     auth::{AuthenticationSettings, OidcSettings, TokenReviewSettings},
 };
 
-use super::values::{byte_size, duration, name, pair, period};
+use super::{
+    entrance::EntranceArgs,
+    values::{byte_size, duration, name, pair, period},
+};
 
 /// Flags that `--authentication-config` replaces.
 const OIDC_FLAGS: [&str; 9] = [
@@ -142,11 +145,13 @@ pub struct ApiArgs {
     #[arg(long, value_name = "DAYS", default_value_t = 0)]
     pub audit_log_maxage: u64,
     /// A further host name or IP address for the API server's certificate, such as that of a load balancer. May be
-    /// repeated. It is kept for later starts, and for members that join through this one.
+    /// repeated. It is added to the names of earlier starts, and members that join through this one get it, too.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = tls_san)]
     pub tls_san: Vec<String>,
     #[command(flatten, next_help_heading = "Snapshots")]
     pub snapshots: SnapshotArgs,
+    #[command(flatten, next_help_heading = "Domain and HTTPS")]
+    pub entrance: EntranceArgs,
 }
 
 /// Scheduled snapshots.

@@ -8,8 +8,7 @@ use super::values::OutputFormat;
 
 #[derive(Debug, Args)]
 pub struct DownArgs {
-    /// The cluster's data directory [default: ~/.naru]. With that of a `naru node`, stop the runtime and the containers
-    /// that outlive it.
+    /// The cluster's data directory [default: ~/.naru]. With that of a `naru node`, stop only that node.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }

@@ -7,11 +7,14 @@ pub mod checks;
 mod console;
 mod container;
 mod deploy;
+mod entrance;
 mod host;
 mod image;
 mod inspect;
 mod key_value;
 mod node;
+#[cfg(test)]
+mod reference; // Generates the page of all commands.
 mod run;
 mod secret;
 mod server;
@@ -32,6 +35,7 @@ pub use application::*;
 pub use console::*;
 pub use container::*;
 pub use deploy::*;
+pub use entrance::*;
 pub use host::*;
 pub use image::*;
 pub use inspect::*;
@@ -54,12 +58,8 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The flags of this process's subcommand with their values, including defaults.
-pub fn flags() -> BTreeMap<String, String> {
-    flags_of(std::env::args_os())
-}
-
-fn flags_of(line: impl IntoIterator<Item = OsString>) -> BTreeMap<String, String> {
+/// The flags of a command line's subcommand with their values, including defaults.
+pub fn flags_of(line: impl IntoIterator<Item = OsString>) -> BTreeMap<String, String> {
     let mut command = Cli::command();
     let Ok(matches) = command.try_get_matches_from_mut(line) else { return BTreeMap::new() };
     let Some((name, given)) = matches.subcommand() else { return BTreeMap::new() };
@@ -81,14 +81,22 @@ pub fn naru_version() -> &'static str {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Start a whole cluster on this host.
+    ///
+    /// Its flags are saved in settings.toml in the data directory, and count for later starts, too. To unset one, delete its line.
     Up(UpArgs),
-    /// Stop the cluster that `naru up` has started, and wait for it. Its data stays.
+    /// Stop a cluster on this host, and wait for it. Its data stays.
+    ///
+    /// Also stops `naru server` and `naru node`, and removes containers, mounts, routes and firewall rules that a crash has left.
     Down(DownArgs),
     /// Check whether this host suits a cluster, and say what to do where it does not.
     Doctor(DoctorArgs),
     /// Start a member of the control plane.
+    ///
+    /// Its flags are saved in settings.toml in the data directory, and count for later starts, too. To unset one, delete its line.
     Server(ServerArgs),
     /// Start a node agent, and a container runtime if none is running.
+    ///
+    /// Its flags are saved in settings.toml, and count for later starts, too. To unset one, delete its line.
     Node(NodeArgs),
     /// Manage the members of the control plane.
     Member(MemberArgs),

@@ -16,10 +16,11 @@ pub const CNI_CONF_DIR: &str = "/etc/cni/net.d";
 pub struct NodeArgs {
     #[command(flatten)]
     pub credentials: CredentialArgs,
-    /// The node's name [default: the host's name].
+    /// The node's name, which its data directory keeps [default: the host's name].
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub name: Option<String>,
-    /// The directory with the node's images, logs and volumes [default: ~/.naru/nodes/NAME].
+    /// The directory with the node's images, logs and volumes [default: ~/.naru/nodes/NAME, or that of the node that
+    /// ~/.naru has already].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The Unix socket of the container runtime, which is started if it does not respond [default: DIR/runtime.sock].
@@ -52,7 +53,8 @@ pub struct NodeArgs {
     pub linux: LinuxArgs,
     #[command(flatten)]
     pub eviction: EvictionArgs,
-    /// The most time that pods get to stop when systemd shuts the host down. Within it, each has its own grace period.
+    /// The most time that pods get to stop after `naru down`, or when systemd shuts the host down.
+    /// Within it, each has its own grace period.
     /// Pods keep running when only this command is stopped.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = period)]
     pub shutdown_grace_period: Duration,
@@ -101,7 +103,7 @@ pub struct IngressArgs {
 }
 
 /// Settings that confine workloads. They do not affect a runtime that is already running.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct GuestArgs {
     /// Compile WebAssembly with wasmtime's defences against speculative execution (Spectre), for tenants that
     /// do not trust each other. With a new instance per request, requests take about twice the CPU time. Does

@@ -22,8 +22,8 @@ pub struct ServerArgs {
     /// The control plane's data directory [default: ~/.naru].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The address and port of the Kubernetes API; port 0 chooses a free port [default: as at the last start, if other
-    /// hosts could reach it, else 127.0.0.1:6443].
+    /// The address and port of the Kubernetes API; port 0 chooses a free port [default: where the other members
+    /// expect this one; without any, 127.0.0.1:6443].
     #[arg(long, value_name = "ADDR:PORT")]
     pub listen: Option<SocketAddr>,
     /// The network mode of all nodes, as in `naru up`. Fixed when the cluster is created [default: host as root, else
@@ -58,7 +58,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub node_monitor_grace_period: Option<u64>,
     /// The prefix length of each new node's pod CIDR. 21 allows 96 nodes with 2,046 pods each; each extra bit doubles
-    /// the nodes and halves the pods [default: the previous setting, else 21].
+    /// the nodes and halves the pods [default: 21].
     #[arg(long, value_name = "BITS", value_parser = clap::value_parser!(u8).range(MASK_SIZES))]
     pub node_cidr_mask_size: Option<u8>,
     #[command(flatten, next_help_heading = "Authentication")]

@@ -83,7 +83,11 @@ impl AbortableStream {
 }
 
 impl AsyncRead for AbortableStream {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         self.get_mut().stream(context)?.poll_read(context, buffer)
     }
 }

@@ -62,7 +62,9 @@ pub fn cache(config: &kube::Config, members: &[Uri]) {
     let Some(file) = cache_file(config) else { return };
     let lines: Vec<_> = members.iter().map(text).collect();
     let saved = file.parent().map_or(Ok(()), |dir| durable::create_dirs(dir, 0o700));
-    if let Err(error) = saved.and_then(|()| durable::replace(&file, lines.join("\n") + "\n", 0o600, Flush::Skip)) {
+    if let Err(error) =
+        saved.and_then(|()| durable::replace(&file, lines.join("\n") + "\n", 0o600, Flush::Skip))
+    {
         tracing::debug!(%error, "the addresses of the members are not cached");
     }
 }
@@ -80,7 +82,8 @@ fn cache_file(config: &kube::Config) -> Option<PathBuf> {
     let owner = cache.ancestors().find_map(|dir| dir.metadata().ok())?.uid();
     let mut name = DefaultHasher::new();
     (&config.root_cert, text(&config.cluster_url)).hash(&mut name);
-    (owner == rustix::process::geteuid().as_raw()).then(|| cache.join(format!("naru/members/{:016x}", name.finish())))
+    (owner == rustix::process::geteuid().as_raw())
+        .then(|| cache.join(format!("naru/members/{:016x}", name.finish())))
 }
 
 #[cfg(test)]

@@ -84,10 +84,12 @@ struct Retries {
 impl Servers {
     /// The server of `config`, and `others` with the same CA and client certificate.
     pub fn new(config: &kube::Config, others: &[Uri]) -> Result<Self, kube::Error> {
-        let urls = std::iter::once(&config.cluster_url).chain(others.iter().filter(|url| **url != config.cluster_url));
+        let urls = std::iter::once(&config.cluster_url)
+            .chain(others.iter().filter(|url| **url != config.cluster_url));
         let servers = urls.map(|url| Server { url: url.clone(), is_used: AtomicBool::new(false) }).collect();
         let dialer = Dialer::default();
-        let http = naru_http_client::builder().build(config.rustls_https_connector_with_connector(dialer.clone())?);
+        let http =
+            naru_http_client::builder().build(config.rustls_https_connector_with_connector(dialer.clone())?);
         let list = Arc::new(ServerList { servers, current: AtomicUsize::new(0), http, dialer });
         if list.has_several() {
             tokio::spawn(monitor(Arc::downgrade(&list)));
@@ -126,7 +128,11 @@ impl Servers {
     }
 
     /// Sends an idempotent request with a streamed body, which `body` makes anew for each attempt.
-    pub async fn upload(self, head: Request<()>, body: impl Fn() -> Payload) -> io::Result<Response<Payload>> {
+    pub async fn upload(
+        self,
+        head: Request<()>,
+        body: impl Fn() -> Payload,
+    ) -> io::Result<Response<Payload>> {
         self.0.select(Health::Ready).await;
         self.0.send(head, body, Retries { is_idempotent: true, time: RETRY_TIME }).await
     }
@@ -191,7 +197,8 @@ impl ServerList {
             return;
         }
         let (current, count) = (self.current.load(SeqCst), self.servers.len());
-        let probes: Vec<_> = (0..count).map(|offset| self.qualify((current + offset) % count, wanted)).collect();
+        let probes: Vec<_> =
+            (0..count).map(|offset| self.qualify((current + offset) % count, wanted)).collect();
         let chosen = match first_success(probes, PROBE_INTERVAL).await {
             Ok(index) => index,
             Err(failures) => {
@@ -256,7 +263,8 @@ async fn buffer(response: Response<Payload>) -> io::Result<(Response<Payload>, b
     let (head, body) = response.into_parts();
     let bytes = body.collect().await?.to_bytes();
     let is_refused = head.status == StatusCode::TOO_MANY_REQUESTS
-        || (head.status == StatusCode::SERVICE_UNAVAILABLE && String::from_utf8_lossy(&bytes).contains(NOT_WRITTEN));
+        || (head.status == StatusCode::SERVICE_UNAVAILABLE
+            && String::from_utf8_lossy(&bytes).contains(NOT_WRITTEN));
     Ok((Response::from_parts(head, payload(bytes)), is_refused))
 }
 

@@ -54,7 +54,8 @@ async fn serve(stream: TcpStream, reaction: Reaction, received: Received) -> io:
         Reaction::Freeze => return std::future::pending().await,
         Reaction::LoseLeader => (503, NOT_WRITTEN),
     };
-    let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let response =
+        format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(response.as_bytes()).await
 }
 

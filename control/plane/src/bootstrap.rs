@@ -3,6 +3,7 @@
 mod roles;
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
@@ -30,13 +31,15 @@ use naru_apimachinery::{
     allocation::{DEFAULT_SERVICE_CIDR, SERVICE_CIDR_FINALIZER, SERVICE_CIDRS},
 };
 use naru_model::{
-    ApiError, ClusterSettings, Object, flow_control,
+    ApiError, ClusterSettings, Object, Patch, flow_control,
     pod::SYSTEM_PRIORITY_CLASSES,
     storage::{DIRECTORY_PROVISIONER, IS_DEFAULT_CLASS},
 };
-use naru_routing::{EXCLUSIVE_HOSTS, INGRESS_CONTROLLER, floating_address};
-use naru_store::{Key, Store};
+use naru_routing::{INGRESS_CONTROLLER, entrance::Entrance, floating_address};
+use naru_store::{Key, Scope, Store};
+use serde_json::json;
 
+const INGRESS_CLASSES: &str = "ingressclasses.networking.k8s.io";
 /// The interval at which the `kubernetes` Service is checked.
 const SERVICE_PERIOD: Duration = Duration::from_secs(10);
 
@@ -60,7 +63,7 @@ pub(super) async fn write(
     if client.store().snapshot().get(&Key::new("namespaces", "", "kube-system")).is_none() {
         let (storage, ingress) = (local_class(), ingress_class());
         let storage = create_if_absent(client, "storageclasses.storage.k8s.io", &storage);
-        tokio::try_join!(storage, create_if_absent(client, "ingressclasses.networking.k8s.io", &ingress))?;
+        tokio::try_join!(storage, create_if_absent(client, INGRESS_CLASSES, &ingress))?;
     }
     for name in ["default", "kube-system", "kube-public", "kube-node-lease"] {
         let namespace = Namespace { metadata: metadata("", name), ..Namespace::default() };
@@ -97,15 +100,25 @@ pub(super) async fn add_floating_address(client: &ApiClient, address: IpAddr) ->
     create_if_absent(client, floating_address::LEASES, &Lease { metadata, spec: None }).await
 }
 
-/// Annotates the default IngressClass, from which nodes learn it, too.
-pub(super) async fn make_hosts_exclusive(client: &ApiClient) -> Result<(), ApiError> {
-    const CLASSES: &str = "ingressclasses.networking.k8s.io";
-    let default = ingress_class();
-    let stored = client.store().snapshot().get(&Key::new(CLASSES, "", default.name()));
-    let stored = stored.and_then(|entry| entry.typed::<IngressClass>().ok());
-    let mut class = stored.map_or(default, |stored| IngressClass::clone(&stored));
-    class.metadata.annotations.get_or_insert_default().insert(EXCLUSIVE_HOSTS.into(), "true".into());
-    create_or_update(client, CLASSES, &class).await
+/// Annotates the default IngressClass, from which nodes learn it, too. An empty value removes the annotation.
+pub(super) async fn annotate_ingress_class(
+    client: &ApiClient,
+    values: &[(&str, String)],
+) -> Result<(), ApiError> {
+    if values.is_empty() {
+        return Ok(());
+    }
+    let class = ingress_class();
+    create_if_absent(client, INGRESS_CLASSES, &class).await?;
+    let values = values.iter().map(|(key, value)| (*key, (!value.is_empty()).then_some(value)));
+    let patch = json!({ "metadata": { "annotations": values.collect::<BTreeMap<_, _>>() } });
+    client.patch::<IngressClass>("", class.name(), "", Patch::Merge(patch)).await.map(drop)
+}
+
+pub(super) fn entrance(store: &Store) -> Entrance {
+    let (snapshot, scope) = (store.snapshot(), Scope::all(INGRESS_CLASSES));
+    let classes: Vec<_> = snapshot.range(&scope, None).filter_map(|entry| entry.typed().ok()).collect();
+    Entrance::of(&classes)
 }
 
 /// The addresses at which clients reach the API: those of all reachable members, and `own`.
@@ -349,10 +362,23 @@ fn client_ca(ca_certs: CaCerts<'_>) -> ConfigMap {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use naru_routing::entrance::{ACME_EMAIL, DOMAIN};
 
     use super::*;
-    use naru_model::Patch;
+
+    #[tokio::test]
+    async fn settings_of_the_entrance_stay_until_they_are_emptied() {
+        let client = naru_testing::client();
+        let annotate = async |values: &[(&str, String)]| {
+            annotate_ingress_class(&client, values).await.expect("it is written");
+            let entrance = entrance(client.store());
+            (entrance.domain, entrance.acme_email)
+        };
+        let (domain, email) = ("apps.example.com".to_owned(), "ops@example.com".to_owned());
+        annotate(&[(DOMAIN, domain.clone())]).await;
+        assert_eq!(annotate(&[(ACME_EMAIL, email.clone())]).await, (Some(domain), Some(email.clone())));
+        assert_eq!(annotate(&[(DOMAIN, String::new())]).await, (None, Some(email)));
+    }
 
     #[tokio::test]
     async fn the_default_storage_class_is_created_once() {

@@ -50,6 +50,7 @@ use naru_files::durable::{self, Flush};
 use naru_keyvalue::{KeyValue, PodServer};
 use naru_kinds::CustomResources;
 use naru_model::{ApiError, ClusterSettings, version::Build};
+use naru_routing::{EXCLUSIVE_HOSTS, entrance::Entrance};
 use naru_store::{Encryptor, MemberSettings, Store, StoreError};
 
 use naru_tasks::Supervisor;
@@ -422,7 +423,17 @@ impl ControlPlane {
 
     /// Gives each host name of Ingresses and of the default Gateway to the first namespace that uses it, from now on.
     pub async fn make_hosts_exclusive(&self) -> Result<(), ApiError> {
-        bootstrap::make_hosts_exclusive(&self.client).await
+        self.annotate_ingress_class(&[(EXCLUSIVE_HOSTS, "true".to_owned())]).await
+    }
+
+    /// Sets annotations of Naru's IngressClass, and keeps the others. An empty value removes one.
+    pub async fn annotate_ingress_class(&self, values: &[(&str, String)]) -> Result<(), ApiError> {
+        bootstrap::annotate_ingress_class(&self.client, values).await
+    }
+
+    /// The cluster's domain and its settings for HTTPS.
+    pub fn entrance(&self) -> Entrance {
+        bootstrap::entrance(self.client.store())
     }
 
     /// A kubeconfig for the agent of node `name`, which runs in this process.

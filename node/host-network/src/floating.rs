@@ -24,6 +24,7 @@ use crate::{
 const VALID_SECONDS: u32 = 5;
 /// The interval at which the address is refreshed and announced. The repetition makes up for lost announcements.
 const REFRESH_EVERY: Duration = Duration::from_millis(900);
+const TABLE_PREFIX: &str = "naru-floating-";
 
 /// A floating address on the interface that has its subnet.
 pub struct FloatingAddress {
@@ -103,6 +104,33 @@ impl FloatingAddress {
     }
 }
 
+/// Removes the rules that a killed agent has left, once their floating addresses have expired. Those of an address that some
+/// agent still holds stay.
+///
+/// # Errors
+/// The host's addresses cannot be listed.
+pub async fn remove_abandoned_floating_rules() -> Result<(), NetworkError> {
+    let netlink = Netlink::open()?;
+    for _ in 0..VALID_SECONDS + 2 {
+        let listed = nft("list tables\n").await.unwrap_or_default();
+        let addresses = netlink.interface_addresses().await?;
+        let mut is_held = false;
+        for line in listed.lines() {
+            let Some((family, name)) = line.trim_start_matches("table ").split_once(' ') else { continue };
+            if addresses.iter().any(|own| table(own.network.addr()).1 == name) {
+                is_held = true;
+            } else if name.starts_with(TABLE_PREFIX) {
+                remove_table(family, name).await;
+            }
+        }
+        if !is_held {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
 /// Where `address` belongs, given the host's `own` addresses.
 fn place(address: IpAddr, own: &[InterfaceAddress]) -> io::Result<InterfaceAddress> {
     if own.iter().any(|own| own.network.addr() == address && own.valid_seconds > VALID_SECONDS) {
@@ -120,7 +148,7 @@ fn place(address: IpAddr, own: &[InterfaceAddress]) -> io::Result<InterfaceAddre
 
 /// The family and name of the address's nftables table.
 fn table(address: IpAddr) -> (&'static str, String) {
-    let name = format!("naru-floating-{}", address.to_string().replace(['.', ':'], "-"));
+    let name = format!("{TABLE_PREFIX}{}", address.to_string().replace(['.', ':'], "-"));
     (if address.is_ipv4() { "ip" } else { "ip6" }, name)
 }
 

@@ -36,7 +36,7 @@ use naru_model::loopback::{self, Block};
 
 pub use api_address::{is_local_api_address, local_api_address};
 pub use firewall::Firewall;
-pub use floating::FloatingAddress;
+pub use floating::{FloatingAddress, remove_abandoned_floating_rules};
 pub use hosts::NodeRange;
 pub use ipv6::ipv6;
 pub use link_local::{deny_link_local, is_link_local};
@@ -171,8 +171,8 @@ impl HostNetwork {
     }
 
     /// Undoes [`HostNetwork::claim_addresses`].
-    pub async fn release_addresses(&self, range: Ipv4Net) -> Result<(), NetworkError> {
-        self.netlink.remove_local_range(range.into()).await
+    pub async fn release_addresses(range: Ipv4Net) -> Result<(), NetworkError> {
+        Netlink::open()?.remove_local_range(range.into()).await
     }
 
     /// Undoes [`HostNetwork::claim`].

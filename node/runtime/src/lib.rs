@@ -214,6 +214,9 @@ pub async fn serve(
     let (ended, ()) =
         tokio::join!(tokio::time::timeout(LAST_CALLS, server), pods.shut_down(grace, keeps_linux));
     wasm.workers.shut_down().await;
+    if is_node_down {
+        wasm.workers.remove_cgroups();
+    }
     if let Some(host) = host.filter(|_| is_node_down)
         && let Err(error) = host.release().await
     {

@@ -137,6 +137,7 @@ async fn secrets_are_encrypted_on_disk_and_survive_restarts_and_key_changes() {
     write_keys(&keys, &[secretbox("two", 9)]);
     let error = rejection(&cluster, Some(&keys));
     assert!(error.contains("cannot be decrypted with key \"two\" of secretbox"), "{error}");
+    std::fs::remove_file(cluster.data_dir().join("settings.toml")).expect("it names the keys");
     let error = rejection(&cluster, None);
     assert!(error.contains("start with --encryption-provider-config"), "{error}");
     assert_eq!(error.lines().count(), 1, "{error}");

@@ -3,6 +3,7 @@
 
 mod across_nodes;
 mod certificates;
+mod commands;
 mod floating_address;
 mod from_outside;
 mod partitions;

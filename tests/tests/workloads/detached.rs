@@ -7,7 +7,7 @@ use std::{
 };
 
 use naru_tests::{
-    ANY_DISK, CommandOutput, Kubectl, bench::children, eventually, finish, naru_command, signal,
+    ANY_DISK, CommandOutput, Foreground, Kubectl, bench::children, eventually, finish, naru_command, signal,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -93,6 +93,47 @@ fn a_detached_cluster_runs_until_it_is_stopped() {
     assert!(home.naru(&["down"]).ok().starts_with("naru is stopped"));
     assert!(!PathBuf::from(format!("/proc/{runtime}")).exists());
     assert!(home.naru(&["down"]).ok().starts_with("no cluster runs"));
+}
+
+#[tokio::test]
+async fn settings_and_node_stay_the_same_whichever_command_starts_the_cluster() {
+    let home = Home::new();
+    let kubectl = Kubectl::new("1.34", &home.path(".naru/kubeconfig"), home.0.path());
+    let flags = || kubectl.run(&["get", "--raw", "/flagz"]).ok();
+    let annotations =
+        || kubectl.run(&["get", "ingressclass", "naru", "-o", "jsonpath={.metadata.annotations}"]).ok();
+    let refused =
+        finish(home.up("127.0.0.1:0").args(["--acme-email", "ops@example.com", "--nodes", "2"])).refused();
+    assert!(refused.contains("ports 80 and 443"), "{refused}");
+    let first = ["--snapshot-interval", "6h", "--max-instances", "77", "--domain", "apps.example.com"];
+    let ready = finish(home.up("127.0.0.1:0").args(first)).ok();
+    assert!(ready.contains("serves 1 node") && ready.contains("names under apps.example.com"), "{ready}");
+    home.naru(&["down"]).ok();
+
+    // The commands of the systemd units.
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    let [dir, node_dir, credentials] =
+        [".naru", &format!(".naru/nodes/{}", host.trim()), ".naru/bootstrap-kubeconfig"]
+            .map(|path| home.path(path).display().to_string());
+    let mut server = Foreground::start(&mut home.command(&["server", "--data-dir", &dir]));
+    server.prints("naru server is ready").await;
+    let as_node = ["node", "--data-dir", &node_dir, "--bootstrap-kubeconfig", &credentials];
+    let mut node = Foreground::start(&mut home.command(&as_node));
+    node.prints("the node naru joins").await;
+    assert!(node.output().contains("max-instances=77"), "{}", node.output());
+    assert!(flags().contains("snapshot-interval=6h") && annotations().contains("apps.example.com"));
+    let runtime = std::fs::read_to_string(home.path(".naru/nodes/naru/runtime/runtime.pid")).unwrap();
+    assert!(home.naru(&["down"]).ok().starts_with("naru is stopped"));
+    let command_line = std::fs::read(format!("/proc/{}/cmdline", runtime.trim()));
+    assert!(command_line.unwrap_or_default().is_empty(), "the runtime still runs");
+
+    let file = home.path(".naru/settings.toml");
+    let settings = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, settings.replace("snapshot-interval = \"6h\"\n", "")).unwrap();
+    let started = home.naru(&["up", "--detach", "--domain", ""]);
+    assert!(started.code == 0 && started.stderr.contains("max-instances=77"), "{started:?}");
+    assert!(!flags().contains("snapshot-interval") && !annotations().contains("apps.example.com"));
+    assert_eq!(kubectl.run(&["get", "nodes", "-o", "name"]).ok(), "node/naru\n");
 }
 
 #[tokio::test]

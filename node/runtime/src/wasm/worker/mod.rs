@@ -28,6 +28,7 @@ use std::{
 
 pub use container::{PreparedComponent, PreparedContainer, RemoteContainer};
 use link::{Link, Worker};
+use naru_linux_containers::Cgroups;
 use naru_model::pod::{ISOLATED_HANDLER, PROCESS_ISOLATION};
 use naru_wasi_shim::{Descriptors, Engine, EngineSettings, Origin};
 use naru_worker_protocol::WorkerSettings;
@@ -228,6 +229,20 @@ impl Workers {
         let _ = tokio::time::timeout(Duration::from_secs(2), ended).await;
     }
 
+    /// Removes the cgroups that the workers of a killed runtime have left. Blocks.
+    pub fn remove_cgroups(&self) {
+        let Some(cgroups) = Cgroups::find().ok().filter(|_| mounts::obstacle().is_none()) else { return };
+        for number in 0..MAX_WORKERS {
+            if let Err(error) = cgroups.cgroup(&self.cgroup_path(number)).remove() {
+                return tracing::warn!(%error, "the cgroups of workers may stay");
+            }
+        }
+    }
+
+    fn cgroup_path(&self, number: u32) -> PathBuf {
+        PathBuf::from(format!("/naru/workers/{:08x}-{number}", self.runtime_id))
+    }
+
     fn worker(&self, group: TrustGroup) -> Result<Arc<Worker>, String> {
         let mut groups = self.groups.lock();
         if let Some(worker) = groups.get(&group).and_then(Weak::upgrade).filter(|worker| worker.0.is_alive())
@@ -249,7 +264,7 @@ impl Workers {
         // An unconfined worker creates its own sockets, in the node's network and in those of pods.
         let user = (mounts::obstacle().is_none() && !is_unconfined).then_some(FIRST_USER + number);
         let max_instances = if is_shared { self.max_instances } else { Some(self.dedicated_instances()) };
-        let cgroup = PathBuf::from(format!("/naru/workers/{:08x}-{number}", self.runtime_id));
+        let cgroup = self.cgroup_path(number);
         let launch = Launch {
             command,
             settings: WorkerSettings {

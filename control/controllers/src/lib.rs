@@ -8,6 +8,7 @@
 
 mod accounts;
 mod acme;
+mod application;
 mod autoscaler;
 mod bootstrap_tokens;
 mod certificates;
@@ -164,6 +165,7 @@ fn controllers(settings: ControllerSettings, client: &ApiClient) -> Vec<Arc<dyn 
         Arc::new(Typed(replica_set::ReplicationControllers::new())),
         Arc::new(Typed(deployment::Deployments)),
         Arc::new(Typed(spread::Spread)),
+        Arc::new(Typed(application::Applications)),
         Arc::new(Typed(daemon_set::DaemonSets::default())),
         Arc::new(Typed(stateful_set::StatefulSets)),
         Arc::new(Typed(job::Jobs::default())),

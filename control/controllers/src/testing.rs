@@ -187,6 +187,11 @@ impl SimulatedCluster {
 
     fn write(&mut self, write: &Write) -> bool {
         let result = self.attempt(&write.action);
+        if write.is_remembered
+            && let Err(error) = &result
+        {
+            self.last_failure = Some(error.clone());
+        }
         let report = write.report.as_ref();
         let event =
             report.and_then(

@@ -21,7 +21,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use status::{affected_hosts, certificate_status};
+pub use status::{PENDING, affected_hosts, certificate_status};
 
 use std::{sync::Arc, time::Duration};
 

@@ -19,7 +19,8 @@ use crate::{
     framework::{Cache, Change, decoded},
 };
 
-const PENDING: &str = "Pending";
+/// The reason while waiting is enough.
+pub const PENDING: &str = "Pending";
 
 /// The state of the certificates of some hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,3 +17,5 @@ mod status;
 mod tests;
 
 pub use reconcile::Deployments;
+pub use revision::REVISION;
+pub use sets::is_same_template;

@@ -354,6 +354,17 @@ impl Cache {
         self.objects.in_scope(resource, namespace)
     }
 
+    /// The entries of a resource in a namespace whose names begin with `prefix`, sorted by key.
+    pub fn entries_named(
+        &self,
+        resource: &str,
+        namespace: &str,
+        prefix: &str,
+    ) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+        let prefix = [resource, "/", namespace, "/", prefix].concat();
+        self.objects.0.get(resource).map(|entries| starting_with(entries, prefix)).into_iter().flatten()
+    }
+
     /// The objects of a kind, in all namespaces or in one.
     pub fn list<T: Object>(&self, namespace: Option<&str>) -> impl Iterator<Item = Arc<T>> + use<'_, T> {
         self.objects.in_scope(&resource_of::<T>(), namespace).filter_map(decoded::<T>)
@@ -461,6 +472,11 @@ impl Cache {
     /// The time at which the pod no longer tolerates its node's `NoExecute` taints; `None` if it may stay.
     pub fn tolerated_until(&self, pod: &Key) -> Option<Timestamp> {
         self.countdowns.deadline(pod)
+    }
+
+    /// The time at which the cache got its first object, which is when this member became the leader.
+    pub fn started(&self) -> Option<Timestamp> {
+        self.started
     }
 
     /// Since when a node has been missing: the time its deletion was seen, or else the cache's start time.

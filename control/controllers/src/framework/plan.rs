@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     certificates::v1::{CertificateSigningRequest, ClusterTrustBundle},
     core::v1::{
         ConfigMap, Endpoints, Namespace, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
-        ReplicationController, Secret, ServiceAccount,
+        ReplicationController, Secret, Service, ServiceAccount,
     },
     discovery::v1::EndpointSlice,
     policy::v1::PodDisruptionBudget,
@@ -20,6 +20,7 @@ use k8s_openapi::api::{
     storagemigration::v1::StorageVersionMigration,
 };
 use naru_apimachinery::ApiClient;
+use naru_application::Application;
 use naru_model::{ApiError, Delete, Object, Patch};
 use naru_store::{Entry, Key};
 
@@ -64,6 +65,7 @@ macro_rules! bodies {
 }
 
 bodies!(
+    Application,
     CertificateSigningRequest,
     ClusterRole,
     ClusterTrustBundle,
@@ -85,6 +87,7 @@ bodies!(
     ReplicaSet,
     ReplicationController,
     Secret,
+    Service,
     ServiceAccount,
     StatefulSet,
     StorageVersionMigration,

@@ -1,0 +1,116 @@
+//! The versions in an application's status, and the choice of the one that each track runs.
+
+use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
+use naru_application::{
+    ApplicationSpec, ApplicationStatus, Version, VersionRecord, VersionState, names::Track,
+};
+
+/// The number of earlier good versions that the history keeps, and also that of other versions.
+const KEPT: usize = 5;
+/// The bytes of JSON for these versions together. The object must stay small enough to be written.
+const KEPT_BYTES: usize = 384 << 10;
+
+/// The version that a track must run.
+#[derive(Debug, Clone)]
+pub struct Target {
+    pub track: Track,
+    pub record: VersionRecord,
+    /// Whether the version has yet to become ready on this track.
+    pub is_trial: bool,
+}
+
+/// Appends a record, and returns its number.
+pub fn add(
+    status: &mut ApplicationStatus,
+    version: Version,
+    state: VersionState,
+    author: Option<String>,
+    now: Timestamp,
+) -> i64 {
+    let number = status.history.iter().map(|record| record.number).max().unwrap_or(0).saturating_add(1);
+    // The API keeps whole seconds, also in the creation times of pods.
+    let time = Timestamp::from_second(now.as_second()).ok().map(Time);
+    status.history.push(VersionRecord { number, time, author, state, message: None, log: None, version });
+    number
+}
+
+/// The number of the record that stands for `version` already: the stable one, the desired one, or the canary.
+pub fn find(status: &ApplicationStatus, version: &Version, may_retry: bool) -> Option<i64> {
+    let numbers = [status.version, status.desired_version, status.canary_version];
+    let mut records = numbers.into_iter().filter_map(|number| status.record(number?));
+    let is_retried = |record: &VersionRecord| may_retry && record.state == VersionState::Failed;
+    records.find(|record| record.version == *version && !is_retried(record)).map(|record| record.number)
+}
+
+/// Makes `number` the desired version, which ends the rollouts of all others.
+pub fn desire(status: &mut ApplicationStatus, number: i64) {
+    status.desired_version = Some(number);
+    for record in &mut status.history {
+        if record.state == VersionState::Starting && record.number != number {
+            record.state = VersionState::Superseded;
+        }
+    }
+}
+
+/// Records that the version is ready on its track.
+pub fn succeed(status: &mut ApplicationStatus, target: &Target) {
+    let (serving, state) = match target.track {
+        Track::Stable => (&mut status.version, VersionState::Good),
+        Track::Canary => (&mut status.canary_version, VersionState::Canary),
+    };
+    *serving = Some(target.record.number);
+    replace(status, VersionRecord { state, message: None, log: None, ..target.record.clone() });
+}
+
+pub fn fail(status: &mut ApplicationStatus, target: &Target, message: String, log: Option<String>) {
+    let record = target.record.clone();
+    replace(status, VersionRecord { state: VersionState::Failed, message: Some(message), log, ..record });
+}
+
+/// The version that `track` must run. `None` if there must be no canary.
+pub fn target(status: &ApplicationStatus, spec: &ApplicationSpec, track: Track) -> Option<Target> {
+    let record = |number: Option<i64>| status.record(number?);
+    let (desired, canary) = (record(status.desired_version)?, record(status.canary_version));
+    let is_pending = matches!(desired.state, VersionState::Starting | VersionState::Canary);
+    let (record, is_trial) = match (track, record(status.version)) {
+        // A first version has nothing to return to, and keeps trying.
+        (Track::Stable, None) => (desired, true),
+        (Track::Stable, Some(_)) if is_pending && spec.canary.is_none() => (desired, true),
+        (Track::Stable, Some(stable)) => (stable, false),
+        (Track::Canary, None) => return None,
+        (Track::Canary, Some(stable)) if stable.number == desired.number => return None,
+        // The canary keeps its share until its promotion is over.
+        (Track::Canary, Some(_)) if spec.canary.is_none() => {
+            (canary.filter(|canary| is_pending && canary.number == desired.number)?, false)
+        }
+        (Track::Canary, Some(_)) if is_pending => (desired, status.canary_version != Some(desired.number)),
+        (Track::Canary, Some(_)) => (canary?, false),
+    };
+    Some(Target { track, record: record.clone(), is_trial })
+}
+
+/// Drops the oldest records. The newest always stays, so that its number is not used again.
+pub fn prune(status: &mut ApplicationStatus) {
+    let newest = status.history.last().map(|record| record.number);
+    let needed = [status.version, status.desired_version, status.canary_version, newest];
+    let (mut good, mut others, mut bytes) = (0, 0, 0);
+    status.history.reverse();
+    status.history.retain(|record| {
+        if needed.contains(&Some(record.number)) {
+            return true;
+        }
+        let count = if record.state == VersionState::Good { &mut good } else { &mut others };
+        *count += 1;
+        *count <= KEPT && {
+            bytes += serde_json::to_vec(record).map_or(0, |json| json.len());
+            bytes <= KEPT_BYTES
+        }
+    });
+    status.history.reverse();
+}
+
+fn replace(status: &mut ApplicationStatus, new: VersionRecord) {
+    if let Some(old) = status.history.iter_mut().find(|old| old.number == new.number) {
+        *old = new;
+    }
+}

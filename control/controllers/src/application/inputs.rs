@@ -1,0 +1,208 @@
+//! An Application with the live objects that are its own.
+
+use std::{sync::Arc, time::Duration};
+
+use k8s_openapi::{
+    api::{
+        apps::v1::Deployment,
+        core::v1::{LimitRange, Namespace, PodTemplateSpec, Secret},
+    },
+    apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta},
+    jiff::Timestamp,
+};
+use naru_application::{
+    Application, ApplicationSpec, TemplateContext, Version,
+    conditions::{PROGRESSING, READY, REFUSED},
+    names::{ApplicationName, Track},
+};
+use naru_model::{
+    Object,
+    owner::{controller_reference, is_controlled_by},
+};
+use naru_store::{Entry, Key};
+use sha2::{Digest as _, Sha256};
+
+use crate::framework::{Cache, ClusterView, controller_of, decoded, key_of};
+
+/// The namespace's label with the Pod Security Standard that it enforces.
+pub const ENFORCED_STANDARD: &str = "pod-security.kubernetes.io/enforce";
+
+const DEFAULT_DEADLINE: Duration = Duration::from_mins(3);
+/// Shorter parts of secrets occur in any text.
+const SHORTEST_REDACTED: usize = 4;
+
+/// A reason and a message for the condition `Ready`, when that is false.
+#[derive(Debug, Clone)]
+pub struct NotReady {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// The input of one reconcile.
+pub struct Inputs<'a> {
+    pub application: &'a Application,
+    pub spec: &'a ApplicationSpec,
+    pub name: ApplicationName,
+    pub cache: &'a Cache,
+    pub now: Timestamp,
+    /// The Secret `NAME-secrets`, if it has the application's labels.
+    pub secret: Option<Arc<Secret>>,
+    pub context: TemplateContext,
+    /// The API's error for the last plan, if that was made for the same spec and secrets.
+    pub write_error: Option<&'a str>,
+}
+
+impl NotReady {
+    pub fn progressing(message: impl Into<String>) -> Self {
+        Self { reason: PROGRESSING, message: message.into() }
+    }
+
+    pub fn refused(message: impl Into<String>) -> Self {
+        Self { reason: REFUSED, message: message.into() }
+    }
+}
+
+impl<'a> Inputs<'a> {
+    pub fn new(application: &'a Application, view: &ClusterView<'a>) -> Self {
+        let (cache, namespace) = (view.cache, application.namespace());
+        let name = ApplicationName { namespace: namespace.into(), name: application.name().into() };
+        let secret = cache.entry(&key_of::<Secret>(namespace, &name.secrets()));
+        let secret = secret.filter(|entry| is_labelled(entry, &name) && !is_leaving(entry, application));
+        let secret = secret.and_then(decoded::<Secret>);
+
+        let standard = cache.entry(&key_of::<Namespace>("", namespace));
+        let standard = standard.and_then(|namespace| namespace.meta.labels.get(ENFORCED_STANDARD));
+        let ranges = cache.list::<LimitRange>(Some(namespace)).filter_map(|range| range.spec.clone());
+        let values = secret.iter().flat_map(|secret| secret.data.iter().flatten());
+        let context = TemplateContext {
+            secret_keys: values.map(|(key, _)| key.clone()).collect(),
+            secrets_hash: secret.as_deref().and_then(hash),
+            limit_ranges: ranges.flat_map(|range| range.limits).collect(),
+            is_restricted: standard.is_some_and(|standard| standard == "restricted"),
+        };
+        let spec = &application.spec;
+        let mut inputs =
+            Self { application, spec, name, cache, now: view.now, secret, context, write_error: None };
+        inputs.write_error =
+            view.last_failure.filter(|_| inputs.last_ready().is_some() && !inputs.is_secret_new());
+        inputs
+    }
+
+    /// The entry with this key, if the application may change it.
+    pub fn entry(&self, key: &Key) -> Option<&'a Arc<Entry>> {
+        self.cache.entry(key).filter(|entry| self.is_own(entry) && !is_leaving(entry, self.application))
+    }
+
+    /// The object with this name, if the application may change it.
+    pub fn get<T: Object>(&self, name: &str) -> Option<Arc<T>> {
+        self.entry(&self.key::<T>(name)).and_then(decoded::<T>)
+    }
+
+    pub fn key<T: Object>(&self, name: &str) -> Key {
+        key_of::<T>(&self.name.namespace, name)
+    }
+
+    pub fn deployment(&self, track: Track) -> Option<Arc<Deployment>> {
+        self.get(&self.name.name_of(track))
+    }
+
+    /// The reason for which the application can neither use nor create the object with this key.
+    pub fn obstacle(&self, kind: &str, key: &Key) -> Option<NotReady> {
+        let (entry, name) = (self.cache.entry(key)?, key.name());
+        if !self.is_own(entry) {
+            let message =
+                format!("the {kind} {name} is not this application's: delete it, or choose another name");
+            return Some(NotReady::refused(message));
+        }
+        is_leaving(entry, self.application).then(|| {
+            NotReady::progressing(format!("waiting for the deletion of the {kind} {name} to finish"))
+        })
+    }
+
+    /// Makes the application the controller of an object that has no other.
+    pub fn own(&self, metadata: &mut ObjectMeta) {
+        if !is_controlled_by(metadata, self.application) {
+            metadata.owner_references.get_or_insert_default().push(controller_reference(self.application));
+        }
+    }
+
+    /// The pod template of `version`, with the current secrets.
+    pub fn template(&self, version: &Version, track: Track) -> Result<PodTemplateSpec, String> {
+        naru_application::pod_template(&self.name, self.spec, version, track, &self.context)
+            .map_err(|error| format!("its podTemplatePatch does not apply: {error}"))
+    }
+
+    /// The stored condition `Ready`, if it is about the current spec.
+    pub fn last_ready(&self) -> Option<&'a Condition> {
+        let status = self.application.status.as_ref()?;
+        status.condition(READY).filter(|_| status.observed_generation == self.application.metadata.generation)
+    }
+
+    /// Whether the current spec was in place at the last reconcile.
+    pub fn was_ready(&self) -> bool {
+        self.last_ready().is_some_and(|ready| ready.status == "True")
+    }
+
+    pub fn secret_version(&self) -> Option<&str> {
+        self.secret.as_ref()?.metadata.resource_version.as_deref()
+    }
+
+    /// Whether the Secret has changed in any way since the stored status.
+    pub fn is_secret_new(&self) -> bool {
+        let observed = self.application.status.as_ref().and_then(|status| status.observed_secrets.as_deref());
+        observed != self.secret_version()
+    }
+
+    /// The [`Self::write_error`], unless it is one that passes by itself, such as a conflict or a timeout.
+    pub fn refusal(&self) -> Option<&'a str> {
+        let signs = ["forbidden", "is invalid", "denied", "too large"];
+        self.write_error.filter(|error| signs.iter().any(|sign| error.contains(sign)))
+    }
+
+    /// The time in which a pod must become ready.
+    pub fn deadline(&self) -> Duration {
+        let seconds = self.spec.progress_deadline_seconds;
+        seconds.map_or(DEFAULT_DEADLINE, |seconds| Duration::from_secs(seconds.unsigned_abs().into()))
+    }
+
+    /// A program's output without the values of secrets. They are replaced by line, since the output may be cut.
+    pub fn redact(&self, text: &str) -> String {
+        let values = self.secret.iter().flat_map(|secret| secret.data.iter().flatten());
+        let lines = values.filter_map(|(_, value)| std::str::from_utf8(&value.0).ok()).flat_map(str::lines);
+        let mut text = text.to_owned();
+        for line in lines.filter(|line| line.len() >= SHORTEST_REDACTED) {
+            if text.contains(line) {
+                text = text.replace(line, "***");
+            }
+        }
+        text
+    }
+
+    /// Whether the entry has the application's labels, and no controller of another kind.
+    fn is_own(&self, entry: &Entry) -> bool {
+        is_labelled(entry, &self.name)
+            && controller_of(&entry.meta).is_none_or(|owner| owner.kind == self.application.kind)
+    }
+}
+
+pub fn is_labelled(entry: &Entry, name: &ApplicationName) -> bool {
+    ApplicationName::in_labels(&entry.meta.labels) == Some(name.name.as_str())
+}
+
+/// Whether the object is being deleted, or will be with the earlier Application that owns it.
+fn is_leaving(entry: &Entry, application: &Application) -> bool {
+    entry.meta.deletion_timestamp.is_some()
+        || controller_of(&entry.meta)
+            .is_some_and(|owner| owner.kind == application.kind && owner.uid != application.uid())
+}
+
+/// A hash of the Secret's values, if it has any. The uid is the salt, so those who can only read pods cannot test guesses.
+fn hash(secret: &Secret) -> Option<String> {
+    let data = secret.data.as_ref().filter(|data| !data.is_empty())?;
+    let mut hasher = Sha256::new_with_prefix(secret.uid());
+    for bytes in data.iter().flat_map(|(key, value)| [key.as_bytes(), value.0.as_slice()]) {
+        hasher.update((bytes.len() as u64).to_be_bytes());
+        hasher.update(bytes);
+    }
+    Some(hex::encode(&hasher.finalize()[..8]))
+}

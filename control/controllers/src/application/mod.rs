@@ -1,0 +1,23 @@
+//! Gives each Application its Deployments, Services, route and claim, and carries out its rollouts.
+//!
+//! **Invariant:** the status is the only memory, and is written before the objects that follow from it. So a plan may
+//! stop after any write. A version becomes the stable one only when all of its pods are ready, and the last such version
+//! returns to the Deployment when another fails. An empty history is rebuilt from the live objects.
+//!
+//! Not here: the content of the objects (`naru-application`), and the replacement of pods (`deployment`).
+
+mod adoption; // Objects that are older than the history.
+mod canary; // The canary's share, and its removal.
+mod cleanup; // Secrets and ConfigMaps.
+mod concerns;
+mod history;
+mod inputs;
+mod readiness;
+mod reconcile;
+mod rollout; // The pods of a Deployment.
+mod route;
+#[cfg(test)]
+mod tests;
+mod workload; // Deployments, Services and the claim.
+
+pub use reconcile::Applications;

@@ -1,0 +1,386 @@
+//! Updates an application's history, and plans the writes that follow from it.
+
+use std::time::Duration;
+
+use k8s_openapi::{
+    api::{
+        apps::v1::Deployment,
+        core::v1::{PersistentVolumeClaim, Secret, Service},
+    },
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+};
+use naru_application::{
+    Application, ApplicationStatus, Exposure, Version, VersionState,
+    conditions::{
+        AVAILABLE, CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, REFUSED, VERSION_FAILED,
+    },
+    internal_address,
+    names::{AUTHOR, TRACK, Track},
+    secrets,
+};
+use naru_model::condition;
+use naru_store::Key;
+
+use super::{
+    adoption, canary, cleanup, concerns,
+    history::{self, Target},
+    inputs::{Inputs, NotReady},
+    readiness::{self, TrackProblem},
+    rollout::{PodFailure, RolloutState, shortened},
+    route::{self, Route},
+    workload,
+};
+use crate::{
+    acme,
+    common::{is_deleting, later, tell, until},
+    framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Write},
+};
+
+/// The time after which a refusal is checked again. Its cause, such as a quota or a policy, may be any object.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Keeps the objects of each Application as its spec says.
+pub struct Applications;
+
+/// The decisions of one reconcile.
+struct Decisions<'a> {
+    inputs: &'a Inputs<'a>,
+    status: ApplicationStatus,
+    /// Has only the time of the next reconcile, until [`Self::finish`].
+    plan: Plan,
+    events: Vec<Event>,
+    /// A write on which all of `writes` depend.
+    prerequisite: Option<Write>,
+    /// The writes without which the spec is not in place.
+    writes: Vec<Write>,
+    /// Writes whose failure does not matter to the user.
+    housekeeping: Vec<Write>,
+    /// The reasons against `Ready`. The first that is more than progress is shown, or else the first.
+    problems: Vec<NotReady>,
+}
+
+impl Reconciler for Applications {
+    type Object = Application;
+
+    fn name(&self) -> &'static str {
+        "application-controller"
+    }
+
+    fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
+        concerns::enqueue_affected(change, cache, enqueue);
+    }
+
+    fn reconcile(&self, application: &Application, view: &ClusterView<'_>) -> Plan {
+        if is_deleting(application) {
+            return Plan::nothing(); // The garbage collector deletes its objects.
+        }
+        let inputs = Inputs::new(application, view);
+        let mut decisions = Decisions {
+            inputs: &inputs,
+            status: application.status.clone().unwrap_or_default(),
+            plan: Plan::nothing(),
+            events: Vec::new(),
+            prerequisite: None,
+            writes: Vec::new(),
+            housekeeping: Vec::new(),
+            problems: Vec::new(),
+        };
+        decisions.decide();
+        if decisions.status.history.is_empty() && !decisions.writes.is_empty() && view.last_failure.is_none()
+        {
+            // Old secrets are being copied. A client takes the first status as the sign that it may change them.
+            let mut plan = Plan::nothing();
+            plan.then(decisions.writes.into_iter().map(remembered));
+            return plan;
+        }
+        decisions.finish()
+    }
+
+    /// A plan has several stages, and concurrent writes share a commit.
+    fn concurrency(&self) -> usize {
+        32
+    }
+}
+
+impl Decisions<'_> {
+    fn decide(&mut self) {
+        let inputs = self.inputs;
+        self.problems.extend(taken_name(inputs));
+        if !self.problems.is_empty() || (self.status.history.is_empty() && !self.adopt()) {
+            return;
+        }
+        self.select_version();
+        let trials =
+            [Track::Stable, Track::Canary].map(|track| history::target(&self.status, inputs.spec, track));
+        for trial in trials.iter().flatten().filter(|target| target.is_trial) {
+            self.judge(trial);
+        }
+        let targets =
+            [Track::Stable, Track::Canary].map(|track| history::target(&self.status, inputs.spec, track));
+        let has_canary = targets[1].is_some();
+        if !has_canary {
+            self.status.canary_version = None;
+        }
+        history::prune(&mut self.status);
+
+        self.prerequisite = workload::claim_write(inputs);
+        let tracks: Vec<_> = targets.iter().flatten().filter_map(|target| self.run(target)).collect();
+        match readiness::of_failed_version(inputs, &self.status, &tracks) {
+            Some(failure) => self.problems.push(failure),
+            None => self.problems.extend(tracks.into_iter().map(|track| track.not_ready)),
+        }
+        let route = Route::new(inputs);
+        self.expose(&route);
+        if !has_canary
+            && let Some(writes) = canary::removal(inputs, route.canary_percent().is_some(), &mut self.plan)
+        {
+            self.writes.extend(writes);
+            self.problems.push(NotReady::progressing("waiting for gateways to stop using the canary"));
+        }
+        self.housekeeping.extend(cleanup::writes(inputs, &mut self.plan));
+    }
+
+    /// Begins the history with the live objects. Returns false while their secrets must be copied first.
+    fn adopt(&mut self) -> bool {
+        let inputs = self.inputs;
+        let Some(write) = adoption::secrets_write(inputs) else {
+            adoption::record_versions(inputs, &mut self.status);
+            let adopted =
+                self.status.version.map(|number| format!("took over the live objects as version {number}"));
+            self.events.extend(adopted.map(|message| Event::normal("Adopted", message)));
+            return true;
+        };
+        let key = inputs.key::<Secret>(&inputs.name.secrets());
+        match inputs.obstacle("Secret", &key).filter(|_| inputs.secret.is_none()) {
+            Some(obstacle) => self.problems.push(obstacle),
+            None => self.writes.push(write),
+        }
+        false
+    }
+
+    /// Finds the spec's version in the history, or adds it. New secrets give a failed version another attempt.
+    fn select_version(&mut self) {
+        let inputs = self.inputs;
+        let lacks_secrets = |stable: &Deployment| {
+            secrets::hash_in(&stable.spec.template) != inputs.context.secrets_hash.as_deref()
+        };
+        let may_retry = inputs.is_secret_new()
+            && inputs.deployment(Track::Stable).is_none_or(|stable| lacks_secrets(&stable));
+        let version = &inputs.spec.version;
+        let number = history::find(&self.status, version, may_retry).unwrap_or_else(|| {
+            let author =
+                inputs.application.metadata.annotations.as_ref().and_then(|all| all.get(AUTHOR)).cloned();
+            let number =
+                history::add(&mut self.status, version.clone(), VersionState::Starting, author, inputs.now);
+            self.events.push(Event::normal("VersionStarting", format!("starting version {number}")));
+            number
+        });
+        history::desire(&mut self.status, number);
+    }
+
+    /// Records the outcome of a version's trial, once it has one.
+    fn judge(&mut self, trial: &Target) {
+        let number = trial.record.number;
+        match self.trial_state(trial) {
+            RolloutState::Complete => {
+                history::succeed(&mut self.status, trial);
+                let message = format!("version {number} is ready on the {} track", trial.track.as_str());
+                self.events.push(Event::normal("VersionReady", message));
+            }
+            RolloutState::Failed(failure) if trial.record.state != VersionState::Failed => {
+                history::fail(&mut self.status, trial, failure.message, failure.log);
+                let summary = self.status.record(number).map(readiness::failure_summary);
+                self.events.extend(summary.map(|summary| Event::warning(VERSION_FAILED, summary)));
+            }
+            _ => {}
+        }
+    }
+
+    fn trial_state(&mut self, trial: &Target) -> RolloutState {
+        let (inputs, attempt) = (self.inputs, readiness::attempt(trial));
+        let failed =
+            |message: String| RolloutState::Failed(PodFailure { message, log: None, is_refusal: true });
+        let template = match inputs.template(&trial.record.version, trial.track) {
+            Ok(template) => template,
+            Err(error) => return failed(shortened(&error)),
+        };
+        let Some(rollout) = workload::rollout_of(inputs, trial.track, &template) else {
+            let since = attempt.max(inputs.cache.started()).unwrap_or(inputs.now);
+            let is_overdue = until(later(since, inputs.deadline()), inputs.now).is_zero();
+            let refusal = inputs.refusal().filter(|_| is_overdue);
+            return refusal.map_or(RolloutState::Waiting(None), |refusal| failed(shortened(refusal)));
+        };
+        let stale = attempt.map(|attempt| rollout.stale_pods(attempt)).unwrap_or_default();
+        self.housekeeping.extend(stale.iter().map(|pod| Write::delete(&**pod)));
+        match rollout.state(attempt, &mut self.plan) {
+            // A version without pods proves nothing.
+            RolloutState::Complete if rollout.deployment.spec.replicas == Some(0) => {
+                RolloutState::Waiting(None)
+            }
+            state => state,
+        }
+    }
+
+    /// Plans the track's Deployment and Service, and returns the reason for which the track is not ready.
+    fn run(&mut self, target: &Target) -> Option<TrackProblem> {
+        let (inputs, record) = (self.inputs, &target.record);
+        let serving = self.serving_version(target.track).unwrap_or(&record.version);
+        let service = workload::service_write(inputs, target.track, serving);
+        self.writes.extend(service);
+        match inputs.template(&record.version, target.track) {
+            Ok(template) => {
+                self.writes.extend(workload::deployment_write(inputs, target, &template));
+                let rollout = workload::rollout_of(inputs, target.track, &template);
+                readiness::of_track(inputs, target, rollout.as_ref(), &mut self.plan)
+            }
+            Err(error) => {
+                let message = shortened(&format!("version {} cannot run: {error}", record.number));
+                Some(TrackProblem { not_ready: NotReady::refused(message), is_replacing: false })
+            }
+        }
+    }
+
+    fn serving_version(&self, track: Track) -> Option<&Version> {
+        let number = if track == Track::Stable { self.status.version } else { self.status.canary_version };
+        self.status.record(number?).map(|record| &record.version)
+    }
+
+    /// Plans the route, and reports the URL and the certificates.
+    fn expose(&mut self, route: &Route<'_>) {
+        let inputs = self.inputs;
+        self.status.canary_percent = route.canary_percent();
+        let (write, problem) = route.reconcile(canary::percent(inputs, &self.status, route.canary_percent()));
+        self.writes.extend(write);
+        self.problems.extend(problem);
+
+        let own_secret = inputs.spec.tls.as_ref().map(|tls| tls.secret_name.as_str());
+        let certificate = acme::certificate_status(
+            inputs.cache,
+            &inputs.name.namespace,
+            &route.hosts,
+            own_secret,
+            inputs.now,
+        );
+        self.status.url = if route.hosts.is_empty() {
+            let version = self.serving_version(Track::Stable).unwrap_or(&inputs.spec.version);
+            internal_address(&inputs.name, inputs.spec, version)
+        } else {
+            route.url(certificate.as_ref().is_some_and(|certificate| certificate.is_served))
+        };
+        if !route.hosts.is_empty() && self.status.url.is_none() {
+            self.problems.push(NotReady::progressing("waiting for the default Gateway to get an address"));
+        }
+        let Some(certificate) = certificate else {
+            return self.status.conditions.retain(|condition| condition.type_ != CERTIFICATE_READY);
+        };
+        if let Some(delay) = certificate.recheck_after {
+            self.plan.requeue_after(delay);
+        }
+        let reason = match (certificate.is_ready, certificate.reason) {
+            (true, _) => AVAILABLE,
+            (false, acme::PENDING) => PROGRESSING,
+            (false, _) => CERTIFICATE_FAILED,
+        };
+        self.set_condition(CERTIFICATE_READY, reason, certificate.message);
+    }
+
+    /// Completes the status, and orders the writes: the status first, since all others follow from it.
+    fn finish(mut self) -> Plan {
+        let (inputs, application) = (self.inputs, self.inputs.application);
+        self.report_readiness();
+        self.report_pods();
+        self.status.observed_generation = application.metadata.generation;
+        self.status.observed_secrets = inputs.secret_version().map(str::to_owned);
+
+        let mut plan = self.plan;
+        if application.status.as_ref() != Some(&self.status) {
+            plan.then([Write::update_status(Application {
+                status: Some(self.status),
+                ..application.clone()
+            })]);
+        }
+        plan.then(self.events.into_iter().map(|event| tell(application, event)));
+        plan.then(self.prerequisite.map(remembered));
+        // One stage, so that a refused write does not hold up the others.
+        plan.then(self.writes.into_iter().map(remembered).chain(self.housekeeping));
+        plan
+    }
+
+    fn report_readiness(&mut self) {
+        let inputs = self.inputs;
+        if self.prerequisite.is_some() || !self.writes.is_empty() {
+            if let Some(refusal) = inputs.refusal() {
+                self.problems.insert(0, NotReady::refused(shortened(refusal)));
+            } else if !inputs.was_ready() {
+                self.problems.push(NotReady::progressing("its objects are being written"));
+            }
+            if inputs.write_error.is_some() {
+                self.plan.requeue_after(REFUSAL_INTERVAL);
+            }
+        }
+        let problem = self.problems.iter().min_by_key(|problem| problem.reason == PROGRESSING).cloned();
+        match problem {
+            Some(NotReady { reason, message }) => {
+                if reason == REFUSED {
+                    self.plan.requeue_after(REFUSAL_INTERVAL);
+                }
+                self.set_condition(READY, reason, message);
+            }
+            None => self.set_condition(READY, AVAILABLE, readiness::summary(inputs, &self.status)),
+        }
+    }
+
+    fn report_pods(&mut self) {
+        let name = &self.inputs.name;
+        let stable = self.inputs.deployment(Track::Stable);
+        let counts = stable.as_ref().and_then(|stable| stable.status.as_ref());
+        self.status.replicas = counts.and_then(|counts| counts.replicas).unwrap_or(0);
+        self.status.ready_replicas = counts.and_then(|counts| counts.ready_replicas).unwrap_or(0);
+        self.status.selector = Some(format!("{},{TRACK}={}", name.selector(), Track::Stable.as_str()));
+    }
+
+    /// Sets a condition, which is true for the reason `Available`. A new problem is also an event.
+    fn set_condition(&mut self, type_: &str, reason: &'static str, message: String) {
+        let inputs = self.inputs;
+        let is_new = self.status.condition(type_).is_none_or(|old| old.reason != reason);
+        // A failed version has had its event.
+        if is_new && ![AVAILABLE, PROGRESSING, VERSION_FAILED].contains(&reason) {
+            self.events.push(Event::warning(reason, message.clone()));
+        }
+        let new = Condition {
+            type_: type_.into(),
+            status: if reason == AVAILABLE { "True" } else { "False" }.into(),
+            reason: reason.into(),
+            message,
+            observed_generation: inputs.application.metadata.generation,
+            last_transition_time: Time(inputs.now),
+        };
+        let mut conditions = Some(std::mem::take(&mut self.status.conditions));
+        condition::set(&mut conditions, new, inputs.now);
+        self.status.conditions = conditions.unwrap_or_default();
+    }
+}
+
+/// Passes the write's error to the next reconcile, which reports it.
+fn remembered(write: Write) -> Write {
+    Write { is_remembered: true, ..write }
+}
+
+/// The first of the objects that the spec needs whose name another object has.
+fn taken_name(inputs: &Inputs<'_>) -> Option<NotReady> {
+    let (name, exposure) = (&inputs.name, inputs.spec.expose.unwrap_or_default());
+    let mut needed = Vec::new();
+    for track in std::iter::once(Track::Stable).chain(inputs.spec.canary.map(|_| Track::Canary)) {
+        needed.push(("Deployment", inputs.key::<Deployment>(&name.name_of(track))));
+        if exposure != Exposure::None {
+            needed.push(("Service", inputs.key::<Service>(&name.name_of(track))));
+        }
+    }
+    if exposure == Exposure::Public {
+        needed.push(("HTTPRoute", route::key(inputs)));
+    }
+    if workload::wanted_claim(inputs).is_some() {
+        needed.push(("PersistentVolumeClaim", inputs.key::<PersistentVolumeClaim>(&name.data_name())));
+    }
+    needed.iter().find_map(|(kind, key)| inputs.obstacle(kind, key))
+}

@@ -1,0 +1,156 @@
+//! Writes an application's HTTPRoute, and reads whether the gateway accepts it.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::IngressClass;
+use naru_application::{Exposure, route};
+use naru_model::{Delete, owner::controller_reference};
+use naru_routing::{
+    Gateway, HttpRoute, default_gateway,
+    entrance::{self, Entrance},
+};
+use naru_store::{Entry, Key};
+use serde_json::{Value, json};
+
+use super::inputs::{Inputs, NotReady};
+use crate::framework::{Action, Write, controller_of};
+
+pub const ROUTES: &str = "httproutes.gateway.networking.k8s.io";
+pub const GATEWAYS: &str = "gateways.gateway.networking.k8s.io";
+
+/// The route that an application has, and the hosts that it must have.
+pub struct Route<'a> {
+    inputs: &'a Inputs<'a>,
+    entrance: Entrance,
+    entry: Option<&'a Arc<Entry>>,
+    live: Option<Value>,
+    /// Empty unless the application is public.
+    pub hosts: Vec<String>,
+}
+
+impl<'a> Route<'a> {
+    pub fn new(inputs: &'a Inputs<'a>) -> Self {
+        let entrance = Entrance::of(&inputs.cache.list::<IngressClass>(None).collect::<Vec<_>>());
+        let hosts = match (inputs.spec.expose.unwrap_or_default(), &inputs.spec.hosts[..]) {
+            (Exposure::Public, []) => vec![entrance.default_host(&inputs.name.namespace, &inputs.name.name)],
+            (Exposure::Public, hosts) => hosts.to_vec(),
+            _ => Vec::new(),
+        };
+        let entry = inputs.entry(&key(inputs));
+        Self { inputs, entrance, entry, live: entry.and_then(|entry| parsed(entry)), hosts }
+    }
+
+    /// The canary's share in the live route.
+    pub fn canary_percent(&self) -> Option<i32> {
+        route::canary_percent(&self.inputs.name, self.live.as_ref()?)
+    }
+
+    /// The URL of the first host, once the default Gateway has an address.
+    pub fn url(&self, has_certificate: bool) -> Option<String> {
+        let gateway =
+            self.inputs.cache.entry(&Key::new(GATEWAYS, default_gateway::NAMESPACE, default_gateway::NAME));
+        let gateway = gateway.and_then(|gateway| gateway.brief::<Gateway>().ok());
+        entrance::url(&self.entrance, gateway.as_deref(), self.hosts.first()?, has_certificate)
+    }
+
+    /// The write that gives the route its hosts and `canary_percent`, and the reason for which it has no effect yet.
+    pub fn reconcile(&self, canary_percent: Option<i32>) -> (Option<Write>, Option<NotReady>) {
+        if self.hosts.is_empty() {
+            let deletion = self.entry.map(|entry| {
+                let options = Delete { uid: Some(entry.meta.uid.clone()), ..Delete::default() };
+                Write::from(Action::Delete { key: entry.key.clone(), options })
+            });
+            return (deletion, None);
+        }
+        let live_hosts = self.live.as_ref().map(route::hosts).unwrap_or_default();
+        if let Some(taken) = self.taken_host(&live_hosts) {
+            // The shares must still follow the canary.
+            let write = if live_hosts.is_empty() { None } else { self.write(&live_hosts, canary_percent) };
+            return (write, Some(taken));
+        }
+        match self.write(&self.hosts, canary_percent) {
+            Some(write) => (Some(write), Some(waiting())),
+            None => (None, self.rejection()),
+        }
+    }
+
+    fn write(&self, hosts: &[String], canary_percent: Option<i32>) -> Option<Write> {
+        let inputs = self.inputs;
+        let mut wanted =
+            route::manifest(&inputs.name, inputs.spec, hosts, canary_percent, self.live.as_ref());
+        if self.entry.is_none_or(|entry| controller_of(&entry.meta).is_none()) {
+            let mut owners = self.entry.map(|entry| entry.meta.owner_references.to_vec()).unwrap_or_default();
+            owners.push(controller_reference(inputs.application));
+            wanted["metadata"]["ownerReferences"] = json!(owners);
+        }
+        let Some(live) = &self.live else {
+            return Some(Action::CreateResource { resource: ROUTES, object: wanted }.into());
+        };
+        // The metadata has the resource version, so the lists cannot replace newer ones.
+        (wanted != *live).then(|| {
+            Write::merge_patch(
+                key(inputs),
+                "",
+                json!({ "metadata": wanted["metadata"], "spec": wanted["spec"] }),
+            )
+        })
+    }
+
+    /// A refusal if another route of the namespace takes all requests for a host that this one does not have yet. One of
+    /// the two would get none. The API refuses the hosts of other namespaces.
+    fn taken_host(&self, live_hosts: &[String]) -> Option<NotReady> {
+        let new: Vec<_> = self.hosts.iter().filter(|host| !live_hosts.contains(host)).collect();
+        if new.is_empty() {
+            return None;
+        }
+        let name = &self.inputs.name;
+        let routes = self.inputs.cache.entries(ROUTES, Some(name.namespace.as_str()));
+        routes.filter(|other| other.key.name() != name.name).find_map(|other| {
+            let brief = other.brief::<HttpRoute>().ok()?;
+            let host = new.iter().find(|host| brief.spec.hostnames.contains(host))?;
+            route::is_catch_all(&parsed(other)?).then(|| {
+                let other = other.key.name();
+                NotReady::refused(format!(
+                    "the HTTPRoute {other} has the host {host} already: choose another one"
+                ))
+            })
+        })
+    }
+
+    /// The reason for which the live route does not serve all of its hosts.
+    fn rejection(&self) -> Option<NotReady> {
+        let Some(live) = self.entry.and_then(|entry| entry.brief::<HttpRoute>().ok()) else {
+            return Some(waiting());
+        };
+        let conditions = live.status.parents.iter().flat_map(|parent| &parent.conditions);
+        let accepted: Vec<_> = conditions
+            .filter(|found| {
+                found.r#type == "Accepted" && found.observed_generation == live.metadata.generation
+            })
+            .collect();
+        // Naru's gateway has a message in a true condition only if other namespaces own some of the hosts.
+        let own = live
+            .status
+            .parents
+            .iter()
+            .all(|parent| parent.controller_name == naru_routing::GATEWAY_CONTROLLER);
+        match accepted.iter().find(|found| found.status != "True" || (own && !found.message.is_empty())) {
+            Some(found) => {
+                Some(NotReady::refused(format!("the gateway does not accept the route: {}", found.message)))
+            }
+            None => accepted.is_empty().then(waiting),
+        }
+    }
+}
+
+pub fn key(inputs: &Inputs<'_>) -> Key {
+    Key::new(ROUTES, &inputs.name.namespace, &inputs.name.name)
+}
+
+fn waiting() -> NotReady {
+    NotReady::progressing("waiting for the gateway to accept the route")
+}
+
+fn parsed(entry: &Entry) -> Option<Value> {
+    serde_json::from_slice(&entry.plain_json()).ok()
+}

@@ -1,0 +1,176 @@
+//! Rollouts on the stable track.
+
+use k8s_openapi::api::{
+    apps::v1::Deployment,
+    core::v1::{Node, Pod},
+};
+use serde_json::json;
+
+use super::{APPLICATIONS, Fixture, from, key};
+use crate::framework::Cache;
+
+fn idle_timeout(fixture: &Fixture) -> String {
+    fixture.stable().metadata.annotations.as_ref().unwrap()[naru_model::sleep::IDLE_TIMEOUT].clone()
+}
+
+#[test]
+fn a_new_version_replaces_the_old_one_without_a_gap_and_then_costs_nothing() {
+    let mut fixture = Fixture::with(json!({ "image": "v1" }));
+    assert_eq!(fixture.ready(), "Available: version 1 serves");
+    assert_eq!(fixture.status().url.as_deref(), Some("http://web.localhost:8800"));
+
+    fixture.apply(json!({ "image": "v2" }));
+    fixture.run_checking(|fixture| {
+        assert!(!fixture.serving().is_empty());
+        assert!(!fixture.ready().starts_with("Available") || fixture.serving() == ["v2"]);
+    });
+    assert_eq!(fixture.history(), "1 v1 Good, 2 v2 Good");
+    assert_eq!((fixture.status().version, fixture.status().ready_replicas), (Some(2), 1));
+    fixture.assert_at_rest();
+
+    fixture.deploy(json!({ "image": "v1" }));
+    assert_eq!(fixture.history(), "1 v1 Good, 2 v2 Good, 3 v1 Good");
+}
+
+#[test]
+fn a_version_that_exits_is_withdrawn_and_not_tried_again() {
+    let mut fixture = Fixture::with(json!({ "image": "v1" }));
+    let pods = fixture.pod_names();
+    fixture.deploy(json!({ "image": "crashes" }));
+    let failure = "version 2 did not start: it exited with code 1 (Error): token wrong";
+    assert_eq!(fixture.ready(), format!("VersionFailed: {failure}; version 1 serves instead"));
+    assert_eq!(fixture.status().record(2).unwrap().log.as_deref(), Some("token wrong\nbye"));
+    assert_eq!(fixture.pod_names(), pods);
+    assert!(fixture.has_event("VersionFailed"));
+    fixture.assert_at_rest();
+
+    fixture.deploy(json!({ "image": "v1" }));
+    assert_eq!(fixture.history(), "1 v1 Good, 2 crashes Failed");
+    assert_eq!(fixture.ready(), "Available: version 1 serves");
+}
+
+#[test]
+fn a_plan_may_stop_after_any_stage() {
+    for stages in [1, 2] {
+        let mut fixture = Fixture::with(json!({ "image": "v1" }));
+        for image in ["crashes", "v3"] {
+            fixture.apply(json!({ "image": image }));
+            for _ in 0..60 {
+                let mut plan = fixture.cluster.plan(&APPLICATIONS, &key());
+                plan.stages.truncate(stages);
+                fixture.cluster.carry_out(&plan);
+                fixture.run_others();
+                assert!(!fixture.serving().is_empty());
+            }
+        }
+        assert_eq!(fixture.history(), "1 v1 Good, 2 crashes Failed, 3 v3 Good");
+    }
+}
+
+#[test]
+fn a_sleeping_application_stays_awake_until_a_hanging_version_has_missed_its_deadline() {
+    let mut fixture = Fixture::with(json!({ "image": "v1", "idleTimeout": "15s" }));
+    fixture.cluster.edit::<Deployment>("default", "web", |stable| stable.spec.replicas = Some(0));
+    fixture.run_checking(|fixture| assert!(fixture.ready().starts_with("Available")));
+    assert!(fixture.pod_names().is_empty());
+
+    fixture.deploy(json!({ "image": "hangs", "idleTimeout": "15s" }));
+    fixture.wait(179);
+    assert_eq!(fixture.ready(), "Progressing: version 2 is starting");
+    assert_eq!((fixture.serving(), idle_timeout(&fixture)), (vec!["v1".to_owned()], "1h".to_owned()));
+    fixture.wait(1);
+    assert!(
+        fixture.ready().contains("it was not ready within 180s: nothing listened"),
+        "{}",
+        fixture.ready()
+    );
+    assert_eq!((fixture.pod_names().len(), idle_timeout(&fixture)), (1, "15s".to_owned()));
+}
+
+#[test]
+fn a_version_that_was_never_ready_is_never_good() {
+    let mut fixture = Fixture::with(json!({ "image": "v1" }));
+    fixture.deploy(json!({ "image": "hangs" }));
+    fixture.deploy(json!({ "image": "v3", "replicas": 0 }));
+    assert_eq!(fixture.history(), "1 v1 Good, 2 hangs Superseded, 3 v3 Starting");
+    fixture.wait(1000);
+    fixture.deploy(json!({ "image": "v3", "replicas": 2 }));
+    assert_eq!(fixture.history(), "1 v1 Good, 2 hangs Superseded, 3 v3 Good");
+}
+
+#[test]
+fn a_first_version_keeps_trying() {
+    let mut fixture = Fixture::with(json!({ "image": "crashes" }));
+    assert!(
+        fixture.ready().starts_with("VersionFailed") && fixture.ready().ends_with("no version serves yet")
+    );
+    fixture.cluster.make_all_ready();
+    fixture.run();
+    assert_eq!(fixture.history(), "1 crashes Good");
+    assert_eq!(fixture.ready(), "Available: version 1 serves");
+}
+
+#[test]
+fn a_pod_of_an_earlier_attempt_is_replaced_and_fails_nothing() {
+    let mut fixture = Fixture::with(json!({ "image": "hangs" }));
+    let stale = fixture.pod_with("hangs");
+    fixture.set_container_state(&stale, json!({ "waiting": { "reason": "ImagePullBackOff" } }));
+    fixture.run();
+    fixture.deploy(json!({ "image": "hangs", "commit": "pushed" }));
+    assert_eq!(fixture.history(), "1 hangs Failed, 2 hangs Starting");
+    assert_ne!(fixture.pod_with("hangs"), stale);
+}
+
+#[test]
+fn time_without_a_node_or_a_leader_does_not_count() {
+    let mut fixture = Fixture::with(json!({ "image": "v1" }));
+    fixture.deploy(json!({ "image": "hangs" }));
+
+    // A new leader begins with a new cache.
+    fixture.cluster.advance(1000);
+    let mut cache = Cache::default();
+    cache.follow(&naru_kinds::builtin());
+    let old = std::mem::replace(&mut fixture.cluster.cache, cache);
+    for key in old.keys() {
+        fixture.cluster.cache.put(old.entry(key).unwrap().clone(), fixture.cluster.now);
+    }
+    fixture.run();
+    assert_eq!(fixture.ready(), "Progressing: version 2 is starting");
+
+    let lost = json!({ "conditions": [{ "type": "Ready", "status": "Unknown" }] });
+    fixture.cluster.add::<Node>(from(json!({ "metadata": { "name": "amber" }, "status": lost })));
+    let pod = fixture.pod_with("hangs");
+    fixture
+        .cluster
+        .edit::<Pod>("default", &pod, |pod| pod.spec.as_mut().unwrap().node_name = Some("amber".into()));
+    fixture.wait(1000);
+    assert_eq!(fixture.ready(), "Progressing: version 2 is starting: its node amber does not respond");
+}
+
+#[test]
+fn a_pod_that_fits_nowhere_fails_its_version_soon() {
+    let mut fixture = Fixture::with(json!({ "image": "v1" }));
+    fixture.deploy(json!({ "image": "hangs" }));
+    let (pod, now) = (fixture.pod_with("hangs"), fixture.cluster.now.to_string());
+    let full = json!({
+        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "full", "lastTransitionTime": now,
+    });
+    fixture.cluster.report::<Pod>("default", &pod, |pod| {
+        pod.status.as_mut().unwrap().conditions = Some(vec![from(full)]);
+    });
+    fixture.wait(19);
+    assert_eq!(fixture.ready(), "Progressing: version 2 is starting: full");
+    fixture.wait(1);
+    assert_eq!(fixture.ready(), "VersionFailed: version 2 did not start: full; version 1 serves instead");
+}
+
+#[test]
+fn failures_do_not_push_good_versions_out_of_the_history() {
+    let mut fixture = Fixture::new();
+    for number in 1..=20 {
+        let image = if number <= 8 { "good" } else { "crashes" };
+        fixture.deploy(json!({ "image": image, "restartedAt": number.to_string() }));
+    }
+    let numbers: Vec<_> = fixture.status().history.iter().map(|record| record.number).collect();
+    assert_eq!(numbers, [3, 4, 5, 6, 7, 8, 15, 16, 17, 18, 19, 20]);
+}

@@ -1,0 +1,167 @@
+//! Writes the Deployment and the Service of a track, and the claim.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::{
+    apps::v1::Deployment,
+    autoscaling::v2::HorizontalPodAutoscaler,
+    core::v1::{PersistentVolumeClaim, PodTemplateSpec, Service},
+};
+use naru_application::{KUBECTL_RESTARTED_AT, Version, claim, is_equivalent, keep_awake, names::Track};
+use naru_model::Object as _;
+use serde_json::json;
+
+use super::{
+    history::Target,
+    inputs::Inputs,
+    rollout::{Rollout, is_observed},
+};
+use crate::{
+    common::{reference, template_hash},
+    framework::{Event, Report, Write},
+};
+
+/// The Deployment annotation with the time since which the route has left the canary out.
+pub const RETIRED_AT: &str = "deploy.naru.dev/retired-at";
+/// The Deployment annotation `GENERATION/HASH`: the generation that the last write of the template made, and the hash of
+/// the template as it was sent. Webhooks may have changed that, and writing it again would not undo their changes.
+const WRITTEN: &str = "deploy.naru.dev/template";
+
+/// The rollout of the track's Deployment, if that has `template`.
+pub fn rollout_of<'a>(
+    inputs: &'a Inputs<'a>,
+    track: Track,
+    template: &PodTemplateSpec,
+) -> Option<Rollout<'a>> {
+    let live = inputs.deployment(track).filter(|live| has_template(live, template))?;
+    Some(Rollout::new(inputs, live))
+}
+
+/// The write that brings the track's Deployment closer to the target, whose pod template is `template`.
+pub fn deployment_write(inputs: &Inputs<'_>, target: &Target, template: &PodTemplateSpec) -> Option<Write> {
+    let live = inputs.deployment(target.track);
+    let live = live.as_deref();
+    let must_run = target.is_trial && inputs.spec.replicas != Some(0);
+    let with_template = |template: PodTemplateSpec| {
+        let version = &target.record.version;
+        naru_application::deployment(&inputs.name, inputs.spec, version, target.track, template, live)
+    };
+    let mut wanted = match live {
+        Some(live) if has_template(live, template) => with_template(live.spec.template.clone()),
+        Some(live) if must_run && must_wake_first(inputs, live) => live.clone(),
+        _ => {
+            let mut wanted = with_template(with_restart_of(live, template));
+            let generation = live.and_then(|live| live.metadata.generation).unwrap_or(0) + 1;
+            let written = format!("{generation}/{}", template_hash(template, None));
+            wanted.metadata.annotations.get_or_insert_default().insert(WRITTEN.into(), written);
+            wanted
+        }
+    };
+    if let Some(live) = live
+        && wanted.spec.replicas != live.spec.replicas
+        && live.spec.replicas.min(wanted.spec.replicas) > Some(0)
+        && is_autoscaled(inputs, live)
+    {
+        wanted.spec.replicas = live.spec.replicas;
+    }
+    if must_run {
+        keep_awake(&mut wanted);
+    }
+    if let Some(annotations) = &mut wanted.metadata.annotations {
+        annotations.remove(RETIRED_AT);
+    }
+    inputs.own(&mut wanted.metadata);
+    let Some(live) = live else { return Some(Write::create(wanted)) };
+    if wanted == *live {
+        return None;
+    }
+    let report = unmount_report(inputs, live, &wanted);
+    Some(Write { report, ..Write::update(wanted) })
+}
+
+/// The write that gives the track the Service for `version`, or deletes one that has no port to lead to.
+pub fn service_write(inputs: &Inputs<'_>, track: Track, version: &Version) -> Option<Write> {
+    let live = inputs.get::<Service>(&inputs.name.name_of(track));
+    let live = live.as_deref();
+    let Some(mut wanted) = naru_application::service(&inputs.name, inputs.spec, version, track, live) else {
+        return live.map(Write::delete);
+    };
+    inputs.own(&mut wanted.metadata);
+    match live {
+        Some(live) => (wanted != *live).then(|| Write::update(wanted)),
+        None => Some(Write::create(wanted)),
+    }
+}
+
+/// The claim that the spec needs, if any.
+pub fn wanted_claim(inputs: &Inputs<'_>) -> Option<PersistentVolumeClaim> {
+    claim::manifest(&inputs.name, inputs.spec.storage.as_ref()?)
+}
+
+/// The write that creates the claim, or records its directories. It has no owner, so it outlives the application.
+pub fn claim_write(inputs: &Inputs<'_>) -> Option<Write> {
+    let wanted = wanted_claim(inputs)?;
+    let Some(live) = inputs.get::<PersistentVolumeClaim>(wanted.name()) else {
+        return Some(Write::create(wanted));
+    };
+    let paths = claim::recorded_paths(&wanted);
+    (!paths.is_empty() && paths != claim::recorded_paths(&live)).then(|| {
+        let patch = json!({ "metadata": { "uid": live.uid(), "annotations": wanted.metadata.annotations } });
+        Write::merge_patch(inputs.key::<PersistentVolumeClaim>(live.name()), "", patch)
+    })
+}
+
+fn has_template(live: &Deployment, template: &PodTemplateSpec) -> bool {
+    let written = live.metadata.annotations.as_ref().and_then(|annotations| annotations.get(WRITTEN));
+    match written.and_then(|written| written.split_once('/')) {
+        Some((_, hash)) if hash != template_hash(template, None) => false,
+        Some((generation, _)) if generation.parse::<i64>().ok() == live.metadata.generation => true,
+        _ => is_equivalent(&live.spec.template, template),
+    }
+}
+
+/// Whether the serving version must get a pod before the template changes. Otherwise requests would wait for the new
+/// version, which may never start.
+fn must_wake_first(inputs: &Inputs<'_>, live: &Deployment) -> bool {
+    let pod = live.spec.template.spec.as_ref();
+    let is_exclusive = pod.is_some_and(|pod| claim::is_exclusive(&inputs.name, pod));
+    !is_exclusive && (live.spec.replicas == Some(0) || !is_observed(live))
+}
+
+/// `template` with the mark of the last `kubectl rollout restart`, so that a return to a version finds its pods again.
+fn with_restart_of(live: Option<&Deployment>, template: &PodTemplateSpec) -> PodTemplateSpec {
+    let mut template = template.clone();
+    let annotations = live.and_then(|live| live.spec.template.metadata.as_ref()?.annotations.as_ref());
+    if let Some(time) = annotations.and_then(|annotations| annotations.get(KUBECTL_RESTARTED_AT)) {
+        let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
+        annotations.entry(KUBECTL_RESTARTED_AT.into()).or_insert_with(|| time.clone());
+    }
+    template
+}
+
+fn is_autoscaled(inputs: &Inputs<'_>, deployment: &Deployment) -> bool {
+    let scales_it = |autoscaler: Arc<HorizontalPodAutoscaler>| {
+        let target = &autoscaler.spec.scale_target_ref;
+        target.kind == "Deployment" && target.name == deployment.name()
+    };
+    inputs.cache.list::<HorizontalPodAutoscaler>(Some(deployment.namespace())).any(scales_it)
+}
+
+/// A warning if the new pods lack a directory of the claim that the old ones have.
+fn unmount_report(inputs: &Inputs<'_>, old: &Deployment, new: &Deployment) -> Option<Report> {
+    let paths = |deployment: &Deployment| -> Vec<String> {
+        let mounts = deployment.spec.template.spec.iter().flat_map(|pod| claim::mounts(&inputs.name, pod));
+        mounts.map(|mount| mount.mount_path.clone()).collect()
+    };
+    let (mut lost, kept) = (paths(old), paths(new));
+    lost.retain(|path| !kept.contains(path));
+    (!lost.is_empty()).then(|| {
+        let message = format!(
+            "new files in {} are temporary from now on; the claim {} keeps the old ones until spec.storage names them again",
+            lost.join(", "),
+            inputs.name.data_name()
+        );
+        let success = Some(Event::warning("DataUnmounted", message));
+        Report { about: reference(inputs.application), success, failure: None }
+    })
+}

@@ -310,6 +310,9 @@ impl<K: Kind> ErasedKind for Erase<K> {
     fn is_spec_changed(&self, new: &dyn AnyObject, old: &dyn AnyObject) -> bool {
         self.0.is_spec_changed(of(new), of(old))
     }
+    fn object_type(&self) -> Option<ObjectType> {
+        self.0.object_type()
+    }
 
     fn columns(&self) -> Vec<ColumnOf<'_>> {
         self.0.columns().to_vec()

@@ -1,7 +1,7 @@
 //! The trait that every kind implements. The default methods suit a plain object.
 
 use k8s_openapi::{Metadata as _, jiff::Timestamp};
-use naru_model::{ApiError, Object, ResourceInfo, validation::FieldErrors};
+use naru_model::{ApiError, Object, ResourceInfo, apply::ObjectType, validation::FieldErrors};
 use naru_store::Snapshot;
 use serde_json::Value;
 
@@ -145,6 +145,11 @@ pub trait Kind: Send + Sync + 'static {
             (Ok(new), Ok(old)) => new.get("spec") != old.get("spec"),
             _ => true,
         }
+    }
+
+    /// The type information for server-side apply, if the kind is not a part of Kubernetes.
+    fn object_type(&self) -> Option<ObjectType> {
+        None
     }
 
     /// Columns beyond `Name` and `Age`; `columns` and `row` have the same length.

@@ -121,6 +121,11 @@ impl Served {
         }
     }
 
+    /// Whether the kind is one of Kubernetes' own. Only those have protobuf messages, and types that kubectl knows.
+    pub fn is_of_kubernetes(&self) -> bool {
+        !self.kind.is_custom() && crate::protobuf::has_message(&self.api_version, self.info.kind)
+    }
+
     pub fn has_subresource(&self, name: &str) -> bool {
         self.info.subresources.contains(&name)
     }
@@ -141,7 +146,8 @@ impl Kinds {
     /// Adds a kind.
     pub fn add<K: Kind>(&mut self, kind: K) {
         let erased: Arc<dyn ErasedKind> = Arc::new(Erase(kind));
-        self.insert(Arc::new(Served::new(erased.resource(), erased, None)));
+        let type_name = <K::Object as schemars::JsonSchema>::schema_name().into_owned();
+        self.insert(Arc::new(Served { type_name, ..Served::new(erased.resource(), erased, None) }));
     }
 
     /// Adds a kind whose objects are never stored.

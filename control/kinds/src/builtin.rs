@@ -66,5 +66,6 @@ pub fn builtin() -> Kinds {
     kinds.add(crate::apiservice::ApiServices);
     kinds.add(crd::Definitions);
     crate::devices::add(&mut kinds);
+    kinds.add(crate::application::Applications);
     kinds
 }

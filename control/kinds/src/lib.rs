@@ -6,6 +6,7 @@
 mod admissionregistration;
 mod allocation;
 mod apiservice;
+mod application;
 mod autoscaler;
 mod builtin;
 mod certificates;

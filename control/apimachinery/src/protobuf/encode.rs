@@ -313,7 +313,7 @@ mod tests {
         let kinds = naru_kinds::builtin();
         for seed in 0..20 {
             let mut rng = StdRng::seed_from_u64(seed);
-            for served in kinds.all() {
+            for served in kinds.all().iter().filter(|served| served.info.group != "naru.dev") {
                 let (api_version, kind) = (served.api_version.as_str(), served.info.kind);
                 let (_, message) =
                     message(api_version, kind).unwrap_or_else(|| panic!("{api_version} {kind}"));

@@ -256,7 +256,7 @@ pub(super) fn priorities(group: &str, version: &str) -> (i32, i32) {
         "storagemigration.k8s.io" => 15800,
         // As in the manifests of metrics-server and prometheus-adapter.
         "metrics.k8s.io" | traffic_metrics::CUSTOM | traffic_metrics::EXTERNAL => return (100, 100),
-        // Custom resources.
+        // Custom resources, and `naru.dev`: where Argo CD is installed, `kubectl get app` goes on meaning its kind.
         _ => return (1000, 100),
     };
     (group, if version == "v2" { 30 } else { 15 })
@@ -427,6 +427,7 @@ mod tests {
                 "resource.k8s.io",
                 "flowcontrol.apiserver.k8s.io",
                 "storagemigration.k8s.io",
+                "naru.dev",
                 "metrics.k8s.io",
                 "custom.metrics.k8s.io",
                 "external.metrics.k8s.io",

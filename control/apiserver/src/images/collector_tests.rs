@@ -91,6 +91,22 @@ async fn an_image_stays_while_an_object_of_its_namespace_names_it() {
 }
 
 #[tokio::test]
+async fn an_application_keeps_the_images_of_its_spec_and_of_its_history() {
+    let mut fixture = Fixture::new().await;
+    let mut images = Vec::new();
+    for name in ["a", "b", "c"] {
+        images.push(fixture.upload("shop", name, 0).await.unwrap());
+    }
+    let history = json!([{ "number": 2, "version": { "image": images[1] } }]);
+    let application =
+        json!({ "metadata": {}, "spec": { "image": images[2] }, "status": { "history": history } });
+    fixture.write("applications.naru.dev", "shop", "web", Some(application)).await;
+    fixture.collect_after(0).await;
+    fixture.collect_after(10).await;
+    assert_eq!(fixture.content(), ("shop/b shop/c".into(), 2));
+}
+
+#[tokio::test]
 async fn uploading_an_image_again_keeps_it() {
     let mut fixture = Fixture::new().await;
     fixture.upload("shop", "a", 0).await.unwrap();

@@ -1,7 +1,8 @@
 //! The rules for images that belong to a namespace: their names, their limits, and what keeps them.
 //!
 //! An image is in use while any object of its namespace contains its digest. That covers old ReplicaSets and
-//! ControllerRevisions, which rollbacks need, and custom resources, whose fields only their operator knows.
+//! ControllerRevisions and the history of Applications, which rollbacks need, and custom resources, whose fields only their
+//! operator knows.
 
 use std::{
     collections::{HashMap, HashSet},

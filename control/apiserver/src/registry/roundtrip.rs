@@ -16,6 +16,9 @@ fn fill(schema: &Value, definitions: &Value, within: &mut Vec<String>) -> Option
         if within.iter().any(|outer| outer == name) {
             return None;
         }
+        if let Some(choice) = definitions[name]["enum"].get(0) {
+            return Some(choice.clone());
+        }
         within.push(name.to_owned());
         let filled = fill(&definitions[name], definitions, within);
         within.pop();
@@ -122,9 +125,9 @@ fn every_kind_with_a_status_keeps_an_empty_one() {
 }
 
 #[test]
-fn every_kind_is_known_in_protobuf() {
+fn every_kind_of_kubernetes_is_known_in_protobuf() {
     let kinds = crate::testing::client().registry().kinds();
-    for served in kinds.all() {
+    for served in kinds.all().iter().filter(|served| served.info.group != "naru.dev") {
         let known = naru_apimachinery::protobuf::go_field(
             &served.api_version,
             served.info.kind,

@@ -61,6 +61,14 @@ pub fn own_name(definition: &CustomResourceDefinition, field: &str, name: &str, 
     }
 }
 
+/// Refuses the group of Naru's own kinds. Objects are stored by plural and group, so another version would share theirs.
+pub fn own_group(definition: &CustomResourceDefinition, errors: &mut FieldErrors) {
+    let group = definition.spec.group.as_str();
+    if group == "naru.dev" {
+        errors.invalid(&Path::new("spec").child("group"), group, "is reserved for built-in kinds");
+    }
+}
+
 /// Groups of the Kubernetes project need an annotation with a link to their approval.
 fn approval(definition: &CustomResourceDefinition, errors: &mut FieldErrors) {
     let group = &definition.spec.group;

@@ -104,6 +104,7 @@ impl Kind for Definitions {
         if !prefix.is_empty() {
             check::own_name(definition, "generateName", prefix, errors);
         }
+        check::own_group(definition, errors);
         check::stored_versions(definition, errors);
     }
 

@@ -133,8 +133,10 @@ impl CustomResources {
             for name in names {
                 // Custom resources cannot replace built-in ones.
                 let defined = known[name].served.iter();
-                let allowed =
-                    defined.filter(|of| !self.builtin.has_group_version(of.info.group, of.info.version));
+                let allowed = defined.filter(|of| {
+                    !self.builtin.has_group_version(of.info.group, of.info.version)
+                        && self.builtin.named(&of.qualified).is_none()
+                });
                 allowed.for_each(|served| kinds.insert(served.clone()));
             }
             self.catalog.serve(kinds);

@@ -315,6 +315,28 @@ mod tests {
     }
 
     #[test]
+    fn the_schemas_of_applications_have_only_what_kubectl_understands() {
+        let document = document("naru.dev");
+        let schemas = document["components"]["schemas"].as_object().expect("schemas");
+        for (name, schema) in schemas.iter().filter(|(name, _)| name.starts_with("dev.naru.")) {
+            for keyword in ["anyOf", "oneOf", "nullable", "default"] {
+                assert!(!schema.to_string().contains(&format!("\"{keyword}\":")), "{name}: {schema}");
+            }
+        }
+        let application = &schemas["dev.naru.v1alpha1.Application"];
+        assert_eq!(application["x-kubernetes-group-version-kind"][0]["kind"], "Application");
+        let spec = &schemas["dev.naru.v1alpha1.ApplicationSpec"]["properties"];
+        assert_eq!((&spec["image"]["type"], &spec["port"]["type"]), (&json!("string"), &json!("integer")));
+        assert_eq!(spec["expose"]["allOf"][0]["$ref"], "#/components/schemas/dev.naru.v1alpha1.Exposure");
+        assert_eq!(
+            schemas["dev.naru.v1alpha1.Exposure"]["enum"],
+            json!(["Public", "Private", "TCP", "None"])
+        );
+        let paths = document["paths"].to_string();
+        assert!(!paths.contains("kubernetes.protobuf") && !paths.contains("strategic-merge-patch+json"));
+    }
+
+    #[test]
     fn events_k8s_io_has_its_own_event_schema() {
         let document = document("events.k8s.io");
         let event = &document["components"]["schemas"]["io.k8s.api.events.v1.Event"];

@@ -229,8 +229,8 @@ impl Writer<'_> {
         let (body, types) = match action {
             "post" | "put" => (body, whole),
             // Custom resources do not support strategic merge patches, and clients would send one if it were
-            // listed.
-            "patch" if is_custom => (
+            // listed. For an Application it would lose the directives in `podTemplatePatch`.
+            "patch" if !self.resource.is_of_kubernetes() => (
                 PATCH,
                 &[
                     "application/json-patch+json",
@@ -273,7 +273,7 @@ impl Writer<'_> {
 
     /// The media types of a response, the default one first.
     fn response_types(&self, action: &str) -> &'static [&'static str] {
-        let has_protobuf = !self.resource.kind.is_custom();
+        let has_protobuf = self.resource.is_of_kubernetes();
         match (action, has_protobuf) {
             ("list", true) => &[
                 "application/json",

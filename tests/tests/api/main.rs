@@ -6,6 +6,7 @@ mod admission_messages;
 mod admission_webhooks;
 mod aggregation;
 mod api_semantics;
+mod applications;
 mod audit;
 mod clients;
 mod custom_resource_versions;

@@ -227,8 +227,10 @@ async fn an_annotation_limits_the_hosts_that_a_pods_guests_reach() {
     assert_eq!(other.requests(), requests);
 
     // A malformed list must not mean "no limit".
-    fixture.create(Pod::new("typo", "spin5:v1").annotation("allowed-outbound-hosts", "http//allowed")).await;
-    assert_matches(&fixture.event("typo", "Failed").await, "*http//allowed*");
+    let typo = "{apiVersion: v1, kind: Pod, metadata: {name: typo, annotations: {wasm.naru.dev/allowed-outbound-hosts: http//allowed}}, \
+                spec: {containers: [{name: web, image: 'spin5:v1'}]}}";
+    let refusal = fixture.cluster.kubectl().run_with(&["create", "-f", "-"], typo).refused();
+    assert_matches(&refusal, "*http//allowed*");
 }
 
 #[tokio::test]

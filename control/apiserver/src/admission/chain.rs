@@ -58,7 +58,8 @@ pub(super) trait Plugin: Send + Sync {
     }
 }
 
-static PLUGINS: [&dyn Plugin; 13] = [
+static PLUGINS: [&dyn Plugin; 14] = [
+    &super::annotations::OwnAnnotations,
     &limit_ranger::LimitRanger,
     &mountable_secrets::MountableSecrets,
     &node_taint::TaintNodesByCondition,

@@ -1,6 +1,6 @@
 //! Marks the pods of a namespace that has a worker process or is `restricted`, so that runtimes need not know namespaces.
 
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use naru_apimachinery::AnyObject;
 use naru_model::{
     ApiError,
@@ -36,13 +36,6 @@ impl Plugin for Isolation {
         if let Some((key, _)) = object.get::<Pod>().and_then(|pod| missing(write, pod).pop()) {
             let message = format!("the pods of this namespace must keep the annotation {key}");
             return Err(write.refuse(object, message));
-        }
-        // A misspelt value would look like isolation.
-        let (key, value) = PROCESS_ISOLATION;
-        let label =
-            object.get::<Namespace>().and_then(|namespace| namespace.metadata.labels.as_ref()?.get(key));
-        if label.is_some_and(|found| found != value) {
-            return Err(write.refuse(object, format!("the label {key} can only be {value:?}")));
         }
         Ok(())
     }

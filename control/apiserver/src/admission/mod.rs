@@ -2,7 +2,7 @@
 //!
 //! Steps of a write, in this order:
 //! 1. Built-in rules with a file of their own: namespaces exist (`lifecycle`), nobody grants rights that they lack
-//!    (`rbac`) or takes addresses without a right (`external_ips`, `entrance_ports`), agents write only what concerns their node (`nodes`), certificates are approved and signed by
+//!    (`rbac`), borrows a controller's (`applications`) or takes addresses without a right (`external_ips`, `entrance_ports`), agents write only what concerns their node (`nodes`), certificates are approved and signed by
 //!    authorized users (`certificates`, `pod_certificates`), and pods get a service account with a token
 //!    (`service_account`), a priority (`priority`) and default tolerations (`pods`).
 //! 2. The small plugins of `chain`.
@@ -13,7 +13,9 @@
 //!
 //! **Boundary:** admission reads the store and the catalog of kinds. It never gets the registry, so it starts no request of its own.
 
+mod annotations;
 mod application_hosts;
+mod applications;
 mod certificates;
 mod chain;
 mod declared_features;
@@ -37,6 +39,7 @@ mod rbac;
 mod runtime_class;
 mod service_account;
 mod storage;
+mod templates;
 #[cfg(test)]
 mod tests;
 pub mod topology;
@@ -161,6 +164,7 @@ impl Admission {
         rbac::admit(store, &self.authorizer, call, object, None)?;
         nodes::admit_create(store, call, object)?;
         nodes::record_key(call, object, None);
+        applications::record_author(call, object, None);
         entrance_ports::admit(store, &self.authorizer, call, object, None);
         certificates::admit_create(call, object)?;
         certificates::admit_bundle(&self.authorizer, call, object)?;
@@ -186,6 +190,7 @@ impl Admission {
     ) -> Result<(), ApiError> {
         nodes::admit_update(call, subresource, new, old)?;
         nodes::record_key(call, new, Some(old));
+        applications::record_author(call, new, Some(old));
         entrance_ports::admit(store, &self.authorizer, call, new, Some(old));
         certificates::admit_update(&self.authorizer, call, subresource, new, old)?;
         pod_certificates::admit_update(&self.authorizer, call, subresource, new, old)?;
@@ -211,6 +216,7 @@ impl Admission {
         let (call, view) = (preparation.call, store.snapshot());
         let write =
             Write { call, subresource: preparation.subresource(), view: &view, old: preparation.old() };
+        applications::admit(&self.authorizer, &write, object)?;
         chain::validate(&write, object)?;
         external_ips::admit(&self.authorizer, call, object, preparation.old())?;
         self.run_validating(
@@ -256,6 +262,7 @@ impl Admission {
     ) -> Result<(), ApiError> {
         nodes::admit_delete(call, object)?;
         let view = store.snapshot();
+        applications::admit_delete(&self.authorizer, call, &view, object)?;
         let request_parts = || RequestParts {
             operation: Operation::Delete,
             subresource: "",

@@ -1,5 +1,7 @@
 //! Admission in the path that every write takes.
 
+mod applications;
+
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{

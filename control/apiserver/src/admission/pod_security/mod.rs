@@ -11,11 +11,7 @@ mod restricted;
 use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::{
-    api::{
-        apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet},
-        batch::v1::{CronJob, Job},
-        core::v1::{Namespace, Pod, PodSpec, PodTemplate, PodTemplateSpec, ReplicationController},
-    },
+    api::core::v1::{Namespace, Pod, PodSpec, PodTemplateSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use naru_access::audit;
@@ -30,7 +26,10 @@ use self::{
     common::Violation,
     policy::{Level, Policy, Rule},
 };
-use super::chain::{Plugin, Write};
+use super::{
+    chain::{Plugin, Write},
+    templates,
+};
 
 /// Maximum number of existing pods checked when a namespace's Pod Security level becomes stricter.
 const MAX_CHECKED: usize = 3000;
@@ -42,7 +41,8 @@ impl Plugin for PodSecurity {
         if let Some(namespace) = object.get::<Namespace>() {
             return check_namespace(write, namespace);
         }
-        let Some((meta, spec)) = pod_of(object) else { return Ok(()) };
+        let template = templates::of(write.view, object).map(|(_, template)| template);
+        let Some((meta, spec)) = pod_of(object, template.as_deref()) else { return Ok(()) };
         let Some(namespace) = write.view.get(&Key::new("namespaces", "", write.call.namespace)) else {
             return Ok(());
         };
@@ -92,37 +92,15 @@ fn annotate(write: &Write<'_>, key: &str, value: impl FnOnce() -> String) {
 }
 
 /// The pod itself, or the pod template of a workload.
-fn pod_of(object: &dyn AnyObject) -> Option<(&ObjectMeta, &PodSpec)> {
+fn pod_of<'a>(
+    object: &'a dyn AnyObject,
+    template: Option<&'a PodTemplateSpec>,
+) -> Option<(&'a ObjectMeta, &'a PodSpec)> {
     if let Some(pod) = object.get::<Pod>() {
         return Some((&pod.metadata, pod.spec.as_ref()?));
     }
-    let template = template_of(object)?;
+    let template = template?;
     Some((template.metadata.as_ref().unwrap_or_else(|| object.meta()), template.spec.as_ref()?))
-}
-
-fn template_of(object: &dyn AnyObject) -> Option<&PodTemplateSpec> {
-    if let Some(deployment) = object.get::<Deployment>() {
-        return Some(&deployment.spec.template);
-    }
-    if let Some(set) = object.get::<ReplicaSet>() {
-        return set.spec.template.as_ref();
-    }
-    if let Some(set) = object.get::<StatefulSet>() {
-        return Some(&set.spec.template);
-    }
-    if let Some(set) = object.get::<DaemonSet>() {
-        return Some(&set.spec.template);
-    }
-    if let Some(job) = object.get::<Job>() {
-        return Some(&job.spec.as_ref()?.template);
-    }
-    if let Some(job) = object.get::<CronJob>() {
-        return Some(&job.spec.job_template.spec.as_ref()?.template);
-    }
-    if let Some(controller) = object.get::<ReplicationController>() {
-        return controller.spec.as_ref()?.template.as_ref();
-    }
-    object.get::<PodTemplate>()?.template.as_ref()
 }
 
 /// Whether an update can add violations: only a new image or a new container can, as the rest of the spec

@@ -1,0 +1,204 @@
+//! Applications: their author is the authenticated user, and their controller lends nobody its rights.
+//!
+//! A write needs the rights for all that the controller or the garbage collector may do because of it. That includes `delete`,
+//! even for a new Application: it may adopt objects, and they are deleted with it.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use naru_access::auth::{Attributes, Authorizer};
+use naru_apimachinery::{AnyObject, Subresource};
+use naru_application::{
+    Application, ApplicationStatus, Exposure,
+    names::{AUTHOR, ApplicationName},
+};
+use naru_model::{
+    ApiError, Object as _,
+    quantity::Quantity,
+    validation::{FieldErrors, Path},
+};
+use naru_routing::GATEWAY_GROUP;
+use naru_store::{Key, Scope, Snapshot};
+
+use super::{chain::Write, refused};
+use crate::registry::ApiCall;
+
+/// An API group and a plural.
+type Resource = (&'static str, &'static str);
+
+const DEPLOYMENTS: Resource = ("apps", "deployments");
+const SERVICES: Resource = ("", "services");
+const ROUTES: Resource = (GATEWAY_GROUP, "httproutes");
+const CLAIMS: Resource = ("", "persistentvolumeclaims");
+const SECRETS: Resource = ("", "secrets");
+const CONFIG_MAPS: Resource = ("", "configmaps");
+
+const ALL_WRITES: &[&str] = &["create", "update", "delete"];
+
+/// Sets the annotation [`AUTHOR`] if the version changes, and restores it otherwise.
+pub(super) fn record_author(call: &ApiCall<'_>, new: &mut dyn AnyObject, old: Option<&dyn AnyObject>) {
+    let Some(new) = new.get_mut::<Application>() else { return };
+    let author = match old.and_then(|old| old.get::<Application>()) {
+        Some(old) if old.spec.version == new.spec.version => {
+            old.metadata.annotations.as_ref().and_then(|all| all.get(AUTHOR)).cloned()
+        }
+        _ => Some(call.user.name.to_string()),
+    };
+    let annotations = new.metadata.annotations.get_or_insert_default();
+    annotations.remove(AUTHOR);
+    annotations.extend(author.map(|author| (AUTHOR.to_owned(), author)));
+    new.metadata.annotations.take_if(|all| all.is_empty());
+}
+
+pub(super) fn admit(authorizer: &Authorizer, write: &Write<'_>, new: &dyn AnyObject) -> Result<(), ApiError> {
+    let Some(new) = new.get::<Application>() else { return Ok(()) };
+    let old = write.old.and_then(|old| old.get::<Application>());
+    let rights = Rights::new(authorizer, write.call, write.view, new);
+    if !write.call.user.is_own && old.is_none_or(|old| has_effect(new, old)) {
+        if write.subresource == Subresource::Scale && is_scaling(new, old) {
+            rights.require_scale()?;
+        } else {
+            rights.require_all(new)?;
+        }
+    }
+    check_claim_size(write, &rights.application, new, old)
+}
+
+/// The garbage collector deletes the application's objects.
+pub(super) fn admit_delete(
+    authorizer: &Authorizer,
+    call: &ApiCall<'_>,
+    view: &Snapshot,
+    object: &dyn AnyObject,
+) -> Result<(), ApiError> {
+    let Some(application) = object.get::<Application>().filter(|_| !call.user.is_own) else { return Ok(()) };
+    let rights = Rights::new(authorizer, call, view, application);
+    [DEPLOYMENTS, SERVICES, ROUTES, SECRETS, CONFIG_MAPS]
+        .into_iter()
+        .try_for_each(|resource| rights.require_for_existing(resource, &["delete"]))
+}
+
+/// Whether the update changes what controllers act on. The history is the source of the versions that serve, and an owner
+/// that does not exist gets the Application deleted.
+fn has_effect(new: &Application, old: &Application) -> bool {
+    let empty = ApplicationStatus::default();
+    let (status, before) = (new.status.as_ref().unwrap_or(&empty), old.status.as_ref().unwrap_or(&empty));
+    let numbers =
+        |status: &ApplicationStatus| (status.version, status.desired_version, status.canary_version);
+    new.spec != old.spec
+        || new.metadata.owner_references != old.metadata.owner_references
+        || status.history != before.history
+        || numbers(status) != numbers(before)
+}
+
+/// Whether a write of the scale leaves the owners alone. Server-side apply passes a Scale's metadata on.
+fn is_scaling(new: &Application, old: Option<&Application>) -> bool {
+    old.is_some_and(|old| new.metadata.owner_references == old.metadata.owner_references)
+}
+
+/// Refuses a new size for a claim that exists, because the controller does not resize it.
+fn check_claim_size(
+    write: &Write<'_>,
+    name: &ApplicationName,
+    new: &Application,
+    old: Option<&Application>,
+) -> Result<(), ApiError> {
+    let size = |application: &Application| {
+        Quantity::try_from(application.spec.storage.as_ref()?.size.as_ref()?).ok()
+    };
+    let Some(wanted) = size(new).filter(|wanted| old.and_then(size) != Some(*wanted)) else { return Ok(()) };
+    let claim = name.data_name();
+    let entry = write.view.get(&Key::new(CLAIMS.1, &name.namespace, &claim));
+    let current = entry.and_then(|entry| {
+        let claim = entry.typed::<PersistentVolumeClaim>().ok()?;
+        Quantity::try_from(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?).ok()
+    });
+    let mut errors = FieldErrors::default();
+    if let Some(current) = current.filter(|current| current.value() != wanted.value()) {
+        let detail = format!(
+            "the claim {claim} has {current} already: leave out the size, or enlarge the claim with kubectl first"
+        );
+        errors.invalid(&Path::new("spec.storage.size"), wanted.to_string(), &detail);
+    }
+    write.call.check(&name.name, errors)
+}
+
+/// Checks a user's rights to the objects of an application.
+struct Rights<'a> {
+    authorizer: &'a Authorizer,
+    call: &'a ApiCall<'a>,
+    view: &'a Snapshot,
+    application: ApplicationName,
+}
+
+impl<'a> Rights<'a> {
+    fn new(
+        authorizer: &'a Authorizer,
+        call: &'a ApiCall<'a>,
+        view: &'a Snapshot,
+        application: &Application,
+    ) -> Self {
+        let application =
+            ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
+        Self { authorizer, call, view, application }
+    }
+
+    fn require_all(&self, application: &Application) -> Result<(), ApiError> {
+        self.require(DEPLOYMENTS, ALL_WRITES)?;
+        self.require(SERVICES, ALL_WRITES)?;
+        if application.spec.expose.unwrap_or_default() == Exposure::Public {
+            self.require(ROUTES, ALL_WRITES)?;
+        }
+        if application.spec.storage.is_some() {
+            self.require(CLAIMS, &["create", "update"])?;
+        }
+        [ROUTES, SECRETS, CONFIG_MAPS]
+            .into_iter()
+            .try_for_each(|resource| self.require_for_existing(resource, ALL_WRITES))
+    }
+
+    fn require_scale(&self) -> Result<(), ApiError> {
+        if self.is_allowed("update", DEPLOYMENTS, "scale") {
+            Ok(())
+        } else {
+            self.require(DEPLOYMENTS, &["update"])
+        }
+    }
+
+    /// As [`Self::require`], but only if an object of this resource has the application's labels.
+    fn require_for_existing(&self, resource: Resource, verbs: &[&str]) -> Result<(), ApiError> {
+        // The search comes last, because most users have the rights.
+        let Err(error) = self.require(resource, verbs) else { return Ok(()) };
+        let scope = Scope::namespace(&qualified(resource), &self.application.namespace);
+        let mut entries = self.view.range(&scope, None);
+        let exists = entries.any(|entry| {
+            ApplicationName::in_labels(&entry.meta.labels) == Some(self.application.name.as_str())
+        });
+        if exists { Err(error) } else { Ok(()) }
+    }
+
+    fn require(&self, resource: Resource, verbs: &[&str]) -> Result<(), ApiError> {
+        let Some(verb) = verbs.iter().find(|verb| !self.is_allowed(verb, resource, "")) else {
+            return Ok(());
+        };
+        let (user, resource, namespace) =
+            (&self.call.user.name, qualified(resource), &self.application.namespace);
+        let message = format!(
+            "user {user:?} cannot {verb} {resource} in the namespace {namespace:?}, which the cluster would do for this \
+             application: have an administrator grant that, or the role edit"
+        );
+        Err(refused(self.call, &self.application.name, message))
+    }
+
+    /// The right must hold for all names, since an application has several objects of a resource. `patch` counts as `update`.
+    fn is_allowed(&self, verb: &str, (group, resource): Resource, subresource: &str) -> bool {
+        let namespace = self.application.namespace.as_str();
+        let attributes =
+            Attributes { verb, group, resource, subresource, namespace, ..Attributes::default() };
+        self.authorizer.is_allowed(self.call.user, &attributes)
+            || (verb == "update"
+                && self.authorizer.is_allowed(self.call.user, &Attributes { verb: "patch", ..attributes }))
+    }
+}
+
+fn qualified((group, plural): Resource) -> String {
+    if group.is_empty() { plural.into() } else { format!("{plural}.{group}") }
+}

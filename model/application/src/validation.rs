@@ -4,14 +4,18 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
+use k8s_openapi::{
+    api::core::v1::PodTemplateSpec, apimachinery::pkg::api::resource::Quantity as ApiQuantity,
+};
 use naru_model::{
     Object as _,
     image_name::ImageName,
+    json,
     quantity::Quantity,
     validation::{FieldErrors, Path, names},
 };
 use naru_wasm_options::{WasmOptions, store_name};
+use serde_json::Value;
 
 use crate::{
     Application, ApplicationSpec, Exposure, Limits, ProgramKind, Storage, Version, names::ApplicationName,
@@ -81,12 +85,22 @@ fn version(version: &Version, path: &Path, errors: &mut FieldErrors) {
             errors.invalid_whole(&path.child("keyValueStores").key(label), &reason);
         }
     }
-    if version.pod_template_patch.as_ref().is_some_and(|patch| !patch.0.is_object()) {
-        errors.invalid_whole(
-            &path.child("podTemplatePatch"),
-            "must be an object, such as {spec: {nodeSelector: {disk: fast}}}",
-        );
+    if let Some(patch) = &version.pod_template_patch {
+        template_patch(&patch.0, &path.child("podTemplatePatch"), errors);
     }
+}
+
+/// Refuses unknown fields, which rendering would drop. Values of a wrong type fail there.
+fn template_patch(patch: &Value, path: &Path, errors: &mut FieldErrors) {
+    if !patch.is_object() {
+        return errors.invalid_whole(path, "must be an object, such as {spec: {nodeSelector: {disk: fast}}}");
+    }
+    let _ = json::from_value_reporting::<PodTemplateSpec>(patch, &mut |field| {
+        // Directives such as `$patch` are no fields.
+        if !field.contains('$') {
+            errors.forbidden(&path.child(&field), "a pod template has no such field");
+        }
+    });
 }
 
 fn limits(limits: &Limits, path: &Path, errors: &mut FieldErrors) {
@@ -237,7 +251,7 @@ fn forbid(fields: &[(&str, bool)], reason: &str, path: &Path, errors: &mut Field
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -271,6 +285,10 @@ mod tests {
                 "keyValueStores[a] podTemplatePatch",
             ),
             (json!({ "hosts": ["*.a.test", "10.0.0.1", "a.test", "a.test"] }), "hosts[0] hosts[1] hosts[3]"),
+            (
+                json!({ "podTemplatePatch": { "spec": { "nodeSelectr": {}, "volumes": [{ "$patch": "replace" }] } } }),
+                "podTemplatePatch.spec.nodeSelectr",
+            ),
             (json!({ "hosts": many_hosts }), "hosts"),
             (
                 json!({ "expose": "Private", "hosts": ["a.test"], "tls": { "secretName": "a" }, "canary": {} }),

@@ -33,6 +33,10 @@ impl ClusterBackend {
 
 #[async_trait::async_trait]
 impl Backend for ClusterBackend {
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
     async fn execute(&self, operation: Operation) -> Result<Response, Error> {
         self.client.call(&self.name, operation).await
     }

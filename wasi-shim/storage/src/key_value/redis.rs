@@ -27,6 +27,10 @@ impl RedisBackend {
 
 #[async_trait::async_trait]
 impl Backend for RedisBackend {
+    fn name(&self) -> String {
+        self.0.to_string()
+    }
+
     async fn execute(&self, operation: Operation) -> Result<Response, Error> {
         // Redis rejects empty batches.
         match &operation {

@@ -22,13 +22,15 @@ pub enum StoreError {
 
 pub struct Store {
     label: String,
+    /// The store in records and spans. The label would not do, as it means another store in each application.
+    peer: String,
     backend: Box<dyn Backend>,
     context: Arc<ContainerContext>,
 }
 
 impl Store {
     pub(super) fn new(label: &str, backend: Box<dyn Backend>, context: &Arc<ContainerContext>) -> Self {
-        Self { label: label.to_owned(), backend, context: context.clone() }
+        Self { label: label.to_owned(), peer: backend.name(), backend, context: context.clone() }
     }
 
     pub async fn get(&self, key: String) -> Result<Option<Bytes>, StoreError> {
@@ -119,7 +121,7 @@ impl Store {
             backend: naru_records::Backend::KeyValue,
             system: "keyvalue",
             operation: name_of(&operation).into(),
-            peer: &self.label,
+            peer: &self.peer,
             statement: None,
         };
         self.context.trace(call, self.backend.execute(operation)).await.map_err(|error| self.report(error))

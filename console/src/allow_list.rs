@@ -13,12 +13,13 @@ const CLUSTER_PATHS: [&str; 6] = [
 ];
 
 /// Paths below an API group, and below each of its namespaces. `*` is a name.
-const NAMESPACED_PATHS: [(&str, &[&str]); 7] = [
+const NAMESPACED_PATHS: [(&str, &[&str]); 8] = [
     ("/api/v1/", &["events", "pods", "pods/*/log", "services"]),
     ("/apis/apps/v1/", &["controllerrevisions", "daemonsets", "deployments", "replicasets", "statefulsets"]),
-    ("/apis/batch/v1/", &["jobs"]),
+    ("/apis/batch/v1/", &["cronjobs", "jobs"]),
     ("/apis/gateway.networking.k8s.io/v1/", &["gateways", "httproutes"]),
     ("/apis/metrics.k8s.io/v1beta1/", &["pods"]),
+    ("/apis/naru.dev/v1alpha1/", &["applications"]),
     ("/apis/networking.k8s.io/v1/", &["ingresses"]),
     (
         "/apis/telemetry.naru.dev/v1alpha1/",
@@ -63,6 +64,8 @@ mod tests {
             "/api/v1/pods",
             "/api/v1/namespaces",
             "/api/v1/namespaces/shop/pods/web-0/log",
+            "/apis/batch/v1/cronjobs",
+            "/apis/naru.dev/v1alpha1/namespaces/shop/applications",
             "/apis/telemetry.naru.dev/v1alpha1/namespaces/shop/workloads/deployment.web/requests",
         ] {
             assert!(is_allowed(path), "{path}");

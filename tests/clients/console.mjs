@@ -72,7 +72,8 @@ async function workloadsAppearWithTheirState(page) {
   await see(row(page, 'front'), 'wasm');
   await see(row(page, 'back'), 'Asleep');
   await see(row(page, 'giant'), /No node can take the pod: .*Insufficient cpu/);
-  const urlOf = (name) => row(page, name).getByRole('link', { name: /^http:/ }).getAttribute('href');
+  await see(row(page, 'report'), 'Scheduled');
+  const urlOf = (name) => row(page, name).locator('.address').innerText();
   return [await urlOf('front'), await urlOf('back')];
 }
 
@@ -96,6 +97,7 @@ async function theKeyboardLeadsToATrapAndItsRequest(page, back) {
   await page.getByRole('heading', { name: 'back', exact: true }).waitFor();
   await page.getByRole('img', { name: 'Chart of Latency' }).locator('canvas').waitFor();
   await see(page.locator('.last-trap'), 'unreachable');
+  await see(page.locator('.last-trap .panic'), /^the script traps/);
   await see(page.getByLabel('Backtrace'), /panic/);
   await follow(page, 'Show the request');
   const request = page.getByRole('complementary', { name: 'Request' });
@@ -131,6 +133,26 @@ async function logsOutlastThePods(page) {
   await see(page.getByRole('log'), 'the script traps');
 }
 
+async function anApplicationIsOneRowUntilItIsDeleted(page) {
+  const version = { image: 'service02:v1', env: { GREETING: 'hello' } };
+  const application = { apiVersion: 'naru.dev/v1alpha1', kind: 'Application', metadata: { name: 'notes' }, spec: version };
+  execFileSync(process.env.KUBECTL, ['create', '-n', 'shop', '-f', '-'], { input: JSON.stringify(application) });
+  await page.evaluate(() => (location.hash = '#/workloads'));
+  await page.getByLabel('Filter by name, image or URL').fill('');
+  await see(row(page, 'notes'), 'version 1');
+  assert.equal(await row(page, 'notes').count(), 1);
+  await row(page, 'back').waitFor({ state: 'detached' });
+  const patch = { spec: { env: { GREETING: 'hi' } } };
+  kubectl('patch', '-n', 'shop', 'applications.naru.dev/notes', '--type=merge', '-p', JSON.stringify(patch));
+  await follow(page, 'notes');
+  await follow(page, 'Rollouts');
+  await see(page.getByRole('listitem'), 'changed GREETING');
+  kubectl('delete', '-n', 'shop', 'applications.naru.dev/notes');
+  await page.evaluate(() => (location.hash = '#/workloads'));
+  await row(page, 'front').waitFor();
+  await row(page, 'notes').waitFor({ state: 'detached' });
+}
+
 async function aTokenShowsOnlyItsNamespace(url) {
   const page = await open(url);
   const signIn = async (token) => {
@@ -164,6 +186,7 @@ try {
   await hostileTextStaysText(page, back);
   await importsAndNodesAreShown(page);
   await logsOutlastThePods(page);
+  await anApplicationIsOneRowUntilItIsDeleted(page);
   await aTokenShowsOnlyItsNamespace(await startConsole('--require-token'));
   consoles[0].kill();
   await see(page, 'This page is not up to date');

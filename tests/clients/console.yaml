@@ -1,4 +1,4 @@
-# The objects of console.mjs: a service, one that sleeps, a pod that fits on no node, and a user of one namespace.
+# The objects of console.mjs: a service, one that sleeps, a pod that fits on no node, a CronJob, and a user of one namespace.
 apiVersion: v1
 kind: Namespace
 metadata: { name: shop }
@@ -49,6 +49,14 @@ kind: Pod
 metadata: { name: giant, namespace: default }
 spec:
   containers: [{ name: giant, image: 'service02:v1', resources: { requests: { cpu: 10k } } }]
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata: { name: report, namespace: shop }
+spec:
+  schedule: 0 0 29 2 *
+  jobTemplate:
+    spec: { template: { spec: { restartPolicy: Never, containers: [{ name: report, image: 'service02:v1' }] } } }
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -1,6 +1,7 @@
 // API paths. The server forwards only those of its allow-list (`src/allow_list.rs`).
 
 export const CORE = '/api/v1';
+export const APPLICATIONS = '/apis/naru.dev/v1alpha1';
 export const APPS = '/apis/apps/v1';
 export const BATCH = '/apis/batch/v1';
 export const GATEWAY = '/apis/gateway.networking.k8s.io/v1';
@@ -16,8 +17,9 @@ export function apiPath(group, namespace, ...segments) {
   return `${group}/${all.map(encodeURIComponent).join('/')}`;
 }
 
+/** Nodes know an application by its stable Deployment, and a CronJob by its Jobs: `telemetryId` names the one to read. */
 export function telemetryPath(workload, ...subresource) {
-  return apiPath(TELEMETRY, workload.namespace, 'workloads', workload.id, ...subresource);
+  return apiPath(TELEMETRY, workload.namespace, 'workloads', workload.telemetryId ?? workload.id, ...subresource);
 }
 
 /** Appends the parameters that have a value. */

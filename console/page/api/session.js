@@ -2,12 +2,16 @@
 //
 // A session is `{ signIn, isSignedIn, error, server, namespace, seesAllNamespaces }`, where `signIn` is `link` or `token`.
 
+import { isLoopback } from '../model/addresses.js';
 import { request, setToken } from './client.js';
 
 /** In `localStorage`, so that further tabs work. It is worthless once `naru console` has exited. */
 const SESSION_KEY = 'naru.session';
 /** In `sessionStorage`, which ends with the tab: this one is valid for the cluster itself. */
 const TOKEN_KEY = 'naru.token';
+
+/** The URL of the API server. Only a session from a link learns it. */
+let server;
 
 export async function resumeSession() {
   const link = /^#link=(\w+)$/.exec(location.hash)?.[1];
@@ -16,6 +20,7 @@ export async function resumeSession() {
   try {
     setToken(localStorage.getItem(SESSION_KEY) ?? '');
     const session = JSON.parse(await request('session'));
+    server = session.server;
     if (session.signIn === 'token') {
       const token = sessionStorage.getItem(TOKEN_KEY);
       return token ? await signInWithToken(token) : session;
@@ -64,3 +69,6 @@ function serviceAccountNamespace(token) {
     return undefined;
   }
 }
+
+/** Whether the browser seems to run on a host of the cluster. A forwarded port looks the same. */
+export const isOnClusterHost = () => isLoopback(location.hostname) && (!server || isLoopback(server.replace(/:\d+$/, '')));

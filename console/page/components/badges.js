@@ -1,5 +1,7 @@
 // Small labels that several views share.
 
+import { isOnClusterHost } from '../api/session.js';
+import { shortImage } from '../model/format.js';
 import { STATES } from '../model/health.js';
 import { useRuntimes } from '../state/runtimes.js';
 import { html } from '../ui.js';
@@ -13,9 +15,11 @@ export function Runtimes({ workload }) {
   return runtimes.map((runtime) => html`<span class="tag ${runtime}">${runtime === 'wasm' ? 'wasm' : 'Linux'}</span>`);
 }
 
-export function Address({ address: { text, href, via }, tabindex }) {
-  const title = `${text} (${via})`;
-  return href
+export const Images = ({ images }) => html`<span title=${images.join(', ')}>${images.map((image) => shortImage(image)).join(', ')}</span>`;
+
+export function Address({ address: { text, href, isLocalOnly, via }, tabindex }) {
+  const title = `${text} (${via}${isLocalOnly ? ", only on the cluster's hosts" : ''})`;
+  return href && (!isLocalOnly || isOnClusterHost())
     ? html`<a class="address" href=${href} target="_blank" rel="noreferrer" title=${title} tabindex=${tabindex}>${text}</a>`
     : html`<span class="address" title=${title}>${text}</span>`;
 }

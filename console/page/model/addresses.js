@@ -6,8 +6,8 @@ import { append, keyOf } from './collections.js';
 const HTTP_PORTS = [80, 3000, 8000, 8080];
 
 /**
- * Maps `NAMESPACE/SERVICE` to its addresses `{ text, href, via, rank }`. The lowest rank is the most public one. Only
- * HTTP and HTTPS have an `href`.
+ * Maps `NAMESPACE/SERVICE` to its addresses `{ text, href, isLocalOnly, via, rank }`. The lowest rank is the most public
+ * one. Only HTTP and HTTPS have an `href`. With `isLocalOnly`, it works only on the cluster's hosts.
  */
 export function serviceAddresses({ services, ingresses, gateways, httpRoutes }) {
   const addresses = new Map();
@@ -19,18 +19,27 @@ export function serviceAddresses({ services, ingresses, gateways, httpRoutes }) 
     for (const port of ports) {
       const target = { scheme: schemeOf(port), port: port.port };
       add(namespace, name, address({ ...target, host: loadBalancer }, `Load balancer ${name}`, 1));
-      add(namespace, name, address({ ...target, host: clusterIP }, `Service ${name}`, 2));
+      add(namespace, name, address({ ...target, host: clusterIP, isInternal: true }, `Service ${name}`, 2));
     }
   }
   return addresses;
 }
+
+/** The address in an Application's `status.url`. Unless that is public, only pods can resolve its name. */
+export function applicationAddress(url, isPublic) {
+  if (!url) return undefined;
+  const [, scheme, host, port] = (isPublic && /^(https?):\/\/([\w.-]+)(?::(\d+))?$/.exec(url)) || [];
+  return address({ scheme, host, port: port && Number(port) }, 'Gateway', 0) ?? { text: url, via: 'In the cluster', rank: 2 };
+}
+
+export const isLoopback = (host) => /^(127(\.\d+){3}|\[?::1\]?|(.*\.)?localhost)$/.test(host);
 
 function addIngress({ namespace, name, spec, address: ingressAddress }, add) {
   const fallback = { http: { paths: [{ backend: spec.defaultBackend }] } };
   for (const rule of [...(spec.rules ?? []), fallback]) {
     const hasTls = spec.tls?.some((tls) => tls.hosts?.includes(rule.host));
     for (const { path, backend } of rule.http?.paths ?? []) {
-      const target = { scheme: hasTls ? 'https' : 'http', host: rule.host ?? ingressAddress, path };
+      const target = { scheme: hasTls ? 'https' : 'http', host: rule.host ?? ingressAddress, ip: ingressAddress, path };
       if (backend?.service) add(namespace, backend.service.name, address(target, `Ingress ${name}`, 0));
     }
   }
@@ -48,7 +57,8 @@ function addHttpRoute({ namespace, name, spec }, gateways, add) {
     const host = spec.hostnames?.[0] ?? listener.hostname ?? gateway?.address;
     for (const rule of spec.rules ?? []) {
       const scheme = listener.protocol === 'HTTPS' ? 'https' : 'http';
-      const target = { scheme, host, port: listener.port, path: rule.matches?.[0]?.path?.value };
+      const path = rule.matches?.[0]?.path?.value;
+      const target = { scheme, host, ip: gateway?.address, port: listener.port, path, isGuess: !gateway };
       for (const backend of rule.backendRefs ?? []) {
         // Anybody can name a Service of another namespace, and would choose the link that is shown for it.
         if ((backend.namespace ?? namespace) !== namespace) continue;
@@ -64,13 +74,16 @@ function schemeOf({ port, name = '', appProtocol }) {
   if (/^(http|web)/.test(protocol) || (!appProtocol && HTTP_PORTS.includes(port))) return 'http';
 }
 
-/** Whoever writes a status chooses `host`, so only plain names and addresses become links. */
-function address({ scheme, host, port, path = '/' }, via, rank) {
+/** Whoever writes a status chooses `host`, so only plain names and addresses become links. `ip` is the one behind it. */
+function address({ scheme, host, ip = host, port, path = '/', isInternal = false, isGuess = false }, via, rank) {
   if (!host) return undefined;
   const isIpv6 = /^[\da-f]*:[\da-f]*:[\da-f:.]*$/i.test(host);
   const hasDefaultPort = port === undefined || port === { http: 80, https: 443 }[scheme];
   const authority = `${isIpv6 ? `[${host}]` : host}${hasDefaultPort ? '' : `:${port}`}`;
   const text = scheme ? `${scheme}://${authority}${path === '/' ? '' : path}` : authority;
   const isLink = scheme && (isIpv6 || /^[\w.-]+$/.test(host)) && /^\/[\w.~%/-]*$/.test(path);
-  return { text, href: isLink ? text : undefined, via, rank };
+  // A cluster without root has loopback addresses, and cannot listen on the ports below 1024.
+  const isClosed = ip.startsWith('127.') && (port ?? 80) < 1024;
+  const href = isLink && !isClosed && !isGuess ? text : undefined;
+  return { text, href, isLocalOnly: isInternal || isLoopback(host) || isLoopback(ip), via, rank };
 }

@@ -14,16 +14,17 @@ const PEER_KINDS = new Map([
   ['other', 'Further peers'],
 ]);
 
-/** Returns `{ key, kind, name, detail }` for the peer of a call by a workload in `namespace`. */
-export function describePeer({ peerKind, peer }, namespace) {
+/** Returns `{ key, kind, name, detail }` for the peer of a call by `workload`. */
+export function describePeer({ peerKind, peer }, workload) {
   const label = PEER_KINDS.get(peerKind) ?? peerKind;
   const [, routeKind, peerNamespace, name] = /^(?:(\S+) )?([^/]+)\/(.+)$/.exec(peer) ?? [];
   if (name && (peerKind === 'service' || peerKind === 'route')) {
     return { key: `${peerKind} ${peer}`, kind: peerKind, name, detail: `${peerNamespace} · ${routeKind ?? label}` };
   }
-  // The names of stores mean something else in each namespace.
-  const scope = peerKind === 'host' ? '' : namespace;
-  const detail = scope ? `${scope} · ${label}` : label;
+  // The names of stores mean something else in each namespace, and those of SQLite databases and blobs in each workload.
+  const isOwn = peerKind === 'blob' || (peerKind === 'sql' && !/[:/]/.test(peer));
+  const scope = peerKind === 'host' ? '' : isOwn ? workload.key : workload.namespace;
+  const detail = scope ? `${isOwn ? workload.name : scope} · ${label}` : label;
   return { key: `${peerKind} ${scope} ${peer}`, kind: peerKind, name: peer || 'Others', detail };
 }
 
@@ -53,10 +54,10 @@ export function buildCallGraph(workloads, isWanted, limit) {
   const active = workloads.filter((workload) => workload.traffic);
   for (const workload of active) {
     const node = workloadNode(workload);
-    for (const route of workload.traffic.routes) connect(describePeer(route, workload.namespace), node, route);
+    for (const route of workload.traffic.routes) connect(describePeer(route, workload), node, route);
     for (const call of workload.traffic.calls) {
       const targets = (call.peerKind === 'service' && backends.get(call.peer)) || [];
-      const peer = targets.length === 1 ? workloadNode(targets[0]) : describePeer(call, workload.namespace);
+      const peer = targets.length === 1 ? workloadNode(targets[0]) : describePeer(call, workload);
       connect(node, peer, call);
       // Nodes count calls by Service, so the share of each workload behind one is unknown.
       if (targets.length > 1) for (const target of targets.slice(0, limit)) connect(peer, workloadNode(target), {});

@@ -27,3 +27,9 @@ test('a Service is drawn only if it does not stand for one workload', () => {
 test('beyond the limit, the busiest edges stay', () => {
   check([workload('front', [], ['host', 'a:80', 1], ['host', 'b:80', 5])], 1, ['front > b:80 5', 1]);
 });
+
+test('workloads share a key-value store of one name, but not a SQLite database', () => {
+  const calls = [['keyValue', 'shared', 1], ['sql', 'default', 1], ['sql', 'db:5432', 1]];
+  const { nodes } = buildCallGraph(['a', 'b'].map((name) => workload(name, [], ...calls)), () => true, 9);
+  assert.deepEqual(nodes.map(({ name }) => name).sort(), ['a', 'b', 'db:5432', 'default', 'default', 'shared']);
+});

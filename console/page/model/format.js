@@ -1,6 +1,8 @@
 // Numbers and times for people. A missing value is a dash.
 
 const NONE = '–';
+/** The hexadecimal digits that are shown of a digest or a commit. */
+const SHORT_DIGITS = 12;
 const whole = new Intl.NumberFormat('en');
 const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
 const clockTime = new Intl.DateTimeFormat('en', { timeStyle: 'medium', hourCycle: 'h23' });
@@ -44,3 +46,12 @@ export function age(millis, now) {
 }
 
 export const ago = (millis, now) => `${age(millis, now)} ago`;
+
+/** An image with a digest as its last path segment and the digest's beginning, as in `naru history`. */
+export function shortImage(image = '') {
+  const [name, digest] = image.split('@sha256:');
+  return digest ? `${name.split('/').at(-1)}@${digest.slice(0, SHORT_DIGITS)}` : image;
+}
+
+/** Keeps a suffix such as `-dirty`. */
+export const shortCommit = (commit) => commit.replace(/^[\da-f]+/i, (hash) => hash.slice(0, SHORT_DIGITS));

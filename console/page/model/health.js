@@ -1,6 +1,7 @@
 // The state of a workload, and one sentence about why it is not ready.
 
 import { firstLine } from './text.js';
+import { mostlyFailed } from './traffic.js';
 
 /** States in the order in which they need attention. `group` is the filter that shows them. */
 export const STATES = {
@@ -10,6 +11,7 @@ export const STATES = {
   ready: { label: 'Ready', tone: 'good', group: 'awake' },
   awake: { label: 'Awake', tone: 'good', group: 'awake' },
   asleep: { label: 'Asleep', tone: 'sleep', group: 'asleep' },
+  scheduled: { label: 'Scheduled', tone: 'sleep', group: 'asleep' },
   stopped: { label: 'Stopped', tone: 'quiet', group: 'stopped' },
   completed: { label: 'Completed', tone: 'quiet', group: 'stopped' },
   gone: { label: 'No pods', tone: 'quiet', group: 'stopped' },
@@ -94,3 +96,11 @@ export function workloadHealth({ controller, pods }, warnings) {
 }
 
 const creationWarning = (warning) => (warning?.reason === 'FailedCreate' ? warning.message : undefined);
+
+/** A workload whose requests mostly fail is failing, however ready its pods are. */
+export function withFailedRequests(workload) {
+  const failed = !['failing', 'completed'].includes(workload.state) && mostlyFailed(workload.traffic?.intervals ?? []);
+  if (!failed) return workload;
+  const reason = workload.state === 'degraded' ? workload.reason : `${failed.errors} of its last ${failed.requests} requests have failed`;
+  return { ...workload, state: 'failing', reason };
+}

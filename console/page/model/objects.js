@@ -10,7 +10,7 @@ export const workloadId = (kind, name) => `${kind.toLowerCase()}.${name}`;
 
 export const condition = (object, type) => object.status?.conditions?.find((found) => found.type === type);
 
-const identity = ({ metadata: { uid, namespace, name, creationTimestamp } }) => ({
+export const identity = ({ metadata: { uid, namespace, name, creationTimestamp } }) => ({
   uid,
   namespace,
   name,
@@ -55,6 +55,7 @@ export const toController = (kind) => (object) => {
   return {
     ...identity(object),
     kind,
+    ownerUid: metadata.ownerReferences?.find((reference) => reference.controller)?.uid,
     labels: spec.template.metadata?.labels ?? {},
     selector: spec.selector?.matchLabels ?? {},
     containers: containers(spec.template.spec),
@@ -66,6 +67,13 @@ export const toController = (kind) => (object) => {
     failure: failure && condition(object, failure).message,
   };
 };
+
+export const toCronJob = (cronJob) => ({
+  ...identity(cronJob),
+  schedule: [cronJob.spec.schedule, cronJob.spec.timeZone].filter(Boolean).join(' '),
+  isSuspended: Boolean(cronJob.spec.suspend),
+  containers: containers(cronJob.spec.jobTemplate.spec?.template?.spec),
+});
 
 export const toService = (service) => ({
   ...identity(service),

@@ -1,5 +1,7 @@
 // The revisions of a workload, from ReplicaSets or ControllerRevisions, and what each has changed.
 
+import { shortImage } from './format.js';
+
 const REVISION = 'deployment.kubernetes.io/revision';
 const CHANGE_CAUSE = 'kubernetes.io/change-cause';
 const RESTARTED_AT = 'kubectl.kubernetes.io/restartedAt';
@@ -35,8 +37,11 @@ function changes(before, after) {
   for (const container of after.spec?.containers ?? []) {
     const old = containersBefore.get(container.name);
     containersBefore.delete(container.name);
-    const describe = (field) =>
-      field === 'image' ? `image ${old.image} → ${container.image}` : `${field} of ${container.name}`;
+    const describe = (field) => {
+      if (field === 'image') return `image ${shortImage(old.image)} → ${shortImage(container.image)}`;
+      const names = field === 'env' ? differingKeys(variables(old), variables(container)) : [];
+      return `${field} of ${container.name}${names.length > 0 ? ` (${names.join(', ')})` : ''}`;
+    };
     found.push(...(old ? differingKeys(old, container).map(describe) : [`new container ${container.name}`]));
   }
   found.push(...[...containersBefore.keys()].map((name) => `container ${name} removed`));
@@ -47,6 +52,8 @@ function changes(before, after) {
   return [...found, ...annotations.map((name) => (name === RESTARTED_AT ? 'restart' : `annotation ${name}`))];
 }
 
-function differingKeys(one = {}, other = {}) {
+const variables = ({ env = [] }) => Object.fromEntries(env.map((variable) => [variable.name, variable]));
+
+export function differingKeys(one = {}, other = {}) {
   return Object.keys({ ...one, ...other }).filter((key) => JSON.stringify(one[key]) !== JSON.stringify(other[key]));
 }

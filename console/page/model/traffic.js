@@ -10,6 +10,8 @@ export const DURATION_BOUNDS = [
 ];
 /** The time over which the current rate is a mean. */
 export const RATE_SECONDS = 15;
+/** The fewest of the latest requests by which health is judged, if there are that many. */
+const HEALTH_SAMPLE = 10;
 
 /** The start of the interval that is incomplete at `millis`. */
 export const intervalStart = (millis) => Math.floor(millis / 1000 / INTERVAL_SECONDS) * INTERVAL_SECONDS;
@@ -51,6 +53,16 @@ export function summarize(intervals, end) {
     p95: quantile(durations, 0.95),
     p99: quantile(durations, 0.99),
   };
+}
+
+/** The latest `{ errors, requests }`, if most of them have failed. The rule is that of `cli/src/application/status/traffic.rs`. */
+export function mostlyFailed(intervals) {
+  const latest = emptyInterval(0);
+  for (const interval of intervals.toSorted((one, other) => other.start - one.start)) {
+    if (addTo(latest, interval).requests >= HEALTH_SAMPLE) break;
+  }
+  const { errors, requests } = latest;
+  return errors * 2 > requests ? { errors, requests } : undefined;
 }
 
 /** Columns for charts, with one value for each complete interval of the `seconds` before `end`. */

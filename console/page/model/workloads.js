@@ -7,18 +7,20 @@ import { workloadId } from './objects.js';
 
 /** Per Service. One Ingress can have thousands of paths. */
 const MAX_ADDRESSES = 20;
-const KINDS = ['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Job', 'Pod'];
+const KINDS = ['Application', 'CronJob', 'Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Job', 'Pod'];
 
-function newWorkload(namespace, kind, name) {
+export function newWorkload(namespace, kind, name) {
   const id = workloadId(kind, name);
-  return { key: keyOf(namespace, id), id, namespace, kind, name, pods: [], containers: [], services: [], addresses: [] };
+  const lists = { pods: [], containers: [], services: [], addresses: [], notes: [] };
+  return { key: keyOf(namespace, id), id, namespace, kind, name, ...lists };
 }
 
 /** A workload of which only telemetry may be left. `id` is such as `deployment.web`. */
 export function absentWorkload(namespace, id) {
   const [prefix, ...name] = id.split('.');
   const kind = KINDS.find((kind) => kind.toLowerCase() === prefix) ?? prefix;
-  return { ...newWorkload(namespace, kind, name.join('.')), state: 'gone', ready: 0, desired: 0 };
+  const telemetryId = kind === 'Application' ? workloadId('Deployment', name.join('.')) : id;
+  return { ...newWorkload(namespace, kind, name.join('.')), telemetryId, state: 'gone', ready: 0, desired: 0 };
 }
 
 /** Narrows a list down to a workload's objects. It may match others, too. */

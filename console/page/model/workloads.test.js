@@ -108,3 +108,14 @@ test('a host that is not a plain name gets no link', () => {
   const status = { loadBalancer: { ingress: [{ hostname: 'example.com@evil.example' }] } };
   assert.equal(web({ services: [service('web', { app: 'web' }, status)] }).addresses[0].href, undefined);
 });
+
+test('an address that cannot work gets no link', () => {
+  const linkOf = (port) => {
+    const spec = { selector: { app: 'web' }, clusterIP: '127.96.0.7', ports: [{ protocol: 'TCP', port }] };
+    return web({ services: [toService({ metadata: metadata('web'), spec })] }).addresses[0].href;
+  };
+  assert.deepEqual([80, 8080].map(linkOf), [undefined, 'http://127.96.0.7:8080']);
+  const spec = { parentRefs: [{ name: 'unreadable' }], hostnames: ['web.example'], rules: [{ backendRefs: [{ name: 'web' }] }] };
+  const { addresses } = web({ services: [service('web', { app: 'web' })], httpRoutes: [toHttpRoute({ metadata: metadata('web'), spec })] });
+  assert.deepEqual([addresses[0].text, addresses[0].href], ['http://web.example', undefined]);
+});

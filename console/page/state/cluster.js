@@ -1,18 +1,20 @@
 // The workloads of a namespace, or of all, with their traffic.
 
 import { get, now } from '../api/client.js';
-import { APPS, BATCH, CORE, GATEWAY, NETWORKING, TELEMETRY, apiPath, withQuery } from '../api/paths.js';
+import { APPLICATIONS, APPS, BATCH, CORE, GATEWAY, NETWORKING, TELEMETRY, apiPath, withQuery } from '../api/paths.js';
+import { toApplication } from '../model/applications.js';
 import { keyOf } from '../model/collections.js';
-import { toController, toGateway, toHttpRoute, toIngress, toPod, toService, toWarning } from '../model/objects.js';
+import { toController, toCronJob, toGateway, toHttpRoute, toIngress, toPod, toService, toWarning } from '../model/objects.js';
+import { buildRows } from '../model/rows.js';
 import { intervalStart, summarize } from '../model/traffic.js';
-import { absentWorkload, buildWorkloads } from '../model/workloads.js';
+import { buildWorkloads } from '../model/workloads.js';
 import { useMemo } from '../ui.js';
 import { usePoll } from './poll.js';
 import { useWatches } from './watches.js';
 
 /**
  * Returns undefined while loading, and then:
- * - `workloads`, an array. Each has `traffic` if a node has a record of it.
+ * - `workloads`, an array. Each has `traffic` if a node has a record of it. `byKey` also has their parts, such as canaries.
  * - `pods`, and `warnings` by uid.
  * - `telemetry`: `{ end, unreachableNodes }`, or `telemetryError`.
  * - `error` if the data is stale, and `podsError` if the user may not list pods.
@@ -21,6 +23,8 @@ export function useCluster(namespace) {
   const path = (group, resource) => apiPath(group, namespace, resource);
   const lists = useWatches({
     pods: [path(CORE, 'pods'), toPod],
+    applications: [path(APPLICATIONS, 'applications'), toApplication],
+    cronJobs: [path(BATCH, 'cronjobs'), toCronJob],
     deployments: [path(APPS, 'deployments'), toController('Deployment')],
     statefulSets: [path(APPS, 'statefulsets'), toController('StatefulSet')],
     daemonSets: [path(APPS, 'daemonsets'), toController('DaemonSet')],
@@ -34,10 +38,11 @@ export function useCluster(namespace) {
   const telemetryPath = path(TELEMETRY, 'workloads');
   const telemetry = usePoll(telemetryPath, 2000, (signal) => loadTraffic(telemetryPath, signal));
   const objects = useMemo(() => lists && fromLists(lists), [lists]);
-  const workloads = useMemo(() => objects && withTraffic(objects.workloads, telemetry.data), [objects, telemetry.data]);
+  const joined = useMemo(() => objects && buildRows(objects, telemetry.data), [objects, telemetry.data]);
   if (!lists) return undefined;
   return {
-    workloads,
+    workloads: joined.rows,
+    byKey: joined.byKey,
     pods: lists.pods.items,
     warnings: objects.warnings,
     telemetry: telemetry.data,
@@ -47,11 +52,12 @@ export function useCluster(namespace) {
   };
 }
 
-function fromLists({ deployments, statefulSets, daemonSets, jobs, ...others }) {
-  return buildWorkloads({
+function fromLists({ deployments, statefulSets, daemonSets, jobs, applications, cronJobs, ...others }) {
+  const built = buildWorkloads({
     controllers: [deployments, statefulSets, daemonSets, jobs].flatMap(({ items }) => items),
     ...Object.fromEntries(Object.entries(others).map(([name, { items }]) => [name, items])),
   });
+  return { ...built, applications: applications.items, cronJobs: cronJobs.items, seesPods: !others.pods.error?.isLasting };
 }
 
 async function loadTraffic(path, signal) {
@@ -63,12 +69,4 @@ async function loadTraffic(path, signal) {
     byKey.set(keyOf(metadata.namespace, metadata.name), traffic);
   }
   return { end, byKey, unreachableNodes };
-}
-
-function withTraffic(workloads, telemetry) {
-  const all = [...workloads.values()].map((workload) => ({ ...workload, traffic: telemetry?.byKey.get(workload.key) }));
-  for (const [key, traffic] of telemetry?.byKey ?? []) {
-    if (!workloads.has(key)) all.push({ ...absentWorkload(traffic.metadata.namespace, traffic.metadata.name), traffic });
-  }
-  return all;
 }

@@ -1,6 +1,6 @@
 // Who calls whom, from left to right. dagre chooses the positions.
 
-import { Search } from '../components/controls.js';
+import { Search, Segments } from '../components/controls.js';
 import { Icon } from '../components/icon.js';
 import { Empty, Missing, TelemetryNotice } from '../components/messages.js';
 import { buildCallGraph } from '../model/call-graph.js';
@@ -15,14 +15,14 @@ import { Graph, layout } from '../vendor/dagre/dagre.js';
 
 /** More edges are unreadable, and slow to lay out. */
 const MAX_EDGES = 60;
-/** A wide map shrinks down to this, and scrolls beyond. */
-const MIN_ZOOM = 0.75;
+const SIZES = [{ value: true, label: 'Fit' }, { value: false, label: 'Full size' }];
 const NODE_SIZE = { width: 196, height: 52 };
 const LABEL_SIZE = { width: 64, height: 18, labelpos: 'c' };
 const PEER_ICONS = new Map([['route', 'route'], ['host', 'host'], ['service', 'map'], ['other', 'lines']]);
 
 export function CallMap({ cluster: { workloads, telemetry, telemetryError, error } }) {
   const [query, setQuery] = useState('');
+  const [isFitted, setFitted] = useState(true);
   const graph = useMemo(() => {
     const isMatch = matcher(query);
     return buildCallGraph(workloads, ({ name, detail }) => isMatch(`${name} ${detail}`), MAX_EDGES);
@@ -34,6 +34,7 @@ export function CallMap({ cluster: { workloads, telemetry, telemetryError, error
     ${!error && html`<${TelemetryNotice} data=${telemetry} error=${telemetryError} />`}
     <div class="toolbar">
       <${Search} label="Filter by name or namespace" value=${query} onChange=${setQuery} />
+      <${Segments} label="Size" options=${SIZES} value=${isFitted} onChange=${setFitted} />
       <span class="hint">
         ${graph.omitted > 0 && `The busiest only; filter to see ${format.count(graph.omitted)} more. `}
         Lines count the calls of the last ${KEPT_SECONDS / 60} min.
@@ -44,7 +45,7 @@ export function CallMap({ cluster: { workloads, telemetry, telemetryError, error
       ${isEmpty && !query && html`
         <${Empty} icon="map" title="No traffic yet">The map is drawn from real calls. Send a request to a workload.<//>
       `}
-      ${graph.nodes.length > 0 && html`<${Drawing} graph=${graph} />`}
+      ${graph.nodes.length > 0 && html`<${Drawing} graph=${graph} isFitted=${isFitted} />`}
       ${graph.alone.length > 0 && html`
         <section class="alone">
           <h2>Called directly, and calling nothing</h2>
@@ -92,11 +93,12 @@ function curve(from, { points, x, y }, to) {
   return { path: `M${all[0].x} ${all[0].y}${all.slice(1).map(segment).join('')}`, x, y };
 }
 
-function Drawing({ graph: { nodes, edges } }) {
+function Drawing({ graph: { nodes, edges }, isFitted }) {
   const [focus, setFocus] = useState(undefined);
   const positions = useMemo(() => arrange(nodes, edges), [JSON.stringify(edges.map(({ key }) => key))]);
-  const ruler = useRef(null);
-  const zoom = Math.max(MIN_ZOOM, Math.min(1, (useSize(ruler).width - 1) / positions.width));
+  const frame = useRef(null);
+  const { width, height } = useSize(frame);
+  const zoom = isFitted && width > 0 ? Math.min(1, (width - 1) / positions.width, (height - 1) / positions.height) : 1;
   const near = edges.filter(({ from, to }) => from.key === focus || to.key === focus);
   const isDimmed = (node) => near.length > 0 && !near.some(({ from, to }) => from.key === node.key || to.key === node.key);
   const edgeClass = (edge) => `${edge.errors > 0 ? 'bad' : 'accent'} ${near.length > 0 && !near.includes(edge) ? 'dimmed' : ''}`;
@@ -108,25 +110,26 @@ function Drawing({ graph: { nodes, edges } }) {
     </marker>
   `;
   return html`
-    <div ref=${ruler}></div>
-    <div class="drawing" style=${{ width: `${positions.width}px`, height: `${positions.height}px`, zoom: `${zoom}` }}>
-      <svg aria-hidden="true">
-        ${['accent', 'bad'].map(arrow)}
-        ${edges.map((edge, index) => html`
-          <path key=${edge.key} class="edge ${edgeClass(edge)}" d=${positions.edges[index].path}
-            stroke-width=${1 + Math.min(2.5, Math.log10(1 + edge.requests) / 2)}
-            marker-end="url(#arrow-${edge.errors > 0 ? 'bad' : 'accent'})" />
+    <div ref=${frame} class="frame ${isFitted ? 'fitted' : ''}">
+      <div class="drawing" style=${{ width: `${positions.width}px`, height: `${positions.height}px`, zoom: `${zoom}` }}>
+        <svg aria-hidden="true">
+          ${['accent', 'bad'].map(arrow)}
+          ${edges.map((edge, index) => html`
+            <path key=${edge.key} class="edge ${edgeClass(edge)}" d=${positions.edges[index].path}
+              stroke-width=${1 + Math.min(2.5, Math.log10(1 + edge.requests) / 2)}
+              marker-end="url(#arrow-${edge.errors > 0 ? 'bad' : 'accent'})" />
+          `)}
+        </svg>
+        ${edges.map((edge, index) => edge.requests > 0 && html`
+          <span key=${edge.key} class="edge-label ${edgeClass(edge)}" style=${at(positions.edges[index])} role="img"
+            aria-label=${describe(edge)} title=${describe(edge)}>
+            ${format.count(edge.requests)}${edge.errors > 0 && html`<b>${format.percent(edge.errors / edge.requests)} failed</b>`}
+          </span>
         `)}
-      </svg>
-      ${edges.map((edge, index) => edge.requests > 0 && html`
-        <span key=${edge.key} class="edge-label ${edgeClass(edge)}" style=${at(positions.edges[index])} role="img"
-          aria-label=${describe(edge)} title=${describe(edge)}>
-          ${format.count(edge.requests)}${edge.errors > 0 && html`<b>${format.percent(edge.errors / edge.requests)} failed</b>`}
-        </span>
-      `)}
-      ${nodes.map((node, index) => html`
-        <${MapNode} key=${node.key} node=${node} style=${at(positions.nodes[index])} isDimmed=${isDimmed(node)} onFocus=${setFocus} />
-      `)}
+        ${nodes.map((node, index) => html`
+          <${MapNode} key=${node.key} node=${node} style=${at(positions.nodes[index])} isDimmed=${isDimmed(node)} onFocus=${setFocus} />
+        `)}
+      </div>
     </div>
   `;
 }

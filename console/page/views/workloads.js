@@ -15,9 +15,9 @@ import { html, useMemo } from '../ui.js';
 const WINDOW = `last ${LIST_SECONDS / 60} min`;
 /** The oldest intervals may have left the list by the time of the response, which would look like a drop to zero. */
 const CHART_SECONDS = LIST_SECONDS - 2 * INTERVAL_SECONDS;
-const GROUPS = { all: 'All', problem: 'Not ready', awake: 'Running', asleep: 'Asleep', stopped: 'Stopped' };
+const GROUPS = { all: 'All', problem: 'Problems', awake: 'Running', asleep: 'Asleep', stopped: 'Stopped' };
 /** Starting takes milliseconds. Such a workload keeps its place, so that rows do not jump whenever one wakes up. */
-const STATE_RANKS = { failing: 0, degraded: 1, starting: 2, ready: 2, awake: 2, asleep: 2, stopped: 3, completed: 3, gone: 4 };
+const STATE_RANKS = { failing: 0, degraded: 1, starting: 2, ready: 2, awake: 2, asleep: 2, scheduled: 2, stopped: 3, completed: 3, gone: 4 };
 
 const byName = (one, other) => compareText(one.name, other.name) || compareText(one.key, other.key);
 const byTraffic = (field) => (one, other) => (one.traffic?.[field] ?? -1) - (other.traffic?.[field] ?? -1);
@@ -42,7 +42,8 @@ export function Workloads({ cluster, namespace, settings: [settings, setSettings
     const isMatch = matcher(query);
     return query ? sorted.filter((workload) => isMatch(searchText(workload))) : sorted;
   }, [sorted, query]);
-  const inGroup = (name) => (name === 'all' ? matching : matching.filter(({ state }) => STATES[state].group === name));
+  const isIn = (name, { state, notes }) => STATES[state].group === name || (name === 'problem' && notes.length > 0);
+  const inGroup = (name) => (name === 'all' ? matching : matching.filter((workload) => isIn(name, workload)));
 
   if (workloads.length === 0) return html`<${NoWorkloads} cluster=${cluster} namespace=${namespace} />`;
   const groups = Object.entries(GROUPS).map(([value, label]) => ({ value, label, count: format.count(inGroup(value).length) }));
@@ -124,18 +125,29 @@ const nameCell = (workload) => html`
     <a href=${workloadHref(workload)} tabindex="-1" title=${workload.name}>${workload.name}</a>
     <${Runtimes} workload=${workload} />
   </div>
-  <small>${workload.namespace} · ${workload.kind}</small>
+  <small title=${summary(workload)}>${summary(workload)}</small>
 `;
 
-function stateCell(workload) {
-  const { state, ready, desired } = workload;
-  const hasPods = ['problem', 'awake'].includes(STATES[state].group);
-  const detail = hasPods ? `${format.count(ready)} of ${format.plural(desired, 'pod')}` : state === 'asleep' && 'until a request';
-  return html`<${WorkloadStatus} workload=${workload} />${detail && html`<small>${detail}</small>`}`;
+function summary({ namespace, kind, application, cronJob }) {
+  const version = application?.version ? `version ${application.version}` : kind;
+  return [namespace, version, cronJob?.schedule].filter(Boolean).join(' · ');
 }
 
-function addressCell({ reason, state, addresses: [address, ...others] }) {
-  if (reason) return html`<span class="reason text ${STATES[state].tone}" title=${reason}>${reason}</span>`;
+function stateCell(workload) {
+  const { state, ready, desired, notes, canary } = workload;
+  const hasPods = ['problem', 'awake'].includes(STATES[state].group) && desired > 0;
+  const pods = hasPods ? `${format.count(ready)} of ${format.plural(desired, 'pod')}` : state === 'asleep' && 'until a request';
+  const detail = canary ? ['canary', canary.percent !== undefined && `${canary.percent}%`].filter(Boolean).join(' ') : pods;
+  const warnings = !canary && notes.length > 0 && html`<small class="text warn">${format.plural(notes.length, 'warning')}</small>`;
+  return html`<${WorkloadStatus} workload=${workload} />${warnings || (detail && html`<small>${detail}</small>`)}`;
+}
+
+function addressCell({ reason, notes, state, application, addresses: [address, ...others] }) {
+  const [problem, tone] = reason ? [reason, STATES[state].tone] : [notes[0], 'warn'];
+  if (problem && application && address) {
+    return html`<${Address} address=${address} tabindex="-1" /><small class="text ${tone}" title=${problem}>${problem}</small>`;
+  }
+  if (problem) return html`<span class="reason text ${tone}" title=${problem}>${problem}</span>`;
   if (!address) return html`<span class="faint">–</span>`;
   return html`
     <${Address} address=${address} tabindex="-1" />

@@ -8,16 +8,18 @@ import { TelemetryNotice } from '../../components/messages.js';
 import { describePeer } from '../../model/call-graph.js';
 import * as format from '../../model/format.js';
 import { explainPod } from '../../model/health.js';
+import { panicMessage } from '../../model/logs.js';
 import { sumResources } from '../../model/quantity.js';
 import { compareText } from '../../model/text.js';
 import { KEPT_SECONDS, LIST_SECONDS, intervalStart, summarize, timeSeries } from '../../model/traffic.js';
 import { labelSelector } from '../../model/workloads.js';
 import { useGet, usePoll } from '../../state/poll.js';
 import { workloadHref } from '../../state/route.js';
-import { html, useMemo } from '../../ui.js';
+import { html, useMemo, useRef } from '../../ui.js';
 import { Failure, useRequests } from './request.js';
 
 const MAX_ROWS = 12;
+const MAX_LOG_LINES = 1000;
 
 async function loadTraffic(workload, signal) {
   const end = intervalStart(now());
@@ -27,9 +29,25 @@ async function loadTraffic(workload, signal) {
   return { intervals: [], calls: [], routes: [], ...record, end };
 }
 
+/** Returns `{ panic, loads }`. The log is read twice at most: the panic's lines may reach the node after the trap. */
+async function loadPanic(workload, trap, signal, previous = { loads: 0 }) {
+  if (previous.panic || previous.loads >= 2) return previous;
+  const { items } = await get(withQuery(telemetryPath(workload, 'log'), { limit: MAX_LOG_LINES }), signal);
+  return { panic: panicMessage(trap, items), loads: previous.loads + 1 };
+}
+
+/** Follows the newest failure, with its panic. Both change together, so that frequent traps do not make the card flicker. */
+function useLastTrap(workload) {
+  const trap = useRequests(workload, true).data?.items.findLast((request) => request.failure);
+  const { data, error } = usePoll(trap?.spanId, 2000, (signal, previous) => loadPanic(workload, trap, signal, previous));
+  const shown = useRef(undefined);
+  if (!trap || data || error || !shown.current) shown.current = trap && { ...trap, panic: data?.panic };
+  return shown.current;
+}
+
 export function Overview({ workload, cluster }) {
-  const traffic = usePoll(workload.key, 2000, (signal) => loadTraffic(workload, signal));
-  const lastTrap = useRequests(workload, true).data?.items.findLast((request) => request.failure);
+  const traffic = usePoll(telemetryPath(workload), 2000, (signal) => loadTraffic(workload, signal));
+  const lastTrap = useLastTrap(workload);
   return html`
     ${!cluster.error && html`<${TelemetryNotice} data=${cluster.telemetry} error=${traffic.error ?? cluster.telemetryError} />`}
     ${traffic.data && cluster.telemetry && html`<${Charts} traffic=${traffic.data} />`}
@@ -40,12 +58,12 @@ export function Overview({ workload, cluster }) {
           <span class="hint">${format.ago(lastTrap.sequence / 1000, now())} · ${lastTrap.method} ${lastTrap.path}</span>
           <a href=${workloadHref(workload, 'requests', { failed: true, request: lastTrap.spanId })}>Show the request</a>
         </header>
-        <${Failure} failure=${lastTrap.failure} />
+        <${Failure} failure=${lastTrap.failure} panic=${lastTrap.panic} />
       </section>
     `}
     <div class="pair">
       <${Pods} workload=${workload} warnings=${cluster.warnings} />
-      ${traffic.data && cluster.telemetry && html`<${Peers} traffic=${traffic.data} namespace=${workload.namespace} />`}
+      ${traffic.data && cluster.telemetry && html`<${Peers} traffic=${traffic.data} workload=${workload} />`}
     </div>
   `;
 }
@@ -131,10 +149,10 @@ function Pods({ workload, warnings }) {
   `;
 }
 
-function Peers({ traffic: { routes, calls }, namespace }) {
+function Peers({ traffic: { routes, calls }, workload }) {
   const peers = [...routes, ...calls].sort((one, other) => other.requests - one.requests);
   const row = (call) => {
-    const { key, name, detail } = describePeer(call, namespace);
+    const { key, name, detail } = describePeer(call, workload);
     return html`
       <tr key=${key}>
         <td class="wide" title=${name}><span class="hint">${call.peerKind === 'route' ? 'from' : 'to'}</span> ${name}</td>

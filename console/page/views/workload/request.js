@@ -4,6 +4,7 @@ import { telemetryPath, withQuery } from '../../api/paths.js';
 import { HttpStatus } from '../../components/badges.js';
 import { Icon } from '../../components/icon.js';
 import * as format from '../../model/format.js';
+import { panicMessage } from '../../model/logs.js';
 import { waterfall } from '../../model/waterfall.js';
 import { useTail } from '../../state/poll.js';
 import { html } from '../../ui.js';
@@ -15,8 +16,9 @@ export function useRequests(workload, onlyFailed) {
   return useTail(withQuery(telemetryPath(workload, 'requests'), { failed: onlyFailed }), { limit: 200, keep: 1000 });
 }
 
-export const Failure = ({ failure: { cause, message, backtrace } }) => html`
+export const Failure = ({ failure: { cause, message, backtrace }, panic }) => html`
   <div class="failure">
+    ${panic && html`<p class="panic">${panic}</p>`}
     <p><span class="tag bad">${cause.replaceAll('_', ' ')}</span> ${message}</p>
     ${backtrace && html`<pre tabindex="0" aria-label="Backtrace">${backtrace}</pre>`}
   </div>
@@ -44,7 +46,7 @@ export function Request({ workload, request, onClose }) {
         ${fact('Trace', html`<code>${request.traceId}</code>`)}
       </dl>
       ${request.spans.length > 0 && html`<${Waterfall} key=${request.spanId} request=${request} />`}
-      ${request.failure && html`<h3>Failure</h3><${Failure} failure=${request.failure} />`}
+      ${request.failure && html`<h3>Failure</h3><${Failure} failure=${request.failure} panic=${panicMessage(request, log.data?.items ?? [])} />`}
       ${lines.length > 0 && html`<h3>Log</h3><pre tabindex="0" aria-label="Log">${lines.map(({ text }) => `${text}\n`)}</pre>`}
     </aside>
   `;

@@ -1,6 +1,7 @@
 // One workload: its state, and tabs for the rest.
 
-import { Address, Runtimes, WorkloadStatus } from '../../components/badges.js';
+import { now } from '../../api/client.js';
+import { Address, Images, Runtimes, WorkloadStatus } from '../../components/badges.js';
 import { Notice } from '../../components/messages.js';
 import { keyOf } from '../../model/collections.js';
 import * as format from '../../model/format.js';
@@ -22,11 +23,12 @@ const TABS = [
   { name: 'rollouts', label: 'Rollouts', View: Rollouts },
 ];
 const MAX_ADDRESSES = 3;
+const MAX_RUNS = 4;
 
 export function Workload({ cluster, namespace, id, tab, parameters }) {
   const key = keyOf(namespace, id);
-  const workload = cluster.workloads.find((workload) => workload.key === key) ?? absentWorkload(namespace, id);
-  const { controller, containers, addresses, state, reason, ready, desired } = workload;
+  const workload = cluster.byKey.get(key) ?? absentWorkload(namespace, id);
+  const { controller, application, canary, cronJob, containers, addresses, state, reason, notes, ready, desired } = workload;
   const current = TABS.find(({ name }) => name === tab) ?? TABS[0];
   const fact = (label, value) => value && html`<div><dt>${label}</dt><dd>${value}</dd></div>`;
   return html`
@@ -42,12 +44,18 @@ export function Workload({ cluster, namespace, id, tab, parameters }) {
       </div>
       <dl class="facts">
         ${fact('Pods', desired > 0 && state !== 'completed' && `${format.count(ready)} of ${format.count(desired)} ready`)}
-        ${fact('Image', containers.map(({ image }) => image).join(', '))}
+        ${fact('Version', application?.version)}
+        ${fact('Canary', canary && canaryLink(canary))}
+        ${fact('Schedule', cronJob?.schedule)}
+        ${fact('Runs', cronJob && workload.parts.length > 0 && workload.parts.slice(0, MAX_RUNS).map(runLink))}
+        ${fact('Image', containers.length > 0 && html`<${Images} images=${containers.map(({ image }) => image)} />`)}
         ${fact('Sleeps after', controller?.idleTimeout)}
         ${addresses.slice(0, MAX_ADDRESSES).map((address) => fact(address.via, html`<${Address} address=${address} />`))}
       </dl>
     </header>
     ${reason && state !== 'starting' && html`<${Notice} tone=${STATES[state].tone}>${reason}<//>`}
+    ${notes.map((note) => html`<${Notice}>${note}<//>`)}
+    ${canary && html`<p class="hint">Traffic, pods and logs below are the stable version's. The canary has its own page.</p>`}
     ${state === 'gone' && !cluster.podsError && html`
       <${Notice}>It has no pods, and may have been deleted. Nodes keep its requests and logs for a while.<//>
     `}
@@ -59,3 +67,14 @@ export function Workload({ cluster, namespace, id, tab, parameters }) {
     <${current.View} workload=${workload} cluster=${cluster} parameters=${parameters} />
   `;
 }
+
+const canaryLink = ({ workload, version, percent }) => html`
+  <a href=${workloadHref(workload)}>${version ? `version ${version}` : workload.name}</a>
+  ${percent !== undefined && `, ${percent}% of requests`}
+`;
+
+const runLink = (job, index) => html`
+  ${index > 0 && ', '}
+  <a href=${workloadHref(job)} title=${job.name}>${format.ago(job.controller.createdAt, now())}</a>
+  ${job.state === 'failing' && ' (failed)'}
+`;

@@ -131,7 +131,7 @@ impl VersionSummary<'_> {
         let cells = [
             self.version.to_string(),
             self.time.clone().unwrap_or_default(),
-            self.author.unwrap_or_default().to_owned(),
+            self.author.map(crate::access::short_name).unwrap_or_default(),
             self.commit.map(short_commit).unwrap_or_default(),
             self.state.to_owned(),
             self.changes.join(", "),

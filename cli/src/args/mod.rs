@@ -18,6 +18,7 @@ mod reference; // Generates the page of all commands.
 mod run;
 mod secret;
 mod server;
+mod team;
 mod up;
 mod values;
 
@@ -44,6 +45,7 @@ pub use node::*;
 pub use run::*;
 pub use secret::*;
 pub use server::*;
+pub use team::*;
 pub use up::*;
 pub use values::*;
 
@@ -102,6 +104,10 @@ pub enum Command {
     Member(MemberArgs),
     /// Manage the tokens with which other hosts join the cluster.
     Token(TokenArgs),
+    /// Create namespaces for users who must not affect each other.
+    Tenant(TenantArgs),
+    /// Give people and pipelines access to a namespace, and take it away again.
+    Access(AccessArgs),
     /// Start only the container runtime: a CRI server on a Unix socket.
     Runtime(RuntimeArgs),
     /// Manage the images in the cluster's store.

@@ -15,5 +15,6 @@ mod legacy;
 mod project_file;
 mod requests;
 mod spin;
+mod team;
 mod tenants;
 mod workers;

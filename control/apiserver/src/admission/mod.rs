@@ -40,6 +40,7 @@ mod runtime_class;
 mod service_account;
 mod storage;
 mod templates;
+mod tenant_egress;
 #[cfg(test)]
 mod tests;
 pub mod topology;
@@ -219,6 +220,7 @@ impl Admission {
         applications::admit(&self.authorizer, &write, object)?;
         chain::validate(&write, object)?;
         external_ips::admit(&self.authorizer, call, object, preparation.old())?;
+        tenant_egress::admit(&view, &self.authorizer, call, object, preparation.old())?;
         self.run_validating(
             store,
             call,
@@ -263,6 +265,7 @@ impl Admission {
         nodes::admit_delete(call, object)?;
         let view = store.snapshot();
         applications::admit_delete(&self.authorizer, call, &view, object)?;
+        tenant_egress::admit_delete(&view, &self.authorizer, call, object)?;
         let request_parts = || RequestParts {
             operation: Operation::Delete,
             subresource: "",

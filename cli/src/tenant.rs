@@ -1,0 +1,142 @@
+//! `naru tenant create`: a namespace for strangers, as docs/tenants.md describes.
+//!
+//! The command can be repeated: it creates the objects that are missing, and leaves those that an administrator has edited.
+
+use std::{fmt::Debug, time::Duration};
+
+use anyhow::{Context as _, ensure};
+use k8s_openapi::api::{
+    core::v1::{LimitRange, Namespace, ResourceQuota},
+    networking::v1::NetworkPolicy,
+};
+use kube::{Api, api::PostParams, runtime::wait::await_condition};
+use naru_model::pod::PROCESS_ISOLATION;
+use naru_routing::entrance::TENANT;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+use crate::{
+    args::{TenantArgs, TenantCommand},
+    cluster, output,
+};
+
+/// The name of the quota, the LimitRange and the NetworkPolicy.
+const NAME: &str = "tenant";
+/// The time that the cluster gets to count a new quota's usage. Until then, the quota refuses what it covers.
+const QUOTA_TIMEOUT: Duration = Duration::from_secs(30);
+/// Private, shared, loopback and link-local ranges (RFC 6890). They include all addresses of pods and Services.
+const PRIVATE_IPV4: [&str; 6] =
+    ["10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16"];
+
+pub async fn run(args: TenantArgs) -> anyhow::Result<()> {
+    let TenantCommand::Create { namespace } = args.command;
+    let client = cluster::running(args.kubeconfig.as_deref()).await?.client;
+    let found = create_if_missing(&Api::<Namespace>::all(client.clone()), namespace_manifest(&namespace)).await?;
+    ensure!(
+        found.metadata.labels.is_some_and(|labels| labels.get(TENANT).is_some_and(|value| value == "true")),
+        "the namespace {namespace} exists, and is no tenant's: choose another name"
+    );
+    create_if_missing(&Api::<NetworkPolicy>::namespaced(client.clone(), &namespace), egress_policy()).await?;
+    create_if_missing(&Api::<LimitRange>::namespaced(client.clone(), &namespace), default_limits()).await?;
+    let quotas = Api::<ResourceQuota>::namespaced(client, &namespace);
+    for quota in [quota(), affinity_quota()] {
+        let name = create_if_missing(&quotas, quota).await?.metadata.name.unwrap_or_default();
+        let is_counted =
+            |quota: Option<&ResourceQuota>| quota.and_then(|quota| quota.status.as_ref()?.used.as_ref()).is_some();
+        let counted = tokio::time::timeout(QUOTA_TIMEOUT, await_condition(quotas.clone(), &name, is_counted)).await;
+        counted.with_context(|| format!("the quota {name} is not in effect yet: repeat the command"))??;
+    }
+    output::say(format_args!(
+        "the tenant {namespace} is ready; `naru access grant WHO -n {namespace}` prints a kubeconfig for it"
+    ))
+}
+
+/// Creates an object, unless one of its name exists. Returns the stored one.
+pub async fn create_if_missing<K>(api: &Api<K>, manifest: Value) -> anyhow::Result<K>
+where
+    K: k8s_openapi::Resource + Clone + Debug + Serialize + DeserializeOwned,
+{
+    let name = manifest["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+    let stored = match api.create(&PostParams::default(), &serde_json::from_value(manifest)?).await {
+        Err(kube::Error::Api(status)) if status.code == 409 => api.get(&name).await,
+        created => created,
+    };
+    stored.with_context(|| format!("cannot create the {} {name}", K::KIND))
+}
+
+fn namespace_manifest(name: &str) -> Value {
+    let (isolation, process) = PROCESS_ISOLATION;
+    let labels = json!({ TENANT: "true", isolation: process, "pod-security.kubernetes.io/enforce": "restricted" });
+    json!({ "metadata": { "name": name, "labels": labels } })
+}
+
+/// Lets the pods connect to each other and to the internet, but not to other namespaces or to the hosts' private networks.
+fn egress_policy() -> Value {
+    let peers = json!([
+        { "podSelector": {} },
+        { "ipBlock": { "cidr": "0.0.0.0/0", "except": PRIVATE_IPV4 } },
+        { "ipBlock": { "cidr": "2000::/3" } },
+    ]);
+    json!({
+        "metadata": { "name": NAME },
+        "spec": { "podSelector": {}, "policyTypes": ["Egress"], "egress": [{ "to": peers }] },
+    })
+}
+
+/// The quota demands limits, and `naru deploy` must work without flags.
+fn default_limits() -> Value {
+    let limits = json!({
+        "type": "Container",
+        "default": { "cpu": "500m", "memory": "256Mi", "ephemeral-storage": "512Mi" },
+        "defaultRequest": { "cpu": "10m", "memory": "1Mi", "ephemeral-storage": "1Mi" },
+    });
+    json!({ "metadata": { "name": NAME }, "spec": { "limits": [limits] } })
+}
+
+/// Every object is in the memory of every member, so each kind that the role `edit` can create has a count.
+fn quota() -> Value {
+    let mut hard = json!({
+        "pods": "32",
+        "requests.cpu": "2", "limits.cpu": "16",
+        "requests.memory": "4Gi", "limits.memory": "8Gi",
+        "limits.ephemeral-storage": "16Gi",
+        "requests.storage": "10Gi",
+        "services.loadbalancers": "0", "services.nodeports": "0",
+        "count/pods": "200",
+        "count/replicasets.apps": "400",
+    });
+    let counted = [
+        "applications.naru.dev",
+        "configmaps",
+        "cronjobs.batch",
+        "daemonsets.apps",
+        "deployments.apps",
+        "grpcroutes.gateway.networking.k8s.io",
+        "horizontalpodautoscalers.autoscaling",
+        "httproutes.gateway.networking.k8s.io",
+        "ingresses.networking.k8s.io",
+        "jobs.batch",
+        "leases.coordination.k8s.io",
+        "networkpolicies.networking.k8s.io",
+        "persistentvolumeclaims",
+        "poddisruptionbudgets.policy",
+        "replicationcontrollers",
+        "secrets",
+        "serviceaccounts",
+        "services",
+        "statefulsets.apps",
+    ];
+    for resource in counted {
+        hard[format!("count/{resource}")] = "100".into();
+    }
+    json!({ "metadata": { "name": NAME }, "spec": { "hard": hard } })
+}
+
+/// Anti-affinity to other namespaces would keep their pods off nodes.
+fn affinity_quota() -> Value {
+    let scope = json!({ "scopeName": "CrossNamespacePodAffinity", "operator": "Exists" });
+    json!({
+        "metadata": { "name": format!("{NAME}-affinity") },
+        "spec": { "hard": { "pods": "0" }, "scopeSelector": { "matchExpressions": [scope] } },
+    })
+}

@@ -1,0 +1,104 @@
+//! `naru tenant create` and `naru access`.
+
+use std::{fs, path::PathBuf};
+
+use naru_tests::{
+    Cluster, CommandOutput, Kubectl,
+    applications::{Guest, assert_matches},
+    eventually, guest,
+};
+
+/// A user of `naru access grant`.
+struct Teammate<'a> {
+    cluster: &'a Cluster,
+    kubeconfig: PathBuf,
+}
+
+impl<'a> Teammate<'a> {
+    fn grant(cluster: &'a Cluster, who: &str, flags: &[&str]) -> Self {
+        let kubeconfig = cluster.temp_dir().join(format!("{who}-{}", rand::random::<u32>()));
+        fs::write(&kubeconfig, cluster.naru(&[&["access", "grant", who], flags].concat()).ok()).unwrap();
+        Self { cluster, kubeconfig }
+    }
+
+    fn naru(&self, args: &[&str]) -> CommandOutput {
+        self.cluster.naru(&[args, &["--kubeconfig", self.kubeconfig.to_str().unwrap()]].concat())
+    }
+
+    fn kubectl(&self) -> Kubectl {
+        Kubectl::new("1.34", &self.kubeconfig, self.cluster.temp_dir())
+    }
+
+    async fn can_list_pods(&self) {
+        let list = async || Some(self.kubectl().run(&["get", "pods"])).filter(|list| list.code == 0).ok_or("refused");
+        eventually("the role has its rules", list).await;
+    }
+}
+
+#[tokio::test]
+async fn access_is_for_one_namespace_and_ends_when_it_is_revoked() {
+    let cluster = Cluster::start();
+    assert!(cluster.naru(&["access", "grant", "alice", "-n", "shop"]).refused().contains("naru tenant create shop"));
+    cluster.naru(&["tenant", "create", "shop"]).ok();
+    let alice = Teammate::grant(&cluster, "alice@example.com", &["-n", "shop"]);
+    let viewer = Teammate::grant(&cluster, "viewer", &["-n", "shop", "--role", "view"]);
+    viewer.can_list_pods().await;
+    alice.can_list_pods().await;
+    alice.kubectl().run(&["create", "secret", "generic", "key"]).ok();
+    assert!(viewer.kubectl().run(&["get", "secrets"]).refused().contains("forbidden"));
+    assert!(alice.kubectl().run(&["get", "pods", "-n", "default"]).refused().contains("forbidden"));
+    let colleague = ["create", "token", "viewer.shop", "-n", "naru-access"];
+    assert!(alice.kubectl().run(&colleague).refused().contains("forbidden"));
+    assert!(alice.naru(&["access", "grant", "mallory"]).refused().contains("administrators"));
+    assert_matches(&cluster.naru(&["access", "ls"]).ok(), "*shop *alice@example.com *edit*shop *viewer *view*");
+
+    let second_copy = Teammate::grant(&cluster, "alice@example.com", &["-n", "shop"]);
+    cluster.naru(&["access", "revoke", "alice@example.com", "-n", "shop"]).ok();
+    let granted_again = Teammate::grant(&cluster, "alice@example.com", &["-n", "shop"]);
+    granted_again.naru(&["status"]).ok();
+    for revoked in [alice, second_copy] {
+        assert!(revoked.kubectl().run(&["get", "pods"]).refused().contains("logged in"));
+    }
+    assert!(cluster.naru(&["access", "revoke", "nobody", "-n", "shop"]).refused().contains("has no access"));
+}
+
+#[tokio::test]
+async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
+    let cluster = Cluster::start();
+    let (kubectl, program) = (cluster.kubectl(), guest("spin7").display().to_string());
+    assert!(cluster.naru(&["tenant", "create", "default"]).refused().contains("is no tenant's"));
+    cluster.naru(&["tenant", "create", "shop"]).ok();
+    cluster.naru(&["tenant", "create", "shop"]).ok();
+    cluster.naru(&["deploy", &program, "--name", "ledger", "--expose", "private", "--no-storage"]).ok();
+    let stranger = Teammate::grant(&cluster, "stranger", &["-n", "shop"]);
+    stranger.can_list_pods().await;
+    for name in ["front", "back"] {
+        stranger.naru(&["deploy", &program, "--name", name, "--no-storage"]).ok();
+    }
+
+    let address = kubectl.run(&["get", "service/front", "-n", "shop", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let front = Guest::at(&format!("{address}:80"));
+    front.eventually("fetch | http://back | path", "200 /").await;
+    front.check(&[("kv | default | set | a | 1", "ok"), ("fetch | http://ledger.default | path", "error: *")]).await;
+
+    let kubectl = stranger.kubectl();
+    let policy = |types: &str| {
+        let manifest = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: own}}, spec: {{podSelector: {{}}, {types}}}}}"
+        );
+        kubectl.run_with(&["apply", "-f", "-"], &manifest)
+    };
+    policy("ingress: [{}]").ok();
+    let without_egress = r#"{"spec": {"policyTypes": ["Ingress"]}}"#;
+    for attempt in [
+        policy("policyTypes: [Egress], egress: [{}]"),
+        kubectl.run(&["patch", "networkpolicy/tenant", "--type=merge", "-p", without_egress]),
+        kubectl.run(&["delete", "networkpolicy/tenant"]),
+        kubectl.run(&["delete", "--raw", "/apis/networking.k8s.io/v1/namespaces/shop/networkpolicies"]),
+    ] {
+        assert!(attempt.refused().contains("only an administrator"));
+    }
+    let taken = stranger.naru(&["deploy", &program, "--name", "back", "--no-storage", "--host", "example.com"]);
+    assert!(taken.refused().contains("example.com"));
+    cluster.kubectl().run(&["delete", "namespace", "shop", "--timeout=60s"]).ok();
+}

@@ -99,6 +99,9 @@ if [[ $wanted = *" postgres "* ]] && [ -n "$postgres" ]; then
 #!/bin/sh
 set -e
 [ -s "$PGDATA/PG_VERSION" ] || initdb --auth=trust --username=postgres --encoding=UTF8 --locale=C
+# At each start, because nothing flushes this line to the disk.
+rule="host all all all ${POSTGRES_HOST_AUTH_METHOD:-reject}"
+grep -qx "$rule" "$PGDATA/pg_hba.conf" || echo "$rule" >>"$PGDATA/pg_hba.conf"
 chmod 0700 "$PGDATA"
 exec postgres -c listen_addresses='*'
 START

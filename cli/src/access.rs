@@ -68,7 +68,8 @@ pub async fn run(args: AccessArgs) -> anyhow::Result<()> {
 /// The name under which `naru access` has granted `user`, such as `alice`. Other users keep their names.
 pub fn short_name(user: &str) -> String {
     let account = user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
-    let who = account.filter(|(namespace, _)| *namespace == ACCOUNTS).and_then(|(_, name)| name.rsplit_once('.'));
+    let who =
+        account.filter(|(namespace, _)| *namespace == ACCOUNTS).and_then(|(_, name)| name.rsplit_once('.'));
     who.map_or_else(|| user.to_owned(), |(who, _)| who.replacen(".at.", "@", 1))
 }
 
@@ -112,9 +113,11 @@ impl Grant<'_> {
         );
         let role = self.bind(client, role).await?;
 
-        let spec = TokenRequestSpec { expiration_seconds: Some(TOKEN_SECONDS), ..TokenRequestSpec::default() };
+        let spec =
+            TokenRequestSpec { expiration_seconds: Some(TOKEN_SECONDS), ..TokenRequestSpec::default() };
         let request = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
-        let issued = accounts.create_token_request(&self.account_name(), &PostParams::default(), &request).await;
+        let issued =
+            accounts.create_token_request(&self.account_name(), &PostParams::default(), &request).await;
         let token = issued.context("cannot get a token")?.status.and_then(|status| status.token);
         let kubeconfig = self.kubeconfig(&entry, &token.context("the cluster has issued no token")?);
         output::say(serde_saphyr::to_string(&kubeconfig)?.trim_end())?;
@@ -127,7 +130,8 @@ impl Grant<'_> {
 
     /// Gives the account `role`, or else the role that it has, or else `edit`. Returns that role's name.
     async fn bind(&self, client: &kube::Client, role: Option<Role>) -> anyhow::Result<String> {
-        let (bindings, name) = (Api::<RoleBinding>::namespaced(client.clone(), self.namespace), self.binding_name());
+        let (bindings, name) =
+            (Api::<RoleBinding>::namespaced(client.clone(), self.namespace), self.binding_name());
         let current = bindings.get_opt(&name).await?.map(|binding| binding.role_ref.name);
         let role = role.map(Role::as_str).or(current.as_deref()).unwrap_or(Role::Edit.as_str());
         // The role of a binding cannot change.
@@ -167,8 +171,13 @@ impl Grant<'_> {
         let options = DeleteParams::default();
         let had_account = is_deleted(accounts.delete(&self.account_name(), &options).await.map(drop))?;
         let had_binding = is_deleted(bindings.delete(&self.binding_name(), &options).await.map(drop))?;
-        ensure!(had_account || had_binding, "{who} has no access to {namespace}: `naru access ls` lists who has");
-        output::say(format_args!("revoked the access of {who} to {namespace}; change the secrets that {who} could read"))
+        ensure!(
+            had_account || had_binding,
+            "{who} has no access to {namespace}: `naru access ls` lists who has"
+        );
+        output::say(format_args!(
+            "revoked the access of {who} to {namespace}; change the secrets that {who} could read"
+        ))
     }
 }
 
@@ -180,7 +189,8 @@ async fn list(client: &kube::Client, namespace: Option<&str>, format: OutputForm
         let name = account.name_any();
         let grant = Grant { who: account.annotations().get(WHO)?, namespace: name.rsplit_once('.')?.1 };
         let binding = bindings.iter().find(|binding| {
-            binding.metadata.namespace.as_deref() == Some(grant.namespace) && binding.name_any() == grant.binding_name()
+            binding.metadata.namespace.as_deref() == Some(grant.namespace)
+                && binding.name_any() == grant.binding_name()
         });
         namespace.is_none_or(|namespace| namespace == grant.namespace).then(|| ListedGrant {
             namespace: grant.namespace.into(),
@@ -195,7 +205,8 @@ async fn list(client: &kube::Client, namespace: Option<&str>, format: OutputForm
         OutputFormat::Json => output::say(format_args!("{:#}", json!(grants))),
         OutputFormat::Table => {
             let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
-            let row = |grant: ListedGrant| [grant.namespace, grant.who, or_dash(grant.role), or_dash(grant.since)];
+            let row =
+                |grant: ListedGrant| [grant.namespace, grant.who, or_dash(grant.role), or_dash(grant.since)];
             output::say(output::table(["NAMESPACE", "WHO", "ROLE", "SINCE"], grants.into_iter().map(row)))
         }
     }

@@ -31,7 +31,8 @@ const PRIVATE_IPV4: [&str; 6] =
 pub async fn run(args: TenantArgs) -> anyhow::Result<()> {
     let TenantCommand::Create { namespace } = args.command;
     let client = cluster::running(args.kubeconfig.as_deref()).await?.client;
-    let found = create_if_missing(&Api::<Namespace>::all(client.clone()), namespace_manifest(&namespace)).await?;
+    let found =
+        create_if_missing(&Api::<Namespace>::all(client.clone()), namespace_manifest(&namespace)).await?;
     ensure!(
         found.metadata.labels.is_some_and(|labels| labels.get(TENANT).is_some_and(|value| value == "true")),
         "the namespace {namespace} exists, and is no tenant's: choose another name"
@@ -41,9 +42,11 @@ pub async fn run(args: TenantArgs) -> anyhow::Result<()> {
     let quotas = Api::<ResourceQuota>::namespaced(client, &namespace);
     for quota in [quota(), affinity_quota()] {
         let name = create_if_missing(&quotas, quota).await?.metadata.name.unwrap_or_default();
-        let is_counted =
-            |quota: Option<&ResourceQuota>| quota.and_then(|quota| quota.status.as_ref()?.used.as_ref()).is_some();
-        let counted = tokio::time::timeout(QUOTA_TIMEOUT, await_condition(quotas.clone(), &name, is_counted)).await;
+        let is_counted = |quota: Option<&ResourceQuota>| {
+            quota.and_then(|quota| quota.status.as_ref()?.used.as_ref()).is_some()
+        };
+        let counted =
+            tokio::time::timeout(QUOTA_TIMEOUT, await_condition(quotas.clone(), &name, is_counted)).await;
         counted.with_context(|| format!("the quota {name} is not in effect yet: repeat the command"))??;
     }
     output::say(format_args!(
@@ -66,7 +69,8 @@ where
 
 fn namespace_manifest(name: &str) -> Value {
     let (isolation, process) = PROCESS_ISOLATION;
-    let labels = json!({ TENANT: "true", isolation: process, "pod-security.kubernetes.io/enforce": "restricted" });
+    let labels =
+        json!({ TENANT: "true", isolation: process, "pod-security.kubernetes.io/enforce": "restricted" });
     json!({ "metadata": { "name": name, "labels": labels } })
 }
 

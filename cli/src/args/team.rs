@@ -88,11 +88,15 @@ impl Role {
 
 fn namespace(text: &str) -> Result<String, String> {
     let is_valid = dns1123_label(text).is_empty();
-    is_valid.then(|| text.to_owned()).ok_or_else(|| "must be up to 63 lower-case letters, digits and inner '-'".into())
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "must be up to 63 lower-case letters, digits and inner '-'".into())
 }
 
 fn who(text: &str) -> Result<String, String> {
     let who = text.to_ascii_lowercase();
     let is_valid = who.len() <= MAX_WHO_LENGTH && is_dns1123_subdomain(&who.replacen('@', ".", 1));
-    is_valid.then_some(who).ok_or_else(|| "must be letters, digits, '-' and '.', such as alice or ci@example.com".into())
+    is_valid
+        .then_some(who)
+        .ok_or_else(|| "must be letters, digits, '-' and '.', such as alice or ci@example.com".into())
 }

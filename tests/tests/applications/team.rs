@@ -30,7 +30,9 @@ impl<'a> Teammate<'a> {
     }
 
     async fn can_list_pods(&self) {
-        let list = async || Some(self.kubectl().run(&["get", "pods"])).filter(|list| list.code == 0).ok_or("refused");
+        let list = async || {
+            Some(self.kubectl().run(&["get", "pods"])).filter(|list| list.code == 0).ok_or("refused")
+        };
         eventually("the role has its rules", list).await;
     }
 }
@@ -38,7 +40,12 @@ impl<'a> Teammate<'a> {
 #[tokio::test]
 async fn access_is_for_one_namespace_and_ends_when_it_is_revoked() {
     let cluster = Cluster::start();
-    assert!(cluster.naru(&["access", "grant", "alice", "-n", "shop"]).refused().contains("naru tenant create shop"));
+    assert!(
+        cluster
+            .naru(&["access", "grant", "alice", "-n", "shop"])
+            .refused()
+            .contains("naru tenant create shop")
+    );
     cluster.naru(&["tenant", "create", "shop"]).ok();
     let alice = Teammate::grant(&cluster, "alice@example.com", &["-n", "shop"]);
     let viewer = Teammate::grant(&cluster, "viewer", &["-n", "shop", "--role", "view"]);
@@ -50,7 +57,10 @@ async fn access_is_for_one_namespace_and_ends_when_it_is_revoked() {
     let colleague = ["create", "token", "viewer.shop", "-n", "naru-access"];
     assert!(alice.kubectl().run(&colleague).refused().contains("forbidden"));
     assert!(alice.naru(&["access", "grant", "mallory"]).refused().contains("administrators"));
-    assert_matches(&cluster.naru(&["access", "ls"]).ok(), "*shop *alice@example.com *edit*shop *viewer *view*");
+    assert_matches(
+        &cluster.naru(&["access", "ls"]).ok(),
+        "*shop *alice@example.com *edit*shop *viewer *view*",
+    );
 
     let second_copy = Teammate::grant(&cluster, "alice@example.com", &["-n", "shop"]);
     cluster.naru(&["access", "revoke", "alice@example.com", "-n", "shop"]).ok();
@@ -76,10 +86,13 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
         stranger.naru(&["deploy", &program, "--name", name, "--no-storage"]).ok();
     }
 
-    let address = kubectl.run(&["get", "service/front", "-n", "shop", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    let address =
+        kubectl.run(&["get", "service/front", "-n", "shop", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     let front = Guest::at(&format!("{address}:80"));
     front.eventually("fetch | http://back | path", "200 /").await;
-    front.check(&[("kv | default | set | a | 1", "ok"), ("fetch | http://ledger.default | path", "error: *")]).await;
+    front
+        .check(&[("kv | default | set | a | 1", "ok"), ("fetch | http://ledger.default | path", "error: *")])
+        .await;
 
     let kubectl = stranger.kubectl();
     let policy = |types: &str| {
@@ -98,7 +111,8 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
     ] {
         assert!(attempt.refused().contains("only an administrator"));
     }
-    let taken = stranger.naru(&["deploy", &program, "--name", "back", "--no-storage", "--host", "example.com"]);
+    let taken =
+        stranger.naru(&["deploy", &program, "--name", "back", "--no-storage", "--host", "example.com"]);
     assert!(taken.refused().contains("example.com"));
     cluster.kubectl().run(&["delete", "namespace", "shop", "--timeout=60s"]).ok();
 }

@@ -1,6 +1,7 @@
 //! Clusters of several processes and hosts, under crashes and partitions.
 
 mod failing_tasks;
+mod first_week;
 mod lost_members;
 mod members;
 mod nodes;

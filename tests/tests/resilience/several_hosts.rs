@@ -310,7 +310,7 @@ async fn check_restart_with_wrong_clock(host: &Host, arguments: &[String]) {
     .await;
 }
 
-async fn nodes_are_ready(kubectl: &Kubectl, count: usize) {
+pub async fn nodes_are_ready(kubectl: &Kubectl, count: usize) {
     eventually(&format!("{count} nodes are ready"), async || {
         let nodes = kubectl.run(&["get", "nodes", "--no-headers"]);
         let are_ready = nodes.stdout.matches(" Ready ").count() == count;

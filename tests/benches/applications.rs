@@ -45,7 +45,8 @@ fn new_versions(cluster: &Cluster, table: &mut Table) {
         std::fs::write(&file, [&program[..], &[0, 3, 1, b'v', version]].concat()).expect("a file");
         cluster.naru(&["deploy", &path]).ok();
     });
-    let new_variable = median(&|version| drop(cluster.naru(&["deploy", &path, "--env", &format!("V={version}")]).ok()));
+    let new_variable =
+        median(&|version| drop(cluster.naru(&["deploy", &path, "--env", &format!("V={version}")]).ok()));
     let plain = median(&|version| {
         kubectl.run(&["set", "env", "deployment/web", &format!("V={version}")]).ok();
         kubectl.run(&["rollout", "status", "deployment/web"]).ok();
@@ -57,14 +58,19 @@ fn new_versions(cluster: &Cluster, table: &mut Table) {
 
 async fn many_applications(cluster: &Cluster, table: &mut Table) {
     let applications = Api::<Application>::default_namespaced(cluster.client().await);
-    let version = Version { image: "hello:v1".into(), program: Some(ProgramKind::Stateless), ..Version::default() };
+    let version =
+        Version { image: "hello:v1".into(), program: Some(ProgramKind::Stateless), ..Version::default() };
     let spec = ApplicationSpec { version, ..ApplicationSpec::default() };
     let create = async |index: usize| {
         let application = Application::new("default", &format!("app{index}"), spec.clone());
         applications.create(&PostParams::default(), &application).await.map(drop)
     };
     let began = Instant::now();
-    stream::iter(0..APPLICATIONS).map(Ok).try_for_each_concurrent(16, &create).await.expect("they are accepted");
+    stream::iter(0..APPLICATIONS)
+        .map(Ok)
+        .try_for_each_concurrent(16, &create)
+        .await
+        .expect("they are accepted");
     eventually_within(Duration::from_mins(5), "all are ready", async || {
         tokio::time::sleep(Duration::from_secs(1)).await; // Lists would take the cluster's CPU time.
         let all = applications.list(&ListParams::default()).await.expect("a list");
@@ -74,7 +80,11 @@ async fn many_applications(cluster: &Cluster, table: &mut Table) {
     })
     .await;
     let seconds = format!("{:.1} s", began.elapsed().as_secs_f64());
-    table.row(&[&format!("{APPLICATIONS} Applications, until all are ready"), &seconds, &"≤ 30 s".to_owned()]);
+    table.row(&[
+        &format!("{APPLICATIONS} Applications, until all are ready"),
+        &seconds,
+        &"≤ 30 s".to_owned(),
+    ]);
 
     tokio::time::sleep(SETTLING_TIME).await;
     let before = cpu_seconds(cluster.pid());

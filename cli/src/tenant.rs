@@ -97,7 +97,7 @@ fn default_limits() -> Value {
     json!({ "metadata": { "name": NAME }, "spec": { "limits": [limits] } })
 }
 
-/// Every object is in the memory of every member, so each kind that the role `edit` can create has a count.
+/// Every object is in the memory of every member, so each kind that the role `edit` can create has a count, apart from events.
 fn quota() -> Value {
     let mut hard = json!({
         "pods": "32",
@@ -111,6 +111,7 @@ fn quota() -> Value {
     });
     let counted = [
         "applications.naru.dev",
+        "backendtlspolicies.gateway.networking.k8s.io",
         "configmaps",
         "cronjobs.batch",
         "daemonsets.apps",
@@ -121,14 +122,21 @@ fn quota() -> Value {
         "ingresses.networking.k8s.io",
         "jobs.batch",
         "leases.coordination.k8s.io",
+        "listenersets.gateway.networking.k8s.io",
         "networkpolicies.networking.k8s.io",
         "persistentvolumeclaims",
         "poddisruptionbudgets.policy",
+        "referencegrants.gateway.networking.k8s.io",
         "replicationcontrollers",
+        "resourceclaims.resource.k8s.io",
+        "resourceclaimtemplates.resource.k8s.io",
         "secrets",
         "serviceaccounts",
         "services",
         "statefulsets.apps",
+        "tcproutes.gateway.networking.k8s.io",
+        "tlsroutes.gateway.networking.k8s.io",
+        "udproutes.gateway.networking.k8s.io",
     ];
     for resource in counted {
         hard[format!("count/{resource}")] = "100".into();

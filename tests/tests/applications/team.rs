@@ -111,8 +111,30 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
     ] {
         assert!(attempt.refused().contains("only an administrator"));
     }
+    let critical = r#"--overrides={"spec": {"priorityClassName": "system-node-critical"}}"#;
+    assert!(
+        kubectl
+            .run(&["run", "first", "--image=any", critical])
+            .refused()
+            .contains("priority above the default")
+    );
+    check_counts(&cluster.kubectl(), &kubectl);
     let taken =
         stranger.naru(&["deploy", &program, "--name", "back", "--no-storage", "--host", "example.com"]);
     assert!(taken.refused().contains("example.com"));
     cluster.kubectl().run(&["delete", "namespace", "shop", "--timeout=60s"]).ok();
+}
+
+/// Checks that the quota counts each stored kind that the tenant can create.
+fn check_counts(admin: &Kubectl, tenant: &Kubectl) {
+    let counts = admin.run(&["get", "quota/tenant", "-n", "shop", "-o", "jsonpath={.status.used}"]).ok();
+    let stored = admin.run(&["api-resources", "--namespaced", "--verbs=create,list", "-o", "name"]).ok();
+    let rules = tenant.run(&["auth", "can-i", "--list"]).ok();
+    let writable =
+        rules.lines().filter(|rule| rule.contains("create")).filter_map(|rule| rule.split(' ').next());
+    let writable: Vec<_> = writable.filter(|resource| stored.lines().any(|line| line == *resource)).collect();
+    assert!(writable.contains(&"applications.naru.dev"), "{rules}");
+    for resource in writable.into_iter().filter(|resource| !resource.starts_with("events")) {
+        assert!(counts.contains(&format!("\"count/{resource}\"")), "{resource} has no count in {counts}");
+    }
 }

@@ -11,6 +11,7 @@ use naru_apimachinery::AnyObject;
 use naru_model::{ApiError, Object as _};
 use naru_store::{Contents, Key, Scope, Snapshot, Store};
 
+use super::tenant_egress::is_tenant;
 use crate::registry::ApiCall;
 
 const CLASSES: &str = "priorityclasses.scheduling.k8s.io";
@@ -69,6 +70,15 @@ pub(super) fn of_pod(
             .ok_or_else(|| refuse(format!("no PriorityClass with name {requested} was found")))?;
         (Some(requested), value, policy)
     };
+    // A higher priority would preempt the pods of neighbours, and a critical pod is never evicted.
+    let view = store.snapshot();
+    if value > default.get(&view).and_then(|class| class.value).unwrap_or(0)
+        && is_tenant(&view, call.namespace)
+    {
+        return Err(refuse(
+            "a tenant's pod cannot have a priority above the default: leave out priorityClassName".into(),
+        ));
+    }
     let policy = policy.unwrap_or_else(|| PREEMPTS.into());
     if let Some(given) = spec.priority.filter(|given| *given != value) {
         return Err(refuse(format!(

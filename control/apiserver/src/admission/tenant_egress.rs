@@ -63,7 +63,8 @@ fn check(
     Err(refused(call, object.name(), message.into()))
 }
 
-fn is_tenant(view: &Snapshot, namespace: &str) -> bool {
+/// Whether the namespace is one of `naru tenant create`.
+pub(super) fn is_tenant(view: &Snapshot, namespace: &str) -> bool {
     let key = Key::new("namespaces", "", namespace);
     view.get(&key).is_some_and(|entry| entry.meta.labels.get(TENANT).is_some_and(|value| value == "true"))
 }

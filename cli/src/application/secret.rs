@@ -63,7 +63,11 @@ async fn change(
     let (name, arguments) = (&api.application.name, api.application.arguments());
     // The adoption of an application of an earlier release moves its secrets into the Secret.
     let application = match api.read().await? {
-        Some(unsaved) if unsaved.metadata.uid.is_none() => Some(rollout::observed(api, unsaved).await?),
+        Some(unsaved) if unsaved.metadata.uid.is_none() => {
+            // The adoption needs a value for each secret in which the versions differ.
+            api.change_secrets(set, &[]).await?;
+            Some(rollout::observed(api, unsaved).await?)
+        }
         application => application,
     };
     let known = api.secret_names().await?;

@@ -3,32 +3,55 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{PodTemplateSpec, Secret};
+use k8s_openapi::{
+    ByteString,
+    api::core::v1::{PodTemplateSpec, Secret},
+};
 use naru_application::{ApplicationStatus, Version, VersionState, adopted_version, names::Track, secrets};
 
-use super::{history, inputs::Inputs, rollout::Rollout};
+use super::{
+    history,
+    inputs::{Inputs, NotReady},
+    rollout::Rollout,
+};
 use crate::framework::Write;
 
 /// The write that copies the values of the Secrets that earlier releases made for each version into the application's
-/// Secret. Keys that it has stay, and the canary's values are newer than the stable version's.
-pub fn secrets_write(inputs: &Inputs<'_>) -> Option<Write> {
-    let mut templates = Vec::new();
-    for deployment in [Track::Stable, Track::Canary].into_iter().filter_map(|track| inputs.deployment(track))
-    {
-        let rollout = Rollout::new(inputs, deployment);
-        templates.push(rollout.deployment.spec.template.clone());
-        // The values of a rollout that was interrupted may never have worked.
-        templates.extend(rollout.serving_old_set().and_then(|set| set.spec.template.clone()));
-    }
-    let mut values = BTreeMap::new();
-    for (key, source) in templates.iter().flat_map(|template| secrets::of_versions(&inputs.name, template)) {
-        let source = inputs.cache.get::<Secret>(&inputs.name.namespace, source);
-        if let Some(value) = source.and_then(|source| source.data.as_ref()?.get(key).cloned())
-            && !inputs.context.secret_keys.contains(key)
-        {
-            values.insert(key.to_owned(), value);
+/// Secret. Keys that it has stay.
+///
+/// # Errors
+/// If the stable version and the canary differ in a value. Either choice could break one of them, and would lose a value.
+pub fn secrets_write(inputs: &Inputs<'_>) -> Result<Option<Write>, NotReady> {
+    let mut values = old_secrets(inputs, Track::Stable);
+    for (key, value) in old_secrets(inputs, Track::Canary) {
+        if *values.entry(key.clone()).or_insert_with(|| value.clone()) != value {
+            return Err(NotReady::refused(format!(
+                "its stable version and its canary differ in the secret {key}, and all versions now share secrets: choose the \
+                 value with `naru secret set {key} --app {}`",
+                inputs.name.arguments()
+            )));
         }
     }
+    Ok(copy(inputs, values))
+}
+
+/// The track's values from Secrets of one version, without the keys that the application's Secret has.
+fn old_secrets(inputs: &Inputs<'_>, track: Track) -> BTreeMap<String, ByteString> {
+    let Some(deployment) = inputs.deployment(track) else { return BTreeMap::new() };
+    let rollout = Rollout::new(inputs, deployment);
+    // The values of a rollout that was interrupted may never have worked, so those that serve come last.
+    let serving = rollout.serving_old_set().and_then(|set| set.spec.template.as_ref());
+    let templates = std::iter::once(&rollout.deployment.spec.template).chain(serving);
+    let value = |(key, source): (&str, &str)| {
+        let source = inputs.cache.get::<Secret>(&inputs.name.namespace, source)?;
+        Some((key.to_owned(), source.data.as_ref()?.get(key)?.clone()))
+    };
+    let values =
+        templates.flat_map(|template| secrets::of_versions(&inputs.name, template)).filter_map(value);
+    values.filter(|(key, _)| !inputs.context.secret_keys.contains(key)).collect()
+}
+
+fn copy(inputs: &Inputs<'_>, values: BTreeMap<String, ByteString>) -> Option<Write> {
     if values.is_empty() {
         return None;
     }

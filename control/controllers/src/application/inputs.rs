@@ -169,13 +169,7 @@ impl<'a> Inputs<'a> {
     pub fn redact(&self, text: &str) -> String {
         let values = self.secret.iter().flat_map(|secret| secret.data.iter().flatten());
         let lines = values.filter_map(|(_, value)| std::str::from_utf8(&value.0).ok()).flat_map(str::lines);
-        let mut text = text.to_owned();
-        for line in lines.filter(|line| line.len() >= SHORTEST_REDACTED) {
-            if text.contains(line) {
-                text = text.replace(line, "***");
-            }
-        }
-        text
+        masked(text, lines.filter(|line| line.len() >= SHORTEST_REDACTED))
     }
 
     /// Whether the entry has the application's labels, and no controller of another kind.
@@ -183,6 +177,23 @@ impl<'a> Inputs<'a> {
         is_labelled(entry, &self.name)
             && controller_of(&entry.meta).is_none_or(|owner| owner.kind == self.application.kind)
     }
+}
+
+/// `text` with `***` for each run of bytes that belong to a value. Values may overlap, as a name does with its URL.
+fn masked<'a>(text: &str, values: impl Iterator<Item = &'a str>) -> String {
+    let mut is_secret = vec![false; text.len()];
+    for (start, value) in values.flat_map(|value| text.match_indices(value)) {
+        is_secret[start..start + value.len()].fill(true);
+    }
+    let mut masked = String::new();
+    for (index, character) in text.char_indices() {
+        if !is_secret[index] {
+            masked.push(character);
+        } else if index == 0 || !is_secret[index - 1] {
+            masked.push_str("***");
+        }
+    }
+    masked
 }
 
 pub fn is_labelled(entry: &Entry, name: &ApplicationName) -> bool {
@@ -205,4 +216,15 @@ fn hash(secret: &Secret) -> Option<String> {
         hasher.update(bytes);
     }
     Some(hex::encode(&hasher.finalize()[..8]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_that_contains_another_is_masked_as_a_whole() {
+        let values = ["shop", "postgres://u:hünter2@db/shop"];
+        assert_eq!(masked("no postgres://u:hünter2@db/shop for shop", values.into_iter()), "no *** for ***");
+    }
 }

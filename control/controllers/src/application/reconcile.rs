@@ -143,7 +143,14 @@ impl Decisions<'_> {
     /// Begins the history with the live objects. Returns false while their secrets must be copied first.
     fn adopt(&mut self) -> bool {
         let inputs = self.inputs;
-        let Some(write) = adoption::secrets_write(inputs) else {
+        let write = match adoption::secrets_write(inputs) {
+            Ok(write) => write,
+            Err(conflict) => {
+                self.problems.push(conflict);
+                return false;
+            }
+        };
+        let Some(write) = write else {
             adoption::record_versions(inputs, &mut self.status);
             let adopted =
                 self.status.version.map(|number| format!("took over the live objects as version {number}"));

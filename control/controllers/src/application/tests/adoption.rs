@@ -52,10 +52,24 @@ fn the_version_that_a_killed_command_left_is_not_adopted_as_good() {
 }
 
 #[test]
-fn the_secrets_of_versions_become_the_applications_and_the_newest_value_wins() {
+fn nothing_is_adopted_while_the_tracks_differ_in_a_secret() {
+    let mut fixture = Fixture::new();
+    add_earlier(&mut fixture, Track::Stable, "v1", Some(("web-0000000a", "production")));
+    add_earlier(&mut fixture, Track::Canary, "v2", Some(("web-0000000b", "trial")));
+    let pods = fixture.pod_names();
+    fixture.deploy(json!({ "image": "v2", "canary": { "percent": 30 } }));
+    assert!(fixture.status().conditions[0].message.contains("naru secret set TOKEN"));
+    assert_eq!((fixture.pod_names(), fixture.cluster.list::<Secret>().len()), (pods, 2));
+    fixture.set_token("chosen");
+    fixture.run();
+    assert_eq!(fixture.history(), "1 v1 Good, 2 v2 Canary");
+}
+
+#[test]
+fn the_secrets_of_versions_become_the_applications_unless_it_has_them() {
     for (existing, expected) in [(None, "fresh"), (Some("newest"), "newest")] {
         let mut fixture = Fixture::new();
-        add_earlier(&mut fixture, Track::Stable, "v1", Some(("web-0000000a", "leaked")));
+        add_earlier(&mut fixture, Track::Stable, "v1", Some(("web-0000000a", "fresh")));
         add_earlier(&mut fixture, Track::Canary, "v2", Some(("web-0000000b", "fresh")));
         if let Some(token) = existing {
             fixture.set_token(token);

@@ -10,8 +10,16 @@ use walkdir::WalkDir;
 pub fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let entries = WalkDir::new(dir).min_depth(1).follow_links(true).sort_by_file_name().into_iter();
     let mut paths = Vec::new();
+    let real_dir = dir.canonicalize().with_context(|| format!("cannot read {}", dir.display()))?;
     for entry in entries.filter_entry(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
         let entry = entry.with_context(|| format!("cannot read {}", dir.display()))?;
+        // The files are uploaded, and a project may be somebody else's.
+        let is_inside = entry.path().canonicalize()?.starts_with(&real_dir);
+        ensure!(
+            is_inside,
+            "{} is a link that leaves the directory: copy the file instead",
+            entry.path().display()
+        );
         if !entry.file_type().is_dir() {
             paths.push(entry.path().strip_prefix(dir)?.to_string_lossy().into_owned());
         }
@@ -52,6 +60,13 @@ fn is_sql(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_to_a_file_outside_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/etc/passwd", dir.path().join("1_a.sql")).unwrap();
+        assert!(read(dir.path()).unwrap_err().to_string().contains("leaves the directory"));
+    }
 
     #[test]
     fn a_migration_in_another_language_is_refused() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use k8s_openapi::{
     api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, PodSpec, Secret},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
@@ -96,7 +96,7 @@ impl Objects {
     }
 
     /// # Errors
-    /// If the spec's patch of the pod template does not apply.
+    /// If the spec's patch of the pod template does not apply, or weakens the sandbox.
     pub fn pod(&self, spec: &ApplicationSpec, parts: &PodParts) -> anyhow::Result<Pod> {
         let version = Version {
             image: parts.image.clone(),
@@ -116,6 +116,14 @@ impl Objects {
         metadata.annotations = Some(self.annotations(annotations, &version));
 
         let mut pod = template.spec.unwrap_or_default();
+        if let Some(field) =
+            version.pod_template_patch.as_ref().and_then(|patch| host_access(&patch.0["spec"]))
+        {
+            bail!(
+                "pod-template-patch of naru.toml has {field}, which could give the program this host: leave it out here, and \
+                 show directories with --volume"
+            );
+        }
         pod.restart_policy = Some("Never".into());
         pod.termination_grace_period_seconds = Some(GRACE_SECONDS.into());
         let container = &mut pod.containers[0];
@@ -214,6 +222,43 @@ fn typed<T: DeserializeOwned>(object: Value) -> T {
     serde_json::from_value(object).expect("the objects above match their schemas")
 }
 
+/// The first field in a patch with which a pod can leave its sandbox. A project may be somebody else's, and the cluster's
+/// node is usually the user's own host.
+fn host_access(patch: &Value) -> Option<&str> {
+    const FIELDS: [&str; 13] = [
+        "appArmorProfile",
+        "capabilities",
+        "hostIPC",
+        "hostNetwork",
+        "hostPID",
+        "hostPath",
+        "privileged",
+        "procMount",
+        "seLinuxOptions",
+        "seccompProfile",
+        "serviceAccount",
+        "serviceAccountName",
+        "sysctls",
+    ];
+    // These values only confine it further.
+    let confines = |value: &Value| {
+        *value == false
+            || value["type"] == "RuntimeDefault"
+            || value.as_object().is_some_and(|of| of.keys().eq(["drop"]))
+    };
+    match patch {
+        Value::Array(items) => items.iter().find_map(host_access),
+        Value::Object(fields) => fields.iter().find_map(|(name, value)| {
+            if FIELDS.contains(&name.as_str()) && !confines(value) {
+                Some(name.as_str())
+            } else {
+                host_access(value)
+            }
+        }),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -221,6 +266,28 @@ mod tests {
     fn pod(spec: Value, parts: &PodParts) -> Pod {
         let owner = typed(json!({ "metadata": { "name": "web-run-a", "uid": "u" } }));
         Objects::owned_by(&owner).pod(&typed(spec), parts).unwrap()
+    }
+
+    #[test]
+    fn a_project_cannot_give_itself_the_host() {
+        let context =
+            |context: Value| json!({ "containers": [{ "name": "main", "securityContext": context }] });
+        for (patch, expected) in [
+            (json!({ "volumes": [{ "name": "root", "hostPath": { "path": "/" } }] }), Some("hostPath")),
+            (context(json!({ "privileged": true })), Some("privileged")),
+            (
+                context(json!({ "capabilities": { "drop": ["ALL"], "add": ["SYS_ADMIN"] } })),
+                Some("capabilities"),
+            ),
+            (
+                context(
+                    json!({ "runAsUser": 999, "privileged": false, "capabilities": { "drop": ["ALL"] } }),
+                ),
+                None,
+            ),
+        ] {
+            assert_eq!(host_access(&patch), expected);
+        }
     }
 
     #[test]

@@ -100,7 +100,15 @@ pub fn demands_limits(message: &str) -> bool {
 
 /// The controller's message, with the flags that help, if any.
 pub fn with_hint(message: &str) -> String {
-    let hint = if demands_limits(message) { " (set the limits with --cpu and --memory)" } else { "" };
+    let hint = if demands_limits(message) {
+        " (set the limits with --cpu and --memory)"
+    } else if message.contains("runAsNonRoot") {
+        " (this namespace allows no root: set pod-template-patch.spec.securityContext.runAsUser in naru.toml)"
+    } else if message.contains("taint {node.kubernetes.io/") || message.contains("no nodes available") {
+        " (the cause is in the cluster: its administrator can run `naru doctor` on the hosts)"
+    } else {
+        ""
+    };
     format!("{}{hint}", message.trim_end_matches('.'))
 }
 

@@ -1,7 +1,7 @@
 //! `naru rollback`: writes a version that has served before into the spec.
 
 use anyhow::{Context as _, bail};
-use naru_application::{Application, VersionRecord, VersionState};
+use naru_application::{Application, Canary, VersionRecord, VersionState};
 
 use super::{api::ApplicationApi, progress::Goal, rollout};
 use crate::{args::RollbackArgs, output};
@@ -10,13 +10,16 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
     let (name, current) = (&api.application.name, rollout::observed(&api, api.existing().await?).await?);
     let record = target(&current, args.to).with_context(|| format!("cannot roll {name} back"))?;
+    let canary = replaced_canary(&current).filter(|_| args.to.is_none());
+    let record = canary.map_or(record, |(record, _)| record);
     let mut wanted = current.clone();
-    (wanted.spec.version, wanted.spec.canary) = (record.version.clone(), None);
+    (wanted.spec.version, wanted.spec.canary) = (record.version.clone(), canary.map(|(_, share)| share));
     let secrets = api.secret_names().await?;
     let written = api.write(&wanted).await?;
 
     let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));
     match (is_serving, current.spec.canary) {
+        _ if canary.is_some() => eprintln!("naru: the canary of {name} stays with version {}", record.number),
         (true, Some(_)) => eprintln!("naru: removing the canary of {name}"),
         (true, None) => {
             eprintln!("naru: {name} stays with version {}, the last that became ready", record.number);
@@ -28,6 +31,14 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     }
     let goal = Goal { written: &written, secrets_version: None, is_version_fixed: true };
     rollout::finish_within(&api, &goal, args.wait.timeout).await
+}
+
+/// The canary that serves, with its share, while the spec has another that is not ready.
+fn replaced_canary(application: &Application) -> Option<(&VersionRecord, Canary)> {
+    let status = application.status.as_ref().filter(|_| application.spec.canary.is_some())?;
+    let record =
+        status.record(status.canary_version?).filter(|record| record.version != application.spec.version)?;
+    Some((record, Canary { percent: status.canary_percent.unwrap_or(0) }))
 }
 
 /// The version to return to. It is never one that has not been the stable version.
@@ -57,6 +68,19 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn withdrawing_a_failed_canary_keeps_the_one_that_serves() {
+        let check = |image: &str| {
+            let history = json!([{ "number": 2, "state": "Canary", "version": { "image": "v2" } }]);
+            let status = json!({ "canaryVersion": 2, "canaryPercent": 30, "history": history });
+            let application =
+                json!({ "spec": { "image": image, "canary": { "percent": 50 } }, "status": status });
+            let application = serde_json::from_value(application).unwrap();
+            replaced_canary(&application).map(|(record, share)| (record.number, share.percent))
+        };
+        assert_eq!((check("v3"), check("v2")), (Some((2, 30)), None));
+    }
 
     #[test]
     fn a_rollback_leads_only_to_a_version_that_has_served() {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use naru_application::{ApplicationSpec, Storage, claim::recorded_paths, names::CONTAINER};
+use naru_application::{ApplicationSpec, Exposure, Storage, claim::recorded_paths, names::CONTAINER};
 use naru_model::quantity::Quantity;
 use serde_json::{Value, json};
 
@@ -127,6 +127,10 @@ fn add_needs(
                 "cannot tell whether the image uses SQLite or blobs; it keeps none without --storage".into(),
             );
         }
+        // Such a server is usually a database.
+        DataUse::Linux { .. } if merged.spec.expose == Some(Exposure::Tcp) && patched.is_empty() => merged.warn(format!(
+            "the image has no VOLUME, so {name} loses its files with each new version or secret: keep them with --storage-path"
+        )),
         DataUse::Wasm { .. } | DataUse::Linux { .. } => {}
     }
     Ok(())

@@ -7,11 +7,10 @@ use crate::names::CONTAINER;
 /// The reason for which a pod that is not ready will not become so by waiting, in one line.
 pub fn is_failure(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
-    let explained =
-        |summary: String, message: Option<&String>| match message.and_then(|text| text.lines().next()) {
-            Some(line) => format!("{summary}: {line}"),
-            None => summary,
-        };
+    let explained = |summary: String, message: Option<&String>| match message.and_then(|text| cause(text)) {
+        Some(line) => format!("{summary}: {line}"),
+        None => summary,
+    };
     if status.phase.as_deref() == Some("Failed") {
         return Some(explained(status.reason.clone().unwrap_or("Failed".into()), status.message.as_ref()));
     }
@@ -33,6 +32,11 @@ pub fn is_failure(pod: &Pod) -> Option<String> {
 /// The termination message of the pod's failed container: usually the end of its log.
 pub fn failure_log(pod: &Pod) -> Option<&str> {
     containers(pod).find_map(failed_exit)?.message.as_deref()
+}
+
+/// The line of a message that is most likely to say why. A log, which ends with a line end, has it last; a trap has it first.
+fn cause(message: &str) -> Option<&str> {
+    if message.ends_with('\n') { message.trim_end().lines().next_back() } else { message.lines().next() }
 }
 
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
@@ -72,6 +76,10 @@ mod tests {
             (
                 json!({ "terminated": { "exitCode": 134, "message": "unreachable\n  0: main" } }),
                 Some("it exited with code 134 (Error): unreachable"),
+            ),
+            (
+                json!({ "terminated": { "exitCode": 1, "message": "starting\npermission denied\n" } }),
+                Some("it exited with code 1 (Error): permission denied"),
             ),
         ] {
             let status = json!({ "name": "main", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state });

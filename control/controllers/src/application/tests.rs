@@ -207,7 +207,7 @@ impl Fixture {
             let crashes = image == "crashes" || has_wrong_token;
             self.cluster.set_ready("default", pod.name(), !crashes && image != "hangs");
             if crashes {
-                let exit = json!({ "exitCode": 1, "message": "token wrong\nbye\n" });
+                let exit = json!({ "exitCode": 1, "message": "hello\ntoken wrong\n" });
                 self.set_container_state(pod.name(), json!({ "terminated": exit }));
             }
         }

@@ -39,7 +39,7 @@ fn a_version_that_exits_is_withdrawn_and_not_tried_again() {
     fixture.deploy(json!({ "image": "crashes" }));
     let failure = "version 2 did not start: it exited with code 1 (Error): token wrong";
     assert_eq!(fixture.ready(), format!("VersionFailed: {failure}; version 1 serves instead"));
-    assert_eq!(fixture.status().record(2).unwrap().log.as_deref(), Some("token wrong\nbye"));
+    assert_eq!(fixture.status().record(2).unwrap().log.as_deref(), Some("hello\ntoken wrong"));
     assert_eq!(fixture.pod_names(), pods);
     assert!(fixture.has_event("VersionFailed"));
     fixture.assert_at_rest();

@@ -28,7 +28,7 @@ pub struct DeployArgs {
     /// Remove a variable or a secret; or else a setting, by its key in naru.toml, such as limits.memory. May be repeated.
     #[arg(long, value_name = "NAME")]
     pub unset: Vec<String>,
-    /// Who can connect to the application [default: public, or none for a program without HTTP].
+    /// The clients that can reach the application [default: public, or none for a program without HTTP].
     #[arg(long, value_name = "HOW", value_enum)]
     pub expose: Option<Expose>,
     /// A host name of the application. May be repeated [default: a name under the cluster's domain, or under .localhost].

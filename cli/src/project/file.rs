@@ -34,7 +34,7 @@ pub struct ProjectFile {
     /// An image to run, for a project that Naru does not build.
     #[serde(deserialize_with = "image", skip_serializing)]
     pub image: Option<String>,
-    /// Who can connect: `public` (HTTP at its hosts), `private` (HTTP in the cluster), `tcp` (plain TCP in the cluster) or
+    /// The clients that can reach it: `public` (HTTP at its hosts), `private` (HTTP in the cluster), `tcp` (plain TCP in the cluster) or
     /// `none`. The default is `public`, or `none` for a program without HTTP. Flag: `--expose`.
     #[schemars(with = "Option<String>")]
     pub expose: Option<Expose>,

@@ -44,7 +44,7 @@ pub struct ApplicationSpec {
     /// Runs this version beside the stable one, instead of replacing it. Removing this field promotes the version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,
-    /// Who can connect to the application. The default is `Public`.
+    /// The clients that can reach the application. The default is `Public`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expose: Option<Exposure>,
     /// The host names of a public application, which its namespace then owns. The default is a name under the cluster's

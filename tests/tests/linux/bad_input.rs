@@ -445,7 +445,12 @@ async fn a_full_disk_stops_only_what_needs_space_until_there_is_some() {
     eventually("somebody says that there is no space", async || {
         let started = kubectl.run_with(&["apply", "-f", "-"], &pod("late", &image("nginx"), ""));
         let events = kubectl.events("late");
-        let is_told = started.stderr.contains("disk") || events.contains("No space left on device");
+        // The store may have had space for the pod, but not for its event. Applying it again then writes nothing.
+        let changed =
+            kubectl.run(&["annotate", "pod/late", "--overwrite", &format!("try={}", rand::random::<u32>())]);
+        let is_told = started.stderr.contains("disk")
+            || changed.stderr.contains("disk")
+            || events.contains("No space left on device");
         if is_told { Ok(()) } else { Err(started.stderr + &events) }
     })
     .await;

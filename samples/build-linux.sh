@@ -99,11 +99,10 @@ if [[ $wanted = *" postgres "* ]] && [ -n "$postgres" ]; then
 #!/bin/sh
 set -e
 [ -s "$PGDATA/PG_VERSION" ] || initdb --auth=trust --username=postgres --encoding=UTF8 --locale=C
-# At each start, because nothing flushes this line to the disk.
-rule="host all all all ${POSTGRES_HOST_AUTH_METHOD:-reject}"
-grep -qx "$rule" "$PGDATA/pg_hba.conf" || echo "$rule" >>"$PGDATA/pg_hba.conf"
 chmod 0700 "$PGDATA"
-exec postgres -c listen_addresses='*'
+# Outside the volume, where a loss of power could leave zeros in place of an appended line.
+{ cat "$PGDATA/pg_hba.conf"; echo "host all all all ${POSTGRES_HOST_AUTH_METHOD:-reject}"; } >/tmp/pg_hba.conf
+exec postgres -c listen_addresses='*' -c hba_file=/tmp/pg_hba.conf
 START
   chmod +x "$work/postgres/bin/start-postgres"
   pack postgres "$work/postgres" '["start-postgres"]'

@@ -4,6 +4,7 @@
 //! crate. All reads come from memory. A write is acknowledged once its log entry is on disk.
 
 mod cache; // All objects and their recent history, in memory.
+mod data; // The data store: ordered rows on disk.
 mod encryption; // Encryption at rest.
 mod entries; // The objects of one resource.
 mod entry;
@@ -33,6 +34,7 @@ use futures::future::OptionFuture;
 use naru_model::ApiError;
 use raft::{AllowedWriter, Member, MembersChange, Peer};
 
+pub use data::{Condition, DataBatch, DataError, DataOp, Usage};
 pub use encryption::{DecryptionError, Encryptor};
 pub use entry::{Draft, Entry, Meta};
 pub use export::{Export, restore, restore_secondary};

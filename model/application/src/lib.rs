@@ -12,6 +12,7 @@ mod failure; // Failed pods.
 mod manifest;
 pub mod names; // Names, labels and annotations.
 mod objects; // Deployments and Services.
+pub mod queue; // The kind `Queue`.
 mod requests; // The requests that limits bring along.
 pub mod route;
 mod scaling;

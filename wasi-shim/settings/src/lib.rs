@@ -18,7 +18,7 @@ use std::{
 pub use allowed_hosts::{AllowedHosts, InvalidHost};
 pub use secret::Secret;
 use serde::{Deserialize, Serialize};
-pub use triggers::{HttpTarget, HttpTrigger, MessageTrigger, StaticResponse, Triggers};
+pub use triggers::{CronTrigger, HttpTarget, HttpTrigger, MessageTrigger, StaticResponse, Triggers};
 pub use variables::{is_injected, is_variable_name, variable_in};
 
 /// The label of the store and of the database that every guest has unless its manifest says otherwise.
@@ -41,6 +41,9 @@ pub struct ContainerSettings {
     pub application_store: Option<String>,
     pub blob_store: BlobStore,
     pub sqlite: SqliteSettings,
+    /// The application whose queues guests send to: `mail` then means the Queue `shop.mail`. With `None`, guests use the
+    /// names of the namespace's Queues.
+    pub queue_owner: Option<String>,
     pub requests: RequestLimits,
     /// The bytes that the node keeps of the application's manifest. They count towards the container's memory.
     pub manifest_bytes: u64,
@@ -110,6 +113,10 @@ pub enum KeyValueStore {
 pub enum BlobStore {
     Directory(DataDir),
     S3(S3Settings),
+    /// The blob store with this name in the cluster's data store, in the pod's namespace.
+    Cluster {
+        name: String,
+    },
 }
 
 impl Default for BlobStore {
@@ -134,8 +141,10 @@ pub struct S3Settings {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SqliteSettings {
-    /// The directory of all database files.
+    /// The directory of all database files. Unused with an `owner`.
     pub dir: DataDir,
+    /// The owner of the databases in the cluster's data store. With `None`, they are files.
+    pub owner: Option<String>,
     /// The labels of the databases.
     pub labels: Vec<String>,
     /// In the order in which they are applied.
@@ -162,13 +171,13 @@ pub struct DataDir {
     pub is_temporary: bool,
 }
 
-/// The addresses of the cluster's key-value store, and one pod's credentials for it.
+/// The addresses of the cluster's key-value store and data store, and one pod's credentials for them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KeyValueAccess {
     /// The API servers, as `host:port`.
     pub servers: Vec<String>,
     /// The CA certificates of the servers, in DER.
     pub ca_certificates: Vec<Vec<u8>>,
-    /// A token that is bound to the pod, and that only the key-value store accepts.
+    /// A token that is bound to the pod, and that only these stores accept.
     pub token: Secret,
 }

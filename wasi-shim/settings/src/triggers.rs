@@ -14,6 +14,7 @@ pub struct Triggers {
     /// Of two equal routes, the later one serves.
     pub http: Vec<HttpTrigger>,
     pub messages: Vec<MessageTrigger>,
+    pub crons: Vec<CronTrigger>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -44,4 +45,13 @@ pub struct MessageTrigger {
     pub component: String,
     pub url: Secret,
     pub channel: String,
+}
+
+/// Spin's cron trigger. Its times come from a Queue, whose deliveries go to `/.naru/schedules/NAME`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct CronTrigger {
+    pub name: String,
+    pub component: String,
+    /// In the notation of a Queue's schedules.
+    pub cron: String,
 }

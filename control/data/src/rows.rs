@@ -1,0 +1,104 @@
+//! Reads and writes of the data store, with the errors that clients get.
+
+use std::{sync::Arc, time::SystemTime};
+
+use bytes::Bytes;
+use naru_data_client::{Error, UnixMillis};
+use naru_store::{DataBatch, DataError, DataStore, DataView, StoreError};
+use serde::{Serialize, de::DeserializeOwned};
+
+/// The source of the time, which tests replace.
+#[derive(Clone)]
+pub struct Clock(Arc<dyn Fn() -> UnixMillis + Send + Sync>);
+
+/// The store and the clock. Clones share them.
+#[derive(Clone)]
+pub struct Rows {
+    pub store: DataStore,
+    pub clock: Clock,
+}
+
+impl Clock {
+    pub fn new(now: impl Fn() -> UnixMillis + Send + Sync + 'static) -> Self {
+        Self(Arc::new(now))
+    }
+
+    pub fn system() -> Self {
+        Self::new(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
+    }
+
+    pub fn now(&self) -> UnixMillis {
+        (self.0)()
+    }
+}
+
+impl Rows {
+    /// A view with every write that was acknowledged before the call.
+    pub async fn latest(&self) -> Result<DataView, Error> {
+        self.store.read_index().await.map_err(unavailable)?;
+        self.local()
+    }
+
+    /// This member's view, which may be stale. It is enough for immutable rows, and for a write with conditions.
+    pub fn local(&self) -> Result<DataView, Error> {
+        self.store.view().map_err(unavailable)
+    }
+
+    /// Applies a batch. `false` means that a condition does not hold, so nothing was written.
+    pub async fn write(&self, batch: DataBatch) -> Result<bool, Error> {
+        let quota = batch.quota;
+        match self.store.write(batch).await {
+            Ok(()) => Ok(true),
+            Err(DataError::Condition(_)) => Ok(false),
+            Err(DataError::NamespaceQuota) => Err(Error::QuotaExceeded(format!(
+                "the write exceeds the namespace's data quota of {} bytes; delete data, or raise naru.dev/data-bytes in a \
+                 ResourceQuota",
+                quota.map_or(0, |quota| quota.namespace_bytes)
+            ))),
+            Err(DataError::TotalQuota) => Err(Error::QuotaExceeded(format!(
+                "the write exceeds the cluster's data limit of {} bytes; delete data, or raise --max-data-size",
+                quota.map_or(0, |quota| quota.total_bytes)
+            ))),
+            Err(DataError::Store(StoreError::OutcomeUnknown | StoreError::Internal(_))) => {
+                Err(Error::OutcomeUnknown)
+            }
+            Err(DataError::Store(error)) => Err(unavailable(error)),
+        }
+    }
+}
+
+/// Runs reads that may wait for the disk on a thread for blocking work. A few small rows can be read directly.
+pub async fn blocking<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(failed(&error)))
+}
+
+/// The client's error for a failure that wrote nothing. Paths and other details go to the log only.
+pub fn unavailable(error: StoreError) -> Error {
+    match error {
+        StoreError::NoLeader | StoreError::LagsBehind => Error::Unavailable(error.to_string()),
+        StoreError::Full(_) => Error::QuotaExceeded("the disk of the data store is full".into()),
+        error => failed(&error),
+    }
+}
+
+/// The client's error for a fault of this member, such as a damaged row.
+pub fn failed(error: &dyn std::fmt::Debug) -> Error {
+    tracing::error!(?error, "the data store cannot execute a request");
+    Error::Unavailable("it has failed; see the server's log".into())
+}
+
+/// The stored form of a value. It follows postcard's rules: variants may be appended, and fields never change.
+pub fn encode(value: &impl Serialize) -> Bytes {
+    postcard::to_allocvec(value).expect("stored values are plain data").into()
+}
+
+pub fn decode<T: DeserializeOwned>(stored: &[u8]) -> Result<T, Error> {
+    postcard::from_bytes(stored).map_err(|error| failed(&error))
+}
+
+/// The owner in the name of a space of this `kind`.
+pub fn owner_of<'a>(space: &'a str, kind: &str) -> Option<&'a str> {
+    Some(space.strip_prefix(kind)?.strip_prefix('/')?.split_once('/')?.0)
+}

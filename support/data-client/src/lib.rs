@@ -1,0 +1,26 @@
+//! The protocol of the cluster's data store, which holds SQLite's pages, blobs and messages, and the client with which pods
+//! reach it.
+//!
+//! Messages are encoded with postcard, which numbers variants and fields by their position. Servers, pods and snapshots of
+//! different builds meet, so **variants are only ever appended, and fields never change.**
+//!
+//! Not here: the server (`naru-data`), and anything about Kubernetes or WebAssembly.
+
+pub mod blobs;
+pub mod databases;
+mod error;
+pub mod page; // Compression and checksums of pages.
+pub mod queues;
+mod record; // The data in a snapshot.
+mod request;
+mod values; // Ids, names and bytes.
+
+pub use error::Error;
+pub use record::Record;
+pub use request::{DataService, MAX_MESSAGE_BYTES, Request, Response};
+pub use values::{Id, Payload, UnixMillis, check_name};
+
+/// The ALPN name of the protocol, which is served on the API's port.
+pub const PROTOCOL: &[u8] = b"naru-data/1";
+/// The API group under which RBAC rules name `databases`, `blobs` and `queues`.
+pub const API_GROUP: &str = "data.naru.dev";

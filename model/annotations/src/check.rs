@@ -153,7 +153,7 @@ fn nearest(name: &str, subject: Subject<'_>, field: Field) -> &'static str {
 }
 
 /// The Levenshtein distance, in bytes.
-fn edit_distance(one: &str, other: &str) -> usize {
+pub fn edit_distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (index, byte) in one.bytes().enumerate() {
         let mut diagonal = std::mem::replace(&mut row[0], index + 1);

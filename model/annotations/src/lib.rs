@@ -11,6 +11,6 @@ mod reference; // The generated page, and the search of the source.
 mod table;
 mod value;
 
-pub use check::{Findings, Subject};
+pub use check::{Findings, Subject, edit_distance};
 pub use table::{Field, SETTINGS, Setting};
 pub use value::ValueType;

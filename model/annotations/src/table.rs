@@ -74,6 +74,7 @@ const CRI: Field = Field::Other("CRI annotation");
 
 const COUNT: ValueType = WasmOption("a number above zero");
 const DURATION: ValueType = WasmOption("a duration, such as 500ms or 30s");
+const OWNER: ValueType = WasmOption("a name, such as that of an application");
 
 /// All names, in the order of the reference page.
 #[rustfmt::skip]
@@ -96,6 +97,15 @@ pub const SETTINGS: &[Setting] = &[
         "[The cluster's store](../wasm-storage.md) that guests open as `default`."),
     annotation("wasm.naru.dev/key-value-stores", POD, WasmOption("STORE or LABEL=STORE, several with commas"),
         "[Further stores](../wasm-storage.md#choose-a-store) that guests may open."),
+    annotation("wasm.naru.dev/sqlite", POD, OWNER,
+        "The owner of the pod's [replicated SQLite databases](../wasm-databases.md). A mount at `/.naru/sqlite` takes precedence."),
+    annotation("wasm.naru.dev/blobs", POD, WasmOption("the name of a store"),
+        "The pod's [replicated blob store](../wasm-storage.md). A mount at `/.naru/blobs` or a bucket takes precedence."),
+    annotation("wasm.naru.dev/queues", POD, OWNER,
+        "The owner of the queues that guests send to: `mail` then means the Queue `OWNER.mail`."),
+    annotation("wasm.naru.dev/copy-data-to", POD, OWNER,
+        "The container runs no guest. It copies its mounts `/.naru/sqlite` and `/.naru/blobs` to this owner's replicated databases \
+         and blobs, and exits. [`naru db import --from-claim`](../deploying.md#move-from-a-claim) uses it."),
 
     annotation("autoscaling.naru.dev/idle-timeout", &[WORKLOAD], value::IDLE_TIME,
         "The workload has no pods after this time without requests, until a client connects to one of its Services: see \
@@ -150,6 +160,8 @@ pub const SETTINGS: &[Setting] = &[
     own("deploy.naru.dev/scale-to-zero", Field::Annotation, DEPLOYMENT, "From earlier builds: the user of `naru deploy` has chosen scaling to zero."),
     own("deploy.naru.dev/suspended-idle-timeout", Field::Annotation, DEPLOYMENT, "From earlier builds: the idle timeout during a rollout."),
     own("naru.dev/storage-paths", Field::Annotation, &["PersistentVolumeClaim"], "The directories that an application's claim keeps."),
+    own("naru.dev/storage-stores", Field::Annotation, &["PersistentVolumeClaim"],
+        "Whether an application's claim has its current `sqlite` databases and `blobs`. Empty once they have been moved."),
     own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),
     own("access.naru.dev/who", Field::Annotation, GRANTS, "The person or pipeline for whom `naru access grant` made the object."),
     own("naru.dev/isolation", Field::Annotation, POD, "A copy of the namespace's label."),

@@ -27,6 +27,18 @@ pub struct WasmOptions {
     /// Stores of the cluster that guests open by another label, written as `LABEL=STORE`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub key_value_labels: BTreeMap<String, String>,
+    /// The owner of the SQLite databases in the cluster's data store. With `None`, they are files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sqlite: Option<String>,
+    /// The blob store in the cluster's data store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub blobs: Option<String>,
+    /// The owner of the queues that guests send to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queues: Option<String>,
+    /// The container runs no guest, and copies its mounted databases and blobs to this owner in the data store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_data_to: Option<String>,
     pub requests: RequestLimits,
     /// The time without requests after which the node unloads a service. `None` keeps it loaded.
     pub idle_timeout: Option<Duration>,
@@ -112,11 +124,15 @@ impl WasmOptions {
                     self.key_value_labels.insert(store_name(label)?, store_name(store)?);
                 }
             }
+            "sqlite" => self.sqlite = Some(owner_name(text)?),
+            "blobs" => self.blobs = Some(owner_name(text)?),
+            "queues" => self.queues = Some(owner_name(text)?),
+            "copy-data-to" => self.copy_data_to = Some(owner_name(text)?),
             _ => {
                 return Err(
                     "it is none of max-requests-per-instance, max-concurrent-requests(-per-instance), \
                      request-memory-limit, request-cpu-limit, request-timeout, idle-timeout, \
-                     allowed-outbound-hosts and key-value-store(s)"
+                     allowed-outbound-hosts, key-value-store(s), sqlite, blobs, queues and copy-data-to"
                         .into(),
                 );
             }
@@ -144,6 +160,16 @@ fn duration(text: &str) -> Result<Duration, String> {
     let duration = parse_go(text).ok().and_then(|duration| Duration::try_from(duration).ok());
     let duration = duration.filter(|duration| !duration.is_zero());
     duration.ok_or_else(|| format!("\"{text}\" is not a duration above zero, such as 500ms or 30s"))
+}
+
+/// Checks the name of an owner of data, or of a blob store.
+fn owner_name(name: &str) -> Result<String, String> {
+    let name = store_name(name)?;
+    if name.starts_with('.') {
+        Err(format!("invalid store name {name:?}: it must not begin with '.'"))
+    } else {
+        Ok(name)
+    }
 }
 
 /// Checks the name of a key-value store.
@@ -221,6 +247,16 @@ mod tests {
         assert_eq!(options.key_value_stores, ["carts"]);
         assert_eq!(options.key_value_labels, BTreeMap::from([("cache".to_owned(), "shared".to_owned())]));
         assert!(["a=", "=b", "a=b=c"].iter().all(|value| parse(value).is_err()));
+    }
+
+    #[test]
+    fn each_kind_of_data_has_its_own_owner() {
+        let annotations = [("sqlite", "a"), ("blobs", "b"), ("queues", "c.d")];
+        let annotations =
+            HashMap::from(annotations.map(|(name, value)| (format!("{PREFIX}{name}"), value.to_owned())));
+        let options = WasmOptions::from_annotations(&annotations, "web").unwrap();
+        assert_eq!([options.sqlite, options.blobs, options.queues].map(Option::unwrap), ["a", "b", "c.d"]);
+        assert!(["", ".a", "a/b"].iter().all(|name| WasmOptions::check("sqlite", name).is_err()));
     }
 
     #[test]

@@ -44,6 +44,8 @@ pub struct ContainerSettings {
     /// The application whose queues guests send to: `mail` then means the Queue `shop.mail`. With `None`, guests use the
     /// names of the namespace's Queues.
     pub queue_owner: Option<String>,
+    /// The container runs no guest, and copies the databases and blobs of its directories to this owner in the data store.
+    pub copy_data_to: Option<String>,
     pub requests: RequestLimits,
     /// The bytes that the node keeps of the application's manifest. They count towards the container's memory.
     pub manifest_bytes: u64,

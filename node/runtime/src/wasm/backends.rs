@@ -7,7 +7,7 @@ use std::{fs, path::Path};
 
 use k8s_cri::v1 as cri;
 use naru_protocol::WasmOptions;
-use naru_wasi_shim::{PodHost, read_migrations};
+use naru_wasi_shim::{PodHost, is_blobstore, is_key_value, is_sqlite, read_migrations};
 use naru_wasm_settings::{
     BlobStore, ComponentSettings, ContainerSettings, DEFAULT_LABEL, DataDir, Grant, KeyValueStore, Migration,
     SqliteSettings,
@@ -85,19 +85,27 @@ impl BackendMounts {
             gateway_tokens: Default::default(),
             key_value_stores: stores.map(|(label, name)| (label, KeyValueStore::Cluster { name })).collect(),
             application_store: options.key_value_store,
-            blob_store: BlobStore::Directory(temporary("blobs")),
+            blob_store: match options.blobs {
+                Some(name) => BlobStore::Cluster { name },
+                None => BlobStore::Directory(temporary("blobs")),
+            },
             sqlite: SqliteSettings {
-                dir: temporary("sqlite"),
+                dir: if options.sqlite.is_some() { DataDir::default() } else { temporary("sqlite") },
+                owner: options.sqlite,
                 labels: vec![DEFAULT_LABEL.into()],
                 migrations: Vec::new(),
             },
+            queue_owner: options.queues,
+            copy_data_to: options.copy_data_to,
         };
         let mut config = RuntimeConfig::default();
         for mount in &self.0 {
             let names: Vec<_> = mount.container_path.split('/').filter(|name| !name.is_empty()).collect();
             match names[..] {
+                // Its bucket would hide the mounted blobs.
+                ["runtime-config.toml"] if settings.copy_data_to.is_some() => {}
                 ["runtime-config.toml"] => config = RuntimeConfig::parse(&read(mount, MAX_TEXT)?)?,
-                [_, "sqlite"] => settings.sqlite.dir = data_dir(mount)?,
+                [_, "sqlite"] => (settings.sqlite.dir, settings.sqlite.owner) = (data_dir(mount)?, None),
                 [_, "blobs"] => settings.blob_store = BlobStore::Directory(data_dir(mount)?),
                 [_, "migrations"] => add_migrations(mount, DEFAULT_LABEL, &mut settings.sqlite.migrations)?,
                 [_, "migrations", label] => add_migrations(mount, label, &mut settings.sqlite.migrations)?,
@@ -130,6 +138,9 @@ impl BackendMounts {
 
 /// Checks that the stores and databases in a component's manifest exist, as Spin does at its start.
 pub fn check_grants(component: &ComponentSettings, settings: &ContainerSettings) -> Result<(), String> {
+    if settings.copy_data_to.is_some() {
+        return Ok(());
+    }
     let check = |grant: &Grant, table: &str, exists: &dyn Fn(&String) -> bool| {
         let Grant::Only(labels) = grant else { return Ok(()) };
         labels.iter().find(|label| !exists(label)).map_or(Ok(()), |label| {
@@ -140,6 +151,19 @@ pub fn check_grants(component: &ComponentSettings, settings: &ContainerSettings)
         settings.application_store.is_some() || settings.key_value_stores.contains_key(label)
     })?;
     check(&component.databases, "sqlite_database", &|label| settings.sqlite.labels.contains(label))
+}
+
+/// Whether a guest with this import may call a store of the cluster. Its pod's credentials are then kept at hand, so that no
+/// request waits for the control plane.
+pub fn needs_credentials(import: &str, settings: &ContainerSettings) -> bool {
+    // Messages are sent as HTTP requests.
+    let is_http = import.starts_with("wasi:http/outgoing-handler")
+        || import.starts_with("wasi:http/client")
+        || import.starts_with("fermyon:spin/http");
+    is_key_value(import)
+        || (is_sqlite(import) && settings.sqlite.owner.is_some())
+        || (is_blobstore(import) && matches!(settings.blob_store, BlobStore::Cluster { .. }))
+        || (is_http && settings.queue_owner.is_some())
 }
 
 /// The name of an application's own store. A name that is not valid for a store is changed, and gets a checksum so that it

@@ -269,7 +269,9 @@ impl Loaded {
 
     /// The idle timeout that takes effect, or the reason why the container never idles.
     fn idle_timeout(&self, options: &WasmOptions) -> Result<Duration, &'static str> {
-        if self.triggers.as_ref().is_some_and(|triggers| !triggers.messages.is_empty()) {
+        if options.copy_data_to.is_some() {
+            Err("it only copies data")
+        } else if self.triggers.as_ref().is_some_and(|triggers| !triggers.messages.is_empty()) {
             Err("it subscribes to messages")
         } else if !self.is_http() {
             Err("it is a command, which runs until it exits")
@@ -371,7 +373,7 @@ impl Backend for Wasm {
             Ok(loaded) => loaded,
             Err(missing) => return Ok(Box::new(missing)),
         };
-        let http_ports = if loaded.is_http() {
+        let http_ports = if loaded.is_http() && options.copy_data_to.is_none() {
             let is_spin =
                 loaded.application.is_some() || SPIN_HANDLERS.contains(&sandbox.runtime_handler.as_str());
             ports::http_ports(config, &request.env(), is_spin)?
@@ -413,7 +415,7 @@ impl Backend for Wasm {
         if components
             .iter()
             .flat_map(|component| component.module.imports())
-            .any(|name| naru_wasi_shim::is_key_value(name))
+            .any(|name| backends::needs_credentials(name, &settings))
         {
             host.prepare_key_value();
         }
@@ -782,7 +784,7 @@ fn limits(resources: Option<&LinuxContainerResources>) -> Limits {
 }
 
 /// The options from the agent. A kubelet passes only the pod's annotations.
-fn options(
+pub(crate) fn options(
     config: &ContainerConfig,
     sandbox: &PodSandboxConfig,
     container: &str,

@@ -129,12 +129,15 @@ fn bindings(interface: &str, settings: &ContainerSettings, program: &Program) ->
         "wasi:blobstore/blobstore" => vec![match &settings.blob_store {
             BlobStore::Directory(dir) => location(dir).to_owned(),
             BlobStore::S3(s3) => format!("the S3 bucket \"{}\"", s3.bucket),
+            BlobStore::Cluster { name } => format!("the cluster's blob store \"{name}\""),
         }],
         "fermyon:spin/sqlite" | "spin:sqlite/sqlite" => {
             let granted = settings.sqlite.labels.iter().filter(|label| own.databases.allows(label));
-            granted
-                .map(|label| format!("{label}: a database in {}", location(&settings.sqlite.dir)))
-                .collect()
+            let describe = |label: &String| match &settings.sqlite.owner {
+                Some(owner) => format!("{label}: the cluster's database \"{owner}/{label}\""),
+                None => format!("{label}: a database in {}", location(&settings.sqlite.dir)),
+            };
+            granted.map(describe).collect()
         }
         "wasi:config/store"
         | "wasi:config/runtime"

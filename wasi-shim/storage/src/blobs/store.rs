@@ -26,8 +26,8 @@ impl Blobs {
 
     pub async fn create_container(&self, container: &ContainerName) -> Result<(), BlobError> {
         if matches!(&self.context.settings.blob_store, BlobStore::Directory(dir) if dir.is_temporary) {
-            let message = "blobs are lost when the container exits: mount a volume at /.naru/blobs, or name an S3 \
-                           bucket in runtime-config.toml";
+            let message = "blobs are lost when the container exits: name a replicated store with the pod's annotation \
+                           wasm.naru.dev/blobs, mount a volume at /.naru/blobs, or name an S3 bucket in runtime-config.toml";
             self.context.warn("TemporaryBlobStore", message);
         }
         self.backend.create_container(container).await

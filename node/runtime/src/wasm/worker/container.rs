@@ -720,9 +720,11 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
         dir.path = "passed".into();
         Ok(())
     };
-    pass(&mut settings.sqlite.dir, imports().any(|name| naru_wasi_shim::is_sqlite(name)))?;
+    let is_copied = settings.copy_data_to.is_some();
+    let uses_sqlite = is_copied || imports().any(|name| naru_wasi_shim::is_sqlite(name));
+    pass(&mut settings.sqlite.dir, uses_sqlite && settings.sqlite.owner.is_none())?;
     if let BlobStore::Directory(dir) = &mut settings.blob_store {
-        pass(dir, imports().any(|name| name.starts_with("wasi:blobstore/")))?;
+        pass(dir, is_copied || imports().any(|name| naru_wasi_shim::is_blobstore(name)))?;
     }
     let mut components = Vec::new();
     for PreparedComponent { code, program } in &*spec.components {

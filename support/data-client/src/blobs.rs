@@ -127,7 +127,8 @@ impl BlobOperation {
         }
     }
 
-    pub(crate) fn is_write(&self) -> bool {
+    /// Whether the operation may change stored data.
+    pub fn is_write(&self) -> bool {
         !matches!(
             self,
             Self::ContainerInfo(_) | Self::List { .. } | Self::Open { .. } | Self::Read { .. } | Self::Size

@@ -1,4 +1,4 @@
-//! `wasi:blobstore`. The same contract holds on a volume and on S3.
+//! `wasi:blobstore`. The same contract holds in the data store, on a volume and on S3.
 
 use std::{
     fs::{self, File},
@@ -19,6 +19,28 @@ use tokio::net::TcpSocket;
 const SECRET_KEY: &str = "hunter2";
 const NO_OBJECT: &str = "error: *object not found*";
 const NO_CONTAINER: &str = "error: *container not found*";
+
+#[tokio::test]
+async fn the_data_store_keeps_the_contract_and_outlives_pods() {
+    let fixture = Fixture::start(&["wasmcloud"]).await;
+    let guest = fixture.run(pod("a").annotation("blobs", "shop")).await;
+    check_contract(&guest).await;
+    guest.check(&[("blob | many | create", "ok"), ("repeat | 1010 | blob | many | put | {} | 1", "ok")]).await;
+    fixture.delete("a").await;
+
+    let guest = fixture.run(pod("b").annotation("blobs", "shop")).await;
+    assert_eq!(guest.call("blob | many | list").await.split(',').count(), 1010);
+    guest
+        .check(&[
+            ("blob | many | destroy", "ok"),
+            ("blob | c | get | kept", "old"),
+            ("blob | c | copy | large | c | copy", "ok"),
+            ("blob | c | get | copy | 5299995 | 5299999", "05299"),
+        ])
+        .await;
+    let neighbour = fixture.run(pod("c").annotation("blobs", "other")).await;
+    assert_eq!(neighbour.call("blob | c | exists").await, "false");
+}
 
 #[tokio::test]
 async fn a_volume_keeps_the_contract_and_is_never_left() {

@@ -1,8 +1,9 @@
-//! `wasi:blobstore`, on a directory or on S3. In this module, a container is a set of objects.
+//! `wasi:blobstore`, in the cluster's data store, in a directory or on S3. In this module, a container is a set of objects.
 //!
 //! Invariant: an object is replaced as a whole or not at all, and is durable when `finish` returns.
 
 mod backend;
+mod cluster;
 mod directory;
 mod download;
 mod listing;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use naru_wasm_engine::{Capability, ContainerContext, Environment, Linkers, SettingsError};
 use naru_wasm_settings::BlobStore;
 
-use self::{backend::Backend, directory::DirectoryBackend, s3::S3Backend, store::Blobs};
+use self::{backend::Backend, cluster::ClusterBackend, directory::DirectoryBackend, s3::S3Backend, store::Blobs};
 
 pub struct Blobstore;
 
@@ -37,6 +38,7 @@ impl Capability for Blobstore {
             BlobStore::Directory(dir) => {
                 Box::new(DirectoryBackend::new(dir, &context.namespace).map_err(invalid)?)
             }
+            BlobStore::Cluster { name } => Box::new(ClusterBackend::new(name, context)),
             BlobStore::S3(settings) => Box::new(S3Backend::new(settings, context).map_err(invalid)?),
         };
         Ok(Blobs::new(backend, context))

@@ -1,0 +1,163 @@
+//! The cluster's data store as a backend.
+
+use std::{ops::Range, sync::Arc};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use naru_data_client::{
+    DataService, Error,
+    blobs::{self, BlobOperation, BlobResponse, MAX_NAMES, ObjectHead, ObjectName, ObjectWriter},
+};
+use naru_wasm_engine::{ContainerContext, MemoryAccount, data_service};
+
+use super::backend::{Backend, BlobError, Chunks, ContainerName, ObjectInfo, ObjectPath, Pages};
+use crate::memory;
+
+const CHUNK_BYTES: u64 = blobs::CHUNK_BYTES as u64;
+
+#[derive(Clone)]
+pub struct ClusterBackend {
+    service: Arc<dyn DataService>,
+    name: Arc<str>,
+    memory: Arc<MemoryAccount>,
+}
+
+impl ClusterBackend {
+    /// The blob store with this name in the pod's namespace. It connects on first use.
+    pub fn new(name: &str, context: &Arc<ContainerContext>) -> Self {
+        Self { service: data_service(context.host.clone()), name: name.into(), memory: context.memory.clone() }
+    }
+
+    async fn call(&self, operation: BlobOperation) -> Result<BlobResponse, BlobError> {
+        Ok(self.service.blob(&self.name, operation).await?)
+    }
+
+    async fn open(&self, path: &ObjectPath, offset: Option<u64>) -> Result<(ObjectHead, Option<Bytes>), BlobError> {
+        match self.call(BlobOperation::Open { name: object_name(path), offset }).await? {
+            BlobResponse::Object { head, chunk } => Ok((head, chunk.map(|chunk| chunk.0))),
+            _ => Err(Error::unexpected_response().into()),
+        }
+    }
+
+    async fn chunk(&self, head: ObjectHead, index: u32) -> Result<Bytes, BlobError> {
+        match self.call(BlobOperation::Read { content: head.content, index }).await? {
+            BlobResponse::Chunk(chunk) => Ok(chunk.0),
+            _ => Err(Error::unexpected_response().into()),
+        }
+    }
+
+    async fn page(&self, container: &ContainerName, after: Option<String>) -> Result<Vec<String>, BlobError> {
+        match self.call(BlobOperation::List { container: container.as_str().into(), after }).await? {
+            BlobResponse::Names(names) => Ok(names),
+            _ => Err(Error::unexpected_response().into()),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Backend for ClusterBackend {
+    async fn create_container(&self, container: &ContainerName) -> Result<(), BlobError> {
+        self.call(BlobOperation::CreateContainer { container: container.as_str().into(), created: None }).await.map(drop)
+    }
+
+    async fn container_created_at(&self, container: &ContainerName) -> Result<u64, BlobError> {
+        match self.call(BlobOperation::ContainerInfo(container.as_str().into())).await? {
+            BlobResponse::Created(millis) => Ok(millis / 1000),
+            _ => Err(Error::unexpected_response().into()),
+        }
+    }
+
+    async fn delete_empty_container(&self, container: &ContainerName) -> Result<(), BlobError> {
+        self.call(BlobOperation::DeleteContainer(container.as_str().into())).await.map(drop)
+    }
+
+    async fn list(&self, container: &ContainerName) -> Result<Pages, BlobError> {
+        let cursor = |page: &[String]| page.get(MAX_NAMES - 1).cloned();
+        let first = self.page(container, None).await?;
+        let (backend, container) = (self.clone(), container.clone());
+        let rest = stream::try_unfold(cursor(&first), move |after| {
+            let (backend, container) = (backend.clone(), container.clone());
+            async move {
+                let Some(after) = after else { return Ok(None) };
+                let page = backend.page(&container, Some(after)).await?;
+                let next = cursor(&page);
+                Ok(Some((page, next)))
+            }
+        });
+        Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+    }
+
+    async fn info(&self, path: &ObjectPath) -> Result<ObjectInfo, BlobError> {
+        let (head, _) = self.open(path, None).await?;
+        Ok(ObjectInfo { size: head.size, created_at: head.created / 1000 })
+    }
+
+    async fn get(&self, path: &ObjectPath, range: Range<u64>) -> Result<(u64, Chunks), BlobError> {
+        let (head, first) = self.open(path, Some(range.start)).await?;
+        let (backend, end) = (self.clone(), range.end.min(head.size));
+        let chunks = stream::try_unfold((range.start, first), move |(offset, chunk)| {
+            let backend = backend.clone();
+            async move {
+                if offset >= end {
+                    return Ok(None);
+                }
+                let chunk = match chunk {
+                    Some(chunk) => chunk,
+                    None => backend.chunk(head, (offset / CHUNK_BYTES) as u32).await?,
+                };
+                let start = offset - offset % CHUNK_BYTES;
+                let wanted = (offset - start) as usize..(end - start).min(CHUNK_BYTES) as usize;
+                // A copy, because only the range counts towards the container's memory.
+                let piece = chunk.get(wanted).map(Bytes::copy_from_slice).ok_or_else(Error::unexpected_response)?;
+                Ok(Some((piece, (start + CHUNK_BYTES, None))))
+            }
+        });
+        Ok((end.saturating_sub(range.start), chunks.boxed()))
+    }
+
+    async fn put(&self, path: &ObjectPath, mut content: Chunks) -> Result<(), BlobError> {
+        let (mut writer, mut held) = (ObjectWriter::new(&*self.service, &self.name), None);
+        while let Some(piece) = content.try_next().await? {
+            // The writer's buffer, and its encoded form. Only the last piece is smaller than a chunk.
+            if held.is_none() {
+                held = Some(memory::hold(&self.memory, 2 * piece.len().min(blobs::CHUNK_BYTES))?);
+            }
+            writer.write(piece).await?;
+        }
+        Ok(writer.finish(object_name(path), None).await?)
+    }
+
+    async fn delete(&self, container: &ContainerName, objects: Vec<ObjectPath>) -> Result<(), BlobError> {
+        for batch in objects.chunks(MAX_NAMES) {
+            let objects = batch.iter().map(|path| path.name().into()).collect();
+            self.call(BlobOperation::Delete { container: container.as_str().into(), objects }).await?;
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, from: &ObjectPath, to: &ObjectPath) -> Result<(), BlobError> {
+        let (_, content) = self.get(from, 0..u64::MAX).await?;
+        self.put(to, content).await
+    }
+
+    async fn rename(&self, from: &ObjectPath, to: &ObjectPath) -> Result<(), BlobError> {
+        self.call(BlobOperation::Rename { from: object_name(from), to: object_name(to) }).await.map(drop)
+    }
+}
+
+impl From<Error> for BlobError {
+    fn from(error: Error) -> Self {
+        match &error {
+            Error::NotFound(subject) if subject == blobs::CONTAINER => Self::NoSuchContainer,
+            Error::NotFound(_) => Self::NoSuchObject,
+            Error::Invalid(_) | Error::Conflict(_) | Error::Expired(_) | Error::QuotaExceeded(_) => {
+                Self::Rejected(error.to_string())
+            }
+            Error::Unauthorized(_) | Error::Unavailable(_) | Error::OutcomeUnknown => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+fn object_name(path: &ObjectPath) -> ObjectName {
+    ObjectName { container: path.container.as_str().into(), object: path.name().into() }
+}

@@ -7,12 +7,14 @@
 //! `make soak` has all faults, and the gate one of each sort. `NARU_TORTURE_FAULTS` chooses others by a word of their names,
 //! such as `Worker,Drain`.
 
+mod data;
 mod deployment;
 mod fault;
 mod traffic;
 
 use std::time::{Duration, Instant};
 
+use data::DataHistory;
 use deployment::Deployment;
 use fault::{Fault, Process};
 use naru_tests::{DEADLINE, is_soak};
@@ -24,7 +26,7 @@ const RECOVERY: Duration = Duration::from_secs(30);
 #[tokio::test]
 async fn applications_with_default_settings_stay_up_through_any_single_failure() {
     let mut deployment = Deployment::start().await;
-    let mut counter = CounterHistory::default();
+    let mut history = History::default();
     let mut violations = Vec::new();
     for (number, fault) in faults().into_iter().enumerate() {
         deployment.settle().await;
@@ -33,9 +35,9 @@ async fn applications_with_default_settings_stay_up_through_any_single_failure()
             deployment.wait_until_idle().await;
         }
         let found = if fault == Fault::Restore {
-            check_restore(&mut deployment, &mut counter).await
+            check_restore(&mut deployment, &mut history).await
         } else {
-            check(fault, &mut deployment, &mut counter).await
+            check(fault, &mut deployment, &mut history).await
         };
         if !found.is_empty() {
             deployment.print_state();
@@ -43,6 +45,7 @@ async fn applications_with_default_settings_stay_up_through_any_single_failure()
         violations.extend(found.into_iter().map(|violation| format!("{fault:?}: {violation}")));
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
+    history.data.wait_for_messages(&deployment).await;
 }
 
 fn faults() -> Vec<Fault> {
@@ -71,14 +74,14 @@ fn faults() -> Vec<Fault> {
 }
 
 /// Injects and repairs a fault under load. Returns the broken promises.
-async fn check(fault: Fault, deployment: &mut Deployment, counter: &mut CounterHistory) -> Vec<String> {
+async fn check(fault: Fault, deployment: &mut Deployment, history: &mut History) -> Vec<String> {
     let victim = deployment.victim(fault).await;
     let traffic = Traffic::start(deployment.gateways());
     let everything = Selection::all(&deployment.gateways());
     let busy = everything.only(|stream| !matches!(stream, Stream::Idle(_)));
     traffic.serves(&busy, Instant::now(), DEADLINE).await.expect("the applications serve before the fault");
     let spared = if fault.spares_gateway() { everything.clone() } else { everything.without_gateway(victim) };
-    let stateless = spared.only(|stream| stream != Stream::Counter);
+    let stateless = spared.only(Stream::is_stateless);
     let mut violations = Vec::new();
 
     let began = Instant::now();
@@ -104,12 +107,15 @@ async fn check(fault: Fault, deployment: &mut Deployment, counter: &mut CounterH
         violations.extend(samples.first_failure(&stateless, began));
     }
     violations.extend(samples.first_without_response(&spared, began));
-    violations.extend(counter.check(&samples).err());
+    violations.extend(history.check(deployment, &samples).await);
     violations
 }
 
 /// Destroys all hosts, and restores a snapshot on fresh ones.
-async fn check_restore(deployment: &mut Deployment, counter: &mut CounterHistory) -> Vec<String> {
+async fn check_restore(deployment: &mut Deployment, history: &mut History) -> Vec<String> {
+    // The handler records messages in the key-value store, which a snapshot reads at another instant than the queues.
+    history.data.wait_for_messages(deployment).await;
+    history.data.send_delayed_message(deployment);
     deployment.restore_on_fresh_hosts().await;
     let (began, traffic) = (Instant::now(), Traffic::start(deployment.gateways()));
     traffic.include_idle();
@@ -118,7 +124,23 @@ async fn check_restore(deployment: &mut Deployment, counter: &mut CounterHistory
     let samples = traffic.stop();
     println!("Restore, from the start of the nodes");
     samples.print("fresh gateways", &everything, began);
-    served.err().into_iter().chain(counter.check(&samples).err()).collect()
+    served.err().into_iter().chain(history.check(deployment, &samples).await).collect()
+}
+
+/// The acknowledged writes of all earlier faults.
+#[derive(Default)]
+struct History {
+    counter: CounterHistory,
+    data: DataHistory,
+}
+
+impl History {
+    /// Adds the writes among `samples`, and returns the broken promises.
+    async fn check(&mut self, deployment: &Deployment, samples: &traffic::Samples) -> Vec<String> {
+        let mut violations = self.data.check(deployment, samples.writes()).await;
+        violations.extend(self.counter.check(samples).err());
+        violations
+    }
 }
 
 /// The increments of the application `counter` in all earlier faults.

@@ -14,13 +14,14 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
+    data,
     fault::{Fault, Process},
     traffic::IDLE_APPLICATIONS,
 };
 
 const GATEWAY_PORT: u16 = 8800;
 /// The applications that get requests all the time.
-const BUSY_APPLICATIONS: [&str; 3] = ["hello", "counter", "caller"];
+const BUSY_APPLICATIONS: [&str; 5] = ["hello", "counter", "caller", "bank", "album"];
 
 pub struct Deployment {
     pub hosts: [Host; 3],
@@ -44,7 +45,9 @@ impl Deployment {
     }
 
     pub fn deploy_busy_applications(&self, flags: &[&str]) {
-        let files = [guest("service02"), sample("counter"), guest("service02")];
+        let bank = self.home.path().join("bank");
+        data::write_project(&bank);
+        let files = [guest("service02"), sample("counter"), guest("service02"), bank, guest("wasmcloud")];
         for (name, file) in BUSY_APPLICATIONS.iter().zip(files) {
             self.deploy(name, &file, flags);
         }
@@ -60,7 +63,7 @@ impl Deployment {
     }
 
     /// Runs `naru` on the test's own host.
-    fn naru(&self, args: &[&str]) -> CommandOutput {
+    pub fn naru(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new(naru_binary());
         finish(command.args(args).env("KUBECONFIG", self.hosts[0].kubeconfig()).env("HOME", self.home.path()))
     }
@@ -76,19 +79,24 @@ impl Deployment {
 
     /// The index of the host on which `fault` does the most harm.
     pub async fn victim(&self, fault: Fault) -> usize {
+        // The groups may have different leaders, so the faults take turns.
+        let is_for_key_value = matches!(fault, Fault::QuickReboot | Fault::Partition { seconds: 41 } | Fault::Drain);
+        let is_leader = format!(r#"naru_store_is_leader{{store="{}"}} 1"#, if is_for_key_value { "keyvalue" } else { "data" });
         let mut leader = 0;
         for (index, host) in self.hosts.iter().enumerate() {
             let metrics = Api::with(&host.kubeconfig()).await.get("/metrics").await.bytes;
-            if String::from_utf8_lossy(&metrics).contains(r#"naru_store_is_leader{store="keyvalue"} 1"#) {
+            if String::from_utf8_lossy(&metrics).contains(&is_leader) {
                 leader = index;
             }
         }
         let nodes =
             self.nodes_of_applications().await.unwrap_or_default().remove("hello").unwrap_or_default();
         let has_replica = |index: &usize| nodes.contains(&self.hosts[*index].name);
-        if matches!(fault, Fault::Kill(Process::Server) | Fault::Freeze(Process::Server))
-            || has_replica(&leader)
-        {
+        let harms_store = matches!(
+            fault,
+            Fault::Kill(Process::Server) | Fault::Freeze(Process::Server) | Fault::PowerLoss | Fault::FullDisk
+        );
+        if harms_store || has_replica(&leader) {
             return leader;
         }
         (0..self.hosts.len()).find(has_replica).unwrap_or(leader)

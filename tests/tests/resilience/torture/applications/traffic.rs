@@ -4,7 +4,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     thread,
     time::{Duration, Instant},
@@ -14,12 +14,17 @@ use naru_tests::REQUEST_TIMEOUT;
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
+use super::data::Write;
+
 /// The applications that get no request before a fault. With two replicas each, they are on most hosts.
 pub const IDLE_APPLICATIONS: [&str; 2] = ["rare", "seldom"];
 /// The time between two requests of one stream to one gateway.
 const INTERVAL: Duration = Duration::from_millis(330);
 /// The successes in a row that show a stream to be served. A failing replica would get some of them.
 const RUN: usize = 8;
+
+/// The number of the next write. It counts on through all faults.
+static NEXT_WRITE: AtomicU64 = AtomicU64::new(1);
 
 /// One kind of request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,12 +37,23 @@ pub enum Stream {
     Counter,
     /// A GET of this idle application.
     Idle(&'static str),
+    /// A POST that writes to the data store.
+    Data(Write),
 }
 
-const STREAMS: [Stream; 5] = [
+impl Stream {
+    pub fn is_stateless(self) -> bool {
+        !matches!(self, Self::Counter | Self::Data(_))
+    }
+}
+
+const STREAMS: [Stream; 8] = [
     Stream::Stateless,
     Stream::Call,
     Stream::Counter,
+    Stream::Data(Write::Transfer),
+    Stream::Data(Write::Blob),
+    Stream::Data(Write::Message),
     Stream::Idle(IDLE_APPLICATIONS[0]),
     Stream::Idle(IDLE_APPLICATIONS[1]),
 ];
@@ -81,7 +97,7 @@ impl Selection {
 #[derive(Debug, Clone)]
 enum Outcome {
     InFlight,
-    /// With the body of the response.
+    /// With the body of the response, or the number of a [`Write`].
     Succeeded(String),
     Failed(String),
     /// The client gave up after [`REQUEST_TIMEOUT`].
@@ -230,7 +246,9 @@ async fn send_all(state: Arc<TrafficState>, gateways: Vec<SocketAddr>) {
 }
 
 async fn send(client: reqwest::Client, gateway: SocketAddr, stream: Stream) -> Outcome {
+    let number = if matches!(stream, Stream::Data(_)) { NEXT_WRITE.fetch_add(1, Relaxed) } else { 0 };
     let (application, request) = match stream {
+        Stream::Data(write) => (write.application(), client.post(format!("http://{gateway}/")).body(write.script(number))),
         Stream::Stateless => ("hello", client.get(format!("http://{gateway}/"))),
         Stream::Call => ("caller", client.get(format!("http://{gateway}/get/hello"))),
         Stream::Counter => ("counter", client.post(format!("http://{gateway}/"))),
@@ -240,10 +258,15 @@ async fn send(client: reqwest::Client, gateway: SocketAddr, stream: Stream) -> O
         let response = request.header("host", format!("{application}.test")).send().await?;
         reqwest::Result::Ok((response.status(), response.text().await?))
     };
-    match exchange.await {
+    let is_success = |body: &str| match stream {
         // The caller responds with the status that it got.
-        Ok((status, body)) if status == 200 && (stream != Stream::Call || body.starts_with("200 ")) => {
-            Outcome::Succeeded(body)
+        Stream::Call => body.starts_with("200 "),
+        Stream::Data(write) => write.is_acknowledged(body),
+        _ => true,
+    };
+    match exchange.await {
+        Ok((status, body)) if status == 200 && is_success(&body) => {
+            Outcome::Succeeded(if number > 0 { number.to_string() } else { body })
         }
         Ok((status, body)) => Outcome::Failed(format!("{status} {}", body.trim_end())),
         Err(error) if error.is_timeout() => Outcome::TimedOut,
@@ -274,7 +297,7 @@ impl Samples {
                 .max();
             let last = failed.last().map(|sample| format!("; the last: {:.240}", sample.describe(zero)));
             println!(
-                "  {title} {:14} {:3} of {:4} failed, longest gap {:5.1} s, slowest success {:4.1} s{}",
+                "  {title} {:15} {:3} of {:4} failed, longest gap {:5.1} s, slowest success {:4.1} s{}",
                 format!("{stream:?}"),
                 failed.len(),
                 samples.count(),
@@ -305,6 +328,14 @@ impl Samples {
     pub fn first_without_response(&self, selection: &Selection, zero: Instant) -> Option<String> {
         let hung = self.selected(selection).find(|sample| matches!(sample.outcome, Outcome::TimedOut));
         hung.map(|sample| format!("a request hung: {}", sample.describe(zero)))
+    }
+
+    /// The acknowledged writes to the data store, with their numbers.
+    pub fn writes(&self) -> impl Iterator<Item = (Write, u64)> {
+        self.0.iter().filter_map(|sample| match (sample.stream, &sample.outcome) {
+            (Stream::Data(write), Outcome::Succeeded(number)) => Some((write, number.parse().expect("a number"))),
+            _ => None,
+        })
     }
 
     /// The number of increments that were sent, and the values that the acknowledged ones have produced.

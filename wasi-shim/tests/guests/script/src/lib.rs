@@ -39,6 +39,7 @@ impl Script {
         let script = if self.body.is_empty() { &self.header("x-script").concat() } else { &self.body };
         let mut results = Vec::new();
         for line in String::from_utf8_lossy(script).lines() {
+            let (is_required, line) = line.strip_prefix("must | ").map_or((false, line), |rest| (true, rest));
             let mut result = Ok(String::new());
             for line in repetitions(line) {
                 let fields: Vec<String> = line.split(" | ").map(expand).collect();
@@ -51,6 +52,7 @@ impl Script {
                     break;
                 }
             }
+            assert!(!is_required || result.is_ok(), "a required command has failed");
             results.push(result.unwrap_or_else(|error| format!("error: {}", error.0)).replace('\n', "\\n"));
         }
         results.join("\n")

@@ -8,7 +8,7 @@ export NARU_BIN=$target/dist/naru NARU_TOOLS=$tools NARU_SAMPLES=$PWD/build/samp
 # Always the same packages: with others, cargo would choose other features and rebuild most of the workspace.
 packages=(-p naru -p naru-store -p naru-scheduler -p naru-apiserver -p naru-tests)
 # The last four print their tables only. docs/decisions/raft-log.md explains the decision based on raft_log.
-benches=(startup deployment applications api http gateway wake workers linux members keyvalue raft_log scheduler fairness admission)
+benches=(startup deployment applications api http gateway wake workers linux members keyvalue data raft_log scheduler fairness admission)
 cargo build --locked --profile dist "${packages[@]}" --bins "${benches[@]/#/--bench=}"
 for bench in "${benches[@]}"; do
   echo "== $bench"

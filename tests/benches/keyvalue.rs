@@ -2,23 +2,20 @@
 //!
 //! Each request opens the store and reads or writes one value. With `--quick`, the run is short and only prints.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use naru_tests::{
-    api::{Api, MERGE},
+    api::Api,
     applications::{Fixture, Guest, Pod, Redis},
-    bench::{Samples, Table, private_mib, report, wrk_script},
+    bench::{LoadFigures, Samples, Table, private_mib, report},
     members::{CONFIG_MAPS, config_map},
 };
-use serde_json::json;
 
 /// The labels of the cluster's store and of Redis.
 const LABELS: [&str; 2] = ["default", "redis"];
 const CONNECTIONS: usize = 64;
 const VALUE_BYTES: usize = 1000;
 const BATCH_KEYS: usize = 100;
-/// The delay between the API requests whose latency is measured.
-const PROBE_DELAY: Duration = Duration::from_millis(5);
 
 struct Bench {
     fixture: Fixture,
@@ -29,13 +26,6 @@ struct Bench {
     rounds: usize,
     /// The length of each load, and the time that allocators get to return memory.
     duration: Duration,
-}
-
-#[derive(Default)]
-struct Measurements {
-    per_second: Samples,
-    p99: Samples,
-    api_p99: Samples,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -97,21 +87,20 @@ impl Bench {
 
     /// Loads both stores in turn, since the host's speed drifts, and adds the medians.
     async fn compare(&self, name: &str, operation: &str, target: &str, table: &mut Table) {
-        let mut results = LABELS.map(|_| Measurements::default());
+        let mut results = LABELS.map(|_| LoadFigures::default());
         for _ in 0..self.rounds {
             for (label, measurements) in LABELS.iter().zip(&mut results) {
                 self.load(&format!("kv | {label} | {operation}"), measurements).await;
             }
         }
-        let medians =
-            |of: fn(&Measurements) -> &Samples| results.each_ref().map(|result| of(result).median());
+        let medians = |of: fn(&LoadFigures) -> &Samples| results.each_ref().map(|result| of(result).median());
         row(table, &format!("{name} per second"), medians(|result| &result.per_second), 0, target);
         row(table, "… their p99, ms", medians(|result| &result.p99), 2, "");
         row(table, "… p99 of API writes meanwhile, ms", medians(|result| &result.api_p99), 2, "≤ 2 ×");
     }
 
     /// Sends `command` with random keys in place of `KEY`, and writes to the API meanwhile.
-    async fn load(&self, command: &str, measurements: &mut Measurements) {
+    async fn load(&self, command: &str, measurements: &mut LoadFigures) {
         let command = command.replace("KEY", &format!("' .. math.random(0, {}) .. '", self.keys - 1));
         // The guest reports errors with status 200.
         let script = format!(
@@ -121,18 +110,7 @@ impl Bench {
              end"
         );
         let (url, seconds) = (format!("http://{}/", self.guest.address), self.duration.as_secs());
-        let wrk = std::thread::spawn(move || wrk_script(&url, &script, CONNECTIONS, seconds));
-        let mut latencies = Vec::new();
-        while !wrk.is_finished() {
-            let (started, patch) = (Instant::now(), json!({"data": {"n": latencies.len().to_string()}}));
-            self.api.patch(&format!("{CONFIG_MAPS}/probe"), MERGE, &patch).await.expect(200);
-            latencies.push(started.elapsed());
-            tokio::time::sleep(PROBE_DELAY).await;
-        }
-        let [per_second, _, p99] = wrk.join().expect("all requests succeed");
-        measurements.per_second.push(per_second);
-        measurements.p99.push(p99);
-        measurements.api_p99.push(Samples::of_millis(latencies).quantile(0.99));
+        measurements.measure(&self.api, url, script, CONNECTIONS, seconds).await;
     }
 }
 

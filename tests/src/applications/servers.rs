@@ -140,7 +140,13 @@ pub struct Postgres {
 impl Postgres {
     pub const PASSWORD: &str = "PASSWORD";
 
+    /// Starts a server that never flushes.
     pub async fn start() -> Self {
+        Self::start_with(&["-F"]).await
+    }
+
+    /// Starts a server with further arguments of `postgres`.
+    pub async fn start_with(args: &[&str]) -> Self {
         let (mut initdb, mut postgres) = (Self::command("initdb"), Self::command("postgres"));
         let mut server = Server::launch("ready to accept connections", |dir, port| {
             fs::write(dir.join("password"), Self::PASSWORD).expect("the temp dir is writable");
@@ -164,7 +170,7 @@ impl Postgres {
             // Connections from pods have other source addresses than 127.0.0.1.
             fs::write(dir.join("data/pg_hba.conf"), "host all all all scram-sha-256\n")
                 .expect("a writable file");
-            postgres.args(["-D", "data", "-h", "127.0.0.1", "-p", port, "-k", "", "-F"]);
+            postgres.args(["-D", "data", "-h", "127.0.0.1", "-p", port, "-k", ""]).args(args);
             postgres
         })
         .await;

@@ -1,8 +1,53 @@
 //! HTTP load from `wrk`, with one thread.
 
-use std::process::Command;
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use serde_json::json;
 
 use super::{Samples, cpu_seconds};
+use crate::{
+    api::{Api, MERGE},
+    members::CONFIG_MAPS,
+};
+
+/// The delay between the API requests whose latency is measured.
+const PROBE_DELAY: Duration = Duration::from_millis(5);
+
+/// The results of the runs of one load, with its effect on the API. Latencies are in milliseconds.
+#[derive(Default)]
+pub struct LoadFigures {
+    pub per_second: Samples,
+    pub p99: Samples,
+    pub api_p99: Samples,
+}
+
+impl LoadFigures {
+    /// Runs [`wrk_script`], and writes to the ConfigMap `probe` meanwhile.
+    pub async fn measure(
+        &mut self,
+        api: &Api,
+        url: String,
+        script: String,
+        connections: usize,
+        seconds: u64,
+    ) {
+        let wrk = std::thread::spawn(move || wrk_script(&url, &script, connections, seconds));
+        let mut latencies = Vec::new();
+        while !wrk.is_finished() {
+            let (started, patch) = (Instant::now(), json!({"data": {"n": latencies.len().to_string()}}));
+            api.patch(&format!("{CONFIG_MAPS}/probe"), MERGE, &patch).await.expect(200);
+            latencies.push(started.elapsed());
+            tokio::time::sleep(PROBE_DELAY).await;
+        }
+        let [per_second, _, p99] = wrk.join().expect("all requests succeed");
+        self.per_second.push(per_second);
+        self.p99.push(p99);
+        self.api_p99.push(Samples::of_millis(latencies).quantile(0.99));
+    }
+}
 
 /// A URL under load, the processes that serve it, and the results of its runs.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@ mod load;
 mod peer;
 mod rollout;
 
-pub use load::{Target, wrk, wrk_script};
+pub use load::{LoadFigures, Target, wrk, wrk_script};
 pub use peer::Peer;
 pub use rollout::Rollout;
 

@@ -25,7 +25,9 @@ async fn the_data_store_keeps_the_contract_and_outlives_pods() {
     let fixture = Fixture::start(&["wasmcloud"]).await;
     let guest = fixture.run(pod("a").annotation("blobs", "shop")).await;
     check_contract(&guest).await;
-    guest.check(&[("blob | many | create", "ok"), ("repeat | 1010 | blob | many | put | {} | 1", "ok")]).await;
+    guest
+        .check(&[("blob | many | create", "ok"), ("repeat | 1010 | blob | many | put | {} | 1", "ok")])
+        .await;
     fixture.delete("a").await;
 
     let guest = fixture.run(pod("b").annotation("blobs", "shop")).await;

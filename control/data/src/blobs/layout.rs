@@ -68,7 +68,8 @@ impl Layout {
 
     /// The time of the container's creation.
     pub fn container(&self, view: &DataView, container: &str) -> Result<UnixMillis, Error> {
-        self.get(view, &self.containers, container.as_bytes())?.ok_or_else(|| Error::NotFound(CONTAINER.into()))
+        self.get(view, &self.containers, container.as_bytes())?
+            .ok_or_else(|| Error::NotFound(CONTAINER.into()))
     }
 
     pub fn find_object(&self, view: &DataView, name: &ObjectName) -> Result<Option<ObjectHead>, Error> {
@@ -100,7 +101,13 @@ impl Layout {
     }
 
     /// Replaces or deletes an object, if its head is still `old`. The old content is left as it is.
-    pub fn change_object(&self, batch: &mut DataBatch, key: Bytes, old: Option<ObjectHead>, new: Option<ObjectHead>) {
+    pub fn change_object(
+        &self,
+        batch: &mut DataBatch,
+        key: Bytes,
+        old: Option<ObjectHead>,
+        new: Option<ObjectHead>,
+    ) {
         batch.expect_unchanged(&self.objects, key.clone(), old.as_ref().map(encode));
         match new {
             Some(head) => batch.put(&self.objects, key, encode(&head)),

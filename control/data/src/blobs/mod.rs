@@ -60,7 +60,12 @@ impl Blobs {
         Self { rows, turns, hasher: RandomState::new(), downloads: Mutex::default() }
     }
 
-    pub async fn execute(&self, tenant: &Tenant, store: &str, operation: BlobOperation) -> Result<BlobResponse, Error> {
+    pub async fn execute(
+        &self,
+        tenant: &Tenant,
+        store: &str,
+        operation: BlobOperation,
+    ) -> Result<BlobResponse, Error> {
         let layout = Layout::new(&tenant.uid, store);
         if operation.is_write() {
             return self.write(tenant, &layout, operation).await;
@@ -78,7 +83,12 @@ impl Blobs {
         Ok(response)
     }
 
-    async fn write(&self, tenant: &Tenant, layout: &Layout, operation: BlobOperation) -> Result<BlobResponse, Error> {
+    async fn write(
+        &self,
+        tenant: &Tenant,
+        layout: &Layout,
+        operation: BlobOperation,
+    ) -> Result<BlobResponse, Error> {
         let _turn = match &operation {
             BlobOperation::Finish { name, .. } => {
                 let hash = self.hasher.hash_one((&layout.namespace, &layout.objects, name));
@@ -90,7 +100,8 @@ impl Blobs {
         for _ in 0..WRITE_ATTEMPTS {
             let (view, now) = (self.rows.latest().await?, self.rows.clock.now());
             let (layout, tenant, operation) = (layout.clone(), tenant.clone(), operation.clone());
-            let (batch, response) = blocking(move || Writer::new(&layout, &view, &tenant, now).plan(&operation)).await?;
+            let (batch, response) =
+                blocking(move || Writer::new(&layout, &view, &tenant, now).plan(&operation)).await?;
             if batch.ops.is_empty() || self.rows.write(batch).await? {
                 return Ok(response);
             }
@@ -113,7 +124,8 @@ impl Blobs {
         for store in stores {
             let mut next = Some(Vec::new());
             while let Some(from) = next {
-                let (layout, view, downloads) = (Layout::new(&tenant.uid, &store), self.rows.local()?, downloads.clone());
+                let (layout, view, downloads) =
+                    (Layout::new(&tenant.uid, &store), self.rows.local()?, downloads.clone());
                 let batch;
                 (batch, next) = blocking(move || collection(&layout, &view, from, now, &downloads)).await?;
                 // After a refusal, an upload has gone on. The next pass takes the other contents.
@@ -126,24 +138,34 @@ impl Blobs {
     }
 }
 
-fn read(layout: &Layout, view: &DataView, store: &str, operation: &BlobOperation) -> Result<BlobResponse, Error> {
+fn read(
+    layout: &Layout,
+    view: &DataView,
+    store: &str,
+    operation: &BlobOperation,
+) -> Result<BlobResponse, Error> {
     Ok(match operation {
         BlobOperation::ContainerInfo(container) => BlobResponse::Created(layout.container(view, container)?),
         BlobOperation::List { container, after } => {
             layout.container(view, container)?;
             let start = object_key(container, after.as_deref().unwrap_or_default()).to_vec();
             let keys = (Bound::Excluded(start), Bound::Excluded([container.as_bytes(), &[1]].concat()));
-            let rows = view.range(&layout.namespace, &layout.objects, keys).map_err(unavailable)?.take(MAX_NAMES);
+            let rows =
+                view.range(&layout.namespace, &layout.objects, keys).map_err(unavailable)?.take(MAX_NAMES);
             let names: Result<_, _> = rows.map(|row| row.map(|row| object_name(row.key()).object)).collect();
             BlobResponse::Names(names.map_err(unavailable)?)
         }
         BlobOperation::Open { name, offset } => {
             let head = layout.object(view, name)?;
-            let index = offset.filter(|offset| *offset < head.size).map(|offset| (offset / CHUNK_BYTES as u64) as u32);
+            let index = offset
+                .filter(|offset| *offset < head.size)
+                .map(|offset| (offset / CHUNK_BYTES as u64) as u32);
             let chunk = index.map(|index| layout.chunk(view, head.content, index)).transpose()?;
             BlobResponse::Object { head, chunk: chunk.map(Into::into) }
         }
-        BlobOperation::Read { content, index } => BlobResponse::Chunk(layout.chunk(view, *content, *index)?.into()),
+        BlobOperation::Read { content, index } => {
+            BlobResponse::Chunk(layout.chunk(view, *content, *index)?.into())
+        }
         BlobOperation::Size => {
             let spaces = view.spaces(&layout.namespace, &format!("{KIND}/{store}/")).map_err(unavailable)?;
             BlobResponse::Count(spaces.iter().map(|(_, usage)| usage.bytes).sum())
@@ -193,19 +215,29 @@ fn collection(
 }
 
 /// See [`crate::export`].
-pub fn export(view: &DataView, namespace: &str, emit: &mut dyn FnMut(Record) -> Result<(), Error>) -> Result<(), Error> {
+pub fn export(
+    view: &DataView,
+    namespace: &str,
+    emit: &mut dyn FnMut(Record) -> Result<(), Error>,
+) -> Result<(), Error> {
     for store in Layout::stores_with(view, namespace, "containers")? {
         let layout = Layout::new(&namespace.into(), &store);
         for row in view.prefix(namespace, &layout.containers, &[]).map_err(unavailable)? {
             let row = row.map_err(unavailable)?;
-            let (container, created) =
-                (String::from_utf8_lossy(row.key()).into_owned(), decode(&row.value().map_err(unavailable)?)?);
+            let (container, created) = (
+                String::from_utf8_lossy(row.key()).into_owned(),
+                decode(&row.value().map_err(unavailable)?)?,
+            );
             emit(Record::Container { store: store.clone(), container, created })?;
         }
         for row in view.prefix(namespace, &layout.objects, &[]).map_err(unavailable)? {
             let row = row.map_err(unavailable)?;
             let head: ObjectHead = decode(&row.value().map_err(unavailable)?)?;
-            emit(Record::Object { store: store.clone(), name: object_name(row.key()), created: head.created })?;
+            emit(Record::Object {
+                store: store.clone(),
+                name: object_name(row.key()),
+                created: head.created,
+            })?;
             for index in 0..head.size.div_ceil(CHUNK_BYTES as u64) {
                 emit(Record::Chunk(layout.chunk(view, head.content, index as u32)?.into()))?;
             }

@@ -106,7 +106,10 @@ async fn a_collection_that_was_planned_before_an_upload_finished_is_refused() {
 async fn a_download_outlives_its_object_for_a_bounded_time() {
     let fixture = Fixture::new().await;
     let content = fixture.put("a", 1, 1).await;
-    fixture.call(BlobOperation::Delete { container: "c".into(), objects: vec!["a".into(); 2] }).await.unwrap();
+    fixture
+        .call(BlobOperation::Delete { container: "c".into(), objects: vec!["a".into(); 2] })
+        .await
+        .unwrap();
     let read = async || fixture.call(BlobOperation::Read { content, index: 1 }).await;
     let step = REPLACED_TIMEOUT / 2;
     for _ in 0..MAX_REPLACED_AGE / step {
@@ -125,7 +128,10 @@ async fn concurrent_writes_and_renames_leave_no_rows_behind() {
     fixture.call(BlobOperation::Rename { from: name("b"), to: name("a") }).await.unwrap();
     fixture.collect_after(REPLACED_TIMEOUT).await;
     assert_eq!((fixture.last_byte("a", 2).await, fixture.chunk_count()), (Ok(7), 3));
-    assert!(matches!(fixture.call(BlobOperation::DeleteContainer("c".into())).await, Err(Error::Conflict(_))));
+    assert!(matches!(
+        fixture.call(BlobOperation::DeleteContainer("c".into())).await,
+        Err(Error::Conflict(_))
+    ));
     for count in [1, 1, 0] {
         assert_eq!(fixture.call(BlobOperation::Clear).await, Ok(BlobResponse::Count(count)));
     }
@@ -149,9 +155,14 @@ async fn listings_and_exports_have_only_finished_objects() {
     fixture.put("b", 1, 1).await;
     fixture.put("a", 0, 1).await;
     fixture.call(append(Id::random(), 0)).await.unwrap();
-    for (container, after, names) in [("c", None, &["a", "b"][..]), ("c", Some("a"), &["b"]), ("c2", None, &[])] {
+    for (container, after, names) in
+        [("c", None, &["a", "b"][..]), ("c", Some("a"), &["b"]), ("c2", None, &[])]
+    {
         let list = BlobOperation::List { container: container.into(), after: after.map(String::from) };
-        assert_eq!(fixture.call(list).await, Ok(BlobResponse::Names(names.iter().map(ToString::to_string).collect())));
+        assert_eq!(
+            fixture.call(list).await,
+            Ok(BlobResponse::Names(names.iter().map(ToString::to_string).collect()))
+        );
     }
     let mut records = Vec::new();
     let mut describe = |record| {

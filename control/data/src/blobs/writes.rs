@@ -28,7 +28,9 @@ impl<'a> Writer<'a> {
     /// The batch, which is empty if nothing has to change, and the response once it is applied.
     pub fn plan(mut self, operation: &BlobOperation) -> Result<(DataBatch, BlobResponse), Error> {
         match operation {
-            BlobOperation::CreateContainer { container, created } => self.create_container(container, *created)?,
+            BlobOperation::CreateContainer { container, created } => {
+                self.create_container(container, *created)?
+            }
             BlobOperation::DeleteContainer(container) => self.delete_container(container)?,
             BlobOperation::Append { content, index, chunk } => self.append(*content, *index, chunk)?,
             BlobOperation::Finish { content, index, chunk, name, created } => {
@@ -60,7 +62,13 @@ impl<'a> Writer<'a> {
     fn delete_container(&mut self, container: &str) -> Result<(), Error> {
         let (layout, prefix) = (self.layout, object_key(container, ""));
         layout.container(self.view, container)?;
-        if self.view.prefix(&layout.namespace, &layout.objects, &prefix).map_err(unavailable)?.next().is_some() {
+        if self
+            .view
+            .prefix(&layout.namespace, &layout.objects, &prefix)
+            .map_err(unavailable)?
+            .next()
+            .is_some()
+        {
             return Err(Error::Conflict("the container is not empty: another client writes to it".into()));
         }
         self.batch.quota = None;
@@ -82,7 +90,13 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn finish(&mut self, name: &ObjectName, head: ObjectHead, index: u32, chunk: &Payload) -> Result<(), Error> {
+    fn finish(
+        &mut self,
+        name: &ObjectName,
+        head: ObjectHead,
+        index: u32,
+        chunk: &Payload,
+    ) -> Result<(), Error> {
         let (layout, state) = (self.layout, self.layout.content(self.view, head.content)?);
         // A repeated request must not undo a later write.
         if matches!(state, Some(Content::Live | Content::Replaced(_))) {
@@ -126,7 +140,12 @@ impl<'a> Writer<'a> {
     fn clear(&mut self) -> Result<u64, Error> {
         let (layout, mut count) = (self.layout, 0);
         self.batch.quota = None;
-        for row in self.view.prefix(&layout.namespace, &layout.objects, &[]).map_err(unavailable)?.take(MAX_NAMES / 2) {
+        for row in self
+            .view
+            .prefix(&layout.namespace, &layout.objects, &[])
+            .map_err(unavailable)?
+            .take(MAX_NAMES / 2)
+        {
             let row = row.map_err(unavailable)?;
             let head = decode(&row.value().map_err(unavailable)?)?;
             layout.change_object(&mut self.batch, row.key().to_vec().into(), Some(head), None);
@@ -136,7 +155,9 @@ impl<'a> Writer<'a> {
         if count > 0 {
             return Ok(count);
         }
-        for row in self.view.prefix(&layout.namespace, &layout.containers, &[]).map_err(unavailable)?.take(MAX_NAMES) {
+        for row in
+            self.view.prefix(&layout.namespace, &layout.containers, &[]).map_err(unavailable)?.take(MAX_NAMES)
+        {
             self.delete_container(&String::from_utf8_lossy(row.map_err(unavailable)?.key()))?;
             count += 1;
         }
@@ -161,7 +182,9 @@ fn check_is_next(state: Option<Content>, index: u32) -> Result<(), Error> {
     match state {
         None if index == 0 => Ok(()),
         Some(Content::Uploading { chunks, .. }) if index == chunks => Ok(()),
-        None | Some(Content::Collected) => Err(Error::Expired("the upload has paused for too long; begin it again".into())),
+        None | Some(Content::Collected) => {
+            Err(Error::Expired("the upload has paused for too long; begin it again".into()))
+        }
         Some(_) => Err(Error::Invalid(format!("chunk {index} does not continue the upload"))),
     }
 }

@@ -25,14 +25,22 @@ pub struct ClusterBackend {
 impl ClusterBackend {
     /// The blob store with this name in the pod's namespace. It connects on first use.
     pub fn new(name: &str, context: &Arc<ContainerContext>) -> Self {
-        Self { service: data_service(context.host.clone()), name: name.into(), memory: context.memory.clone() }
+        Self {
+            service: data_service(context.host.clone()),
+            name: name.into(),
+            memory: context.memory.clone(),
+        }
     }
 
     async fn call(&self, operation: BlobOperation) -> Result<BlobResponse, BlobError> {
         Ok(self.service.blob(&self.name, operation).await?)
     }
 
-    async fn open(&self, path: &ObjectPath, offset: Option<u64>) -> Result<(ObjectHead, Option<Bytes>), BlobError> {
+    async fn open(
+        &self,
+        path: &ObjectPath,
+        offset: Option<u64>,
+    ) -> Result<(ObjectHead, Option<Bytes>), BlobError> {
         match self.call(BlobOperation::Open { name: object_name(path), offset }).await? {
             BlobResponse::Object { head, chunk } => Ok((head, chunk.map(|chunk| chunk.0))),
             _ => Err(Error::unexpected_response().into()),
@@ -57,7 +65,9 @@ impl ClusterBackend {
 #[async_trait::async_trait]
 impl Backend for ClusterBackend {
     async fn create_container(&self, container: &ContainerName) -> Result<(), BlobError> {
-        self.call(BlobOperation::CreateContainer { container: container.as_str().into(), created: None }).await.map(drop)
+        self.call(BlobOperation::CreateContainer { container: container.as_str().into(), created: None })
+            .await
+            .map(drop)
     }
 
     async fn container_created_at(&self, container: &ContainerName) -> Result<u64, BlobError> {
@@ -108,7 +118,8 @@ impl Backend for ClusterBackend {
                 let start = offset - offset % CHUNK_BYTES;
                 let wanted = (offset - start) as usize..(end - start).min(CHUNK_BYTES) as usize;
                 // A copy, because only the range counts towards the container's memory.
-                let piece = chunk.get(wanted).map(Bytes::copy_from_slice).ok_or_else(Error::unexpected_response)?;
+                let piece =
+                    chunk.get(wanted).map(Bytes::copy_from_slice).ok_or_else(Error::unexpected_response)?;
                 Ok(Some((piece, (start + CHUNK_BYTES, None))))
             }
         });
@@ -153,7 +164,9 @@ impl From<Error> for BlobError {
             Error::Invalid(_) | Error::Conflict(_) | Error::Expired(_) | Error::QuotaExceeded(_) => {
                 Self::Rejected(error.to_string())
             }
-            Error::Unauthorized(_) | Error::Unavailable(_) | Error::OutcomeUnknown => Self::Failed(error.to_string()),
+            Error::Unauthorized(_) | Error::Unavailable(_) | Error::OutcomeUnknown => {
+                Self::Failed(error.to_string())
+            }
         }
     }
 }

@@ -18,7 +18,9 @@ use std::sync::Arc;
 use naru_wasm_engine::{Capability, ContainerContext, Environment, Linkers, SettingsError};
 use naru_wasm_settings::BlobStore;
 
-use self::{backend::Backend, cluster::ClusterBackend, directory::DirectoryBackend, s3::S3Backend, store::Blobs};
+use self::{
+    backend::Backend, cluster::ClusterBackend, directory::DirectoryBackend, s3::S3Backend, store::Blobs,
+};
 
 pub struct Blobstore;
 

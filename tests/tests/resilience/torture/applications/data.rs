@@ -20,7 +20,8 @@ const SCHEMA: &str = "
         UPDATE accounts SET balance = balance - new.amount WHERE id = new.source;
         UPDATE accounts SET balance = balance + new.amount WHERE id = new.target;
     END;";
-const PROJECT: &str = "migrations = 'migrations'\n[build]\ncommand = 'true'\noutput = 'bank.wasm'\n[[queues]]\nname = 'work'\n";
+const PROJECT: &str =
+    "migrations = 'migrations'\n[build]\ncommand = 'true'\noutput = 'bank.wasm'\n[[queues]]\nname = 'work'\n";
 /// A message that a lost host had claimed is due again after the queue's timeout, and may need several attempts.
 const DELIVERY_DEADLINE: Duration = Duration::from_mins(3);
 
@@ -44,7 +45,8 @@ pub fn write_project(dir: &Path) {
     fs::create_dir_all(dir.join("migrations")).unwrap();
     fs::write(dir.join("naru.toml"), PROJECT).unwrap();
     fs::copy(guest("spin5"), dir.join("bank.wasm")).unwrap();
-    let accounts: Vec<_> = (0..ACCOUNTS).map(|id| format!("({id}, {FIRST_BALANCE}, randomblob(3000))")).collect();
+    let accounts: Vec<_> =
+        (0..ACCOUNTS).map(|id| format!("({id}, {FIRST_BALANCE}, randomblob(3000))")).collect();
     let sql = format!("{SCHEMA} INSERT INTO accounts VALUES {};", accounts.join(", "));
     fs::write(dir.join("migrations/001_bank.sql"), sql).unwrap();
 }
@@ -59,13 +61,23 @@ impl Write {
             Self::Transfer => {
                 let (source, target, amount) = (number % ACCOUNTS, number / ACCOUNTS % ACCOUNTS, number % 97);
                 let insert = format!("INSERT INTO transfers VALUES ({number}, {source}, {target}, {amount})");
-                let statements =
-                    if number.is_multiple_of(2) { vec![&*insert] } else { vec!["BEGIN IMMEDIATE", &insert, "COMMIT"] };
-                format!("sqlite | open | default\nsqlite | query | {}", statements.join("\nsqlite | query | "))
+                let statements = if number.is_multiple_of(2) {
+                    vec![&*insert]
+                } else {
+                    vec!["BEGIN IMMEDIATE", &insert, "COMMIT"]
+                };
+                format!(
+                    "sqlite | open | default\nsqlite | query | {}",
+                    statements.join("\nsqlite | query | ")
+                )
             }
-            Self::Blob => format!("blob | photos | create\nblob | photos | put | {number} | @{}", blob_bytes(number)),
+            Self::Blob => {
+                format!("blob | photos | create\nblob | photos | put | {number} | @{}", blob_bytes(number))
+            }
             // The message is a script, too, which the handler runs.
-            Self::Message => format!("fetch | http://queue.naru.internal/work | must | kv | default | set | {number} | 1"),
+            Self::Message => {
+                format!("fetch | http://queue.naru.internal/work | must | kv | default | set | {number} | 1")
+            }
         }
     }
 
@@ -82,7 +94,11 @@ fn blob_bytes(number: u64) -> u64 {
 
 impl DataHistory {
     /// Adds the acknowledged writes of one fault, and checks database and blobs. Returns the broken promises.
-    pub async fn check(&mut self, deployment: &Deployment, written: impl Iterator<Item = (Write, u64)>) -> Vec<String> {
+    pub async fn check(
+        &mut self,
+        deployment: &Deployment,
+        written: impl Iterator<Item = (Write, u64)>,
+    ) -> Vec<String> {
         for (write, number) in written {
             match write {
                 Write::Transfer => self.transfers.insert(number),
@@ -90,7 +106,11 @@ impl DataHistory {
                 Write::Message => self.messages.insert(number),
             };
         }
-        self.check_transfers(deployment).err().into_iter().chain(self.check_blobs(deployment).await.err()).collect()
+        self.check_transfers(deployment)
+            .err()
+            .into_iter()
+            .chain(self.check_blobs(deployment).await.err())
+            .collect()
     }
 
     fn check_transfers(&self, deployment: &Deployment) -> Result<(), String> {
@@ -107,15 +127,21 @@ impl DataHistory {
              + (SELECT total(amount) FROM transfers WHERE target = a.id) - (SELECT total(amount) FROM transfers WHERE source = a.id)"
         );
         let sum = (ACCOUNTS * FIRST_BALANCE).to_string();
-        for (sql, expected) in
-            [("PRAGMA integrity_check", "ok"), ("SELECT '' || sum(balance) FROM accounts", &sum), (&wrong_balances, "0")]
-        {
+        for (sql, expected) in [
+            ("PRAGMA integrity_check", "ok"),
+            ("SELECT '' || sum(balance) FROM accounts", &sum),
+            (&wrong_balances, "0"),
+        ] {
             let found = text(sql)?;
             if found != expected {
                 return Err(format!("the export has {found}, not {expected}, for {sql}"));
             }
         }
-        none_lost("transfers", &self.transfers, &text("SELECT coalesce(group_concat(id), '') FROM transfers")?)
+        none_lost(
+            "transfers",
+            &self.transfers,
+            &text("SELECT coalesce(group_concat(id), '') FROM transfers")?,
+        )
     }
 
     async fn check_blobs(&self, deployment: &Deployment) -> Result<(), String> {
@@ -124,9 +150,11 @@ impl DataHistory {
         none_lost("blobs", &self.blobs, &names)?;
         // An object whose write was not acknowledged must be whole, too. The latest ones are those of this fault.
         let stored: Vec<_> = numbers(&names).into_iter().collect();
-        let sample = stored.iter().rev().enumerate().filter(|(age, number)| *age < 100 || number.is_multiple_of(17));
+        let sample =
+            stored.iter().rev().enumerate().filter(|(age, number)| *age < 100 || number.is_multiple_of(17));
         for batch in sample.map(|(_, number)| *number).collect::<Vec<_>>().chunks(50) {
-            let script: Vec<_> = batch.iter().map(|number| format!("blob | photos | get | {number}")).collect();
+            let script: Vec<_> =
+                batch.iter().map(|number| format!("blob | photos | get | {number}")).collect();
             let expected: Vec<_> = batch.iter().map(|number| format!("@{}", blob_bytes(*number))).collect();
             let found = album.try_call(&script.join("\n")).await?;
             if found != expected.join("\n") {
@@ -149,7 +177,18 @@ impl DataHistory {
 
     /// Sends a message that is still waiting in a snapshot which is saved now.
     pub fn send_delayed_message(&mut self, deployment: &Deployment) {
-        deployment.naru(&["queue", "send", "work", "must | kv | default | set | 0 | 1", "--app", "bank", "--delay", "20s"]).ok();
+        deployment
+            .naru(&[
+                "queue",
+                "send",
+                "work",
+                "must | kv | default | set | 0 | 1",
+                "--app",
+                "bank",
+                "--delay",
+                "20s",
+            ])
+            .ok();
         self.messages.insert(0);
     }
 }
@@ -166,5 +205,9 @@ fn numbers(list: &str) -> BTreeSet<u64> {
 fn none_lost(kind: &str, acknowledged: &BTreeSet<u64>, stored: &str) -> Result<(), String> {
     let found = numbers(stored);
     let lost: Vec<_> = acknowledged.difference(&found).collect();
-    if lost.is_empty() { Ok(()) } else { Err(format!("acknowledged {kind} are missing: {lost:?}; found {stored:.200}")) }
+    if lost.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("acknowledged {kind} are missing: {lost:?}; found {stored:.200}"))
+    }
 }

@@ -80,8 +80,12 @@ impl Deployment {
     /// The index of the host on which `fault` does the most harm.
     pub async fn victim(&self, fault: Fault) -> usize {
         // The groups may have different leaders, so the faults take turns.
-        let is_for_key_value = matches!(fault, Fault::QuickReboot | Fault::Partition { seconds: 41 } | Fault::Drain);
-        let is_leader = format!(r#"naru_store_is_leader{{store="{}"}} 1"#, if is_for_key_value { "keyvalue" } else { "data" });
+        let is_for_key_value =
+            matches!(fault, Fault::QuickReboot | Fault::Partition { seconds: 41 } | Fault::Drain);
+        let is_leader = format!(
+            r#"naru_store_is_leader{{store="{}"}} 1"#,
+            if is_for_key_value { "keyvalue" } else { "data" }
+        );
         let mut leader = 0;
         for (index, host) in self.hosts.iter().enumerate() {
             let metrics = Api::with(&host.kubeconfig()).await.get("/metrics").await.bytes;
@@ -94,7 +98,10 @@ impl Deployment {
         let has_replica = |index: &usize| nodes.contains(&self.hosts[*index].name);
         let harms_store = matches!(
             fault,
-            Fault::Kill(Process::Server) | Fault::Freeze(Process::Server) | Fault::PowerLoss | Fault::FullDisk
+            Fault::Kill(Process::Server)
+                | Fault::Freeze(Process::Server)
+                | Fault::PowerLoss
+                | Fault::FullDisk
         );
         if harms_store || has_replica(&leader) {
             return leader;

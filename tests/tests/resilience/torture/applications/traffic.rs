@@ -248,7 +248,9 @@ async fn send_all(state: Arc<TrafficState>, gateways: Vec<SocketAddr>) {
 async fn send(client: reqwest::Client, gateway: SocketAddr, stream: Stream) -> Outcome {
     let number = if matches!(stream, Stream::Data(_)) { NEXT_WRITE.fetch_add(1, Relaxed) } else { 0 };
     let (application, request) = match stream {
-        Stream::Data(write) => (write.application(), client.post(format!("http://{gateway}/")).body(write.script(number))),
+        Stream::Data(write) => {
+            (write.application(), client.post(format!("http://{gateway}/")).body(write.script(number)))
+        }
         Stream::Stateless => ("hello", client.get(format!("http://{gateway}/"))),
         Stream::Call => ("caller", client.get(format!("http://{gateway}/get/hello"))),
         Stream::Counter => ("counter", client.post(format!("http://{gateway}/"))),
@@ -333,7 +335,9 @@ impl Samples {
     /// The acknowledged writes to the data store, with their numbers.
     pub fn writes(&self) -> impl Iterator<Item = (Write, u64)> {
         self.0.iter().filter_map(|sample| match (sample.stream, &sample.outcome) {
-            (Stream::Data(write), Outcome::Succeeded(number)) => Some((write, number.parse().expect("a number"))),
+            (Stream::Data(write), Outcome::Succeeded(number)) => {
+                Some((write, number.parse().expect("a number")))
+            }
             _ => None,
         })
     }

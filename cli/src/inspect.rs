@@ -122,6 +122,7 @@ fn world_and_trigger(kind: ModuleKind) -> (&'static str, &'static str) {
         ModuleKind::SpinHttp => ("fermyon:spin/http-trigger", "http"),
         ModuleKind::Message => ("fermyon:spin/redis-trigger", "redis"),
         ModuleKind::AsyncMessage => ("spin:up/redis-trigger", "redis"),
+        ModuleKind::Cron => ("fermyon:spin-cron/spin-cron@2", "cron"),
     }
 }
 

@@ -91,7 +91,7 @@ impl Fixture {
 }
 
 fn wasm(trigger: Trigger, sqlite: bool, blobs: bool) -> DataUse {
-    DataUse::Wasm { sqlite, blobs, is_spin: false, volumes: Vec::new(), trigger }
+    DataUse::Wasm { sqlite, blobs, is_spin: false, volumes: Vec::new(), trigger, crons: Vec::new() }
 }
 
 fn service() -> Fixture {
@@ -239,6 +239,7 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
         is_spin: true,
         volumes: Vec::new(),
         trigger,
+        crons: Vec::new(),
     });
     spin.check_refused(None, "--storage-path /data", "see no volumes");
     spin.check_refused(None, "--idle-timeout 5s", "never idle");

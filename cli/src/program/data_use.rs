@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 use anyhow::anyhow;
 use naru_oci_fallback::{Image, ImageKind, WasmLayout};
 use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_sqlite};
+use naru_wasm_spin::CronTrigger;
 
 use super::read_file;
 use crate::{
@@ -19,7 +20,14 @@ use crate::{
 pub enum DataUse {
     /// WebAssembly whose imports are known, with the absolute paths of its `VOLUME`s. The components of a Spin
     /// application see no volumes.
-    Wasm { sqlite: bool, blobs: bool, is_spin: bool, volumes: Vec<String>, trigger: Trigger },
+    Wasm {
+        sqlite: bool,
+        blobs: bool,
+        is_spin: bool,
+        volumes: Vec<String>,
+        trigger: Trigger,
+        crons: Vec<CronTrigger>,
+    },
     /// A WebAssembly image whose files this process cannot read.
     WasmImage,
     /// A Linux image, with the absolute paths of its `VOLUME`s.
@@ -81,6 +89,7 @@ impl DataUse {
                 is_spin: false,
                 volumes: absolute(&image.volumes),
                 trigger: Trigger::of_file(&inspection),
+                crons: Vec::new(),
             });
         }
         anyhow::ensure!(*layout != WasmLayout::Files, "its entrypoint is not one of its WebAssembly files");
@@ -90,8 +99,16 @@ impl DataUse {
         for digest in locked.component_digests().collect::<BTreeSet<_>>() {
             blobs |= imports_blobs(&inspect(&files.content(digest)?)?);
         }
-        let trigger = Trigger::new(locked.has_http_trigger(), locked.has_message_trigger());
-        Ok(Self::Wasm { sqlite: locked.uses_sqlite(), blobs, is_spin: true, volumes: Vec::new(), trigger })
+        let trigger = Trigger::new(locked.serves_http(), locked.has_message_trigger());
+        let crons = locked.cron_triggers().map_err(|error| anyhow!(error))?;
+        Ok(Self::Wasm {
+            sqlite: locked.uses_sqlite(),
+            blobs,
+            is_spin: true,
+            volumes: Vec::new(),
+            trigger,
+            crons,
+        })
     }
 }
 

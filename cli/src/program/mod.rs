@@ -22,6 +22,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use naru_model::image_name::{self, ImageName};
 use naru_oci_fallback::{Progress, content_digest};
 use naru_wasi_shim::Inspection;
+use naru_wasm_spin::CronTrigger;
 
 use crate::{
     cluster::Cluster,
@@ -45,6 +46,7 @@ pub struct Program {
     uses_blobs: bool,
     /// `None` for an image, which is not read.
     trigger: Option<Trigger>,
+    crons: Vec<CronTrigger>,
 }
 
 #[derive(Clone)]
@@ -90,7 +92,7 @@ impl Program {
     pub fn of_image(text: &str) -> anyhow::Result<Self> {
         let image = ImageName::parse(text).map_err(|reason| anyhow!("{reason}"))?;
         let (name, content) = (service_name(image.base_name()), Content::Image(text.to_owned()));
-        Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None })
+        Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None, crons: Vec::new() })
     }
 
     fn of_file(path: &Path) -> anyhow::Result<Self> {
@@ -112,6 +114,7 @@ impl Program {
             uses_sqlite: imports_sqlite(&inspection),
             uses_blobs: imports_blobs(&inspection),
             trigger: Some(Trigger::of_file(&inspection)),
+            crons: Vec::new(),
         })
     }
 
@@ -130,6 +133,7 @@ impl Program {
                 is_spin: *is_archive,
                 volumes: Vec::new(),
                 trigger: self.trigger.unwrap_or(Trigger::Command),
+                crons: self.crons.clone(),
             },
         }
     }

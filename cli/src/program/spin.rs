@@ -47,7 +47,8 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
         content: Content::Local { digest: archive.digest, bytes: archive.bytes.into(), is_archive: true },
         uses_sqlite: locked.uses_sqlite(),
         uses_blobs: blobs.has_blobstore_import,
-        trigger: Some(Trigger::new(locked.has_http_trigger(), locked.has_message_trigger())),
+        trigger: Some(Trigger::new(locked.serves_http(), locked.has_message_trigger())),
+        crons: locked.cron_triggers().map_err(|error| anyhow!(error))?,
     })
 }
 

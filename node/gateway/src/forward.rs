@@ -16,7 +16,7 @@ use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_network::ActiveRequest;
-use naru_records::{CLIENT_HEADER, REQUEST_ID, TraceId, failure_response};
+use naru_records::{CLIENT_HEADER, DELIVERY_TOKEN, REQUEST_ID, TraceId, failure_response, is_reserved_path};
 use naru_routing::{Retry, entrance};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -62,6 +62,7 @@ impl RouteError {
 
 const LATE: RouteError = RouteError(StatusCode::GATEWAY_TIMEOUT, "the backend does not respond in time");
 const DOTS: RouteError = RouteError(StatusCode::BAD_REQUEST, "the path has elements of dots");
+const RESERVED: RouteError = RouteError(StatusCode::NOT_FOUND, "paths below /.naru are only for queues");
 const INVALID_BODY: RouteError =
     RouteError(StatusCode::BAD_REQUEST, "the request's body is invalid or incomplete");
 const NOT_LOCAL: RouteError = RouteError(
@@ -134,6 +135,9 @@ async fn route(
     client: &Client,
     mut request: Request<Incoming>,
 ) -> Result<Response<Counted>, RouteError> {
+    if is_reserved_path(request.uri().path()) {
+        return Err(RESERVED);
+    }
     let host = host_of(&request)?;
     if !client.is_local && entrance::is_local(&host) {
         return Err(NOT_LOCAL);
@@ -357,6 +361,9 @@ impl Exchange<'_> {
     /// Applies the filters of the rule or of a backend. Returns the body, from which their mirrors get copies.
     fn change(&self, changes: &Changes, parts: &mut Parts, body: Body) -> Result<Body, RouteError> {
         changes.change_request(parts, self.matched, self.seen);
+        if changes.has_rewrite() && is_reserved_path(parts.uri.path()) {
+            return Err(RESERVED);
+        }
         // `/public/$1` rewrites `/static../secret` to `/public/../secret`.
         if changes.has_rewrite() && has_dot_elements(parts.uri.path()) {
             return Err(DOTS);
@@ -515,6 +522,7 @@ fn prepare(parts: &mut Parts, client: &Client, seen: Seen<'_>, upgrade: Option<H
     }
     // Clients could forge these headers.
     headers.remove(CLIENT_HEADER);
+    headers.remove(DELIVERY_TOKEN);
     headers.reserve(5);
     headers.insert(REAL_IP, client.address_header.clone());
     headers.insert(FORWARDED_FOR, client.address_header.clone());

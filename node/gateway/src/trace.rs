@@ -94,7 +94,11 @@ impl<'a> RequestTrace<'a> {
 
     /// For the record of a container in this process.
     pub fn arrival(&self) -> Arrival {
-        Arrival { gateway: Some(self.hop.clone()), wake_up: self.wake_up.get().copied() }
+        Arrival {
+            gateway: Some(self.hop.clone()),
+            wake_up: self.wake_up.get().copied(),
+            delivery_timeout: None,
+        }
     }
 }
 

@@ -136,7 +136,7 @@ impl WorkerState {
             ToWorker::Connection { container, service, wake_up } => {
                 let stream = descriptors.pop().and_then(|socket| TcpStream::from_std(socket.into()).ok());
                 if let Some((running, stream)) = self.running(container).zip(stream) {
-                    let arrival = Arrival { gateway: None, wake_up };
+                    let arrival = Arrival { wake_up, ..Arrival::default() };
                     let caller =
                         Caller { observer: running.pod.observer(service), arrival, ..Caller::default() };
                     let _ = running.container.serve_connection(stream, caller);

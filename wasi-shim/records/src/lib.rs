@@ -6,6 +6,7 @@
 //! Not here: wasmtime, Kubernetes, and what becomes of records (`naru-telemetry`).
 
 mod client_header; // A request's client, behind a gateway.
+mod delivery; // Keeps clients from forging deliveries.
 mod failure_response;
 mod record;
 mod recording;
@@ -14,6 +15,7 @@ mod time;
 mod trace_context; // W3C Trace Context, and sampling.
 
 pub use client_header::{CLIENT_HEADER, set_client_header, take_client_header};
+pub use delivery::{DELIVERY_TOKEN, is_reserved_path};
 pub use failure_response::{REQUEST_ID, failure_line, failure_response};
 pub use record::{Backend, CAUSES, Failure, GatewayHop, RecordSink, RequestRecord, Trigger, method_name};
 pub use recording::{Arrival, OpenSpan, Recording};

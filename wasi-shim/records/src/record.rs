@@ -74,7 +74,7 @@ pub struct RequestRecord {
     pub path: String,
     /// 0 for a message, or if there was no response.
     pub status: u16,
-    /// Until the guest has finished, or the response's body is sent.
+    /// Until the guest has finished or the response's body is sent, whichever is first.
     pub period: Period,
     /// When the request left the queue.
     pub admitted_at: Option<Timestamp>,

@@ -24,6 +24,8 @@ const MAX_SPAN_BYTES: usize = 64 << 10;
 pub struct Arrival {
     pub gateway: Option<GatewayHop>,
     pub wake_up: Option<Period>,
+    /// Set only for the delivery of a Queue, to the time in which its handler must respond.
+    pub delivery_timeout: Option<Duration>,
 }
 
 /// Hands its record to the sink when dropped.
@@ -38,6 +40,7 @@ pub struct Recording {
 
 struct RecordingState {
     record: RequestRecord,
+    has_ended: bool,
     span_bytes: usize,
     /// The guest's own spans that have begun and not ended. The last is the parent of its calls.
     guest_spans: Vec<SpanId>,
@@ -52,7 +55,7 @@ pub struct OpenSpan {
 
 impl Recording {
     pub fn of_request<B>(sink: Arc<dyn RecordSink>, request: &Request<B>, arrival: Arrival) -> Arc<Self> {
-        let Arrival { gateway, wake_up } = arrival;
+        let Arrival { gateway, wake_up, .. } = arrival;
         let incoming = TraceContext::from_headers(request.headers());
         let trace_state = incoming.and_then(|_| request.headers().get(TRACESTATE));
         let trace_state = trace_state.filter(|state| state.len() <= MAX_TRACE_STATE).cloned();
@@ -76,7 +79,8 @@ impl Recording {
         trace_state: Option<HeaderValue>,
     ) -> Arc<Self> {
         let context = record.context;
-        let state = Mutex::new(RecordingState { record, span_bytes: 0, guest_spans: Vec::new() });
+        let state =
+            Mutex::new(RecordingState { record, has_ended: false, span_bytes: 0, guest_spans: Vec::new() });
         Arc::new(Self { sink, context, incoming, trace_state, state })
     }
 
@@ -118,9 +122,13 @@ impl Recording {
         self.state.lock().record.failure.get_or_insert_with(|| Box::new(failure));
     }
 
-    /// Ends the request's own span. Calls that are still in flight delay the record, but do not prolong the span.
+    /// Ends the request's own span. Calls that are still in flight delay the record, but do not prolong the span. Only the
+    /// first call counts.
     pub fn end(&self) {
-        self.state.lock().record.period.end = Timestamp::now();
+        let mut state = self.state.lock();
+        if !mem::replace(&mut state.has_ended, true) {
+            state.record.period.end = Timestamp::now();
+        }
     }
 
     pub fn begin_call(self: Arc<Self>, name: impl Into<Cow<'static, str>>) -> OpenSpan {
@@ -295,6 +303,20 @@ mod tests {
         let record = sink.1.lock().pop().unwrap();
         assert_eq!((record.calls.len(), record.path.len()), (MAX_SPANS, MAX_TEXT));
         assert_eq!(record.dropped_spans, 1001 - MAX_SPANS as u64);
+    }
+
+    #[test]
+    fn work_after_the_response_can_fail_a_request_but_does_not_prolong_it() {
+        let sink = Arc::new(Sink(None, Mutex::default()));
+        let recording = Recording::of_message(sink.clone(), "orders");
+        recording.end();
+        let responded_at = Timestamp::now();
+        while Timestamp::now() == responded_at {}
+        recording.fail(Failure::new("timeout", "too long", ""));
+        recording.end();
+        drop(recording);
+        let record = sink.1.lock().pop().unwrap();
+        assert!(record.is_error() && record.period.end <= responded_at);
     }
 
     #[test]

@@ -17,6 +17,13 @@ pub struct Triggers {
     pub crons: Vec<CronTrigger>,
 }
 
+impl Triggers {
+    /// Whether the application is called by HTTP requests. The ticks of cron triggers arrive as such.
+    pub fn serves_http(&self) -> bool {
+        !self.http.is_empty() || !self.crons.is_empty()
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HttpTrigger {
     /// A pattern such as `/a`, `/users/:id` or `/api/...`. `None` for a component that only its siblings call.
@@ -54,4 +61,11 @@ pub struct CronTrigger {
     pub component: String,
     /// In the notation of a Queue's schedules.
     pub cron: String,
+}
+
+impl CronTrigger {
+    /// The path of its deliveries.
+    pub fn path(&self) -> String {
+        format!("/.naru/schedules/{}", self.name)
+    }
 }

@@ -69,7 +69,9 @@ impl LockedApplication {
 
     fn resolve_triggers(&self, triggers: &[&Trigger], variables: &Variables<'_>) -> Result<Triggers, String> {
         let info = json!({"name": self.metadata.name, "version": self.metadata.version}).to_string();
-        let mut resolved = Triggers { info, ..Triggers::default() };
+        let mut crons = self.cron_triggers()?;
+        crons.retain(|cron| triggers.iter().any(|trigger| trigger.component() == Some(&cron.component)));
+        let mut resolved = Triggers { info, crons, ..Triggers::default() };
         for trigger in triggers {
             let kind = trigger.trigger_type.as_str();
             let places = [&trigger.trigger_config, &self.metadata.triggers[kind], &self.metadata.trigger];
@@ -90,9 +92,10 @@ impl LockedApplication {
                     url: Secret::new(variables.expand(setting("address")?)?),
                     channel: variables.expand(setting("channel")?)?,
                 }),
+                "cron" => {}
                 _ => {
                     return Err(format!(
-                        "it has a trigger of type {kind}; this runtime has http, redis, and command by itself"
+                        "it has a trigger of type {kind}; this runtime has http, redis, cron, and command by itself"
                     ));
                 }
             }

@@ -3,6 +3,7 @@
 //! Pure: the caller reads the files. Errors are messages for the user, and contain no values of variables.
 
 mod application;
+mod cron;
 mod description;
 mod locked;
 mod manifest;
@@ -14,4 +15,5 @@ pub use application::{Application, Component};
 pub use description::{Description, respond};
 pub use locked::{FileContent, LockedApplication};
 pub use manifest::{Manifest, Source};
+pub use naru_wasm_settings::CronTrigger;
 pub use runtime_config::RuntimeConfig;

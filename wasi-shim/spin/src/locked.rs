@@ -110,8 +110,9 @@ impl LockedApplication {
         &self.metadata.name
     }
 
-    pub fn has_http_trigger(&self) -> bool {
-        self.triggers.iter().any(|trigger| trigger.trigger_type == "http")
+    /// Whether it is called by HTTP requests. The ticks of cron triggers arrive as such.
+    pub fn serves_http(&self) -> bool {
+        self.triggers.iter().any(|trigger| matches!(trigger.trigger_type.as_str(), "http" | "cron"))
     }
 
     pub fn has_message_trigger(&self) -> bool {

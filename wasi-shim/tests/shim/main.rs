@@ -5,6 +5,7 @@
 
 mod commands;
 mod common;
+mod deliveries;
 mod engines;
 mod fairness;
 mod files;

@@ -134,7 +134,7 @@ impl Container {
         let lifecycle =
             Lifecycle::new(engine.clone(), context.clone(), sources.collect(), context.killed.clone());
         let is_http = match &triggers {
-            Some(triggers) => !triggers.http.is_empty(),
+            Some(triggers) => triggers.serves_http(),
             None => lifecycle.command().is_none(),
         };
         let server = is_http.then(|| HttpServer::new(&lifecycle, triggers.as_ref())).transpose()?;
@@ -352,9 +352,12 @@ fn entry_points(
         let [component] = components else {
             return Err("a container without triggers has one component".into());
         };
-        let kind = component.module.kinds().find(|kind| !kind.is_message());
-        let kind = kind
-            .ok_or("the component handles Redis messages: it needs a Spin manifest that names the channel")?;
+        let kind = component.module.kinds().find(|kind| !kind.is_message() && !kind.is_cron());
+        let kind = kind.ok_or(if component.module.kind().is_cron() {
+            "the component handles cron events: it needs a Spin manifest that names the times"
+        } else {
+            "the component handles Redis messages: it needs a Spin manifest that names the channel"
+        })?;
         return Ok(vec![(0, kind)]);
     };
     let mut found = Vec::new();
@@ -376,6 +379,9 @@ fn entry_points(
     }
     for trigger in &triggers.messages {
         add(&trigger.component, "Redis", ModuleKind::is_message)?;
+    }
+    for trigger in &triggers.crons {
+        add(&trigger.component, "cron", ModuleKind::is_cron)?;
     }
     Ok(found)
 }

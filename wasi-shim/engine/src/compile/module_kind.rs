@@ -19,15 +19,18 @@ pub enum ModuleKind {
     Message,
     /// A component that exports `spin:redis/inbound-redis` 3.
     AsyncMessage,
+    /// A component of the world `fermyon:spin-cron/spin-cron` 2, which exports a function without an interface.
+    Cron,
 }
 
 /// Each kind with the start of its export's name. Handlers take precedence over commands, and newer versions over older ones.
-const EXPORTS: [(&str, ModuleKind); 7] = [
+const EXPORTS: [(&str, ModuleKind); 8] = [
     ("wasi:http/handler@0.3.", ModuleKind::Http03),
     ("wasi:http/incoming-handler@0.2.", ModuleKind::Http02),
     ("fermyon:spin/inbound-http", ModuleKind::SpinHttp),
     ("spin:redis/inbound-redis@3.", ModuleKind::AsyncMessage),
     ("fermyon:spin/inbound-redis", ModuleKind::Message),
+    ("handle-cron-event", ModuleKind::Cron),
     ("wasi:cli/run@0.3.", ModuleKind::Command03),
     ("wasi:cli/run@0.2.", ModuleKind::Command02),
 ];
@@ -47,6 +50,7 @@ impl ModuleKind {
             Self::Http02 | Self::Http03 => "handle",
             Self::SpinHttp => "handle-request",
             Self::Message | Self::AsyncMessage => "handle-message",
+            Self::Cron => "handle-cron-event",
         }
     }
 
@@ -60,6 +64,10 @@ impl ModuleKind {
 
     pub fn is_command(self) -> bool {
         matches!(self, Self::Preview1Command | Self::Command02 | Self::Command03)
+    }
+
+    pub fn is_cron(self) -> bool {
+        self == Self::Cron
     }
 
     pub fn is_message(self) -> bool {

@@ -42,6 +42,13 @@ pub struct Caller {
     pub arrival: Arrival,
 }
 
+impl Caller {
+    /// Whether the runtime delivers a message of a Queue.
+    pub(super) fn is_delivery(&self) -> bool {
+        self.arrival.delivery_timeout.is_some()
+    }
+}
+
 /// Counts the clients of a container.
 pub struct Clients {
     /// The number of clients, plus [`CLOSED`] if no more are accepted.
@@ -93,7 +100,7 @@ pub struct InFlight {
 /// The way in which a request is counted.
 #[derive(Clone, Copy)]
 pub enum RequestCounter {
-    /// It came through a Service or gateway, and keeps the pod awake.
+    /// It came through a Service or gateway, or from a Queue, and keeps the pod awake.
     Service,
     /// It came to the pod's own address.
     Direct,
@@ -171,6 +178,11 @@ impl Client {
         Some(record)
     }
 
+    /// The time in which a guest must respond. A Queue's timeout replaces that of the container.
+    pub fn timeout(&self) -> Option<Duration> {
+        self.caller.arrival.delivery_timeout.or(self.container.context.settings.requests.timeout)
+    }
+
     /// Reports a request event to the pod's network and to the caller's observer.
     pub fn observe(&self, counter: RequestCounter, event: RequestEvent) {
         let network = &self.container.context.network;
@@ -197,7 +209,7 @@ impl Drop for Client {
 
 impl InFlight {
     pub fn new(client: Arc<Client>, request: &Request<HttpBody>) -> Self {
-        let counter = if client.caller.observer.is_some() {
+        let counter = if client.caller.observer.is_some() || client.caller.is_delivery() {
             RequestCounter::Service
         } else if client.caller.depth > 0 {
             RequestCounter::Nested

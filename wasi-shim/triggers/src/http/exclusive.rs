@@ -1,4 +1,4 @@
-//! Serves a request with an instance that has no other one: WASI 0.2, and Spin's first ABI.
+//! Serves a request with an instance that has no other one: WASI 0.2, Spin's first ABI, and its cron trigger.
 //!
 //! The guest is polled by the future that waits for its response, and then by the response's body (see `guest_task`).
 
@@ -19,7 +19,7 @@ use wasmtime_wasi_http::{
 
 use super::{
     client::InFlight,
-    exchange,
+    cron, exchange,
     failure::{RequestError, RequestReport, TimedOut},
     first_abi,
     guest_task::GuestTask,
@@ -36,14 +36,13 @@ pub async fn serve(
     source: usize,
     request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NoInstance> {
-    let client = in_flight.client.clone();
-    let lease = client.container.sources[source].lease(in_flight.admission()).await?;
+    let lease = in_flight.client.container.sources[source].lease(in_flight.admission()).await?;
     lease.admit(in_flight.record.as_ref());
     let (respond, mut response) = oneshot::channel();
     let run = lease.run();
     let guest =
         run_guest(in_flight, report.clone(), source, lease, request, Arc::new(Mutex::new(Some(respond))));
-    let mut task = GuestTask::new(Metered::new(run, Box::pin(guest)), client);
+    let mut task = GuestTask::new(Metered::new(run, Box::pin(guest)), report.clone());
     let response = poll_fn(|context| {
         task.poll(context);
         response.poll_unpin(context)
@@ -68,7 +67,7 @@ async fn run_guest(
     let result = tokio::select! {
         biased;
         result = call(&mut lease, source.kind, request, &report, &respond) => result,
-        error = until_timeout(container.context.settings.requests.timeout, &respond) => Err(error.into()),
+        error = until_timeout(in_flight.client.timeout(), &respond) => Err(error.into()),
         () = container.killed.cancelled() => return cut_off_bodies(&mut lease),
     };
     lease.store.data().record_usage(in_flight.record.as_ref());
@@ -104,6 +103,11 @@ async fn call(
 ) -> wasmtime::Result<()> {
     if kind == ModuleKind::SpinHttp {
         let response = Box::pin(first_abi::call(lease, request, report)).await?;
+        send(respond, response);
+        return Ok(());
+    }
+    if kind == ModuleKind::Cron {
+        let response = Box::pin(cron::call(lease, report)).await?;
         send(respond, response);
         return Ok(());
     }

@@ -4,6 +4,7 @@
 //! record, before the client has the response.
 
 use std::{
+    convert::Infallible,
     fmt::Debug,
     sync::{Arc, Weak},
     time::Duration,
@@ -12,17 +13,21 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header::RETRY_AFTER};
 use http_body_util::combinators::UnsyncBoxBody;
-use naru_records::{Failure, Recording, TraceId, failure_line, failure_response};
+use naru_records::{Arrival, Failure, Recording, TraceContext, TraceId, failure_line, failure_response};
 use naru_wasm_engine::{MemoryShortage, NoInstance, OutOfMemory, failure_of};
 
 use super::{client::Client, exchange::full};
 
+/// How long a guest may keep running after its client has received the whole response, or is gone. Longer work belongs in a
+/// queue.
+pub const GRACE: Duration = Duration::from_secs(30);
+
 /// A request, as far as a report needs it. It does not keep the record from being finished.
 pub struct RequestReport {
-    client: Arc<Client>,
+    pub client: Arc<Client>,
     method: Method,
     uri: Uri,
-    trace_id: Option<TraceId>,
+    context: Option<TraceContext>,
     record: Weak<Recording>,
 }
 
@@ -45,13 +50,18 @@ pub enum RequestError<'a> {
 #[error("the guest did not respond within {0:?}")]
 pub struct TimedOut(pub Duration);
 
+/// The error of a guest that still runs after [`GRACE`].
+#[derive(Debug, thiserror::Error)]
+#[error("the guest was terminated {} s after its client had the response, or was gone; send longer work to a queue", GRACE.as_secs())]
+pub struct OutOfTime;
+
 impl RequestReport {
     pub fn new<B>(client: Arc<Client>, request: &Request<B>, record: Option<&Arc<Recording>>) -> Arc<Self> {
         Arc::new(Self {
             client,
             method: request.method().clone(),
             uri: request.uri().clone(),
-            trace_id: record.map(|record| record.context().trace_id),
+            context: record.map(|record| record.context()),
             record: record.map(Arc::downgrade).unwrap_or_default(),
         })
     }
@@ -61,10 +71,32 @@ impl RequestReport {
         self.record.strong_count() > 0
     }
 
+    /// Ends the request's duration. Its record still gets the guest's later calls and failure.
+    pub fn end_record(&self) {
+        if let Some(record) = self.record.upgrade() {
+            record.end();
+        }
+    }
+
+    /// Logs and records [`OutOfTime`]. If the request's record is finished, the failure gets another in the same trace.
+    pub fn fail_out_of_time(&self) {
+        let mut request = Request::new(());
+        (*request.method_mut(), *request.uri_mut()) = (self.method.clone(), self.uri.clone());
+        let record = self.record.upgrade().or_else(|| {
+            request.extensions_mut().insert(self.context?);
+            let sink = self.client.container.context.host.records()?.clone();
+            let record = Recording::of_request(sink, &request, Arrival::default());
+            record.set_depth(self.client.caller.depth);
+            Some(record)
+        });
+        let report = Self::new(self.client.clone(), &request, record.as_ref());
+        report.fail::<Infallible>(&RequestError::Terminated(&OutOfTime.into()));
+    }
+
     /// Logs and records the error, and returns the response for a client that has none yet.
     pub fn fail<E: 'static>(&self, error: &RequestError<'_>) -> Response<UnsyncBoxBody<Bytes, E>> {
         let (container, record) = (&self.client.container, self.record.upgrade());
-        let id = self.trace_id.unwrap_or_else(TraceId::random);
+        let id = self.context.map_or_else(TraceId::random, |context| context.trace_id);
         let log = |reason: &str| {
             let line = failure_line(self.method.as_str(), self.uri.path(), reason, id);
             container.context.log_line_for(record.as_ref(), &line);
@@ -109,7 +141,7 @@ impl RequestError<'_> {
             Self::Refused(..) => return None,
             Self::NoInstance(error) => Failure::new("overloaded", &error.to_string(), ""),
             Self::ErrorCode(code) => Failure::new("guest_error", &format!("the guest failed: {code:?}"), ""),
-            Self::Terminated(error) if error.is::<TimedOut>() => {
+            Self::Terminated(error) if error.is::<TimedOut>() || error.is::<OutOfTime>() => {
                 Failure { cause: "timeout", ..failure_of(error) }
             }
             Self::Terminated(error) => failure_of(error),

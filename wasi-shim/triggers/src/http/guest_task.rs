@@ -9,17 +9,16 @@ use std::{convert::Infallible, mem, pin::Pin, sync::Arc, task::Context, time::Du
 use naru_wasm_engine::Metered;
 use tokio::sync::oneshot;
 
-use super::{client::Client, response_body::BodyWriter};
-
-/// How long a guest may keep running after its client has received the whole response, or is gone. That is enough to
-/// write to the log or to close a file.
-pub const GRACE: Duration = Duration::from_secs(30);
+use super::{
+    failure::{GRACE, OutOfTime, RequestReport},
+    response_body::BodyWriter,
+};
 
 type Guest = Metered<dyn Future<Output = ()> + Send>;
 
 pub struct GuestTask {
     state: GuestTaskState,
-    client: Arc<Client>,
+    report: Arc<RequestReport>,
 }
 
 enum GuestTaskState {
@@ -32,13 +31,13 @@ enum GuestTaskState {
 }
 
 impl GuestTask {
-    pub fn new(guest: Guest, client: Arc<Client>) -> Self {
-        if !client.caller.is_guest {
-            return Self { state: GuestTaskState::Inline(guest), client };
+    pub fn new(guest: Guest, report: Arc<RequestReport>) -> Self {
+        if !report.client.caller.is_guest {
+            return Self { state: GuestTaskState::Inline(guest), report };
         }
         let (reader, gone) = oneshot::channel();
-        guest.run().clone().spawn(run_detached(guest, gone, client.clone()));
-        Self { state: GuestTaskState::Detached { _reader: reader }, client }
+        guest.run().clone().spawn(run_detached(guest, gone, report.clone()));
+        Self { state: GuestTaskState::Detached { _reader: reader }, report }
     }
 
     fn detach(&mut self) {
@@ -47,7 +46,8 @@ impl GuestTask {
         };
         guest.run().set_detached();
         let (reader, gone) = oneshot::channel();
-        self.client.container.engine.guest_threads().spawn(run_detached(guest, gone, self.client.clone()));
+        let threads = self.report.client.container.engine.guest_threads();
+        threads.spawn(run_detached(guest, gone, self.report.clone()));
         self.state = GuestTaskState::Detached { _reader: reader };
     }
 }
@@ -75,19 +75,18 @@ impl BodyWriter for GuestTask {
 
 impl Drop for GuestTask {
     fn drop(&mut self) {
+        // The client has the response, or is gone. Further work of the guest is no latency.
+        self.report.end_record();
         self.detach();
     }
 }
 
-async fn run_detached(guest: Guest, reader: oneshot::Receiver<Infallible>, client: Arc<Client>) {
-    if let Err(error) = finish(guest, reader, GRACE).await {
-        client.container.context.log_line(&error.to_string());
+async fn run_detached(mut guest: Guest, reader: oneshot::Receiver<Infallible>, report: Arc<RequestReport>) {
+    // The guest holds the request's record, so it must outlive the report of its failure.
+    if finish(&mut guest, reader, GRACE).await.is_err() {
+        report.fail_out_of_time();
     }
 }
-
-#[derive(Debug, thiserror::Error)]
-#[error("a guest was terminated {} s after its client had the response, or was gone", GRACE.as_secs())]
-pub struct OutOfTime;
 
 /// Polls the guest to completion, or until `grace` has passed since the reader was dropped.
 async fn finish(

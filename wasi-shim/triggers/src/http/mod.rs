@@ -5,6 +5,7 @@
 
 mod client; // Sources of requests.
 mod connections; // Closes connections in good order.
+mod cron; // Spin's cron trigger, as a handler of deliveries.
 mod exchange; // Requests and responses in wasmtime's types.
 mod exclusive; // Instances that serve one request at a time.
 mod failure; // The responses that the host makes itself.

@@ -1,9 +1,13 @@
 //! The routes of a Spin application, and the `spin-*` headers that tell a component how its request matched.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
+};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
+use naru_wasm_engine::ModuleKind;
 use naru_wasm_settings::{HttpTarget, StaticResponse, Triggers};
 use routefinder::{RouteSpec, Segment};
 
@@ -15,6 +19,8 @@ const WELL_KNOWN: &str = "/.well-known/spin/";
 pub struct Router {
     /// Each route with its pattern as written.
     routes: routefinder::Router<(String, Target)>,
+    /// The sources of cron triggers, by their paths.
+    crons: BTreeMap<String, usize>,
     info: Bytes,
 }
 
@@ -45,18 +51,21 @@ impl Origin {
 }
 
 impl Router {
-    /// `source_of` returns the index for a component's id.
+    /// `source_of` returns the index for a component's id and a type of trigger.
     ///
     /// # Errors
     /// A user-facing message about an invalid route or static response.
-    pub fn new(triggers: &Triggers, source_of: impl Fn(&str) -> usize) -> Result<Self, String> {
+    pub fn new(
+        triggers: &Triggers,
+        source_of: impl Fn(&str, fn(ModuleKind) -> bool) -> usize,
+    ) -> Result<Self, String> {
         let mut routes = routefinder::Router::new();
         // Of equal routes, `routefinder` prefers the first, and Spin the last.
         for trigger in triggers.http.iter().rev() {
             let Some(route) = &trigger.route else { continue };
             let invalid = |error: String| format!("the route \"{route}\" is invalid: {error}");
             let target = match &trigger.target {
-                HttpTarget::Component(id) => Target::Component(source_of(id)),
+                HttpTarget::Component(id) => Target::Component(source_of(id, ModuleKind::is_http)),
                 HttpTarget::Static(response) => {
                     static_response(response).map_err(|error| invalid(error.to_string()))?
                 }
@@ -69,11 +78,16 @@ impl Router {
             }
             let Ok(()) = routes.add(pattern, (route.clone(), target));
         }
-        Ok(Self { routes, info: triggers.info.clone().into() })
+        let crons =
+            triggers.crons.iter().map(|cron| (cron.path(), source_of(&cron.component, ModuleKind::is_cron)));
+        Ok(Self { routes, crons: crons.collect(), info: triggers.info.clone().into() })
     }
 
     /// Finds the most specific route of a request, and sets its headers.
     pub fn route<B>(&self, request: &mut Request<B>, origin: Origin) -> Target {
+        if let Some(source) = self.crons.get(request.uri().path()) {
+            return Target::Component(*source);
+        }
         let uri = request.uri().clone();
         let found = match uri.path().strip_prefix(WELL_KNOWN) {
             Some("health") => return response("text/plain", "OK".into()),
@@ -197,10 +211,11 @@ mod tests {
             target: HttpTarget::Component(format!("{id}")),
         });
         let triggers = Triggers { http: http.collect(), ..Triggers::default() };
-        let router = Router::new(&triggers, |id| id.parse().unwrap()).unwrap();
+        let router = Router::new(&triggers, |id, _| id.parse().unwrap()).unwrap();
         for (path, component, path_info) in [
             ("/", 0, "/"),
             ("/ab", 0, "/ab"),
+            ("/.naru/queues/shop.mail", 0, "/.naru/queues/shop.mail"),
             ("/a", 2, ""),
             ("/a/b/?c", 3, "/b/"),
             ("/a/../users/me", 3, "/../users/me"),

@@ -8,8 +8,8 @@ use std::{
     time::Instant,
 };
 
-use http::{Request, Response, StatusCode, header};
-use naru_records::take_client_header;
+use http::{Request, Response, StatusCode};
+use naru_records::{DELIVERY_TOKEN, is_reserved_path, take_client_header};
 use naru_wasm_engine::{
     Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEvent,
 };
@@ -18,7 +18,7 @@ use naru_wasm_settings::Triggers;
 use super::{
     client::{Caller, Client, Clients, InFlight},
     connections::Connections,
-    exchange::full,
+    exchange::{full, has_authority},
     exclusive,
     failure::{RequestError, RequestReport},
     router::{self, Origin, Router, Target},
@@ -41,8 +41,9 @@ impl HttpServer {
     /// # Errors
     /// A user-facing message about an invalid route.
     pub fn new(container: &Arc<Lifecycle>, triggers: Option<&Triggers>) -> Result<Arc<Self>, String> {
-        let source_of =
-            |id: &str| container.source_of(id, ModuleKind::is_http).expect("each trigger has a source");
+        let source_of = |id: &str, has_kind: fn(ModuleKind) -> bool| {
+            container.source_of(id, has_kind).expect("each trigger has a source")
+        };
         let shared = container.sources.iter().map(|source| {
             (source.kind == ModuleKind::Http03)
                 .then(|| SharedInstances::new(container.context.settings.requests))
@@ -72,7 +73,7 @@ impl HttpServer {
 
     /// Serves one request. Errors are returned as responses, and are written to the container's log.
     pub async fn serve(&self, client: &Arc<Client>, mut request: Request<HttpBody>) -> Response<HttpBody> {
-        let has_host = request.uri().authority().is_some() || request.headers().contains_key(header::HOST);
+        let has_host = has_authority(&request);
         let tokens = &self.container.context.settings.gateway_tokens;
         let named = take_client_header(request.headers_mut(), tokens);
         let target = match &self.router {
@@ -86,12 +87,19 @@ impl HttpServer {
         self.serve_with(client, target, request).await
     }
 
+    /// Every request passes here, so this is where clients are kept from forging deliveries.
     async fn serve_with(
         &self,
         client: &Arc<Client>,
-        target: Target,
-        request: Request<HttpBody>,
+        mut target: Target,
+        mut request: Request<HttpBody>,
     ) -> Response<HttpBody> {
+        if !client.caller.is_delivery() {
+            request.headers_mut().remove(DELIVERY_TOKEN);
+            if is_reserved_path(request.uri().path()) {
+                target = Target::Refused(StatusCode::NOT_FOUND, "paths below /.naru are only for queues");
+            }
+        }
         let count = self.requests.fetch_add(1, Relaxed);
         let (began, in_flight) = (Instant::now(), InFlight::new(client.clone(), &request));
         let (counter, record) = (in_flight.counter, in_flight.record.clone());

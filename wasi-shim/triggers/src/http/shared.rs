@@ -33,8 +33,7 @@ use wasmtime_wasi_http::{
 use super::{
     client::{Client, InFlight},
     exchange,
-    failure::{RequestError, RequestReport, TimedOut},
-    guest_task::{GRACE, OutOfTime},
+    failure::{GRACE, OutOfTime, RequestError, RequestReport, TimedOut},
     response_body::{BodyWriter, ResponseBody},
 };
 use crate::lifecycle::Lifecycle;
@@ -163,7 +162,7 @@ impl SharedInstances {
                     reader = self.wait_to_join(&mut job) => reader,
                 },
             };
-            let reply = match context.settings.requests.timeout {
+            let reply = match in_flight.client.timeout() {
                 None => replied.await,
                 Some(timeout) => match Box::pin(tokio::time::timeout(timeout, replied)).await {
                     Ok(reply) => reply,
@@ -294,6 +293,14 @@ fn report_failure(
     mut calls: Vec<Call>,
     error: &wasmtime::Error,
 ) -> Vec<(oneshot::Sender<Reply>, Response<WasiBody>)> {
+    // An instance does not say which request its remaining tasks belong to. It mostly has had only one.
+    if error.is::<OutOfTime>()
+        && calls.iter().all(Call::is_over)
+        && let Some(call) = calls.last()
+    {
+        call.report.fail_out_of_time();
+        return Vec::new();
+    }
     calls.retain(|call| !call.is_over());
     let log = |subject: &str| {
         container.report(error, |text| container.context.log_line(&format!("{subject}: {text}")));

@@ -18,6 +18,7 @@ pub mod api;
 pub mod backup;
 mod client; // The control plane's own requests.
 mod client_metrics;
+pub mod deliveries;
 pub mod fairness;
 pub mod images;
 mod node_client; // Requests to node agents.

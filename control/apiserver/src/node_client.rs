@@ -15,6 +15,8 @@ use hyper::body::Incoming;
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 use rustls::{ClientConfig, client::Resumption, pki_types::ServerName};
 use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -56,6 +58,22 @@ impl NodeClient {
         }
         let name = ServerName::IpAddress(address.into());
         Ok(Upstream { host: address.to_string(), port, tls: Some((Arc::new(tls), name)) })
+    }
+
+    /// Connects to the agent of `node` for HTTP/2. Requests that are forwarded for clients never use that version, and
+    /// agents take deliveries by no other.
+    pub async fn connect_http2(&self, store: &Store, node: &str) -> Result<TlsStream<TcpStream>, String> {
+        let entry = store.snapshot().get(&Key::new("nodes", "", node));
+        let object = entry.and_then(|entry| entry.typed::<Node>().ok());
+        if object.is_some_and(|object| is_stock_kubelet(&object)) {
+            return Err("it runs a kubelet, and not Naru's agent".into());
+        }
+        let agent = self.agent(store, node).map_err(|error| error.to_string())?;
+        let (tls, name) = agent.tls.clone().ok_or("its agent has no TLS")?;
+        let mut tls = Arc::unwrap_or_clone(tls);
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        let stream = agent.connect_tcp().await.map_err(|error| error.to_string())?;
+        TlsConnector::from(Arc::new(tls)).connect(name, stream).await.map_err(|error| error.to_string())
     }
 
     /// A server that is known only by its address.

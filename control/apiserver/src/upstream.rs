@@ -76,11 +76,8 @@ impl Upstream {
         }
     }
 
-    async fn connect<B>(&self, shutdown: &CancellationToken) -> Result<SendRequest<B>, UpstreamError>
-    where
-        B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-        B::Error: Into<Box<dyn StdError + Send + Sync>>,
-    {
+    /// Connects without TLS, and without a timeout.
+    pub async fn connect_tcp(&self) -> Result<TcpStream, UpstreamError> {
         let unreachable = |error| UpstreamError::Unreachable(self.address(), error);
         let stream = TcpStream::connect((self.host.as_str(), real_port(&self.host, self.port)))
             .await
@@ -88,6 +85,16 @@ impl Upstream {
         let _ = stream.set_nodelay(true); // A failure here only makes the connection slower.
         // A host that loses power does not close its connections, so a followed log or a shell would hang for ever.
         enable_keepalive(&stream).map_err(|error| unreachable(error.into()))?;
+        Ok(stream)
+    }
+
+    async fn connect<B>(&self, shutdown: &CancellationToken) -> Result<SendRequest<B>, UpstreamError>
+    where
+        B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
+        B::Error: Into<Box<dyn StdError + Send + Sync>>,
+    {
+        let unreachable = |error| UpstreamError::Unreachable(self.address(), error);
+        let stream = self.connect_tcp().await?;
         match &self.tls {
             None => http_over(stream, shutdown).await,
             Some((config, name)) => {
@@ -99,7 +106,8 @@ impl Upstream {
     }
 }
 
-/// Opens an HTTP/1.1 connection, as only that version supports upgrades.
+/// Opens an HTTP/1.1 connection, as only that version supports upgrades. It also keeps clients of `nodes/proxy` from making
+/// deliveries, which agents take only by HTTP/2.
 async fn http_over<S, B>(stream: S, shutdown: &CancellationToken) -> Result<SendRequest<B>, UpstreamError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

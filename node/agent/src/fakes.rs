@@ -795,6 +795,14 @@ impl Runtime for FakeRuntime {
         Ok(b"[]".into())
     }
 
+    async fn deliver(&self, _: dataplane::DeliverRequest) -> RuntimeResult<dataplane::DeliverResponse> {
+        Ok(dataplane::DeliverResponse::default())
+    }
+
+    async fn wake(&self, _: dataplane::WakeRequest) -> RuntimeResult<()> {
+        Ok(())
+    }
+
     async fn check_route(&self, _: Vec<u8>) -> RuntimeResult<Vec<u8>> {
         Ok(br#"{"state":"followed"}"#.into())
     }

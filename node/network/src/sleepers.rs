@@ -103,9 +103,16 @@ impl Network {
         self.choose_by_health(frontend, client, &[]).map(at_once)
     }
 
-    /// Wakes the Service if it is scaled to zero. Does not wait.
+    /// As [`Self::wake`], if the Service admits this client.
     pub(super) fn wake_for_datagram(&self, frontend: &Arc<Frontend>, client: IpAddr) {
-        let Some(service) = frontend.asleep().filter(|_| frontend.admits(client)) else { return };
+        if frontend.asleep().is_some() && frontend.admits(client) {
+            self.wake(frontend);
+        }
+    }
+
+    /// Wakes the Service if it is scaled to zero, whoever its clients may be. Does not wait.
+    pub fn wake(&self, frontend: &Arc<Frontend>) {
+        let Some(service) = frontend.asleep() else { return };
         let is_wanted = self.shared.sleepers.wanted.borrow().contains_key(&*service);
         if is_wanted {
             return;

@@ -21,11 +21,13 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use http::{Request, Response};
 use k8s_cri::v1::{ContainerConfig, ImageSpec, KeyValue, LinuxContainerResources};
 use naru_files::deleted_files::DeletedFile;
 use naru_linux_containers::DiskIo;
 use naru_model::telemetry::ComponentImports;
 use naru_oci_fallback::Image;
+use naru_wasi_shim::{HttpBody, NetworkError};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -210,6 +212,18 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     /// The ports on which the runtime listens for the container.
     fn http_ports(&self) -> Vec<u16> {
         Vec::new()
+    }
+
+    /// Serves the delivery of a Queue to one of [`Self::http_ports`]. The guest has `timeout` to respond.
+    ///
+    /// # Errors
+    /// [`NetworkError::Refused`] if the container has not seen the request.
+    async fn deliver(
+        &self,
+        _request: Request<HttpBody>,
+        _timeout: Duration,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        Err(NetworkError::Refused("the runtime does not listen for the container".into()))
     }
 
     /// Reports a warning event of the container, if it is WebAssembly.

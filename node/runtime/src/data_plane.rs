@@ -26,8 +26,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    cadvisor, error::PodError, host_state::HostState, key_value::KeyValueBroker, pods::Pods, telemetry,
-    warnings::Warnings,
+    cadvisor, deliveries, error::PodError, host_state::HostState, key_value::KeyValueBroker, pods::Pods,
+    telemetry, warnings::Warnings,
 };
 
 /// The limit of the cluster's image store, in bytes.
@@ -249,6 +249,29 @@ impl DataPlane for DataPlaneService {
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(wire::TelemetryResponse { json }))
+    }
+
+    async fn deliver(
+        &self,
+        request: Request<wire::DeliverRequest>,
+    ) -> Result<Response<wire::DeliverResponse>, Status> {
+        let delivery = deliveries::deliver(&self.pods, request.into_inner());
+        let outcome = self.closing.run_until_cancelled(delivery).await;
+        let outcome = outcome.ok_or_else(|| Status::aborted("it stops"))?;
+        Ok(Response::new(wire::DeliverResponse { outcome: Some(outcome) }))
+    }
+
+    async fn wake(
+        &self,
+        request: Request<wire::WakeRequest>,
+    ) -> Result<Response<wire::WakeResponse>, Status> {
+        let wire::WakeRequest { service, port } = request.into_inner();
+        let (service, network) = (service.unwrap_or_default(), &self.pods.network);
+        let tcp = naru_network::Protocol::Tcp;
+        if let Some(frontend) = network.service_port(&service.namespace, &service.name, port as u16, tcp) {
+            network.wake(&frontend);
+        }
+        Ok(Response::new(wire::WakeResponse {}))
     }
 
     async fn info(&self, _: Request<InfoRequest>) -> Result<Response<InfoResponse>, Status> {

@@ -272,7 +272,7 @@ impl Pods {
         }
     }
 
-    fn running_members(&self, sandbox: &Sandbox) -> Vec<Arc<dyn RunningContainer>> {
+    pub(super) fn running_members(&self, sandbox: &Sandbox) -> Vec<Arc<dyn RunningContainer>> {
         self.members(&sandbox.id).iter().filter_map(|container| container.running()).collect()
     }
 
@@ -755,7 +755,7 @@ impl Drop for Reservation<'_> {
 }
 
 /// Tests the port on unused addresses. On the pod's own address, another of its containers may have bound it.
-fn is_taken_on_all_addresses(port: u16) -> bool {
+pub(super) fn is_taken_on_all_addresses(port: u16) -> bool {
     let bind = |address: IpAddr| {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;

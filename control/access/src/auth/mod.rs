@@ -32,9 +32,9 @@ pub use chain::{AuthorizationDecision, Decision};
 use naru_model::ApiError;
 use naru_store::Store;
 pub use tokens::{
-    Binding, JoinAttempt, JoinPurpose, JoinToken, LAST_USED, OidcSettings, Reference, SignedToken,
-    StoredToken, TokenIssuer, TokenReviewSettings, TokenSpec, TokenUse, TokenUses, bootstrap_expiration,
-    bootstrap_secret_key, bound_to_pod,
+    Binding, JoinAttempt, JoinPurpose, JoinToken, LAST_USED, OidcSettings, QUEUE_AUDIENCE, Reference,
+    SignedToken, StoredToken, TokenIssuer, TokenReviewSettings, TokenSpec, TokenUse, TokenUses,
+    bootstrap_expiration, bootstrap_secret_key, bound_to_pod,
 };
 pub use user::{
     ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, Extra, MASTERS, NODES, UNAUTHENTICATED, User, account_of,

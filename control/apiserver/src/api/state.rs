@@ -14,8 +14,8 @@ use super::{
     slis::Indicators, storage_drivers::NodeStorageDrivers, zpages::ProcessInfo,
 };
 use crate::{
-    backup::BackupSources, fairness::Fairness, images::ImageLibrary, node_client::NodeClient,
-    pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
+    backup::BackupSources, deliveries::NodeConsumers, fairness::Fairness, images::ImageLibrary,
+    node_client::NodeClient, pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
 };
 
 /// Everything that the handlers of all requests share.
@@ -127,6 +127,12 @@ impl ServerState {
     pub fn storage_drivers(&self) -> NodeStorageDrivers {
         let (nodes, store) = (self.nodes.clone(), self.registry.store().clone());
         NodeStorageDrivers { nodes, store, shutdown: self.shutdown.clone() }
+    }
+
+    /// The handlers of Queues, for the dispatcher. Each result has its own connections to nodes.
+    pub fn consumers(&self) -> NodeConsumers {
+        let (store, issuer) = (self.registry.store().clone(), self.authenticator.issuer().clone());
+        NodeConsumers::new(store, self.nodes.clone(), issuer, self.shutdown.clone())
     }
 
     /// The request counts of pods and Services, as reported by nodes.

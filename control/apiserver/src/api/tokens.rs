@@ -11,7 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
     jiff::Timestamp,
 };
-use naru_access::auth::{Binding, Reference, TokenSpec, bound_to_pod};
+use naru_access::auth::{Binding, QUEUE_AUDIENCE, Reference, TokenSpec, bound_to_pod};
 use naru_model::{
     ApiError, Object as _, PodBrief,
     validation::{FieldErrors, Path},
@@ -61,6 +61,7 @@ pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Respon
     if audiences.is_empty() {
         *audiences = issuer.api_audiences();
     }
+    check_audiences(audiences)?;
     let (now, audiences) = (Timestamp::now(), audiences.clone());
     let (token, expires) = issuer.issue(TokenSpec { account: &account, audiences, seconds, binding }, now);
     request.metadata.name = Some(call.name.into());
@@ -95,6 +96,16 @@ fn check_seconds(seconds: i64) -> Result<(), ApiError> {
         errors.invalid(&path, seconds, "may not specify a duration larger than 2^32 seconds");
     }
     // A TokenRequest has no name of its own.
+    judge("", errors)
+}
+
+/// Keeps tenants from making tokens that the handler of a Queue would accept.
+fn check_audiences(audiences: &[String]) -> Result<(), ApiError> {
+    let mut errors = FieldErrors::default();
+    if let Some(audience) = audiences.iter().find(|audience| audience.starts_with(QUEUE_AUDIENCE)) {
+        let path = Path::new("spec").child("audiences");
+        errors.invalid(&path, audience.as_str(), "is reserved for the deliveries of Queues");
+    }
     judge("", errors)
 }
 

@@ -7,6 +7,7 @@
 mod access; // Authentication and authorization.
 mod cadvisor; // `/metrics/cadvisor`.
 mod certificate; // The serving certificate.
+mod deliveries; // The messages of Queues.
 mod drivers; // Calls of the control plane to storage drivers.
 mod expiring; // A bounded cache.
 mod exposition; // Pages of metrics.

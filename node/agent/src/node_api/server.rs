@@ -24,7 +24,7 @@ use super::{
     access::{Access, Client},
     cadvisor,
     certificate::ServingCertificate,
-    drivers,
+    deliveries, drivers,
     health::Health,
     listener,
     metrics::ClientCertificate,
@@ -45,6 +45,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// The size limit of an HTTP/1 request's head, in bytes. The command of an exec is in the URL.
 const MAX_HEAD: usize = 128 << 10;
 const MAX_STREAMS: u32 = 32;
+/// The control plane sends all deliveries to this node on one connection.
+const MAX_STREAMS_OF_CONTROL_PLANE: u32 = 1 << 16;
 
 pub struct NodeApi {
     listener: TcpListener,
@@ -156,6 +158,8 @@ async fn serve(
     if limited.is_some() {
         server.http1().max_buf_size(MAX_HEAD);
         server.http2().max_concurrent_streams(MAX_STREAMS);
+    } else {
+        server.http2().max_concurrent_streams(MAX_STREAMS_OF_CONTROL_PLANE);
     }
     let of_requests = limited.clone();
     let service = hyper::service::service_fn(move |request| {
@@ -193,9 +197,10 @@ async fn respond(
         return super::text(error.status(), format!("{error}\n"));
     }
     let active = connection.map(|connection| connection.request());
-    let response = match drivers::target(&request) {
-        Some(target) => drivers::call(&context.storage.drivers, &target, request.into_body()).await,
-        None => context.handle(&parts, &request).await,
+    let response = match (drivers::target(&request), parts.as_slice()) {
+        (Some(target), _) => drivers::call(&context.storage.drivers, &target, request.into_body()).await,
+        (None, ["deliveries", rest @ ..]) => deliveries::serve(&context.node, rest, request).await,
+        (None, _) => context.handle(&parts, &request).await,
     };
     response.map(|body| BodyWith::new(body, active).boxed_unsync())
 }

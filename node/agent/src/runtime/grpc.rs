@@ -366,6 +366,15 @@ impl Runtime for GrpcRuntime {
         Ok(self.data_plane.clone().telemetry(dataplane::TelemetryRequest { query }).await?.into_inner().json)
     }
 
+    async fn deliver(&self, request: dataplane::DeliverRequest) -> RuntimeResult<dataplane::DeliverResponse> {
+        Ok(self.data_plane.clone().deliver(request).await?.into_inner())
+    }
+
+    async fn wake(&self, request: dataplane::WakeRequest) -> RuntimeResult<()> {
+        self.data_plane.clone().wake(request).await?;
+        Ok(())
+    }
+
     async fn check_route(&self, query: Vec<u8>) -> RuntimeResult<Vec<u8>> {
         Ok(self
             .data_plane

@@ -151,6 +151,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn telemetry(&self, query: Vec<u8>) -> RuntimeResult<Vec<u8>>;
     /// The `RouteState` for a `RouteQuery`. Both are JSON.
     async fn check_route(&self, query: Vec<u8>) -> RuntimeResult<Vec<u8>>;
+    /// Makes the request of a Queue's delivery. After the errors `Unavailable` and `Unimplemented`, it was not made.
+    async fn deliver(&self, request: dataplane::DeliverRequest) -> RuntimeResult<dataplane::DeliverResponse>;
+    /// Wakes a Service that is scaled to zero.
+    async fn wake(&self, request: dataplane::WakeRequest) -> RuntimeResult<()>;
     /// Streams route updates to the gateways until the stream breaks or `updates` is closed.
     async fn update_routes(&self, updates: mpsc::Receiver<dataplane::RoutesRequest>) -> RuntimeResult<()>;
 }

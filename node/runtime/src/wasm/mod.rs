@@ -41,17 +41,19 @@ use async_trait::async_trait;
 use backends::BackendMounts;
 use blocking::blocking;
 use files::{ContainerFiles, Root};
+use http::{Request, Response};
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources, PodSandboxConfig};
-use local_containers::LocalContainers;
+use local_containers::{LocalContainer as _, LocalContainers};
 use log::LogFile;
 use naru_files::{DiskUsage, deleted_files::DeletedFile};
 use naru_model::{pod::SPIN_HANDLERS, telemetry::ComponentImports};
 use naru_network::{Network, gateway_token};
 use naru_oci_fallback::{Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
 use naru_protocol::{WASM_OPTIONS, WasmOptions};
+use naru_records::Arrival;
 use naru_shares::Pool;
 use naru_telemetry::ContainerRecorder;
-use naru_wasi_shim::{ComponentSpec, Engine, Limits, Module, Program, Reuse};
+use naru_wasi_shim::{ComponentSpec, Engine, HttpBody, Limits, Module, NetworkError, Program, Reuse};
 use naru_wasm_settings::{ContainerSettings, HttpTarget, HttpTrigger, Triggers};
 use on_demand::{OnDemandContainer, Placement};
 use outgoing::{Outgoing, Proxies, Trust};
@@ -262,7 +264,7 @@ struct Loaded {
 impl Loaded {
     fn is_http(&self) -> bool {
         match &self.triggers {
-            Some(triggers) => !triggers.http.is_empty(),
+            Some(triggers) => triggers.serves_http(),
             None => self.components.iter().any(|component| component.module.kind().is_http()),
         }
     }
@@ -311,7 +313,7 @@ impl Loaded {
         let triggers = (is_http && module.imports().iter().any(is_spin)).then(|| {
             let all =
                 HttpTrigger { route: Some("/...".into()), target: HttpTarget::Component(String::new()) };
-            Triggers { info: "{}".into(), http: vec![all], messages: Vec::new() }
+            Triggers { info: "{}".into(), http: vec![all], ..Triggers::default() }
         });
         let has_volumes = config.mounts.iter().any(|mount| is_volume(config, mount));
         // Each mount adds to the cost of every request. So a service has a root directory only for its image's files,
@@ -409,6 +411,9 @@ impl Backend for Wasm {
             })
         });
         let (settings, backend_mounts) = read.await.map_err(PodError::Invalid)?;
+        if settings.queue_owner.is_none() {
+            spin::warn_of_crons(triggers.as_ref(), &*host);
+        }
         for component in &components {
             backends::check_grants(&component.program.settings, &settings).map_err(PodError::Invalid)?;
         }
@@ -657,6 +662,15 @@ impl RunningContainer for RunningWasm {
 
     fn http_ports(&self) -> Vec<u16> {
         Vec::from_iter(self.addresses.iter().map(SocketAddr::port).collect::<BTreeSet<_>>())
+    }
+
+    async fn deliver(
+        &self,
+        request: Request<HttpBody>,
+        timeout: Duration,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let arrival = Arrival { delivery_timeout: Some(timeout), ..Arrival::default() };
+        self.container.handle_request(None, None, arrival, request).await
     }
 
     fn warn(&self, reason: &'static str, message: String) {

@@ -10,8 +10,8 @@ use std::{
 };
 
 use naru_oci_fallback::{FileEntry, FileTree, ImageFiles, WasmLayout};
-use naru_wasi_shim::{ManifestReader, Mount, Program};
-use naru_wasm_settings::{Secret, Triggers, is_injected, is_variable_name};
+use naru_wasi_shim::{ManifestReader, Mount, PodHost, Program};
+use naru_wasm_settings::{CronTrigger, Secret, Triggers, is_injected, is_variable_name};
 use naru_wasm_spin::{Description, FileContent, LockedApplication};
 
 use super::environment;
@@ -94,6 +94,18 @@ pub fn read(
         });
     }
     Ok(SpinApplication { name: application.name, components, triggers: application.triggers, kept_bytes })
+}
+
+/// Reports the Queue that each cron trigger needs. Only an Application gets them by itself.
+pub fn warn_of_crons(triggers: Option<&Triggers>, host: &dyn PodHost) {
+    for trigger in triggers.into_iter().flat_map(|triggers| &triggers.crons) {
+        let (CronTrigger { component, cron, .. }, path) = (trigger, trigger.path());
+        let message = format!(
+            "the cron trigger of component \"{component}\" runs only if a Queue has the schedule \"{cron}\", and this \
+             pod's Service with the path {path} as its target; `naru deploy` creates one"
+        );
+        host.warn("QueueNeeded", message);
+    }
 }
 
 /// Adds `env` to a component's environment, where it overrides the manifest. Adds it in lower case to the variables, too,

@@ -27,6 +27,8 @@ use crate::{
     notes::Notes,
 };
 
+/// The beginning of the audiences of deliveries. No token of a service account may have such an audience.
+pub const QUEUE_AUDIENCE: &str = "naru.dev/queues/";
 /// The label of a Secret whose token is no longer accepted.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
@@ -225,6 +227,21 @@ impl TokenIssuer {
             sub: account_user(namespace, name),
         };
         (self.key.sign(&claims), now + spec.seconds)
+    }
+
+    /// Issues the token that proves a Queue's deliveries to their handler. It names no service account, so it
+    /// authenticates nobody here.
+    pub fn issue_for_queue(&self, namespace: &str, queue: &str, seconds: i64, now: Timestamp) -> String {
+        // The handler's clock may be behind.
+        let issued = now.as_second() - LEEWAY_SECONDS;
+        self.key.sign(&json!({
+            "aud": [format!("{QUEUE_AUDIENCE}{namespace}/{queue}")],
+            "exp": now.as_second() + seconds,
+            "iat": issued,
+            "iss": self.issuer,
+            "nbf": issued,
+            "sub": format!("system:queue:{namespace}:{queue}"),
+        }))
     }
 
     /// Issues a token to be stored in `secret`; it is valid as long as that Secret exists.

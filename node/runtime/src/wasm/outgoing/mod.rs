@@ -214,7 +214,7 @@ impl Outgoing {
         if let Some(container) = self.local_containers.get(endpoint).filter(|_| has_shortcuts && !is_tls) {
             // The container counts its pod's requests itself.
             let address = Some(SocketAddr::new(self.pod.address, 0));
-            let arrival = Arrival { gateway: None, wake_up };
+            let arrival = Arrival { wake_up, ..Arrival::default() };
             delivery.set_sent(true);
             return container.handle_request(service.as_ref(), address, arrival, request).await;
         }

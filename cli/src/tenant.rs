@@ -126,6 +126,7 @@ fn quota() -> Value {
         "networkpolicies.networking.k8s.io",
         "persistentvolumeclaims",
         "poddisruptionbudgets.policy",
+        "queues.naru.dev",
         "referencegrants.gateway.networking.k8s.io",
         "replicationcontrollers",
         "resourceclaims.resource.k8s.io",

@@ -19,7 +19,7 @@ const NAMESPACED_PATHS: [(&str, &[&str]); 8] = [
     ("/apis/batch/v1/", &["cronjobs", "jobs"]),
     ("/apis/gateway.networking.k8s.io/v1/", &["gateways", "httproutes"]),
     ("/apis/metrics.k8s.io/v1beta1/", &["pods"]),
-    ("/apis/naru.dev/v1alpha1/", &["applications"]),
+    ("/apis/naru.dev/v1alpha1/", &["applications", "queues"]),
     ("/apis/networking.k8s.io/v1/", &["ingresses"]),
     (
         "/apis/telemetry.naru.dev/v1alpha1/",
@@ -66,6 +66,7 @@ mod tests {
             "/api/v1/namespaces/shop/pods/web-0/log",
             "/apis/batch/v1/cronjobs",
             "/apis/naru.dev/v1alpha1/namespaces/shop/applications",
+            "/apis/naru.dev/v1alpha1/queues",
             "/apis/telemetry.naru.dev/v1alpha1/namespaces/shop/workloads/deployment.web/requests",
         ] {
             assert!(is_allowed(path), "{path}");
@@ -87,6 +88,7 @@ mod tests {
             "/api/v1/nodes/amber/proxy/pods",
             "/naru/v1/members/amber",
             "/naru/v1/snapshot",
+            "/apis/data.naru.dev/v1alpha1/namespaces/shop/queues",
             "//example.com/api/v1/pods",
         ] {
             assert!(!is_allowed(path), "{path}");

@@ -67,5 +67,6 @@ pub fn builtin() -> Kinds {
     kinds.add(crd::Definitions);
     crate::devices::add(&mut kinds);
     kinds.add(crate::application::Applications);
+    kinds.add(crate::queue::Queues);
     kinds
 }

@@ -37,6 +37,7 @@ mod pod_certificates;
 mod podspec;
 mod podtemplate;
 mod priorityclass;
+mod queue;
 mod rbac;
 mod replicaset;
 mod replicationcontroller;

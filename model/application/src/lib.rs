@@ -7,6 +7,7 @@
 
 mod adoption;
 pub mod claim; // The claim with the application's data.
+mod cron_times; // The times of schedules.
 mod defaults; // Comparison of pod templates.
 mod failure; // Failed pods.
 mod manifest;
@@ -24,6 +25,7 @@ mod template;
 mod validation;
 
 pub use adoption::{adopted_spec, adopted_version};
+pub use cron_times::CronTimes;
 pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
 pub use failure::{failure_log, is_failure};
 pub use objects::{deployment, internal_address, service};

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ApplicationStatus, schema};
 
+pub(crate) use decode::constant;
+
 /// A program with its versions, its URL and its data. The cluster rolls out each new version, and keeps the last good one
 /// serving if that fails.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

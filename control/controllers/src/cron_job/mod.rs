@@ -10,6 +10,5 @@ mod reconcile; // The decisions.
 mod template;
 #[cfg(test)]
 mod tests;
-mod times; // The times of a schedule.
 
 pub use reconcile::CronJobs;

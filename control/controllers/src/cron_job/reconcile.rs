@@ -4,15 +4,19 @@ use std::sync::Arc;
 
 use k8s_openapi::{
     Resource as _,
-    api::batch::v1::{CronJob, CronJobStatus, Job},
+    api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job},
     apimachinery::pkg::apis::meta::v1::Time,
     jiff::{SignedDuration, Timestamp},
 };
-use naru_model::{Delete, Object};
+use naru_application::CronTimes;
+use naru_model::{
+    Delete, Object,
+    cron::{Fields, Schedule},
+};
 use naru_store::Key;
 use serde_json::json;
 
-use super::{history, template, times::Times};
+use super::{history, template};
 use crate::{
     common::{is_deleting, reference, tell, until},
     framework::{
@@ -78,7 +82,7 @@ fn start(
     if is_deleting(cron_job) || spec.suspend == Some(true) {
         return None;
     }
-    let times = match Times::new(spec) {
+    let times = match cron_times(spec) {
         Ok(times) => times,
         Err((reason, message)) => {
             news.push(Event::warning(reason, message));
@@ -129,6 +133,21 @@ fn start(
         failure: Some(Event::warning("FailedCreate", "Error creating job: {error}")),
     });
     Some((job, moment))
+}
+
+/// The error has reason and message of an event.
+fn cron_times(spec: &CronJobSpec) -> Result<CronTimes, (&'static str, String)> {
+    let schedule = Schedule::parse(&spec.schedule).map_err(|error| {
+        ("UnparseableSchedule", format!("unparseable schedule: {:?} : {error}", spec.schedule))
+    })?;
+    let zone = match &schedule {
+        Schedule::Fields(Fields { zone: Some(zone), .. }) => Some(zone.clone()),
+        _ => spec.time_zone.clone(),
+    };
+    CronTimes::new(schedule, zone.as_deref()).ok_or_else(|| {
+        let name = zone.unwrap_or_default();
+        ("UnknownTimeZone", format!("invalid timeZone: {name:?}: unknown time zone {name}"))
+    })
 }
 
 /// The time from which to search for due runs: the last scheduled time, but no earlier than the starting deadline

@@ -1,8 +1,10 @@
 //! The kind `Queue` (`naru.dev/v1alpha1`), and the names that senders and handlers agree on.
 
 mod object;
+mod validation;
 
-pub use object::{Queue, QueueSpec, QueueStatus, Schedule, ScheduleStatus, Target};
+pub use object::{DELIVERING, Queue, QueueSpec, QueueStatus, Schedule, ScheduleStatus, Target};
+pub use validation::{MAX_SCHEDULES, check_schedule, validate, validate_spec};
 
 /// The first segment of the paths that only deliveries can reach.
 pub const RESERVED_PATH: &str = "/.naru";

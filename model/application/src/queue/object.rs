@@ -1,5 +1,7 @@
 //! The object, its spec and its status. The docstrings of fields are the texts of `kubectl explain`.
 
+use std::time::Duration;
+
 use k8s_openapi::{
     NamespaceResourceScope,
     apimachinery::pkg::{
@@ -7,10 +9,18 @@ use k8s_openapi::{
         util::intstr::IntOrString,
     },
 };
+use naru_model::duration::parse_go;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::schema;
+use crate::{schema, spec::constant};
+
+/// The condition of a Queue that is false, with the reason, while it cannot deliver.
+pub const DELIVERING: &str = "Delivering";
+
+const DEFAULT_CONCURRENCY: u16 = 16;
+const DEFAULT_ATTEMPTS: u32 = 10;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Durable messages, which the cluster delivers to an HTTP handler at least once, in no promised order. The messages belong
 /// to the name: they outlive the object until they are purged.
@@ -19,8 +29,10 @@ use crate::schema;
 #[schemars(rename = "dev.naru.v1alpha1.Queue", transform = schema::object)]
 pub struct Queue {
     /// `naru.dev/v1alpha1`.
+    #[serde(deserialize_with = "api_version")]
     pub api_version: String,
     /// `Queue`.
+    #[serde(deserialize_with = "kind")]
     pub kind: String,
     /// The standard metadata.
     pub metadata: ObjectMeta,
@@ -38,19 +50,19 @@ pub struct Queue {
 pub struct QueueSpec {
     /// The handler, which gets a POST request for each message. A status of 2xx confirms the message.
     pub target: Target,
-    /// The most deliveries in flight. The default is 16.
+    /// The most deliveries in flight, from 1 to 256. The default is 16.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_concurrency: Option<i32>,
-    /// The number of deliveries after which a message counts as failed, and is kept for 14 days. The default is 10.
+    /// The number of deliveries after which a message counts as failed, and is kept for 14 days. At most 100; the default is 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<i32>,
-    /// The time in which the handler must respond, such as `5m`. The default is `30s`.
+    /// The time in which the handler must respond, from `1s` to `1h`. The default is `30s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<String>,
     /// Stops deliveries and schedules. Messages are still accepted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub suspend: bool,
-    /// Messages that the cluster sends by the clock.
+    /// Messages that the cluster sends by the clock. At most 16.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<Schedule>,
 }
@@ -82,7 +94,7 @@ pub struct Schedule {
     /// A name of the time zone database, such as `Europe/Berlin`. The default is UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
-    /// The body of the message.
+    /// The body of the message, of at most 8 KiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
 }
@@ -118,12 +130,36 @@ pub struct ScheduleStatus {
     /// The time of the last tick.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_run: Option<Time>,
-    /// The outcome of the last tick so far: `Succeeded`, `Running`, or the error of its last attempt.
+    /// The outcome of the last tick so far: `Succeeded`, `Running`, `Purged`, or the error of its last attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_result: Option<String>,
     /// The time of the next tick.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_run: Option<Time>,
+}
+
+impl QueueSpec {
+    /// `maxConcurrency`, or its default.
+    pub fn concurrency_limit(&self) -> u16 {
+        self.max_concurrency.and_then(|limit| limit.try_into().ok()).unwrap_or(DEFAULT_CONCURRENCY)
+    }
+
+    /// `maxAttempts`, or its default.
+    pub fn attempt_limit(&self) -> u32 {
+        self.max_attempts.and_then(|limit| limit.try_into().ok()).unwrap_or(DEFAULT_ATTEMPTS)
+    }
+
+    /// `timeout`, or its default.
+    pub fn delivery_timeout(&self) -> Duration {
+        self.timeout.as_deref().and_then(parse_timeout).unwrap_or(DEFAULT_TIMEOUT)
+    }
+}
+
+impl QueueStatus {
+    /// The condition `Delivering`, if it is false.
+    pub fn not_delivering(&self) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| condition.type_ == DELIVERING && condition.status == "False")
+    }
 }
 
 impl Default for Queue {
@@ -157,4 +193,16 @@ impl k8s_openapi::Metadata for Queue {
     fn metadata_mut(&mut self) -> &mut ObjectMeta {
         &mut self.metadata
     }
+}
+
+pub(super) fn parse_timeout(text: &str) -> Option<Duration> {
+    Duration::try_from(parse_go(text).ok()?).ok()
+}
+
+fn api_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    constant(deserializer, <Queue as k8s_openapi::Resource>::API_VERSION)
+}
+
+fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    constant(deserializer, <Queue as k8s_openapi::Resource>::KIND)
 }

@@ -332,6 +332,7 @@ mod tests {
             schemas["dev.naru.v1alpha1.Exposure"]["enum"],
             json!(["Public", "Private", "TCP", "None"])
         );
+        assert_eq!(schemas["dev.naru.v1alpha1.Queue"]["x-kubernetes-group-version-kind"][0]["kind"], "Queue");
         let paths = document["paths"].to_string();
         assert!(!paths.contains("kubernetes.protobuf") && !paths.contains("strategic-merge-patch+json"));
     }

@@ -1,11 +1,8 @@
-//! Computes the times of a schedule in its time zone.
+//! Computes the times of a schedule in its time zone, for Queues and CronJobs.
 
 use std::iter;
 
-use k8s_openapi::{
-    api::batch::v1::CronJobSpec,
-    jiff::{SignedDuration, Timestamp, Zoned, tz::TimeZone},
-};
+use k8s_openapi::jiff::{SignedDuration, Timestamp, Zoned, tz::TimeZone};
 use naru_model::cron::{Field, Fields, Schedule};
 
 const MINUTE: i64 = 60;
@@ -14,27 +11,47 @@ const HORIZON: SignedDuration = SignedDuration::from_hours(5 * 366 * 24);
 /// The number of missed runs that indicates a wrong clock or a missing starting deadline.
 const MANY: usize = 100;
 
-pub struct Times {
+/// A schedule in a time zone.
+pub struct CronTimes {
     schedule: Schedule,
+    /// The seconds of a matching minute.
+    seconds: Field,
     pub zone: TimeZone,
 }
 
-impl Times {
-    /// The schedule of a CronJob. The error has reason and message of an event.
-    pub fn new(spec: &CronJobSpec) -> Result<Self, (&'static str, String)> {
-        let schedule = Schedule::parse(&spec.schedule).map_err(|error| {
-            ("UnparseableSchedule", format!("unparseable schedule: {:?} : {error}", spec.schedule))
-        })?;
-        let name = match &schedule {
-            Schedule::Fields(Fields { zone: Some(zone), .. }) => Some(zone),
-            _ => spec.time_zone.as_ref(),
+impl CronTimes {
+    /// A schedule that fires at the start of its minutes. `None` if the time zone is unknown; the default is UTC.
+    pub fn new(schedule: Schedule, time_zone: Option<&str>) -> Option<Self> {
+        let zone = time_zone.map_or(Some(TimeZone::UTC), zone)?;
+        Some(Self { schedule, seconds: Field { bits: 1, is_star: false }, zone })
+    }
+
+    /// Parses the schedule of a Queue: that of a CronJob, or six fields of which the first is the second.
+    ///
+    /// # Errors
+    /// The reason, without the schedule's name.
+    pub fn parse(cron: &str, time_zone: Option<&str>) -> Result<Self, String> {
+        if cron.contains("TZ") {
+            return Err("the time zone is a setting of its own, and not a part of the expression".into());
+        }
+        let parse = |text: &str| Schedule::parse(text).map_err(|error| error.to_string());
+        let (second, schedule) = match cron.split_whitespace().collect::<Vec<_>>().as_slice() {
+            [first, ..] if first.starts_with('@') => ("0", parse(cron)?),
+            [_, _, _, _, _] => ("0", parse(cron)?),
+            [second, rest @ ..] if rest.len() == 5 => (*second, parse(&rest.join(" "))?),
+            other => {
+                let count = other.len();
+                return Err(format!("expected 5 fields, such as \"0 3 * * *\", or 6 with seconds first; found {count}"));
+            }
         };
-        let zone = name.map_or(Ok(TimeZone::UTC), |name| {
-            zone(name).ok_or_else(|| {
-                ("UnknownTimeZone", format!("invalid timeZone: {name:?}: unknown time zone {name}"))
-            })
+        // Seconds have the range of minutes.
+        let Schedule::Fields(Fields { minute: seconds, .. }) = parse(&format!("{second} * * * *"))? else {
+            return Err(format!("invalid seconds: {second}"));
+        };
+        let times = Self::new(schedule, time_zone).ok_or_else(|| {
+            format!("unknown time zone \"{:.64}\": use a name such as Europe/Berlin", time_zone.unwrap_or_default())
         })?;
-        Ok(Self { schedule, zone })
+        Ok(Self { seconds, ..times })
     }
 
     /// The first scheduled time after `then`.
@@ -58,7 +75,7 @@ impl Times {
         // Binary search: as long as there is a scheduled time between the middle and `now`, the last one is
         // later.
         let mut end = now;
-        while end.as_second() - latest.as_second() >= MINUTE {
+        while end.as_second() > latest.as_second() {
             let middle = latest + end.duration_since(latest) / 2;
             match self.after(middle).filter(|moment| *moment <= now) {
                 Some(later) => latest = later,
@@ -74,10 +91,18 @@ impl Times {
         moments.take_while(|moment| *moment <= now).nth(MANY).is_some()
     }
 
-    /// The next matching time. Steps through absolute time, so a schedule does not fire in an hour skipped by daylight
-    /// saving, and fires twice in a repeated one.
     fn next(&self, fields: &Fields, then: Timestamp) -> Option<Timestamp> {
-        let first = (then.as_second().div_euclid(MINUTE) + 1) * MINUTE;
+        let first = then.as_second() + 1;
+        let second_from = |from: i64| (from..MINUTE).find(|second| has(self.seconds, *second as i8));
+        let this_minute = first - first.rem_euclid(MINUTE);
+        let start = if second_from(first - this_minute).is_some() { this_minute } else { this_minute + MINUTE };
+        let minute = self.minute_from(fields, start)?.as_second();
+        Timestamp::from_second(minute + second_from((first - minute).max(0))?).ok()
+    }
+
+    /// The first matching minute from `first` on, which is Unix time. Steps through absolute time, so a schedule does not
+    /// fire in an hour skipped by daylight saving, and fires twice in a repeated one.
+    fn minute_from(&self, fields: &Fields, first: i64) -> Option<Timestamp> {
         let mut at = Timestamp::from_second(first).ok()?;
         let horizon = at.checked_add(HORIZON).ok()?;
         while at <= horizon {
@@ -123,13 +148,8 @@ fn is_day(fields: &Fields, local: &Zoned) -> bool {
 mod tests {
     use super::*;
 
-    fn times(schedule: &str, zone: Option<&str>) -> Times {
-        let spec = CronJobSpec {
-            schedule: schedule.into(),
-            time_zone: zone.map(Into::into),
-            ..CronJobSpec::default()
-        };
-        Times::new(&spec).unwrap_or_else(|(_, why)| panic!("{why}"))
+    fn times(schedule: &str, zone: Option<&str>) -> CronTimes {
+        CronTimes::parse(schedule, zone).unwrap_or_else(|reason| panic!("{reason}"))
     }
 
     fn at(text: &str) -> Timestamp {
@@ -147,6 +167,11 @@ mod tests {
             ("0 12 13 * fri", "2026-03-07T00:00:00Z", "2026-03-13T12:00:00Z"),
             ("0 12 15 * fri", "2026-03-14T00:00:00Z", "2026-03-15T12:00:00Z"),
             ("@every 90m", "2026-03-01T10:00:00.5Z", "2026-03-01T11:30:00Z"),
+            ("* * * * * *", "2026-03-01T10:00:59.5Z", "2026-03-01T10:01:00Z"),
+            ("*/20 * * * * *", "2026-03-01T10:00:20Z", "2026-03-01T10:00:40Z"),
+            ("10,30 0 3 * * *", "2026-03-01T03:00:10Z", "2026-03-01T03:00:30Z"),
+            ("10,30 0 3 * * *", "2026-03-01T03:00:30Z", "2026-03-02T03:00:10Z"),
+            ("10,30 0 3 * * 1", "2026-03-01T03:00:20Z", "2026-03-02T03:00:10Z"),
         ] {
             assert_eq!(times(schedule, None).after(at(then)), Some(at(expected)), "{schedule}");
         }
@@ -171,6 +196,7 @@ mod tests {
             ("* * * * *", "2016-03-08T10:04:59Z", Some("2026-03-08T10:07:00Z")),
             ("30 6-16/4 * * mon-fri", "2025-03-08T10:04:59Z", Some("2026-03-06T14:30:00Z")),
             ("@every 7s", "2026-03-08T10:00:00Z", Some("2026-03-08T10:07:14Z")),
+            ("*/3 * * * * *", "2016-03-08T10:00:00Z", Some("2026-03-08T10:07:18Z")),
         ] {
             assert_eq!(times(schedule, None).latest(at(since), now), expected.map(at), "{schedule}");
         }

@@ -13,6 +13,7 @@ mod image;
 mod inspect;
 mod key_value;
 mod node;
+mod queue;
 #[cfg(test)]
 mod reference; // Generates the page of all commands.
 mod run;
@@ -42,6 +43,7 @@ pub use image::*;
 pub use inspect::*;
 pub use key_value::*;
 pub use node::*;
+pub use queue::*;
 pub use run::*;
 pub use secret::*;
 pub use server::*;
@@ -146,6 +148,13 @@ pub enum Command {
     Secret {
         #[command(subcommand)]
         command: SecretCommand,
+    },
+    /// Show queues and schedules, send messages, and handle those that have failed.
+    ///
+    /// With an application, a name is that in its naru.toml. Without one, it is the name of a Queue.
+    Queue {
+        #[command(subcommand)]
+        command: QueueCommand,
     },
     /// List the applications, with their state, recent traffic and URL.
     Status(StatusArgs),

@@ -145,6 +145,11 @@ async function anApplicationIsOneRowUntilItIsDeleted(page) {
   const patch = { spec: { env: { GREETING: 'hi' } } };
   kubectl('patch', '-n', 'shop', 'applications.naru.dev/notes', '--type=merge', '-p', JSON.stringify(patch));
   await follow(page, 'notes');
+  const spec = { target: { service: 'notes' }, schedules: [{ name: 'yearly', cron: '@yearly' }] };
+  const queue = { apiVersion: 'naru.dev/v1alpha1', kind: 'Queue', metadata: { name: 'notes.mail' }, spec };
+  execFileSync(process.env.KUBECTL, ['create', '-n', 'shop', '-f', '-'], { input: JSON.stringify(queue) });
+  await see(page.getByRole('row').filter({ hasText: 'mail' }), 'Delivering');
+  await see(page.getByRole('row').filter({ hasText: '@yearly' }), /in \d+ /);
   await follow(page, 'Rollouts');
   await see(page.getByRole('listitem'), 'changed GREETING');
   kubectl('delete', '-n', 'shop', 'applications.naru.dev/notes');

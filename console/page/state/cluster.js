@@ -5,6 +5,7 @@ import { APPLICATIONS, APPS, BATCH, CORE, GATEWAY, NETWORKING, TELEMETRY, apiPat
 import { toApplication } from '../model/applications.js';
 import { keyOf } from '../model/collections.js';
 import { toController, toCronJob, toGateway, toHttpRoute, toIngress, toPod, toService, toWarning } from '../model/objects.js';
+import { toQueue } from '../model/queues.js';
 import { buildRows } from '../model/rows.js';
 import { intervalStart, summarize } from '../model/traffic.js';
 import { buildWorkloads } from '../model/workloads.js';
@@ -15,7 +16,7 @@ import { useWatches } from './watches.js';
 /**
  * Returns undefined while loading, and then:
  * - `workloads`, an array. Each has `traffic` if a node has a record of it. `byKey` also has their parts, such as canaries.
- * - `pods`, and `warnings` by uid.
+ * - `pods`, `queues`, and `warnings` by uid.
  * - `telemetry`: `{ end, unreachableNodes }`, or `telemetryError`.
  * - `error` if the data is stale, and `podsError` if the user may not list pods.
  */
@@ -24,6 +25,7 @@ export function useCluster(namespace) {
   const lists = useWatches({
     pods: [path(CORE, 'pods'), toPod],
     applications: [path(APPLICATIONS, 'applications'), toApplication],
+    queues: [path(APPLICATIONS, 'queues'), toQueue],
     cronJobs: [path(BATCH, 'cronjobs'), toCronJob],
     deployments: [path(APPS, 'deployments'), toController('Deployment')],
     statefulSets: [path(APPS, 'statefulsets'), toController('StatefulSet')],
@@ -44,6 +46,7 @@ export function useCluster(namespace) {
     workloads: joined.rows,
     byKey: joined.byKey,
     pods: lists.pods.items,
+    queues: lists.queues.items,
     warnings: objects.warnings,
     telemetry: telemetry.data,
     telemetryError: telemetry.error,

@@ -16,6 +16,7 @@ import { labelSelector } from '../../model/workloads.js';
 import { useGet, usePoll } from '../../state/poll.js';
 import { workloadHref } from '../../state/route.js';
 import { html, useMemo, useRef } from '../../ui.js';
+import { Queues } from './queues.js';
 import { Failure, useRequests } from './request.js';
 
 const MAX_ROWS = 12;
@@ -65,6 +66,7 @@ export function Overview({ workload, cluster }) {
       <${Pods} workload=${workload} warnings=${cluster.warnings} />
       ${traffic.data && cluster.telemetry && html`<${Peers} traffic=${traffic.data} workload=${workload} />`}
     </div>
+    ${workload.kind === 'Application' && html`<${Queues} workload=${workload} cluster=${cluster} />`}
   `;
 }
 

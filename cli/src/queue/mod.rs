@@ -35,9 +35,14 @@ pub async fn run(command: QueueCommand) -> anyhow::Result<()> {
         QueueCommand::Ls { target } => Queues::connect(&target).await?.list().await,
         QueueCommand::Send { name, body, delay, idempotency_key, target } => {
             let body = body.map(|body| body.into_encoded_bytes());
-            Queues::connect(&target).await?.send(&name, body, delay.unwrap_or_default(), idempotency_key).await
+            Queues::connect(&target)
+                .await?
+                .send(&name, body, delay.unwrap_or_default(), idempotency_key)
+                .await
         }
-        QueueCommand::Failed { name, output, target } => Queues::connect(&target).await?.failed(&name, output).await,
+        QueueCommand::Failed { name, output, target } => {
+            Queues::connect(&target).await?.failed(&name, output).await
+        }
         QueueCommand::Retry { name, id, target } => Queues::connect(&target).await?.retry(&name, id).await,
         QueueCommand::Purge { name, failed, yes, target } => {
             Queues::connect(&target).await?.purge(&name, failed, yes).await
@@ -53,12 +58,17 @@ pub async fn status_lines(
     owner: &str,
 ) -> anyhow::Result<Vec<(String, String)>> {
     let now = Timestamp::now();
-    Ok(objects(client, namespace).await?.iter().filter_map(|queue| text::status_line(owner, queue, now)).collect())
+    Ok(objects(client, namespace)
+        .await?
+        .iter()
+        .filter_map(|queue| text::status_line(owner, queue, now))
+        .collect())
 }
 
 impl Queues {
     async fn connect(target: &DataTarget) -> anyhow::Result<Self> {
-        let application = if target.app.is_some() { Some(target.application()?) } else { target.application().ok() };
+        let application =
+            if target.app.is_some() { Some(target.application()?) } else { target.application().ok() };
         Ok(Self { cluster: target.connect().await?, application })
     }
 
@@ -82,13 +92,20 @@ impl Queues {
         idempotency_key: Option<String>,
     ) -> anyhow::Result<()> {
         let queue = self.find(name).await?.name;
-        let is_schedule = queue.split_once('.').is_some_and(|(owner, _)| matches!(member(owner, &queue), Some(Member::Schedule(_))));
+        let is_schedule = queue
+            .split_once('.')
+            .is_some_and(|(owner, _)| matches!(member(owner, &queue), Some(Member::Schedule(_))));
         let body = match body {
             Some(body) => body,
             None if is_schedule => {
                 let api = Api::<Queue>::namespaced(self.cluster.client.clone(), &self.cluster.namespace);
                 let schedules = api.get(&queue).await?.spec.schedules;
-                schedules.into_iter().next().and_then(|schedule| schedule.body).unwrap_or_default().into_bytes()
+                schedules
+                    .into_iter()
+                    .next()
+                    .and_then(|schedule| schedule.body)
+                    .unwrap_or_default()
+                    .into_bytes()
             }
             None => read_stdin()?,
         };
@@ -103,7 +120,8 @@ impl Queues {
         let queue = self.find(name).await?.name;
         let (mut rows, mut after, now) = (Vec::new(), None, Timestamp::now());
         loop {
-            let QueueResponse::Failed(page) = self.execute(&queue, QueueOperation::Failed { after }).await? else {
+            let QueueResponse::Failed(page) = self.execute(&queue, QueueOperation::Failed { after }).await?
+            else {
                 bail!(Error::unexpected_response());
             };
             let Some(last) = page.last() else { break };
@@ -127,7 +145,8 @@ impl Queues {
 
     async fn retry(&self, name: &str, id: Option<Id>) -> anyhow::Result<()> {
         let QueueSummary { name: queue, failed, .. } = self.find(name).await?;
-        let count = self.repeat(&queue, QueueOperation::Retry(id), if id.is_some() { 1 } else { failed }).await?;
+        let count =
+            self.repeat(&queue, QueueOperation::Retry(id), if id.is_some() { 1 } else { failed }).await?;
         if let Some(id) = id {
             ensure!(count > 0, "{queue} has no failed message {id}; `naru queue failed {name}` lists them");
         }
@@ -138,7 +157,11 @@ impl Queues {
         let QueueSummary { name: queue, backlog, failed } = self.find(name).await?;
         let expected = if only_failed { failed } else { failed + backlog };
         if expected > 0 && !is_confirmed {
-            confirm(&format!("{} of {queue} in the namespace {}", text::messages(expected), self.cluster.namespace))?;
+            confirm(&format!(
+                "{} of {queue} in the namespace {}",
+                text::messages(expected),
+                self.cluster.namespace
+            ))?;
         }
         let count = self.repeat(&queue, QueueOperation::Purge { only_failed }, expected).await?;
         output::say(format!("deleted {} of {queue}", text::messages(count)))
@@ -160,7 +183,8 @@ impl Queues {
     async fn find(&self, name: &str) -> anyhow::Result<QueueSummary> {
         let summaries = self.summaries().await?;
         let candidates = name::candidates(self.application.as_deref(), name);
-        let found = candidates.iter().find_map(|candidate| summaries.iter().find(|queue| queue.name == *candidate));
+        let found =
+            candidates.iter().find_map(|candidate| summaries.iter().find(|queue| queue.name == *candidate));
         found.cloned().with_context(|| {
             format!("{} has no queue or schedule \"{name}\"; `naru queue ls` lists them", self.scope())
         })
@@ -200,12 +224,18 @@ fn read_stdin() -> anyhow::Result<Vec<u8>> {
     }
     // One byte more than the limit, so that a longer message is refused and not cut.
     let mut body = Vec::new();
-    io::stdin().take(MAX_BODY_BYTES as u64 + 1).read_to_end(&mut body).context("cannot read standard input")?;
+    io::stdin()
+        .take(MAX_BODY_BYTES as u64 + 1)
+        .read_to_end(&mut body)
+        .context("cannot read standard input")?;
     Ok(body)
 }
 
 fn confirm(subject: &str) -> anyhow::Result<()> {
-    ensure!(io::stdin().is_terminal(), "this would delete {subject}, which you cannot undo; add --yes to do it");
+    ensure!(
+        io::stdin().is_terminal(),
+        "this would delete {subject}, which you cannot undo; add --yes to do it"
+    );
     eprint!("Delete {subject}? You cannot undo this. [y/N] ");
     let mut line = String::new();
     io::stdin().read_line(&mut line).context("cannot read standard input")?;

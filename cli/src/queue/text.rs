@@ -17,7 +17,12 @@ pub const FAILURE_COLUMNS: [&str; 5] = ["ID", "FAILED", "ATTEMPTS", "ERROR", "BO
 const SHOWN_BODY_CHARS: usize = 60;
 
 /// With an `owner`, the names are those of its `naru.toml`.
-pub fn queues_table(owner: Option<&str>, summaries: &[QueueSummary], objects: &[Queue], now: Timestamp) -> String {
+pub fn queues_table(
+    owner: Option<&str>,
+    summaries: &[QueueSummary],
+    objects: &[Queue],
+    now: Timestamp,
+) -> String {
     let row = |summary: &QueueSummary| {
         let name = match owner.and_then(|owner| member(owner, &summary.name)) {
             Some(Member::Queue(name) | Member::Schedule(name)) => name,
@@ -44,7 +49,11 @@ pub fn status_line(owner: &str, queue: &Queue, now: Timestamp) -> Option<(String
         Member::Schedule(name) => ("schedule", name),
     };
     if failed > 0 {
-        items.push(format!("{failed} failed (see `naru queue failed {} -n {}`)", queue.name(), queue.namespace()));
+        items.push(format!(
+            "{failed} failed (see `naru queue failed {} -n {}`)",
+            queue.name(),
+            queue.namespace()
+        ));
     }
     Some((format!("{label} {name}"), items.join("; ")))
 }
@@ -72,7 +81,10 @@ pub fn failure_json(stored: &StoredMessage) -> String {
         "contentType": stored.message.content_type,
     });
     let body: &[u8] = &stored.message.body;
-    match std::str::from_utf8(body).ok().filter(|text| !text.contains(|letter: char| letter > ' ' && letter.is_control())) {
+    match std::str::from_utf8(body)
+        .ok()
+        .filter(|text| !text.contains(|letter: char| letter > ' ' && letter.is_control()))
+    {
         Some(text) => object["body"] = text.into(),
         None => object["bodyBase64"] = STANDARD.encode(body).into(),
     }
@@ -99,7 +111,11 @@ fn describe_runs(runs: &ScheduleStatus, now: Timestamp) -> String {
     let result = runs.last_result.as_deref().unwrap_or_default();
     let last = runs.last_run.as_ref().map(|time| format!(", last run {} ({result})", relative(time.0, now)));
     let next = runs.next_run.as_ref().map(|time| {
-        if time.0 > now { format!(", next run {}", relative(time.0, now)) } else { ", next run is due".into() }
+        if time.0 > now {
+            format!(", next run {}", relative(time.0, now))
+        } else {
+            ", next run is due".into()
+        }
     });
     last.into_iter().chain(next).collect()
 }
@@ -140,7 +156,8 @@ mod tests {
     #[test]
     fn the_body_of_a_message_cannot_control_the_terminal() {
         let body = format!("\u{1b}[2J\u{9b}{}", "a".repeat(100)).into_bytes().into();
-        let stored = StoredMessage { message: Message { body, ..Message::default() }, ..StoredMessage::default() };
+        let stored =
+            StoredMessage { message: Message { body, ..Message::default() }, ..StoredMessage::default() };
         let [.., shown] = failure_row(&stored, Timestamp::UNIX_EPOCH);
         assert!(shown.starts_with("\\u{1b}[2J\\u{9b}a") && shown.ends_with("a..."), "{shown}");
         assert!(!failure_json(&stored).contains(char::is_control));

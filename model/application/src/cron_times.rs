@@ -41,7 +41,9 @@ impl CronTimes {
             [second, rest @ ..] if rest.len() == 5 => (*second, parse(&rest.join(" "))?),
             other => {
                 let count = other.len();
-                return Err(format!("expected 5 fields, such as \"0 3 * * *\", or 6 with seconds first; found {count}"));
+                return Err(format!(
+                    "expected 5 fields, such as \"0 3 * * *\", or 6 with seconds first; found {count}"
+                ));
             }
         };
         // Seconds have the range of minutes.
@@ -49,7 +51,10 @@ impl CronTimes {
             return Err(format!("invalid seconds: {second}"));
         };
         let times = Self::new(schedule, time_zone).ok_or_else(|| {
-            format!("unknown time zone \"{:.64}\": use a name such as Europe/Berlin", time_zone.unwrap_or_default())
+            format!(
+                "unknown time zone \"{:.64}\": use a name such as Europe/Berlin",
+                time_zone.unwrap_or_default()
+            )
         })?;
         Ok(Self { seconds, ..times })
     }
@@ -95,7 +100,8 @@ impl CronTimes {
         let first = then.as_second() + 1;
         let second_from = |from: i64| (from..MINUTE).find(|second| has(self.seconds, *second as i8));
         let this_minute = first - first.rem_euclid(MINUTE);
-        let start = if second_from(first - this_minute).is_some() { this_minute } else { this_minute + MINUTE };
+        let start =
+            if second_from(first - this_minute).is_some() { this_minute } else { this_minute + MINUTE };
         let minute = self.minute_from(fields, start)?.as_second();
         Timestamp::from_second(minute + second_from((first - minute).max(0))?).ok()
     }

@@ -78,5 +78,9 @@ pub async fn deliver(
 /// Consumes the view, which would keep the store from reusing pages for as long as the handler runs.
 async fn content(view: Arc<QueueView>, state: &MessageState) -> Result<Option<Content>, Error> {
     let id = state.id;
-    if state.body_bytes <= MIN_DELIVERY_BYTES { view.content(id) } else { blocking(move || view.content(id)).await }
+    if state.body_bytes <= MIN_DELIVERY_BYTES {
+        view.content(id)
+    } else {
+        blocking(move || view.content(id)).await
+    }
 }

@@ -32,7 +32,13 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(rows: Rows, objects: Store, roster: Arc<Roster>, consumers: Arc<dyn Consumers>, tenants: Tenants) -> Self {
+    pub fn new(
+        rows: Rows,
+        objects: Store,
+        roster: Arc<Roster>,
+        consumers: Arc<dyn Consumers>,
+        tenants: Tenants,
+    ) -> Self {
         let bytes_in_flight = Pool::with_reserve("bytes of deliveries", BYTES_IN_FLIGHT, RESERVED_BYTES);
         Self { rows, objects, roster, consumers, tenants, bytes_in_flight, writes: PerNamespace::new() }
     }

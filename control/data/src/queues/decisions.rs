@@ -24,7 +24,12 @@ pub enum Settlement {
     Failed(MessageState),
 }
 
-pub fn settle(claimed: &MessageState, outcome: &DeliveryOutcome, max_attempts: u32, now: UnixMillis) -> Settlement {
+pub fn settle(
+    claimed: &MessageState,
+    outcome: &DeliveryOutcome,
+    max_attempts: u32,
+    now: UnixMillis,
+) -> Settlement {
     let (error, retry_after) = match outcome {
         DeliveryOutcome::Responded { status: 200..300, .. } => return Settlement::Confirmed,
         DeliveryOutcome::Unreachable(_) => {
@@ -38,7 +43,8 @@ pub fn settle(claimed: &MessageState, outcome: &DeliveryOutcome, max_attempts: u
     if claimed.attempts >= max_attempts {
         return Settlement::Failed(state(now));
     }
-    let delay = retry_after.map_or_else(|| backoff(claimed), |delay| delay.clamp(MIN_RETRY_AFTER, MAX_RETRY_AFTER));
+    let delay =
+        retry_after.map_or_else(|| backoff(claimed), |delay| delay.clamp(MIN_RETRY_AFTER, MAX_RETRY_AFTER));
     Settlement::Retried(state(after(now, delay)))
 }
 
@@ -109,9 +115,12 @@ mod tests {
             (9, 9, Some(0), 1000),
             (9, 9, Some(u64::MAX), 43_200_000),
         ] {
-            let claimed = MessageState { id: Id([jitter; 16]), time: 0, attempts, body_bytes: 0, last_error: None };
-            let outcome = DeliveryOutcome::Responded { status: 503, retry_after: retry_after.map(Duration::from_secs) };
-            let retried = MessageState { time: expected, last_error: Some("status 503".into()), ..claimed.clone() };
+            let claimed =
+                MessageState { id: Id([jitter; 16]), time: 0, attempts, body_bytes: 0, last_error: None };
+            let outcome =
+                DeliveryOutcome::Responded { status: 503, retry_after: retry_after.map(Duration::from_secs) };
+            let retried =
+                MessageState { time: expected, last_error: Some("status 503".into()), ..claimed.clone() };
             assert_eq!(settle(&claimed, &outcome, 100, 0), Settlement::Retried(retried));
         }
     }

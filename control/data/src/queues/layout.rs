@@ -131,7 +131,13 @@ impl Spaces {
 impl MessageState {
     /// The state of a message that has had no attempt.
     pub fn new(message: &Message, due: UnixMillis) -> Self {
-        Self { id: message.id, time: due, attempts: 0, body_bytes: message.body.len() as u32, last_error: None }
+        Self {
+            id: message.id,
+            time: due,
+            attempts: 0,
+            body_bytes: message.body.len() as u32,
+            last_error: None,
+        }
     }
 }
 
@@ -170,7 +176,15 @@ impl QueueView {
     pub fn stored(&self, state: MessageState, has_failed: bool) -> Result<StoredMessage, Error> {
         let Content { message, schedule, sent } = self.content(state.id)?.unwrap_or_default();
         let MessageState { id, time: due, attempts, last_error, .. } = state;
-        Ok(StoredMessage { message: Message { id, ..message }, schedule, sent, due, attempts, has_failed, last_error })
+        Ok(StoredMessage {
+            message: Message { id, ..message },
+            schedule,
+            sent,
+            due,
+            attempts,
+            has_failed,
+            last_error,
+        })
     }
 
     /// In the order of their due times.

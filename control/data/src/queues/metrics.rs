@@ -67,18 +67,27 @@ impl Collector for QueueMetrics {
             queue.first_due.map_or(0, |due| now.saturating_sub(due) / 1000)
         })?;
         let help = "When a tick of a schedule was last confirmed, as Unix time, or 0.";
-        schedule_gauges(encoder, "naru_schedule_last_success_timestamp_seconds", help, &queues, |schedule| {
-            Some(schedule.last_success.unwrap_or_default())
-        })?;
+        schedule_gauges(
+            encoder,
+            "naru_schedule_last_success_timestamp_seconds",
+            help,
+            &queues,
+            |schedule| Some(schedule.last_success.unwrap_or_default()),
+        )?;
         let help = "When the next tick of a schedule is due, as Unix time.";
-        schedule_gauges(encoder, "naru_schedule_next_run_timestamp_seconds", help, &queues, |schedule| schedule.next)?;
+        schedule_gauges(encoder, "naru_schedule_next_run_timestamp_seconds", help, &queues, |schedule| {
+            schedule.next
+        })?;
 
         let help = "Attempts to deliver a message.";
-        let mut family = encoder.encode_descriptor("naru_queue_deliveries", help, None, MetricType::Counter)?;
+        let mut family =
+            encoder.encode_descriptor("naru_queue_deliveries", help, None, MetricType::Counter)?;
         for (key, _, report) in &queues {
-            for (outcome, count) in
-                [("succeeded", report.succeeded), ("failed", report.failed), ("unreachable", report.unreachable)]
-            {
+            for (outcome, count) in [
+                ("succeeded", report.succeeded),
+                ("failed", report.failed),
+                ("unreachable", report.unreachable),
+            ] {
                 let labels = [("namespace", key.namespace()), ("queue", key.name()), ("outcome", outcome)];
                 family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
             }
@@ -114,7 +123,8 @@ fn schedule_gauges(
     for (key, observation, _) in queues {
         for (schedule, state) in &observation.schedules {
             let Some(millis) = millis(state) else { continue };
-            let labels = [("namespace", key.namespace()), ("queue", key.name()), ("schedule", schedule.as_str())];
+            let labels =
+                [("namespace", key.namespace()), ("queue", key.name()), ("schedule", schedule.as_str())];
             family.encode_family(&labels)?.encode_gauge(&(millis / 1000))?;
         }
     }

@@ -32,13 +32,13 @@ use naru_data_client::{
 };
 use naru_store::{DataView, Key, Scope, Store};
 
-pub use self::{metrics::QueueMetrics, roster::QUEUES};
 use self::{
     context::{Context, Tenants},
     layout::{Changes, Content, KeyUse, MessageState, QueueView, Spaces, stored_queues},
     operations::Counted,
     roster::Roster,
 };
+pub use self::{metrics::QueueMetrics, roster::QUEUES};
 use crate::{
     consumers::Consumers,
     rows::{Rows, blocking, unavailable},
@@ -81,14 +81,18 @@ impl Queues {
             }
             QueueOperation::Failed { after } => {
                 let view = QueueView::new(self.rows.latest().await?, &tenant.uid, &spaces);
-                return blocking(move || operations::failed_page(&view, after)).await.map(QueueResponse::Failed);
+                return blocking(move || operations::failed_page(&view, after))
+                    .await
+                    .map(QueueResponse::Failed);
             }
-            QueueOperation::Retry(id) => {
-                self.change(tenant, &spaces, move |view| operations::retry(view, id, now)).await.map(QueueResponse::Count)
-            }
-            QueueOperation::Purge { only_failed } => {
-                self.change(tenant, &spaces, move |view| operations::purge(view, only_failed)).await.map(QueueResponse::Count)
-            }
+            QueueOperation::Retry(id) => self
+                .change(tenant, &spaces, move |view| operations::retry(view, id, now))
+                .await
+                .map(QueueResponse::Count),
+            QueueOperation::Purge { only_failed } => self
+                .change(tenant, &spaces, move |view| operations::purge(view, only_failed))
+                .await
+                .map(QueueResponse::Count),
             QueueOperation::Import(stored) => {
                 let mut changes = Changes::new(&tenant.uid, &spaces, Some(tenant.quota));
                 operations::import(&mut changes, stored);
@@ -104,7 +108,8 @@ impl Queues {
         self.objects.read_index().await.map_err(unavailable)?;
         let (view, namespace) = (self.rows.latest().await?, tenant.uid.clone());
         let (snapshot, scope) = (self.objects.snapshot(), Scope::namespace(QUEUES, &tenant.name));
-        let objects: BTreeSet<_> = snapshot.range(&scope, None).map(|entry| entry.key.name().to_owned()).collect();
+        let objects: BTreeSet<_> =
+            snapshot.range(&scope, None).map(|entry| entry.key.name().to_owned()).collect();
         blocking(move || {
             let mut names = objects.clone();
             names.extend(stored_queues(&view, &namespace)?.into_keys());
@@ -164,7 +169,13 @@ impl Queues {
     }
 
     fn context(&self, consumers: Arc<dyn Consumers>, tenants: Tenants) -> Arc<Context> {
-        Arc::new(Context::new(self.rows.clone(), self.objects.clone(), self.roster.clone(), consumers, tenants))
+        Arc::new(Context::new(
+            self.rows.clone(),
+            self.objects.clone(),
+            self.roster.clone(),
+            consumers,
+            tenants,
+        ))
     }
 
     fn local(&self, tenant: &Tenant, spaces: &Spaces) -> Result<QueueView, Error> {

@@ -72,7 +72,8 @@ async fn write(context: &Context, api: &ApiClient, key: Key) -> bool {
 /// Reads the rows of a Queue, and records them for the metrics.
 pub fn observe(context: &Context, key: &Key) -> Result<Update, Error> {
     let queue = context.objects.snapshot().get(key).and_then(|entry| entry.typed::<Queue>().ok());
-    let (Some(handle), Some(tenant)) = (context.roster.handle(key), (context.tenants)(key.namespace())) else {
+    let (Some(handle), Some(tenant)) = (context.roster.handle(key), (context.tenants)(key.namespace()))
+    else {
         return Ok(Update::default());
     };
     let Some(queue) = queue else {
@@ -147,7 +148,8 @@ fn delivering(queue: &Queue, report: Report, now: UnixMillis) -> Condition {
         reason: reason.into(),
         message,
         observed_generation: queue.metadata.generation,
-        last_transition_time: unchanged.map_or_else(|| api_time(now), |stored| stored.last_transition_time.clone()),
+        last_transition_time: unchanged
+            .map_or_else(|| api_time(now), |stored| stored.last_transition_time.clone()),
     }
 }
 
@@ -158,7 +160,11 @@ fn failure_event(queue: &Queue, handle: &Handle, now: UnixMillis) -> Option<Even
     }
     let (count, error) = report.new_failures.take()?;
     report.last_event = Some(now);
-    let messages = if count == 1 { "A message has used up its".into() } else { format!("{count} messages have used up their") };
+    let messages = if count == 1 {
+        "A message has used up its".into()
+    } else {
+        format!("{count} messages have used up their")
+    };
     Some(Event {
         metadata: ObjectMeta {
             name: Some(format!("{}.{now:x}", queue.uid())),

@@ -100,22 +100,23 @@ impl<'a> Step<'a> {
         }
         self.claims.remove(&claim.slot);
         self.changes.take_claim(claim);
-        let result = match decisions::settle(&claim.state, outcome, self.settings.spec.attempt_limit(), self.now) {
-            Settlement::Returned(state) => return self.changes.add_waiting(&state),
-            Settlement::Confirmed => {
-                self.changes.delete_content(claim.state.id);
-                Ok(())
-            }
-            Settlement::Retried(state) => {
-                self.changes.add_waiting(&state);
-                Err(state.last_error.unwrap_or_default())
-            }
-            Settlement::Failed(state) => {
-                self.changes.add_failure(&state);
-                self.failures.extend(state.last_error.clone());
-                Err(state.last_error.unwrap_or_default())
-            }
-        };
+        let result =
+            match decisions::settle(&claim.state, outcome, self.settings.spec.attempt_limit(), self.now) {
+                Settlement::Returned(state) => return self.changes.add_waiting(&state),
+                Settlement::Confirmed => {
+                    self.changes.delete_content(claim.state.id);
+                    Ok(())
+                }
+                Settlement::Retried(state) => {
+                    self.changes.add_waiting(&state);
+                    Err(state.last_error.unwrap_or_default())
+                }
+                Settlement::Failed(state) => {
+                    self.changes.add_failure(&state);
+                    self.failures.extend(state.last_error.clone());
+                    Err(state.last_error.unwrap_or_default())
+                }
+            };
         for schedule in self.schedules.values_mut() {
             if let Some(tick) = schedule.last.as_mut().filter(|tick| tick.id == claim.state.id) {
                 tick.result = Some(result.clone());
@@ -126,7 +127,8 @@ impl<'a> Step<'a> {
 
     /// Counts the deliveries that an earlier leader has left as failed, once they cannot be running any more.
     pub fn expire_claims(&mut self) {
-        let expired: Vec<_> = self.claims.values().filter(|claim| claim.expires <= self.now).cloned().collect();
+        let expired: Vec<_> =
+            self.claims.values().filter(|claim| claim.expires <= self.now).cloned().collect();
         for claim in &expired {
             let reason = "the outcome is unknown: the control plane was interrupted during the delivery";
             self.settle(claim, &DeliveryOutcome::Failed(reason.into()));
@@ -137,7 +139,10 @@ impl<'a> Step<'a> {
     pub fn define_schedules(&mut self) {
         let defined = self.settings.schedules.iter().map(|definition| {
             let name = &definition.0.name;
-            (name.clone(), decisions::define(self.schedules.get(name), &self.settings.uid, definition, self.now))
+            (
+                name.clone(),
+                decisions::define(self.schedules.get(name), &self.settings.uid, definition, self.now),
+            )
         });
         self.schedules = defined.collect();
     }

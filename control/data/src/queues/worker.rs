@@ -95,7 +95,9 @@ impl Worker {
         loop {
             match self.step().await {
                 Ok(None) => tokio::task::yield_now().await,
-                Ok(Some(_)) | Err(Error::NotFound(_)) if self.is_deleted && self.deliveries.is_empty() => return,
+                Ok(Some(_)) | Err(Error::NotFound(_)) if self.is_deleted && self.deliveries.is_empty() => {
+                    return;
+                }
                 Ok(Some(idle)) => self.wait(idle).await,
                 Err(error) => {
                     tracing::debug!(queue = self.key.as_str(), %error, "cannot dispatch; trying again");
@@ -117,8 +119,8 @@ impl Worker {
             self.on_outcome(result);
         }
         let namespace = self.key.namespace();
-        let tenant =
-            (self.context.tenants)(namespace).ok_or_else(|| Error::NotFound(format!("namespace {namespace:?}")))?;
+        let tenant = (self.context.tenants)(namespace)
+            .ok_or_else(|| Error::NotFound(format!("namespace {namespace:?}")))?;
         let Decision { plan, claimed, idle } = self.decide(&tenant)?;
         if plan.batch.ops.is_empty() {
             self.outcomes.clear();
@@ -162,7 +164,8 @@ impl Worker {
 
     fn decide(&mut self, tenant: &Tenant) -> Result<Decision, Error> {
         let (data, now) = (self.context.rows.local()?, self.context.rows.clock.now());
-        let (view, settings) = (QueueView::new(data.clone(), &tenant.uid, &self.spaces), self.settings.clone());
+        let (view, settings) =
+            (QueueView::new(data.clone(), &tenant.uid, &self.spaces), self.settings.clone());
         let is_active = !self.is_deleted && !settings.spec.suspend;
         let mut step = Step::new(&view, &settings, now)?;
         for (claim, outcome) in &self.outcomes {
@@ -209,14 +212,20 @@ impl Worker {
         let is_paused = now < self.paused_until;
         let wants_messages = is_active && !is_paused && self.preparing.is_none() && step.free_slots() > 0;
         let plan = step.finish();
-        let deadlines = [plan.deadline, is_paused.then_some(self.paused_until), first_due.filter(|_| wants_messages), is_over_quota.then(|| after(now, PAUSE.max))];
+        let deadlines = [
+            plan.deadline,
+            is_paused.then_some(self.paused_until),
+            first_due.filter(|_| wants_messages),
+            is_over_quota.then(|| after(now, PAUSE.max)),
+        ];
         let idle = Idle { deadline: deadlines.into_iter().flatten().min(), wants_messages };
         Ok(Decision { plan, claimed, idle: (!wants_messages || !has_due).then_some(idle) })
     }
 
     async fn wait(&mut self, idle: Idle) {
         let (handle, now) = (self.handle.clone(), self.context.rows.clock.now());
-        let delay = idle.deadline.map(|deadline| Duration::from_millis(deadline.saturating_sub(now)).min(MAX_SLEEP));
+        let delay =
+            idle.deadline.map(|deadline| Duration::from_millis(deadline.saturating_sub(now)).min(MAX_SLEEP));
         tokio::select! {
             Some(result) = self.deliveries.join_next() => self.on_outcome(result),
             Some(preparation) = OptionFuture::from(self.preparing.as_mut()) => self.on_prepared(preparation),
@@ -229,7 +238,9 @@ impl Worker {
     fn begin(&mut self, tenant: &Tenant, claimed: Vec<(Prepared, Claim)>) -> Result<(), Error> {
         let Some((_, claim)) = claimed.first() else { return Ok(()) };
         // A delivery that outlasts its claim could exceed `maxConcurrency`.
-        if after(self.context.rows.clock.now(), self.settings.timeout + Duration::from_secs(1)) > claim.expires {
+        if after(self.context.rows.clock.now(), self.settings.timeout + Duration::from_secs(1))
+            > claim.expires
+        {
             self.give_back(claimed);
             return Ok(());
         }
@@ -249,7 +260,8 @@ impl Worker {
 
     /// Makes sure that claims which may be stored, but are not delivered, use no attempt.
     fn give_back(&mut self, claimed: Vec<(Prepared, Claim)>) {
-        let outcomes = claimed.into_iter().map(|(_, claim)| (claim, DeliveryOutcome::Unreachable(String::new())));
+        let outcomes =
+            claimed.into_iter().map(|(_, claim)| (claim, DeliveryOutcome::Unreachable(String::new())));
         self.outcomes.extend(outcomes);
     }
 
@@ -263,7 +275,11 @@ impl Worker {
         match preparation {
             Ok(prepared) => {
                 self.prepared = prepared;
-                self.handle.report.lock().obstacle.take_if(|obstacle| matches!(obstacle, Obstacle::NoReadyPod(_)));
+                self.handle
+                    .report
+                    .lock()
+                    .obstacle
+                    .take_if(|obstacle| matches!(obstacle, Obstacle::NoReadyPod(_)));
             }
             Err(reason) => self.pause(Obstacle::NoReadyPod(one_line(&reason))),
         }

@@ -26,9 +26,10 @@ pub fn validate(queue: &Queue, errors: &mut FieldErrors) {
 /// As [`validate`], for a spec at `path`.
 pub fn validate_spec(spec: &QueueSpec, path: &Path, errors: &mut FieldErrors) {
     target(&spec.target, &path.child("target"), errors);
-    for (field, value, max) in
-        [("maxConcurrency", spec.max_concurrency, MAX_CONCURRENCY), ("maxAttempts", spec.max_attempts, MAX_ATTEMPTS)]
-    {
+    for (field, value, max) in [
+        ("maxConcurrency", spec.max_concurrency, MAX_CONCURRENCY),
+        ("maxAttempts", spec.max_attempts, MAX_ATTEMPTS),
+    ] {
         if let Some(value) = value.filter(|value| !(1..=max).contains(&i64::from(*value))) {
             errors.invalid(&path.child(field), value, &format!("must be between 1 and {max}, inclusive"));
         }
@@ -37,7 +38,11 @@ pub fn validate_spec(spec: &QueueSpec, path: &Path, errors: &mut FieldErrors) {
         if text.len() > MAX_TIMEOUT_BYTES {
             errors.too_long(&path.child("timeout"), MAX_TIMEOUT_BYTES);
         } else if parse_timeout(text).is_none_or(|timeout| !TIMEOUTS.contains(&timeout)) {
-            errors.invalid(&path.child("timeout"), text, "must be a duration from 1s to 1h, such as 30s or 5m");
+            errors.invalid(
+                &path.child("timeout"),
+                text,
+                "must be a duration from 1s to 1h, such as 30s or 5m",
+            );
         }
     }
     schedules(&spec.schedules, &path.child("schedules"), errors);
@@ -68,7 +73,9 @@ fn target(target: &Target, path: &Path, errors: &mut FieldErrors) {
         Some(IntOrString::Int(port)) if !(1..=65_535).contains(port) => {
             errors.invalid(&path.child("port"), *port, "must be between 1 and 65535, inclusive");
         }
-        Some(IntOrString::String(name)) => errors.problems(&path.child("port"), name, names::dns1123_label(name)),
+        Some(IntOrString::String(name)) => {
+            errors.problems(&path.child("port"), name, names::dns1123_label(name))
+        }
         _ => (),
     }
     let Some(text) = target.path.as_deref() else { return };
@@ -117,14 +124,20 @@ mod tests {
             (json!({ "maxConcurrency": 256, "maxAttempts": 1, "timeout": "1h", "schedules": [nightly] }), ""),
             (json!({ "target": { "service": "web", "port": "http", "path": "/jobs?kind=a%20b" } }), ""),
             (json!({ "target": { "port": 0, "path": "jobs" } }), "target.service target.port target.path"),
-            (json!({ "target": { "service": "web.other", "path": "/a\r\nb" } }), "target.service target.path"),
+            (
+                json!({ "target": { "service": "web.other", "path": "/a\r\nb" } }),
+                "target.service target.path",
+            ),
             (
                 json!({ "maxConcurrency": 0, "maxAttempts": 101, "timeout": "10ms" }),
                 "maxConcurrency maxAttempts timeout",
             ),
             (json!({ "maxConcurrency": 257, "timeout": "-5s" }), "maxConcurrency timeout"),
             (json!({ "schedules": vec![&nightly; 17] }), "schedules"),
-            (json!({ "schedules": [nightly, nightly, {}] }), "schedules[1].name schedules[2].name schedules[2].cron"),
+            (
+                json!({ "schedules": [nightly, nightly, {}] }),
+                "schedules[1].name schedules[2].name schedules[2].cron",
+            ),
             (
                 json!({ "schedules": [{ "name": "A", "cron": "@daily", "timeZone": "Mars", "body": "a".repeat(8193) }] }),
                 "schedules[0].name schedules[0].timeZone schedules[0].body",
@@ -133,7 +146,8 @@ mod tests {
             spec.as_object_mut().unwrap().entry("target").or_insert_with(|| json!({ "service": "web" }));
             let mut errors = FieldErrors::default();
             validate(&serde_json::from_value(json!({ "spec": spec })).unwrap(), &mut errors);
-            let fields: Vec<_> = errors.0.iter().map(|error| error.field.trim_start_matches("spec.")).collect();
+            let fields: Vec<_> =
+                errors.0.iter().map(|error| error.field.trim_start_matches("spec.")).collect();
             assert_eq!(fields.join(" "), expected, "{errors:?}");
         }
     }

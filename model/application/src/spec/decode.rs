@@ -25,7 +25,10 @@ pub(super) fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
 }
 
 /// Accepts only `expected`, or the empty string that Go clients send for it.
-pub(crate) fn constant<'de, D: Deserializer<'de>>(deserializer: D, expected: &'static str) -> Result<String, D::Error> {
+pub(crate) fn constant<'de, D: Deserializer<'de>>(
+    deserializer: D,
+    expected: &'static str,
+) -> Result<String, D::Error> {
     let found = String::deserialize(deserializer)?;
     if found.is_empty() || found == expected {
         return Ok(expected.into());

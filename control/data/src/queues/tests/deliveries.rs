@@ -16,7 +16,10 @@ async fn a_message_is_delivered_when_it_is_due_and_leaves_no_row() {
     fixture.advance(60);
     leader.run().await;
     let delivery = fixture.handlers.respond(OK);
-    assert_eq!((delivery.path.as_str(), delivery.attempt, delivery.sent), ("/.naru/queues/shop.mail", 1, START));
+    assert_eq!(
+        (delivery.path.as_str(), delivery.attempt, delivery.sent),
+        ("/.naru/queues/shop.mail", 1, START)
+    );
     assert_eq!(delivery.message.body.to_vec(), [1]);
     assert_eq!(leader.run().await.deadline, None);
     assert_eq!(fixture.row_count(), 0);
@@ -165,7 +168,8 @@ async fn the_dispatcher_follows_requests_and_objects_and_its_series_vanish() {
         text
     };
     let term = tokio::spawn(dispatcher::run(context.clone()));
-    until(|| scrape().contains(r#"naru_queue_backlog_messages{namespace="default",queue="shop.mail"} 0"#)).await;
+    until(|| scrape().contains(r#"naru_queue_backlog_messages{namespace="default",queue="shop.mail"} 0"#))
+        .await;
     run_other_tasks().await;
     fixture.send(1).await;
     until(|| fixture.handlers.count() == 1).await;

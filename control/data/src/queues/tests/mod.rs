@@ -68,9 +68,14 @@ struct Leader {
 }
 
 impl Consumers for Handlers {
-    fn choose<'a>(&'a self, _namespace: &'a str, _target: &'a Target) -> BoxFuture<'a, Result<Consumer, String>> {
+    fn choose<'a>(
+        &'a self,
+        _namespace: &'a str,
+        _target: &'a Target,
+    ) -> BoxFuture<'a, Result<Consumer, String>> {
         let consumer = Consumer { node: "amber".into(), pod: "web-0".into(), pod_uid: "1".into(), port: 80 };
-        let chosen = if self.has_no_pod.load(SeqCst) { Err("no pod is ready".to_owned()) } else { Ok(consumer) };
+        let chosen =
+            if self.has_no_pod.load(SeqCst) { Err("no pod is ready".to_owned()) } else { Ok(consumer) };
         Box::pin(std::future::ready(chosen))
     }
 
@@ -126,7 +131,10 @@ impl Fixture {
 
     async fn store(&self, queue: Option<&Queue>) {
         let change = queue.map_or(Change::Delete, |queue| Change::Put(Draft::new(queue).unwrap()));
-        self.objects.transact(vec![Op { key: key(), precondition: Precondition::Any, change }]).await.unwrap();
+        self.objects
+            .transact(vec![Op { key: key(), precondition: Precondition::Any, change }])
+            .await
+            .unwrap();
     }
 
     fn context(&self, queues: &Queues) -> Arc<Context> {
@@ -205,7 +213,11 @@ fn id(number: u8) -> Id {
 }
 
 fn limits(max_concurrency: i32, max_attempts: i32) -> QueueSpec {
-    QueueSpec { max_concurrency: Some(max_concurrency), max_attempts: Some(max_attempts), ..QueueSpec::default() }
+    QueueSpec {
+        max_concurrency: Some(max_concurrency),
+        max_attempts: Some(max_attempts),
+        ..QueueSpec::default()
+    }
 }
 
 fn send(number: u8, delay_seconds: u64, key: Option<&str>) -> QueueOperation {

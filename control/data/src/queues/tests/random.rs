@@ -57,8 +57,8 @@ async fn every_accepted_message_is_handled_or_kept_within_the_limits() {
                     fixture.advance(random.random_range(1..50));
                 }
                 13..16 => {
- new.worker.step().await.unwrap();
- }
+                    new.worker.step().await.unwrap();
+                }
                 _ => {
                     let (first, second) = tokio::join!(old.worker.step(), new.worker.step());
                     first.and(second).unwrap();

@@ -60,7 +60,10 @@ async fn messages_outlive_their_queue_until_they_are_purged() {
     assert_eq!(fixture.counts().await, (2, 1));
 
     for (only_failed, count) in [(true, 1), (true, 0), (false, 1), (false, 1), (false, 0)] {
-        assert_eq!(fixture.execute(QueueOperation::Purge { only_failed }).await, Ok(QueueResponse::Count(count)));
+        assert_eq!(
+            fixture.execute(QueueOperation::Purge { only_failed }).await,
+            Ok(QueueResponse::Count(count))
+        );
     }
     // The outcome of a purged message does not bring it back.
     fixture.handlers.respond(ERROR);

@@ -3,14 +3,16 @@ use naru_application::queue::Schedule;
 use super::*;
 
 fn scheduled(cron: &str) -> QueueSpec {
-    let schedule = Schedule { name: "report".into(), cron: cron.into(), time_zone: None, body: Some("go".into()) };
+    let schedule =
+        Schedule { name: "report".into(), cron: cron.into(), time_zone: None, body: Some("go".into()) };
     QueueSpec { schedules: vec![schedule], timeout: Some("1h".into()), ..QueueSpec::default() }
 }
 
 /// The last run, its result and the next run, in seconds from the start.
 fn runs(leader: &Leader) -> (Option<i64>, String, Option<i64>) {
     let status = leader.status().schedules.remove(0);
-    let [last, next] = [status.last_run, status.next_run].map(|time| Some(time?.0.as_second() - START as i64 / 1000));
+    let [last, next] =
+        [status.last_run, status.next_run].map(|time| Some(time?.0.as_second() - START as i64 / 1000));
     (last, status.last_result.unwrap_or_default(), next)
 }
 

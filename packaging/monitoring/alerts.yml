@@ -149,3 +149,20 @@ groups:
     annotations:
       summary: The node {{ $labels.instance }} drops telemetry ({{ $labels.kind }}).
       description: The collector is down or slow, or a guest produces too much. Requests are not affected.
+
+- name: naru-queues
+  rules:
+  - alert: NaruQueueBehind
+    expr: max by (cluster, namespace, queue) (naru_queue_oldest_due_age_seconds) > 900
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: A message of {{ $labels.namespace }}/{{ $labels.queue }} has been due for {{ $value | humanizeDuration }}.
+      description: '"naru queue ls" says whether the queue delivers. If it does, raise its concurrency.'
+  - alert: NaruQueueMessagesFailed
+    expr: max by (cluster, namespace, queue) (naru_queue_failed_messages) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.namespace }}/{{ $labels.queue }} has {{ $value }} messages that have used up their attempts."
+      description: See "naru queue failed", and retry or purge them. They are deleted after 14 days.

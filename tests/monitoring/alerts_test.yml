@@ -152,3 +152,18 @@ tests:
   promql_expr_test:
   - {eval_time: 18m, expr: 'ALERTS{alertname="NaruTelemetryDropped", alertstate="firing"}'}
   - {eval_time: 55m, expr: 'count(ALERTS{alertname="NaruTelemetryDropped", alertstate="firing", kind="spans"})', exp_samples: [{value: 1}]}
+- name: A queue stops delivering.
+  interval: 1m
+  input_series:
+  - {series: 'naru_queue_oldest_due_age_seconds{namespace="shop", queue="shop.mail"}', values: 0+60x30}
+  promql_expr_test:
+  - {eval_time: 15m, expr: 'ALERTS{alertname="NaruQueueBehind", alertstate="firing"}'}
+  - {eval_time: 25m, expr: 'count(ALERTS{alertname="NaruQueueBehind", alertstate="firing", queue="shop.mail"})', exp_samples: [{value: 1}]}
+- name: Failed messages stay one alert when the leader changes.
+  interval: 1m
+  input_series:
+  - {series: 'naru_queue_failed_messages{instance="a", queue="shop.mail"}', values: 0 2 2 stale}
+  - {series: 'naru_queue_failed_messages{instance="b", queue="shop.mail"}', values: _x3 2x10}
+  promql_expr_test:
+  - {eval_time: 4m, expr: 'ALERTS{alertname="NaruQueueMessagesFailed", alertstate="firing"}'}
+  - {eval_time: 7m, expr: 'count(ALERTS{alertname="NaruQueueMessagesFailed", alertstate="firing"})', exp_samples: [{value: 1}]}

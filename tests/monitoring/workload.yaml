@@ -43,3 +43,8 @@ spec:
   versionPriority: 100
   insecureSkipTLSVerify: true
   service: {namespace: default, name: missing}
+---
+apiVersion: naru.dev/v1alpha1
+kind: Queue
+metadata: {name: mail}
+spec: {target: {service: web}}

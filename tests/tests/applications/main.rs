@@ -13,6 +13,7 @@ mod interpreters;
 mod key_value;
 mod legacy;
 mod project_file;
+mod queues;
 mod requests;
 mod spin;
 mod team;

@@ -33,7 +33,7 @@ impl Fixture {
 }
 
 /// The response to `script` at the URL that a deployment has printed.
-async fn call(url: &str, script: &str) -> String {
+pub async fn call(url: &str, script: &str) -> String {
     let url: reqwest::Url = url.trim().parse().unwrap();
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(DEADLINE);
     let client = client.resolve(url.host_str().unwrap(), ([127, 0, 0, 1], 0).into()).build().unwrap();

@@ -74,7 +74,7 @@ fn target(target: &Target, path: &Path, errors: &mut FieldErrors) {
             errors.invalid(&path.child("port"), *port, "must be between 1 and 65535, inclusive");
         }
         Some(IntOrString::String(name)) => {
-            errors.problems(&path.child("port"), name, names::dns1123_label(name))
+            errors.problems(&path.child("port"), name, names::dns1123_label(name));
         }
         _ => (),
     }

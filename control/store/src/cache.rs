@@ -267,6 +267,7 @@ fn write(
             write.is_increment.then_some(entry)
         }
         Change::Check => view.get(&op.key),
+        Change::Data(_) => return Err(Conflict { index, current: None }),
         Change::Put(draft) => {
             let entry = Arc::new(Entry::new(op.key.clone(), next, draft));
             view.revision = next;

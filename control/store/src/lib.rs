@@ -2,9 +2,12 @@
 //!
 //! A small interface (`get`, `snapshot`, `watch`, `transact`) over openraft and redb, which are not used outside this
 //! crate. All reads come from memory. A write is acknowledged once its log entry is on disk.
+//!
+//! The [`DataStore`] is a further Raft group on the same members, whose rows are on disk.
 
 mod cache; // All objects and their recent history, in memory.
 mod data; // The data store: ordered rows on disk.
+mod data_store;
 mod encryption; // Encryption at rest.
 mod entries; // The objects of one resource.
 mod entry;
@@ -30,11 +33,12 @@ use std::{
 };
 
 use cache::Cache;
-use futures::future::OptionFuture;
+use futures::future::join_all;
 use naru_model::ApiError;
 use raft::{AllowedWriter, Member, MembersChange, Peer};
 
-pub use data::{Condition, DataBatch, DataError, DataOp, Usage};
+pub use data::{Condition, DataBatch, DataError, DataOp, DataRow, DataRows, DataView, DataWrite, Usage};
+pub use data_store::{DataLeader, DataStore};
 pub use encryption::{DecryptionError, Encryptor};
 pub use entry::{Draft, Entry, Meta};
 pub use export::{Export, restore, restore_secondary};
@@ -76,6 +80,8 @@ pub enum Change {
     Put(Draft),
     /// For keys of the resource [`VALUES`].
     Value(ValueWrite),
+    /// A batch of the [`DataStore`], which makes these itself.
+    Data(DataWrite),
     Delete,
     /// Writes nothing, but the transaction fails if the precondition does not hold.
     Check,
@@ -99,7 +105,7 @@ pub enum StoreError {
         "the control plane has no leader: a majority of its members must reach each other; nothing was written"
     )]
     NoLeader,
-    /// The membership change was rejected. The message is for the operator.
+    /// The membership change was rejected, or a batch exceeds a limit. The message is for the operator.
     #[error("{0}")]
     Refused(String),
     /// The write was proposed, and may still complete.
@@ -234,6 +240,25 @@ impl Store {
         Ok(Self { cache, member: Some(member), encryptor, writer: AllowedWriter::AnyLeader })
     }
 
+    /// As [`Store::open_secondary`], for the data store.
+    ///
+    /// Its files are in a subdirectory of `dir`, or else where they were last time, at first in this store's directory. If `dir`
+    /// has changed, they are moved.
+    ///
+    /// # Errors
+    /// [`StoreError::Unusable`] if this member has had data that is missing or damaged now, or an encryption key is missing.
+    pub async fn open_data(
+        &self,
+        initial: InitialVoters,
+        transport: Arc<dyn Transport>,
+        dir: Option<PathBuf>,
+    ) -> Result<DataStore, StoreError> {
+        let Some(primary) = &self.member else { return Ok(DataStore::in_memory()) };
+        let (member, state_machine) =
+            primary.open_data(initial, self.encryptor.clone(), transport, dir).await?;
+        Ok(DataStore::replicated(member, state_machine))
+    }
+
     /// Keeps the members of this secondary store equal to those of `primary`. For its leader; never returns.
     pub async fn follow_members(&self, primary: &Self) {
         match (&self.member, &primary.member) {
@@ -362,7 +387,7 @@ impl Store {
     /// [`StoreError::Refused`] if there is no member of this name, or most of the other voters do not respond.
     pub async fn remove_member(&self, name: &str) -> Result<(), StoreError> {
         if let Some(member) = &self.member {
-            member.remove_from_secondary(name).await?;
+            member.remove_from_secondaries(name).await?;
         }
         self.change_members(MembersChange::Remove(name.into())).await.map(drop)
     }
@@ -417,7 +442,8 @@ impl Store {
     /// Transfers leadership to another member before this one stops.
     pub async fn hand_over(&self) {
         if let Some(member) = &self.member {
-            tokio::join!(member.hand_over(), OptionFuture::from(member.secondary().map(Member::hand_over)));
+            let handovers: Vec<_> = member.secondaries().into_iter().map(Member::hand_over).collect();
+            tokio::join!(member.hand_over(), join_all(handovers));
         }
     }
 
@@ -503,7 +529,9 @@ impl Store {
     /// Closes the store and unlocks its directory. Later writes fail. Has no effect on a store in memory.
     pub async fn close(&self) {
         if let Some(member) = &self.member {
-            OptionFuture::from(member.secondary().map(Member::close)).await;
+            for secondary in member.secondaries() {
+                secondary.close().await;
+            }
             member.close().await;
         }
     }

@@ -103,13 +103,21 @@ impl Keyring {
     /// The providers for a resource (`secrets`, `deployments.apps`). The first one is used for writing.
     /// `None` if the resource is not encrypted.
     pub fn providers(&self, resource: &str) -> Option<impl Iterator<Item = &Provider>> {
+        Some(self.rules(resource)?.flat_map(|rule| &rule.providers))
+    }
+
+    /// A text that identifies the first of [`Keyring::providers`] and its key.
+    pub fn writer(&self, resource: &str) -> Option<&str> {
+        self.rules(resource)?.next().map(|rule| rule.writer.as_str())
+    }
+
+    fn rules(&self, resource: &str) -> Option<impl Iterator<Item = &Rule>> {
         let find = |resource| self.rules.iter().find_map(|rule| rule.pattern_for(resource));
         // Guests' values are encrypted like Secrets, unless a rule matches them.
         let pattern =
             find(resource).or_else(|| (resource == crate::VALUES).then_some("secrets").and_then(find))?;
         // If several rules have the same pattern, their providers are used together.
-        let rules = self.rules.iter().filter(move |rule| rule.resources.iter().any(|of| of == pattern));
-        Some(rules.flat_map(|rule| &rule.providers))
+        Some(self.rules.iter().filter(move |rule| rule.resources.iter().any(|of| of == pattern)))
     }
 
     /// A fingerprint of the resources and their write providers. It changes when data must be re-encrypted.

@@ -11,21 +11,25 @@
 mod cipher;
 mod config;
 mod reencrypt;
+mod values;
 
 use std::{
     borrow::Cow,
     fmt,
     path::{Path, PathBuf},
+    sync::Arc,
     time::SystemTime,
 };
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 
 use super::Key;
 use cipher::Provider;
 use config::Keyring;
 
 pub use reencrypt::reencrypt_on_key_change;
+pub use values::ValueCipher;
 
 impl fmt::Debug for Encryptor {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -47,6 +51,14 @@ pub struct Encryptor {
 struct Source {
     path: PathBuf,
     keyring: ArcSwap<Keyring>,
+    /// The earlier contents of the file, for values of the data store that are not rewritten yet.
+    retired: Mutex<Vec<Arc<Keyring>>>,
+}
+
+impl Source {
+    fn new(path: PathBuf, keyring: Keyring) -> Self {
+        Self { path, keyring: ArcSwap::from_pointee(keyring), retired: Mutex::default() }
+    }
 }
 
 /// The modification time and size of the file with the keys, to notice changes.
@@ -64,14 +76,15 @@ impl Encryptor {
     /// # Errors
     /// A sentence that names the file and says what is wrong with it.
     pub fn open(path: &Path) -> Result<Self, String> {
-        let keyring = ArcSwap::from_pointee(Keyring::read(path)?);
-        Ok(Self { file: Some(Source { path: path.to_owned(), keyring }) })
+        Ok(Self { file: Some(Source::new(path.to_owned(), Keyring::read(path)?)) })
     }
 
     /// Reads the file again. If it is invalid, the old keys stay in use.
     pub fn reload(&self) -> Result<(), String> {
         if let Some(file) = &self.file {
-            file.keyring.store(Keyring::read(&file.path)?.into());
+            let keyring = Keyring::read(&file.path)?;
+            file.retired.lock().push(file.keyring.load_full());
+            file.keyring.store(keyring.into());
         }
         Ok(())
     }

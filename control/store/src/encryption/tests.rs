@@ -36,7 +36,7 @@ fn text(resources: &str, providers: &[&str]) -> String {
 
 fn encryptor(resources: &str, providers: &[&str]) -> Encryptor {
     let keyring = Keyring::parse(&text(resources, providers)).expect("a configuration");
-    Encryptor { file: Some(Source { path: "keys.yaml".into(), keyring: ArcSwap::from_pointee(keyring) }) }
+    Encryptor { file: Some(Source::new("keys.yaml".into(), keyring)) }
 }
 
 #[test]

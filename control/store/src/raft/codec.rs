@@ -1,16 +1,20 @@
 //! The binary format of commands and replies, in the log and between members: little-endian integers, and
 //! strings with their length in front. Objects are stored as JSON.
 
-use std::{ops::Range, sync::Arc};
+use std::{convert::Infallible, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{Command, Reply};
 use crate::{
-    Change, Draft, Entry, Fingerprint, Key, Op, Precondition, Quota, Revision, Snapshot, ValueWrite,
+    Change, Condition, DataBatch, DataOp, DataWrite, Draft, Entry, Fingerprint, Key, Op, Precondition, Quota,
+    Revision, Snapshot, ValueWrite,
     cache::Conflict,
     encryption::{DecryptionError, Encryptor},
 };
+
+/// A flag in the type of a batch's operation: the name of its space follows. Without it, the space is the previous one.
+const HAS_SPACE: u8 = 0x80;
 
 /// The bytes are not in the expected format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
@@ -159,7 +163,108 @@ fn write_op(writer: &mut Writer, op: &Op, encryptor: Option<&Encryptor>) {
             writer.u64(write.quota.total_bytes);
             write_encrypted(writer, &op.key, &write.operand, encryptor);
         }
+        Change::Data(write) => {
+            writer.u8(4);
+            write_data(writer, &op.key, &write.0, encryptor);
+        }
     }
+}
+
+/// Writes a batch of the data store. It is encrypted as a whole, with its names and keys.
+fn write_data(writer: &mut Writer, key: &Key, batch: &DataBatch, encryptor: Option<&Encryptor>) {
+    let encrypted =
+        encryptor.map(Encryptor::value_cipher).filter(|cipher| cipher.encrypts()).and_then(|cipher| {
+            let mut plain = Writer::default();
+            write_batch(&mut plain, batch);
+            cipher.encrypt(|| key.clone(), &plain.0)
+        });
+    writer.u8(encrypted.is_some().into());
+    if let Some(encrypted) = encrypted {
+        return writer.bytes(&encrypted);
+    }
+    let Ok(_) = writer.nested(|writer| {
+        write_batch(writer, batch);
+        Ok::<(), Infallible>(())
+    });
+}
+
+fn read_data(reader: &mut Reader, key: &Key, encryptor: Option<&Encryptor>) -> Result<DataBatch, Malformed> {
+    let (is_encrypted, mut bytes) = (reader.u8()? != 0, reader.bytes()?);
+    if is_encrypted {
+        bytes = encryptor.ok_or_else(Malformed::default)?.decrypt_value(key, &bytes)?.into();
+    }
+    read_batch(&mut Reader::new(bytes))
+}
+
+pub fn write_batch(writer: &mut Writer, batch: &DataBatch) {
+    writer.bytes(batch.namespace.as_bytes());
+    writer.u8(batch.quota.is_some().into());
+    if let Some(quota) = batch.quota {
+        writer.u64(quota.namespace_bytes);
+        writer.u64(quota.total_bytes);
+    }
+    writer.u32(batch.ops.len());
+    let mut previous = None;
+    for op in &batch.ops {
+        let kind = match op {
+            DataOp::Put { .. } => 0,
+            DataOp::Delete { .. } => 1,
+            DataOp::Expect { condition: Condition::Absent, .. } => 2,
+            DataOp::Expect { condition: Condition::Present, .. } => 3,
+            DataOp::Expect { condition: Condition::Equals(_), .. } => 4,
+            DataOp::Expect { condition: Condition::StartsWith(_), .. } => 5,
+            DataOp::Expect { condition: Condition::NoneWithPrefix, .. } => 6,
+        };
+        let (space, key, value) = op.parts();
+        if previous.replace(space) == Some(space) {
+            writer.u8(kind);
+        } else {
+            writer.u8(kind | HAS_SPACE);
+            writer.bytes(space.as_bytes());
+        }
+        writer.bytes(key);
+        writer.bytes(value);
+    }
+}
+
+pub fn read_batch(reader: &mut Reader) -> Result<DataBatch, Malformed> {
+    let namespace = reader.text()?;
+    let quota = match reader.u8()? {
+        0 => None,
+        _ => Some(Quota { namespace_bytes: reader.u64()?, total_bytes: reader.u64()? }),
+    };
+    let (mut batch, mut current) = (DataBatch::new(&namespace, quota), None);
+    for _ in 0..reader.u32()? {
+        let kind = reader.u8()?;
+        if kind & HAS_SPACE != 0 {
+            current = Some(reader.text()?);
+        }
+        let space = current.as_ref().ok_or_else(Malformed::default)?;
+        let (key, value) = (reader.bytes()?, reader.bytes()?);
+        match kind & !HAS_SPACE {
+            0 => batch.put(space, key, value),
+            1 => batch.delete(space, key),
+            2 => batch.expect(space, key, Condition::Absent),
+            3 => batch.expect(space, key, Condition::Present),
+            4 => batch.expect(space, key, Condition::Equals(value)),
+            5 => batch.expect(space, key, Condition::StartsWith(value)),
+            6 => batch.expect(space, key, Condition::NoneWithPrefix),
+            _ => return Err(Malformed::default()),
+        }
+    }
+    Ok(batch)
+}
+
+/// An upper bound for the bytes of a batch in the log.
+pub fn batch_len(batch: &DataBatch) -> usize {
+    /// The fixed fields, and the header and padding of any cipher.
+    const OVERHEAD: usize = 512;
+    let ops = batch
+        .ops
+        .iter()
+        .map(DataOp::parts)
+        .map(|(space, key, value)| 13 + space.len() + key.len() + value.len());
+    OVERHEAD + batch.namespace.len() + ops.sum::<usize>()
 }
 
 fn write_encrypted(writer: &mut Writer, key: &Key, bytes: &[u8], encryptor: Option<&Encryptor>) {
@@ -202,6 +307,7 @@ fn read_op(reader: &mut Reader, encryptor: Option<&Encryptor>) -> Result<Op, Mal
             // Copied, because a value lives long and would keep the whole buffer in memory.
             operand: Bytes::copy_from_slice(&read_encrypted(reader, &key, encryptor)?),
         }),
+        4 => Change::Data(DataWrite(Arc::new(read_data(reader, &key, encryptor)?))),
         _ => return Err(Malformed::default()),
     };
     Ok(Op { key, precondition, change })

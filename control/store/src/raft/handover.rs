@@ -77,7 +77,7 @@ impl Handover {
         is_replaced
     }
 
-    fn other_voters(&self) -> Vec<(u64, String)> {
+    pub fn other_voters(&self) -> Vec<(u64, String)> {
         let metrics = self.metrics.borrow();
         let membership = metrics.membership_config.membership();
         let voters = membership.voter_ids().filter(|id| *id != metrics.id);

@@ -46,6 +46,10 @@ use crate::encryption::{self, DecryptionError, Encryptor};
 /// is cached regardless, since it is applied at once.
 const RECENT_ENTRIES: usize = 1024;
 const RECENT_BYTES: usize = 512 << 10;
+/// As `RECENT_BYTES` for the data store, whose entries are larger.
+const RECENT_DATA_BYTES: usize = 8 << 20;
+/// The size at which [`Log::read_some`] stops.
+const READ_BYTES: u64 = 1 << 20;
 /// How many bytes written after start-up may use the disk reserve, so that a cluster can start on a full disk.
 const FIRST_BYTES: u64 = 1 << 20;
 /// Extra bytes taken from the disk reserve for a write, because the log preallocates space in steps.
@@ -93,6 +97,10 @@ struct Index {
     recent_bytes: usize,
     /// For each segment: its number, and the index of the first entry that it may contain.
     starts: VecDeque<(u64, u64)>,
+    /// The index of the last entry that Raft has passed on to the state machine.
+    committed: u64,
+    /// See [`Log::hold_data`].
+    holds_data: bool,
 }
 
 struct Slot {
@@ -282,6 +290,76 @@ impl Log {
     }
 }
 
+/// For the data store, whose log is much larger than memory.
+impl Log {
+    /// Makes this the data store's log: members get a limited number of bytes at once, and every purge waits for a sync.
+    pub fn hold_data(&self) {
+        self.shared.index().holds_data = true;
+    }
+
+    /// Before the log in `dir` is opened: deletes all but the newest `kept` files, if they have no entry after `applied`.
+    pub fn trim(dir: &Path, kept: usize, applied: Option<LogId>) {
+        let may_begin = |payload: &[u8]| {
+            let mut reader = Reader::new(Bytes::copy_from_slice(payload));
+            let index = |id: Option<LogId>| id.map(|id| id.index);
+            reader.u8() == Ok(START)
+                && read_log_id(&mut reader).is_ok_and(|before| index(before) <= index(applied))
+        };
+        // Opening reports any damage.
+        let _ = Segments::trim(dir, kept, may_begin);
+    }
+
+    /// Reads about a megabyte of the entries from `start` to before `end`, and at least one if there are any. Blocks.
+    pub fn read_some(&self, start: u64, end: u64) -> io::Result<Vec<Entry<Types>>> {
+        let files = self.shared.files.lock();
+        let found = {
+            let index = self.shared.index();
+            index.find(start..index.end_within(start, end, READ_BYTES))
+        };
+        match found {
+            FoundEntries::Decoded(entries) => Ok(entries),
+            FoundEntries::OnDisk(locations) => locations
+                .into_iter()
+                .map(|location| read_from(&files, location, &self.shared.encryptor))
+                .collect(),
+        }
+    }
+
+    /// Whether the committed entries after `applied` exceed `bytes`, not counting the last of them.
+    pub fn has_backlog(&self, applied: u64, bytes: u64) -> bool {
+        let index = self.shared.index();
+        let end = index.committed + 1;
+        index.end_within(applied + 1, end, bytes) < end
+    }
+
+    /// The size of the entries in the file that is being written.
+    pub fn newest_file_bytes(&self) -> u64 {
+        let index = self.shared.index();
+        let last = index.slots.back().map(|slot| slot.location);
+        let last =
+            last.filter(|last| index.starts.back().is_some_and(|(segment, _)| *segment == last.segment));
+        last.map_or(0, |last| last.offset + u64::from(last.len))
+    }
+
+    /// The last entry of the newest file that can go, such that `bytes` or `entries` stay, and all entries after `limit`.
+    pub fn purge_point(&self, bytes: u64, entries: u64, limit: u64) -> Option<u64> {
+        let index = self.shared.index();
+        let (first, last) = (index.first_index(), index.last()?.index);
+        let (mut point, mut kept_bytes) = (last, 0);
+        for (segment, next) in index.starts.iter().rev() {
+            let location = index.slots.get(point.checked_sub(first)? as usize)?.location;
+            if location.segment == *segment {
+                kept_bytes += location.offset + u64::from(location.len);
+            }
+            point = point.min(next.checked_sub(1)?);
+            if (first..=limit).contains(&point) && (kept_bytes >= bytes || last - point >= entries) {
+                return Some(point);
+            }
+        }
+        None
+    }
+}
+
 impl LogInner {
     fn index(&self) -> MutexGuard<'_, Index> {
         self.index.lock()
@@ -414,9 +492,8 @@ impl Index {
     fn remember(&mut self, entry: Entry<Types>, size: usize) {
         self.recent.push_back((entry, size));
         self.recent_bytes += size;
-        while self.recent.len() > 1
-            && (self.recent.len() > RECENT_ENTRIES || self.recent_bytes > RECENT_BYTES)
-        {
+        let max_bytes = if self.holds_data { RECENT_DATA_BYTES } else { RECENT_BYTES };
+        while self.recent.len() > 1 && (self.recent.len() > RECENT_ENTRIES || self.recent_bytes > max_bytes) {
             let (_, size) = self.recent.pop_front().expect("there are several");
             self.recent_bytes -= size;
         }
@@ -453,6 +530,19 @@ impl Index {
             _ => return Err(Malformed::default()),
         }
         Ok(())
+    }
+
+    /// Lowers the `end` of a range, so that it stops with the entry that reaches `bytes`.
+    fn end_within(&self, start: u64, end: u64, bytes: u64) -> u64 {
+        let skip = (start.saturating_sub(self.first_index()) as usize).min(self.slots.len());
+        let mut sum = 0;
+        for slot in self.slots.range(skip..).take_while(|slot| slot.id.index < end) {
+            sum += u64::from(slot.location.len);
+            if sum >= bytes {
+                return slot.id.index + 1;
+            }
+        }
+        end
     }
 
     /// Finds the entries of `range`. Those that are kept decoded are returned directly.
@@ -523,6 +613,18 @@ impl RaftLogReader<Types> for Log {
                 .map_err(|error| StorageIOError::read_logs(AnyError::new(&error)).into()),
         }
     }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry<Types>>, StorageError<u64>> {
+        let end = {
+            let index = self.shared.index();
+            if index.holds_data { index.end_within(start, end, READ_BYTES) } else { end }
+        };
+        self.try_get_log_entries(start..end).await
+    }
 }
 
 fn read_from(files: &Segments, location: Location, encryptor: &Encryptor) -> io::Result<Entry<Types>> {
@@ -560,6 +662,11 @@ impl RaftLogStorage<Types> for Log {
         Ok(self.shared.index().vote)
     }
 
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<u64>> {
+        self.shared.index().committed = committed.map_or(0, |id| id.index);
+        Ok(())
+    }
+
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError<u64>>
     where
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
@@ -592,8 +699,11 @@ impl RaftLogStorage<Types> for Log {
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<u64>> {
         // Waiting for the snapshot blocks Raft, which cannot even respond to the leader. That is rare, and lasts until
         // the state is written.
-        let is_replaced = self.shared.index().last().is_none_or(|last| last.index < upto.index);
-        if is_replaced && let Some(snapshots) = self.shared.snapshots.get() {
+        let needs_state = {
+            let index = self.shared.index();
+            index.holds_data || index.last().is_none_or(|last| last.index < upto.index)
+        };
+        if needs_state && let Some(snapshots) = self.shared.snapshots.get() {
             let mut snapshots = snapshots.clone();
             let saved = snapshots.wait_for(|installed| match installed {
                 Installed::UpTo(index) => *index >= upto.index,

@@ -26,10 +26,12 @@
 mod checkpoint;
 mod codec;
 mod command;
+mod data;
 mod dead_leader;
 mod directory;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod group_state;
 mod handover;
 mod leadership;
 mod log;
@@ -72,7 +74,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::{
     checkpoint::{Checkpoint, CheckpointError, Position},
+    data::{StoppedData, Upkeep},
     directory::{Directory, Identity},
+    group_state::GroupState,
     handover::Handover,
     log::{Expectation, Log},
     peers::Peers,
@@ -94,6 +98,7 @@ use super::{
 pub use self::{
     codec::{decode_entry, encode_entry, entry_len},
     command::{Command, Reply},
+    data::{DataStateMachine, Seed},
     directory::{secondary_dir, set_introducer},
     messages::MembersChange,
     proposer::AllowedWriter,
@@ -187,15 +192,16 @@ pub struct Member {
     reads_for_writes: Reads,
     /// Held during a membership change.
     changing: tokio::sync::Mutex<()>,
-    state_machine: StateMachine,
+    state_machine: GroupState,
     proposals: mpsc::Sender<Proposal>,
     failure: FailureCell,
     log: Log,
     /// The file that records how everything on disk is encrypted.
     mark: PathBuf,
     dir: PathBuf,
-    /// See [`Member::secondary`].
+    /// This host's members of the key-value store's and the data store's groups, once they are open.
     secondary: OnceLock<Arc<Member>>,
+    data: OnceLock<(Arc<Member>, DataStateMachine)>,
     received_chunks: Mutex<ReceivedChunks>,
     /// The tasks to stop and the lock to drop before the directory is released. Taken by `close`.
     running: Mutex<Option<Running>>,
@@ -204,6 +210,16 @@ pub struct Member {
 struct Running {
     tasks: Vec<JoinHandle<()>>,
     directory: Directory,
+}
+
+/// The open files of a member that has not started yet.
+struct Storage {
+    directory: Directory,
+    log: Log,
+    reserve: Arc<Reserve>,
+    state: GroupState,
+    /// Whether the directory has a state file.
+    has_state: bool,
 }
 
 /// A queued transaction.
@@ -236,6 +252,19 @@ impl Member {
         };
         let Opened { directory, log, view, saved, checkpoint, reserve } =
             opened.map_err(|error| StoreError::Internal(error.into()))??;
+        let (cache, has_state) = (Arc::new(Cache::new(view)), saved.is_some());
+        let state = GroupState::Objects(StateMachine::new(cache.clone(), checkpoint, saved));
+        let storage = Storage { directory, log, reserve, state, has_state };
+        Ok((Self::start(dir, storage, settings, primary).await?, cache))
+    }
+
+    async fn start(
+        dir: &Path,
+        storage: Storage,
+        settings: Option<MemberSettings>,
+        primary: Option<Primary>,
+    ) -> Result<Self, StoreError> {
+        let Storage { directory, log, reserve, state: state_machine, has_state } = storage;
         let (id, initial_voters, primary) = match primary {
             Some(Primary { id, initial_voters, metrics }) => (id, initial_voters, Some(metrics)),
             None => {
@@ -245,7 +274,7 @@ impl Member {
         };
         let has_others = settings.as_ref().is_some_and(|of| of.has_others);
         if has_others {
-            if primary.is_none() && id == FIRST_MEMBER && log.range().1.is_none() && saved.is_none() {
+            if primary.is_none() && id == FIRST_MEMBER && log.range().1.is_none() && !has_state {
                 return Err(directory::lost_among_others(dir));
             }
             // A leader that was away may have missed writes, so it must be elected again.
@@ -253,14 +282,23 @@ impl Member {
         }
         let (name, transport) = settings.map(|of| (of.name, of.transport)).unzip();
         let peers = Peers::new(id, transport);
-        let cache = Arc::new(Cache::new(view));
-        let state_machine = StateMachine::new(cache.clone(), checkpoint, saved);
         log.follow_snapshots(state_machine.installed());
         let last = log.range().1.map_or(0, |id| id.index);
-        let raft = Raft::new(id, Arc::new(config()), peers.clone(), log.clone(), state_machine.clone())
-            .await
-            .map_err(|error| StoreError::Internal(error.into()))?;
-        lead_if_alone(&raft, id, initial_voters, last).await?;
+        let raft = match state_machine.clone() {
+            GroupState::Objects(objects) => {
+                Raft::new(id, Arc::new(config()), peers.clone(), log.clone(), objects).await
+            }
+            GroupState::Data(data) => {
+                Raft::new(id, Arc::new(data_config()), peers.clone(), log.clone(), data).await
+            }
+        };
+        let raft = raft.map_err(|error| StoreError::Internal(error.into()))?;
+        if let Err(error) = lead_if_alone(&raft, id, initial_voters, last).await {
+            // Nothing may write once the directory is unlocked, since the caller may try again.
+            state_machine.close().await;
+            let _ = raft.shutdown().await;
+            return Err(error);
+        }
 
         let (proposals, queue) = mpsc::channel(proposer::QUEUE);
         let failure = FailureCell::default();
@@ -287,15 +325,32 @@ impl Member {
             queue,
             failure: failure.clone(),
         };
-        let checkpoints = keep_checkpoints(raft.clone(), log.clone(), state_machine.clone(), reserve);
-        let checkpoints = AbortOnDropHandle::new(tokio::spawn(checkpoints));
+        let checkpoints = AbortOnDropHandle::new(match state_machine.clone() {
+            GroupState::Objects(objects) => {
+                tokio::spawn(keep_checkpoints(raft.clone(), log.clone(), objects, reserve))
+            }
+            GroupState::Data(state_machine) => {
+                let upkeep = Upkeep { state_machine, log: log.clone(), handover: handover.clone() };
+                tokio::spawn(upkeep.run(failure.clone()))
+            }
+        });
+        let is_data = state_machine.data().is_some();
         // A panic in either future stops this task and closes the queue: see `stopped`.
         let work = async move {
             let checkpoints = async {
                 let ended = checkpoints.await;
                 assert!(!ended.is_err_and(|error| error.is_panic()), "the log is not purged any more");
             };
-            tokio::join!(proposer.run(), checkpoints);
+            let proposing = proposer.run();
+            if is_data {
+                // The upkeep ends if the file is damaged, which Raft would not notice before the next write.
+                tokio::select! {
+                    () = proposing => (),
+                    () = checkpoints => (),
+                }
+            } else {
+                tokio::join!(proposing, checkpoints);
+            }
         };
         let installed = state_machine.installed();
         let follow = leadership::follow(
@@ -309,7 +364,7 @@ impl Member {
         );
         let replace = dead_leader::replace(handover.clone());
         let tasks = vec![tokio::spawn(work), tokio::spawn(follow), tokio::spawn(replace)];
-        let member = Self {
+        Ok(Self {
             id,
             name: name.unwrap_or_default(),
             address: OnceLock::new(),
@@ -329,10 +384,10 @@ impl Member {
             mark: dir.join("sealed"),
             dir: dir.into(),
             secondary: OnceLock::new(),
+            data: OnceLock::new(),
             received_chunks: Mutex::default(),
             running: Mutex::new(Some(Running { tasks, directory })),
-        };
-        Ok((member, cache))
+        })
     }
 
     /// Sets the address at which others reach this member. If they have another address or name on record, it is
@@ -365,6 +420,26 @@ impl Member {
     /// A receiver of the current term while this member is the leader.
     pub fn leading(&self) -> watch::Receiver<Option<Term>> {
         self.leading.clone()
+    }
+
+    /// The leader's address, if that is another member.
+    pub fn other_leader(&self) -> Option<String> {
+        let server = self.raft.server_metrics();
+        let now = server.borrow();
+        let leader = now.current_leader.filter(|leader| *leader != self.id)?;
+        now.membership_config.membership().get_node(&leader).map(|peer| peer.address.clone())
+    }
+
+    /// Waits until `is_done`, which depends on [`Member::leading`] and [`Member::other_leader`].
+    pub async fn wait_for_leadership(&self, is_done: impl Fn() -> bool) {
+        let (mut server, mut leading) = (self.raft.server_metrics(), self.leading());
+        while !is_done() {
+            tokio::select! {
+                Ok(()) = server.changed() => (),
+                Ok(()) = leading.changed() => (),
+                else => std::future::pending().await, // The store is closed.
+            }
+        }
     }
 
     /// See [`Handover::before_stop`].
@@ -452,7 +527,7 @@ impl Member {
 
     /// See [`super::Store::checkpoint`].
     pub async fn checkpoint(&self) -> Result<(), StoreError> {
-        let state_machine = self.state_machine.clone();
+        let Some(state_machine) = self.state_machine.objects().cloned() else { return Ok(()) };
         spawn_blocking(move || state_machine.checkpoint())
             .await
             .map_err(|error| StoreError::Internal(error.into()))?
@@ -468,10 +543,23 @@ impl Member {
     /// Rewrites all data on disk with the current encryption settings, then records `mark`.
     pub async fn rewrite(&self, mark: &str) -> Result<(), StoreError> {
         let internal = |error: anyhow::Error| StoreError::Internal(error);
-        for member in self.secondary().into_iter().chain([self]) {
-            replace_log(&member.raft, &member.log, &member.state_machine, StateMachine::rewrite).await?;
+        Box::pin(self.rewrite_data()).await?;
+        for member in self.secondaries() {
+            member.replace_log(StateMachine::rewrite).await?;
         }
+        self.replace_log(StateMachine::rewrite).await?;
         fs::write(&self.mark, mark).map_err(|error| internal(error.into()))
+    }
+
+    /// See [`replace_log`]. Does nothing for the data store, whose log never begins before its restored rows.
+    async fn replace_log(
+        &self,
+        save: fn(&StateMachine) -> Result<(), CheckpointError>,
+    ) -> Result<(), StoreError> {
+        match self.state_machine.objects() {
+            Some(state_machine) => replace_log(&self.raft, &self.log, state_machine, save).await,
+            None => Ok(()),
+        }
     }
 
     /// Stops all tasks and releases the directory. Nothing is flushed, since the log has all acknowledged writes.
@@ -482,8 +570,7 @@ impl Member {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "could not stop the store's Raft cleanly");
         }
-        let state_machine = self.state_machine.clone();
-        let _ = spawn_blocking(move || state_machine.close()).await;
+        self.state_machine.close().await;
         for task in running.tasks {
             task.abort();
             let _ = task.await;
@@ -494,11 +581,7 @@ impl Member {
 
 /// Waits until the entry with this index is applied. Fails as soon as a full disk prevents that, so that clients can turn to
 /// another member.
-async fn applied_unless_lagging(
-    state_machine: &StateMachine,
-    log: &Log,
-    index: u64,
-) -> Result<(), StoreError> {
+async fn applied_unless_lagging(state_machine: &GroupState, log: &Log, index: u64) -> Result<(), StoreError> {
     tokio::select! {
         biased;
         () = state_machine.has_applied(index) => Ok(()),
@@ -520,7 +603,11 @@ pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Optio
     let (mut view, members) = replay(dir, &encryptor).await?;
     let secondary =
         if secondary_dir(dir).exists() { Some(replay(&secondary_dir(dir), &encryptor).await?) } else { None };
-    if members <= 1 && secondary.as_ref().is_none_or(|(_, members)| *members <= 1) {
+    let data = StoppedData::open(dir, encryptor.clone()).await?;
+    if members <= 1
+        && secondary.as_ref().is_none_or(|(_, members)| *members <= 1)
+        && data.as_ref().is_none_or(|(_, members)| *members <= 1)
+    {
         return Ok(None);
     }
     let (draft, old) = (directory::draft_dir(dir), dir.with_extension(format!("before-{}", view.revision.0)));
@@ -531,6 +618,9 @@ pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Optio
     // Clients may know revisions of writes that only the others had.
     view.revision = beyond_all_known(view.revision)?;
     create(&draft, &view, encryptor)?;
+    if let Some((data, _)) = data {
+        data.copy_to(&draft).await?;
+    }
     directory::replace(dir, &draft, &old).map_err(failed)?;
     Ok(Some(old))
 }
@@ -610,17 +700,7 @@ impl Opened {
             .map_err(|error| unusable(&error, matches!(error, SegmentError::CutShort { .. })))?;
         let (view, saved) = loaded.unzip();
         let applied = saved.as_ref().and_then(|position| position.applied);
-        let (before, last) = log.range();
-        if before > applied {
-            let reason = "begins after what state.redb holds: files are missing";
-            return Err(unusable(&format!("{} {reason}", log_dir.display()), false));
-        }
-        let is_installed = saved.as_ref().is_some_and(|position| position.is_installed);
-        if last < applied && !is_installed && !expected.accepts_loss {
-            let reason = "ends before what state.redb holds: it was cut short";
-            return Err(unusable(&format!("{} {reason}", log_dir.display()), true));
-        }
-        log.check_decryptable(applied).map_err(|error| StoreError::Unusable(error.to_string()))?;
+        check_log(dir, &log, saved.as_ref(), &expected)?;
         reserve.prepare();
         directory::record_format(dir).and_then(|()| log.prepare(applied)).map_err(|error| {
             StoreError::Unusable(format!("{error}; the store needs some free disk space to start"))
@@ -635,6 +715,33 @@ impl Opened {
         let _ = checkpoint.discard_draft();
         Ok(Self { directory, log, view: view.unwrap_or_default(), saved, checkpoint, reserve })
     }
+}
+
+/// Checks that the log of the member in `dir` continues its `saved` state, and can be decrypted from there on.
+fn check_log(
+    dir: &Path,
+    log: &Log,
+    saved: Option<&Position>,
+    expected: &Expectation,
+) -> Result<(), StoreError> {
+    let unusable = |reason: &str, is_loss| {
+        directory::unusable(dir, &format!("{} {reason}", directory::log_dir(dir).display()), is_loss)
+    };
+    let applied = saved.and_then(|position| position.applied);
+    let (before, last) = log.range();
+    if before > applied {
+        return Err(unusable("begins after what state.redb holds: files are missing", false));
+    }
+    let is_installed = saved.is_some_and(|position| position.is_installed);
+    if last < applied && !is_installed && !expected.accepts_loss {
+        return Err(unusable("ends before what state.redb holds: it was cut short", true));
+    }
+    log.check_decryptable(applied).map_err(|error| StoreError::Unusable(error.to_string()))
+}
+
+/// The data store purges its log by size, and limits the bytes of a request instead of its entries.
+fn data_config() -> Config {
+    Config { max_payload_entries: 512, max_in_snapshot_log_to_keep: u64::MAX, ..config() }
 }
 
 fn config() -> Config {

@@ -28,12 +28,13 @@ use serde::de::DeserializeOwned;
 use tokio::{io::AsyncReadExt as _, task::JoinHandle, time::timeout};
 
 use super::{
-    LogId, Peer, Types, Vote,
+    LogId, Peer, SnapshotMeta, Types, Vote,
     codec::{Malformed, Reader},
+    data::{DataSnapshot, SnapshotChunks},
     messages::{self, Envelope, Request},
     snapshot_stream::{self, ChunkPosition},
 };
-use crate::{MemberStatus, MemberStream, Scope, Transport, VALUES};
+use crate::{DataView, MemberStatus, MemberStream, Scope, Transport, VALUES};
 
 /// The timeout for connecting.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
@@ -54,6 +55,9 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// After a member has not installed a snapshot: the interval between checks of its disk space, and their number.
 const SPACE_CHECKS: (Duration, usize) = (Duration::from_millis(500), 120);
+
+/// The delay after a snapshot of the data store could not be sent.
+const DATA_RETRY: Duration = Duration::from_secs(2);
 
 /// Why a request to another member failed.
 #[derive(Debug, thiserror::Error)]
@@ -245,7 +249,13 @@ impl RaftNetworkFactory<Types> for Peers {
     type Network = Line;
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> Line {
-        Line { peers: self.clone(), target, address: node.address.clone(), pending_append: None }
+        Line {
+            peers: self.clone(),
+            target,
+            address: node.address.clone(),
+            pending_append: None,
+            has_warned: false,
+        }
     }
 }
 
@@ -255,6 +265,8 @@ pub struct Line {
     target: u64,
     address: String,
     pending_append: Option<PendingAppend>,
+    /// Whether the last snapshot of the data store has failed, too.
+    has_warned: bool,
 }
 
 /// An append request that is in flight.
@@ -280,6 +292,45 @@ impl Line {
             position.index += 1;
         }
         Ok(position)
+    }
+
+    /// Sends a snapshot of the data store, and returns the member's vote.
+    async fn send_data(
+        &mut self,
+        vote: Vote,
+        meta: SnapshotMeta,
+        view: DataView,
+    ) -> Result<Vote, NetworkError> {
+        let sent = self.send_rows(vote, meta, view).await;
+        let has_warned = std::mem::replace(&mut self.has_warned, sent.is_err());
+        if let Err(error) = &sent {
+            if !has_warned {
+                tracing::warn!(to = self.address, %error, "cannot send the data store to another member; will retry");
+            }
+            tokio::time::sleep(DATA_RETRY).await;
+        }
+        sent
+    }
+
+    async fn send_rows(&self, vote: Vote, meta: SnapshotMeta, view: DataView) -> Result<Vote, NetworkError> {
+        let mut chunks = SnapshotChunks::new(view).map_err(|error| NetworkError::new(&error))?;
+        let state = chunks.summary.clone();
+        let mut position = ChunkPosition { transfer: rand::random(), index: 0 };
+        self.send_request::<()>(Request::Chunk(position, state.clone())).await?;
+        tracing::info!(to = self.address, "sending the whole data store to another member");
+        position.index += 1;
+        while let Some((chunk, rest)) =
+            chunks.read_chunk().await.map_err(|error| NetworkError::new(&error))?
+        {
+            chunks = rest;
+            self.send_request::<()>(Request::Chunk(position, chunk)).await?;
+            position.index += 1;
+        }
+        let theirs: Vote = self.send_request(Request::Install { vote, meta, state, position }).await?;
+        if theirs != vote {
+            self.check_is_for_another(&theirs)?;
+        }
+        Ok(theirs)
     }
 
     /// Waits for a limited time while the member's disk is full. Raft would send the whole snapshot again at once.
@@ -391,7 +442,10 @@ impl RaftNetwork<Types> for Line {
                 .send_request(Request::Members)
                 .await
                 .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
-            let (meta, stream) = (snapshot.meta, snapshot.snapshot);
+            let (meta, mut stream) = (snapshot.meta, snapshot.snapshot);
+            if let Some(DataSnapshot::Current(view)) = stream.data.take() {
+                return self.send_data(vote, meta, view).await.map_err(StreamingError::Network);
+            }
             // A newer checkpoint may have replaced the snapshot. That is not corruption, and Raft retries.
             let loaded = tokio::task::spawn_blocking(move || {
                 let view = stream.into_view()?;

@@ -25,7 +25,8 @@ use tokio::{
 };
 
 use super::{
-    Command, FailureCell, Log, MetricsReceiver, StateMachine, Types, WRITE_TIMEOUT, applied_unless_lagging,
+    Command, FailureCell, GroupState, Log, MetricsReceiver, Types, WRITE_TIMEOUT, applied_unless_lagging,
+    codec,
     handover::Handover,
     leadership::{Leader, leader},
     messages::{self, Request},
@@ -40,6 +41,8 @@ pub const QUEUE: usize = 4096;
 /// hundred pods.
 const BATCH_TRANSACTIONS: usize = 1024;
 pub const BATCH_BYTES: usize = 4 << 20;
+/// The limit for the data store, whose batches are often full. A follower hears no heartbeat while it receives one.
+const DATA_BATCH_BYTES: usize = 1 << 20;
 /// The time that a batch waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_POLL: Duration = Duration::from_millis(5);
@@ -80,7 +83,7 @@ pub struct Proposer {
     /// Requeues the transactions that another leader has to write.
     pub again: mpsc::WeakSender<Proposal>,
     pub in_flight: InFlight,
-    pub state_machine: StateMachine,
+    pub state_machine: GroupState,
     pub log: Log,
     pub queue: mpsc::Receiver<Proposal>,
     pub failure: FailureCell,
@@ -157,12 +160,13 @@ impl Proposer {
         let mut in_flight = self.in_flight.0.subscribe();
         let (mut batch, mut bytes) = (Vec::new(), 0);
         let mut next = Some(first);
+        let max_bytes = if self.state_machine.data().is_some() { DATA_BATCH_BYTES } else { BATCH_BYTES };
         loop {
             if let Some(proposal) = next {
                 bytes += size(&proposal.ops);
                 batch.push(proposal);
             }
-            let is_full = batch.len() >= BATCH_TRANSACTIONS || bytes >= BATCH_BYTES;
+            let is_full = batch.len() >= BATCH_TRANSACTIONS || bytes >= max_bytes;
             next = if is_full { None } else { self.queue.try_recv().ok() };
             if next.is_some() {
                 continue;
@@ -341,7 +345,9 @@ impl Proposer {
     }
 
     async fn reserve(&self, batch: &[Proposal], frees_space: bool) -> io::Result<()> {
-        self.log.reserve(batch_size(batch) + self.in_flight.bytes(), frees_space).await
+        let len = batch_size(batch) + self.in_flight.bytes();
+        self.state_machine.check_proposal(len, frees_space)?;
+        self.log.reserve(len, frees_space).await
     }
 }
 
@@ -421,11 +427,12 @@ async fn majority_lost(metrics: &MetricsReceiver) {
     }
 }
 
-/// Whether the transaction deletes an object or sets its deletion timestamp.
+/// Whether the transaction deletes an object, sets its deletion timestamp, or is a batch without a quota.
 pub fn frees_space(ops: &[Op]) -> bool {
     ops.iter().any(|op| match &op.change {
         Change::Delete => true,
         Change::Put(draft) => draft.is_of_deletion(),
+        Change::Data(write) => write.0.quota.is_none(),
         Change::Check | Change::Value(_) => false,
     })
 }
@@ -464,6 +471,7 @@ fn size(ops: &[Op]) -> usize {
     let size = |op: &Op| match &op.change {
         Change::Put(draft) => draft.json.len() + op.key.as_str().len() + 160,
         Change::Value(write) => write.operand.len() + op.key.as_str().len() + 160,
+        Change::Data(write) => codec::batch_len(&write.0),
         Change::Delete | Change::Check => op.key.as_str().len() + 32,
     };
     ops.iter().map(size).sum::<usize>() + 64

@@ -69,12 +69,17 @@ impl Reserve {
 
     /// The free bytes of the disk and of the reserve together. `None` if the file system does not tell.
     pub fn available(&self) -> Option<u64> {
+        Some(self.free()? + *self.len.lock())
+    }
+
+    /// The free bytes of the disk. `None` if the file system does not tell.
+    pub fn free(&self) -> Option<u64> {
         let disk = rustix::fs::statvfs(self.path.parent()?).ok().filter(|disk| disk.f_blocks > 0)?;
         let mut free = disk.f_bavail * disk.f_frsize;
         if rustix::process::geteuid().is_root() {
             free = free.max((disk.f_bfree * disk.f_frsize).saturating_sub(FILE_SYSTEM_BYTES));
         }
-        Some(free + *self.len.lock())
+        Some(free)
     }
 
     /// Whether none of the reserve is in use.

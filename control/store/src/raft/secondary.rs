@@ -1,6 +1,7 @@
-//! A second Raft group on the members of the primary one, with the same ids and a log of its own.
+//! Further Raft groups on the members of the primary one, with the same ids and logs of their own: the key-value store and the
+//! data store.
 //!
-//! Its leader copies the primary group's list of members. **Invariant:** only voters of the primary group become voters
+//! Such a group's leader copies the primary group's list of members. **Invariant:** only voters of the primary group become voters
 //! here, and they leave this group first, while they still run.
 
 use std::{
@@ -10,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join_all;
 use openraft::{ChangeMembers, Membership};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -51,7 +53,7 @@ impl Member {
         transport: Arc<dyn Transport>,
     ) -> Result<(Arc<Self>, Arc<Cache>), StoreError> {
         let (dir, joined) = (directory::secondary_dir(&self.dir), self.dir.join(JOINED_FILE));
-        let has_others = self.membership().nodes().any(|(id, _)| *id != self.id);
+        let (primary, has_others) = self.as_primary(initial);
         if has_others && joined.exists() && !directory::log_dir(&dir).exists() {
             return Err(directory::lost_among_others(&dir));
         }
@@ -62,9 +64,6 @@ impl Member {
                 joined.display()
             )));
         }
-        // After a restore, the initial voters are those of a cluster that no longer exists.
-        let initial_voters = if has_others { initial.voters } else { self.voters().voters };
-        let primary = Primary { id: self.id, initial_voters, metrics: self.metrics.clone() };
         let settings = MemberSettings { name: self.name.clone(), transport, has_others };
         let (member, cache) = Self::open(&dir, encryptor, Some(settings), Some(primary)).await?;
         // The flush of the directory also makes the new subdirectory durable.
@@ -75,31 +74,44 @@ impl Member {
         Ok((self.secondary.get_or_init(|| Arc::new(member)).clone(), cache))
     }
 
-    /// This host's member of the secondary group, once it is open.
-    pub fn secondary(&self) -> Option<&Self> {
-        self.secondary.get().map(Arc::as_ref)
+    /// The settings for a secondary group on this member, and whether there are other members.
+    pub(super) fn as_primary(&self, initial: InitialVoters) -> (Primary, bool) {
+        let has_others = self.membership().nodes().any(|(id, _)| *id != self.id);
+        // After a restore, the initial voters are those of a cluster that no longer exists.
+        let initial_voters = if has_others { initial.voters } else { self.voters().voters };
+        (Primary { id: self.id, initial_voters, metrics: self.metrics.clone() }, has_others)
     }
 
-    /// Shows the voters among `members` as learners until they vote in the secondary group, too. Before that, the loss of
-    /// another member could stop that group.
+    /// This host's members of the secondary groups that are open.
+    pub fn secondaries(&self) -> Vec<&Self> {
+        let data = self.data.get().map(|(member, _)| member);
+        self.secondary.get().into_iter().chain(data).map(Arc::as_ref).collect()
+    }
+
+    /// Shows the voters among `members` as learners until they vote in the secondary groups, too. Before that, the loss of
+    /// another member could stop such a group.
     pub fn adjust_roles(&self, members: &mut [MemberStatus]) {
-        let Some(membership) = self.secondary().map(Self::membership) else { return };
-        for member in members.iter_mut().filter(|member| member.role == Role::Voter) {
-            let is_it = |id: &u64| membership.get_node(id).is_some_and(|peer| peer.name == member.name);
-            if !membership.get_joint_config().iter().all(|voters| voters.iter().any(is_it)) {
-                member.role = Role::Learner;
+        for membership in self.secondaries().into_iter().map(Self::membership) {
+            for member in members.iter_mut().filter(|member| member.role == Role::Voter) {
+                let is_it = |id: &u64| membership.get_node(id).is_some_and(|peer| peer.name == member.name);
+                if !membership.get_joint_config().iter().all(|voters| voters.iter().any(is_it)) {
+                    member.role = Role::Learner;
+                }
             }
         }
     }
 
-    /// Removes a member from the secondary group, if it is in there.
-    pub async fn remove_from_secondary(&self, name: &str) -> Result<(), StoreError> {
-        let Some(secondary) = self.secondary() else { return Ok(()) };
-        secondary.read_index().await?;
-        if secondary.members().iter().any(|member| member.name == name) {
-            secondary.change(MembersChange::Remove(name.into())).await?;
+    /// Removes a member from the secondary groups that have it. They do so at the same time, since each one soon adds the
+    /// member again if it is still in the primary group.
+    pub async fn remove_from_secondaries(&self, name: &str) -> Result<(), StoreError> {
+        let mut removals = Vec::new();
+        for secondary in self.secondaries() {
+            secondary.read_index().await?;
+            if secondary.members().iter().any(|member| member.name == name) {
+                removals.push(secondary.change(MembersChange::Remove(name.into())));
+            }
         }
-        Ok(())
+        join_all(removals).await.into_iter().try_for_each(|removed| removed.map(drop))
     }
 
     /// See [`crate::Store::follow_members`].
@@ -109,7 +121,8 @@ impl Member {
             if next_change(&self.membership(), &primary.membership()).is_some() {
                 let copied = timeout(START_TIMEOUT, self.copy_change(primary)).await;
                 if let Err(error) = copied.unwrap_or(Err(StoreError::OutcomeUnknown)) {
-                    tracing::warn!(%error, "cannot update the members of the key-value store; will retry");
+                    let store = if self.state_machine.data().is_some() { "data" } else { "key-value" };
+                    tracing::warn!(%error, "cannot update the members of the {store} store; will retry");
                     sleep(RETRY).await;
                 }
                 continue;
@@ -130,7 +143,7 @@ impl Member {
         let Some(change) = next_change(&self.membership(), &primary.membership()) else { return Ok(()) };
         if matches!(change, ChangeMembers::AddNodes(_)) {
             // Restored values are in no log entry, so a new member must get a checkpoint.
-            super::replace_log(&self.raft, &self.log, &self.state_machine, StateMachine::checkpoint).await?;
+            self.replace_log(StateMachine::checkpoint).await?;
         }
         self.change_membership(change).await
     }

@@ -146,6 +146,22 @@ impl Segments {
         Ok(sequence)
     }
 
+    /// Deletes all but the newest `kept` files of a log that is not open, if `may_begin` accepts the first payload of the oldest
+    /// one that stays.
+    pub fn trim(dir: &Path, kept: usize, may_begin: impl FnOnce(&[u8]) -> bool) -> io::Result<()> {
+        let sequence = Self::list(dir).map_err(io::Error::other)?;
+        let (older, newer) = sequence.split_at(sequence.len().saturating_sub(kept));
+        let Some(&first) = newer.first() else { return Ok(()) };
+        let mut text = Vec::new();
+        File::open(path_of(dir, first))?.take(SECTOR as u64).read_to_end(&mut text)?;
+        if frame_at(first, &text, 0).is_some_and(|(payload, _)| may_begin(payload)) {
+            for segment in older {
+                fs::remove_file(path_of(dir, *segment))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes `payload` as one frame and flushes it to disk. Returns the location of the payload.
     pub fn append(&mut self, payload: &[u8]) -> io::Result<Location> {
         self.write(payload).inspect_err(|_| self.is_broken = true)

@@ -15,13 +15,14 @@ use tokio::{
 };
 
 use super::{
-    Command, Member, Peer, SnapshotStream, StateMachine, Types, WRITE_TIMEOUT,
+    Command, Member, Peer, SnapshotMeta, SnapshotStream, StateMachine, Types, WRITE_TIMEOUT,
     codec::Writer,
     leadership::{Leader, has_lease, leader},
     messages::{self, ANYONE, MembersChange, REMOVED, Request, WRONG_MEMBER},
     peers::CallError,
     proposer::{self, AllowedWriter, Proposal},
     reserve::is_full,
+    snapshot_stream::ChunkPosition,
 };
 use crate::{MemberStatus, MemberStream, Role, StoreError};
 
@@ -90,13 +91,14 @@ impl Member {
                         }
                         _ => true,
                     };
-                    let reserved = self.log.reserve(size, request.entries.iter().all(frees_space)).await;
+                    let reserved = self.reserve_entries(size, request.entries.iter().all(frees_space)).await;
                     if let Err(error) = reserved {
-                        if request.leader_commit < Some(first.log_id) {
+                        let is_busy = error.kind() == io::ErrorKind::WouldBlock;
+                        if request.leader_commit < Some(first.log_id) && !is_busy {
                             return Err(error.into());
                         }
-                        // The entries are committed, so this member follows the leader without them, and does not start
-                        // an election.
+                        // The entries are committed, or only have to wait. So this member follows the leader without
+                        // them, and does not start an election.
                         if is_full(&error) {
                             // Not `first`, which this member may have: a new leader searches for where the logs agree.
                             self.log.record_refusal(request.leader_commit.map_or(0, |id| id.index));
@@ -113,18 +115,15 @@ impl Member {
             }
             Request::Vote(request) => messages::write_json(writer, &self.raft.vote(request).await?)?,
             Request::Chunk(position, chunk) => {
-                self.received_chunks.lock().add(position, chunk)?;
+                match self.state_machine.data() {
+                    Some(data) => data.receive_chunk(position, chunk).await?,
+                    None => self.received_chunks.lock().add(position, chunk)?,
+                }
                 messages::write_json(writer, &())?;
             }
             Request::Install { vote, meta, state, position } => {
-                let chunks = self.received_chunks.lock().take(position)?;
-                // A snapshot that cannot be written would stop this member.
-                if !self.log.has_space_for_state(state.len() as u64 + chunks.value_bytes()) {
-                    self.log.record_refusal(meta.last_log_id.map_or(0, |id| id.index));
-                    anyhow::bail!("the disk of this member has no space for the leader's state");
-                }
-                let snapshot =
-                    RaftSnapshot { meta, snapshot: Box::new(SnapshotStream::received(state.into(), chunks)) };
+                let snapshot = Box::new(self.received_snapshot(&meta, state, position).await?);
+                let snapshot = RaftSnapshot { meta, snapshot };
                 messages::write_json(writer, &self.raft.install_full_snapshot(vote, snapshot).await?.vote)?;
             }
             Request::Write(command) => {
@@ -135,7 +134,10 @@ impl Member {
             Request::Members => messages::write_json(writer, &self.members())?,
             Request::ReadPoint { is_for_write } => writer.u64(self.read_point_here(is_for_write).await?),
             Request::Lead => self.raft.trigger().elect().await?,
-            Request::CheckSpace => self.log.reserve(proposer::BATCH_BYTES, false).await?,
+            Request::CheckSpace => {
+                self.state_machine.check_proposal(proposer::BATCH_BYTES / 4, false)?;
+                self.log.reserve(proposer::BATCH_BYTES, false).await?;
+            }
             Request::Change(change) => {
                 let Leader::Here(_) = leader(&self.metrics.borrow()) else {
                     return Err(StoreError::NoLeader.into());
@@ -147,6 +149,33 @@ impl Member {
             }
         }
         Ok(())
+    }
+
+    /// Allocates disk space for the leader's entries, whose message has this size.
+    async fn reserve_entries(&self, size: usize, frees_space: bool) -> io::Result<()> {
+        let Some(data) = self.state_machine.data() else { return self.log.reserve(size, frees_space).await };
+        data.check_entries(size, frees_space).await?;
+        // Encryption can double the size of small batches.
+        self.log.reserve(size + size.min(256 << 10), frees_space).await
+    }
+
+    /// The snapshot of `state` and the chunks before `position`.
+    async fn received_snapshot(
+        &self,
+        meta: &SnapshotMeta,
+        state: Bytes,
+        position: ChunkPosition,
+    ) -> anyhow::Result<SnapshotStream> {
+        if let Some(data) = self.state_machine.data() {
+            return Ok(SnapshotStream::of_data(data.complete_snapshot(position, state, meta.clone()).await?));
+        }
+        let chunks = self.received_chunks.lock().take(position)?;
+        // A snapshot that cannot be written would stop this member.
+        if !self.log.has_space_for_state(state.len() as u64 + chunks.value_bytes()) {
+            self.log.record_refusal(meta.last_log_id.map_or(0, |id| id.index));
+            anyhow::bail!("the disk of this member has no space for the leader's state");
+        }
+        Ok(SnapshotStream::received(state.into(), chunks))
     }
 
     /// Handles the requests for which the sender need not be in this member's list, nor know the leader.
@@ -316,8 +345,7 @@ impl Member {
                 }
                 self.set_peer(self.id, own).await?;
                 // The log may begin after the oldest objects, so a new member must get a checkpoint.
-                super::replace_log(&self.raft, &self.log, &self.state_machine, StateMachine::checkpoint)
-                    .await?;
+                self.replace_log(StateMachine::checkpoint).await?;
                 let id = std::iter::repeat_with(|| u64::from(rand::random::<u32>()))
                     .find(|id| *id > super::FIRST_MEMBER && membership.get_node(id).is_none())
                     .expect("most numbers are free");

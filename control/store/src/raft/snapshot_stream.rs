@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 use super::{
     checkpoint::{Checkpoint, Position},
     codec::{self, Malformed, Reader, Writer},
+    data::DataSnapshot,
 };
 use crate::{Entry, Revision, Snapshot, cache::Cache};
 
@@ -30,6 +31,8 @@ pub struct SnapshotStream {
     bytes: Cursor<Vec<u8>>,
     /// The entries that were received in chunks.
     chunks: Snapshot,
+    /// The data store's snapshots have nothing else.
+    pub data: Option<DataSnapshot>,
 }
 
 /// The place of a message in the transfer of one snapshot.
@@ -82,7 +85,11 @@ pub fn next_chunk(entries: &mut impl Iterator<Item = Arc<Entry>>) -> Option<Byte
 impl SnapshotStream {
     /// A snapshot that another member has sent.
     pub fn received(bytes: Vec<u8>, chunks: Snapshot) -> Self {
-        Self { source: None, bytes: Cursor::new(bytes), chunks }
+        Self { bytes: Cursor::new(bytes), chunks, ..Self::default() }
+    }
+
+    pub fn of_data(snapshot: DataSnapshot) -> Self {
+        Self { data: Some(snapshot), ..Self::default() }
     }
 
     /// The stream of `checkpoint`, valid as long as the checkpoint is at `position`. It shares entries with `cache`.

@@ -205,7 +205,7 @@ impl StateMachineInner {
     }
 }
 
-fn meta(position: &Position) -> SnapshotMeta {
+pub fn meta(position: &Position) -> SnapshotMeta {
     let snapshot_id =
         position.applied.map_or_else(String::new, |id| format!("{}-{}", id.leader_id.term, id.index));
     SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone(), snapshot_id }

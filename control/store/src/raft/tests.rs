@@ -540,7 +540,7 @@ async fn installing_a_snapshot_replaces_the_state_of_a_member() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     fill(&store, 50, "1").await;
-    let mut leader = store.member.as_ref().unwrap().state_machine.clone();
+    let mut leader = store.member.as_ref().unwrap().state_machine.objects().unwrap().clone();
     let mut snapshot = leader.build_snapshot().await.unwrap();
     let mut bytes = Vec::new();
     snapshot.snapshot.read_to_end(&mut bytes).await.unwrap();
@@ -578,7 +578,7 @@ async fn an_outdated_snapshot_stream_ends_with_an_error() {
 
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
-    let mut state_machine = store.member.as_ref().unwrap().state_machine.clone();
+    let mut state_machine = store.member.as_ref().unwrap().state_machine.objects().unwrap().clone();
     state_machine.build_snapshot().await.unwrap();
     let mut old = state_machine.get_current_snapshot().await.unwrap().unwrap();
     fill(&store, 1, "1").await;

@@ -1,0 +1,96 @@
+//! The data store's file under redb, which may use the disk reserve.
+//!
+//! Unlike `RegularlyFlushedFile`, it never flushes inside a write: redb holds locks there that readers need.
+
+use std::{
+    fs::File,
+    io::{self, ErrorKind},
+    os::unix::fs::{FileExt as _, MetadataExt as _},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+};
+
+use redb::StorageBackend;
+
+use crate::raft::reserve::{Reserve, is_full};
+
+/// The written bytes from which a flush is due. Flushes of the logs on the same disk wait for all unflushed bytes.
+const FLUSH_BYTES: usize = 1 << 20;
+/// Extra bytes taken from the disk reserve for a write, since more writes follow.
+const STEP_BYTES: u64 = 2 << 20;
+
+/// Clones share the file. It needs no lock, as its directory has one.
+#[derive(Debug, Clone)]
+pub struct Backend(Arc<BackendInner>);
+
+#[derive(Debug)]
+struct BackendInner {
+    file: File,
+    reserve: Arc<Reserve>,
+    unflushed_bytes: AtomicUsize,
+    was_full: AtomicBool,
+    /// The error of all further changes. After a failed flush, later ones might not report that data was lost.
+    failure: OnceLock<ErrorKind>,
+}
+
+impl Backend {
+    pub fn new(file: File, reserve: Arc<Reserve>) -> Self {
+        let (unflushed_bytes, was_full) = (AtomicUsize::new(0), AtomicBool::new(false));
+        Self(Arc::new(BackendInner { file, reserve, unflushed_bytes, was_full, failure: OnceLock::new() }))
+    }
+
+    /// Flushes the pages that have overflowed from redb's cache, if there are many.
+    pub fn flush_if_due(&self) -> io::Result<()> {
+        if self.0.unflushed_bytes.load(Ordering::Relaxed) < FLUSH_BYTES { Ok(()) } else { self.sync_data() }
+    }
+
+    /// Whether a change has failed for lack of space. redb may report that as another error, and later.
+    pub fn was_full(&self) -> bool {
+        self.0.was_full.load(Ordering::Relaxed)
+    }
+
+    /// Lets all further changes fail.
+    pub fn fail(&self, kind: ErrorKind) {
+        let _ = self.0.failure.set(kind);
+    }
+
+    /// The file's bytes on the disk, without its holes.
+    pub fn allocated_bytes(&self) -> u64 {
+        self.0.file.metadata().map_or(0, |file| file.blocks() * 512)
+    }
+
+    fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let changed = self.0.failure.get().map_or_else(change, |kind| Err((*kind).into()));
+        if changed.as_ref().is_err_and(is_full) {
+            self.0.was_full.store(true, Ordering::Relaxed);
+        }
+        changed
+    }
+}
+
+impl StorageBackend for Backend {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.0.file.metadata()?.len())
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.file.read_exact_at(out, offset)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(|| self.0.file.set_len(len))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.unflushed_bytes.store(0, Ordering::Relaxed);
+        self.change(|| self.0.file.sync_data()).inspect_err(|error| self.fail(error.kind()))
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.unflushed_bytes.fetch_add(data.len(), Ordering::Relaxed);
+        let write = || self.0.file.write_all_at(data, offset);
+        self.change(|| self.0.reserve.help(data.len() as u64 + STEP_BYTES, is_full, write))
+    }
+}

@@ -1,0 +1,422 @@
+//! The data store's state machine, which applies entries to the file and publishes views.
+//!
+//! After a write has failed on a full disk, redb refuses all further use. The file is then opened again at its last sync, and gets
+//! the rest from the log. That repeats until there is space; meanwhile Raft runs on, and reads and proposals are refused.
+
+use std::{
+    io::{self, ErrorKind},
+    sync::{Arc, OnceLock},
+    thread,
+    time::Duration,
+};
+
+use openraft::{
+    AnyError, Entry, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageError, StorageIOError,
+    storage::RaftStateMachine,
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+use super::{
+    blocking,
+    draft::Draft,
+    file::{FileSettings, StateFile},
+    space::Space,
+    transfer::{DataSnapshot, Incoming},
+};
+use crate::{
+    DataView, StoreError,
+    data::RowCopier,
+    raft::{
+        Log, LogId, Reply, SnapshotMeta, SnapshotStream, StoredMembership, Types,
+        checkpoint::Position,
+        state_machine::{Installed, meta},
+    },
+};
+
+/// The longest time from an applied entry to its sync.
+const SYNC_DELAY: Duration = Duration::from_secs(1);
+/// The delay between attempts to use the file on a full disk.
+const RETRY: Duration = Duration::from_millis(500);
+/// The time for which views of a replaced file stay valid.
+const VIEW_GRACE: Duration = Duration::from_secs(2);
+/// The bytes of committed entries that may wait for the file. Raft keeps them all in memory.
+const MAX_BACKLOG_BYTES: u64 = 16 << 20;
+/// The time that the leader's entries wait for the backlog. Well below the election timeout.
+const BACKLOG_TIMEOUT: Duration = Duration::from_millis(150);
+/// Before a compaction: the interval between checks that all views are dropped, and their number.
+const VIEW_CHECKS: (Duration, usize) = (Duration::from_millis(20), 10);
+const OUT_OF_USE: &str = "the data store's file is out of use, since the disk is full";
+
+/// A handle on the state machine. Clones share it.
+#[derive(Clone)]
+pub struct DataStateMachine {
+    pub(super) shared: Arc<DataStateInner>,
+}
+
+pub(super) struct DataStateInner {
+    pub settings: FileSettings,
+    pub space: Space,
+    pub incoming: Incoming,
+    /// Has further owners while a copy of the file needs the log.
+    pub log_users: Arc<()>,
+    log: Log,
+    /// Locked during writes, so async code must not wait for it.
+    writer: Mutex<FileWriter>,
+    /// `None` while the file is out of use.
+    view: Mutex<Option<DataView>>,
+    applied: watch::Sender<u64>,
+    /// The position of the last sync, whose index `installed` has, too.
+    synced: Mutex<Position>,
+    installed: watch::Sender<Installed>,
+    unsynced: watch::Sender<Unsynced>,
+    /// The reason why the file is closed for good.
+    failure: OnceLock<String>,
+}
+
+struct FileWriter {
+    /// `None` after an error.
+    file: Option<StateFile>,
+    /// The last entry whose outcome Raft knows. A reopened file is brought there.
+    applied: Option<LogId>,
+}
+
+/// The amount of changes since the last sync.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Unsynced {
+    Nothing,
+    Little,
+    Much,
+}
+
+impl DataStateMachine {
+    /// `file` must be synced.
+    pub(super) fn new(settings: FileSettings, file: StateFile, log: Log) -> Result<Self, StoreError> {
+        let position = file.position().clone();
+        let index = index_of(position.applied);
+        let shared = DataStateInner {
+            space: Space::new(&settings),
+            settings,
+            incoming: Incoming::default(),
+            log_users: Arc::default(),
+            log,
+            view: Mutex::new(Some(file.view()?)),
+            writer: Mutex::new(FileWriter { file: Some(file), applied: position.applied }),
+            applied: watch::Sender::new(index),
+            synced: Mutex::new(position),
+            installed: watch::Sender::new(Installed::UpTo(index)),
+            unsynced: watch::Sender::new(Unsynced::Nothing),
+            failure: OnceLock::new(),
+        };
+        Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// See [`crate::DataStore::view`].
+    pub fn view(&self) -> Result<DataView, StoreError> {
+        self.shared.check_open()?;
+        self.shared.view.lock().clone().ok_or_else(|| StoreError::Full(OUT_OF_USE.into()))
+    }
+
+    /// A receiver of the last entry that is durable in the file.
+    pub fn installed(&self) -> watch::Receiver<Installed> {
+        self.shared.installed.subscribe()
+    }
+
+    pub fn applied(&self) -> u64 {
+        *self.shared.applied.borrow()
+    }
+
+    /// Waits until the log entry with this index is applied. May wait for ever: the caller must set a deadline.
+    pub async fn has_applied(&self, index: u64) {
+        let mut applied = self.shared.applied.subscribe();
+        applied.wait_for(|applied| *applied >= index).await.expect("this value holds the sender");
+    }
+
+    /// Checks that this member has the disk space to propose `len` bytes, which the log and the file both get.
+    pub fn check_proposal(&self, len: usize, frees_space: bool) -> io::Result<()> {
+        if self.is_out_of_use() {
+            return Err(io::Error::new(ErrorKind::StorageFull, OUT_OF_USE));
+        }
+        if frees_space { Ok(()) } else { self.shared.space.check_growth(2 * len as u64) }
+    }
+
+    /// Checks that this member can take `len` bytes of the leader's entries. [`ErrorKind::WouldBlock`] if it is too busy.
+    pub async fn check_entries(&self, len: usize, frees_space: bool) -> io::Result<()> {
+        let has_backlog = || self.shared.log.has_backlog(self.applied(), MAX_BACKLOG_BYTES);
+        if has_backlog() {
+            let mut applied = self.shared.applied.subscribe();
+            let worked_off = async { while has_backlog() && applied.changed().await.is_ok() {} };
+            if timeout(BACKLOG_TIMEOUT, worked_off).await.is_err() {
+                return Err(io::Error::new(ErrorKind::WouldBlock, "this member is applying earlier entries"));
+            }
+        }
+        if frees_space { Ok(()) } else { self.shared.space.check_copy(2 * len as u64) }
+    }
+
+    /// Waits for the current write, and closes the file. Blocks.
+    pub fn close(&self) {
+        self.shared.stop("the store is closed");
+        self.shared.writer.lock().file = None;
+    }
+
+    pub(super) fn is_out_of_use(&self) -> bool {
+        self.shared.view.lock().is_none()
+    }
+
+    /// The index of the last entry that is durable in the file.
+    pub(super) fn synced(&self) -> Option<u64> {
+        self.shared.synced.lock().applied.map(|id| id.index)
+    }
+
+    pub(super) async fn sync(&self) -> Result<(), StoreError> {
+        self.with_file(StateFile::sync).await
+    }
+
+    /// Syncs the file soon after each change. Returns the error that has closed it.
+    pub(super) async fn keep_synced(&self) -> StoreError {
+        let mut unsynced = self.shared.unsynced.subscribe();
+        loop {
+            let _ = unsynced.wait_for(|unsynced| *unsynced != Unsynced::Nothing).await;
+            let _ = timeout(SYNC_DELAY, unsynced.wait_for(|unsynced| *unsynced == Unsynced::Much)).await;
+            if let Err(error) = self.sync().await {
+                return error;
+            }
+        }
+    }
+
+    /// Shrinks the file in place, which takes it out of use meanwhile. Returns false if a long-lived view prevents that.
+    pub(super) async fn compact(&self) -> Result<bool, StoreError> {
+        let shared = self.shared.clone();
+        self.with_file(move |file| {
+            *shared.view.lock() = None;
+            let (interval, count) = VIEW_CHECKS;
+            for _ in 0..count {
+                if file.compact()? {
+                    return Ok(true);
+                }
+                thread::sleep(interval);
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Replaces the file by a copy with the current encryption settings, unless it never had others. Writes go on meanwhile.
+    /// Rewriting rows in place would leave the old values in free pages.
+    pub(super) async fn rewrite(&self) -> Result<(), StoreError> {
+        /// Rounds in which the copy catches up with the log before writes have to wait for it.
+        const ROUNDS: usize = 3;
+        let _log_user = self.shared.log_users.clone();
+        if self.with_file(|file| Ok(file.tables().has_current_cipher())).await? {
+            return Ok(());
+        }
+        let (view, position) = self.current().await?;
+        let has_space = self.shared.space.check_copy(view.total_usage()?.bytes);
+        has_space.map_err(|error| StoreError::Full(error.to_string()))?;
+        let (shared, mut copier) = (self.shared.clone(), RowCopier::new(view));
+        // The thread goes on if this future is dropped, until the store is closed.
+        blocking(move || {
+            let mut draft = Draft::new(&shared.settings)?;
+            while draft.copy_some(&mut copier)? {
+                shared.check_open()?;
+            }
+            drop(copier);
+            draft.complete(position)?;
+            for _ in 0..ROUNDS {
+                let applied = shared.writer.lock().applied;
+                draft.file().replay(&shared.log, applied)?;
+            }
+            let mut writer = shared.writer.lock();
+            draft.file().replay(&shared.log, writer.applied)?;
+            draft.file().sync()?;
+            shared.replace(&mut writer, draft)
+        })
+        .await
+    }
+
+    /// The latest state, with its position.
+    async fn current(&self) -> Result<(DataView, Position), StoreError> {
+        self.with_file(|file| Ok((file.view()?, file.position().clone()))).await
+    }
+
+    /// Runs `work` on a thread where it may block, and repeats it as long as it fails on a full disk. Any other error closes the
+    /// file for good.
+    pub(super) async fn with_file<T: Send + 'static>(
+        &self,
+        work: impl Fn(&mut StateFile) -> Result<T, StoreError> + Send + Sync + 'static,
+    ) -> Result<T, StoreError> {
+        let work = Arc::new(work);
+        let mut has_warned = false;
+        loop {
+            let (shared, work) = (self.shared.clone(), work.clone());
+            match blocking(move || shared.attempt(&*work)).await {
+                Ok(done) => return Ok(done),
+                Err(StoreError::Full(reason)) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::error!(reason, "the data store waits for free disk space");
+                    }
+                    self.shared.settings.reserve.call_for_space();
+                    sleep(RETRY).await;
+                }
+                Err(error) => {
+                    self.shared.stop(&error.to_string());
+                    return Err(error);
+                }
+            }
+        }
+    }
+}
+
+impl DataStateInner {
+    fn check_open(&self) -> Result<(), StoreError> {
+        self.failure.get().map_or(Ok(()), |reason| Err(StoreError::Unusable(reason.clone())))
+    }
+
+    fn stop(&self, reason: &str) {
+        let _ = self.failure.set(reason.into());
+        *self.view.lock() = None;
+        self.installed.send_replace(Installed::Failed);
+        // Wakes `keep_synced`, which reports the failure.
+        self.unsynced.send_replace(Unsynced::Much);
+    }
+
+    fn attempt<T>(&self, work: &impl Fn(&mut StateFile) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let mut writer = self.writer.lock();
+        self.check_open()?;
+        let mut file = match writer.file.take() {
+            Some(file) => file,
+            None => {
+                let mut file = StateFile::open(&self.settings)?;
+                file.replay(&self.log, writer.applied)?;
+                file
+            }
+        };
+        let done = work(&mut file).and_then(|done| self.publish(&file).map(|()| done));
+        if done.is_ok() {
+            writer.applied = file.position().applied;
+            writer.file = Some(file);
+        } else {
+            *self.view.lock() = None;
+            // Closing must not make a transaction durable whose outcome nobody has seen.
+            file.backend.fail(ErrorKind::Other);
+        }
+        done
+    }
+
+    /// Shows the state of `file` to readers.
+    fn publish(&self, file: &StateFile) -> Result<(), StoreError> {
+        let view = file.view()?;
+        let replaced = self.view.lock().replace(view);
+        drop(replaced);
+        let index = index_of(file.position().applied);
+        self.applied.send_if_modified(|applied| std::mem::replace(applied, index) != index);
+        let unsynced = match file.tables().unsynced_bytes() {
+            0 => Unsynced::Nothing,
+            // The reserve must be enough for a sync, and the API's log must not wait long for one.
+            bytes if bytes < self.settings.reserve.checkpoint_bytes() / 4 => Unsynced::Little,
+            _ => Unsynced::Much,
+        };
+        if unsynced == Unsynced::Nothing {
+            self.record_sync(file.position());
+        }
+        self.unsynced.send_if_modified(|known| std::mem::replace(known, unsynced) != unsynced);
+        Ok(())
+    }
+
+    fn record_sync(&self, position: &Position) {
+        self.synced.lock().clone_from(position);
+        let durable = Installed::UpTo(index_of(position.applied));
+        self.installed.send_if_modified(|installed| std::mem::replace(installed, durable) != durable);
+    }
+
+    /// Makes a complete and synced draft the file. If renaming fails, it is unknown which file has the name, so the store stops.
+    fn replace(&self, writer: &mut FileWriter, mut draft: Draft) -> Result<(), StoreError> {
+        self.check_open()?;
+        let position = draft.file().position().clone();
+        draft.publish().inspect_err(|error| self.stop(&error.to_string()))?;
+        if let Some(old) = writer.file.take() {
+            old.discard(VIEW_GRACE);
+        }
+        writer.applied = position.applied;
+        match StateFile::open(&self.settings).and_then(|file| self.publish(&file).map(|()| file)) {
+            Ok(file) => writer.file = Some(file),
+            // The next sync opens the file again, and waits for space or reports the damage.
+            Err(_) => {
+                *self.view.lock() = None;
+                self.record_sync(&position);
+                self.unsynced.send_replace(Unsynced::Much);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn index_of(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.index)
+}
+
+impl RaftStateMachine<Types> for DataStateMachine {
+    type SnapshotBuilder = Self;
+
+    /// Raft calls this at its start only, when everything is synced.
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError<u64>> {
+        let position = self.shared.synced.lock().clone();
+        Ok((position.applied, position.membership))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Reply>, StorageError<u64>>
+    where
+        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries: Vec<_> = entries.into_iter().collect();
+        let replies = self.with_file(move |file| file.apply(&entries)).await;
+        replies.map_err(|error| StorageIOError::write_state_machine(AnyError::new(&error)).into())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotStream>, StorageError<u64>> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        mut snapshot: Box<SnapshotStream>,
+    ) -> Result<(), StorageError<u64>> {
+        let (shared, received) = (self.shared.clone(), snapshot.data.take());
+        self.shared.installed.send_replace(Installed::InFlight);
+        let installed = blocking(move || match received {
+            Some(DataSnapshot::Received(draft)) => shared.replace(&mut shared.writer.lock(), *draft),
+            _ => Err(StoreError::Unusable("the snapshot is not one of the data store".into())),
+        });
+        installed.await.map_err(|error| {
+            self.shared.stop(&error.to_string());
+            StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(&error)).into()
+        })
+    }
+
+    /// The latest state, which may be newer than the last snapshot that was built.
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
+        let (view, position) = match self.current().await {
+            Ok(current) => current,
+            Err(error) => return Err(StorageIOError::read_snapshot(None, AnyError::new(&error)).into()),
+        };
+        let snapshot = Box::new(SnapshotStream::of_data(DataSnapshot::Current(view)));
+        Ok(position.applied.is_some().then_some(Snapshot { meta: meta(&position), snapshot }))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for DataStateMachine {
+    /// Tells Raft the position of the last sync, up to which the log may be purged. Raft uses nothing else of it.
+    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
+        let meta = meta(&self.shared.synced.lock());
+        Ok(Snapshot { meta, snapshot: Box::default() })
+    }
+}

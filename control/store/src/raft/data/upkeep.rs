@@ -1,0 +1,206 @@
+//! The data store's background work: syncs, purging the log, and keeping disks usable.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{DataStateMachine, blocking, location};
+use crate::{
+    StoreError,
+    raft::{
+        FailureCell, Log, Member, Metrics, START_TIMEOUT, handover::Handover, messages::Request,
+        peers::CallError,
+    },
+};
+
+/// The most entries that are kept for members that lag. Each takes 56 bytes of memory.
+const KEPT_ENTRIES: u64 = 250_000;
+/// The interval between checks of the disks while they are short of space, and otherwise without writes.
+const SHORT_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout for another member's response about its disk.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// The delay after a compaction that a view has prevented.
+const COMPACTION_BACKOFF: Duration = Duration::from_secs(10);
+/// The time that followers have to fetch entries which must be purged.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub struct Upkeep {
+    pub state_machine: DataStateMachine,
+    pub log: Log,
+    pub handover: Handover,
+}
+
+impl Upkeep {
+    /// Returns if the file is closed for good, after it has recorded the reason.
+    pub(in crate::raft) async fn run(self, failure: FailureCell) {
+        let error = tokio::select! {
+            error = self.state_machine.keep_synced() => error,
+            error = self.keep_compact() => error,
+            error = self.keep_purged() => error,
+            error = self.check_members() => error,
+        };
+        let _ = failure
+            .0
+            .set(format!("the data store stopped writing: {error}; solve this and restart the server"));
+    }
+
+    /// Calls `check` after each sync, and at intervals. Never returns; the type is that of the other tasks.
+    async fn repeat<F: Future<Output = ()>>(&self, check: impl Fn() -> F) -> StoreError {
+        let (space, mut synced) = (&self.state_machine.shared.space, self.state_machine.installed());
+        loop {
+            let is_short = space.is_short() || space.others_are_full.load(Ordering::Relaxed);
+            let _ = timeout(if is_short { SHORT_INTERVAL } else { IDLE_INTERVAL }, synced.changed()).await;
+            check().await;
+        }
+    }
+
+    async fn keep_purged(&self) -> StoreError {
+        self.repeat(|| self.purge_old_entries()).await
+    }
+
+    async fn check_members(&self) -> StoreError {
+        self.repeat(|| self.check_disks()).await
+    }
+
+    async fn purge_old_entries(&self) {
+        let shared = &self.state_machine.shared;
+        shared.incoming.drop_abandoned();
+        // Only whole files are deleted, so small disks need small ones.
+        if self.log.newest_file_bytes() > shared.space.margin_bytes() / 2 {
+            let _ = self.log.roll().await;
+        }
+        let has_others = self.handover.metrics.borrow().membership_config.membership().nodes().count() > 1;
+        let is_needed = has_others || Arc::strong_count(&shared.log_users) > 1;
+        let kept_bytes = if is_needed { shared.space.log_bytes() } else { 0 };
+        let point = self
+            .state_machine
+            .synced()
+            .and_then(|synced| self.log.purge_point(kept_bytes, KEPT_ENTRIES, synced));
+        if let Some(point) = point {
+            self.purge(point).await;
+        }
+        if !shared.settings.reserve.is_whole() {
+            let reserve = shared.settings.reserve.clone();
+            let _ = tokio::task::spawn_blocking(move || reserve.settle()).await;
+        }
+    }
+
+    /// Requests a purge up to a synced entry. Errors mean that Raft has stopped.
+    async fn purge(&self, index: u64) {
+        let raft = &self.handover.raft;
+        let _ = raft.trigger().snapshot().await;
+        let is_known = move |metrics: &Metrics| metrics.snapshot.is_some_and(|id| id.index >= index);
+        if raft.wait(Some(SHORT_INTERVAL)).metrics(is_known, "the sync is known").await.is_ok() {
+            let _ = raft.trigger().purge_log(index).await;
+        }
+    }
+
+    /// As the leader: steps down if the file is out of use, and finds out whether a majority has space.
+    async fn check_disks(&self) {
+        let is_leader = self.handover.leading.borrow().is_some();
+        if is_leader && self.state_machine.is_out_of_use() {
+            self.handover.to_one_with_space().await;
+        }
+        let others = if is_leader { self.handover.other_voters() } else { Vec::new() };
+        let mut calls = Vec::new();
+        for (id, address) in &others {
+            calls.push(timeout(CHECK_TIMEOUT, self.handover.peers.call(*id, address, Request::CheckSpace)));
+        }
+        let responses = join_all(calls).await;
+        let with_space = responses.iter().filter(|response| matches!(response, Ok(Ok(Ok(_))))).count();
+        let has_refusal =
+            responses.iter().any(|response| matches!(response, Ok(Ok(Err(CallError::Refused(_))))));
+        let are_full = has_refusal && (with_space + 1) * 2 <= others.len() + 1;
+        self.state_machine.shared.space.others_are_full.store(are_full, Ordering::Relaxed);
+    }
+
+    /// Compacts the file once much was deleted on a disk that is short of space. Otherwise growth would be refused for ever, as
+    /// redb keeps its free pages.
+    async fn keep_compact(&self) -> StoreError {
+        let (state_machine, space) = (&self.state_machine, &self.state_machine.shared.space);
+        let mut peak = match state_machine.with_file(|file| Ok(file.backend.allocated_bytes())).await {
+            Ok(allocated) => allocated,
+            Err(error) => return error,
+        };
+        let mut previous = 0;
+        loop {
+            sleep(if space.is_short() { SHORT_INTERVAL } else { IDLE_INTERVAL }).await;
+            let Ok(usage) = state_machine.view().and_then(|view| view.total_usage()) else { continue };
+            let is_shrinking = usage.bytes < std::mem::replace(&mut previous, usage.bytes);
+            peak = peak.max(usage.bytes);
+            let worthwhile = (peak / 8).min(space.margin_bytes()).max(1 << 20);
+            if is_shrinking || peak - usage.bytes < worthwhile || !space.is_short() {
+                continue;
+            }
+            let is_leader = self.handover.leading.borrow().is_some();
+            if is_leader {
+                self.handover.to_one_with_space().await;
+            }
+            tracing::warn!("compacting the data store's file, since its disk is nearly full");
+            match state_machine.compact().await {
+                Ok(true) => peak = usage.bytes,
+                Ok(false) => sleep(COMPACTION_BACKOFF).await,
+                Err(error) => return error,
+            }
+        }
+    }
+
+    /// Rewrites the file with the current encryption settings, and purges all earlier entries.
+    async fn rewrite(&self) -> Result<(), StoreError> {
+        let last = self.log.roll().await.map_err(|error| StoreError::Unusable(error.to_string()))?;
+        let shared = self.state_machine.shared.clone();
+        blocking(move || {
+            shared.incoming.cancel();
+            Ok(())
+        })
+        .await?;
+        self.state_machine.rewrite().await?;
+        let Some(last) = last else { return Ok(()) };
+        let purged = timeout(START_TIMEOUT, self.purge_all(last)).await;
+        purged.unwrap_or_else(|_| {
+            Err(StoreError::Unusable("the data store's log was not purged in time".into()))
+        })
+    }
+
+    async fn purge_all(&self, last: u64) -> Result<(), StoreError> {
+        self.state_machine.has_applied(last).await;
+        self.state_machine.sync().await?;
+        let deadline = Instant::now() + FOLLOWER_TIMEOUT;
+        loop {
+            let metrics = self.handover.metrics.borrow().clone();
+            if metrics.purged.is_some_and(|id| id.index >= last) {
+                return Ok(());
+            }
+            let is_replicated = metrics
+                .replication
+                .unwrap_or_default()
+                .into_values()
+                .all(|matched| matched.is_some_and(|id| id.index >= last));
+            if is_replicated || Instant::now() > deadline {
+                self.purge(last).await;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+impl Member {
+    /// The data store's part of [`Member::rewrite`].
+    pub(in crate::raft) async fn rewrite_data(&self) -> Result<(), StoreError> {
+        match self.data.get() {
+            Some((member, state_machine)) => {
+                let (log, handover) = (member.log.clone(), member.handover.clone());
+                Upkeep { state_machine: state_machine.clone(), log, handover }.rewrite().await
+            }
+            None if location::has_joined(&self.dir) => {
+                Err(StoreError::Unusable("the data store is not open yet".into()))
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -40,6 +40,11 @@ impl KeyValueStore {
         Ok(self.client.request(Request::get(format!("{}/keys{query}", self.path)).body(Vec::new())?).await?)
     }
 
+    pub async fn set(&self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
+        self.client.request_text(Request::put(self.value_url(key)).body(value)?).await?;
+        Ok(())
+    }
+
     pub async fn delete(&self, key: &str) -> anyhow::Result<()> {
         self.client.request_text(Request::delete(self.value_url(key)).body(Vec::new())?).await?;
         Ok(())
@@ -72,8 +77,7 @@ pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
         KeyValueCommand::Get { key } => get(&client, store.value_url(&key)).await,
         KeyValueCommand::Put { key, value } => {
             let value = value.map_or_else(read_stdin, |value| Ok(value.into_encoded_bytes()))?;
-            client.request_text(Request::put(store.value_url(&key)).body(value)?).await?;
-            Ok(())
+            store.set(&key, value).await
         }
         KeyValueCommand::Rm { keys } => {
             for key in keys {

@@ -11,9 +11,7 @@ use anyhow::{Context as _, bail};
 use futures::future::join_all;
 use naru_access::auth::{AuthenticationSettings, JoinAttempt};
 use naru_model::{ClusterSettings, loopback::Block};
-use naru_plane::{
-    BackupSources, Candidate, ControlPlane, DefaultGatewayPort, NETWORK_FILE, PlaneSettings, SnapshotSchedule,
-};
+use naru_plane::{BackupSources, Candidate, ControlPlane, DefaultGatewayPort, NETWORK_FILE, PlaneSettings};
 use naru_store::MemberStatus;
 use serde::{Deserialize, Serialize};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -29,7 +27,7 @@ use crate::{
     other_clusters::OtherClusters,
     output,
     settings::Settings,
-    signals, state_file, token,
+    signals, snapshot, state_file, token,
 };
 
 /// The default prefix length of a node's pod CIDR: 96 nodes with 2,046 pods each.
@@ -59,6 +57,8 @@ async fn serve(
     let authentication = args.authentication.into();
     let mut api = args.api;
     if let Some(url) = &args.join {
+        // A member that has joined and then cannot start would be missing from the majority.
+        snapshot::schedule(&api.snapshots, data_dir)?;
         if contact.listen.ip().is_loopback() {
             // No address was chosen, and the other members must be able to reach this member.
             contact.listen.set_ip(member::address_towards(url)?);
@@ -273,11 +273,7 @@ impl Member {
         let plane_settings = PlaneSettings {
             data_dir: data_dir.join("server"),
             backup,
-            snapshots: api.snapshots.interval.map(|interval| SnapshotSchedule {
-                interval,
-                retention: api.snapshots.retention.get(),
-                dir: api.snapshots.dir.clone().unwrap_or_else(|| data_dir.join("snapshots")),
-            }),
+            snapshots: snapshot::schedule(&api.snapshots, data_dir)?,
             tls_sans,
             admin_kubeconfig: kubeconfig.clone(),
             bootstrap_kubeconfig: data_dir.join("bootstrap-kubeconfig"),

@@ -46,7 +46,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: The member {{ $labels.instance }} has missed its scheduled snapshots.
-      description: The member's log says why. Often the directory is full or not writable.
+      description: The member's log says why. Often the directory is full, or the bucket refuses the credentials.
   - alert: NaruAPIErrors
     expr: |
       sum by (cluster, instance) (rate(apiserver_request_total{code=~"5..|429"}[5m]))

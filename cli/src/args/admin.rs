@@ -5,12 +5,15 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use naru_access::auth::JoinPurpose;
 
-use super::values::{OutputFormat, duration};
+use super::{
+    application::NamespaceArgs,
+    values::{OutputFormat, duration},
+};
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save all objects, keys and images of a running cluster. Anyone who can read the file has full access to the
-    /// cluster.
+    /// Save all objects, keys, images and applications' data of a running cluster, apart from volumes. Anyone who can read
+    /// the file has full access to the cluster.
     Save {
         /// The file to write. An existing one is replaced when the new one is complete.
         file: PathBuf,
@@ -21,14 +24,37 @@ pub enum SnapshotCommand {
         #[arg(long)]
         allow_stale: bool,
     },
-    /// Create a cluster's data directory from a snapshot. Start the cluster with `naru up`.
-    Restore {
-        /// A file that `naru snapshot save` wrote.
-        file: PathBuf,
-        /// The cluster's data directory; empty or new.
-        #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
-    },
+    /// Create a cluster's data directory from a snapshot, or restore one application's data in a running cluster.
+    Restore(RestoreArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// A snapshot's file, s3://BUCKET/PREFIX for the newest in a bucket, or s3://BUCKET/PREFIX/NAME.
+    pub snapshot: PathBuf,
+    /// Restore the whole cluster into this data directory, which must be empty or new.
+    #[arg(
+        long,
+        value_name = "DIR",
+        required_unless_present = "app",
+        conflicts_with_all = ["app", "yes", "namespace", "kubeconfig"]
+    )]
+    pub data_dir: Option<PathBuf>,
+    /// Restore only the databases, blobs, messages and key-value stores of this application, in the running cluster.
+    #[arg(long, value_name = "NAME")]
+    pub app: Option<String>,
+    /// Replace the application's data without a confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub cluster: NamespaceArgs,
+    /// The key with which the snapshot is encrypted, as all in a bucket are.
+    #[arg(long, value_name = "FILE")]
+    pub snapshot_key_file: Option<PathBuf>,
+    /// A .env file with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if needed, AWS_REGION and AWS_ENDPOINT_URL
+    /// [default: the environment].
+    #[arg(long, value_name = "FILE")]
+    pub snapshot_s3_env_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

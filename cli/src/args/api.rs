@@ -26,6 +26,9 @@ const OIDC_FLAGS: [&str; 9] = [
     "oidc_signing_algs",
 ];
 
+/// Flags that `--snapshot-dir` replaces.
+const BUCKET_FLAGS: [&str; 3] = ["snapshot_bucket", "snapshot_key_file", "snapshot_s3_env_file"];
+
 /// Ways to authenticate users, besides client certificates and the cluster's own tokens.
 #[derive(Debug, Clone, Args)]
 pub struct AuthenticationArgs {
@@ -157,16 +160,26 @@ pub struct ApiArgs {
 /// Scheduled snapshots.
 #[derive(Debug, Clone, Args)]
 pub struct SnapshotArgs {
-    /// Save a snapshot of the cluster at this interval, such as 6h. Snapshots have all Secrets and keys in plain text
-    /// [default: never].
+    /// Save a snapshot of the cluster at this interval, such as 6h. Snapshots have all Secrets and keys; in a directory,
+    /// they are in plain text [default: never].
     #[arg(long = "snapshot-interval", value_name = "DURATION", value_parser = duration)]
     pub interval: Option<Duration>,
     /// The number of scheduled snapshots to keep.
     #[arg(long = "snapshot-retention", value_name = "N", default_value = "5", requires = "interval")]
     pub retention: std::num::NonZeroUsize,
     /// The directory for scheduled snapshots, best on another disk [default: `snapshots` in the data directory].
-    #[arg(long = "snapshot-dir", value_name = "DIR", requires = "interval")]
+    #[arg(long = "snapshot-dir", value_name = "DIR", requires = "interval", conflicts_with_all = BUCKET_FLAGS)]
     pub dir: Option<PathBuf>,
+    /// Save them in this bucket instead, encrypted: s3://BUCKET/PREFIX. Give it to all servers; one of them uploads.
+    #[arg(long, value_name = "URL", requires = "interval", requires = "snapshot_key_file")]
+    pub snapshot_bucket: Option<String>,
+    /// The key that encrypts the snapshots in the bucket: 32 random bytes in base64. Keep a copy outside the cluster.
+    #[arg(long, value_name = "FILE", requires = "snapshot_bucket")]
+    pub snapshot_key_file: Option<PathBuf>,
+    /// A .env file with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if needed, AWS_REGION and AWS_ENDPOINT_URL
+    /// [default: the environment].
+    #[arg(long, value_name = "FILE", requires = "snapshot_bucket")]
+    pub snapshot_s3_env_file: Option<PathBuf>,
 }
 
 /// Parses an IP address or a host name, which may be a wildcard. Returns it as certificates have it.

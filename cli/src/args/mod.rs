@@ -118,7 +118,7 @@ pub enum Command {
     Inspect(InspectArgs),
     /// Read and write the key-value store of WebAssembly applications.
     Kv(KeyValueArgs),
-    /// Save the state of a running cluster in a file, or make a cluster from such a file.
+    /// Save the state of a running cluster in a file, or restore the cluster or one application from a snapshot.
     Snapshot {
         #[command(subcommand)]
         command: SnapshotCommand,

@@ -2,7 +2,7 @@
 //!
 //! [`registry`] decodes, admits, validates and stores objects without knowing their kinds. [`api`] is HTTP: routing,
 //! watches, tables, discovery, OpenAPI. `admission` mutates and rejects requests; [`fairness`] decides whose request is
-//! next. [`backup`] saves the whole cluster while it runs, and restores it.
+//! next.
 //!
 //! # Design
 //!
@@ -15,7 +15,6 @@
 
 mod admission;
 pub mod api;
-pub mod backup;
 mod client; // The control plane's own requests.
 mod client_metrics;
 pub mod deliveries;

@@ -32,10 +32,7 @@ use naru_access::{
     },
 };
 use naru_apimachinery::ApiClient;
-pub use naru_apiserver::{
-    api::members::{Candidate, NETWORK_FILE, Welcome},
-    backup::{BackupSources, RestoreError, SnapshotFile, finish_restore},
-};
+pub use naru_apiserver::api::members::{Candidate, NETWORK_FILE, Welcome};
 use naru_apiserver::{
     api::{
         ServerState,
@@ -45,6 +42,7 @@ use naru_apiserver::{
     images::ImageLibrary,
     registry::Registry,
 };
+pub use naru_backup::{BackupSources, finish_restore};
 use naru_controllers::ControllerSettings;
 use naru_files::durable::{self, Flush};
 use naru_keyvalue::{KeyValue, PodServer};
@@ -61,7 +59,7 @@ use members::{KeyValueTransport, MemberTransport};
 use metrics::MemberCollector;
 pub use naru_controllers::DefaultGatewayPort;
 use snapshots::ScheduledSnapshots;
-pub use snapshots::SnapshotSchedule;
+pub use snapshots::{BucketStatus, SnapshotDestination, SnapshotSchedule};
 
 /// The marker file in the data directory that records that there has been another member.
 const HAS_OTHERS: &str = "has-others";
@@ -327,8 +325,8 @@ impl ControlPlane {
         let traffic = state.traffic().clone();
         let state = Arc::new(state);
         server.open(state.clone());
-        if let Some(snapshots) = snapshots.map(Arc::new) {
-            supervisor.keep_endless("scheduled snapshots", move || snapshots.clone().run(state.clone()));
+        if let Some(snapshots) = snapshots {
+            snapshots.start(state, client.clone(), &supervisor);
         }
         let figures = usages.clone();
         supervisor.keep("resource metrics", move |shutdown| figures.clone().run(shutdown));

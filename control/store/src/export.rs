@@ -47,6 +47,11 @@ impl Export {
     pub fn size(&self) -> u64 {
         self.size
     }
+
+    /// Reads the next entry from the bytes of an export; `None` at their end.
+    pub fn read_entry(mut exported: impl Read) -> io::Result<Option<Entry>> {
+        next(&mut exported)
+    }
 }
 
 impl Read for Export {

@@ -12,11 +12,13 @@ mod error;
 pub mod page; // Compression and checksums of pages.
 pub mod queues;
 mod record; // The data in a snapshot.
+mod replay; // Writes that data back.
 mod request;
 mod values; // Ids, names and bytes.
 
 pub use error::Error;
 pub use record::Record;
+pub use replay::Replay;
 pub use request::{DataService, MAX_MESSAGE_BYTES, Request, Response};
 pub use values::{Id, Payload, UnixMillis, check_name};
 

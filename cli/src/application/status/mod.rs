@@ -40,6 +40,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
             "naru: warning: the node {node} does not respond, so its pods and requests are not counted"
         );
     }
+    crate::snapshot::warn_of_problems(&cluster.client).await;
     if let OutputFormat::Json = args.output {
         return output::say(serde_json::to_string_pretty(&rows)?);
     }

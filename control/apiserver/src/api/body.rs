@@ -1,6 +1,7 @@
 //! Request bodies, which are read within limits, and the forms of response bodies.
 
 use std::{
+    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -28,6 +29,8 @@ pub enum Body {
     Full(Option<Bytes>),
     /// Produced while the client reads.
     Stream(Pin<Box<dyn Stream<Item = Bytes> + Send>>),
+    /// Like `Stream`, but an error breaks off the response, so that the client does not take it for complete.
+    Fallible(Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>),
     /// Like `Stream`, for buffers that are already in memory.
     Parts(Box<dyn Iterator<Item = Parts> + Send>),
     /// Forwarded from another server; it may end prematurely.
@@ -74,20 +77,27 @@ impl From<Bytes> for Body {
 
 impl http_body::Body for Body {
     type Data = Piece;
-    type Error = hyper::Error;
+    type Error = io::Error;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Piece>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Piece>, io::Error>>> {
         let next = match self.get_mut() {
             Self::Full(bytes) => bytes.take().map(Piece::Whole),
             Self::Stream(stream) => ready!(stream.as_mut().poll_next(context)).map(Piece::Whole),
+            Self::Fallible(stream) => {
+                ready!(stream.as_mut().poll_next(context)).transpose()?.map(Piece::Whole)
+            }
             Self::Parts(parts) => parts.next().map(Piece::Parts),
-            Self::Page(page) => ready!(page.poll_chunk(context)).transpose()?.map(Piece::Whole),
+            Self::Page(page) => {
+                ready!(page.poll_chunk(context)).transpose().map_err(io::Error::other)?.map(Piece::Whole)
+            }
             Self::Passed(body) => {
                 let next = ready!(Pin::new(body).poll_frame(context));
-                return Poll::Ready(next.map(|frame| Ok(frame?.map_data(Piece::Whole))));
+                return Poll::Ready(
+                    next.map(|frame| Ok(frame.map_err(io::Error::other)?.map_data(Piece::Whole))),
+                );
             }
         };
         Poll::Ready(next.map(|piece| Ok(Frame::data(piece))))
@@ -96,7 +106,7 @@ impl http_body::Body for Body {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Full(bytes) => bytes.is_none(),
-            Self::Stream(_) | Self::Parts(_) | Self::Page(_) => false,
+            Self::Stream(_) | Self::Fallible(_) | Self::Parts(_) | Self::Page(_) => false,
             Self::Passed(body) => body.is_end_stream(),
         }
     }
@@ -104,7 +114,7 @@ impl http_body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Full(bytes) => size_of(bytes.as_ref()),
-            Self::Stream(_) | Self::Parts(_) | Self::Page(_) => SizeHint::default(),
+            Self::Stream(_) | Self::Fallible(_) | Self::Parts(_) | Self::Page(_) => SizeHint::default(),
             Self::Passed(body) => body.size_hint(),
         }
     }

@@ -97,7 +97,7 @@ pub fn compress(accept_encoding: &str, response: Response<Body>) -> Response<Bod
     let body = match body {
         Body::Full(Some(bytes)) if bytes.len() < GZIP_FROM_BYTES => Body::Full(Some(bytes)),
         // Whether another server's response is compressed is that server's choice.
-        as_it_is @ (Body::Full(None) | Body::Passed(_) | Body::Page(_)) => as_it_is,
+        as_it_is @ (Body::Full(None) | Body::Fallible(_) | Body::Passed(_) | Body::Page(_)) => as_it_is,
         large => {
             parts.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
             parts.headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
@@ -114,7 +114,7 @@ fn gzip(body: Body) -> Body {
         Body::Full(bytes) => stream::iter(bytes).boxed(),
         Body::Stream(pieces) => pieces,
         Body::Parts(pieces) => stream::iter(pieces.flat_map(Parts::into_texts)).boxed(),
-        passed @ (Body::Passed(_) | Body::Page(_)) => return passed,
+        passed @ (Body::Fallible(_) | Body::Passed(_) | Body::Page(_)) => return passed,
     };
     let encoder = GzEncoder::new(Vec::new(), Compression::fast());
     Body::stream(stream::unfold((pieces, Some(encoder)), |(mut pieces, encoder)| async move {

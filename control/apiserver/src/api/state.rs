@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use naru_access::auth::{Authenticator, pki::Pki};
+use naru_backup::BackupSources;
 use naru_keyvalue::KeyValue;
 use naru_model::version::Build;
 use naru_tasks::Supervisor;
@@ -14,8 +15,8 @@ use super::{
     slis::Indicators, storage_drivers::NodeStorageDrivers, zpages::ProcessInfo,
 };
 use crate::{
-    backup::BackupSources, deliveries::NodeConsumers, fairness::Fairness, images::ImageLibrary,
-    node_client::NodeClient, pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
+    deliveries::NodeConsumers, fairness::Fairness, images::ImageLibrary, node_client::NodeClient,
+    pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
 };
 
 /// Everything that the handlers of all requests share.

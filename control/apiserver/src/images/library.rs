@@ -258,8 +258,8 @@ impl ImageLibrary {
         Ok(())
     }
 
-    /// Takes a snapshot of the store, and pins the blobs of all images in it. Damaged ones are replaced or left out.
-    pub async fn freeze(&self) -> (Snapshot, FrozenImages) {
+    /// Deletes damaged blobs, and waits for copies of the missing ones that other members have.
+    pub async fn repair(&self) {
         self.verify_all().await;
         if self.store.members().len() > 1 {
             let _ = self.store.read_index().await;
@@ -270,6 +270,10 @@ impl ImageLibrary {
                 }
             }
         }
+    }
+
+    /// Takes a snapshot of the store, and pins the blobs of all images in it. Missing ones are left out.
+    pub async fn freeze(&self) -> (Snapshot, FrozenImages) {
         // The lock keeps images from being removed between taking the snapshot and freezing the files.
         let _turn = self.turn.lock().await;
         let view = self.store.snapshot();

@@ -140,6 +140,7 @@ async fn damaged_content_is_in_no_snapshot_and_is_missing_until_it_is_copied_aga
     let damaged = library.import("b", b"\0asm b").await.unwrap().digest;
     let images = &library.images;
     std::fs::write(images.blob_path(&damaged), b"\0asm c").unwrap();
+    images.repair().await;
     assert_eq!(images.freeze().await.1.files, [(images.blob_path(&sound), 6)]);
     images.changed(images.store.snapshot().revision(), Duration::from_hours(1)).await;
     assert_eq!(images.missing(), BTreeSet::from([damaged.clone()]));

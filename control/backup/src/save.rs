@@ -7,15 +7,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use k8s_openapi::jiff::Timestamp;
-use naru_store::{Encryptor, Export, Snapshot};
+use jiff::Timestamp;
+use naru_store::{DataView, Encryptor, Export, Scope, Snapshot, StoreError};
 use sha2::{Digest as _, Sha256};
 
-use super::{
-    ABOUT, About, BLOCK, CHECKSUM, ENCRYPTION, FILES, FORMAT, FORMAT_WITHOUT_VALUES, OBJECTS, TAIL_BYTES,
-    VALUES,
+use crate::{
+    ABOUT, About, BLOCK, CHECKSUM, CONTENTS, Contents, ENCRYPTION, FILES, FORMAT, FORMAT_WITHOUT_DATA,
+    FORMAT_WITHOUT_VALUES, NAMESPACES, OBJECTS, TAIL_BYTES, VALUES, records::Namespace,
 };
-use crate::images::{FrozenImages, ImageLibrary};
+
+const CLAIMS: &str = "persistentvolumeclaims";
 
 /// The files that a snapshot has beside objects and images.
 #[derive(Debug, Clone, Default)]
@@ -53,12 +54,29 @@ impl BackupSources {
     }
 }
 
-/// The contents of a snapshot, all captured at the same point in time.
+/// The views of the stores from which a snapshot is made.
+pub struct ClusterState {
+    /// Not older than `values` and `data`, whose namespaces it names.
+    pub objects: Snapshot,
+    pub values: Snapshot,
+    /// `None` if the data store has never been used.
+    pub data: Option<DataView>,
+    /// The files of the images that the objects name, with their sizes in bytes.
+    pub images: Vec<(PathBuf, u64)>,
+    /// Prevents those files from being deleted until they are written to the snapshot.
+    pub images_guard: Box<dyn Send>,
+}
+
+/// A snapshot that is about to be written. It holds views of the stores, whose files grow meanwhile.
 pub struct Backup {
     members: Vec<Member>,
+    /// The data store, with the namespaces that have rows in it.
+    data: Option<(DataView, Vec<Namespace>)>,
+    /// The counts of the data store are added while it is written.
+    contents: Contents,
+    estimated_size: u64,
     created: Timestamp,
-    /// Prevents image blobs from being deleted until they are written to the snapshot.
-    _images: FrozenImages,
+    _images_guard: Box<dyn Send>,
 }
 
 struct Member {
@@ -72,17 +90,19 @@ impl Backup {
     ///
     /// # Errors
     /// A sentence that names the file that cannot be saved.
-    pub async fn collect(
-        sources: &BackupSources,
-        images: &ImageLibrary,
-        values: &Snapshot,
-        created: Timestamp,
-    ) -> Result<Self, String> {
+    pub fn collect(sources: &BackupSources, state: ClusterState, created: Timestamp) -> Result<Self, String> {
         let created = Timestamp::from_second(created.as_second()).unwrap_or(created);
-        let (view, images) = images.freeze().await;
-        let (values_revision, values) = (values.revision().0, Export::new(values));
-        let format = if values.size() > 0 { FORMAT } else { FORMAT_WITHOUT_VALUES };
-        let about = About { format, revision: view.revision().0, values_revision, created };
+        let in_use = state.data.as_ref().map(|view| namespaces_with_data(&state.objects, view)).transpose();
+        let (namespaces, data_bytes) =
+            in_use.map_err(|error| format!("cannot read the data store: {error}"))?.unwrap_or_default();
+        let values = Export::new(&state.values);
+        let format = match (namespaces.len(), values.size()) {
+            (0, 0) => FORMAT_WITHOUT_VALUES,
+            (0, _) => FORMAT_WITHOUT_DATA,
+            _ => FORMAT,
+        };
+        let (revision, values_revision) = (state.objects.revision().0, state.values.revision().0);
+        let about = About { format, revision, values_revision, created };
         let about = serde_json::to_vec_pretty(&about).expect("it serializes");
         let mut members = vec![Member::of_bytes(ABOUT.into(), about)];
         for path in &sources.paths {
@@ -97,30 +117,54 @@ impl Backup {
             let text = fs::read(path).map_err(|error| unreadable(path, &error))?;
             members.push(Member::of_bytes(format!("{FILES}/{ENCRYPTION}"), text));
         }
-        for (path, size) in &images.files {
+        for (path, size) in &state.images {
             let content = Box::new(Unopened { path: path.clone(), file: None });
             members.push(Member { name: name(&sources.root, path)?, size: *size, content });
         }
-        let objects = Export::new(&view);
+        let objects = Export::new(&state.objects);
         members.push(Member { name: OBJECTS.into(), size: objects.size(), content: Box::new(objects) });
         if values.size() > 0 {
             members.push(Member { name: VALUES.into(), size: values.size(), content: Box::new(values) });
         }
-        Ok(Self { members, created, _images: images })
+        let claims = state.objects.range(&Scope::all(CLAIMS), None);
+        let contents = Contents {
+            keys: state.values.count(&Scope::all(naru_store::VALUES)) as u64,
+            omitted_claims: claims
+                .map(|claim| format!("{}/{}", claim.key.namespace(), claim.key.name()))
+                .collect(),
+            ..Contents::default()
+        };
+        let size = |member: &Member| BLOCK + member.size.next_multiple_of(BLOCK);
+        let estimated_size = members.iter().map(size).sum::<u64>() + data_bytes + TAIL_BYTES;
+        let data = state.data.map(|view| (view, namespaces));
+        Ok(Self { members, data, contents, estimated_size, created, _images_guard: state.images_guard })
     }
 
-    /// The size of the snapshot in bytes.
-    pub fn size(&self) -> u64 {
-        let size = |member: &Member| BLOCK + member.size.next_multiple_of(BLOCK);
-        self.members.iter().map(size).sum::<u64>() + TAIL_BYTES
+    /// The time of the snapshot, in whole seconds.
+    pub fn created(&self) -> Timestamp {
+        self.created
+    }
+
+    /// The size in bytes if the snapshot had the history of databases, too. So it is rarely too low.
+    pub fn estimated_size(&self) -> u64 {
+        self.estimated_size
     }
 
     /// Writes the snapshot. Blocks until all of it is written.
-    pub fn write(self, to: impl Write) -> io::Result<()> {
+    pub fn write(mut self, to: impl Write) -> io::Result<()> {
         let mut archive = tar::Builder::new(Hashed { to, hash: Sha256::new() });
         for member in self.members {
             append(&mut archive, self.created, member)?;
         }
+        if let Some((view, namespaces)) = self.data {
+            for namespace in namespaces {
+                namespace.export(&view, &mut self.contents, |name, bytes| {
+                    append(&mut archive, self.created, Member::of_bytes(name, bytes))
+                })?;
+            }
+        }
+        let contents = serde_json::to_vec_pretty(&self.contents).expect("it serializes");
+        append(&mut archive, self.created, Member::of_bytes(CONTENTS.into(), contents))?;
         let checksum = hex::encode(archive.get_ref().hash.clone().finalize());
         append(&mut archive, self.created, Member::of_bytes(CHECKSUM.into(), checksum.into()))?;
         archive.into_inner()?.flush()
@@ -131,6 +175,19 @@ impl Member {
     fn of_bytes(name: String, bytes: Vec<u8>) -> Self {
         Self { name, size: bytes.len() as u64, content: Box::new(Cursor::new(bytes)) }
     }
+}
+
+/// The namespaces that have rows, and the bytes of those. The rows of deleted namespaces are left out.
+fn namespaces_with_data(objects: &Snapshot, view: &DataView) -> Result<(Vec<Namespace>, u64), StoreError> {
+    let (mut namespaces, mut bytes) = (Vec::new(), 0);
+    for namespace in objects.range(&Scope::all(NAMESPACES), None) {
+        let usage = view.namespace_usage(&namespace.meta.uid)?;
+        if usage.rows > 0 {
+            namespaces.push(Namespace { name: namespace.key.name().into(), uid: namespace.meta.uid.clone() });
+            bytes += usage.bytes;
+        }
+    }
+    Ok((namespaces, bytes))
 }
 
 fn append(archive: &mut tar::Builder<impl Write>, created: Timestamp, member: Member) -> io::Result<()> {

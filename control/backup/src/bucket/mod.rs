@@ -1,0 +1,287 @@
+//! Snapshots in a bucket of S3. **Invariant:** only encrypted ones are written or accepted.
+
+mod names;
+mod transport;
+
+use std::{
+    cmp::Reverse,
+    fmt,
+    io::{self, ErrorKind, Read},
+    time::Duration,
+};
+
+use bytes::{Buf as _, Bytes};
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use jiff::Timestamp;
+use naru_s3::{BucketSettings, MAX_PARTS, MAX_TOKEN_BYTES, MIN_PART_BYTES};
+use object_store::{
+    ObjectMeta, ObjectStore as _, ObjectStoreExt as _, RetryConfig, aws::AmazonS3,
+    multipart::MultipartStore as _, path::Path,
+};
+use tokio::runtime::Handle;
+
+use crate::{Backup, Pieces, SnapshotKey, SnapshotSource};
+use names::StoredSnapshot;
+use transport::Transport;
+
+const MAX_RETRIES: usize = 3;
+/// The time after which a request is not repeated. It also limits when a download resumes, so it is long.
+const RETRY_TIMEOUT: Duration = Duration::from_hours(24);
+/// The time after which a waiting download lets its caller check for an interruption.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_ERROR_CHARS: usize = 400;
+
+/// A prefix in a bucket, with the credentials and the key. Clones share their connections.
+#[derive(Clone)]
+pub struct Bucket {
+    /// `s3://BUCKET/PREFIX`, without a final slash.
+    url: String,
+    client: AmazonS3,
+    prefix: Path,
+    key: SnapshotKey,
+}
+
+/// A sentence about a failed operation, without credentials.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BucketError(String);
+
+/// The bytes of an object, for a blocking thread.
+struct Download {
+    runtime: Handle,
+    pieces: BoxStream<'static, object_store::Result<Bytes>>,
+    piece: Bytes,
+}
+
+impl Bucket {
+    pub const SCHEME: &str = "s3://";
+
+    /// Checks the settings, without a request. `variable` looks up the standard variables, such as `AWS_ACCESS_KEY_ID`.
+    pub fn new(
+        url: &str,
+        variable: impl Fn(&str) -> Option<String>,
+        key: SnapshotKey,
+    ) -> Result<Self, BucketError> {
+        let url = url.trim_end_matches('/');
+        let invalid =
+            || BucketError("the bucket must have the form s3://BUCKET or s3://BUCKET/PREFIX".into());
+        let location = url
+            .strip_prefix(Self::SCHEME)
+            .filter(|text| text.len() <= MAX_TOKEN_BYTES)
+            .ok_or_else(invalid)?;
+        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
+        let prefix = Path::parse(prefix).map_err(|_| invalid())?;
+        let first_of =
+            |names: &[&str]| names.iter().find_map(|name| variable(name).filter(|value| !value.is_empty()));
+        let required = |name: &str| {
+            first_of(&[name]).ok_or_else(|| {
+                BucketError(format!(
+                    "the bucket needs {name}: set it in the file of --snapshot-s3-env-file or, without that flag, in the \
+                     environment"
+                ))
+            })
+        };
+        let (access_key, secret_key) = (required("AWS_ACCESS_KEY_ID")?, required("AWS_SECRET_ACCESS_KEY")?);
+        let endpoint = first_of(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let (region, token) =
+            (first_of(&["AWS_REGION", "AWS_DEFAULT_REGION"]), first_of(&["AWS_SESSION_TOKEN"]));
+        let settings = BucketSettings {
+            bucket,
+            endpoint: endpoint.as_deref(),
+            region: region.as_deref(),
+            access_key: &access_key,
+            secret_key: &secret_key,
+            session_token: token.as_deref(),
+        };
+        let builder =
+            settings.builder().map_err(|error| BucketError(format!("cannot use S3: its {error}")))?;
+        let retry =
+            RetryConfig { max_retries: MAX_RETRIES, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        let client =
+            builder.with_retry(retry).with_http_connector(Transport::new().map_err(BucketError)?).build()?;
+        Ok(Self { url: url.into(), client, prefix, key })
+    }
+
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    pub fn key(&self) -> &SnapshotKey {
+        &self.key
+    }
+
+    /// Checks that snapshots can be listed and written. Leaves nothing in the bucket.
+    pub async fn check(&self) -> Result<(), BucketError> {
+        if self.is_one_snapshot() {
+            return Err(BucketError(format!("the prefix must not end in {}", names::EXTENSION)));
+        }
+        self.list().await?;
+        let path = self.path("check");
+        let id = naru_s3::bounded(self.client.create_multipart(&path).await?, MAX_TOKEN_BYTES)?;
+        Ok(self.client.abort_multipart(&path, &id).await?)
+    }
+
+    /// Encrypts and uploads a snapshot of `series`. It appears in the bucket when it is complete.
+    pub async fn upload(&self, backup: Backup, series: &str) -> Result<(), BucketError> {
+        let path = self.path(&names::name(series, backup.created()));
+        // Some servers need parts of one size. Half of the parts are a reserve for a wrong estimate.
+        let part_bytes = (backup.estimated_size() as usize / (MAX_PARTS / 2)).max(MIN_PART_BYTES);
+        let next = |mut pieces: Pieces| async move {
+            let piece = pieces.next_piece().await.map_err(|error| BucketError(error.to_string()))?;
+            Ok::<_, BucketError>(piece.map(|piece| (piece, pieces)))
+        };
+        let content = stream::try_unfold(backup.into_pieces(Some(self.key.clone())), next).boxed();
+        naru_s3::upload(&self.client, path, part_bytes, content).await
+    }
+
+    /// Deletes older snapshots of `series`, so that `retention` are left with the complete one of `time`.
+    pub async fn prune(&self, series: &str, time: Timestamp, retention: usize) -> Result<(), BucketError> {
+        let stored = self.list().await?;
+        for snapshot in names::expired(&stored, series, time, retention) {
+            match self.client.delete(&self.path(&snapshot.name())).await {
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => (),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// The snapshot that the URL names, or else the newest one below it.
+    ///
+    /// # Errors
+    /// Also if the newest one may be that of the wrong cluster. The text then lists the choices.
+    pub async fn snapshot(&self) -> Result<SnapshotSource, BucketError> {
+        if self.is_one_snapshot() {
+            let size = self.client.head(&self.prefix).await?.size;
+            return Ok(self.source(self.url.clone(), self.prefix.clone(), size));
+        }
+        let stored = self.list().await?;
+        let url = |snapshot: &StoredSnapshot| format!("{}/{}", self.url, snapshot.name());
+        match names::newest(&stored) {
+            Ok(newest) => Ok(self.source(url(newest), self.path(&newest.name()), newest.size)),
+            Err(choices) if choices.is_empty() => {
+                Err(BucketError("it has no snapshots; check the prefix".into()))
+            }
+            Err(choices) => {
+                let line =
+                    |choice: &&StoredSnapshot| format!("  {} ({} kB)", url(choice), choice.size / 1000);
+                let lines: Vec<_> = choices.iter().map(line).collect();
+                Err(BucketError(format!(
+                    "it has snapshots of several clusters, so name one; the newest of each are:\n{}",
+                    lines.join("\n")
+                )))
+            }
+        }
+    }
+
+    fn is_one_snapshot(&self) -> bool {
+        self.url.ends_with(names::EXTENSION)
+    }
+
+    /// The snapshots directly below the prefix, the newest first.
+    async fn list(&self) -> Result<Vec<StoredSnapshot>, BucketError> {
+        let objects = self.client.list_with_delimiter(Some(&self.prefix)).await?.objects;
+        let parse = |object: &ObjectMeta| StoredSnapshot::parse(object.location.filename()?, object.size);
+        let mut stored: Vec<_> = objects.iter().filter_map(parse).collect();
+        stored.sort_by_key(|snapshot| Reverse(snapshot.time));
+        Ok(stored)
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.prefix.clone().join(name)
+    }
+
+    fn source(&self, name: String, path: Path, size: u64) -> SnapshotSource {
+        let (client, runtime) = (self.client.clone(), Handle::current());
+        let open = move || -> io::Result<Box<dyn Read>> {
+            let (client, path) = (client.clone(), path.clone());
+            let get = async move { client.get(&path).await.map(object_store::GetResult::into_stream) };
+            let pieces = stream::once(get).try_flatten().fuse().boxed();
+            Ok(Box::new(Download { runtime: runtime.clone(), pieces, piece: Bytes::new() }))
+        };
+        SnapshotSource { name, size, key: Some(self.key.clone()), open: Box::new(open) }
+    }
+}
+
+/// Leaves out the credentials.
+impl fmt::Debug for Bucket {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Bucket").field("url", &self.url).finish_non_exhaustive()
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() {
+            let next = async { tokio::time::timeout(POLL_INTERVAL, self.pieces.next()).await };
+            let Some(piece) = self.runtime.block_on(next).map_err(|_| ErrorKind::Interrupted)? else {
+                return Ok(0);
+            };
+            self.piece = piece.map_err(|error| io::Error::other(BucketError::from(error)))?;
+        }
+        let length = into.len().min(self.piece.len());
+        self.piece.copy_to_slice(&mut into[..length]);
+        Ok(length)
+    }
+}
+
+impl From<object_store::Error> for BucketError {
+    fn from(error: object_store::Error) -> Self {
+        Self(describe(&error.to_string()))
+    }
+}
+
+impl From<naru_s3::Error> for BucketError {
+    fn from(error: naru_s3::Error) -> Self {
+        Self(describe(&error.to_string()))
+    }
+}
+
+/// Shortens an error of `object_store`. Of S3's response, only the code and the message are kept: the rest can quote the
+/// request with its credentials.
+fn describe(error: &str) -> String {
+    let element = |name: &str| Some(error.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let text = if let Some(code) = element("Code") {
+        format!("S3 responded with {code}: {}", element("Message").unwrap_or_default())
+    } else {
+        // The request's duration and retries come before the cause, and would make each error a new event.
+        let cause = error.split_once(" - ").map_or(error, |(_, cause)| cause);
+        cause.split('<').next().unwrap_or_default().into()
+    };
+    text.chars().filter(|letter| !letter.is_control()).take(MAX_ERROR_CHARS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_have_the_cause_and_no_credentials() {
+        let refused = "Error performing GET https://s3/data in 3ms - Server returned non-2xx status code: 403 Forbidden: \
+                       <Error><Code>SignatureDoesNotMatch</Code><Message>Check your key</Message>\
+                       <CanonicalRequest>x-amz-security-token:hunter2</CanonicalRequest></Error>";
+        assert_eq!(describe(refused), "S3 responded with SignatureDoesNotMatch: Check your key");
+        let down =
+            "Error performing GET https://s3/data in 1.2s, after 3 retries - HTTP error: Connection refused";
+        assert_eq!(describe(down), "HTTP error: Connection refused");
+    }
+
+    #[test]
+    fn wrong_settings_are_refused_without_their_values() {
+        let error = |url: &str, variables: &[&str]| {
+            let variable = |name: &str| variables.contains(&name).then(|| "hunter2".to_owned());
+            let error = Bucket::new(url, variable, crate::tests::key(200)).unwrap_err().to_string();
+            assert!(!error.contains("hunter2"), "{error}");
+            error
+        };
+        let (id, secret) = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
+        assert!(error("data/naru", &[id, secret]).contains("s3://BUCKET/PREFIX"));
+        assert!(error("s3://data/a/../b", &[id, secret]).contains("s3://BUCKET/PREFIX"));
+        assert!(error("s3://app:hunter2@data", &[id, secret]).contains("its bucket must be"));
+        assert!(error("s3://data", &[id]).contains(secret));
+        assert!(error("s3://data", &[id, secret, "AWS_ENDPOINT_URL"]).contains("its endpoint must be"));
+    }
+}

@@ -1,0 +1,74 @@
+//! Snapshots of the whole cluster, made while it runs: their format, their encryption, and buckets that keep them.
+//!
+//! A snapshot is a tar archive, so that other tools can look into it. Its members, in this order:
+//!
+//! - `naru-snapshot.json`: the version of the format, and what was saved when
+//! - `files/PATH`: files of the cluster's data directory, such as keys, addresses and images
+//! - `objects`: all objects, as [`naru_store::Export`] has them
+//! - `values`: the guests' key-value store in the same form, if it has values
+//! - `data/NAMESPACE/UID/N`: the data store, as [`naru_data_client::Record`]s in postcard's encoding, each with its length
+//!   (32 bits, little-endian) in front. A tar header states its member's size, so a namespace has many small members.
+//! - `contents.json`: the [`Contents`], with the volumes that are left out
+//! - `sha256`: the checksum of all bytes before this member
+//!
+//! **Invariants:** writing and reading take one pass, and memory that does not grow with the data store. A snapshot is
+//! complete only with its checksum.
+//!
+//! Not here: what nodes have, such as volumes and logs; the schedule (`naru-plane`).
+
+mod application; // The data of one application.
+mod bucket;
+mod contents;
+mod encryption;
+mod read;
+mod records; // The members with the data store's records.
+mod restore;
+mod save;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+pub use application::{ApplicationData, ApplicationTarget};
+pub use bucket::{Bucket, BucketError};
+pub use contents::Contents;
+pub use encryption::{DecryptionError, SnapshotKey};
+pub use read::{OnProgress, RestoreError, SnapshotSource, Summary};
+pub use restore::{Restored, finish_restore};
+pub use save::{Backup, BackupSources, ClusterState};
+pub use stream::Pieces;
+
+/// The version of the format. Increase it when earlier builds could no longer read what this one writes.
+const FORMAT: u32 = 3;
+/// The versions of snapshots that lack the later members, which earlier builds can restore.
+const FORMAT_WITHOUT_DATA: u32 = 2;
+const FORMAT_WITHOUT_VALUES: u32 = 1;
+const ABOUT: &str = "naru-snapshot.json";
+const FILES: &str = "files";
+const OBJECTS: &str = "objects";
+const VALUES: &str = "values";
+const DATA: &str = "data";
+const CONTENTS: &str = "contents.json";
+const CHECKSUM: &str = "sha256";
+/// Size in bytes of the last tar entry and the end-of-archive marker: a header, a block with the checksum, and two
+/// empty blocks.
+const TAIL_BYTES: u64 = 4 * BLOCK;
+const BLOCK: u64 = 512;
+/// The size of reads and writes.
+const PIECE_BYTES: usize = 256 << 10;
+/// The restored file with the keys for encryption at rest.
+const ENCRYPTION: &str = "encryption.yaml";
+const NAMESPACES: &str = "namespaces";
+
+/// The snapshot's metadata, stored as its first tar entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct About {
+    format: u32,
+    /// The revision of the objects.
+    pub revision: u64,
+    #[serde(default, rename = "valuesRevision")]
+    values_revision: u64,
+    pub created: Timestamp,
+}

@@ -1,0 +1,155 @@
+//! Saves snapshots of the cluster on a schedule, in a directory or a bucket, and deletes the oldest.
+
+mod bucket;
+mod bucket_status; // The members' shared state. Pure.
+mod directory;
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use k8s_openapi::api::core::v1::ObjectReference;
+use naru_apimachinery::ApiClient;
+use naru_apiserver::api::ServerState;
+use naru_backup::Bucket;
+use naru_controllers::{Event, Recorder};
+use naru_tasks::{BackoffSchedule, Supervisor};
+use prometheus_client::{
+    metrics::{
+        counter::Counter,
+        gauge::{ConstGauge, Gauge},
+    },
+    registry::Registry,
+};
+use sha2::{Digest as _, Sha256};
+
+use bucket::BucketSnapshots;
+pub use bucket_status::BucketStatus;
+use directory::DirectorySnapshots;
+
+/// The longest sleep, so that a clock that is set or a suspended host delays no snapshot for long.
+const CHECK_EVERY: Duration = Duration::from_mins(1);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(10), Duration::from_mins(5));
+
+/// When a member saves snapshots, and where.
+#[derive(Debug, Clone)]
+pub struct SnapshotSchedule {
+    pub interval: Duration,
+    /// The number of snapshots to keep.
+    pub retention: usize,
+    pub destination: SnapshotDestination,
+}
+
+#[derive(Debug, Clone)]
+pub enum SnapshotDestination {
+    Directory(PathBuf),
+    Bucket(Bucket),
+}
+
+/// A member's schedule, with its metrics.
+pub(super) struct ScheduledSnapshots {
+    schedule: SnapshotSchedule,
+    member: String,
+    /// A hash of the cluster's CA certificate.
+    cluster: String,
+    /// The Unix time of the newest snapshot; 0 without one.
+    newest: Gauge,
+    failures: Counter,
+}
+
+enum Saver {
+    Directory(Arc<DirectorySnapshots>),
+    Bucket(Box<BucketSnapshots>),
+}
+
+impl ScheduledSnapshots {
+    /// Registers the metrics of the snapshots in `registry`.
+    pub fn new(schedule: SnapshotSchedule, member: &str, ca: &str, registry: &mut Registry) -> Self {
+        let cluster = hex::encode(&Sha256::digest(ca)[..4]);
+        let (newest, failures) = (Gauge::default(), Counter::default());
+        let registry = registry.sub_registry_with_prefix("naru_snapshot");
+        let help = "When the newest scheduled snapshot in this member's directory or bucket was taken, as Unix time; 0 without one";
+        registry.register("last_success_timestamp_seconds", help, newest.clone());
+        let interval = ConstGauge::new(schedule.interval.as_secs_f64());
+        registry.register("interval_seconds", "Time between scheduled snapshots", interval);
+        registry.register("failures", "Scheduled snapshots that were not saved", failures.clone());
+        Self { schedule, member: member.into(), cluster, newest, failures }
+    }
+
+    /// Starts the task that saves each snapshot when it is due.
+    pub fn start(self, state: Arc<ServerState>, client: ApiClient, supervisor: &Supervisor) {
+        let (snapshots, recorder) = (Arc::new(self), Recorder::new(client.clone(), "snapshots", supervisor));
+        supervisor.keep_endless("scheduled snapshots", move || {
+            snapshots.clone().run(state.clone(), client.clone(), recorder.clone())
+        });
+    }
+
+    async fn run(self: Arc<Self>, state: Arc<ServerState>, client: ApiClient, recorder: Recorder) {
+        let (mut saver, mut failures) = (self.saver(client), 0_u32);
+        loop {
+            let delay = match saver.save_if_due(&state).await {
+                Ok(delay) => {
+                    failures = 0;
+                    delay.min(CHECK_EVERY)
+                }
+                Err(error) => {
+                    failures = failures.saturating_add(1);
+                    let delay = BACKOFF.after_failures(failures).min(self.schedule.interval);
+                    self.report(&error, delay, &recorder);
+                    delay
+                }
+            };
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    fn saver(&self, client: ApiClient) -> Saver {
+        let (member, cluster, newest) = (self.member.clone(), self.cluster.clone(), self.newest.clone());
+        let (interval, retention) = (self.schedule.interval, self.schedule.retention);
+        match self.schedule.destination.clone() {
+            SnapshotDestination::Directory(dir) => {
+                let prefix = format!("{member}-{cluster}");
+                Saver::Directory(Arc::new(DirectorySnapshots { dir, prefix, interval, retention, newest }))
+            }
+            SnapshotDestination::Bucket(bucket) => Saver::Bucket(Box::new(BucketSnapshots {
+                bucket,
+                client,
+                member,
+                cluster,
+                interval,
+                retention,
+                newest,
+                is_checked: false,
+            })),
+        }
+    }
+
+    fn report(&self, error: &str, delay: Duration, recorder: &Recorder) {
+        self.failures.inc();
+        let destination = match &self.schedule.destination {
+            SnapshotDestination::Directory(dir) => dir.display().to_string(),
+            SnapshotDestination::Bucket(bucket) => bucket.url().to_owned(),
+        };
+        tracing::error!(%error, %destination, "a scheduled snapshot is not saved; the next attempt is in {delay:?}");
+        // Tenants may read the namespace `default`, where other events about members are.
+        let about = ObjectReference {
+            kind: Some("Member".into()),
+            namespace: Some(BucketStatus::NAMESPACE.into()),
+            name: Some(self.member.clone()),
+            ..ObjectReference::default()
+        };
+        let event =
+            Event::warning("SnapshotFailed", format!("Cannot save a snapshot in {destination}: {error}"));
+        recorder.record(&about, &event, &event.message);
+    }
+}
+
+impl Saver {
+    /// Returns the time until the next check.
+    async fn save_if_due(&mut self, state: &ServerState) -> Result<Duration, String> {
+        match self {
+            Self::Directory(saver) => {
+                saver.clone().save_if_due(state).await.map_err(|error| error.to_string())
+            }
+            Self::Bucket(saver) => saver.save_if_due(state).await,
+        }
+    }
+}

@@ -6,6 +6,7 @@ mod fixture;
 mod guest;
 mod image;
 mod pod;
+mod seaweedfs;
 mod servers;
 mod spin_app;
 
@@ -13,5 +14,6 @@ pub use fixture::Fixture;
 pub use guest::{Guest, assert_matches};
 pub use image::{Image, guest_bytes};
 pub use pod::Pod;
+pub use seaweedfs::SeaweedFs;
 pub use servers::{Postgres, Redis, Server};
 pub use spin_app::SpinApp;

@@ -4,19 +4,17 @@ use std::{
     fs::{self, File},
     os::unix::fs::symlink,
     path::Path,
-    process::Command,
     time::UNIX_EPOCH,
 };
 
 use naru_tests::{
-    applications::{Fixture, Guest, Pod, Server, assert_matches, guest_bytes},
-    eventually, needs_tools, tool,
+    applications::{Fixture, Guest, Pod, SeaweedFs, assert_matches, guest_bytes},
+    eventually,
 };
 use rustix::fs::{CWD, Mode, mkfifoat};
 use serde_json::json;
-use tokio::net::TcpSocket;
 
-const SECRET_KEY: &str = "hunter2";
+const SECRET_KEY: &str = SeaweedFs::SECRET_KEY;
 const NO_OBJECT: &str = "error: *object not found*";
 const NO_CONTAINER: &str = "error: *container not found*";
 
@@ -280,69 +278,4 @@ async fn check_contract(guest: &Guest) {
             content[first..=last]
         );
     }
-}
-
-/// All servers of SeaweedFS in one process. `server` has the address of S3.
-struct SeaweedFs {
-    server: Server,
-    /// The other ports with their flags. They are bound, so that no other test gets them.
-    ports: [(&'static str, TcpSocket); 7],
-}
-
-impl SeaweedFs {
-    async fn start() -> Self {
-        needs_tools(&["seaweedfs"]);
-        let flags = [
-            "filer.port",
-            "master.port",
-            "volume.port",
-            "filer.port.grpc",
-            "master.port.grpc",
-            "volume.port.grpc",
-            "s3.port.grpc",
-        ];
-        let ports = flags.map(|flag| {
-            let socket = TcpSocket::new_v4().unwrap();
-            socket.set_reuseaddr(true).unwrap();
-            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-            (flag, socket)
-        });
-        let server = Server::launch("Start Seaweed S3 API Server", |_, s3_port| {
-            let mut command = Command::new(tool("seaweedfs/bin/weed"));
-            command
-                .args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-s3", "-s3.port", s3_port])
-                .args([
-                    "-master.peers=none",
-                    "-master.telemetry=false",
-                    "-volume.minFreeSpace=0",
-                    "-volume.max=32",
-                ])
-                .args(["-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"])
-                .args(ports.iter().map(|(flag, socket)| format!("-{flag}={}", port(socket))))
-                .envs([("AWS_ACCESS_KEY_ID", "app"), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)]);
-            command
-        })
-        .await;
-        Self { server, ports }
-    }
-
-    /// The bucket `data` in the filer's API, which needs no signatures.
-    fn bucket_url(&self) -> String {
-        format!("http://127.0.0.1:{}/buckets/data", port(&self.ports[0].1))
-    }
-}
-
-impl Drop for SeaweedFs {
-    /// Removes the Unix sockets, whose paths no flag changes.
-    fn drop(&mut self) {
-        for (flag, socket) in &self.ports {
-            if let Some(name) = flag.strip_suffix(".port.grpc") {
-                let _ = fs::remove_file(format!("/tmp/seaweedfs-{name}-grpc-{}.sock", port(socket)));
-            }
-        }
-    }
-}
-
-fn port(socket: &TcpSocket) -> u16 {
-    socket.local_addr().unwrap().port()
 }

@@ -2,6 +2,7 @@
 //! nodes.
 
 mod across_nodes;
+mod bucket;
 mod certificates;
 mod commands;
 mod floating_address;

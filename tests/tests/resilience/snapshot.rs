@@ -3,7 +3,24 @@
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use naru_tests::{Cluster, Kubectl, Options, eventually, web};
+use naru_tests::{
+    Cluster, Kubectl, Options,
+    applications::{Fixture, Pod},
+    eventually, web,
+};
+
+/// A queue that keeps its messages, and a claim that no pod uses.
+const QUEUE_AND_CLAIM: &str = "\
+apiVersion: naru.dev/v1alpha1
+kind: Queue
+metadata: {name: shop.mail}
+spec: {target: {service: shop}, suspend: true}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: uploads}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+";
 
 /// `KIND/NAME UID` of all objects that are stored and don't change by themselves.
 fn objects(kubectl: &Kubectl) -> Vec<String> {
@@ -45,7 +62,7 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     let before = objects(&kubectl);
     let told = cluster.naru(&["snapshot", "save", path]).ok();
     assert!(told.contains("it contains all Secrets and keys"), "{told}");
-    assert!(told.contains("it leaves out the data of volumes"), "{told}");
+    assert!(told.contains("the cluster had no claims"), "{told}");
     assert_eq!(fs::metadata(&file).expect("a file").permissions().mode() & 0o777, 0o600);
 
     // Later writes are lost with the disk.
@@ -95,6 +112,66 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     assert!(
         new.parse::<u64>().expect("a number") > 1_000_000_000 + revision.parse::<u64>().expect("a number")
     );
+}
+
+#[tokio::test]
+async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_that_of_one_alone() {
+    let mut fixture = Fixture::start(&["spin5", "wasmcloud"]).await;
+    let file = fixture.cluster.temp_dir().join("snapshot").display().to_string();
+    fixture.apply(QUEUE_AND_CLAIM);
+    let shop = fixture.run(Pod::new("shop", "spin5:v1").annotation("sqlite", "shop")).await;
+    let blog = fixture.run(Pod::new("blog", "spin5:v1").annotation("sqlite", "blog")).await;
+    let files = fixture.run(Pod::new("files", "wasmcloud:v1").annotation("blobs", "shop")).await;
+    let sql = |statement: &str| format!("sqlite | open | default\nsqlite | query | {statement}");
+    // The padding needs several requests, and several members of the archive.
+    let create = sql("CREATE TABLE notes AS SELECT 'old' AS note, randomblob(1500000) AS padding");
+    let select = sql("SELECT note, length(padding) FROM notes");
+    let row = |note: &str| format!("ok\nText({note:?}),Integer(1500000)");
+    for guest in [&shop, &blog] {
+        guest.call(&create).await;
+        assert_eq!(guest.call(&select).await, row("old"));
+    }
+    files.check(&[("blob | c | create", "ok"), ("blob | c | put | old | @600000", "ok")]).await;
+    fixture.cluster.naru(&["kv", "put", "old", "1", "--store", "shop.carts"]).ok();
+    fixture.cluster.naru(&["queue", "send", "mail", "hello", "--app", "shop"]).ok();
+    let contents = "it has 2 SQLite databases, 1 blob, 1 message and 1 key-value pair\n\
+                    it leaves out the data of volumes, which need a backup of their own: default/uploads\n";
+    let told = fixture.cluster.naru(&["snapshot", "save", &file]).ok();
+    assert!(told.contains(contents), "{told}");
+
+    fixture.cluster.stop();
+    let data = fixture.cluster.data_dir().display().to_string();
+    fs::remove_dir_all(&data).expect("it is ours");
+    let told = fixture.cluster.naru(&["snapshot", "restore", &file, "--data-dir", &data]).ok();
+    assert!(told.contains(contents), "{told}");
+    fixture.cluster.restore_modules();
+    fixture.cluster.up();
+    for guest in [&shop, &blog] {
+        guest.eventually(&select, &row("old")).await;
+        guest.call(&sql("UPDATE notes SET note = 'new'")).await;
+    }
+    files.eventually("blob | c | get | old", "@600000").await;
+    let naru = |args: &[&str]| fixture.cluster.naru(args);
+    let saved_again = || naru(&["snapshot", "save", &format!("{file}.later")]).ok();
+    assert!(saved_again().contains(contents));
+
+    files.check(&[("blob | c | delete | old", "ok"), ("blob | c | put | new | 1", "ok")]).await;
+    naru(&["kv", "put", "old", "2", "--store", "shop.carts"]).ok();
+    naru(&["kv", "put", "new", "2", "--store", "shop.carts"]).ok();
+    naru(&["queue", "purge", "mail", "--app", "shop", "--yes"]).ok();
+    let unconfirmed = naru(&["snapshot", "restore", &file, "--app", "shop"]);
+    assert!(unconfirmed.stdout.contains("the database default is replaced"), "{unconfirmed:?}");
+    assert!(unconfirmed.refused().contains("add --yes"));
+    assert!(
+        naru(&["snapshot", "restore", &file, "--app", "shoq", "--yes"]).refused().contains("has no data of")
+    );
+    assert_eq!(shop.call(&select).await, row("new"));
+
+    naru(&["snapshot", "restore", &file, "--app", "shop", "--yes"]).ok();
+    assert_eq!((shop.call(&select).await, blog.call(&select).await), (row("old"), row("new")));
+    files.check(&[("blob | c | list", "old"), ("blob | c | get | old", "@600000")]).await;
+    assert_eq!(naru(&["kv", "get", "old", "--store", "shop.carts"]).ok(), "1");
+    assert!(saved_again().contains(contents), "the later key is gone, and the message is back");
 }
 
 #[tokio::test]

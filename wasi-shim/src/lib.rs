@@ -28,7 +28,7 @@ pub use naru_wasm_engine::{
     EngineSettings, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream,
     LogWriter, MachineCode, ManifestReader, MemoryGuard, MissingImports, Module, ModuleCode, ModuleKind,
     Mount, NetworkError, NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork, Program,
-    Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles, event_loops,
+    Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles, confine_process, event_loops,
 };
 use naru_wasm_engine::{Capability as _, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};

@@ -24,7 +24,7 @@ pub use capability::Capability;
 pub use compile::{
     Converter, EngineKind, Extensions, FileFormat, Inspection, Linkers, LoadError, MachineCode,
     ManifestReader, MissingImports, Module, ModuleCode, ModuleKind, NextTier, Origin, Reuse, SettingsError,
-    SpaceRequest, WASI_02, WASI_03, WasmFiles, inspect, run_compiler,
+    SpaceRequest, WASI_02, WASI_03, WasmFiles, confine_process, inspect, run_compiler,
 };
 pub use engine::{Engine, EngineSettings};
 pub use instance::{

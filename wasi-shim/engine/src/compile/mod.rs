@@ -30,7 +30,7 @@ mod pooled_engine;
 
 pub use binary::Binary;
 pub(crate) use compiler::BACKGROUND;
-pub use compiler::{Compiler, ManifestQueue, ManifestReader, run_compiler};
+pub use compiler::{Compiler, ManifestQueue, ManifestReader, confine_process, run_compiler};
 pub use engine_kind::EngineKind;
 pub(crate) use extensions::Registration;
 pub use extensions::{Converter, Extensions, SettingsError};

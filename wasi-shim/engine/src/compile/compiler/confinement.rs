@@ -70,7 +70,16 @@ pub fn enter(limits: &ProcessLimits, has_seccomp: bool) -> io::Result<()> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     // A change of the user would reset this.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    if has_seccomp { filter_system_calls() } else { Ok(()) }
+    if has_seccomp { filter_system_calls(&[]) } else { Ok(()) }
+}
+
+/// Gives another process that reads hostile input a compiler's seccomp filter, with `further_calls` allowed, and a limit for its
+/// heap and stacks. It keeps its user, and exits with its parent. The process must have one thread.
+pub fn confine_process(memory_bytes: u64, further_calls: &[libc::c_long]) -> io::Result<()> {
+    lower(Resource::Data, memory_bytes, memory_bytes)?;
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    filter_system_calls(further_calls)
 }
 
 fn lower(resource: Resource, soft: u64, hard: u64) -> io::Result<()> {
@@ -94,19 +103,20 @@ fn drop_root() -> io::Result<()> {
 }
 
 /// Applies to the calling thread, and to those that it starts.
-fn filter_system_calls() -> io::Result<()> {
+fn filter_system_calls(further_calls: &[libc::c_long]) -> io::Result<()> {
     let failed =
         |error: &dyn std::fmt::Display| io::Error::other(format!("cannot set a seccomp filter: {error}"));
-    let filter = filter().map_err(|error| failed(&error))?;
+    let filter = filter(further_calls).map_err(|error| failed(&error))?;
     seccompiler::apply_filter(&filter).map_err(|error| failed(&error))
 }
 
-fn filter() -> Result<BpfProgram, BackendError> {
+fn filter(further_calls: &[libc::c_long]) -> Result<BpfProgram, BackendError> {
     let if_first = |operator, value| {
         SeccompRule::new(vec![SeccompCondition::new(0, SeccompCmpArgLen::Dword, operator, value)?])
     };
     let thread = libc::CLONE_THREAD as u64;
-    let mut rules: BTreeMap<_, _> = ALLOWED.iter().map(|call| (*call, Vec::new())).collect();
+    let mut rules: BTreeMap<_, _> =
+        ALLOWED.iter().chain(further_calls).map(|call| (*call, Vec::new())).collect();
     rules.extend([
         (libc::SYS_clone, vec![if_first(SeccompCmpOp::MaskedEq(thread), thread)?]),
         (libc::SYS_prctl, vec![if_first(SeccompCmpOp::Eq, libc::PR_SET_NAME as u64)?]),
@@ -139,7 +149,7 @@ mod tests {
             ]
         };
         assert_eq!(attempts(), [true; 5]);
-        let filtered = thread::spawn(move || filter_system_calls().map(|()| attempts())).join().unwrap();
+        let filtered = thread::spawn(move || filter_system_calls(&[]).map(|()| attempts())).join().unwrap();
         assert_eq!(filtered.unwrap(), [true, false, false, false, false]);
     }
 }

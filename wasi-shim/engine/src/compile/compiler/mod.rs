@@ -27,6 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use confinement::confine_process;
 pub use process::run_compiler;
 pub(crate) use queue::BACKGROUND;
 pub use reader::{ManifestQueue, ManifestReader};

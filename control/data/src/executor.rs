@@ -40,6 +40,22 @@ impl Executor {
 
     pub async fn execute(&self, tenant: &Tenant, request: Request) -> Result<Response, Error> {
         request.check()?;
+        if !request.is_write() || matches!(request, Request::Database(..)) {
+            return self.route(tenant, request).await;
+        }
+        // The history of databases gives way to blobs and messages, as it does to commits.
+        let mut failures = 0;
+        loop {
+            let result = self.route(tenant, request.clone()).await;
+            let is_full = matches!(result, Err(Error::QuotaExceeded(_)));
+            if !is_full || self.databases.free_bytes(tenant, failures, None).await != Ok(true) {
+                return result;
+            }
+            failures += 1;
+        }
+    }
+
+    async fn route(&self, tenant: &Tenant, request: Request) -> Result<Response, Error> {
         match request {
             Request::Ping => Ok(Response::Done),
             Request::Database(name, operation) => {

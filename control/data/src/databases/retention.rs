@@ -1,0 +1,66 @@
+//! Decides how long versions and drafts are kept. All times are in milliseconds.
+
+use naru_data_client::{Id, UnixMillis, databases::TRANSACTION_TIMEOUT};
+
+use super::layout::{Draft, Replaced};
+
+pub const MINUTE: u64 = 60_000;
+pub const HOUR: u64 = 60 * MINUTE;
+pub const DAY: u64 = 24 * HOUR;
+pub const MONTH: u64 = 30 * DAY;
+/// Every version is kept for this long after it was replaced.
+pub const RECENT: u64 = TRANSACTION_TIMEOUT.as_millis() as u64;
+/// A draft without a request for this long gives way to a write that needs its place or its bytes.
+pub const DRAFT_SILENCE: u64 = 5000;
+
+/// The rules for one visit of one database.
+#[derive(Clone, Default)]
+pub struct Policy {
+    pub now: UnixMillis,
+    /// The numbers of versions that are being read.
+    pub pinned: Vec<u64>,
+    /// The most bytes of the database's history.
+    pub budget: u64,
+    /// Versions that were replaced up to this time are dropped early.
+    pub horizon: Option<UnixMillis>,
+    /// Whether a write has failed at the quota. Recent versions and silent drafts are then no longer safe.
+    pub is_urgent: bool,
+    /// The commit of that write, whose draft stays.
+    pub waiting: Option<Id>,
+}
+
+impl Policy {
+    /// A time far in the future is not recent: one leader's wrong clock must not hold up the collection.
+    pub fn is_recent(&self, version: &Replaced) -> bool {
+        self.now.abs_diff(version.time) <= RECENT
+    }
+
+    /// The time at which a version that is not recent is examined again. `None` if it is no longer needed.
+    pub fn kept_until(&self, version: &Replaced, is_marked: bool) -> Option<UnixMillis> {
+        // The restore point of a minute or an hour is the version that was the head at its end.
+        let spans = |period| version.point.time / period != version.time / period;
+        let lifetime = if is_marked || spans(HOUR) { Some(MONTH) } else { spans(MINUTE).then_some(DAY) };
+        let expiry = lifetime.map(|lifetime| version.time + lifetime);
+        let expiry = expiry.filter(|expiry| *expiry > self.now && version.point.head.page_count > 0);
+        expiry.or_else(|| self.is_pinned(version).then_some(self.now + RECENT / 2))
+    }
+
+    pub fn is_pinned(&self, version: &Replaced) -> bool {
+        self.pinned.contains(&version.point.number())
+    }
+
+    /// Whether a version may be dropped early.
+    pub fn may_shed(&self, version: &Replaced) -> bool {
+        !self.is_pinned(version) && (self.is_urgent || !self.is_recent(version))
+    }
+
+    /// The horizon that sheds the first eighth of a history that begins at `oldest`.
+    pub fn horizon_after(&self, oldest: UnixMillis) -> UnixMillis {
+        oldest + (self.now.saturating_sub(oldest) / 8).max(1000)
+    }
+
+    pub fn has_expired(&self, draft: &Draft) -> bool {
+        let timeout = if self.is_urgent { DRAFT_SILENCE } else { RECENT };
+        self.now.abs_diff(draft.touched) > timeout && self.waiting != Some(draft.commit)
+    }
+}

@@ -116,10 +116,16 @@ impl Kind for Applications {
         new.spec != old.spec
     }
 
-    fn warnings(&self, application: &Application, _old: Option<&Application>) -> Vec<String> {
-        template(application)
-            .map(|template| warnings::of_template(&template, &template_path()))
-            .unwrap_or_default()
+    fn warnings(&self, application: &Application, old: Option<&Application>) -> Vec<String> {
+        let of_template = template(application).map(|template| warnings::of_template(&template, &template_path()));
+        let mut all = of_template.unwrap_or_default();
+        if old.is_none() && application.spec.storage.as_ref().is_some_and(|storage| storage.has_stores()) {
+            all.push(
+                "spec.storage: with sqlite or blobs, the claim has the only copy, and replicated data of this name is not used"
+                    .into(),
+            );
+        }
+        all
     }
 
     fn object_type(&self) -> Option<ObjectType> {
@@ -231,7 +237,7 @@ mod tests {
     fn ordinary_applications_cause_no_errors_or_warnings() {
         for fields in [
             "program: Stateless, limits: {memory: 64Mi, cpu: 1, requestTimeout: 5s}, env: {A: b}, healthPath: /up",
-            "program: Stateful, storage: {sqlite: true, blobs: true}, migrations: web-migrations-1",
+            "program: Stateless, queues: [{name: mail}], migrations: web-migrations-1",
             "expose: TCP, port: 5432, storage: {paths: [/db]}",
             "expose: None",
         ] {
@@ -243,6 +249,7 @@ mod tests {
     #[test]
     fn the_scale_starts_from_the_current_number_and_obeys_the_spec() {
         let (mut old, _) = create(&Applications, &web("storage: {sqlite: true}"));
+        assert!(Applications.warnings(&old, None)[0].contains("the claim has the only copy"));
         old.status.get_or_insert_default().replicas = 1;
         assert_eq!(Applications.scale(&old).unwrap().spec_replicas, 1);
         let mut new = old.clone();

@@ -22,7 +22,7 @@ use crate::{
     scaling::{self, POD_IDLE_TIMEOUT},
     secrets,
     template::{
-        DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
+        DATA_STORE_ANNOTATIONS, DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
         program_name, unpatched,
     },
 };
@@ -79,6 +79,9 @@ pub fn adopted_version(
             Some(value) => annotations.insert(derived.into(), value.into()),
             None => annotations.remove(derived),
         };
+    }
+    for key in DATA_STORE_ANNOTATIONS {
+        annotations.entry(key.into()).or_insert_with(|| name.name.clone());
     }
     let pod = live.spec.get_or_insert_default();
     secrets::remove(name, pod);
@@ -266,7 +269,10 @@ mod tests {
             "idleTimeout": "10m", "storage": { "sqlite": true },
         });
         assert_eq!(json!(spec), expected);
-        assert!(is_equivalent(&rendered(&spec), &stable.spec.template));
+        let mut template = rendered(&spec);
+        assert!(!is_equivalent(&template, &stable.spec.template));
+        crate::remove_data_store(&mut template);
+        assert!(is_equivalent(&template, &stable.spec.template));
     }
 
     #[test]

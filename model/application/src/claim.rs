@@ -1,7 +1,7 @@
 //! The claim with an application's data, and its mounts.
 //!
 //! One claim has it all: SQLite databases at its top, blobs in `blobs`, and each directory of the container under its
-//! own path in `files`. So a later version can add any of them to a claim that has data.
+//! own path in `files`. So a later version can add directories to a claim that has data.
 
 use k8s_openapi::api::core::v1::{
     Affinity, PersistentVolumeClaim, PodAffinity, PodAffinityTerm, PodAntiAffinity, PodSpec, VolumeMount,
@@ -9,31 +9,33 @@ use k8s_openapi::api::core::v1::{
 use serde_json::json;
 
 use crate::{
-    Storage,
-    manifest::{annotation, main_container, main_container_mut, retain, typed, volumes},
-    names::ApplicationName,
+    Storage, Version,
+    manifest::{annotation, items, main_container, main_container_mut, retain, typed, volumes},
+    names::{ApplicationName, CONTAINER},
 };
 
 /// The claim's annotation with the kept directories, as a JSON list. It outlives the application.
 pub const PATHS: &str = "naru.dev/storage-paths";
+/// The claim's annotation that says whether it has the current databases and blobs: `sqlite`, `blobs`, both with a comma,
+/// or neither. Claims of earlier builds lack it.
+pub const STORES: &str = "naru.dev/storage-stores";
 /// The size of a claim for which the spec names none.
 pub const DEFAULT_SIZE: &str = "1Gi";
 
-const SQLITE_PATH: &str = "/.naru/sqlite";
-const BLOBS_PATH: &str = "/.naru/blobs";
+pub const SQLITE_PATH: &str = "/.naru/sqlite";
+pub const BLOBS_PATH: &str = "/.naru/blobs";
 const VOLUME: &str = "naru-data";
 const FILES_DIR: &str = "files/";
 
 /// The claim that `storage` needs, without an owner. `None` if it keeps nothing.
 pub fn manifest(name: &ApplicationName, storage: &Storage) -> Option<PersistentVolumeClaim> {
-    if !storage.sqlite && !storage.blobs && storage.paths.is_empty() {
+    if !storage.has_stores() && storage.paths.is_empty() {
         return None;
     }
     let size = storage.size.as_ref().map_or(DEFAULT_SIZE, |size| size.0.as_str());
     let mut metadata = name.metadata(&name.data_name());
-    if !storage.paths.is_empty() {
-        metadata.annotations = Some([(PATHS.to_owned(), json!(storage.paths).to_string())].into());
-    }
+    let paths = (!storage.paths.is_empty()).then(|| (PATHS.to_owned(), json!(storage.paths).to_string()));
+    metadata.annotations = Some(paths.into_iter().chain([(STORES.to_owned(), stores_text(storage))]).collect());
     Some(typed(json!({
         "metadata": metadata,
         "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": size } } },
@@ -43,6 +45,34 @@ pub fn manifest(name: &ApplicationName, storage: &Storage) -> Option<PersistentV
 /// The directories in the claim's annotation [`PATHS`].
 pub fn recorded_paths(claim: &PersistentVolumeClaim) -> Vec<String> {
     annotation(&claim.metadata, PATHS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// The value of the annotation [`STORES`] for `storage`.
+pub fn stores_text(storage: &Storage) -> String {
+    let stores = [storage.sqlite.then_some("sqlite"), storage.blobs.then_some("blobs")];
+    stores.into_iter().flatten().collect::<Vec<_>>().join(",")
+}
+
+/// The claim's annotation [`STORES`], as a storage without directories. `None` if it is unknown.
+pub fn recorded_stores(claim: &PersistentVolumeClaim) -> Option<Storage> {
+    let text = annotation(&claim.metadata, STORES)?;
+    let has = |store: &str| text.split(',').any(|item| item == store);
+    Some(Storage { sqlite: has("sqlite"), blobs: has("blobs"), ..Storage::default() })
+}
+
+/// The paths at which the version's patch mounts volumes in the program's container.
+pub fn patched_mounts(version: &Version) -> Vec<&str> {
+    let Some(patch) = &version.pod_template_patch else { return Vec::new() };
+    let main = items(&patch.0["spec"]["containers"]).filter(|container| container["name"] == CONTAINER);
+    let mounts = main.flat_map(|container| items(&container["volumeMounts"]));
+    mounts.filter_map(|mount| mount["mountPath"].as_str()).collect()
+}
+
+/// Those of [`SQLITE_PATH`] and [`BLOBS_PATH`] at which the version's patch mounts a volume.
+pub fn patched_stores(version: &Version) -> Vec<&'static str> {
+    let patched = patched_mounts(version);
+    let is_patched = |path: &&str| patched.iter().any(|mount| mount.trim_end_matches('/') == *path);
+    [SQLITE_PATH, BLOBS_PATH].into_iter().filter(is_patched).collect()
 }
 
 /// The program's mounts of the claim.
@@ -179,7 +209,8 @@ mod tests {
                 mounts(&web, &pod).into_iter().map(|mount| mount.sub_path.as_deref()).collect();
             assert_eq!(found, sub_paths);
             assert_eq!(json!(pod.affinity).as_object().unwrap().keys().collect::<Vec<_>>(), [affinity]);
-            assert_eq!(recorded_paths(&manifest(&web, &storage).unwrap()), storage.paths);
+            let claim = manifest(&web, &storage).unwrap();
+            assert_eq!(Storage { paths: recorded_paths(&claim), ..recorded_stores(&claim).unwrap() }, storage);
 
             let mut mounted = Storage::default();
             add_mounted(&web, &pod, &mut mounted);

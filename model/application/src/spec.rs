@@ -11,7 +11,7 @@ use k8s_openapi::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{ApplicationStatus, schema};
+use crate::{ApplicationQueue, ApplicationSchedule, ApplicationStatus, schema};
 
 pub(crate) use decode::constant;
 
@@ -27,7 +27,7 @@ pub struct Application {
     /// `Application`.
     #[serde(deserialize_with = "decode::kind")]
     pub kind: String,
-    /// The standard metadata. The name is also that of the Deployment, the Service, the route and the key-value store.
+    /// The standard metadata. The name is also that of the Deployment, the Service, the route, and the owner of its data.
     pub metadata: ObjectMeta,
     /// The desired state. The cluster never changes it.
     pub spec: ApplicationSpec,
@@ -67,7 +67,14 @@ pub struct ApplicationSpec {
     /// Deletes the pods of an idle WebAssembly service, too. Its next request then needs the control plane.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub scale_to_zero: bool,
-    /// The data that the claim `NAME-data` keeps. The claim outlives the application.
+    /// The queues to which the program sends messages, and whose messages it handles. Each becomes the Queue `NAME.QUEUE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<ApplicationQueue>,
+    /// Requests that the program gets by the clock. Each becomes the Queue `NAME.schedule.SCHEDULE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<ApplicationSchedule>,
+    /// The data that the claim `NAME-data` keeps, in one copy. The claim outlives the application. Without it, SQLite
+    /// databases and blobs are replicated in the cluster's data store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
     /// The time in which a version must become ready. The default is 180.
@@ -126,7 +133,7 @@ pub struct Version {
 pub enum ProgramKind {
     /// A `wasi:http` service of which several replicas may run.
     Stateless,
-    /// A `wasi:http` service that has local data, or may have.
+    /// A `wasi:http` service that has local files.
     Stateful,
     /// WebAssembly with a message trigger. It never idles, and may also serve HTTP.
     Subscriber,
@@ -193,15 +200,21 @@ pub struct Storage {
     /// The size of a new claim. The default is `1Gi`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<Quantity>,
-    /// Keeps the SQLite databases of WebAssembly. The application can then have one replica only.
+    /// Keeps the SQLite databases of WebAssembly, instead of the data store. The application can then have one replica only.
+    /// Only a new application can set it, and only `move` ends it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sqlite: bool,
-    /// Keeps the blobs of WebAssembly. All replicas then run on one node.
+    /// Keeps the blobs of WebAssembly, instead of the data store. All replicas then run on one node. Only a new application
+    /// can set it, and only `move` ends it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub blobs: bool,
     /// Directories of the container to keep. The application can then have one replica only, and no canary.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
+    /// Any text, usually a time. It makes the cluster stop the pods, copy the SQLite databases and blobs to the data store,
+    /// and start the pods with these: see `status.move`. Another text is another attempt, and removing it cancels one.
+    #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
+    pub move_id: Option<String>,
 }
 
 impl Application {
@@ -246,6 +259,25 @@ impl k8s_openapi::Metadata for Application {
 
     fn metadata_mut(&mut self) -> &mut ObjectMeta {
         &mut self.metadata
+    }
+}
+
+impl Storage {
+    /// Whether the claim has SQLite databases or blobs.
+    pub fn has_stores(&self) -> bool {
+        self.sqlite || self.blobs
+    }
+
+    /// The storage that remains without SQLite databases and blobs, if any.
+    pub fn without_stores(&self) -> Option<Self> {
+        (!self.paths.is_empty()).then(|| Self { size: self.size.clone(), paths: self.paths.clone(), ..Self::default() })
+    }
+
+    /// A list for a message, such as `SQLite databases and blobs`. Empty if nothing is kept.
+    pub fn describe(&self) -> String {
+        let stores = [(self.sqlite, "SQLite databases"), (self.blobs, "blobs")];
+        let stores = stores.into_iter().filter(|(is_kept, _)| *is_kept).map(|(_, text)| text.to_owned());
+        stores.chain(self.paths.iter().map(|path| format!("files in {path}"))).collect::<Vec<_>>().join(" and ")
     }
 }
 

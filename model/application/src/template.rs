@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::{
     ApplicationSpec, Exposure, ProgramKind, Version, claim,
-    manifest::{main_container_mut, typed},
+    manifest::{annotation, main_container_mut, typed},
     names::{ApplicationName, CONTAINER, Track},
     requests,
     scaling::{self, Idling, POD_IDLE_TIMEOUT},
@@ -32,6 +32,8 @@ pub(crate) const RESTARTED_AT: &str = "deploy.naru.dev/restarted-at";
 pub(crate) const REQUEST_TIMEOUT: &str = "wasm.naru.dev/request-timeout";
 pub(crate) const KEY_VALUE_STORES: &str = "wasm.naru.dev/key-value-stores";
 const KEY_VALUE_STORE: &str = "wasm.naru.dev/key-value-store";
+/// The pod annotations whose value is the owner of the program's databases, blobs and queues in the data store.
+pub const DATA_STORE_ANNOTATIONS: [&str; 3] = ["wasm.naru.dev/sqlite", "wasm.naru.dev/blobs", "wasm.naru.dev/queues"];
 
 /// The state of the cluster on which a pod template depends. The default is that of an empty namespace.
 #[derive(Debug, Clone, Default)]
@@ -89,6 +91,19 @@ pub fn pod_template(
     Ok(template)
 }
 
+/// Whether the template has any of [`DATA_STORE_ANNOTATIONS`].
+pub fn has_data_store(template: &PodTemplateSpec) -> bool {
+    let has = |name: &&str| template.metadata.as_ref().is_some_and(|metadata| annotation(metadata, name).is_some());
+    DATA_STORE_ANNOTATIONS.iter().any(has)
+}
+
+/// Makes the template that of a build without the data store. Its pods then stay, and nodes of that build accept them.
+pub fn remove_data_store(template: &mut PodTemplateSpec) {
+    if let Some(annotations) = template.metadata.as_mut().and_then(|metadata| metadata.annotations.as_mut()) {
+        annotations.retain(|name, _| !DATA_STORE_ANNOTATIONS.contains(&name.as_str()));
+    }
+}
+
 /// The template to which the version's patch applies.
 pub(crate) fn unpatched(
     name: &ApplicationName,
@@ -128,6 +143,8 @@ fn annotations(
     let program = version.program.unwrap_or_default();
     let mut annotations =
         BTreeMap::from([(KEY_VALUE_STORE, name.name.clone()), (PROGRAM, program_name(program).to_owned())]);
+    // Mounts of the claim take precedence.
+    annotations.extend(DATA_STORE_ANNOTATIONS.map(|key| (key, name.name.clone())));
     annotations.extend(version.restarted_at.clone().map(|time| (RESTARTED_AT, time)));
     annotations.extend(version.limits.request_timeout.clone().map(|timeout| (REQUEST_TIMEOUT, timeout)));
     if let Idling::InPlace(timeout) = Idling::of(spec, program) {

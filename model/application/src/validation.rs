@@ -18,12 +18,13 @@ use naru_wasm_options::{WasmOptions, store_name};
 use serde_json::Value;
 
 use crate::{
-    Application, ApplicationSpec, Exposure, Limits, ProgramKind, Storage, Version, names::ApplicationName,
+    Application, ApplicationSpec, Exposure, Limits, ProgramKind, Storage, Version, claim, handlers, names::ApplicationName,
 };
 
 /// As for an HTTPRoute.
 const MAX_HOSTS: usize = 16;
 const MAX_PATHS: usize = 64;
+const MAX_MOVE_ID_BYTES: usize = 64;
 /// The largest version, as JSON. The status has about ten of them.
 const MAX_VERSION_BYTES: usize = 64 << 10;
 /// The smallest size, in bytes. It catches `128` and `128m` for `128Mi`.
@@ -41,7 +42,9 @@ pub fn validate(application: &Application, errors: &mut FieldErrors) {
     exposure(spec, &path, errors);
     hosts(&spec.hosts, &path.child("hosts"), errors);
     scaling(spec, &path, errors);
+    handlers::validate(spec, &path, errors);
     if let Some(kept) = &spec.storage {
+        data_move(kept, &spec.version, &path.child("storage").child("move"), errors);
         storage(kept, &path.child("storage"), errors);
         single_writer(spec, kept, &path, errors);
     }
@@ -194,7 +197,7 @@ fn scaling(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
 
 fn storage(storage: &Storage, path: &Path, errors: &mut FieldErrors) {
     size(storage.size.as_ref(), &path.child("size"), errors);
-    if storage.size.is_some() && !storage.sqlite && !storage.blobs && storage.paths.is_empty() {
+    if storage.size.is_some() && !storage.has_stores() && storage.paths.is_empty() {
         errors
             .forbidden(&path.child("size"), "the claim would keep nothing: also set sqlite, blobs or paths");
     }
@@ -212,10 +215,21 @@ fn storage(storage: &Storage, path: &Path, errors: &mut FieldErrors) {
                 "must be an absolute path below /, without '..'",
             );
         } else if dir.starts_with(RESERVED_DIR) {
-            errors.invalid(&path.index(index), text.as_str(), "is reserved: set sqlite or blobs instead");
+            errors.invalid(&path.index(index), text.as_str(), "is reserved for SQLite databases and blobs");
         } else if !seen.insert(dir) {
             errors.duplicate(&path.index(index), text.as_str());
         }
+    }
+}
+
+fn data_move(storage: &Storage, version: &Version, path: &Path, errors: &mut FieldErrors) {
+    let Some(id) = &storage.move_id else { return };
+    if id.len() > MAX_MOVE_ID_BYTES {
+        errors.too_long(path, MAX_MOVE_ID_BYTES);
+    } else if !storage.has_stores() {
+        errors.forbidden(path, "the claim has neither SQLite databases nor blobs");
+    } else if let Some(mount) = claim::patched_stores(version).first() {
+        errors.forbidden(path, &format!("podTemplatePatch mounts {mount}, which would hide the moved data: remove that mount"));
     }
 }
 
@@ -226,7 +240,7 @@ fn single_writer(spec: &ApplicationSpec, storage: &Storage, path: &Path, errors:
         let reason = if has_files {
             "two pods must not write the files in its claim"
         } else {
-            "the application uses SQLite"
+            "its SQLite databases are in its claim"
         };
         errors.invalid(
             &path.child("replicas"),
@@ -302,6 +316,14 @@ mod tests {
                 "replicas idleTimeout progressDeadlineSeconds",
             ),
             (json!({ "storage": { "size": "1Gi" } }), "storage.size"),
+            (json!({ "storage": { "paths": ["/db"], "move": "now" } }), "storage.move"),
+            (json!({ "queues": [{ "name": "a" }], "schedules": [{ "name": "a", "cron": "0 3 * * *" }] }), ""),
+            (json!({ "expose": "TCP", "queues": [{ "name": "a" }] }), "queues"),
+            (
+                json!({ "queues": [{ "name": "a", "path": "b", "maxAttempts": 0 }, { "name": "a" }, { "name": "a.b" }] }),
+                "queues[0].path queues[0].maxAttempts queues[1].name queues[2].name",
+            ),
+            (json!({ "schedules": [{ "name": "a", "cron": "daily" }] }), "schedules[0].cron"),
             (
                 json!({ "storage": { "paths": ["db", "/", "/a/../b", "/.naru/x", "/a", "/a/"] } }),
                 "storage.paths[0] storage.paths[1] storage.paths[2] storage.paths[3] storage.paths[5]",

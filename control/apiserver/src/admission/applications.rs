@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_access::auth::{Attributes, Authorizer};
 use naru_apimachinery::{AnyObject, Subresource};
 use naru_application::{
-    Application, ApplicationStatus, Exposure,
+    Application, ApplicationStatus, Exposure, data_move,
     names::{AUTHOR, ApplicationName},
 };
 use naru_model::{
@@ -28,6 +28,7 @@ const DEPLOYMENTS: Resource = ("apps", "deployments");
 const SERVICES: Resource = ("", "services");
 const ROUTES: Resource = (GATEWAY_GROUP, "httproutes");
 const CLAIMS: Resource = ("", "persistentvolumeclaims");
+const QUEUES: Resource = ("naru.dev", "queues");
 const SECRETS: Resource = ("", "secrets");
 const CONFIG_MAPS: Resource = ("", "configmaps");
 
@@ -59,7 +60,8 @@ pub(super) fn admit(authorizer: &Authorizer, write: &Write<'_>, new: &dyn AnyObj
             rights.require_all(new)?;
         }
     }
-    check_claim_size(write, &rights.application, new, old)
+    check_claim_size(write, &rights.application, new, old)?;
+    check_place_of_data(write, &rights.application, new, old)
 }
 
 /// The garbage collector deletes the application's objects.
@@ -71,7 +73,7 @@ pub(super) fn admit_delete(
 ) -> Result<(), ApiError> {
     let Some(application) = object.get::<Application>().filter(|_| !call.user.is_own) else { return Ok(()) };
     let rights = Rights::new(authorizer, call, view, application);
-    [DEPLOYMENTS, SERVICES, ROUTES, SECRETS, CONFIG_MAPS]
+    [DEPLOYMENTS, SERVICES, ROUTES, QUEUES, SECRETS, CONFIG_MAPS]
         .into_iter()
         .try_for_each(|resource| rights.require_for_existing(resource, &["delete"]))
 }
@@ -86,6 +88,7 @@ fn has_effect(new: &Application, old: &Application) -> bool {
     new.spec != old.spec
         || new.metadata.owner_references != old.metadata.owner_references
         || status.history != before.history
+        || status.data_move != before.data_move
         || numbers(status) != numbers(before)
 }
 
@@ -121,6 +124,28 @@ fn check_claim_size(
     write.call.check(&name.name, errors)
 }
 
+/// Refuses a switch between the claim and the data store, after which the application would find its data gone.
+fn check_place_of_data(
+    write: &Write<'_>,
+    name: &ApplicationName,
+    new: &Application,
+    old: Option<&Application>,
+) -> Result<(), ApiError> {
+    if old.is_some_and(|old| old.spec.storage == new.spec.storage) {
+        return Ok(());
+    }
+    let own = |resource: Resource, object: &str| {
+        write.view.get(&Key::new(&qualified(resource), &name.namespace, object)).filter(|entry| {
+            entry.meta.deletion_timestamp.is_none()
+                && ApplicationName::in_labels(&entry.meta.labels) == Some(name.name.as_str())
+        })
+    };
+    let claim = own(CLAIMS, &name.data_name()).and_then(|entry| entry.typed::<PersistentVolumeClaim>().ok());
+    let mut errors = FieldErrors::default();
+    data_move::check_place(new, old, claim.as_deref(), own(DEPLOYMENTS, &name.name).is_some(), &mut errors);
+    write.call.check(&name.name, errors)
+}
+
 /// Checks a user's rights to the objects of an application.
 struct Rights<'a> {
     authorizer: &'a Authorizer,
@@ -150,7 +175,10 @@ impl<'a> Rights<'a> {
         if application.spec.storage.is_some() {
             self.require(CLAIMS, &["create", "update"])?;
         }
-        [ROUTES, SECRETS, CONFIG_MAPS]
+        if !application.spec.queues.is_empty() || !application.spec.schedules.is_empty() {
+            self.require(QUEUES, ALL_WRITES)?;
+        }
+        [ROUTES, QUEUES, SECRETS, CONFIG_MAPS]
             .into_iter()
             .try_for_each(|resource| self.require_for_existing(resource, ALL_WRITES))
     }

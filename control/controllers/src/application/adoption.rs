@@ -7,7 +7,9 @@ use k8s_openapi::{
     ByteString,
     api::core::v1::{PodTemplateSpec, Secret},
 };
-use naru_application::{ApplicationStatus, Version, VersionState, adopted_version, names::Track, secrets};
+use naru_application::{
+    ApplicationStatus, MoveState, Version, VersionState, adopted_version, claim, has_data_store, names::Track, secrets,
+};
 
 use super::{
     history,
@@ -68,27 +70,57 @@ fn copy(inputs: &Inputs<'_>, values: BTreeMap<String, ByteString>) -> Option<Wri
 /// Begins the empty history with the versions that serve.
 pub fn record_versions(inputs: &Inputs<'_>, status: &mut ApplicationStatus) {
     (status.version, status.canary_version, status.desired_version) = (None, None, None);
-    let Some(stable) = serving_version(inputs, Track::Stable) else { return };
-    status.version = Some(history::add(status, stable, VersionState::Good, None, inputs.now));
-    if let Some(canary) = serving_version(inputs, Track::Canary) {
-        status.canary_version = Some(history::add(status, canary, VersionState::Canary, None, inputs.now));
+    let add = |status: &mut ApplicationStatus, track: Track, state: VersionState| {
+        let template = serving_template(inputs, track)?;
+        let number = history::add(status, version_of(inputs, &template), state, None, inputs.now);
+        status.history.last_mut()?.data_store = has_data_store(&template);
+        Some(number)
+    };
+    status.version = add(status, Track::Stable, VersionState::Good);
+    if status.version.is_some() {
+        status.canary_version = add(status, Track::Canary, VersionState::Canary);
     }
 }
 
-/// The last version that has been ready on the track.
-fn serving_version(inputs: &Inputs<'_>, track: Track) -> Option<Version> {
+/// Gives the data store to the versions of an earlier build once they need it. Until then, they keep their pods.
+pub fn extend_data_store(inputs: &Inputs<'_>, status: &mut ApplicationStatus) {
+    if status.history.iter().all(|record| record.data_store) {
+        return;
+    }
+    let is_moved = status.data_move.as_ref().is_some_and(|attempt| attempt.state == MoveState::Done);
+    // A server of an earlier build drops all marks when it writes the Application.
+    let mut deployments = [Track::Stable, Track::Canary].into_iter().filter_map(|track| inputs.deployment(track));
+    let has_lost_marks =
+        status.history.iter().all(|record| !record.data_store) && deployments.any(|live| has_data_store(&live.spec.template));
+    if is_moved || has_lost_marks || !inputs.spec.queues.is_empty() || loses_stores(inputs) {
+        for record in &mut status.history {
+            record.data_store = true;
+        }
+    }
+}
+
+/// Whether the stable pods have databases or blobs in the claim, and the next ones will not.
+fn loses_stores(inputs: &Inputs<'_>) -> bool {
+    let Some(stable) = inputs.deployment(Track::Stable) else { return false };
+    let mut mounts = stable.spec.template.spec.iter().flat_map(|pod| claim::mounts(&inputs.name, pod));
+    inputs.spec.storage.as_ref().is_none_or(|storage| !storage.has_stores())
+        && mounts.any(|mount| [claim::SQLITE_PATH, claim::BLOBS_PATH].contains(&mount.mount_path.as_str()))
+}
+
+/// The template of the last version that has been ready on the track.
+fn serving_template(inputs: &Inputs<'_>, track: Track) -> Option<PodTemplateSpec> {
     let rollout = Rollout::new(inputs, inputs.deployment(track)?);
-    let current = || version_of(inputs, &rollout.deployment.spec.template);
+    let current = &rollout.deployment.spec.template;
     if rollout.has_completed() {
-        return Some(current());
+        return Some(current.clone());
     }
     if let Some(template) = rollout.serving_old_set().and_then(|set| set.spec.template.as_ref()) {
-        return Some(version_of(inputs, template));
+        return Some(template.clone());
     }
     // After a restore, no pod may be ready yet. The spec's canary must not replace the stable version because of that.
     let has_canary = track == Track::Stable && inputs.spec.canary.is_some();
-    Some(current())
-        .filter(|version| (rollout.has_ready_pod() || has_canary) && *version != inputs.spec.version)
+    let is_other = (rollout.has_ready_pod() || has_canary) && version_of(inputs, current) != inputs.spec.version;
+    is_other.then(|| current.clone())
 }
 
 /// The template's version. It is the spec's if that has the same pods, since a template lacks fields such as the commit.

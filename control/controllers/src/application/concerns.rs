@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, LimitRange, Namespace, PersistentVolumeClaim, Pod, Secret, Service},
     networking::v1::IngressClass,
 };
-use naru_application::{Application, names::ApplicationName};
+use naru_application::{Application, names::ApplicationName, queue::Queue};
 use naru_routing::{Gateway, HttpRoute, default_gateway, entrance};
 use naru_store::{Entry, Key};
 
@@ -45,7 +45,16 @@ pub fn enqueue_affected(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn Fn
             ["-canary", "-data", "-secrets"].into_iter().filter_map(|suffix| key.name().strip_suffix(suffix));
         shortened.chain([key.name()]).for_each(|name| enqueue_one(key.namespace(), name));
     }
-    if change.is::<Secret>() {
+    if change.is::<Queue>() {
+        // Its status changes every few seconds.
+        let is_same = |previous: &Arc<Entry>| {
+            let (old, new) = (&previous.meta, &change.entry.meta);
+            old.generation == new.generation && old.labels == new.labels && old.owner_references == new.owner_references
+        };
+        if change.is_deleted || !change.previous.is_some_and(is_same) {
+            enqueue_one(key.namespace(), key.name().split('.').next().unwrap_or_default());
+        }
+    } else if change.is::<Secret>() {
         for (namespace, host) in acme::affected_hosts(change) {
             let names = routed(cache, &namespace, |route| route.spec.hostnames.contains(&host));
             for name in names {

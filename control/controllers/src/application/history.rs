@@ -30,7 +30,8 @@ pub fn add(
     let number = status.history.iter().map(|record| record.number).max().unwrap_or(0).saturating_add(1);
     // The API keeps whole seconds, also in the creation times of pods.
     let time = Timestamp::from_second(now.as_second()).ok().map(Time);
-    status.history.push(VersionRecord { number, time, author, state, message: None, log: None, version });
+    let (message, log) = (None, None);
+    status.history.push(VersionRecord { number, time, author, state, message, log, data_store: true, version });
     number
 }
 

@@ -1,18 +1,19 @@
 //! An Application with the live objects that are its own.
 
-use std::{sync::Arc, time::Duration};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use k8s_openapi::{
     api::{
         apps::v1::Deployment,
-        core::v1::{LimitRange, Namespace, PodTemplateSpec, Secret},
+        core::v1::{LimitRange, Namespace, PersistentVolumeClaim, PodTemplateSpec, Secret},
     },
     apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta},
     jiff::Timestamp,
 };
 use naru_application::{
-    Application, ApplicationSpec, TemplateContext, Version,
+    Application, ApplicationSpec, TemplateContext, Version, VersionRecord,
     conditions::{PROGRESSING, READY, REFUSED},
+    data_move,
     names::{ApplicationName, Track},
 };
 use naru_model::{
@@ -41,6 +42,7 @@ pub struct NotReady {
 /// The input of one reconcile.
 pub struct Inputs<'a> {
     pub application: &'a Application,
+    /// The [`effective_spec`].
     pub spec: &'a ApplicationSpec,
     pub name: ApplicationName,
     pub cache: &'a Cache,
@@ -63,7 +65,7 @@ impl NotReady {
 }
 
 impl<'a> Inputs<'a> {
-    pub fn new(application: &'a Application, view: &ClusterView<'a>) -> Self {
+    pub fn new(application: &'a Application, spec: &'a ApplicationSpec, view: &ClusterView<'a>) -> Self {
         let (cache, namespace) = (view.cache, application.namespace());
         let name = ApplicationName { namespace: namespace.into(), name: application.name().into() };
         let secret = cache.entry(&key_of::<Secret>(namespace, &name.secrets()));
@@ -80,7 +82,6 @@ impl<'a> Inputs<'a> {
             limit_ranges: ranges.flat_map(|range| range.limits).collect(),
             is_restricted: standard.is_some_and(|standard| standard == "restricted"),
         };
-        let spec = &application.spec;
         let mut inputs =
             Self { application, spec, name, cache, now: view.now, secret, context, write_error: None };
         inputs.write_error =
@@ -132,6 +133,19 @@ impl<'a> Inputs<'a> {
             .map_err(|error| format!("its podTemplatePatch does not apply: {error}"))
     }
 
+    /// As [`Self::template`], for a version that may be older than the data store.
+    pub fn recorded_template(&self, record: &VersionRecord, track: Track) -> Result<PodTemplateSpec, String> {
+        let mut template = self.template(&record.version, track)?;
+        if !record.data_store {
+            naru_application::remove_data_store(&mut template);
+        }
+        Ok(template)
+    }
+
+    pub fn claim(&self) -> Option<Arc<PersistentVolumeClaim>> {
+        self.get(&self.name.data_name())
+    }
+
     /// The stored condition `Ready`, if it is about the current spec.
     pub fn last_ready(&self) -> Option<&'a Condition> {
         let status = self.application.status.as_ref()?;
@@ -177,6 +191,18 @@ impl<'a> Inputs<'a> {
         is_labelled(entry, &self.name)
             && controller_of(&entry.meta).is_none_or(|owner| owner.kind == self.application.kind)
     }
+}
+
+/// The application's spec, without the storage of data that has been moved.
+pub fn effective_spec<'a>(application: &'a Application, cache: &Cache) -> Cow<'a, ApplicationSpec> {
+    let spec = &application.spec;
+    if spec.storage.is_none() {
+        return Cow::Borrowed(spec);
+    }
+    let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
+    let claim = cache.get::<PersistentVolumeClaim>(&name.namespace, &name.data_name());
+    let storage = data_move::current_storage(application, claim.as_deref());
+    if storage == spec.storage { Cow::Borrowed(spec) } else { Cow::Owned(ApplicationSpec { storage, ..spec.clone() }) }
 }
 
 /// `text` with `***` for each run of bytes that belong to a value. Values may overlap, as a name does with its URL.

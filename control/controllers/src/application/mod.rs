@@ -1,4 +1,4 @@
-//! Gives each Application its Deployments, Services, route and claim, and carries out its rollouts.
+//! Gives each Application its Deployments, Services, route, Queues and claim, and carries out its rollouts.
 //!
 //! **Invariant:** the status is the only memory, and is written before the objects that follow from it. So a plan may
 //! stop after any write. A version becomes the stable one only when all of its pods are ready, and the last such version
@@ -10,8 +10,10 @@ mod adoption; // Objects that are older than the history.
 mod canary; // The canary's share, and its removal.
 mod cleanup; // Secrets and ConfigMaps.
 mod concerns;
+mod data_move; // From the claim to the data store.
 mod history;
 mod inputs;
+mod queues;
 mod readiness;
 mod reconcile;
 mod rollout; // The pods of a Deployment.

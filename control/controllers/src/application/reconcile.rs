@@ -22,9 +22,10 @@ use naru_model::condition;
 use naru_store::Key;
 
 use super::{
-    adoption, canary, cleanup, concerns,
+    adoption, canary, cleanup, concerns, data_move,
     history::{self, Target},
-    inputs::{Inputs, NotReady},
+    inputs::{Inputs, NotReady, effective_spec},
+    queues,
     readiness::{self, TrackProblem},
     rollout::{PodFailure, RolloutState, shortened},
     route::{self, Route},
@@ -49,8 +50,8 @@ struct Decisions<'a> {
     /// Has only the time of the next reconcile, until [`Self::finish`].
     plan: Plan,
     events: Vec<Event>,
-    /// A write on which all of `writes` depend.
-    prerequisite: Option<Write>,
+    /// The writes on which all of `writes` depend.
+    prerequisites: Vec<Write>,
     /// The writes without which the spec is not in place.
     writes: Vec<Write>,
     /// Writes whose failure does not matter to the user.
@@ -74,13 +75,14 @@ impl Reconciler for Applications {
         if is_deleting(application) {
             return Plan::nothing(); // The garbage collector deletes its objects.
         }
-        let inputs = Inputs::new(application, view);
+        let spec = effective_spec(application, view.cache);
+        let inputs = Inputs::new(application, &spec, view);
         let mut decisions = Decisions {
             inputs: &inputs,
             status: application.status.clone().unwrap_or_default(),
             plan: Plan::nothing(),
             events: Vec::new(),
-            prerequisite: None,
+            prerequisites: Vec::new(),
             writes: Vec::new(),
             housekeeping: Vec::new(),
             problems: Vec::new(),
@@ -109,7 +111,16 @@ impl Decisions<'_> {
         if !self.problems.is_empty() || (self.status.history.is_empty() && !self.adopt()) {
             return;
         }
+        adoption::extend_data_store(inputs, &mut self.status);
         self.select_version();
+        let step = data_move::advance(inputs, &mut self.status, &mut self.plan);
+        self.housekeeping.extend(data_move::cleanup(inputs, &self.status));
+        if let Some(step) = step {
+            self.problems.push(NotReady::progressing(step.message));
+            self.writes.extend(step.writes);
+            self.events.extend(step.event);
+            return history::prune(&mut self.status);
+        }
         let trials =
             [Track::Stable, Track::Canary].map(|track| history::target(&self.status, inputs.spec, track));
         for trial in trials.iter().flatten().filter(|target| target.is_trial) {
@@ -123,7 +134,9 @@ impl Decisions<'_> {
         }
         history::prune(&mut self.status);
 
-        self.prerequisite = workload::claim_write(inputs);
+        // A guest may send a message as soon as it runs.
+        self.prerequisites = workload::claim_write(inputs).into_iter().chain(queues::writes(inputs)).collect();
+        self.writes.extend(queues::deletions(inputs, &self.status));
         let tracks: Vec<_> = targets.iter().flatten().filter_map(|target| self.run(target)).collect();
         match readiness::of_failed_version(inputs, &self.status, &tracks) {
             Some(failure) => self.problems.push(failure),
@@ -207,7 +220,7 @@ impl Decisions<'_> {
         let (inputs, attempt) = (self.inputs, readiness::attempt(trial));
         let failed =
             |message: String| RolloutState::Failed(PodFailure { message, log: None, is_refusal: true });
-        let template = match inputs.template(&trial.record.version, trial.track) {
+        let template = match inputs.recorded_template(&trial.record, trial.track) {
             Ok(template) => template,
             Err(error) => return failed(shortened(&error)),
         };
@@ -234,7 +247,7 @@ impl Decisions<'_> {
         let serving = self.serving_version(target.track).unwrap_or(&record.version);
         let service = workload::service_write(inputs, target.track, serving);
         self.writes.extend(service);
-        match inputs.template(&record.version, target.track) {
+        match inputs.recorded_template(record, target.track) {
             Ok(template) => {
                 self.writes.extend(workload::deployment_write(inputs, target, &template));
                 let rollout = workload::rollout_of(inputs, target.track, &template);
@@ -307,7 +320,7 @@ impl Decisions<'_> {
             })]);
         }
         plan.then(self.events.into_iter().map(|event| tell(application, event)));
-        plan.then(self.prerequisite.map(remembered));
+        plan.then(self.prerequisites.into_iter().map(remembered));
         // One stage, so that a refused write does not hold up the others.
         plan.then(self.writes.into_iter().map(remembered).chain(self.housekeeping));
         plan
@@ -315,7 +328,7 @@ impl Decisions<'_> {
 
     fn report_readiness(&mut self) {
         let inputs = self.inputs;
-        if self.prerequisite.is_some() || !self.writes.is_empty() {
+        if !self.prerequisites.is_empty() || !self.writes.is_empty() {
             if let Some(refusal) = inputs.refusal() {
                 self.problems.insert(0, NotReady::refused(shortened(refusal)));
             } else if !inputs.was_ready() {
@@ -389,5 +402,5 @@ fn taken_name(inputs: &Inputs<'_>) -> Option<NotReady> {
     if workload::wanted_claim(inputs).is_some() {
         needed.push(("PersistentVolumeClaim", inputs.key::<PersistentVolumeClaim>(&name.data_name())));
     }
-    needed.iter().find_map(|(kind, key)| inputs.obstacle(kind, key))
+    needed.iter().find_map(|(kind, key)| inputs.obstacle(kind, key)).or_else(|| queues::obstacle(inputs))
 }

@@ -2,7 +2,9 @@
 
 mod adoption;
 mod canaries;
+mod data;
 mod objects;
+mod queues;
 mod secrets;
 mod versions;
 

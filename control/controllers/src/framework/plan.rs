@@ -20,7 +20,7 @@ use k8s_openapi::api::{
     storagemigration::v1::StorageVersionMigration,
 };
 use naru_apimachinery::ApiClient;
-use naru_application::Application;
+use naru_application::{Application, queue::Queue};
 use naru_model::{ApiError, Delete, Object, Patch};
 use naru_store::{Entry, Key};
 
@@ -84,6 +84,7 @@ bodies!(
     PersistentVolumeClaim,
     Pod,
     PodDisruptionBudget,
+    Queue,
     ReplicaSet,
     ReplicationController,
     Secret,

@@ -79,6 +79,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for VersionFields<'_, A> {
             replicas,
             idle_timeout,
             scale_to_zero,
+            queues,
+            schedules,
             storage,
             progress_deadline_seconds,
         } = &mut *self.spec;
@@ -91,6 +93,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for VersionFields<'_, A> {
                 "replicas" => *replicas = self.map.next_value()?,
                 "idleTimeout" => *idle_timeout = self.map.next_value()?,
                 "scaleToZero" => *scale_to_zero = self.map.next_value()?,
+                "queues" => *queues = self.map.next_value()?,
+                "schedules" => *schedules = self.map.next_value()?,
                 "storage" => *storage = self.map.next_value()?,
                 "progressDeadlineSeconds" => *progress_deadline_seconds = self.map.next_value()?,
                 _ => return seed.deserialize(StringDeserializer::<A::Error>::new(key)).map(Some),

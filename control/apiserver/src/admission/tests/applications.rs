@@ -122,6 +122,16 @@ async fn an_application_cannot_resize_its_claim_or_exceed_its_quota() {
 }
 
 #[tokio::test]
+async fn replicated_data_is_never_hidden_by_a_claim() {
+    let client = cluster(json!({})).await;
+    let ann = admin("ann");
+    assert_eq!(create(&client, &ann, application("web", json!({ "image": "web:v1" }))).await, "");
+    let change = json!({ "spec": { "storage": { "sqlite": true } } });
+    let error = patch::<Application>(&client, &ann, Subresource::Whole, change).await;
+    assert!(error.contains("spec.storage.sqlite: Forbidden: the application's SQLite databases are in"), "{error}");
+}
+
+#[tokio::test]
 async fn an_application_gets_the_warnings_and_errors_of_its_pod_template() {
     let client = cluster(json!({ "pod-security.kubernetes.io/enforce": "restricted" })).await;
     let ann = admin("ann");

@@ -13,6 +13,7 @@ fn add_earlier(fixture: &mut Fixture, track: Track, image: &str, token: Option<(
     let spec: ApplicationSpec = from(json!({ "image": image }));
     let mut template =
         pod_template(&web(), &spec, &spec.version, track, &TemplateContext::default()).unwrap();
+    naru_application::remove_data_store(&mut template);
     let container = &mut template.spec.as_mut().unwrap().containers[0];
     container.termination_message_policy = Some("File".into());
     if let Some((secret, value)) = token {
@@ -36,6 +37,27 @@ fn an_application_of_an_earlier_release_keeps_its_pods() {
     assert_eq!((fixture.history(), fixture.pod_names()), ("1 v1 Good".to_owned(), pods));
     assert_eq!(fixture.stable().metadata.owner_references.as_ref().unwrap()[0].kind, "Application");
     fixture.assert_at_rest();
+}
+
+#[test]
+fn only_new_versions_get_the_data_store_and_never_lose_it() {
+    let has_data_store = |fixture: &Fixture| naru_application::has_data_store(&fixture.stable().spec.template);
+    let mut fixture = Fixture::new();
+    add_earlier(&mut fixture, Track::Stable, "v1", None);
+    fixture.deploy(json!({ "image": "crashes" }));
+    assert_eq!((has_data_store(&fixture), fixture.serving()), (false, vec!["v1".to_owned()]));
+
+    fixture.deploy(json!({ "image": "v2" }));
+    fixture.deploy(json!({ "image": "v1" }));
+    assert!(has_data_store(&fixture));
+    let pods = fixture.pod_names();
+    fixture.cluster.report::<Application>("default", "web", |application| {
+        for record in &mut application.status.as_mut().unwrap().history {
+            record.data_store = false;
+        }
+    });
+    fixture.run();
+    assert_eq!((has_data_store(&fixture), fixture.pod_names()), (true, pods));
 }
 
 #[test]

@@ -1,0 +1,48 @@
+//! Writes the Queues of an application's queues and schedules. Their messages outlive them.
+
+use naru_application::{
+    ApplicationStatus,
+    queue::{Queue, QueueSpec},
+    queue_specs,
+};
+
+use super::inputs::{Inputs, NotReady};
+use crate::framework::{Write, decoded, resource_of};
+
+fn wanted(inputs: &Inputs<'_>) -> Vec<(String, QueueSpec)> {
+    queue_specs(&inputs.name.name, &inputs.name.name, inputs.spec)
+}
+
+/// The first of the spec's Queues whose name another object has.
+pub fn obstacle(inputs: &Inputs<'_>) -> Option<NotReady> {
+    wanted(inputs).iter().find_map(|(name, _)| inputs.obstacle("Queue", &inputs.key::<Queue>(name)))
+}
+
+/// The writes that create and update the spec's Queues.
+pub fn writes(inputs: &Inputs<'_>) -> Vec<Write> {
+    let write = |(name, spec): (String, QueueSpec)| {
+        let Some(live) = inputs.get::<Queue>(&name) else {
+            let mut queue = Queue { metadata: inputs.name.metadata(&name), spec, ..Queue::default() };
+            inputs.own(&mut queue.metadata);
+            return Some(Write::create(queue));
+        };
+        // Only users suspend a Queue.
+        let mut queue = Queue { spec: QueueSpec { suspend: live.spec.suspend, ..spec }, ..(*live).clone() };
+        inputs.own(&mut queue.metadata);
+        (queue != *live).then(|| Write::update(queue))
+    };
+    wanted(inputs).into_iter().filter_map(write).collect()
+}
+
+/// The writes that delete the Queues which have left the spec. A queue stays while an earlier version may send to it.
+pub fn deletions(inputs: &Inputs<'_>, status: &ApplicationStatus) -> Vec<Write> {
+    let (wanted, prefix) = (wanted(inputs), format!("{}.", inputs.name.name));
+    let is_rolled_out = status.version == status.desired_version;
+    let entries = inputs.cache.entries_named(&resource_of::<Queue>(), &inputs.name.namespace, &prefix);
+    entries
+        .filter(|entry| wanted.iter().all(|(name, _)| name != entry.key.name()))
+        .filter_map(|entry| inputs.entry(&entry.key).and_then(decoded::<Queue>))
+        .filter(|queue| is_rolled_out || !queue.spec.schedules.is_empty())
+        .map(|queue| Write::delete(&*queue))
+        .collect()
+}

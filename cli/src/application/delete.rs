@@ -9,13 +9,14 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service},
 };
 use kube::api::{ListParams, Patch, PatchParams};
-use naru_application::{Application, Storage, VersionState, claim, names::ApplicationName};
+use naru_application::{Application, VersionState, claim, data_move, names::ApplicationName, queue::Queue};
 use naru_model::{Object as _, pod::is_unreachable};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::{
     api::{ApplicationApi, Kind, not_found},
+    data::ReplicatedData,
     retry::retry,
     rollout::poll_delay,
     route::HttpRoute,
@@ -43,7 +44,8 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
         stored => stored,
     };
     let has_record = api.list::<ConfigMap>().await?.iter().any(|map| map.name() == record.name());
-    let has_claim = api.claim().await?.is_some();
+    let claim = api.claim().await?;
+    let has_claim = claim.is_some();
     // An Application whose name was taken has never had the store of that name.
     let has_run =
         has_record || exists::<Deployment>(&api).await? || application.as_ref().is_some_and(has_started);
@@ -61,7 +63,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     {
         // A full quota must not prevent a deletion.
         eprintln!(
-            "naru: warning: a later `naru delete --data` will not find the store: {}",
+            "naru: warning: a later `naru delete --data` will not find its data: {}",
             output::sentence(&error)
         );
     }
@@ -72,36 +74,49 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     }
     // The objects of an earlier release have no owner, and neither have secrets that were set before a deployment.
     api.delete_all(|_: &HttpRoute| true).await?;
+    // A schedule would go on adding messages. A server of an earlier build has no Queues.
+    if application.as_ref().is_some_and(|stored| !stored.spec.queues.is_empty() || !stored.spec.schedules.is_empty()) {
+        api.delete_all(|_: &Queue| true).await?;
+    }
     api.delete_all(|_: &Service| true).await?;
     api.delete_all(|_: &Deployment| true).await?;
     api.delete_all(|_: &Secret| true).await?;
     api.delete_all(|map: &ConfigMap| map.name() != record.name()).await?;
 
-    let kept_stores = interrupt.run_until_cancelled(finish(&api, has_run, args.data)).await;
-    let kept_stores = kept_stores.unwrap_or_else(|| Err(anyhow!("interrupted"))).map_err(|error| {
+    let found = interrupt.run_until_cancelled(finish(&api, has_run, args.data)).await;
+    let Outcome { mut deleted, mut kept } = found.unwrap_or_else(|| Err(anyhow!("interrupted"))).map_err(|error| {
         anyhow!("{name} gets no requests any more, but {}; repeat the command", output::sentence(&error))
     })?;
-    if kept_stores == 0 {
+    if kept.is_empty() {
         api.delete_all(|_: &ConfigMap| true).await?;
     }
-    let stores = if kept_stores == 1 { "key-value store" } else { "key-value stores" };
-    let claim =
-        describe_claim(&api.application, application.and_then(|application| application.spec.storage));
-    let kept = [(kept_stores > 0, stores), (has_claim && !args.data, claim.as_str())];
-    let kept: Vec<_> = kept.into_iter().filter_map(|(is_kept, data)| is_kept.then_some(data)).collect();
-    output::say(match (kept.is_empty(), args.data) {
-        (true, true) => format!("deleted {name} and its data"),
-        (true, false) => format!("deleted {name}"),
-        (false, _) => format!(
-            "deleted {name}, but kept its {}: `naru delete {} --data` deletes the data",
+    let claim = claim.map(|claim| describe_claim(&claim, application.as_ref()));
+    if args.data {
+        deleted.extend(claim);
+    } else {
+        kept.extend(claim);
+    }
+    let and_data = if deleted.is_empty() { String::new() } else { format!(" and its {}", deleted.join(" and ")) };
+    output::say(if kept.is_empty() {
+        format!("deleted {name}{and_data}")
+    } else {
+        format!(
+            "deleted {name}{and_data}, but kept its {}: `naru delete {} --data` deletes the data",
             kept.join(" and "),
             api.application.arguments()
-        ),
+        )
     })
 }
 
-/// Waits for the application's objects to go, and deletes its data on request. Returns the number of stores that remain.
-async fn finish(api: &ApplicationApi, has_run: bool, deletes_data: bool) -> anyhow::Result<usize> {
+/// The kinds of an application's data in the cluster's stores, for a message.
+#[derive(Default)]
+struct Outcome {
+    deleted: Vec<String>,
+    kept: Vec<String>,
+}
+
+/// Waits for the application's objects to go, and deletes its data on request.
+async fn finish(api: &ApplicationApi, has_run: bool, deletes_data: bool) -> anyhow::Result<Outcome> {
     gone(api, |_: &Deployment| true).await?;
     gone(api, |_: &Service| true).await?;
     gone(api, |_: &HttpRoute| true).await?;
@@ -109,15 +124,40 @@ async fn finish(api: &ApplicationApi, has_run: bool, deletes_data: bool) -> anyh
     gone(api, |pod: &Pod| !is_unreachable(pod)).await?;
     if deletes_data {
         api.delete_all(|_: &PersistentVolumeClaim| true).await?;
-        if has_run {
+    }
+    let mut outcome = Outcome::default();
+    if has_run {
+        let mut stores = own_stores(api).await?.len();
+        let data = match ReplicatedData::read(&api.client, &api.application).await {
+            Err(error) if !deletes_data => {
+                eprintln!("naru: warning: {}", output::sentence(&error));
+                outcome.kept.push("replicated data".into());
+                ReplicatedData::default()
+            }
+            data => data?,
+        };
+        let mut kinds: Vec<_> = data.kinds().map(String::from).collect();
+        if deletes_data {
             clear_stores(api).await?;
+            data.delete(&api.client, &api.application).await?;
+            let shared = own_stores(api).await?.len();
+            outcome.deleted.extend(describe_stores(stores.saturating_sub(shared)));
+            outcome.deleted.append(&mut kinds);
+            stores = shared;
         }
+        outcome.kept.extend(describe_stores(stores).into_iter().chain(kinds));
+    }
+    if deletes_data {
         gone(api, |_: &PersistentVolumeClaim| true).await?;
     }
-    Ok(if has_run { own_stores(api).await?.len() } else { 0 })
+    Ok(outcome)
 }
 
-/// Records on the claim which directories it keeps, for a later deployment. For an Application, its controller does that.
+fn describe_stores(count: usize) -> Option<String> {
+    (count > 0).then(|| if count == 1 { "key-value store" } else { "key-value stores" }.into())
+}
+
+/// Records on the claim which data it keeps, for a later deployment. For an Application, its controller does that.
 async fn record_paths(api: &ApplicationApi, application: &Application) -> anyhow::Result<()> {
     let claim =
         application.spec.storage.as_ref().and_then(|storage| claim::manifest(&api.application, storage));
@@ -134,7 +174,7 @@ fn has_started(application: &Application) -> bool {
     history.any(|record| matches!(record.state, VersionState::Good | VersionState::Failed))
 }
 
-/// Records that the key-value stores of this name are those of a deleted application. A store itself has no labels.
+/// Records that the data of this name is that of a deleted application. Stores and databases have no labels.
 fn data_record(application: &ApplicationName) -> ConfigMap {
     let data = [("key-value-store".to_owned(), application.name.clone())].into();
     ConfigMap {
@@ -145,13 +185,9 @@ fn data_record(application: &ApplicationName) -> ConfigMap {
 }
 
 /// For a message, such as `SQLite databases and blobs (claim web-data)`.
-fn describe_claim(application: &ApplicationName, storage: Option<Storage>) -> String {
-    let Storage { sqlite, blobs, paths, .. } = storage.unwrap_or_default();
-    let stores = [sqlite.then(|| "SQLite databases".to_owned()), blobs.then(|| "blobs".to_owned())];
-    let data: Vec<_> =
-        stores.into_iter().flatten().chain(paths.iter().map(|path| format!("files in {path}"))).collect();
-    let claim = format!("claim {}", application.data_name());
-    if data.is_empty() { claim } else { format!("{} ({claim})", data.join(" and ")) }
+fn describe_claim(claim: &PersistentVolumeClaim, application: Option<&Application>) -> String {
+    let storage = application.and_then(|application| data_move::current_storage(application, Some(claim)));
+    storage.map_or_else(|| format!("claim {}", claim.name()), |storage| format!("{} (claim {})", storage.describe(), claim.name()))
 }
 
 async fn exists<K: Kind>(api: &ApplicationApi) -> anyhow::Result<bool> {

@@ -183,6 +183,12 @@ fn has_failed(application: &Application, version: &Version) -> bool {
         .is_some_and(|record| record.state == VersionState::Failed)
 }
 
+/// Whether `version` serves as an earlier build has started it. Outside a claim, its databases and blobs are temporary.
+fn lacks_data_store(application: &Application, version: &Version) -> bool {
+    let serving = application.status.as_ref().and_then(|status| status.record(status.version?));
+    serving.is_some_and(|record| record.version == *version && !record.data_store)
+}
+
 /// Creates the ConfigMap, unless an earlier deployment has.
 async fn create_migrations(api: &ApplicationApi, migrations: &ConfigMap) -> anyhow::Result<()> {
     match api.create(migrations).await {
@@ -206,6 +212,7 @@ impl Plan {
         args: &DeployArgs,
         commit: Option<String>,
     ) -> anyhow::Result<Self> {
+        let uses_data_store = needs.uses_data_store;
         let Needs { mut spec, mut secrets, removed_secrets, migrations, runtime_config, file_keys, .. } =
             needs;
         let mut application =
@@ -217,7 +224,10 @@ impl Plan {
             spec.version.commit = commit;
         }
         // A tag may mean another image now, and the cause of a failure may be gone.
-        if !spec.version.image.contains("@sha256:") || has_failed(&application, &spec.version) {
+        if !spec.version.image.contains("@sha256:")
+            || has_failed(&application, &spec.version)
+            || (uses_data_store && lacks_data_store(&application, &spec.version))
+        {
             spec.version.restarted_at = Some(Timestamp::now().to_string());
         }
         if spec.canary.is_some() {

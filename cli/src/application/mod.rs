@@ -8,11 +8,13 @@
 //! (`program`).
 
 mod api; // Reads and writes the objects of one application.
+mod data; // An application's data in the data store.
 mod delete;
 mod deploy;
 mod diagnostics; // Warning events and the log of a failed version.
 mod history;
 mod logs;
+pub mod move_data;
 mod progress; // Interprets an Application's status. Pure.
 mod promote;
 mod retry; // Repeats requests after transient errors.

@@ -1,7 +1,7 @@
 //! `naru rollback`: writes a version that has served before into the spec.
 
-use anyhow::{Context as _, bail};
-use naru_application::{Application, Canary, VersionRecord, VersionState};
+use anyhow::{Context as _, bail, ensure};
+use naru_application::{Application, Canary, VersionRecord, VersionState, claim::patched_stores};
 
 use super::{api::ApplicationApi, progress::Goal, rollout};
 use crate::{args::RollbackArgs, output};
@@ -12,6 +12,13 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     let record = target(&current, args.to).with_context(|| format!("cannot roll {name} back"))?;
     let canary = replaced_canary(&current).filter(|_| args.to.is_none());
     let record = canary.map_or(record, |(record, _)| record);
+    let serving = current.status.as_ref().and_then(|status| status.record(status.version?));
+    ensure!(
+        canary.is_some() || serving.is_none_or(|serving| patched_stores(&serving.version) == patched_stores(&record.version)),
+        "cannot roll {name} back: the patch of version {} has other mounts below /.naru, so it would find other databases or \
+         blobs; deploy its program again",
+        record.number
+    );
     let mut wanted = current.clone();
     (wanted.spec.version, wanted.spec.canary) = (record.version.clone(), canary.map(|(_, share)| share));
     let secrets = api.secret_names().await?;

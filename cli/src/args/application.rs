@@ -65,7 +65,7 @@ pub struct HistoryArgs {
 pub struct DeleteArgs {
     /// The application [default: that of the project in this directory].
     pub name: Option<String>,
-    /// Also delete its own key-value stores and its claim, with the databases, blobs and files in that, for good.
+    /// Also delete its key-value stores, SQLite databases, blobs, messages and claim, for good.
     #[arg(long)]
     pub data: bool,
     #[command(flatten)]

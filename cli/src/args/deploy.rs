@@ -57,14 +57,14 @@ pub struct DeployArgs {
     /// A path that must respond with success before a pod gets requests, such as /healthz.
     #[arg(long, value_name = "PATH", value_parser = checks::url_path)]
     pub health_path: Option<String>,
-    /// The size of the claim for SQLite, blobs and kept directories [default: 1Gi].
+    /// The size of the claim for kept directories [default: 1Gi].
     #[arg(long, value_name = "SIZE", value_parser = checks::size)]
     pub storage: Option<String>,
     /// A directory of the container that the claim keeps, beside each VOLUME of the image. May be repeated.
     #[arg(long, value_name = "PATH", value_parser = container_dir)]
     pub storage_path: Vec<String>,
-    /// Add nothing to the claim, for a program that does not use its SQLite, blobs or VOLUME. Give it for each version.
-    #[arg(long, conflicts_with_all = ["storage", "storage_path", "migrations"])]
+    /// Add nothing to the claim, for an image whose VOLUME need not last. Give it for each version.
+    #[arg(long, conflicts_with_all = ["storage", "storage_path"])]
     pub no_storage: bool,
     /// Print the objects, and change nothing in the cluster.
     #[arg(long)]

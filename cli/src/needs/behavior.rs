@@ -23,6 +23,11 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         merged.exclude(&["port", "health-path"], &reason)?;
         merged.exclude(&IDLING_KEYS, &reason)?;
     }
+    ensure!(
+        matches!(exposure, Exposure::Public | Exposure::Private)
+            || (merged.spec.queues.is_empty() && merged.spec.schedules.is_empty()),
+        "{name} has queues or schedules, which call an HTTP handler: set `expose` to private or public, or remove them"
+    );
     if exposure != Exposure::Public {
         merged.exclude(&["hosts", "tls-secret"], &format!("{name} is not public"))?;
     }
@@ -58,7 +63,7 @@ fn program_kind(data_use: &DataUse, previous: Option<ProgramKind>) -> ProgramKin
         DataUse::Wasm { trigger: Trigger::Messages { .. }, .. } => ProgramKind::Subscriber,
         DataUse::Wasm { volumes, .. } if volumes.is_empty() => ProgramKind::Stateless,
         DataUse::Wasm { .. } => ProgramKind::Stateful,
-        DataUse::WasmImage => previous.unwrap_or(ProgramKind::Stateful),
+        DataUse::WasmImage => previous.unwrap_or(ProgramKind::Stateless),
         DataUse::Unknown { .. } => previous.unwrap_or(ProgramKind::Process),
     }
 }

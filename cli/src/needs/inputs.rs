@@ -62,7 +62,9 @@ impl Inputs {
     }
 
     pub(super) fn of_session(source: &Source, args: &ProgramArgs) -> anyhow::Result<Self> {
-        Self::read(source, args, ProjectFile::default(), Vec::new())
+        let mut inputs = Self::read(source, args, ProjectFile::default(), Vec::new())?;
+        inputs.warnings.extend(inputs.runtime_config.as_deref().and_then(outside_stores));
+        Ok(inputs)
     }
 
     /// `flags` has the values of the flags other than `args`.
@@ -153,4 +155,15 @@ fn ignored_paths(runtime_config: &str) -> Option<String> {
         "key_value_store.{label}.path of the runtime configuration has no effect, since the store is the cluster's: to \
          share a store, name it under [stores] in naru.toml"
     ))
+}
+
+/// A warning if the configuration names a bucket or a Redis server, which a session shares with a deployed application.
+fn outside_stores(runtime_config: &str) -> Option<String> {
+    let config: toml::Table = toml::from_str(runtime_config).ok()?;
+    let mut stores = config.get("key_value_store").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::values);
+    (config.contains_key("blob_store") || stores.any(|store| store.get("url").is_some())).then(|| {
+        "the bucket or the Redis server of the runtime configuration is used here, too: if it has live data, give another \
+         file with --runtime-config"
+            .into()
+    })
 }

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Each key of `naru.toml` with its flag, and its path in the spec. The values of those without a path are not merged here.
-const KEYS: [(&str, &str, &[&str]); 18] = [
+const KEYS: [(&str, &str, &[&str]); 20] = [
     ("args", "-- ARGS", &["args"]),
     ("expose", "--expose", &["expose"]),
     ("health-path", "--health-path", &["healthPath"]),
@@ -29,10 +29,12 @@ const KEYS: [(&str, &str, &[&str]); 18] = [
     ("migrations", "--migrations", &["migrations"]),
     ("pod-template-patch", "", &["podTemplatePatch"]),
     ("port", "--port", &["port"]),
+    ("queues", "", &["queues"]),
     ("runtime-config", "--runtime-config", &[]),
     ("scaling.idle-timeout", "--idle-timeout", &["idleTimeout"]),
     ("scaling.replicas", "--replicas", &["replicas"]),
     ("scaling.scale-to-zero", "--scale-to-zero", &["scaleToZero"]),
+    ("schedules", "", &["schedules"]),
     ("storage.enabled", "--no-storage", &[]),
     ("storage.paths", "--storage-path", &[]),
     ("storage.size", "--storage", &[]),
@@ -147,7 +149,7 @@ impl Merged {
     }
 }
 
-fn recorded_keys(target: &Target<'_>) -> BTreeSet<String> {
+pub fn recorded_keys(target: &Target<'_>) -> BTreeSet<String> {
     let application = target.existing.and_then(|existing| existing.application.as_ref());
     let text = application.and_then(|application| application.metadata.annotations.as_ref()?.get(FILE_KEYS));
     text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()

@@ -8,6 +8,7 @@ mod behavior; // Fits exposure and scaling to the program. Pure.
 mod inputs; // Reads the flags, and the files that they name.
 mod merge; // Merges the file and the flags into the current spec. Pure.
 mod migrations;
+mod schedules; // Spin's cron triggers. Pure.
 mod source;
 mod storage; // Decides what the claim keeps. Pure.
 #[cfg(test)]
@@ -45,6 +46,8 @@ pub struct Needs {
     pub runtime_config: Option<String>,
     /// The keys whose values are from `naru.toml`.
     pub file_keys: BTreeSet<String>,
+    /// Whether the program is known to have SQLite databases or blobs in the data store.
+    pub uses_data_store: bool,
     /// Warnings and notices, for stderr.
     pub notes: Vec<String>,
 }
@@ -88,12 +91,14 @@ impl Needs {
     pub fn derive(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<Self> {
         let mut merged = Merged::new(inputs, target)?;
         merged.spec.version.image.clone_from(&target.image);
+        schedules::fit(&mut merged, target)?;
         behavior::fit(&mut merged, target)?;
         name_migrations(&mut merged, inputs, target)?;
         storage::fit(&mut merged, target)?;
         check_hidden_variables(&mut merged, inputs, target)?;
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
         Ok(Self {
+            uses_data_store: storage::uses_data_store(target.data_use, &spec.storage.clone().unwrap_or_default()),
             spec,
             secrets: inputs.secrets.clone(),
             removed_secrets,

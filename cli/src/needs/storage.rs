@@ -1,4 +1,4 @@
-//! Decides what an application keeps in its claim.
+//! Decides what an application keeps in its claim. SQLite databases and blobs need none: they are in the data store.
 //!
 //! **Invariant:** data that the current spec or a left-over claim keeps stays kept. Only `--unset storage.paths` drops any.
 
@@ -6,41 +6,48 @@ use std::path::Path;
 
 use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use naru_application::{ApplicationSpec, Exposure, Storage, claim::recorded_paths, names::CONTAINER};
+use naru_application::{
+    ApplicationSpec, Exposure, Storage,
+    claim::{patched_mounts, recorded_paths, recorded_stores},
+    data_move,
+};
 use naru_model::quantity::Quantity;
 use serde_json::{Value, json};
 
 use super::{Target, merge::Merged};
 use crate::program::DataUse;
 
-/// The path that stands for the databases and blobs of a WebAssembly image.
+/// The path that stands for the databases and blobs in a claim.
 const WASM_PATH: &str = "/.naru";
 
 pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let name = &target.name.name;
     let claim = target.existing.and_then(|existing| existing.claim.as_ref());
-    let left_over = claim.filter(|_| target.current().is_none());
-    let mut storage = merged.spec.storage.take().unwrap_or_default();
+    let application = target.existing.and_then(|existing| existing.application.as_ref());
+    let left_over = claim.filter(|_| application.is_none());
+    let mut storage = match left_over {
+        Some(claim) => left_over_storage(claim, merged, target.data_use),
+        None => application.and_then(|current| data_move::current_storage(current, claim)).unwrap_or_default(),
+    };
+    merged.spec.storage = None;
     if merged.unset.contains("storage.paths") {
         storage.paths.clear();
-    } else {
-        add_paths(&mut storage, left_over.into_iter().flat_map(recorded_paths));
     }
     if merged.given.get("storage.enabled") == Some(&json!(false)) {
-        let reason = format!("{name} is to get no storage, by {}", merged.origin("storage.enabled"));
-        if let Some(key) = ["storage.size", "storage.paths", "migrations"]
-            .iter()
-            .find(|key| merged.given.contains_key(**key))
-        {
-            bail!("{reason}: leave out that, or {}", merged.origin(key));
+        let origin = merged.origin("storage.enabled");
+        if let Some(key) = ["storage.size", "storage.paths"].iter().find(|key| merged.given.contains_key(**key)) {
+            bail!("{name} is to get no storage, by {origin}: leave out that, or {}", merged.origin(key));
+        }
+        if uses_data_store(target.data_use, &storage) {
+            merged.notes.push(format!("{origin} concerns only a VOLUME: {name} keeps its SQLite databases and blobs"));
         }
     } else {
-        add_needs(&mut storage, merged, target, left_over.is_some())?;
+        add_needs(&mut storage, merged, target)?;
     }
     if let Some(size) = merged.given.get("storage.size").and_then(Value::as_str) {
         storage.size = Some(checked_size(size.parse()?, claim, merged, target)?.into());
     }
-    let kept = describe(&storage);
+    let kept = storage.describe();
     let claim_name = target.name.data_name();
     if kept.is_empty() {
         if left_over.is_some() {
@@ -55,28 +62,51 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         "the claim {claim_name} is being deleted: deploy again when it is gone"
     );
     if target.existing.is_some() {
-        check_replicas(&storage, &merged.spec, name)?;
+        check_replicas(&storage, &merged.spec, target)?;
         merged
             .notes
             .push(format!("the claim {claim_name} has the only copy of the {kept}: snapshots leave it out"));
+        if storage.has_stores() {
+            let command = data_move::command(target.name);
+            merged.notes.push(format!("{command} moves SQLite databases and blobs to the cluster's replicated data store"));
+        }
     }
     merged.spec.storage = Some(storage);
     Ok(())
 }
 
-/// Adds the data that the settings name, and the data that the program may write.
-fn add_needs(
-    storage: &mut Storage,
-    merged: &mut Merged,
-    target: &Target<'_>,
-    has_left_over_claim: bool,
-) -> anyhow::Result<()> {
+/// Whether the program is known to have databases or blobs that `storage` does not keep.
+pub fn uses_data_store(data_use: &DataUse, storage: &Storage) -> bool {
+    matches!(data_use, DataUse::Wasm { sqlite, blobs, .. } if (*sqlite && !storage.sqlite) || (*blobs && !storage.blobs))
+}
+
+/// The data in the claim of a deleted application. One of an earlier build does not say whether it has databases and blobs.
+fn left_over_storage(claim: &PersistentVolumeClaim, merged: &Merged, data_use: &DataUse) -> Storage {
+    let paths = recorded_paths(claim);
+    let may_have = match data_use {
+        DataUse::Wasm { .. } | DataUse::WasmImage => true,
+        DataUse::Linux { .. } => false,
+        DataUse::Unknown { .. } => {
+            paths.is_empty() || merged.spec.version.migrations.is_some() || named_paths(merged).any(|path| path == WASM_PATH)
+        }
+    };
+    let stores = recorded_stores(claim).unwrap_or(Storage { sqlite: may_have, blobs: may_have, ..Storage::default() });
+    Storage { paths, ..stores }
+}
+
+fn named_paths(merged: &Merged) -> impl Iterator<Item = &str> {
+    merged.given.get("storage.paths").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
+}
+
+/// Adds the directories that the settings name, and those of the image's `VOLUME`s.
+fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let name = &target.name.name;
-    let named = merged.given.get("storage.paths").and_then(Value::as_array).into_iter().flatten();
-    let (reserved, files): (Vec<_>, Vec<_>) =
-        named.filter_map(Value::as_str).map(String::from).partition(|path| path == WASM_PATH);
-    let is_for_wasm = !reserved.is_empty() || merged.spec.version.migrations.is_some();
-    let has_size = merged.given.contains_key("storage.size");
+    let (reserved, files): (Vec<_>, Vec<_>) = named_paths(merged).map(String::from).partition(|path| path == WASM_PATH);
+    ensure!(
+        reserved.is_empty() || storage.has_stores(),
+        "SQLite databases and blobs are replicated, and need no claim: leave {WASM_PATH} out of {}",
+        merged.origin("storage.paths")
+    );
     ensure!(
         files.is_empty() || !matches!(target.data_use, DataUse::Wasm { is_spin: true, .. }),
         "{name} is a Spin application, whose components see no volumes: leave out {}",
@@ -85,53 +115,31 @@ fn add_needs(
     add_paths(storage, files);
 
     // The patch may give a directory a volume of the user's own.
-    let patched = patched_mounts(&merged.spec);
-    let is_patched = |path: &str| patched.iter().any(|mount| Path::new(path).starts_with(mount));
-    let is_wanted = describe(storage).is_empty() && (has_size || has_left_over_claim);
-    let (sqlite, blobs, volumes) = match target.data_use {
-        DataUse::Wasm { sqlite, blobs, volumes, .. } => (*sqlite || is_for_wasm, *blobs, volumes.as_slice()),
-        DataUse::Linux { volumes } => {
-            ensure!(!is_for_wasm, "{name} is a Linux image: {WASM_PATH} is for WebAssembly");
-            (false, false, volumes.as_slice())
-        }
-        DataUse::WasmImage => (is_for_wasm || is_wanted, is_for_wasm || is_wanted, [].as_slice()),
-        DataUse::Unknown { reason } => {
-            ensure!(
-                is_for_wasm || !is_wanted,
-                "cannot tell where the image of {name} keeps its data ({reason}): name the directory with --storage-path, \
-                 which is {WASM_PATH} for WebAssembly"
-            );
-            (is_for_wasm, is_for_wasm, [].as_slice())
-        }
-    };
-    storage.sqlite |= sqlite && !is_patched("/.naru/sqlite");
-    storage.blobs |= blobs && !is_patched("/.naru/blobs");
-    let is_needed = |path: &&String| !is_patched(path) && !Path::new(path).starts_with(WASM_PATH);
-    add_paths(storage, volumes.iter().filter(is_needed).cloned());
-
-    if !describe(storage).is_empty() {
+    let patched = patched_mounts(&merged.spec.version);
+    let has_own_volume = !patched.is_empty();
+    if let DataUse::Wasm { volumes, .. } | DataUse::Linux { volumes } = target.data_use {
+        let is_needed = |path: &&String| !patched.iter().chain(&[WASM_PATH]).any(|mount| Path::new(path).starts_with(mount));
+        add_paths(storage, volumes.iter().filter(is_needed).cloned());
+    }
+    if !storage.describe().is_empty() {
         return Ok(());
     }
     ensure!(
-        !has_size,
-        "{name} has no VOLUME, SQLite or blobs that a claim could keep: name a directory with --storage-path, or leave out {}",
+        !merged.given.contains_key("storage.size"),
+        "{name} has no VOLUME that is known, and SQLite databases and blobs need no claim: name a directory with \
+         --storage-path, or leave out {}",
         merged.origin("storage.size")
     );
     match target.data_use {
         _ if target.existing.is_none() => {}
         DataUse::Unknown { reason } => merged.warn(format!(
-            "cannot tell whether the image stores data ({reason}); it keeps none without --storage-path"
+            "cannot tell whether the image stores data in files ({reason}); it keeps none without --storage-path"
         )),
-        DataUse::WasmImage => {
-            merged.warn(
-                "cannot tell whether the image uses SQLite or blobs; it keeps none without --storage".into(),
-            );
-        }
         // Such a server is usually a database.
-        DataUse::Linux { .. } if merged.spec.expose == Some(Exposure::Tcp) && patched.is_empty() => merged.warn(format!(
+        DataUse::Linux { .. } if merged.spec.expose == Some(Exposure::Tcp) && !has_own_volume => merged.warn(format!(
             "the image has no VOLUME, so {name} loses its files with each new version or secret: keep them with --storage-path"
         )),
-        DataUse::Wasm { .. } | DataUse::Linux { .. } => {}
+        DataUse::Wasm { .. } | DataUse::WasmImage | DataUse::Linux { .. } => {}
     }
     Ok(())
 }
@@ -143,15 +151,6 @@ fn add_paths(storage: &mut Storage, paths: impl IntoIterator<Item = String>) {
             storage.paths.push(path);
         }
     }
-}
-
-/// The paths at which the patch of the pod template mounts volumes in the program's container.
-fn patched_mounts(spec: &ApplicationSpec) -> Vec<String> {
-    let Some(patch) = &spec.version.pod_template_patch else { return Vec::new() };
-    let containers = patch.0["spec"]["containers"].as_array().into_iter().flatten();
-    let main = containers.filter(|container| container["name"] == CONTAINER);
-    let mounts = main.flat_map(|container| container["volumeMounts"].as_array().into_iter().flatten());
-    mounts.filter_map(|mount| mount["mountPath"].as_str().map(String::from)).collect()
 }
 
 /// An existing claim keeps its size, because growth could not be undone.
@@ -173,8 +172,8 @@ fn checked_size(
     Ok(size)
 }
 
-fn check_replicas(storage: &Storage, spec: &ApplicationSpec, name: &str) -> anyhow::Result<()> {
-    let has_several = spec.replicas > Some(1);
+fn check_replicas(storage: &Storage, spec: &ApplicationSpec, target: &Target<'_>) -> anyhow::Result<()> {
+    let (name, has_several) = (&target.name.name, spec.replicas > Some(1));
     ensure!(
         !has_several || storage.paths.is_empty(),
         "two pods must not write the files in the claim of {name}, so it can have one replica only: give --replicas 1, or \
@@ -182,17 +181,9 @@ fn check_replicas(storage: &Storage, spec: &ApplicationSpec, name: &str) -> anyh
     );
     ensure!(
         !(has_several && storage.sqlite),
-        "{name} uses SQLite, so it can have one replica only: give --replicas 1, or --no-storage if it only imports SQLite"
+        "{name} has its SQLite databases in a claim, so it can have one replica only: give --replicas 1, and then move them \
+         with {}",
+        data_move::command(target.name)
     );
     Ok(())
-}
-
-/// A list for a message, such as `SQLite databases and blobs`. Empty if nothing is kept.
-fn describe(storage: &Storage) -> String {
-    let stores = [(storage.sqlite, "SQLite databases"), (storage.blobs, "blobs")];
-    let stores = stores.into_iter().filter(|(is_kept, _)| *is_kept).map(|(_, text)| text.to_owned());
-    stores
-        .chain(storage.paths.iter().map(|path| format!("files in {path}")))
-        .collect::<Vec<_>>()
-        .join(" and ")
 }

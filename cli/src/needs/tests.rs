@@ -111,6 +111,8 @@ fn each_key_reaches_the_spec_and_leaves_it_with_the_file() {
         port = 80
         args = ['-v']
         health-path = '/healthz'
+        queues = [{ name = 'mail', max-attempts = 3 }]
+        schedules = [{ name = 'nightly', cron = '0 3 * * *', time-zone = 'Europe/Berlin' }]
         env = { A = 1, 'b.c' = 'x' }
         stores.cache = 'shared'
         limits = { memory = '64Mi', cpu = 2, request-timeout = '30s' }
@@ -120,6 +122,8 @@ fn each_key_reaches_the_spec_and_leaves_it_with_the_file() {
         "expose": "Public", "hosts": ["shop.example.com"], "tls": { "secretName": "own" }, "port": 80, "args": ["-v"],
         "healthPath": "/healthz", "env": { "A": "1", "b.c": "x" }, "keyValueStores": { "cache": "shared" },
         "limits": { "memory": "64Mi", "cpu": "2", "requestTimeout": "30s" },
+        "queues": [{ "name": "mail", "maxAttempts": 3 }],
+        "schedules": [{ "name": "nightly", "cron": "0 3 * * *", "timeZone": "Europe/Berlin" }],
         "replicas": 3, "idleTimeout": "10s", "scaleToZero": true,
         "podTemplatePatch": { "spec": { "nodeSelector": { "disk": "fast" } } },
     });
@@ -174,7 +178,6 @@ fn no_secret_hides_a_variable_unnoticed() {
 fn migrations_never_go_stale() {
     let (mut web, file) = (service(), Some("migrations = 'sql'"));
     let first = web.deploy(None, "--migrations @/sql").unwrap();
-    assert_eq!(first["storage"], json!({ "sqlite": true }));
     web.check_refused(None, "", "give --migrations again");
     web.check(file, "", first.clone());
     web.write("sql/2.sql", "SELECT 2");
@@ -182,7 +185,7 @@ fn migrations_never_go_stale() {
     assert_ne!(second["migrations"], first["migrations"]);
     web.check(None, "", second);
     web.check_note("keeps the migrations of its last deployment");
-    web.check(Some(""), "", json!({ "storage": { "sqlite": true } }));
+    web.check(Some(""), "", json!({}));
 }
 
 #[test]
@@ -226,8 +229,10 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
         "--expose private",
         "leave out `hosts` in naru.toml",
     );
-    service().check_refused(None, "--storage 5Gi", "has no VOLUME, SQLite or blobs");
+    service().check_refused(None, "--storage 5Gi", "need no claim: name a directory with --storage-path");
+    service().check_refused(None, "--storage-path /.naru", "need no claim: leave /.naru out of --storage-path");
     service().check_refused(Some("storage.paths = ['/a']"), "--no-storage", "`storage.paths` in naru.toml");
+    linux(&[]).check_refused(Some("queues = [{ name = 'a' }]"), "--expose tcp", "call an HTTP handler");
     linux(&[]).check_refused(None, "--request-timeout 1s", "Linux image: leave out --request-timeout");
     linux(&[]).check_refused(Some("stores.a = 'b'"), "", "leave out `stores.a` in naru.toml");
     linux(&[]).check_refused(Some("migrations = 'sql'"), "", "leave out `migrations` in naru.toml");
@@ -247,14 +252,48 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
 }
 
 #[test]
-fn webassembly_keeps_what_any_version_has_imported() {
-    let mut web = Fixture::new(wasm(Trigger::Http, true, false));
-    web.check_refused(None, "--replicas 2", "one replica only");
+fn databases_and_blobs_get_no_claim_and_stay_in_one_until_they_are_moved() {
+    let mut web = Fixture::new(wasm(Trigger::Http, true, true));
     web.check(None, "--no-storage", json!({}));
-    web.check(None, "", json!({ "storage": { "sqlite": true } }));
-    web.data_use = wasm(Trigger::Http, false, true);
-    web.check(None, "", json!({ "storage": { "sqlite": true, "blobs": true } }));
-    web.check(None, "--no-storage", json!({ "storage": { "sqlite": true, "blobs": true } }));
+    web.check_note("web keeps its SQLite databases and blobs");
+    web.check(None, "--replicas 2", json!({ "replicas": 2 }));
+
+    let kept = json!({ "storage": { "sqlite": true } });
+    web.existing.application = Some(Application::new("shop", "web", serde_json::from_value(kept.clone()).unwrap()));
+    web.check_refused(None, "--replicas 2", "one replica only");
+    web.check(None, "--no-storage", kept);
+    web.check_note("`naru db import --from-claim --app web -n shop` moves");
+    web.existing.application.as_mut().unwrap().status = serde_json::from_value(json!({ "move": { "state": "Done" } })).unwrap();
+    web.check(None, "", json!({}));
+}
+
+#[test]
+fn a_left_over_claim_has_the_databases_and_blobs_unless_it_says_otherwise() {
+    for (annotations, expected) in [
+        (json!({}), json!({ "storage": { "sqlite": true, "blobs": true } })),
+        (json!({ "naru.dev/storage-stores": "blobs" }), json!({ "storage": { "blobs": true } })),
+        (json!({ "naru.dev/storage-stores": "" }), json!({})),
+    ] {
+        let mut web = Fixture::new(wasm(Trigger::Http, true, false));
+        web.existing.claim = serde_json::from_value(json!({ "metadata": { "annotations": annotations } })).ok();
+        web.check(None, "", expected);
+    }
+}
+
+#[test]
+fn a_cron_trigger_is_a_schedule_beside_those_of_the_file_until_it_leaves_the_manifest() {
+    let (mut web, file) = (service(), "schedules = [{ name = 'own', cron = '@daily' }]");
+    let DataUse::Wasm { crons, .. } = &mut web.data_use else { unreachable!() };
+    crons.push(serde_json::from_value(json!({ "name": "tick", "component": "a", "cron": "@hourly" })).unwrap());
+    let (own, tick) = (json!({ "name": "own", "cron": "@daily" }), json!({ "name": "tick", "cron": "@hourly" }));
+    web.check_refused(Some(&file.replace("own", "tick")), "", "has the name of a cron trigger");
+    for file in [Some(file), Some(file), None] {
+        web.check(file, "", json!({ "schedules": [own, tick] }));
+    }
+    web.data_use = DataUse::WasmImage;
+    web.check(Some(file), "", json!({ "schedules": [own, tick] }));
+    web.data_use = wasm(Trigger::Http, false, false);
+    web.check(None, "", json!({ "schedules": [own] }));
 }
 
 #[test]
@@ -287,10 +326,9 @@ fn a_left_over_claim_is_used_again_with_its_size() {
 
     let mut unknown = Fixture::new(DataUse::Unknown { reason: "denied".into() });
     unknown.check(None, "", json!({}));
-    unknown.check_note("cannot tell whether the image stores data (denied)");
+    unknown.check_note("cannot tell whether the image stores data in files (denied)");
     unknown.existing = Existing { claim: claim(json!({})), ..Existing::default() };
-    unknown.check_refused(None, "", "cannot tell where");
-    unknown.check(None, "--storage-path /.naru", json!({ "storage": { "sqlite": true, "blobs": true } }));
+    unknown.check(None, "", json!({ "storage": { "sqlite": true, "blobs": true } }));
 }
 
 #[test]

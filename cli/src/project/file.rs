@@ -5,7 +5,9 @@
 use std::{collections::BTreeMap, io::ErrorKind, num::NonZeroU16, path::Path};
 
 use anyhow::{Context as _, anyhow};
-use naru_application::names::ApplicationName;
+use naru_annotations::edit_distance;
+use naru_application::{names::ApplicationName, queue::check_schedule};
+use naru_model::validation::names::is_dns1123_label;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
@@ -17,10 +19,8 @@ use crate::{
 pub const FILE_NAME: &str = "naru.toml";
 
 /// Keys that users may expect, each with the thing to do instead.
-const UNSUPPORTED: [(&str, &str); 4] = [
+const UNSUPPORTED: [(&str, &str); 2] = [
     ("assets", "embed the files in the program, or name them in `files` of a spin.toml"),
-    ("queues", "use a Redis trigger in a spin.toml"),
-    ("schedules", "call the application from a CronJob"),
     ("secrets", "keep them out of the file, and use `naru secret set` or --secret"),
 ];
 
@@ -66,11 +66,55 @@ pub struct ProjectFile {
     pub stores: BTreeMap<String, String>,
     /// A strategic merge patch of the pod template, for all else. The program's container is called `main`.
     pub pod_template_patch: Option<BTreeMap<String, serde_json::Value>>,
+    pub queues: Option<Vec<Queue>>,
+    pub schedules: Option<Vec<Schedule>>,
     #[serde(skip_serializing)]
     pub build: Build,
     pub limits: Limits,
     pub scaling: Scaling,
     pub storage: Storage,
+}
+
+/// It is read as users write it, and serialized as an Application has it.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all(serialize = "camelCase", deserialize = "kebab-case"), deny_unknown_fields)]
+pub struct Queue {
+    /// Required. Guests send a message with a POST request to `http://queue.naru.internal/NAME`.
+    #[serde(deserialize_with = "label")]
+    name: String,
+    /// The path that gets a POST request for each message. The default is `/.naru/queues/NAME`.
+    #[serde(default, deserialize_with = "url_path")]
+    path: Option<String>,
+    /// The most deliveries in flight. The default is 16.
+    max_concurrency: Option<NonZeroU16>,
+    /// The number of deliveries after which a message counts as failed. The default is 10.
+    max_attempts: Option<NonZeroU16>,
+    /// The time in which the handler must respond. The default is `30s`.
+    #[serde(default, deserialize_with = "timeout")]
+    timeout: Option<String>,
+}
+
+/// It is read as users write it, and serialized as an Application has it.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all(serialize = "camelCase", deserialize = "kebab-case"), deny_unknown_fields)]
+pub struct Schedule {
+    /// Required.
+    #[serde(deserialize_with = "label")]
+    name: String,
+    /// Required. The times, as for a CronJob, such as `0 3 * * *`. With six fields, the first is the second.
+    #[serde(deserialize_with = "cron")]
+    cron: String,
+    /// A name of the time zone database, such as `Europe/Berlin`. The default is UTC.
+    #[serde(default, deserialize_with = "time_zone")]
+    time_zone: Option<String>,
+    /// The path that gets a POST request at these times. The default is `/.naru/schedules/NAME`.
+    #[serde(default, deserialize_with = "url_path")]
+    path: Option<String>,
+    /// The body of the request.
+    body: Option<String>,
+    /// The time in which the handler must respond. The default is `30s`.
+    #[serde(default, deserialize_with = "timeout")]
+    timeout: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -117,14 +161,14 @@ pub struct Scaling {
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Storage {
-    /// The size of the claim for SQLite, blobs and kept directories. The default is `1Gi`. Flag: `--storage`.
+    /// The size of the claim for kept directories. The default is `1Gi`. Flag: `--storage`.
     #[serde(deserialize_with = "size")]
     pub size: Option<String>,
     /// Directories of the container that the claim keeps, beside each `VOLUME` of the image. Flag: `--storage-path`.
     #[serde(deserialize_with = "directories")]
     pub paths: Option<Vec<String>>,
-    /// With `false`, nothing is added to the claim: for a program that does not use its SQLite, blobs or `VOLUME`. Flag:
-    /// `--no-storage`.
+    /// With `false`, nothing is added to the claim: for an image whose `VOLUME` need not last. SQLite databases and blobs
+    /// are kept all the same. Flag: `--no-storage`.
     pub enabled: Option<bool>,
 }
 
@@ -169,20 +213,6 @@ fn unknown_key(message: &str) -> Option<String> {
     } else {
         format!("unknown key `{key}`: this table has {}", known.join(", "))
     })
-}
-
-/// The Levenshtein distance, in bytes.
-fn edit_distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<_> = (0..=other.len()).collect();
-    for first in one.bytes() {
-        let mut next = vec![row[0] + 1];
-        for (index, second) in other.bytes().enumerate() {
-            let replaced = row[index] + usize::from(first != second);
-            next.push(replaced.min(row[index + 1] + 1).min(next[index] + 1));
-        }
-        row = next;
-    }
-    row[other.len()]
 }
 
 /// A string, or an integer or a boolean as its text. A float is none, since `1.10` would become `1.1`.
@@ -230,9 +260,22 @@ checked! {
     cores: one(checks::cores) -> String;
     timeout: one(checks::timeout) -> String;
     idle_timeout: one(checks::idle_timeout) -> String;
+    time_zone: one(|text| check_schedule("* * * * *", Some(text)).map(|()| text.to_owned())) -> String;
     hosts: each(checks::host) -> Vec<String>;
     directories: each(container_dir) -> Vec<String>;
     patterns: each(|text| glob::Pattern::new(text).map(|_| text.to_owned()).map_err(|error| error.msg.to_owned())) -> Vec<String>;
+}
+
+fn label<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+    let check: Check = |text| {
+        let reason = || "must have up to 63 lower-case letters, digits and inner '-'".into();
+        is_dns1123_label(text).then(|| text.to_owned()).ok_or_else(reason)
+    };
+    one(input, check).map(Option::unwrap_or_default)
+}
+
+fn cron<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+    one(input, |text| check_schedule(text, None).map(|()| text.to_owned())).map(Option::unwrap_or_default)
 }
 
 fn variables<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {
@@ -254,7 +297,8 @@ mod tests {
             ),
             ("[limits]\nzzz = 1", "line 2: unknown key `zzz`: this table has memory, cpu, request-timeout"),
             ("assets = 'dist'", "line 1: this version of Naru does not support `assets`: embed"),
-            ("\n[[schedules]]\nname = 'a'", "line 2: this version of Naru does not support `schedules`"),
+            ("[[schedules]]\nname = 'a'\ncron = '3 * * *'", "line 3: \"3 * * *\": "),
+            ("[[queues]]\nname = 'a'\nmaxAttempts = 3", "line 3: unknown key `maxAttempts`: did you mean `max-attempts`?"),
             ("[limits]\nmemory = 128", "line 2: \"128\": must be a size of at least 1M"),
             ("hosts = ['https://a.example']", "line 1: \"https://a.example\": must be a DNS name"),
             ("[env]\nA = 1\nB = 1.10", "line 3: the value must be a string"),

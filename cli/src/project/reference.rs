@@ -26,6 +26,10 @@ fn add_rows(prefix: &str, table: &Value, rows: &mut BTreeMap<String, String>) {
             add_rows(&format!("{key}."), schema, rows);
             continue;
         }
+        if schema["items"]["properties"].is_object() {
+            add_rows(&format!("[[{key}]] "), &schema["items"], rows);
+            continue;
+        }
         // An optional value has a list of its type and `null`.
         let kind = match schema["type"].get(0).unwrap_or(&schema["type"]).as_str().unwrap() {
             "array" => "list of strings",

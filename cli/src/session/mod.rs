@@ -1,7 +1,8 @@
 //! What `naru run` and `naru dev` share: a program in a cluster, on a port of this host, until the command exits.
 //!
 //! Each version of the program is a pod. A ConfigMap owns all objects and data, so a session shares none with a deployed
-//! application, and leaves none behind. It has no Service: only the local port leads to the version that was published last.
+//! application, and leaves none behind. Only the local port leads to the version that was published last, and only the
+//! deliveries of its own queues need a Service.
 
 mod local_port; // Forwards connections from localhost.
 mod localhost; // Forwards the guest's connections to localhost.
@@ -15,7 +16,7 @@ mod settings;
 mod stdin;
 mod temporary_cluster;
 
-use std::{collections::HashMap, process::ExitCode, sync::Arc, time::Duration};
+use std::{collections::{BTreeSet, HashMap}, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::{
@@ -24,9 +25,9 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Resource, ResourceExt as _,
-    api::{DeleteParams, ListParams, PostParams},
+    api::{DeleteParams, ListParams, Patch, PatchParams, PostParams},
 };
-use naru_application::{TemplateContext, names::RUNTIME_CONFIG_KEY};
+use naru_application::{ApplicationSpec, TemplateContext, names::RUNTIME_CONFIG_KEY, queue::Queue};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::OnceCell;
@@ -71,8 +72,8 @@ pub async fn with_session(
     let port = LocalPort::bind(settings.local_port).await?;
     let [shutdown, hurry] = signals::tokens()?;
     let found = shutdown.run_until_cancelled(cluster::any_running(settings.kubeconfig.as_deref())).await;
-    let serve = async |cluster: Cluster, is_temporary: bool| {
-        let session = Session::begin(cluster, name, settings, port, is_temporary).await?;
+    let serve = async |cluster: Cluster, temporary_kubeconfig: Option<PathBuf>| {
+        let session = Session::begin(cluster, name, settings, port, temporary_kubeconfig).await?;
         let events = Api::default_namespaced(session.cluster.client.clone());
         let warnings = PodWarnings { events, prefix: format!("{}-", session.objects.name()) };
         let outcome = tokio::select! {
@@ -90,10 +91,10 @@ pub async fn with_session(
     };
     match found {
         None => Ok(ExitCode::SUCCESS),
-        Some(Ok(cluster)) => serve(cluster, false).await,
+        Some(Ok(cluster)) => serve(cluster, None).await,
         Some(Err(error)) if error.is::<NotRunning>() => {
-            temporary_cluster::with(needs, &shutdown, &hurry, async |cluster| serve(cluster, true).await)
-                .await
+            let work = async |cluster: Cluster, kubeconfig: PathBuf| serve(cluster, Some(kubeconfig)).await;
+            temporary_cluster::with(needs, &shutdown, &hurry, work).await
         }
         Some(Err(error)) => Err(error),
     }
@@ -116,7 +117,9 @@ pub struct Session {
     notices: Arc<Notices>,
     /// The names of ConfigMaps and Secrets that versions share, by their JSON. Never locked over an await.
     shared: Mutex<HashMap<String, String>>,
-    /// The claim that keeps data from one version to the next.
+    /// The names of the Queues that may exist. Never locked over an await.
+    queues: Mutex<BTreeSet<String>>,
+    /// The claim that keeps files from one version to the next.
     claim: OnceCell<String>,
 }
 
@@ -125,7 +128,7 @@ pub struct Session {
 pub enum Launch {
     /// It is the only one, and gets this process's standard input.
     Only,
-    /// It may be replaced, and leaves its databases and blobs to the next.
+    /// It may be replaced, and leaves its files to the next.
     Replaceable,
 }
 
@@ -135,7 +138,7 @@ impl Session {
         name: &str,
         settings: &Settings,
         port: LocalPort,
-        is_temporary: bool,
+        temporary_kubeconfig: Option<PathBuf>,
     ) -> anyhow::Result<Self> {
         let (local_nodes, context) = tokio::join!(local_nodes(&cluster), template_context(&cluster));
         ensure!(
@@ -149,13 +152,14 @@ impl Session {
             name: name.to_owned(),
             objects: Objects::owned_by(&owner),
             pods: Api::default_namespaced(cluster.client.clone()),
-            settings: settings.clone(),
+            is_temporary: temporary_kubeconfig.is_some(),
+            settings: Settings { kubeconfig: temporary_kubeconfig.or_else(|| settings.kubeconfig.clone()), ..settings.clone() },
             context,
             notices: Arc::default(),
             shared: Mutex::default(),
+            queues: Mutex::default(),
             claim: OnceCell::new(),
             cluster,
-            is_temporary,
             port,
             local_nodes,
         })
@@ -174,6 +178,12 @@ impl Session {
             self.notices.print(note);
         }
         let parts = self.create_parts(program, &needs, launch).await?;
+        let has_queues = self.apply_queues(&needs.spec).await?;
+        if launch == Launch::Replaceable && (has_queues || needs.uses_data_store) {
+            let flag = self.settings.kubeconfig.as_ref().map(|path| format!(" --kubeconfig {}", path.display()));
+            let (owner, flag) = (self.objects.data_owner(), flag.unwrap_or_default());
+            self.notices.print(&format!("`naru db` and `naru queue` reach its data with --app {owner}{flag}"));
+        }
         let tunnel = LocalhostTunnel {
             pods: self.pods.clone(),
             pod: self.create(&self.objects.pod(&needs.spec, &parts)?).await?,
@@ -253,6 +263,38 @@ impl Session {
             parts.claim = Some(self.claim.get_or_try_init(|| self.create(&claim)).await?);
         }
         Ok(parts)
+    }
+
+    /// Makes the session's Queues those of `spec`. Returns whether there are any.
+    async fn apply_queues(&self, spec: &ApplicationSpec) -> anyhow::Result<bool> {
+        let wanted = self.objects.queues(spec);
+        let mut obsolete = self.queues.lock().clone();
+        if !wanted.is_empty() {
+            self.apply(&self.objects.service()).await?;
+        }
+        for queue in &wanted {
+            obsolete.remove(&queue.name_any());
+            self.queues.lock().insert(queue.name_any());
+            self.apply(queue).await?;
+        }
+        let queues = Api::<Queue>::default_namespaced(self.cluster.client.clone());
+        for name in obsolete {
+            let deleted = unless_absent(queues.delete(&name, &DeleteParams::default()).await);
+            deleted.with_context(|| format!("cannot delete the Queue {name}"))?;
+            self.queues.lock().remove(&name);
+        }
+        Ok(!wanted.is_empty())
+    }
+
+    /// Creates or updates an object that has a name.
+    async fn apply<K>(&self, object: &K) -> anyhow::Result<()>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
+        K: Clone + Serialize + DeserializeOwned + std::fmt::Debug,
+    {
+        let api = Api::<K>::default_namespaced(self.cluster.client.clone());
+        let applied = api.patch(&object.name_any(), &PatchParams::apply("naru").force(), &Patch::Apply(object)).await;
+        applied.map(drop).with_context(|| format!("cannot create a {} for {}", K::kind(&()), self.name))
     }
 
     /// As [`Self::create`], unless an earlier version has created the same.

@@ -14,9 +14,8 @@ use parking_lot::Mutex;
 /// The most lines that are remembered. Then all may be printed again.
 const MAX_REMEMBERED: usize = 10_000;
 const WARNINGS_OF_PODS: &str = "type=Warning,involvedObject.kind=Pod";
-/// The reasons of events that the command reports in its own words, or that are normal for a session.
-const UNREPORTED: [&str; 6] =
-    ["BackOff", "Failed", "FailedScheduling", "InspectFailed", "TemporaryBlobStore", "TemporaryDatabase"];
+/// The reasons of events that the command reports in its own words.
+const UNREPORTED: [&str; 4] = ["BackOff", "Failed", "FailedScheduling", "InspectFailed"];
 
 #[derive(Default)]
 pub struct Notices {

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use anyhow::{anyhow, bail};
 use k8s_openapi::{
-    api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, PodSpec, Secret},
+    api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, PodSpec, Secret, Service},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
 use kube::{Resource as _, ResourceExt as _};
 use naru_application::{
-    ApplicationSpec, ProgramKind, Storage, TemplateContext, Version, claim,
+    ApplicationSpec, DATA_STORE_ANNOTATIONS, ProgramKind, Storage, TemplateContext, Version, claim, data_move,
     names::{ApplicationName, Track},
     pod_template,
+    queue::Queue,
+    queue_specs,
 };
 use naru_keyvalue::OWNED_STORE_PREFIX;
 use naru_streaming::tunnel;
@@ -29,7 +31,7 @@ const KEY_VALUE_STORE: &str = "wasm.naru.dev/key-value-store";
 const KEY_VALUE_STORES: &str = "wasm.naru.dev/key-value-stores";
 const DATA_VOLUME: &str = "naru-data";
 
-/// The object that owns all others of a session, and its key-value stores. It is no Service, whose name could take the
+/// The object that owns all others of a session, and its data. It is no Service, whose name could take the
 /// calls that are meant for a deployed application.
 pub fn owner(program: &str) -> ConfigMap {
     let prefix = format!("{}-run-", service_name(program));
@@ -40,7 +42,7 @@ pub fn owner(program: &str) -> ConfigMap {
 pub struct Objects {
     name: String,
     owner: Option<OwnerReference>,
-    /// The store behind the label `default`. The names of further stores begin with it.
+    /// The store behind the label `default`, and the owner of all other data. The names of further stores begin with it.
     store: String,
 }
 
@@ -59,7 +61,7 @@ pub struct PodParts<'a> {
     pub migrations: Option<String>,
     /// The name of [`Objects::secret`], whose keys are in `context`.
     pub secret: Option<String>,
-    /// The name of [`Objects::claim`]. Without one, data lasts as long as the pod.
+    /// The name of [`Objects::claim`]. Without one, files last as long as the pod.
     pub claim: Option<&'a String>,
     pub context: TemplateContext,
 }
@@ -73,6 +75,23 @@ impl Objects {
     /// The names of the session's other objects begin with it, and a dash.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The owner of the session's data, as `--app` takes it. The cluster deletes that data with the session.
+    pub fn data_owner(&self) -> &str {
+        &self.store
+    }
+
+    /// The Service for deliveries. It has the session's name, which no client of a deployed application calls.
+    pub fn service(&self) -> Service {
+        let ports = json!([{ "name": "http", "port": 80, "targetPort": "http" }]);
+        let selector = json!({ MANAGED_BY: MANAGER, INSTANCE: self.name });
+        typed(json!({ "metadata": self.named(&self.name), "spec": { "selector": selector, "ports": ports } }))
+    }
+
+    pub fn queues(&self, spec: &ApplicationSpec) -> Vec<Queue> {
+        let specs = queue_specs(&self.store, &self.name, spec).into_iter();
+        specs.map(|(name, spec)| Queue { metadata: self.named(&name), spec, ..Queue::default() }).collect()
     }
 
     pub fn selector(&self) -> String {
@@ -141,7 +160,9 @@ impl Objects {
 
     /// The template's annotations, with the session's own stores in place of all others.
     fn annotations(&self, mut all: BTreeMap<String, String>, version: &Version) -> BTreeMap<String, String> {
-        all.retain(|name, _| !name.starts_with(KEY_VALUE_STORE) && !name.starts_with("deploy.naru.dev/"));
+        let replaced = [KEY_VALUE_STORE, data_move::COPY_DATA_TO, "deploy.naru.dev/"];
+        all.retain(|name, _| !replaced.iter().chain(&DATA_STORE_ANNOTATIONS).any(|prefix| name.starts_with(prefix)));
+        all.extend(DATA_STORE_ANNOTATIONS.map(|name| (name.to_owned(), self.store.clone())));
         all.insert(KEY_VALUE_STORE.into(), self.store.clone());
         all.insert(tunnel::ANNOTATION.into(), "true".into());
         let shared = version.key_value_stores.iter();
@@ -151,6 +172,10 @@ impl Objects {
             all.insert(KEY_VALUE_STORES.into(), shared.join(","));
         }
         all
+    }
+
+    fn named(&self, name: &str) -> ObjectMeta {
+        ObjectMeta { name: Some(name.into()), generate_name: None, ..self.metadata("") }
     }
 
     fn metadata(&self, suffix: &str) -> ObjectMeta {
@@ -196,18 +221,13 @@ fn mount_volumes(pod: &mut PodSpec, parts: &PodParts) {
     }
 }
 
-/// Mounts the data of `storage`, except where the pod has a mount already. Without a claim, the runtime has a place for
-/// databases and blobs itself.
+/// Mounts the directories of `storage`, except where the pod has a mount already.
 fn mount_data(pod: &mut PodSpec, storage: &Storage, claim: Option<&String>) {
-    let stores =
-        [(storage.sqlite, "/.naru/sqlite", None), (storage.blobs, "/.naru/blobs", Some("blobs".to_owned()))];
-    let stores = stores.into_iter().filter(|(is_used, ..)| *is_used && claim.is_some());
-    let files = storage.paths.iter().map(|path| (path.as_str(), Some(format!("files{path}"))));
     let mounts = pod.containers[0].volume_mounts.get_or_insert_default();
     let count = mounts.len();
-    for (path, sub_path) in stores.map(|(_, path, sub_path)| (path, sub_path)).chain(files) {
-        if mounts.iter().all(|mount| mount.mount_path != path) {
-            mounts.push(typed(json!({ "name": DATA_VOLUME, "mountPath": path, "subPath": sub_path })));
+    for path in &storage.paths {
+        if mounts.iter().all(|mount| mount.mount_path != *path) {
+            mounts.push(typed(json!({ "name": DATA_VOLUME, "mountPath": path, "subPath": format!("files{path}") })));
         }
     }
     if mounts.len() > count {
@@ -291,22 +311,25 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_for_the_databases_replaces_the_claim() {
+    fn a_volume_for_a_kept_directory_replaces_the_claim() {
         let claim = "claim".to_owned();
         let is_claim = |volume: &str| {
             let volumes = [volume.parse::<Volume>().unwrap()];
             let parts = PodParts { volumes: &volumes, claim: Some(&claim), ..PodParts::default() };
             let volumes =
-                pod(json!({ "storage": { "sqlite": true } }), &parts).spec.unwrap().volumes.unwrap();
+                pod(json!({ "storage": { "paths": ["/kept"] } }), &parts).spec.unwrap().volumes.unwrap();
             volumes.iter().map(|volume| volume.persistent_volume_claim.is_some()).collect::<Vec<_>>()
         };
         assert_eq!(is_claim("/srv:/data"), [false, true]);
-        assert_eq!(is_claim("/srv:/.naru/sqlite"), [false]);
+        assert_eq!(is_claim("/srv:/kept"), [false]);
     }
 
     #[test]
     fn no_setting_gives_the_pod_live_stores_or_the_labels_of_a_service() {
-        let annotations = json!({ "wasm.naru.dev/key-value-store.main": "live", "example.com/kept": "1" });
+        let annotations = json!({
+            "wasm.naru.dev/key-value-store.main": "live", "wasm.naru.dev/sqlite.main": "live", "wasm.naru.dev/blobs": "live",
+            "wasm.naru.dev/copy-data-to": "live", "example.com/kept": "1",
+        });
         let spec = json!({
             "program": "Stateless",
             "idleTimeout": "5s",
@@ -318,6 +341,9 @@ mod tests {
         let expected = json!({
             "example.com/kept": "1",
             "naru.dev/localhost-tunnel": "true",
+            "wasm.naru.dev/sqlite": "naru-owned.u",
+            "wasm.naru.dev/blobs": "naru-owned.u",
+            "wasm.naru.dev/queues": "naru-owned.u",
             KEY_VALUE_STORE: "naru-owned.u",
             KEY_VALUE_STORES: "cache=naru-owned.u.shared.carts",
         });

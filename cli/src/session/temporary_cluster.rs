@@ -27,12 +27,12 @@ pub struct ClusterNeeds {
     pub lasting_cache: bool,
 }
 
-/// Starts a cluster, awaits `work` with it, and deletes it. `work` must return soon after `shutdown`.
+/// Starts a cluster, awaits `work` with it and its kubeconfig, and deletes it. `work` must return soon after `shutdown`.
 pub async fn with(
     needs: ClusterNeeds,
     shutdown: &CancellationToken,
     hurry: &CancellationToken,
-    work: impl AsyncFnOnce(Cluster) -> anyhow::Result<ExitCode>,
+    work: impl AsyncFnOnce(Cluster, PathBuf) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
     let dir = tempfile::Builder::new().prefix("naru-").permissions(Permissions::from_mode(0o700)).tempdir();
     let mut dir = dir.context("cannot create a temporary cluster; set TMPDIR to a writable directory")?;
@@ -56,7 +56,7 @@ async fn serve(
     args: &UpArgs,
     shutdown: &CancellationToken,
     hurry: &CancellationToken,
-    work: impl AsyncFnOnce(Cluster) -> anyhow::Result<ExitCode>,
+    work: impl AsyncFnOnce(Cluster, PathBuf) -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
     // A token of its own: after Ctrl-C, the cluster must run until the work has returned.
     let stop = CancellationToken::new();
@@ -72,7 +72,7 @@ async fn serve(
             () = shutdown.cancelled() => return Ok(ExitCode::SUCCESS),
         };
         tracing::debug!(kubeconfig = %kubeconfig.display(), "the temporary cluster is ready");
-        work(cluster::open(&kubeconfig).await?).await
+        work(cluster::open(&kubeconfig).await?, kubeconfig).await
     };
     tokio::select! {
         biased;

@@ -14,8 +14,8 @@ use crate::{
 
 /// The start of the termination message of a container that has copied all. A program that has run instead lacks it.
 pub const COPIED: &str = "copied ";
-
-const COPY_DATA_TO: &str = "wasm.naru.dev/copy-data-to";
+/// The annotation of the pod that copies.
+pub const COPY_DATA_TO: &str = "wasm.naru.dev/copy-data-to";
 
 /// The command that moves the application's data, in backticks.
 pub fn command(name: &ApplicationName) -> String {

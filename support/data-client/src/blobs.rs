@@ -85,6 +85,8 @@ pub enum BlobOperation {
     Clear,
     /// Responds with [`BlobResponse::Count`]: the bytes that the store counts towards the quota.
     Size,
+    /// Responds with [`BlobResponse::Count`]. Unlike the size, it is 0 as soon as the store is cleared.
+    CountContainers,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -123,7 +125,7 @@ impl BlobOperation {
             Self::Rename { from, to } => {
                 check_names([&from.container, &from.object, &to.container, &to.object])
             }
-            Self::Read { .. } | Self::Append { .. } | Self::Clear | Self::Size => Ok(()),
+            Self::Read { .. } | Self::Append { .. } | Self::Clear | Self::Size | Self::CountContainers => Ok(()),
         }
     }
 
@@ -131,7 +133,7 @@ impl BlobOperation {
     pub fn is_write(&self) -> bool {
         !matches!(
             self,
-            Self::ContainerInfo(_) | Self::List { .. } | Self::Open { .. } | Self::Read { .. } | Self::Size
+            Self::ContainerInfo(_) | Self::List { .. } | Self::Open { .. } | Self::Read { .. } | Self::Size | Self::CountContainers
         )
     }
 

@@ -1,12 +1,14 @@
 //! `naru status`: the applications of a namespace, with their state and recent traffic.
 
+mod claim; // Data that is not replicated. Pure.
+mod data; // One application's data and queues.
 mod objects; // Reads the namespace.
 mod rows; // The state of each version. Pure.
 mod traffic; // Requests, errors and latency. Pure.
 
 use kube::api::ListParams;
 use naru_application::names::ApplicationName;
-use naru_model::telemetry::LIST_SECONDS;
+use naru_model::{Object as _, telemetry::LIST_SECONDS};
 
 use self::{objects::NamespaceObjects, rows::TrackStatus};
 use super::api::{self, not_found};
@@ -17,6 +19,7 @@ use crate::{
 
 pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     let (cluster, namespace) = api::connect(&args.cluster).await?;
+    let mut has_leader = true;
     let objects = match NamespaceObjects::read(&cluster.client, &namespace, ListParams::default()).await {
         Err(error) if has_no_leader(&error) => {
             eprintln!(
@@ -24,15 +27,17 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
                  member ls`); running and idle applications go on serving, but nothing can change, and this is the last \
                  known state"
             );
+            has_leader = false;
             NamespaceObjects::read(&cluster.client, &namespace, ListParams::default().match_any()).await?
         }
         objects => objects?,
     };
     let mut rows = rows::rows(&objects);
-    if let Some(name) = args.name {
-        rows.retain(|row| row.name == name);
+    let chosen = args.name.map(|name| ApplicationName { namespace: namespace.clone(), name });
+    if let Some(chosen) = &chosen {
+        rows.retain(|row| row.name == chosen.name);
         if rows.is_empty() {
-            return Err(not_found(&ApplicationName { namespace, name }));
+            return Err(not_found(chosen));
         }
     }
     for node in &objects.telemetry.unreachable_nodes {
@@ -55,6 +60,12 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     let header = ["NAME", "STATE", "PODS", "TRAFFIC", "VERSION", &requests, "ERRORS", "P95", "URL"];
     output::say(output::table(header, rows.iter().map(cells)))?;
     rows.iter().flat_map(notes).try_for_each(|note| output::say(output::printable(&note, &[])))?;
+    if let Some(chosen) = chosen.filter(|_| has_leader) {
+        let application = objects.applications.iter().find(|application| application.name() == chosen.name);
+        for line in data::lines(&cluster.client, &chosen, application).await {
+            output::say(output::printable(&format!("{}: {line}", chosen.name), &[]))?;
+        }
+    }
     let local_url = rows.iter().filter_map(|row| row.url.as_deref()).find(|url| url.contains(".localhost"));
     if let Some(url) = local_url
         && api::is_out_of_reach(url, server).await
@@ -93,10 +104,7 @@ fn cells(row: &TrackStatus) -> [String; 9] {
 
 /// The lines below the table.
 fn notes(row: &TrackStatus) -> Vec<String> {
-    let local_volume = row.local_volume_node.as_ref().filter(|_| !row.is_canary()).map(|node| {
-        format!("its data is in a local volume of the node {node}, so it does not stay up if that host fails")
-    });
-    let notes =
-        row.problem.iter().chain(&row.rollout_problem).chain(&row.certificate_problem).chain(&local_volume);
+    let problems = row.problem.iter().chain(&row.rollout_problem).chain(&row.certificate_problem);
+    let notes = problems.chain(&row.data_notes);
     notes.map(|note| format!("{}: {note}", title(row))).collect()
 }

@@ -14,13 +14,13 @@ use naru_model::{
     Object as _,
     pod::{is_active, is_ready, node_name},
     selector::matches_api,
-    storage::{DIRECTORY_PROVISIONER, PROVISIONER, SELECTED_NODE},
     telemetry::workload_name,
 };
 use serde::Serialize;
 use serde_json::json;
 
 use super::{
+    claim,
     objects::NamespaceObjects,
     traffic::{mostly_failed, p95_seconds},
 };
@@ -42,6 +42,9 @@ pub struct TrackStatus {
     pub certificate_problem: Option<String>,
     /// The node whose disk has the only copy of the application's claim.
     pub local_volume_node: Option<String>,
+    /// Sentences about the data in its claim.
+    #[serde(skip)]
+    pub data_notes: Vec<String>,
     /// The ready pods on nodes that respond, including idle ones.
     pub ready_replicas: usize,
     pub replicas: i32,
@@ -71,7 +74,7 @@ pub fn rows(objects: &NamespaceObjects) -> Vec<TrackStatus> {
     let applications = objects.applications.iter().chain(&unadopted);
     let mut rows: Vec<_> = applications.flat_map(|application| rows_of(objects, application)).collect();
     // Migrations are uploaded before their application is created.
-    let data = objects.claims.iter().chain(&objects.config_maps);
+    let data = objects.claims.iter().map(|claim| &claim.metadata).chain(&objects.config_maps);
     for name in
         data.filter_map(|data| ApplicationName::of(data).filter(|name| data.name == Some(name.data_name())))
     {
@@ -123,11 +126,12 @@ fn rows_of(objects: &NamespaceObjects, application: &Application) -> Vec<TrackSt
             version,
             traffic_percent,
             url: status.url.clone(),
-            local_volume_node: local_volume_node(objects, &name),
+            local_volume_node: claim::local_volume_node(objects, &name, application),
             ..pods.unwrap_or_else(|| TrackStatus::new(&name, track, "starting"))
         }
     };
     let mut stable = row(Track::Stable, status.version, 100 - canary_percent);
+    stable.data_notes = claim::notes(objects, &name, application);
     stable.rollout_problem = progress::describe_failure(&name, application);
     match progress::failure(application) {
         Some(_) if status.version.is_none() => (stable.state, stable.problem) = ("failing", None),
@@ -216,13 +220,6 @@ fn obstacle(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
     let mut starting = pods.iter().copied().filter(|pod| !is_ready(pod));
     let of_pod = starting.find_map(|pod| is_failure(pod).or_else(|| unschedulable(pod)));
     of_pod.or_else(|| rejection?.message.as_deref().map(progress::with_hint))
-}
-
-fn local_volume_node(objects: &NamespaceObjects, application: &ApplicationName) -> Option<String> {
-    let name = Some(application.data_name());
-    let annotations = objects.claims.iter().find(|claim| claim.name == name)?.annotations.as_ref()?;
-    let is_local = annotations.get(PROVISIONER)? == DIRECTORY_PROVISIONER;
-    annotations.get(SELECTED_NODE).filter(|_| is_local).cloned()
 }
 
 #[cfg(test)]

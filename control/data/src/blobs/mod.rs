@@ -170,6 +170,9 @@ fn read(
             let spaces = view.spaces(&layout.namespace, &format!("{KIND}/{store}/")).map_err(unavailable)?;
             BlobResponse::Count(spaces.iter().map(|(_, usage)| usage.bytes).sum())
         }
+        BlobOperation::CountContainers => {
+            BlobResponse::Count(view.usage(&layout.namespace, &layout.containers).map_err(unavailable)?.rows)
+        }
         _ => unreachable!("the operation is a read"),
     })
 }

@@ -1,0 +1,93 @@
+//! The notes of `naru status` about data that is not replicated.
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use naru_application::{Application, MoveState, data_move, names::ApplicationName};
+use naru_model::{
+    Object as _,
+    pod::{is_unreachable, node_name},
+    storage::{DIRECTORY_PROVISIONER, PROVISIONER, SELECTED_NODE},
+};
+
+use super::objects::NamespaceObjects;
+
+/// The scheduler's words for the nodes that lack a pod's volume.
+const OUT_OF_REACH: &str = "didn't match PersistentVolume's node affinity";
+
+/// The node whose disk has the only copy of the data that the application keeps in its claim.
+pub fn local_volume_node(objects: &NamespaceObjects, name: &ApplicationName, application: &Application) -> Option<String> {
+    let claim = find(objects, name)?;
+    data_move::current_storage(application, Some(claim))?;
+    let annotations = claim.metadata.annotations.as_ref()?;
+    let is_local = annotations.get(PROVISIONER)? == DIRECTORY_PROVISIONER;
+    annotations.get(SELECTED_NODE).filter(|_| is_local).cloned()
+}
+
+pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &Application) -> Vec<String> {
+    let (claim, claim_name) = (find(objects, name), name.data_name());
+    let Some(storage) = data_move::current_storage(application, claim) else {
+        let unused = format!("it does not use the claim {claim_name}: `kubectl delete pvc {claim_name} -n {}` deletes that", name.namespace);
+        return claim.map(|_| unused).into_iter().collect();
+    };
+    let mut notes = vec![format!("its {} are in the claim {claim_name}: not replicated, and not in snapshots", storage.describe())];
+    notes.extend(local_volume_node(objects, name, application).map(|node| {
+        if is_lost(objects, name, &node) {
+            format!("the node {node} has the only copy of that claim, and is lost or takes no pods: the application needs it back")
+        } else {
+            format!("its data is in a local volume of the node {node}, so it does not stay up if that host fails")
+        }
+    }));
+    if storage.has_stores() {
+        let (command, attempt) = (data_move::command(name), application.status.as_ref().and_then(|status| status.data_move.as_ref()));
+        notes.push(match attempt {
+            Some(attempt) if attempt.state == MoveState::Copying => format!("it is stopped while its data moves: {command} waits for that"),
+            Some(attempt) => format!("{command} has failed: {}", attempt.message.as_deref().unwrap_or_default()),
+            None => format!("{command} moves SQLite databases and blobs to the cluster's replicated data store"),
+        });
+    }
+    notes
+}
+
+fn find<'a>(objects: &'a NamespaceObjects, name: &ApplicationName) -> Option<&'a PersistentVolumeClaim> {
+    let claim_name = name.data_name();
+    objects.claims.iter().find(|claim| claim.name() == claim_name)
+}
+
+/// Whether the node does not respond, or the scheduler finds no other with the volume. Tenants cannot read nodes.
+fn is_lost(objects: &NamespaceObjects, name: &ApplicationName, node: &str) -> bool {
+    let lacks_node = |pod: &Pod| {
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        (node_name(pod) == Some(node) && is_unreachable(pod))
+            || conditions.any(|condition| condition.message.as_ref().is_some_and(|message| message.contains(OUT_OF_REACH)))
+    };
+    objects.telemetry.unreachable_nodes.iter().any(|silent| silent == node)
+        || objects.pods.iter().any(|pod| ApplicationName::of(&pod.metadata).as_ref() == Some(name) && lacks_node(pod))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_lost_node_of_a_claim_and_the_way_out_are_named() {
+        let web = ApplicationName::new("shop", "web").unwrap();
+        let check = |spec: Value, reason: &str| {
+            let annotations = json!({ PROVISIONER: DIRECTORY_PROVISIONER, SELECTED_NODE: "amber" });
+            let claim = json!({ "metadata": { "name": "web-data", "annotations": annotations } });
+            let conditions = json!([{ "type": "PodScheduled", "status": "False", "message": reason }]);
+            let pod = json!({ "metadata": web.metadata("web-1"), "status": { "conditions": conditions } });
+            let objects = NamespaceObjects {
+                claims: vec![from_value(claim).unwrap()],
+                pods: vec![from_value(pod).unwrap()],
+                ..NamespaceObjects::default()
+            };
+            notes(&objects, &web, &Application::new("shop", "web", from_value(spec).unwrap())).join("\n")
+        };
+        let kept = json!({ "storage": { "sqlite": true } });
+        let healthy = check(kept.clone(), "");
+        assert!(healthy.contains("local volume of the node amber") && healthy.contains("--from-claim --app web"), "{healthy}");
+        assert!(check(kept, OUT_OF_REACH).contains("the node amber has the only copy of that claim, and is lost"));
+        assert!(check(json!({}), "").starts_with("it does not use the claim web-data"));
+    }
+}

@@ -1,0 +1,54 @@
+//! The lines of `naru status NAME` about the application's data and queues.
+
+use kube::Client;
+use naru_application::{Application, ProgramKind, data_move, names::ApplicationName};
+
+use crate::{application::data::ReplicatedData, failover, key_value::list_stores, output};
+
+/// The lines, without the application's name. A user who may not read the stores gets a line that says so.
+pub async fn lines(client: &Client, name: &ApplicationName, application: Option<&Application>) -> Vec<String> {
+    let has_queues = application.is_some_and(|stored| !stored.spec.queues.is_empty() || !stored.spec.schedules.is_empty());
+    let queues = async {
+        if has_queues { crate::queue::status_lines(client, &name.namespace, &name.name).await } else { Ok(Vec::new()) }
+    };
+    let (replicated, queues) = tokio::join!(replicated(client, name, application), queues);
+    let mut lines = match replicated {
+        Ok(line) => Vec::from_iter(line),
+        Err(error) => vec![output::sentence(&error)],
+    };
+    if application.is_some_and(lacks_data_store) {
+        lines.push("its version is older than the data store: until the next one, SQLite databases and blobs outside a claim are temporary".into());
+    }
+    match queues {
+        Ok(queues) => lines.extend(queues.into_iter().map(|(label, text)| format!("{label}: {text}"))),
+        Err(error) => lines.push(output::sentence(&error)),
+    }
+    lines
+}
+
+fn lacks_data_store(application: &Application) -> bool {
+    let serving = application.status.as_ref().and_then(|status| status.record(status.version?));
+    serving.is_some_and(|record| !record.data_store && record.version.program.unwrap_or_default() != ProgramKind::Process)
+}
+
+/// The line about the data in the cluster's own stores, if there is any.
+async fn replicated(client: &Client, name: &ApplicationName, application: Option<&Application>) -> anyhow::Result<Option<String>> {
+    let (mut data, stores) = tokio::try_join!(ReplicatedData::read(client, name), list_stores(client, &name.namespace))?;
+    // The rest of an unfinished move is not in use.
+    if let Some(storage) = application.and_then(|stored| data_move::current_storage(stored, None)) {
+        data.databases.retain(|_| !storage.sqlite);
+        data.has_blobs &= !storage.blobs;
+    }
+    let has_stores = stores.stores.keys().any(|store| store.split('.').next() == Some(name.name.as_str()));
+    let kinds: Vec<_> = has_stores.then_some("key-value data").into_iter().chain(data.kinds()).collect();
+    if kinds.is_empty() {
+        return Ok(None);
+    }
+    // A server without an address for other hosts is not listed.
+    let copies = match failover::members::list(client).await.map(|members| members.len()) {
+        Some(0 | 1) => "in snapshots, but with one server only backups survive a lost disk".to_owned(),
+        Some(servers) => format!("replicated on {servers} servers, and in snapshots"),
+        None => "replicated on all servers, and in snapshots".to_owned(),
+    };
+    Ok(Some(format!("the cluster's stores have its {}: {copies}", kinds.join(" and "))))
+}

@@ -234,7 +234,7 @@ async fn deploy_and_call(cluster: &Cluster, file: &Path, name: &str) -> String {
     let copy = cluster.temp_dir().join("application.wasm");
     std::fs::write(&copy, [std::fs::read(file).expect("it is built"), section].concat()).expect("a file");
     let copy = copy.to_string_lossy();
-    let output = cluster.naru(&["deploy", &copy, "--name", name, "--idle-timeout=5s", "--no-storage"]).ok();
+    let output = cluster.naru(&["deploy", &copy, "--name", name, "--idle-timeout=5s"]).ok();
     let url = output.lines().last().expect("a URL").to_owned();
     request(&cluster.http(), &url).send().await.expect("a response");
     url

@@ -31,7 +31,9 @@ impl ReplicatedData {
         let queues = Api::<Queue>::namespaced(client.clone(), &name.namespace);
         for queue in std::mem::take(&mut data.queues) {
             // Anybody may give a Queue such a name.
-            let object = retry(|| queues.get_opt(&queue)).await.with_context(|| format!("cannot read the Queue {queue}"))?;
+            let object = retry(|| queues.get_opt(&queue))
+                .await
+                .with_context(|| format!("cannot read the Queue {queue}"))?;
             if object.is_none_or(|object| ApplicationName::of(&object.metadata).as_ref() == Some(name)) {
                 data.queues.push(queue);
             }
@@ -45,11 +47,14 @@ impl ReplicatedData {
             service.blob(owner, BlobOperation::CountContainers),
             service.call(Request::ListQueues),
         )?;
-        let (Response::Databases(databases), BlobResponse::Count(containers), Response::Queues(queues)) = responses else {
+        let (Response::Databases(databases), BlobResponse::Count(containers), Response::Queues(queues)) =
+            responses
+        else {
             return Err(Error::unexpected_response());
         };
         let is_own = |queue: &str| queue.split_once('.').is_some_and(|(first, _)| first == owner);
-        let queues = queues.into_iter().filter(|queue| is_own(&queue.name) && queue.backlog + queue.failed > 0);
+        let queues =
+            queues.into_iter().filter(|queue| is_own(&queue.name) && queue.backlog + queue.failed > 0);
         Ok(Self {
             databases: databases.into_iter().map(|database| database.name).collect(),
             has_blobs: containers > 0,
@@ -76,7 +81,8 @@ impl ReplicatedData {
         }
         let mut has_blobs = self.has_blobs;
         while has_blobs {
-            let cleared = service.blob(&name.name, BlobOperation::Clear).await.context("its blobs are not deleted")?;
+            let cleared =
+                service.blob(&name.name, BlobOperation::Clear).await.context("its blobs are not deleted")?;
             has_blobs = matches!(cleared, BlobResponse::Count(1..));
         }
         for queue in &self.queues {

@@ -75,7 +75,10 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     // The objects of an earlier release have no owner, and neither have secrets that were set before a deployment.
     api.delete_all(|_: &HttpRoute| true).await?;
     // A schedule would go on adding messages. A server of an earlier build has no Queues.
-    if application.as_ref().is_some_and(|stored| !stored.spec.queues.is_empty() || !stored.spec.schedules.is_empty()) {
+    if application
+        .as_ref()
+        .is_some_and(|stored| !stored.spec.queues.is_empty() || !stored.spec.schedules.is_empty())
+    {
         api.delete_all(|_: &Queue| true).await?;
     }
     api.delete_all(|_: &Service| true).await?;
@@ -84,9 +87,10 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     api.delete_all(|map: &ConfigMap| map.name() != record.name()).await?;
 
     let found = interrupt.run_until_cancelled(finish(&api, has_run, args.data)).await;
-    let Outcome { mut deleted, mut kept } = found.unwrap_or_else(|| Err(anyhow!("interrupted"))).map_err(|error| {
-        anyhow!("{name} gets no requests any more, but {}; repeat the command", output::sentence(&error))
-    })?;
+    let Outcome { mut deleted, mut kept } =
+        found.unwrap_or_else(|| Err(anyhow!("interrupted"))).map_err(|error| {
+            anyhow!("{name} gets no requests any more, but {}; repeat the command", output::sentence(&error))
+        })?;
     if kept.is_empty() {
         api.delete_all(|_: &ConfigMap| true).await?;
     }
@@ -96,7 +100,8 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     } else {
         kept.extend(claim);
     }
-    let and_data = if deleted.is_empty() { String::new() } else { format!(" and its {}", deleted.join(" and ")) };
+    let and_data =
+        if deleted.is_empty() { String::new() } else { format!(" and its {}", deleted.join(" and ")) };
     output::say(if kept.is_empty() {
         format!("deleted {name}{and_data}")
     } else {
@@ -187,7 +192,10 @@ fn data_record(application: &ApplicationName) -> ConfigMap {
 /// For a message, such as `SQLite databases and blobs (claim web-data)`.
 fn describe_claim(claim: &PersistentVolumeClaim, application: Option<&Application>) -> String {
     let storage = application.and_then(|application| data_move::current_storage(application, Some(claim)));
-    storage.map_or_else(|| format!("claim {}", claim.name()), |storage| format!("{} (claim {})", storage.describe(), claim.name()))
+    storage.map_or_else(
+        || format!("claim {}", claim.name()),
+        |storage| format!("{} (claim {})", storage.describe(), claim.name()),
+    )
 }
 
 async fn exists<K: Kind>(api: &ApplicationApi) -> anyhow::Result<bool> {

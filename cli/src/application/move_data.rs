@@ -29,9 +29,14 @@ pub async fn run(target: &DataTarget) -> anyhow::Result<()> {
     let (name, claim) = (&api.application.name, api.application.data_name());
     let mut application = rollout::observed(&api, api.existing().await?).await?;
     let Some(storage) = application.spec.storage.clone().filter(Storage::has_stores) else {
-        bail!("{name} has no SQLite databases or blobs in a claim: `naru status {}` says where its data is", api.application.arguments());
+        bail!(
+            "{name} has no SQLite databases or blobs in a claim: `naru status {}` says where its data is",
+            api.application.arguments()
+        );
     };
-    if data_move::current_storage(&application, api.claim().await?.as_ref()).is_some_and(|current| current.has_stores()) {
+    if data_move::current_storage(&application, api.claim().await?.as_ref())
+        .is_some_and(|current| current.has_stores())
+    {
         if data_move::state(&application) != Some(MoveState::Copying) {
             let move_id = Some(Timestamp::now().to_string());
             application.spec.storage = Some(Storage { move_id, ..storage });
@@ -51,11 +56,17 @@ pub async fn run(target: &DataTarget) -> anyhow::Result<()> {
         if let Err(error) = rollout::watch(&api, rollout::settled(&api, &goal, None)).await {
             eprintln!("naru: warning: {}", output::sentence(&error));
         }
-        bail!("{name} keeps its data in the claim {claim}, because the move failed: {}", message.unwrap_or_default());
+        bail!(
+            "{name} keeps its data in the claim {claim}, because the move failed: {}",
+            message.unwrap_or_default()
+        );
     }
     application.spec.storage = application.spec.storage.as_ref().and_then(Storage::without_stores);
     let written = api.write(&application).await?;
-    eprintln!("naru: {}; {name} uses the data store from now on", message.as_deref().unwrap_or("all is copied"));
+    eprintln!(
+        "naru: {}; {name} uses the data store from now on",
+        message.as_deref().unwrap_or("all is copied")
+    );
     match &written.spec.storage {
         Some(storage) => eprintln!("naru: the claim {claim} still keeps its {}", storage.describe()),
         None => eprintln!(
@@ -87,7 +98,10 @@ async fn ended(api: &ApplicationApi) -> anyhow::Result<Application> {
         let Some(attempt) = attempt.filter(|attempt| Some(&attempt.id) == id) else {
             // The controller has not begun, because it cannot act on the application.
             let refusal = progress::describe_failure(&api.application, &live).filter(|_| id.is_some());
-            return Err(anyhow!("cannot move the data of {name}: {}", refusal.as_deref().unwrap_or("somebody has cancelled that")));
+            return Err(anyhow!(
+                "cannot move the data of {name}: {}",
+                refusal.as_deref().unwrap_or("somebody has cancelled that")
+            ));
         };
         if attempt.state == MoveState::Failed {
             return Ok(live);

@@ -14,7 +14,9 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     let record = canary.map_or(record, |(record, _)| record);
     let serving = current.status.as_ref().and_then(|status| status.record(status.version?));
     ensure!(
-        canary.is_some() || serving.is_none_or(|serving| patched_stores(&serving.version) == patched_stores(&record.version)),
+        canary.is_some()
+            || serving
+                .is_none_or(|serving| patched_stores(&serving.version) == patched_stores(&record.version)),
         "cannot roll {name} back: the patch of version {} has other mounts below /.naru, so it would find other databases or \
          blobs; deploy its program again",
         record.number

@@ -160,7 +160,11 @@ fn ignored_paths(runtime_config: &str) -> Option<String> {
 /// A warning if the configuration names a bucket or a Redis server, which a session shares with a deployed application.
 fn outside_stores(runtime_config: &str) -> Option<String> {
     let config: toml::Table = toml::from_str(runtime_config).ok()?;
-    let mut stores = config.get("key_value_store").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::values);
+    let mut stores = config
+        .get("key_value_store")
+        .and_then(toml::Value::as_table)
+        .into_iter()
+        .flat_map(toml::Table::values);
     (config.contains_key("blob_store") || stores.any(|store| store.get("url").is_some())).then(|| {
         "the bucket or the Redis server of the runtime configuration is used here, too: if it has live data, give another \
          file with --runtime-config"

@@ -14,11 +14,16 @@ const TRIGGER_KEY: &str = "trigger.cron.";
 
 pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let recorded = recorded_keys(target);
-    let is_trigger = |schedule: &ApplicationSchedule| recorded.contains(&format!("{TRIGGER_KEY}{}", schedule.name));
+    let is_trigger =
+        |schedule: &ApplicationSchedule| recorded.contains(&format!("{TRIGGER_KEY}{}", schedule.name));
     let triggers: Vec<_> = match target.data_use {
         DataUse::Wasm { crons, .. } => crons
             .iter()
-            .map(|cron| ApplicationSchedule { name: cron.name.clone(), cron: cron.cron.clone(), ..Default::default() })
+            .map(|cron| ApplicationSchedule {
+                name: cron.name.clone(),
+                cron: cron.cron.clone(),
+                ..Default::default()
+            })
             .collect(),
         DataUse::Linux { .. } => Vec::new(),
         // A program that cannot be read is taken to be like the previous one.

@@ -27,7 +27,9 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let left_over = claim.filter(|_| application.is_none());
     let mut storage = match left_over {
         Some(claim) => left_over_storage(claim, merged, target.data_use),
-        None => application.and_then(|current| data_move::current_storage(current, claim)).unwrap_or_default(),
+        None => {
+            application.and_then(|current| data_move::current_storage(current, claim)).unwrap_or_default()
+        }
     };
     merged.spec.storage = None;
     if merged.unset.contains("storage.paths") {
@@ -35,11 +37,15 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     }
     if merged.given.get("storage.enabled") == Some(&json!(false)) {
         let origin = merged.origin("storage.enabled");
-        if let Some(key) = ["storage.size", "storage.paths"].iter().find(|key| merged.given.contains_key(**key)) {
+        if let Some(key) =
+            ["storage.size", "storage.paths"].iter().find(|key| merged.given.contains_key(**key))
+        {
             bail!("{name} is to get no storage, by {origin}: leave out that, or {}", merged.origin(key));
         }
         if uses_data_store(target.data_use, &storage) {
-            merged.notes.push(format!("{origin} concerns only a VOLUME: {name} keeps its SQLite databases and blobs"));
+            merged.notes.push(format!(
+                "{origin} concerns only a VOLUME: {name} keeps its SQLite databases and blobs"
+            ));
         }
     } else {
         add_needs(&mut storage, merged, target)?;
@@ -68,7 +74,9 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
             .push(format!("the claim {claim_name} has the only copy of the {kept}: snapshots leave it out"));
         if storage.has_stores() {
             let command = data_move::command(target.name);
-            merged.notes.push(format!("{command} moves SQLite databases and blobs to the cluster's replicated data store"));
+            merged.notes.push(format!(
+                "{command} moves SQLite databases and blobs to the cluster's replicated data store"
+            ));
         }
     }
     merged.spec.storage = Some(storage);
@@ -87,23 +95,35 @@ fn left_over_storage(claim: &PersistentVolumeClaim, merged: &Merged, data_use: &
         DataUse::Wasm { .. } | DataUse::WasmImage => true,
         DataUse::Linux { .. } => false,
         DataUse::Unknown { .. } => {
-            paths.is_empty() || merged.spec.version.migrations.is_some() || named_paths(merged).any(|path| path == WASM_PATH)
+            paths.is_empty()
+                || merged.spec.version.migrations.is_some()
+                || named_paths(merged).any(|path| path == WASM_PATH)
         }
     };
-    let stores = recorded_stores(claim).unwrap_or(Storage { sqlite: may_have, blobs: may_have, ..Storage::default() });
+    let stores =
+        recorded_stores(claim).unwrap_or(Storage { sqlite: may_have, blobs: may_have, ..Storage::default() });
     Storage { paths, ..stores }
 }
 
 fn named_paths(merged: &Merged) -> impl Iterator<Item = &str> {
-    merged.given.get("storage.paths").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
+    merged
+        .given
+        .get("storage.paths")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
 }
 
 /// Adds the directories that the settings name, and those of the image's `VOLUME`s.
 fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let name = &target.name.name;
-    let (reserved, files): (Vec<_>, Vec<_>) = named_paths(merged).map(String::from).partition(|path| path == WASM_PATH);
+    let (reserved, files): (Vec<_>, Vec<_>) =
+        named_paths(merged).map(String::from).partition(|path| path == WASM_PATH);
+    // These settings may be meant for the claim of the deployed application.
+    let is_session = target.existing.is_none();
     ensure!(
-        reserved.is_empty() || storage.has_stores(),
+        reserved.is_empty() || storage.has_stores() || is_session,
         "SQLite databases and blobs are replicated, and need no claim: leave {WASM_PATH} out of {}",
         merged.origin("storage.paths")
     );
@@ -118,10 +138,12 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
     let patched = patched_mounts(&merged.spec.version);
     let has_own_volume = !patched.is_empty();
     if let DataUse::Wasm { volumes, .. } | DataUse::Linux { volumes } = target.data_use {
-        let is_needed = |path: &&String| !patched.iter().chain(&[WASM_PATH]).any(|mount| Path::new(path).starts_with(mount));
+        let is_needed = |path: &&String| {
+            !patched.iter().chain(&[WASM_PATH]).any(|mount| Path::new(path).starts_with(mount))
+        };
         add_paths(storage, volumes.iter().filter(is_needed).cloned());
     }
-    if !storage.describe().is_empty() {
+    if !storage.describe().is_empty() || is_session {
         return Ok(());
     }
     ensure!(
@@ -131,7 +153,6 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
         merged.origin("storage.size")
     );
     match target.data_use {
-        _ if target.existing.is_none() => {}
         DataUse::Unknown { reason } => merged.warn(format!(
             "cannot tell whether the image stores data in files ({reason}); it keeps none without --storage-path"
         )),

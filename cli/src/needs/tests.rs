@@ -230,7 +230,11 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
         "leave out `hosts` in naru.toml",
     );
     service().check_refused(None, "--storage 5Gi", "need no claim: name a directory with --storage-path");
-    service().check_refused(None, "--storage-path /.naru", "need no claim: leave /.naru out of --storage-path");
+    service().check_refused(
+        None,
+        "--storage-path /.naru",
+        "need no claim: leave /.naru out of --storage-path",
+    );
     service().check_refused(Some("storage.paths = ['/a']"), "--no-storage", "`storage.paths` in naru.toml");
     linux(&[]).check_refused(Some("queues = [{ name = 'a' }]"), "--expose tcp", "call an HTTP handler");
     linux(&[]).check_refused(None, "--request-timeout 1s", "Linux image: leave out --request-timeout");
@@ -259,11 +263,13 @@ fn databases_and_blobs_get_no_claim_and_stay_in_one_until_they_are_moved() {
     web.check(None, "--replicas 2", json!({ "replicas": 2 }));
 
     let kept = json!({ "storage": { "sqlite": true } });
-    web.existing.application = Some(Application::new("shop", "web", serde_json::from_value(kept.clone()).unwrap()));
+    web.existing.application =
+        Some(Application::new("shop", "web", serde_json::from_value(kept.clone()).unwrap()));
     web.check_refused(None, "--replicas 2", "one replica only");
     web.check(None, "--no-storage", kept);
     web.check_note("`naru db import --from-claim --app web -n shop` moves");
-    web.existing.application.as_mut().unwrap().status = serde_json::from_value(json!({ "move": { "state": "Done" } })).unwrap();
+    web.existing.application.as_mut().unwrap().status =
+        serde_json::from_value(json!({ "move": { "state": "Done" } })).unwrap();
     web.check(None, "", json!({}));
 }
 
@@ -275,7 +281,8 @@ fn a_left_over_claim_has_the_databases_and_blobs_unless_it_says_otherwise() {
         (json!({ "naru.dev/storage-stores": "" }), json!({})),
     ] {
         let mut web = Fixture::new(wasm(Trigger::Http, true, false));
-        web.existing.claim = serde_json::from_value(json!({ "metadata": { "annotations": annotations } })).ok();
+        web.existing.claim =
+            serde_json::from_value(json!({ "metadata": { "annotations": annotations } })).ok();
         web.check(None, "", expected);
     }
 }
@@ -284,8 +291,11 @@ fn a_left_over_claim_has_the_databases_and_blobs_unless_it_says_otherwise() {
 fn a_cron_trigger_is_a_schedule_beside_those_of_the_file_until_it_leaves_the_manifest() {
     let (mut web, file) = (service(), "schedules = [{ name = 'own', cron = '@daily' }]");
     let DataUse::Wasm { crons, .. } = &mut web.data_use else { unreachable!() };
-    crons.push(serde_json::from_value(json!({ "name": "tick", "component": "a", "cron": "@hourly" })).unwrap());
-    let (own, tick) = (json!({ "name": "own", "cron": "@daily" }), json!({ "name": "tick", "cron": "@hourly" }));
+    crons.push(
+        serde_json::from_value(json!({ "name": "tick", "component": "a", "cron": "@hourly" })).unwrap(),
+    );
+    let (own, tick) =
+        (json!({ "name": "own", "cron": "@daily" }), json!({ "name": "tick", "cron": "@hourly" }));
     web.check_refused(Some(&file.replace("own", "tick")), "", "has the name of a cron trigger");
     for file in [Some(file), Some(file), None] {
         web.check(file, "", json!({ "schedules": [own, tick] }));

@@ -298,7 +298,10 @@ mod tests {
             ("[limits]\nzzz = 1", "line 2: unknown key `zzz`: this table has memory, cpu, request-timeout"),
             ("assets = 'dist'", "line 1: this version of Naru does not support `assets`: embed"),
             ("[[schedules]]\nname = 'a'\ncron = '3 * * *'", "line 3: \"3 * * *\": "),
-            ("[[queues]]\nname = 'a'\nmaxAttempts = 3", "line 3: unknown key `maxAttempts`: did you mean `max-attempts`?"),
+            (
+                "[[queues]]\nname = 'a'\nmaxAttempts = 3",
+                "line 3: unknown key `maxAttempts`: did you mean `max-attempts`?",
+            ),
             ("[limits]\nmemory = 128", "line 2: \"128\": must be a size of at least 1M"),
             ("hosts = ['https://a.example']", "line 1: \"https://a.example\": must be a DNS name"),
             ("[env]\nA = 1\nB = 1.10", "line 3: the value must be a string"),

@@ -16,7 +16,13 @@ mod settings;
 mod stdin;
 mod temporary_cluster;
 
-use std::{collections::{BTreeSet, HashMap}, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    path::PathBuf,
+    process::ExitCode,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::{
@@ -153,7 +159,10 @@ impl Session {
             objects: Objects::owned_by(&owner),
             pods: Api::default_namespaced(cluster.client.clone()),
             is_temporary: temporary_kubeconfig.is_some(),
-            settings: Settings { kubeconfig: temporary_kubeconfig.or_else(|| settings.kubeconfig.clone()), ..settings.clone() },
+            settings: Settings {
+                kubeconfig: temporary_kubeconfig.or_else(|| settings.kubeconfig.clone()),
+                ..settings.clone()
+            },
             context,
             notices: Arc::default(),
             shared: Mutex::default(),
@@ -180,9 +189,11 @@ impl Session {
         let parts = self.create_parts(program, &needs, launch).await?;
         let has_queues = self.apply_queues(&needs.spec).await?;
         if launch == Launch::Replaceable && (has_queues || needs.uses_data_store) {
-            let flag = self.settings.kubeconfig.as_ref().map(|path| format!(" --kubeconfig {}", path.display()));
+            let flag =
+                self.settings.kubeconfig.as_ref().map(|path| format!(" --kubeconfig {}", path.display()));
             let (owner, flag) = (self.objects.data_owner(), flag.unwrap_or_default());
-            self.notices.print(&format!("`naru db` and `naru queue` reach its data with --app {owner}{flag}"));
+            self.notices
+                .print(&format!("`naru db` and `naru queue` reach its data with --app {owner}{flag}"));
         }
         let tunnel = LocalhostTunnel {
             pods: self.pods.clone(),
@@ -293,7 +304,8 @@ impl Session {
         K: Clone + Serialize + DeserializeOwned + std::fmt::Debug,
     {
         let api = Api::<K>::default_namespaced(self.cluster.client.clone());
-        let applied = api.patch(&object.name_any(), &PatchParams::apply("naru").force(), &Patch::Apply(object)).await;
+        let applied =
+            api.patch(&object.name_any(), &PatchParams::apply("naru").force(), &Patch::Apply(object)).await;
         applied.map(drop).with_context(|| format!("cannot create a {} for {}", K::kind(&()), self.name))
     }
 

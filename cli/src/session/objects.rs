@@ -9,7 +9,8 @@ use k8s_openapi::{
 };
 use kube::{Resource as _, ResourceExt as _};
 use naru_application::{
-    ApplicationSpec, DATA_STORE_ANNOTATIONS, ProgramKind, Storage, TemplateContext, Version, claim, data_move,
+    ApplicationSpec, DATA_STORE_ANNOTATIONS, ProgramKind, Storage, TemplateContext, Version, claim,
+    data_move,
     names::{ApplicationName, Track},
     pod_template,
     queue::Queue,
@@ -161,7 +162,9 @@ impl Objects {
     /// The template's annotations, with the session's own stores in place of all others.
     fn annotations(&self, mut all: BTreeMap<String, String>, version: &Version) -> BTreeMap<String, String> {
         let replaced = [KEY_VALUE_STORE, data_move::COPY_DATA_TO, "deploy.naru.dev/"];
-        all.retain(|name, _| !replaced.iter().chain(&DATA_STORE_ANNOTATIONS).any(|prefix| name.starts_with(prefix)));
+        all.retain(|name, _| {
+            !replaced.iter().chain(&DATA_STORE_ANNOTATIONS).any(|prefix| name.starts_with(prefix))
+        });
         all.extend(DATA_STORE_ANNOTATIONS.map(|name| (name.to_owned(), self.store.clone())));
         all.insert(KEY_VALUE_STORE.into(), self.store.clone());
         all.insert(tunnel::ANNOTATION.into(), "true".into());
@@ -227,7 +230,9 @@ fn mount_data(pod: &mut PodSpec, storage: &Storage, claim: Option<&String>) {
     let count = mounts.len();
     for path in &storage.paths {
         if mounts.iter().all(|mount| mount.mount_path != *path) {
-            mounts.push(typed(json!({ "name": DATA_VOLUME, "mountPath": path, "subPath": format!("files{path}") })));
+            mounts.push(typed(
+                json!({ "name": DATA_VOLUME, "mountPath": path, "subPath": format!("files{path}") }),
+            ));
         }
     }
     if mounts.len() > count {

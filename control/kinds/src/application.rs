@@ -117,7 +117,8 @@ impl Kind for Applications {
     }
 
     fn warnings(&self, application: &Application, old: Option<&Application>) -> Vec<String> {
-        let of_template = template(application).map(|template| warnings::of_template(&template, &template_path()));
+        let of_template =
+            template(application).map(|template| warnings::of_template(&template, &template_path()));
         let mut all = of_template.unwrap_or_default();
         if old.is_none() && application.spec.storage.as_ref().is_some_and(|storage| storage.has_stores()) {
             all.push(

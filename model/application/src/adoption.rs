@@ -22,8 +22,8 @@ use crate::{
     scaling::{self, POD_IDLE_TIMEOUT},
     secrets,
     template::{
-        DATA_STORE_ANNOTATIONS, DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
-        program_name, unpatched,
+        DATA_STORE_ANNOTATIONS, DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM,
+        REQUEST_TIMEOUT, RESTARTED_AT, program_name, unpatched,
     },
 };
 

@@ -35,7 +35,8 @@ pub fn manifest(name: &ApplicationName, storage: &Storage) -> Option<PersistentV
     let size = storage.size.as_ref().map_or(DEFAULT_SIZE, |size| size.0.as_str());
     let mut metadata = name.metadata(&name.data_name());
     let paths = (!storage.paths.is_empty()).then(|| (PATHS.to_owned(), json!(storage.paths).to_string()));
-    metadata.annotations = Some(paths.into_iter().chain([(STORES.to_owned(), stores_text(storage))]).collect());
+    metadata.annotations =
+        Some(paths.into_iter().chain([(STORES.to_owned(), stores_text(storage))]).collect());
     Some(typed(json!({
         "metadata": metadata,
         "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": size } } },
@@ -210,7 +211,10 @@ mod tests {
             assert_eq!(found, sub_paths);
             assert_eq!(json!(pod.affinity).as_object().unwrap().keys().collect::<Vec<_>>(), [affinity]);
             let claim = manifest(&web, &storage).unwrap();
-            assert_eq!(Storage { paths: recorded_paths(&claim), ..recorded_stores(&claim).unwrap() }, storage);
+            assert_eq!(
+                Storage { paths: recorded_paths(&claim), ..recorded_stores(&claim).unwrap() },
+                storage
+            );
 
             let mut mounted = Storage::default();
             add_mounted(&web, &pod, &mut mounted);

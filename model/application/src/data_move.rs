@@ -68,9 +68,12 @@ pub fn check_place(
             (Some(recorded.clone()), Some(recorded))
         }
     };
-    let flags = |storage: Option<&Storage>| storage.map_or([false; 2], |storage| [storage.sqlite, storage.blobs]);
-    let [wanted, allowed, required] = [&new.spec.storage, &allowed, &required].map(|storage| flags(storage.as_ref()));
-    for (index, (field, data)) in [("sqlite", "SQLite databases"), ("blobs", "blobs")].into_iter().enumerate() {
+    let flags =
+        |storage: Option<&Storage>| storage.map_or([false; 2], |storage| [storage.sqlite, storage.blobs]);
+    let [wanted, allowed, required] =
+        [&new.spec.storage, &allowed, &required].map(|storage| flags(storage.as_ref()));
+    for (index, (field, data)) in [("sqlite", "SQLite databases"), ("blobs", "blobs")].into_iter().enumerate()
+    {
         if wanted[index] && !allowed[index] {
             let detail = format!(
                 "the application's {data} are in the cluster's data store, and the claim would hide them: remove this, or \

@@ -62,8 +62,10 @@ pub struct ApplicationSchedule {
 
 /// The name and the spec of each Queue that `spec` needs. `owner` is that of the data, and `service` leads to the program.
 pub fn queue_specs(owner: &str, service: &str, spec: &ApplicationSpec) -> Vec<(String, QueueSpec)> {
-    let queues = spec.queues.iter().map(|one| (queue::queue_object_name(owner, &one.name), one.spec(service)));
-    let schedules = spec.schedules.iter().map(|one| (queue::schedule_object_name(owner, &one.name), one.spec(service)));
+    let queues =
+        spec.queues.iter().map(|one| (queue::queue_object_name(owner, &one.name), one.spec(service)));
+    let schedules =
+        spec.schedules.iter().map(|one| (queue::schedule_object_name(owner, &one.name), one.spec(service)));
     queues.chain(schedules).collect()
 }
 
@@ -106,7 +108,10 @@ pub(crate) fn validate(spec: &ApplicationSpec, path: &Path, errors: &mut FieldEr
         if list.len() > MAX_HANDLERS {
             errors.too_many(&path, list.len(), MAX_HANDLERS);
         } else if !list.is_empty() && matches!(spec.expose, Some(Exposure::Tcp | Exposure::None)) {
-            errors.forbidden(&path, "deliveries are HTTP requests: remove this, or make the application public or private");
+            errors.forbidden(
+                &path,
+                "deliveries are HTTP requests: remove this, or make the application public or private",
+            );
         } else {
             for (index, (name, wanted)) in list.iter().enumerate() {
                 let path = path.index(index);

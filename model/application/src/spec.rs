@@ -270,14 +270,21 @@ impl Storage {
 
     /// The storage that remains without SQLite databases and blobs, if any.
     pub fn without_stores(&self) -> Option<Self> {
-        (!self.paths.is_empty()).then(|| Self { size: self.size.clone(), paths: self.paths.clone(), ..Self::default() })
+        (!self.paths.is_empty()).then(|| Self {
+            size: self.size.clone(),
+            paths: self.paths.clone(),
+            ..Self::default()
+        })
     }
 
     /// A list for a message, such as `SQLite databases and blobs`. Empty if nothing is kept.
     pub fn describe(&self) -> String {
         let stores = [(self.sqlite, "SQLite databases"), (self.blobs, "blobs")];
         let stores = stores.into_iter().filter(|(is_kept, _)| *is_kept).map(|(_, text)| text.to_owned());
-        stores.chain(self.paths.iter().map(|path| format!("files in {path}"))).collect::<Vec<_>>().join(" and ")
+        stores
+            .chain(self.paths.iter().map(|path| format!("files in {path}")))
+            .collect::<Vec<_>>()
+            .join(" and ")
     }
 }
 

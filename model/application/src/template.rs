@@ -33,7 +33,8 @@ pub(crate) const REQUEST_TIMEOUT: &str = "wasm.naru.dev/request-timeout";
 pub(crate) const KEY_VALUE_STORES: &str = "wasm.naru.dev/key-value-stores";
 const KEY_VALUE_STORE: &str = "wasm.naru.dev/key-value-store";
 /// The pod annotations whose value is the owner of the program's databases, blobs and queues in the data store.
-pub const DATA_STORE_ANNOTATIONS: [&str; 3] = ["wasm.naru.dev/sqlite", "wasm.naru.dev/blobs", "wasm.naru.dev/queues"];
+pub const DATA_STORE_ANNOTATIONS: [&str; 3] =
+    ["wasm.naru.dev/sqlite", "wasm.naru.dev/blobs", "wasm.naru.dev/queues"];
 
 /// The state of the cluster on which a pod template depends. The default is that of an empty namespace.
 #[derive(Debug, Clone, Default)]
@@ -93,7 +94,8 @@ pub fn pod_template(
 
 /// Whether the template has any of [`DATA_STORE_ANNOTATIONS`].
 pub fn has_data_store(template: &PodTemplateSpec) -> bool {
-    let has = |name: &&str| template.metadata.as_ref().is_some_and(|metadata| annotation(metadata, name).is_some());
+    let has =
+        |name: &&str| template.metadata.as_ref().is_some_and(|metadata| annotation(metadata, name).is_some());
     DATA_STORE_ANNOTATIONS.iter().any(has)
 }
 

@@ -18,7 +18,8 @@ use naru_wasm_options::{WasmOptions, store_name};
 use serde_json::Value;
 
 use crate::{
-    Application, ApplicationSpec, Exposure, Limits, ProgramKind, Storage, Version, claim, handlers, names::ApplicationName,
+    Application, ApplicationSpec, Exposure, Limits, ProgramKind, Storage, Version, claim, handlers,
+    names::ApplicationName,
 };
 
 /// As for an HTTPRoute.
@@ -229,7 +230,10 @@ fn data_move(storage: &Storage, version: &Version, path: &Path, errors: &mut Fie
     } else if !storage.has_stores() {
         errors.forbidden(path, "the claim has neither SQLite databases nor blobs");
     } else if let Some(mount) = claim::patched_stores(version).first() {
-        errors.forbidden(path, &format!("podTemplatePatch mounts {mount}, which would hide the moved data: remove that mount"));
+        errors.forbidden(
+            path,
+            &format!("podTemplatePatch mounts {mount}, which would hide the moved data: remove that mount"),
+        );
     }
 }
 

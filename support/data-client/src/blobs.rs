@@ -125,7 +125,9 @@ impl BlobOperation {
             Self::Rename { from, to } => {
                 check_names([&from.container, &from.object, &to.container, &to.object])
             }
-            Self::Read { .. } | Self::Append { .. } | Self::Clear | Self::Size | Self::CountContainers => Ok(()),
+            Self::Read { .. } | Self::Append { .. } | Self::Clear | Self::Size | Self::CountContainers => {
+                Ok(())
+            }
         }
     }
 
@@ -133,7 +135,12 @@ impl BlobOperation {
     pub fn is_write(&self) -> bool {
         !matches!(
             self,
-            Self::ContainerInfo(_) | Self::List { .. } | Self::Open { .. } | Self::Read { .. } | Self::Size | Self::CountContainers
+            Self::ContainerInfo(_)
+                | Self::List { .. }
+                | Self::Open { .. }
+                | Self::Read { .. }
+                | Self::Size
+                | Self::CountContainers
         )
     }
 

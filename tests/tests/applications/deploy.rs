@@ -1,5 +1,6 @@
 //! `naru deploy` and the commands around it, as a user with the role `edit` in one namespace.
 
+mod claims; // SQLite databases and blobs in a claim, and their move.
 mod rollouts; // Overlapping and killed commands, rollbacks and the history.
 mod secrets; // Secrets, and the adoption of an earlier release's objects.
 
@@ -232,8 +233,8 @@ async fn data_and_logs_outlive_the_pods() {
     std::fs::create_dir(&migrations).unwrap();
     std::fs::write(migrations.join("1.sql"), "CREATE TABLE notes (text)").unwrap();
     let deploy = format!("deploy {} --name notes", guest("spin5").display());
-    assert!(shop.naru(&format!("{deploy} --replicas 2")).refused().contains("one replica only"));
-    let url = shop.url(&format!("{deploy} --idle-timeout 1s --migrations {}", migrations.display()));
+    let url =
+        shop.url(&format!("{deploy} --replicas 2 --idle-timeout 1s --migrations {}", migrations.display()));
     let write = "sqlite | open | default\nsqlite | query | INSERT INTO notes VALUES ('kept')\n\
         kv | default | set | key | kept\nprint | written";
     call(&url, write).await;
@@ -242,7 +243,11 @@ async fn data_and_logs_outlive_the_pods() {
     shop.eventually_state("hello", "asleep").await;
     assert_eq!(call(&url, "fetch | http://hello").await, r"200 neighbour\n");
     shop.eventually_state("notes", "idle").await;
-    assert!(shop.naru("status notes").ok().contains("notes: its data is in a local volume of the node naru"));
+    let status = shop.naru("status notes").ok();
+    assert!(
+        status.contains("notes: the cluster's stores have its key-value data and SQLite databases"),
+        "{status}"
+    );
     assert_eq!(shop.naru("logs notes --tail 1").ok(), "written\n");
 
     assert!(shop.naru("delete notes").ok().contains("kept its key-value store and SQLite databases"));
@@ -255,7 +260,10 @@ async fn data_and_logs_outlive_the_pods() {
         shop.naru(&format!("kv put key other --store {store}")).ok();
     }
     shop.naru("delete notes").ok();
-    shop.naru("delete notes --data").ok();
+    assert_eq!(
+        shop.naru("delete notes --data").ok(),
+        "deleted notes and its key-value stores and SQLite databases\n"
+    );
     assert!(shop.objects().iter().all(|name| name.ends_with("/hello")));
     for (store, keys) in [("notes", ""), ("notes.cache", ""), ("notes-cache", "key\n"), ("default", "key\n")]
     {
@@ -264,7 +272,7 @@ async fn data_and_logs_outlive_the_pods() {
 }
 
 #[tokio::test]
-async fn blobs_outlive_the_pod_beside_the_databases_of_an_earlier_version() {
+async fn blobs_and_databases_outlive_sleep_versions_and_a_deletion_by_default() {
     let shop = Fixture::start();
     let deploy = |name: &str| {
         shop.url(&format!("deploy {} --name notes --idle-timeout 1s --scale-to-zero", guest(name).display()))
@@ -280,7 +288,14 @@ async fn blobs_outlive_the_pod_beside_the_databases_of_an_earlier_version() {
         call(&url, "sqlite | open | default\nsqlite | query | SELECT * FROM notes").await,
         "ok\nText(\"row\")"
     );
+    assert!(shop.objects().iter().all(|name| !name.starts_with("persistentvolumeclaim")));
     assert!(shop.naru("delete notes").ok().contains("kept its SQLite databases and blobs"));
+
+    deploy("wasmcloud");
+    assert_eq!(call(&url, "blob | c | get | a").await, "kept");
+    assert_eq!(shop.naru("delete notes --data").ok(), "deleted notes and its SQLite databases and blobs\n");
+    deploy("wasmcloud");
+    assert!(call(&url, "blob | c | get | a").await.contains("not found"));
 }
 
 #[tokio::test]
@@ -289,18 +304,18 @@ async fn a_named_directory_is_kept_beside_databases_and_after_a_deletion() {
     let deploy = format!("deploy {} --name notes", guest("spin7").display());
     let url = shop.url(&format!("{deploy} --storage-path /data"));
     assert_eq!(call(&url, "write | /data/note | kept").await, "ok");
-    assert!(shop.naru("delete notes").ok().contains("SQLite databases and files in /data"));
+    assert!(shop.naru("delete notes").ok().contains("kept its files in /data (claim notes-data)"));
     assert_eq!(call(&shop.url(&deploy), "read | /data/note").await, "kept");
+    // The left-over claim would hide the replicated databases.
+    assert!(!shop.naru(&format!("{deploy} --dry-run")).ok().contains("sqlite"));
 }
 
 #[tokio::test]
-async fn an_image_gets_a_claim_for_what_it_imports_or_a_warning_if_it_cannot_be_read() {
+async fn an_image_gets_no_claim_for_its_blobs_and_a_warning_if_it_cannot_be_read() {
     let shop = Fixture::start();
     shop.cluster.import(&guest("wasmcloud"), "blobs:v1");
-    shop.cluster.import_samples(&["hello"]);
     let plan = |image| shop.cluster.naru(&["deploy", image, "--dry-run", "-o", "yaml"]).ok();
-    assert!(plan("blobs:v1").contains("blobs: true"));
-    assert!(!plan("hello:v1").contains("storage:"));
+    assert!(plan("blobs:v1").contains("program: Stateless") && !plan("blobs:v1").contains("storage:"));
     let of_tenant = shop.naru("deploy blobs:v1 --dry-run -o yaml");
     assert!(of_tenant.stderr.contains("cannot tell whether the image stores data"), "{of_tenant:?}");
 }

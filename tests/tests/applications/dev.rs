@@ -178,6 +178,45 @@ async fn naru_dev_follows_the_project_file_and_stays_off_live_stores() {
     .await;
 }
 
+const JOBS: &str = r#"
+name = "jobs"
+build.output = "jobs.wasm"
+[[queues]]
+name = "mail"
+[[schedules]]
+name = "tick"
+cron = "* * * * * *"
+body = "sqlite | open | default\nsqlite | query | CREATE TABLE IF NOT EXISTS ticks AS SELECT 'ran'\nprint | the schedule has run"
+"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn naru_dev_has_schedules_queues_and_databases_of_its_own() {
+    let cluster = Cluster::start();
+    let project = cluster.temp_dir().join("project");
+    fs::create_dir(&project).unwrap();
+    fs::copy(guest("spin5"), project.join("jobs.wasm")).unwrap();
+    fs::write(project.join("naru.toml"), JOBS).unwrap();
+    let mut command = naru_command();
+    command.args(["dev", "--port", "0"]).current_dir(&project);
+    let mut dev = Foreground::start(command.env("KUBECONFIG", cluster.kubeconfig()));
+    let owner = dev.prints("reach its data with --app ").await;
+    dev.prints("the schedule has run").await;
+
+    assert!(cluster.naru(&["db", "sql", "SELECT * FROM ticks", "--app", &owner]).ok().contains("ran"));
+    assert!(!cluster.naru(&["db", "ls", "--app", "jobs"]).ok().contains("default"));
+    let queues = || {
+        cluster.kubectl().run(&["get", "queues.naru.dev", "-o", "jsonpath={.items[*].metadata.name}"]).ok()
+    };
+    assert_eq!(queues(), format!("{owner}.mail {owner}.schedule.tick"));
+
+    assert_eq!(dev.stop(), Some(0), "{}", dev.output());
+    eventually("the Queues are gone", async || {
+        let left = queues();
+        if left.is_empty() { Ok(()) } else { Err(left) }
+    })
+    .await;
+}
+
 #[test]
 fn a_missing_toolchain_is_named_with_the_command_that_installs_it() {
     let dir = tempfile::tempdir().unwrap();

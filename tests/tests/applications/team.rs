@@ -79,11 +79,11 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
     assert!(cluster.naru(&["tenant", "create", "default"]).refused().contains("is no tenant's"));
     cluster.naru(&["tenant", "create", "shop"]).ok();
     cluster.naru(&["tenant", "create", "shop"]).ok();
-    cluster.naru(&["deploy", &program, "--name", "ledger", "--expose", "private", "--no-storage"]).ok();
+    cluster.naru(&["deploy", &program, "--name", "ledger", "--expose", "private"]).ok();
     let stranger = Teammate::grant(&cluster, "stranger", &["-n", "shop"]);
     stranger.can_list_pods().await;
     for name in ["front", "back"] {
-        stranger.naru(&["deploy", &program, "--name", name, "--no-storage"]).ok();
+        stranger.naru(&["deploy", &program, "--name", name]).ok();
     }
 
     let address =
@@ -119,8 +119,7 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
             .contains("priority above the default")
     );
     check_counts(&cluster.kubectl(), &kubectl);
-    let taken =
-        stranger.naru(&["deploy", &program, "--name", "back", "--no-storage", "--host", "example.com"]);
+    let taken = stranger.naru(&["deploy", &program, "--name", "back", "--host", "example.com"]);
     assert!(taken.refused().contains("example.com"));
     cluster.kubectl().run(&["delete", "namespace", "shop", "--timeout=60s"]).ok();
 }

@@ -32,8 +32,6 @@ command = "cp source.wasm web.wasm"
 output = "web.wasm"
 [env]
 CURRENCY = "EUR"
-[storage]
-enabled = false
 "#;
 
 const DATABASE: &str = r#"

@@ -14,7 +14,11 @@ use super::objects::NamespaceObjects;
 const OUT_OF_REACH: &str = "didn't match PersistentVolume's node affinity";
 
 /// The node whose disk has the only copy of the data that the application keeps in its claim.
-pub fn local_volume_node(objects: &NamespaceObjects, name: &ApplicationName, application: &Application) -> Option<String> {
+pub fn local_volume_node(
+    objects: &NamespaceObjects,
+    name: &ApplicationName,
+    application: &Application,
+) -> Option<String> {
     let claim = find(objects, name)?;
     data_move::current_storage(application, Some(claim))?;
     let annotations = claim.metadata.annotations.as_ref()?;
@@ -25,10 +29,16 @@ pub fn local_volume_node(objects: &NamespaceObjects, name: &ApplicationName, app
 pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &Application) -> Vec<String> {
     let (claim, claim_name) = (find(objects, name), name.data_name());
     let Some(storage) = data_move::current_storage(application, claim) else {
-        let unused = format!("it does not use the claim {claim_name}: `kubectl delete pvc {claim_name} -n {}` deletes that", name.namespace);
+        let unused = format!(
+            "it does not use the claim {claim_name}: `kubectl delete pvc {claim_name} -n {}` deletes that",
+            name.namespace
+        );
         return claim.map(|_| unused).into_iter().collect();
     };
-    let mut notes = vec![format!("its {} are in the claim {claim_name}: not replicated, and not in snapshots", storage.describe())];
+    let mut notes = vec![format!(
+        "its {} are in the claim {claim_name}: not replicated, and not in snapshots",
+        storage.describe()
+    )];
     notes.extend(local_volume_node(objects, name, application).map(|node| {
         if is_lost(objects, name, &node) {
             format!("the node {node} has the only copy of that claim, and is lost or takes no pods: the application needs it back")
@@ -37,11 +47,20 @@ pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &A
         }
     }));
     if storage.has_stores() {
-        let (command, attempt) = (data_move::command(name), application.status.as_ref().and_then(|status| status.data_move.as_ref()));
+        let (command, attempt) = (
+            data_move::command(name),
+            application.status.as_ref().and_then(|status| status.data_move.as_ref()),
+        );
         notes.push(match attempt {
-            Some(attempt) if attempt.state == MoveState::Copying => format!("it is stopped while its data moves: {command} waits for that"),
-            Some(attempt) => format!("{command} has failed: {}", attempt.message.as_deref().unwrap_or_default()),
-            None => format!("{command} moves SQLite databases and blobs to the cluster's replicated data store"),
+            Some(attempt) if attempt.state == MoveState::Copying => {
+                format!("it is stopped while its data moves: {command} waits for that")
+            }
+            Some(attempt) => {
+                format!("{command} has failed: {}", attempt.message.as_deref().unwrap_or_default())
+            }
+            None => {
+                format!("{command} moves SQLite databases and blobs to the cluster's replicated data store")
+            }
         });
     }
     notes
@@ -57,10 +76,15 @@ fn is_lost(objects: &NamespaceObjects, name: &ApplicationName, node: &str) -> bo
     let lacks_node = |pod: &Pod| {
         let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         (node_name(pod) == Some(node) && is_unreachable(pod))
-            || conditions.any(|condition| condition.message.as_ref().is_some_and(|message| message.contains(OUT_OF_REACH)))
+            || conditions.any(|condition| {
+                condition.message.as_ref().is_some_and(|message| message.contains(OUT_OF_REACH))
+            })
     };
     objects.telemetry.unreachable_nodes.iter().any(|silent| silent == node)
-        || objects.pods.iter().any(|pod| ApplicationName::of(&pod.metadata).as_ref() == Some(name) && lacks_node(pod))
+        || objects
+            .pods
+            .iter()
+            .any(|pod| ApplicationName::of(&pod.metadata).as_ref() == Some(name) && lacks_node(pod))
 }
 
 #[cfg(test)]
@@ -86,8 +110,13 @@ mod tests {
         };
         let kept = json!({ "storage": { "sqlite": true } });
         let healthy = check(kept.clone(), "");
-        assert!(healthy.contains("local volume of the node amber") && healthy.contains("--from-claim --app web"), "{healthy}");
-        assert!(check(kept, OUT_OF_REACH).contains("the node amber has the only copy of that claim, and is lost"));
+        assert!(
+            healthy.contains("local volume of the node amber") && healthy.contains("--from-claim --app web"),
+            "{healthy}"
+        );
+        assert!(
+            check(kept, OUT_OF_REACH).contains("the node amber has the only copy of that claim, and is lost")
+        );
         assert!(check(json!({}), "").starts_with("it does not use the claim web-data"));
     }
 }

@@ -6,10 +6,19 @@ use naru_application::{Application, ProgramKind, data_move, names::ApplicationNa
 use crate::{application::data::ReplicatedData, failover, key_value::list_stores, output};
 
 /// The lines, without the application's name. A user who may not read the stores gets a line that says so.
-pub async fn lines(client: &Client, name: &ApplicationName, application: Option<&Application>) -> Vec<String> {
-    let has_queues = application.is_some_and(|stored| !stored.spec.queues.is_empty() || !stored.spec.schedules.is_empty());
+pub async fn lines(
+    client: &Client,
+    name: &ApplicationName,
+    application: Option<&Application>,
+) -> Vec<String> {
+    let has_queues =
+        application.is_some_and(|stored| !stored.spec.queues.is_empty() || !stored.spec.schedules.is_empty());
     let queues = async {
-        if has_queues { crate::queue::status_lines(client, &name.namespace, &name.name).await } else { Ok(Vec::new()) }
+        if has_queues {
+            crate::queue::status_lines(client, &name.namespace, &name.name).await
+        } else {
+            Ok(Vec::new())
+        }
     };
     let (replicated, queues) = tokio::join!(replicated(client, name, application), queues);
     let mut lines = match replicated {
@@ -28,12 +37,19 @@ pub async fn lines(client: &Client, name: &ApplicationName, application: Option<
 
 fn lacks_data_store(application: &Application) -> bool {
     let serving = application.status.as_ref().and_then(|status| status.record(status.version?));
-    serving.is_some_and(|record| !record.data_store && record.version.program.unwrap_or_default() != ProgramKind::Process)
+    serving.is_some_and(|record| {
+        !record.data_store && record.version.program.unwrap_or_default() != ProgramKind::Process
+    })
 }
 
 /// The line about the data in the cluster's own stores, if there is any.
-async fn replicated(client: &Client, name: &ApplicationName, application: Option<&Application>) -> anyhow::Result<Option<String>> {
-    let (mut data, stores) = tokio::try_join!(ReplicatedData::read(client, name), list_stores(client, &name.namespace))?;
+async fn replicated(
+    client: &Client,
+    name: &ApplicationName,
+    application: Option<&Application>,
+) -> anyhow::Result<Option<String>> {
+    let (mut data, stores) =
+        tokio::try_join!(ReplicatedData::read(client, name), list_stores(client, &name.namespace))?;
     // The rest of an unfinished move is not in use.
     if let Some(storage) = application.and_then(|stored| data_move::current_storage(stored, None)) {
         data.databases.retain(|_| !storage.sqlite);

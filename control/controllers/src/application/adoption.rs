@@ -8,7 +8,8 @@ use k8s_openapi::{
     api::core::v1::{PodTemplateSpec, Secret},
 };
 use naru_application::{
-    ApplicationStatus, MoveState, Version, VersionState, adopted_version, claim, has_data_store, names::Track, secrets,
+    ApplicationStatus, MoveState, Version, VersionState, adopted_version, claim, has_data_store,
+    names::Track, secrets,
 };
 
 use super::{
@@ -89,9 +90,10 @@ pub fn extend_data_store(inputs: &Inputs<'_>, status: &mut ApplicationStatus) {
     }
     let is_moved = status.data_move.as_ref().is_some_and(|attempt| attempt.state == MoveState::Done);
     // A server of an earlier build drops all marks when it writes the Application.
-    let mut deployments = [Track::Stable, Track::Canary].into_iter().filter_map(|track| inputs.deployment(track));
-    let has_lost_marks =
-        status.history.iter().all(|record| !record.data_store) && deployments.any(|live| has_data_store(&live.spec.template));
+    let mut deployments =
+        [Track::Stable, Track::Canary].into_iter().filter_map(|track| inputs.deployment(track));
+    let has_lost_marks = status.history.iter().all(|record| !record.data_store)
+        && deployments.any(|live| has_data_store(&live.spec.template));
     if is_moved || has_lost_marks || !inputs.spec.queues.is_empty() || loses_stores(inputs) {
         for record in &mut status.history {
             record.data_store = true;
@@ -119,7 +121,8 @@ fn serving_template(inputs: &Inputs<'_>, track: Track) -> Option<PodTemplateSpec
     }
     // After a restore, no pod may be ready yet. The spec's canary must not replace the stable version because of that.
     let has_canary = track == Track::Stable && inputs.spec.canary.is_some();
-    let is_other = (rollout.has_ready_pod() || has_canary) && version_of(inputs, current) != inputs.spec.version;
+    let is_other =
+        (rollout.has_ready_pod() || has_canary) && version_of(inputs, current) != inputs.spec.version;
     is_other.then(|| current.clone())
 }
 

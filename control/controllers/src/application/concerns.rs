@@ -49,7 +49,9 @@ pub fn enqueue_affected(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn Fn
         // Its status changes every few seconds.
         let is_same = |previous: &Arc<Entry>| {
             let (old, new) = (&previous.meta, &change.entry.meta);
-            old.generation == new.generation && old.labels == new.labels && old.owner_references == new.owner_references
+            old.generation == new.generation
+                && old.labels == new.labels
+                && old.owner_references == new.owner_references
         };
         if change.is_deleted || !change.previous.is_some_and(is_same) {
             enqueue_one(key.namespace(), key.name().split('.').next().unwrap_or_default());

@@ -69,9 +69,10 @@ pub fn advance(inputs: &Inputs<'_>, status: &mut ApplicationStatus, plan: &mut P
     let remaining = until(later(since, inputs.deadline()), inputs.now);
     let mut step = Step { message: "moving its data: copying".into(), writes: Vec::new(), event: None };
     let outcome = match progress(inputs, status, &attempt) {
-        Progress::Waiting(obstacle, _) if remaining.is_zero() => {
-            Some((MoveState::Failed, format!("the copy did not begin within {}s: {obstacle}", inputs.deadline().as_secs())))
-        }
+        Progress::Waiting(obstacle, _) if remaining.is_zero() => Some((
+            MoveState::Failed,
+            format!("the copy did not begin within {}s: {obstacle}", inputs.deadline().as_secs()),
+        )),
         Progress::Waiting(obstacle, writes) => {
             plan.requeue_after(remaining.min(WAIT_INTERVAL));
             (step.message, step.writes) = (format!("moving its data: {obstacle}"), writes);
@@ -117,17 +118,22 @@ fn progress(inputs: &Inputs<'_>, status: &ApplicationStatus, attempt: &DataMove)
         return Progress::Failed(refusal.into());
     }
     let name = data_move::pod_name(&inputs.name, attempt);
-    let deployments: Vec<_> = [Track::Stable, Track::Canary].into_iter().filter_map(|track| inputs.deployment(track)).collect();
+    let deployments: Vec<_> =
+        [Track::Stable, Track::Canary].into_iter().filter_map(|track| inputs.deployment(track)).collect();
     let user = other_user(inputs, &name);
     if let Some(pod) = inputs.get::<Pod>(&name) {
         return match user {
-            Some(user) => Progress::Failed(format!("the pod {} began to use the claim during the copy", user.name())),
+            Some(user) => {
+                Progress::Failed(format!("the pod {} began to use the claim during the copy", user.name()))
+            }
             None => of_pod(&pod),
         };
     }
     let mut sets = inputs.cache.entries(&resource_of::<ReplicaSet>(), Some(inputs.name.namespace.as_str()));
     if user.is_some() || !deployments.is_empty() || sets.any(|set| is_labelled(set, &inputs.name)) {
-        let obstacle = user.map_or("its pods are stopping".into(), |pod| format!("the pod {} still has the claim", pod.name()));
+        let obstacle = user.map_or("its pods are stopping".into(), |pod| {
+            format!("the pod {} still has the claim", pod.name())
+        });
         return Progress::Waiting(obstacle, deployments.iter().map(|live| Write::delete(&**live)).collect());
     }
     let serving = status.version.and_then(|number| status.record(number));
@@ -155,8 +161,12 @@ fn of_pod(pod: &Pod) -> Progress {
     if let Some(exit) = exit {
         return match exit.message.clone().unwrap_or_default() {
             summary if exit.exit_code == 0 && summary.starts_with(COPIED) => Progress::Done(summary),
-            _ if exit.exit_code == 0 => Progress::Failed("its node cannot copy data: upgrade the node".into()),
-            reason if reason.is_empty() => Progress::Failed(format!("the copy exited with code {}", exit.exit_code)),
+            _ if exit.exit_code == 0 => {
+                Progress::Failed("its node cannot copy data: upgrade the node".into())
+            }
+            reason if reason.is_empty() => {
+                Progress::Failed(format!("the copy exited with code {}", exit.exit_code))
+            }
             reason => Progress::Failed(reason),
         };
     }
@@ -169,5 +179,8 @@ fn of_pod(pod: &Pod) -> Progress {
     let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
     let unschedulable = conditions.find(|condition| condition.reason.as_deref() == Some("Unschedulable"));
     let obstacle = unschedulable.and_then(|condition| condition.message.clone());
-    Progress::Waiting(obstacle.unwrap_or_else(|| format!("the pod {} does not run yet", pod.name())), Vec::new())
+    Progress::Waiting(
+        obstacle.unwrap_or_else(|| format!("the pod {} does not run yet", pod.name())),
+        Vec::new(),
+    )
 }

@@ -202,7 +202,11 @@ pub fn effective_spec<'a>(application: &'a Application, cache: &Cache) -> Cow<'a
     let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
     let claim = cache.get::<PersistentVolumeClaim>(&name.namespace, &name.data_name());
     let storage = data_move::current_storage(application, claim.as_deref());
-    if storage == spec.storage { Cow::Borrowed(spec) } else { Cow::Owned(ApplicationSpec { storage, ..spec.clone() }) }
+    if storage == spec.storage {
+        Cow::Borrowed(spec)
+    } else {
+        Cow::Owned(ApplicationSpec { storage, ..spec.clone() })
+    }
 }
 
 /// `text` with `***` for each run of bytes that belong to a value. Values may overlap, as a name does with its URL.

@@ -135,7 +135,8 @@ impl Decisions<'_> {
         history::prune(&mut self.status);
 
         // A guest may send a message as soon as it runs.
-        self.prerequisites = workload::claim_write(inputs).into_iter().chain(queues::writes(inputs)).collect();
+        self.prerequisites =
+            workload::claim_write(inputs).into_iter().chain(queues::writes(inputs)).collect();
         self.writes.extend(queues::deletions(inputs, &self.status));
         let tracks: Vec<_> = targets.iter().flatten().filter_map(|target| self.run(target)).collect();
         match readiness::of_failed_version(inputs, &self.status, &tracks) {

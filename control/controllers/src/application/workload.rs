@@ -7,7 +7,9 @@ use k8s_openapi::api::{
     autoscaling::v2::HorizontalPodAutoscaler,
     core::v1::{PersistentVolumeClaim, PodTemplateSpec, Service},
 };
-use naru_application::{KUBECTL_RESTARTED_AT, MoveState, Version, claim, data_move, is_equivalent, keep_awake, names::Track};
+use naru_application::{
+    KUBECTL_RESTARTED_AT, MoveState, Version, claim, data_move, is_equivalent, keep_awake, names::Track,
+};
 use naru_model::Object as _;
 use serde_json::{Map, json};
 
@@ -159,7 +161,9 @@ fn unmount_report(inputs: &Inputs<'_>, old: &Deployment, new: &Deployment) -> Op
         mounts.map(|mount| mount.mount_path.clone()).collect()
     };
     let (mut lost, kept) = (paths(old), paths(new));
-    lost.retain(|path| !kept.contains(path) && ![claim::SQLITE_PATH, claim::BLOBS_PATH].contains(&path.as_str()));
+    lost.retain(|path| {
+        !kept.contains(path) && ![claim::SQLITE_PATH, claim::BLOBS_PATH].contains(&path.as_str())
+    });
     (!lost.is_empty()).then(|| {
         let message = format!(
             "new files in {} are temporary from now on; the claim {} keeps the old ones until spec.storage names them again",

@@ -87,7 +87,7 @@ async fn an_application_of_an_earlier_release_is_adopted_with_its_secrets_and_da
 
     shop.naru("secret set TOKEN=fresh --app notes").ok();
     assert_eq!(shop.naru("secret ls --app notes").ok(), "OTHER\nTOKEN\n");
-    let deploy = format!("deploy {} --name notes --no-storage", guest("spin5").display());
+    let deploy = format!("deploy {} --name notes", guest("spin5").display());
     assert_eq!(shop.url(&deploy), url);
     assert_eq!(call(&url, read).await, "$(A)\nfresh\nother\nkept");
     shop.url("rollback notes");

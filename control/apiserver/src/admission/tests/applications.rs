@@ -128,7 +128,10 @@ async fn replicated_data_is_never_hidden_by_a_claim() {
     assert_eq!(create(&client, &ann, application("web", json!({ "image": "web:v1" }))).await, "");
     let change = json!({ "spec": { "storage": { "sqlite": true } } });
     let error = patch::<Application>(&client, &ann, Subresource::Whole, change).await;
-    assert!(error.contains("spec.storage.sqlite: Forbidden: the application's SQLite databases are in"), "{error}");
+    assert!(
+        error.contains("spec.storage.sqlite: Forbidden: the application's SQLite databases are in"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

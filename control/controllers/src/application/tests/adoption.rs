@@ -41,7 +41,8 @@ fn an_application_of_an_earlier_release_keeps_its_pods() {
 
 #[test]
 fn only_new_versions_get_the_data_store_and_never_lose_it() {
-    let has_data_store = |fixture: &Fixture| naru_application::has_data_store(&fixture.stable().spec.template);
+    let has_data_store =
+        |fixture: &Fixture| naru_application::has_data_store(&fixture.stable().spec.template);
     let mut fixture = Fixture::new();
     add_earlier(&mut fixture, Track::Stable, "v1", None);
     fixture.deploy(json!({ "image": "crashes" }));

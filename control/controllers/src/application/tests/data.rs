@@ -27,7 +27,8 @@ fn add_shell(fixture: &mut Fixture) {
 
 fn exit(fixture: &mut Fixture, code: i32, message: &str) {
     let pod = copier(fixture).unwrap();
-    fixture.set_container_state(pod.name(), json!({ "terminated": { "exitCode": code, "message": message } }));
+    fixture
+        .set_container_state(pod.name(), json!({ "terminated": { "exitCode": code, "message": message } }));
     fixture.run();
 }
 
@@ -52,13 +53,20 @@ fn the_copy_waits_for_the_last_pod_and_the_claim_is_never_current_again() {
     let mut fixture = Fixture::with(spec(None));
     add_shell(&mut fixture);
     fixture.deploy(spec(Some("1")));
-    assert!(copier(&fixture).is_none() && fixture.ready().contains("still has the claim"), "{}", fixture.ready());
+    assert!(
+        copier(&fixture).is_none() && fixture.ready().contains("still has the claim"),
+        "{}",
+        fixture.ready()
+    );
     fixture.cluster.delete(&key_of::<Pod>("default", "shell"), &Delete::default());
     fixture.run();
     assert!(copier(&fixture).is_some() && fixture.pod_names().len() == 1 && claim_has_stores(&fixture));
 
     exit(&mut fixture, 0, "copied 1 database");
-    assert_eq!((state(&fixture), fixture.ready()), (Some(MoveState::Done), "Available: version 1 serves".into()));
+    assert_eq!(
+        (state(&fixture), fixture.ready()),
+        (Some(MoveState::Done), "Available: version 1 serves".into())
+    );
     assert!(copier(&fixture).is_none() && !claim_has_stores(&fixture));
     // As a repository would, that still has the old manifest.
     fixture.deploy(spec(None));

@@ -5,10 +5,11 @@
 //!
 //! Not here: replication, and applying writes and quotas (`naru-store`); the protocol (`naru-keyvalue-client`).
 
-mod group; // Starts and runs the Raft group.
+mod group;
 mod operations; // Requests as reads and transactions.
 mod pod_server; // The connections of pods.
 mod service;
+pub mod shared; // Groups, connections and budgets, also for the data store.
 mod tenant; // A namespace's keys and quota.
 mod upkeep; // The leader's tasks.
 
@@ -17,10 +18,8 @@ mod tests;
 
 pub use pod_server::PodServer;
 pub use service::{KeyValue, StoreList, StoreUsage};
+pub use shared::OWNED_STORE_PREFIX;
 pub use tenant::Tenant;
 
-/// The prefix of a store that lasts as long as a ConfigMap of its namespace. The uid of that follows, and optionally a dot
-/// and any suffix.
-pub const OWNED_STORE_PREFIX: &str = "naru-owned.";
 /// The API group under which RBAC rules name the stores.
 pub const API_GROUP: &str = "keyvalue.naru.dev";

@@ -132,7 +132,7 @@ async fn transact(group: &Group, ops: Vec<Op>) -> Result<Transacted, Error> {
 
 /// Names the limit that has less space left.
 fn quota_exceeded(group: &Group, tenant: &Tenant) -> Error {
-    let view = group.values.get().map(|values| values.snapshot()).unwrap_or_default();
+    let view = group.store.get().map(|values| values.snapshot()).unwrap_or_default();
     let Quota { namespace_bytes, total_bytes } = tenant.quota;
     let left_in_namespace = namespace_bytes.saturating_sub(view.value_bytes_in(&tenant.uid));
     Error::QuotaExceeded(if left_in_namespace <= total_bytes.saturating_sub(view.value_bytes()) {

@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use naru_apimachinery::ApiClient;
+use naru_apimachinery::{ApiClient, quota::KEY_VALUE_BYTES};
 use naru_keyvalue_client::{Error, Request, Response};
 use naru_store::{Snapshot, Store, StoreError, Transport};
 use naru_tasks::Supervisor;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    group::{Group, unavailable},
-    operations,
+    group::{Group, Values, unavailable},
+    operations, shared,
     tenant::{Tenant, store_and_key},
     upkeep,
 };
@@ -41,7 +41,7 @@ pub struct StoreUsage {
 impl KeyValue {
     /// `objects` is the cluster's store. `transport` must lead to [`KeyValue::store`] of the other members.
     pub fn new(objects: Store, transport: Arc<dyn Transport>, max_bytes: u64) -> Self {
-        Self { group: Arc::new(Group::new(objects, transport)), max_bytes }
+        Self { group: Arc::new(Group::new(objects, Values(transport))), max_bytes }
     }
 
     /// Loads the values, if there are any, and starts the tasks. The cluster's store must have caught up.
@@ -56,12 +56,14 @@ impl KeyValue {
 
     /// Writes the usage to the status of ResourceQuotas. For one member at a time; never returns.
     pub async fn report_usage(self, client: ApiClient) {
-        upkeep::report_usage(self.group.values.wait().await, &client).await;
+        let values = self.group.store.wait().await;
+        let usage = |uid: &str| Some(values.snapshot().value_bytes_in(uid));
+        shared::report_usage(&client, KEY_VALUE_BYTES, &usage).await;
     }
 
     /// The replicated store of the values, once it is open on this member.
     pub fn store(&self) -> Option<&Store> {
-        self.group.values.get()
+        self.group.store.get()
     }
 
     /// The namespace of this name as this member knows it.

@@ -1,10 +1,10 @@
 //! A namespace as the key-value store sees it.
 
-use k8s_openapi::api::core::v1::ResourceQuota;
-use naru_apimachinery::quota::{self, KEY_VALUE_BYTES, QUOTAS};
+use naru_apimachinery::quota::KEY_VALUE_BYTES;
 use naru_store::{Key, Quota, Scope, Snapshot, VALUES};
 
-pub const NAMESPACES: &str = "namespaces";
+use crate::shared::{namespace_quota, namespace_uid};
+
 /// The quota of a namespace in which no ResourceQuota sets one.
 const DEFAULT_NAMESPACE_BYTES: u64 = 64 << 20;
 
@@ -20,10 +20,7 @@ impl Tenant {
     /// `None` if the namespace is not among the `objects`.
     pub(crate) fn find(objects: &Snapshot, namespace: &str, total_bytes: u64) -> Option<Self> {
         let uid = namespace_uid(objects, namespace)?;
-        let quotas = objects.list::<ResourceQuota>(&Scope::namespace(QUOTAS, namespace));
-        let limits = quotas.iter().filter_map(|of| quota::hard(of).remove(KEY_VALUE_BYTES));
-        let namespace_bytes =
-            limits.map(|limit| limit.value().max(0) as u64).min().unwrap_or(DEFAULT_NAMESPACE_BYTES);
+        let namespace_bytes = namespace_quota(objects, namespace, KEY_VALUE_BYTES).unwrap_or(DEFAULT_NAMESPACE_BYTES);
         Some(Self { uid, quota: Quota { namespace_bytes, total_bytes } })
     }
 
@@ -40,8 +37,4 @@ impl Tenant {
 /// The arguments of [`Tenant::key`].
 pub fn store_and_key(key: &Key) -> (&str, &str) {
     key.name().split_once('/').unwrap_or_default()
-}
-
-pub fn namespace_uid(objects: &Snapshot, namespace: &str) -> Option<String> {
-    objects.get(&Key::new(NAMESPACES, "", namespace)).map(|entry| entry.meta.uid.clone())
 }

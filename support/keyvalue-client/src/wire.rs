@@ -38,11 +38,20 @@ impl Header {
 
     /// Reads and decodes the payload that follows this header.
     pub async fn read_payload<T: Wire>(self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+        decode(self.read_bytes(stream).await?).ok_or_else(malformed)
+    }
+
+    /// Reads the payload that follows this header.
+    pub async fn read_bytes(self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
         let mut payload = vec![0; self.length];
         stream.read_exact(&mut payload).await?;
-        decode(payload.into())
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a frame is malformed"))
+        Ok(payload.into())
     }
+}
+
+/// The error for a payload that cannot be decoded.
+pub fn malformed() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "a frame is malformed")
 }
 
 /// Writes a frame to a buffered stream, without flushing it.

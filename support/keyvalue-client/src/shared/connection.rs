@@ -13,11 +13,8 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use crate::{
-    error::Error,
-    operation::{Request, Response},
-    wire::{self, Header, MAX_PAYLOAD_BYTES},
-};
+use super::protocol::{Protocol, Reply, ServiceError};
+use crate::wire::{self, Header};
 
 /// The TLS server name in every server's certificate.
 const SERVER_NAME: &str = "kubernetes";
@@ -30,45 +27,59 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 const PING_ID: u32 = 0;
 
 /// A handle on the connection's task, which exits when all handles are dropped and all responses have arrived.
-#[derive(Clone)]
-pub struct Connection(mpsc::UnboundedSender<(Bytes, Waiter)>);
+pub struct Connection<P: Protocol>(mpsc::UnboundedSender<(Bytes, Waiter<P>)>);
 
-struct Waiter {
-    response: oneshot::Sender<Result<Response, Error>>,
+struct Waiter<P: Protocol> {
+    response: oneshot::Sender<Reply<P>>,
     /// Bounds the queue and the requests in flight, including those whose caller was cancelled.
     _permit: OwnedSemaphorePermit,
 }
 
 /// The requests that were sent, by id, with the time of sending.
-struct InFlight {
-    waiters: HashMap<u32, (Instant, Waiter)>,
+struct InFlight<P: Protocol> {
+    waiters: HashMap<u32, (Instant, Waiter<P>)>,
     /// `None` once no more requests can come.
     last_sent: Option<Instant>,
     /// Whether the server has sent anything since the last tick.
     has_heard: bool,
 }
 
-impl Connection {
+impl<P: Protocol> Clone for Connection<P> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<P: Protocol> Connection<P> {
     /// Connects and authenticates. The inner error is the server's response to the token.
     ///
     /// The connection is closed if the server sends nothing for `ping_timeout` after a ping.
-    pub async fn open(
+    pub(super) async fn open(
         server: &str,
         tls: &TlsConnector,
         token: String,
         ping_timeout: Duration,
-    ) -> io::Result<Result<Self, Error>> {
+    ) -> io::Result<Result<Self, P::Error>> {
         let stream = TcpStream::connect(server).await?;
         stream.set_nodelay(true)?;
         rustix::net::sockopt::set_tcp_user_timeout(&stream, HOST_TIMEOUT.as_millis() as u32)?;
         let name = SERVER_NAME.try_into().expect("it is a host name");
-        let mut stream = BufStream::new(tls.connect(name, stream).await?);
+        Self::over(tls.connect(name, stream).await?, token, ping_timeout).await
+    }
+
+    /// Authenticates on a stream that is connected already. The inner error is the server's response to the token.
+    pub async fn over<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+        stream: S,
+        token: String,
+        ping_timeout: Duration,
+    ) -> io::Result<Result<Self, P::Error>> {
+        let mut stream = BufStream::new(stream);
         wire::write_frame(&mut stream, 0, &wire::encode(&token)).await?;
         stream.flush().await?;
-        let (_, response) = read_response(&mut stream).await?;
+        let (_, response) = read_response::<P>(&mut stream).await?;
         Ok(response.map(|_| {
             let (sender, queue) = mpsc::unbounded_channel();
-            tokio::spawn(run(stream, queue, ping_timeout));
+            tokio::spawn(run::<P>(stream, queue, ping_timeout));
             Self(sender)
         }))
     }
@@ -81,26 +92,26 @@ impl Connection {
         self.0.same_channel(&other.0)
     }
 
-    /// Sends an encoded request. Returns [`Error::OutcomeUnknown`] if the connection fails after that.
-    pub async fn call(&self, request: Bytes, permit: OwnedSemaphorePermit) -> Result<Response, Error> {
+    /// Sends an encoded request. The outcome is unknown if the connection fails after that.
+    pub async fn call(&self, request: Bytes, permit: OwnedSemaphorePermit) -> Reply<P> {
         let (response, received) = oneshot::channel();
-        self.0.send((request, Waiter { response, _permit: permit })).map_err(|_| closed())?;
-        received.await.unwrap_or(Err(Error::OutcomeUnknown))
+        self.0.send((request, Waiter { response, _permit: permit })).map_err(|_| closed::<P::Error>())?;
+        received.await.unwrap_or(Err(ServiceError::OUTCOME_UNKNOWN))
     }
 }
 
-fn closed() -> Error {
-    Error::Unavailable("the connection to the server was lost".into())
+fn closed<E: ServiceError>() -> E {
+    E::unavailable("the connection to the server was lost".into())
 }
 
-async fn run(
+async fn run<P: Protocol>(
     stream: impl AsyncRead + AsyncWrite,
-    mut queue: mpsc::UnboundedReceiver<(Bytes, Waiter)>,
+    mut queue: mpsc::UnboundedReceiver<(Bytes, Waiter<P>)>,
     ping_timeout: Duration,
 ) {
     let (reader, writer) = tokio::io::split(stream);
     let in_flight =
-        Mutex::new(InFlight { waiters: HashMap::new(), last_sent: Some(Instant::now()), has_heard: true });
+        Mutex::new(InFlight::<P> { waiters: HashMap::new(), last_sent: Some(Instant::now()), has_heard: true });
     let ping = Notify::new();
     tokio::select! {
         // Reading comes first, so that no write is sent to a server that has already closed the connection.
@@ -115,11 +126,11 @@ async fn run(
     }
 }
 
-async fn send(
+async fn send<P: Protocol>(
     mut writer: impl AsyncWrite + Unpin,
-    queue: &mut mpsc::UnboundedReceiver<(Bytes, Waiter)>,
+    queue: &mut mpsc::UnboundedReceiver<(Bytes, Waiter<P>)>,
     ping: &Notify,
-    in_flight: &Mutex<InFlight>,
+    in_flight: &Mutex<InFlight<P>>,
 ) -> io::Result<()> {
     let (mut id, mut is_open) = (PING_ID, true);
     loop {
@@ -142,7 +153,7 @@ async fn send(
                 in_flight.lock().last_sent = None;
                 is_open = false;
             }
-            None => wire::write_frame(&mut writer, PING_ID, &wire::encode(&Request::PING)).await?,
+            None => wire::write_frame(&mut writer, PING_ID, &P::ping()).await?,
         }
         if queue.is_empty() {
             writer.flush().await?;
@@ -150,9 +161,9 @@ async fn send(
     }
 }
 
-async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<InFlight>) -> io::Result<()> {
+async fn receive<P: Protocol>(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<InFlight<P>>) -> io::Result<()> {
     loop {
-        let (id, response) = read_response(&mut reader).await?;
+        let (id, response) = read_response::<P>(&mut reader).await?;
         let mut in_flight = in_flight.lock();
         in_flight.has_heard = true;
         if id != PING_ID {
@@ -162,15 +173,16 @@ async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<InFlight>
     }
 }
 
-async fn read_response(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<(u32, Result<Response, Error>)> {
-    let header = Header::read(reader, MAX_PAYLOAD_BYTES).await?;
-    Ok((header.id, header.read_payload(reader).await?))
+async fn read_response<P: Protocol>(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<(u32, Reply<P>)> {
+    let header = Header::read(reader, P::MAX_PAYLOAD_BYTES).await?;
+    let payload = header.read_bytes(reader).await?;
+    Ok((header.id, P::decode_reply(payload).ok_or_else(wire::malformed)?))
 }
 
 /// Waits until a response is overdue, or the connection is no longer used. Requests need no timers of their own.
 ///
 /// An unused connection is pinged, too: a write to a server that is already frozen would have an unknown outcome.
-async fn timed_out(in_flight: &Mutex<InFlight>, ping: &Notify, ping_timeout: Duration) {
+async fn timed_out<P: Protocol>(in_flight: &Mutex<InFlight<P>>, ping: &Notify, ping_timeout: Duration) {
     // In ticks, so that a stall of this process does not count against the server.
     let mut silence = Duration::ZERO;
     loop {

@@ -1,0 +1,13 @@
+//! The parts of the server that the key-value store and the data store share.
+
+mod budget; // The memory of a namespace's requests.
+mod group; // Starts a Raft group on first use.
+mod namespaces; // Their quotas, and the tokens of their pods.
+mod owners; // The objects with which data is deleted.
+mod server; // One connection.
+
+pub use budget::{Budget, Budgets, Permits, SMALL_BYTES};
+pub use group::{Group, GroupKind};
+pub use namespaces::{NAMESPACES, namespace_quota, namespace_uid, pod_tenant, report_usage, verify_token};
+pub use owners::{OWNED_STORE_PREFIX, Owners, next_sweep};
+pub use server::{Service, serve};

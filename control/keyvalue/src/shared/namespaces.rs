@@ -1,0 +1,78 @@
+//! A namespace's uid, its quota for a store, and the tokens with which its pods prove it.
+
+use std::time::Duration;
+
+use k8s_openapi::{api::core::v1::ResourceQuota, jiff::Timestamp};
+use naru_access::auth::{SignedToken, TokenIssuer};
+use naru_apimachinery::{
+    ApiClient,
+    quota::{self, QUOTAS},
+};
+use naru_keyvalue_client::{TOKEN_AUDIENCE, shared::ServiceError};
+use naru_model::{Object as _, quantity::Quantity};
+use naru_store::{Key, Scope, Snapshot};
+use tokio::time::sleep;
+
+use super::group::{Group, GroupKind};
+
+pub const NAMESPACES: &str = "namespaces";
+/// The interval of status updates. It bounds the API writes that guests can cause.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+pub fn namespace_uid(objects: &Snapshot, namespace: &str) -> Option<String> {
+    objects.get(&Key::new(NAMESPACES, "", namespace)).map(|entry| entry.meta.uid.clone())
+}
+
+/// The smallest limit in bytes that a ResourceQuota of the namespace has for `resource`.
+pub fn namespace_quota(objects: &Snapshot, namespace: &str, resource: &str) -> Option<u64> {
+    let quotas = objects.list::<ResourceQuota>(&Scope::namespace(QUOTAS, namespace));
+    let limits = quotas.iter().filter_map(|limits| quota::hard(limits).remove(resource));
+    limits.map(|limit| limit.value().max(0) as u64).min()
+}
+
+/// Writes the usage of `resource` to the status of ResourceQuotas. `usage` returns the bytes of the namespace with a uid.
+/// Never returns.
+pub async fn report_usage(client: &ApiClient, resource: &str, usage: &(dyn Fn(&str) -> Option<u64> + Sync)) {
+    loop {
+        let quotas = client.store().snapshot().list::<ResourceQuota>(&Scope::all(QUOTAS));
+        for quota in quotas {
+            let Some(reported) = quota::used(&quota).remove(resource) else { continue };
+            let Some(uid) = namespace_uid(&client.store().snapshot(), quota.namespace()) else { continue };
+            let Some(bytes) = usage(&uid).map(|bytes| bytes as i64) else { continue };
+            if reported.value() == bytes {
+                continue;
+            }
+            let mut quota = ResourceQuota::clone(&quota);
+            let used = quota.status.get_or_insert_default().used.get_or_insert_default();
+            used.insert(resource.into(), Quantity::from_bytes(bytes).into());
+            if let Err(error) = client.update_status(&quota).await {
+                tracing::debug!(%error, resource, "cannot update the usage of a ResourceQuota; will retry");
+            }
+        }
+        sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// Checks a token's signature, and waits until this member knows the pod, which may be new.
+pub async fn verify_token<K: GroupKind>(
+    group: &Group<K>,
+    issuer: &TokenIssuer,
+    token: String,
+) -> Result<SignedToken, K::Error> {
+    let token = issuer.verify(token);
+    let token = token.ok_or_else(|| K::Error::unauthorized("the token is not from this cluster".into()))?;
+    group.objects.catch_up().await.map_err(K::unavailable)?;
+    Ok(token)
+}
+
+/// Checks that the token's pod still exists, and passes its namespace to `find`.
+pub fn pod_tenant<T, E: ServiceError>(
+    objects: &Snapshot,
+    issuer: &TokenIssuer,
+    token: &SignedToken,
+    find: impl FnOnce(&str) -> Option<T>,
+) -> Result<T, E> {
+    let namespace = issuer.pod_namespace(token, TOKEN_AUDIENCE, objects, Timestamp::now());
+    let tenant = find(&namespace.map_err(E::unauthorized)?);
+    tenant.ok_or_else(|| E::unauthorized("the pod's namespace was deleted".into()))
+}

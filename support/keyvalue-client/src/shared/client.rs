@@ -1,0 +1,176 @@
+//! A pod's client for any protocol: connects on first use, fails over between servers, and retries where that is safe.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use naru_tasks::first_success;
+use parking_lot::Mutex;
+use rustls::RootCertStore;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_rustls::TlsConnector;
+
+use super::{
+    attempts::{Attempts, Call, no_response},
+    connection::{Connection, RESPONSE_TIMEOUT},
+    protocol::{ErrorKind, Protocol, Reply, ServiceError},
+    window::Window,
+};
+
+/// The timeout of a call in a cluster with several servers. It covers leaving a frozen one, and an election.
+pub const FAILOVER_TIMEOUT: Duration = Duration::from_millis(4500);
+/// The timeout of a call if there is one server. It covers the server's restart.
+const SINGLE_SERVER_TIMEOUT: Duration = Duration::from_secs(12);
+/// The time after which the next server is tried, too.
+const CONNECT_DELAY: Duration = Duration::from_millis(500);
+/// The time for connecting and authenticating.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which a server that does not respond to a ping is left for another.
+const PING_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The size of all requests in flight, which allows 256 small ones. Further calls wait.
+const IN_FLIGHT_BYTES: usize = 8 << 20;
+
+/// The servers, and a pod's credentials for them.
+#[derive(Clone)]
+pub struct Access {
+    /// As `host:port`, the preferred one first.
+    pub servers: Vec<String>,
+    /// In DER.
+    pub ca_certificates: Vec<Vec<u8>>,
+    pub token: String,
+}
+
+/// A client with one connection at a time.
+pub struct FailoverClient<P: Protocol> {
+    access: Box<dyn Fn() -> BoxFuture<'static, Result<Access, String>> + Send + Sync>,
+    connection: Mutex<Option<Connection<P>>>,
+    /// The server of the last connection, which is tried last. Locked while connecting, so that concurrent calls share the
+    /// connection.
+    last_server: tokio::sync::Mutex<String>,
+    has_several_servers: AtomicBool,
+    in_flight: Window,
+}
+
+impl<P: Protocol> FailoverClient<P> {
+    /// Creates a client without connecting. `access` is called for each new connection.
+    pub fn new<F>(access: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Access, String>> + Send + 'static,
+    {
+        Self {
+            access: Box::new(move || access().boxed()),
+            connection: Mutex::default(),
+            last_server: tokio::sync::Mutex::default(),
+            has_several_servers: AtomicBool::new(false),
+            in_flight: Window::new(IN_FLIGHT_BYTES),
+        }
+    }
+
+    /// Sends `payload`, which is the encoded `call`. Has a timeout, and can be cancelled at any time.
+    pub async fn call<C: Call<Error = P::Error>>(&self, call: &C, payload: Bytes) -> Reply<P> {
+        let mut attempts = Attempts::start();
+        loop {
+            let delay = match self.attempt(payload.clone(), attempts.started, call.lock_wait()).await {
+                Ok(response) => return Ok(response),
+                Err(error) => attempts.delay_after(call, error, self.call_timeout())?,
+            };
+            sleep(delay).await;
+        }
+    }
+
+    fn call_timeout(&self) -> Duration {
+        if self.has_several_servers.load(Relaxed) { FAILOVER_TIMEOUT } else { SINGLE_SERVER_TIMEOUT }
+    }
+
+    /// Waits for the timeout of a call. The number of servers is not known before the first connection.
+    async fn timed_out(&self, started: Instant) {
+        sleep_until(started + FAILOVER_TIMEOUT).await;
+        sleep_until(started + self.call_timeout()).await;
+    }
+
+    async fn attempt(&self, payload: Bytes, started: Instant, lock_wait: Option<Duration>) -> Reply<P> {
+        let ready = async {
+            let permit = self.in_flight.enter(payload.len(), lock_wait.is_some()).await;
+            match self.open_connection() {
+                Some(connection) => Ok((connection, permit)),
+                // Boxed, because a TLS handshake would make the future of every call large.
+                None => Box::pin(self.connect()).await.map(|connection| (connection, permit)),
+            }
+        };
+        let (connection, permit) = tokio::select! {
+            biased;
+            ready = ready => ready?,
+            () = self.timed_out(started) => return Err(no_response()),
+        };
+        let result: Reply<P> = tokio::select! {
+            biased;
+            result = connection.call(payload, permit) => result,
+            () = self.timed_out(started + lock_wait.unwrap_or_default()) => Err(ServiceError::OUTCOME_UNKNOWN),
+        };
+        if result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Final) {
+            // The server may be cut off from the others. Requests in flight still get their responses.
+            self.connection.lock().take_if(|current| current.is_same(&connection));
+        }
+        result
+    }
+
+    fn open_connection(&self) -> Option<Connection<P>> {
+        self.connection.lock().clone().filter(Connection::is_open)
+    }
+
+    async fn connect(&self) -> Result<Connection<P>, P::Error> {
+        let mut last_server = self.last_server.lock().await;
+        if let Some(connection) = self.open_connection() {
+            return Ok(connection);
+        }
+        let Access { mut servers, ca_certificates, token } =
+            (self.access)().await.map_err(P::Error::unavailable)?;
+        let has_several = servers.len() > 1;
+        self.has_several_servers.store(has_several, Relaxed);
+        let next = servers.iter().position(|server| *server == *last_server).map_or(0, |last| last + 1);
+        servers.rotate_left(next);
+        let (tls, ping_timeout) =
+            (connector(ca_certificates, P::NAME), if has_several { PING_TIMEOUT } else { RESPONSE_TIMEOUT });
+        let attempts: Vec<_> = servers
+            .into_iter()
+            .map(|server| open::<P>(server, tls.clone(), token.clone(), ping_timeout))
+            .collect();
+        let (server, connection) = first_success(attempts, CONNECT_DELAY).await.map_err(clearest)?;
+        *last_server = server;
+        *self.connection.lock() = Some(connection.clone());
+        Ok(connection)
+    }
+}
+
+async fn open<P: Protocol>(
+    server: String,
+    tls: TlsConnector,
+    token: String,
+    ping_timeout: Duration,
+) -> Result<(String, Connection<P>), P::Error> {
+    let opened = timeout(CONNECT_TIMEOUT, Connection::<P>::open(&server, &tls, token, ping_timeout)).await;
+    let connection = opened
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        .map_err(|error| P::Error::unavailable(format!("cannot connect to {server}: {error}")))??;
+    Ok((server, connection))
+}
+
+/// The error to report when no server has accepted a connection: a denial, or else the last.
+fn clearest<E: ServiceError>(errors: Vec<E>) -> E {
+    let error = errors.into_iter().max_by_key(|error| error.kind() == ErrorKind::Unauthorized);
+    error.unwrap_or_else(|| E::unavailable("no server is known".into()))
+}
+
+fn connector(ca_certificates: Vec<Vec<u8>>, protocol: &[u8]) -> TlsConnector {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(ca_certificates.into_iter().map(Into::into));
+    let mut config = naru_trust::tls_builder().with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = vec![protocol.to_vec()];
+    Arc::new(config).into()
+}

@@ -111,6 +111,15 @@ def key_value():
     yield b"\0\3" + one + text + b"\0"  # Keys
 
 
+def data():
+    database, version = b"\1\1a\1b", b"\1" + bytes(16)
+    yield database + b"\1" + version + b"\2\1\2"  # Read
+    yield database + b"\4" + bytes(16) + b"\1" + version + b"\0\1\1\2ab\1" + bytes(17)  # Commit
+    yield b"\2\1a\x08\1b\1\1c"  # Delete
+    yield b"\3\1a\0" + bytes(16) + b"\1b\0\0\1\0\0"  # Send
+    yield b"\0\1\2\1\1\2ab"  # Pages
+
+
 def redis():
     yield b"*6\r\n+OK\r\n-ERR no\r\n:-12\r\n$-1\r\n*1\r\n*0\r\n$3\r\nabc\r\n"
 
@@ -146,8 +155,8 @@ def bridge_frames():
 
 
 for target in (
-    bridge_frames, cel, json_body, key_value, layer, postgres, protobuf, proxy_protocol, raft_message, redis, registry_response, spdy,
-    worker_message, yaml,
+    bridge_frames, cel, data, json_body, key_value, layer, postgres, protobuf, proxy_protocol, raft_message, redis, registry_response,
+    spdy, worker_message, yaml,
 ):
     directory = Path(sys.argv[1], target.__name__)
     directory.mkdir(parents=True, exist_ok=True)

@@ -74,6 +74,7 @@ pub enum BlobOperation {
     /// Ignores objects that do not exist.
     Delete {
         container: String,
+        #[serde(deserialize_with = "crate::bounded::list")]
         objects: Vec<String>,
     },
     Rename {
@@ -94,7 +95,7 @@ pub enum BlobResponse {
     Done,
     Created(UnixMillis),
     /// A page of less than [`MAX_NAMES`] is the last.
-    Names(Vec<String>),
+    Names(#[serde(deserialize_with = "crate::bounded::list")] Vec<String>),
     Object {
         head: ObjectHead,
         chunk: Option<Payload>,

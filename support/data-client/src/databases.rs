@@ -75,7 +75,7 @@ pub enum DatabaseOperation {
     Unlock(Id),
     /// Stores the next part of a large commit; parts count from 0, and are sent one after another. Their pages have ascending
     /// numbers. `parent` and `holder` are those of the commit. Abandoned parts are collected, which makes their commit fail.
-    Stage { commit: Id, parent: Option<Version>, holder: Id, part: u32, pages: Vec<Page> },
+    Stage { commit: Id, parent: Option<Version>, holder: Id, part: u32, #[serde(deserialize_with = "crate::bounded::list")] pages: Vec<Page> },
     /// Responds with [`DatabaseResponse::Committed`], also if it is repeated within a minute. [`Error::Conflict`] means that
     /// this commit is not applied, and never will be.
     Commit(Commit),
@@ -100,6 +100,7 @@ pub struct Commit {
     /// The number of parts that were staged before.
     pub parts: u32,
     /// The remaining pages, with ascending numbers.
+    #[serde(deserialize_with = "crate::bounded::list")]
     pub pages: Vec<Page>,
     pub page_count: u32,
     /// The writer, whether it holds the lock or not.
@@ -117,7 +118,7 @@ pub enum DatabaseResponse {
         head: Head,
         changed: Option<Vec<u32>>,
     },
-    Pages(Vec<Page>),
+    Pages(#[serde(deserialize_with = "crate::bounded::list")] Vec<Page>),
     /// `head` is the one that this commit has made. With `is_contended`, another writer waits, so a holder that has kept the
     /// lock must release it with its next commit.
     Committed {
@@ -143,6 +144,7 @@ pub struct RestorePoint {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct DatabaseSummary {
     pub name: DatabaseName,
     pub page_count: u32,

@@ -7,16 +7,23 @@
 //! Not here: the server (`naru-data`), and anything about Kubernetes or WebAssembly.
 
 pub mod blobs;
+mod bounded; // Lists in hostile messages.
+mod client;
 pub mod databases;
 mod error;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 pub mod page; // Compression and checksums of pages.
 pub mod queues;
 mod record; // The data in a snapshot.
 mod replay; // Writes that data back.
 mod request;
 mod values; // Ids, names and bytes.
+pub mod wire;
 
+pub use client::{Client, call_with_repetition};
 pub use error::Error;
+pub use naru_keyvalue_client::Access;
 pub use record::Record;
 pub use replay::Replay;
 pub use request::{DataService, MAX_MESSAGE_BYTES, Request, Response};

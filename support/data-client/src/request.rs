@@ -80,6 +80,11 @@ impl Request {
         }
     }
 
+    /// Whether the request may wait for a lock, for [`crate::databases::LOCK_WAIT`].
+    pub fn waits_for_lock(&self) -> bool {
+        matches!(self, Self::Database(_, DatabaseOperation::Begin { lock: Some(_), .. }))
+    }
+
     /// Whether `error`, in response to a repetition, proves that no earlier attempt was or will be applied.
     pub fn settles(&self, error: &Error) -> bool {
         matches!((self, error), (Self::Database(_, DatabaseOperation::Commit(_)), Error::Conflict(_)))

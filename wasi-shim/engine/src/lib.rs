@@ -33,7 +33,7 @@ pub use instance::{
     InstanceRequests, Limits, LogStream, LogWriter, Mount, NetworkError, NetworkNamespace, OpenDir,
     OpenMount, OutOfCpuTime, PipeReader, PipeWriter, PodHost, PodNetwork, Program, Protocol, RequestEvent,
     RequestObserver, RequestScope, Stdin, Streams, Termination, WeighHandle, create_socket,
-    create_socket_and_wait, failure_of, source_address,
+    create_socket_and_wait, data_service, failure_of, source_address, store_access,
 };
 pub use instance_source::InstanceSource;
 pub use lease::Lease;

@@ -9,6 +9,7 @@
 //!
 //! Not here: code (`compile`), and when instances are made or reused (`instance_source`). This directory depends only on `limits`.
 
+mod cluster_stores;
 mod connection_account;
 mod context;
 mod egress;
@@ -23,6 +24,7 @@ mod output;
 mod pipe;
 mod request_scope;
 
+pub use cluster_stores::{data_service, store_access};
 pub use connection_account::{ConnectionAccount, CountedConnection};
 pub use context::{Application, ContainerContext, Limits};
 pub use egress::{Connection, Egress};

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use naru_keyvalue_client::{Access, Client, Error, Operation, Response, check_store_name};
-use naru_wasm_engine::PodHost;
-use naru_wasm_settings::KeyValueAccess;
+use naru_keyvalue_client::{Client, Error, Operation, Response, check_store_name};
+use naru_wasm_engine::{PodHost, store_access};
 
 use super::backend::Backend;
 
@@ -15,13 +14,7 @@ pub struct ClusterBackend {
 
 /// A client with the pod's identity, for all stores of a container.
 pub fn client(host: Arc<dyn PodHost>) -> Client {
-    Client::new(move || {
-        let host = host.clone();
-        async move {
-            let KeyValueAccess { servers, ca_certificates, token } = host.key_value_access().await?;
-            Ok(Access { servers, ca_certificates, token: token.expose().to_owned() })
-        }
-    })
+    Client::new(move || store_access(host.clone()))
 }
 
 impl ClusterBackend {

@@ -1,5 +1,7 @@
 //! Requests about the messages of a Queue.
 
+pub mod http;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -76,6 +78,11 @@ pub struct QueueSummary {
     pub failed: u64,
 }
 
+/// The error for a body of more than [`MAX_BODY_BYTES`].
+pub fn body_too_large() -> Error {
+    Error::Invalid(format!("a message can have at most {MAX_BODY_BYTES} bytes"))
+}
+
 impl QueueOperation {
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self {
@@ -101,7 +108,7 @@ impl QueueOperation {
 impl Message {
     fn check(&self, other_texts: &[&Option<String>]) -> Result<(), Error> {
         if self.body.len() > MAX_BODY_BYTES {
-            return Err(Error::Invalid(format!("a message can have at most {MAX_BODY_BYTES} bytes")));
+            return Err(body_too_large());
         }
         let is_valid = |text: &String| text.len() <= MAX_HEADER_BYTES && !text.contains(char::is_control);
         let texts = [&self.content_type, &self.traceparent];

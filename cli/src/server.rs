@@ -293,6 +293,8 @@ impl Member {
                 .saturating_add(api.max_mutating_requests_inflight)
                 .max(1),
             max_key_value_bytes: api.max_key_value_size,
+            max_data_bytes: api.max_data_size,
+            data_store_dir: api.data_store_dir.clone(),
             request_timeout: api.request_timeout,
             encryption: api.encryption_provider_config.clone(),
             audit: api.audit(),

@@ -105,6 +105,7 @@ fn quota() -> Value {
         "requests.memory": "4Gi", "limits.memory": "8Gi",
         "limits.ephemeral-storage": "16Gi",
         "requests.storage": "10Gi",
+        "naru.dev/data-bytes": "2Gi",
         "services.loadbalancers": "0", "services.nodeports": "0",
         "count/pods": "200",
         "count/replicasets.apps": "400",

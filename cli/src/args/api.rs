@@ -124,6 +124,14 @@ pub struct ApiArgs {
     /// The size limit of the key-value store, for all namespaces together. Each member keeps the store in memory.
     #[arg(long, value_name = "SIZE", default_value = "1Gi", value_parser = byte_size)]
     pub max_key_value_size: u64,
+    /// The size limit of the data store, which has databases, blobs and messages, for all namespaces together. Each member
+    /// keeps the store on its disk.
+    #[arg(long, value_name = "SIZE", default_value = "16Gi", value_parser = byte_size)]
+    pub max_data_size: u64,
+    /// The directory of this member's copy of the data store. On another disk, guests' writes do not slow down the API
+    /// [default: in the data directory].
+    #[arg(long, value_name = "DIR")]
+    pub data_store_dir: Option<PathBuf>,
     /// An AuthorizationConfiguration of apiserver.config.k8s.io/v1: the authorizers, in the order in which they are
     /// called. Reloaded when the file changes [default: Node, then RBAC].
     #[arg(long, value_name = "FILE")]

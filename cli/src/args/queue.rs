@@ -5,8 +5,8 @@ use std::{ffi::OsString, time::Duration};
 use clap::Subcommand;
 use naru_data_client::Id;
 
+use super::data::DataTarget;
 use super::values::{OutputFormat, name, period};
-use crate::data::DataTarget;
 
 #[derive(Debug, Subcommand)]
 pub enum QueueCommand {

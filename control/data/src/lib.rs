@@ -13,9 +13,12 @@ mod databases;
 mod executor; // Requests, on the leader.
 mod queues;
 mod rows; // Access to the store, for all kinds of data.
+mod service; // Pods, the API and other members as clients; the leader's tasks.
 mod tenant;
 
 pub use consumers::{Consumer, Consumers, Delivery, DeliveryOutcome};
 pub use executor::{Executor, LocalService, export};
+pub use queues::QueueMetrics;
 pub use rows::Clock;
+pub use service::{Admission, Data, DataServer, DataSettings};
 pub use tenant::Tenant;

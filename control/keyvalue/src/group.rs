@@ -21,7 +21,11 @@ impl GroupKind for Values {
     const RECORDS: &'static str = "groups.keyvalue.naru.dev";
     const RECORD_NAME: &'static str = "values";
 
-    fn open<'a>(&'a self, objects: &'a Store, voters: InitialVoters) -> BoxFuture<'a, Result<Store, StoreError>> {
+    fn open<'a>(
+        &'a self,
+        objects: &'a Store,
+        voters: InitialVoters,
+    ) -> BoxFuture<'a, Result<Store, StoreError>> {
         Box::pin(objects.open_secondary(voters, self.0.clone()))
     }
 

@@ -20,7 +20,8 @@ impl Tenant {
     /// `None` if the namespace is not among the `objects`.
     pub(crate) fn find(objects: &Snapshot, namespace: &str, total_bytes: u64) -> Option<Self> {
         let uid = namespace_uid(objects, namespace)?;
-        let namespace_bytes = namespace_quota(objects, namespace, KEY_VALUE_BYTES).unwrap_or(DEFAULT_NAMESPACE_BYTES);
+        let namespace_bytes =
+            namespace_quota(objects, namespace, KEY_VALUE_BYTES).unwrap_or(DEFAULT_NAMESPACE_BYTES);
         Some(Self { uid, quota: Quota { namespace_bytes, total_bytes } })
     }
 

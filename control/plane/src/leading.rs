@@ -7,6 +7,7 @@ use naru_apiserver::{
     registry::Registry,
 };
 use naru_controllers::{ControllerSettings, Recorder};
+use naru_data::Data;
 use naru_keyvalue::KeyValue;
 use naru_model::ClusterSettings;
 use naru_store::Term;
@@ -24,6 +25,7 @@ use super::{
 pub(super) struct Duties {
     pub registry: Registry,
     pub key_value: KeyValue,
+    pub data: Data,
     pub images: Arc<ImageLibrary>,
     pub cluster: ClusterSettings,
     pub controllers: ControllerSettings,
@@ -64,6 +66,8 @@ impl Duties {
         section.keep_endless("lost members", move || member_events::report(store.clone(), recorder.clone()));
         let (key_value, reporter) = (self.key_value.clone(), client.clone());
         section.keep_endless("key-value usage", move || key_value.clone().report_usage(reporter.clone()));
+        let (data, reporter) = (self.data.clone(), client.clone());
+        section.keep_endless("data usage", move || data.clone().follow_objects(reporter.clone()));
         let images = self.images.clone();
         section.keep_endless("unused images", move || Collector::new(images.clone()).run());
         section.keep_endless("the cluster's first objects", move || {

@@ -13,6 +13,7 @@ mod members; // Connections to other members.
 mod metrics;
 mod serve;
 mod snapshots; // Scheduled snapshots.
+mod stores;
 mod tls;
 
 use std::{
@@ -44,8 +45,9 @@ use naru_apiserver::{
 };
 pub use naru_backup::{BackupSources, finish_restore};
 use naru_controllers::ControllerSettings;
+use naru_data::{Data, DataSettings, QueueMetrics};
 use naru_files::durable::{self, Flush};
-use naru_keyvalue::{KeyValue, PodServer};
+use naru_keyvalue::KeyValue;
 use naru_kinds::CustomResources;
 use naru_model::{ApiError, ClusterSettings, version::Build};
 use naru_routing::{EXCLUSIVE_HOSTS, entrance::Entrance};
@@ -55,7 +57,10 @@ use naru_tasks::Supervisor;
 use tokio::net::TcpListener;
 
 use image_copies::OtherMembers;
-use members::{KeyValueTransport, MemberTransport};
+use members::{
+    DATA_FORWARDING_PROTOCOL, DATA_MEMBER_PROTOCOL, KEY_VALUE_MEMBER_PROTOCOL, MemberTransport,
+    ProtocolTransport,
+};
 use metrics::MemberCollector;
 pub use naru_controllers::DefaultGatewayPort;
 use snapshots::ScheduledSnapshots;
@@ -117,6 +122,10 @@ pub struct PlaneSettings {
     pub max_requests_inflight: u32,
     /// The size limit of the guests' key-value store, for all namespaces together.
     pub max_key_value_bytes: u64,
+    /// The size limit of the guests' data store, for all namespaces together.
+    pub max_data_bytes: u64,
+    /// The directory of the data store, if it is not in `data_dir`.
+    pub data_store_dir: Option<PathBuf>,
     /// Deadline of a request; watches and other long-running requests have none.
     pub request_timeout: Duration,
     /// The file with the keys for encryption at rest, if the store is encrypted.
@@ -215,16 +224,23 @@ impl ControlPlane {
         let authenticator = authenticator.map_err(StartError::Authentication)?;
         transport.use_certificates(&pki).map_err(StartError::Tls)?;
         let tls = Arc::new(tls::Tls::new(&pki).map_err(StartError::Tls)?);
-        let key_value_transport = Arc::new(KeyValueTransport(transport.clone()));
-        let key_value = KeyValue::new(store.clone(), key_value_transport, settings.max_key_value_bytes);
-        let pod_server = PodServer::new(key_value.clone(), issuer.clone());
+        let speaking = |protocol: &'static [u8]| Arc::new(ProtocolTransport(transport.clone(), protocol));
+        let key_value =
+            KeyValue::new(store.clone(), speaking(KEY_VALUE_MEMBER_PROTOCOL), settings.max_key_value_bytes);
+        let data_settings = DataSettings {
+            replication: speaking(DATA_MEMBER_PROTOCOL),
+            forwarding: speaking(DATA_FORWARDING_PROTOCOL),
+            max_bytes: settings.max_data_bytes,
+            dir: settings.data_store_dir.clone(),
+        };
+        let data = Data::new(store.clone(), data_settings);
+        let stores = stores::Stores::new(store.clone(), key_value.clone(), data.clone(), &issuer);
         // Serve other members first: this member may need them to get the latest state.
         let own =
             settings.advertised.map_or_else(|| reachable(address), |ip| SocketAddr::new(ip, address.port()));
         let (endpoint, for_pods) = endpoint::choose(address, own, settings.local_address);
         let listeners = std::iter::once(listener).chain(for_pods).collect();
-        let server =
-            Arc::new(serve::Server::new(listeners, tls, store.clone(), key_value.clone(), pod_server));
+        let server = Arc::new(serve::Server::new(listeners, tls, stores));
         let supervisor = Supervisor::default();
         // If the start fails, this stops the tasks started so far.
         let unless_started = supervisor.shutdown().clone().drop_guard();
@@ -236,6 +252,7 @@ impl ControlPlane {
         });
         tokio::try_join!(announce(&store, own), catch_up_unless_dismissed(&store))?;
         key_value.start(&supervisor).await?;
+        data.start(&supervisor).await?;
         let others =
             Arc::new(OtherMembers { store: store.clone(), transport, own_name: settings.name.clone() });
         let images = ImageLibrary::open(&settings.data_dir.join("images"), store.clone()).await;
@@ -298,9 +315,14 @@ impl ControlPlane {
         let aggregator = Arc::new(Aggregator::new(pki.proxy_client.clone()));
         let fairness = Arc::new(Fairness::new(settings.max_requests_inflight, &client.store().snapshot()));
         let mut exported = prometheus_client::registry::Registry::default();
-        let member =
-            MemberCollector { store: client.store().clone(), key_value: key_value.clone(), pki: pki.clone() };
+        let member = MemberCollector {
+            store: client.store().clone(),
+            key_value: key_value.clone(),
+            data: data.clone(),
+            pki: pki.clone(),
+        };
         let leader_metrics = metrics::register(&mut exported, member);
+        let queue_metrics = QueueMetrics::register(&mut exported);
         let schedule = settings.snapshots.clone();
         let snapshots = schedule
             .map(|schedule| ScheduledSnapshots::new(schedule, &settings.name, pki.ca(), &mut exported));
@@ -316,6 +338,7 @@ impl ControlPlane {
         .map_err(StartError::Tls)?
         .with_backup(settings.backup.clone())
         .with_key_value(key_value.clone())
+        .with_data(data.clone())
         .with_request_timeout(settings.request_timeout)
         .with_flags(settings.flags.clone())
         .with_metrics(exported)
@@ -323,6 +346,7 @@ impl ControlPlane {
         let usages = state.resource_metrics().clone();
         let storage_drivers = state.storage_drivers();
         let traffic = state.traffic().clone();
+        data.start_dispatcher(&supervisor, Arc::new(state.consumers()), client.clone(), queue_metrics);
         let state = Arc::new(state);
         server.open(state.clone());
         if let Some(snapshots) = snapshots {
@@ -380,6 +404,7 @@ impl ControlPlane {
         let duties = Arc::new(leading::Duties {
             registry,
             key_value,
+            data,
             images,
             cluster: settings.cluster.clone(),
             controllers: controller_settings,

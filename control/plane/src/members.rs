@@ -27,6 +27,13 @@ use tokio_util::task::AbortOnDropHandle;
 pub(super) const MEMBER_PROTOCOL: &[u8] = b"naru-member/1";
 /// The ALPN name of the same protocol for the Raft group of the key-value store.
 pub(super) const KEY_VALUE_MEMBER_PROTOCOL: &[u8] = b"naru-keyvalue-member/1";
+/// The ALPN name of the same protocol for the Raft group of the data store.
+pub(super) const DATA_MEMBER_PROTOCOL: &[u8] = b"naru-data-member/1";
+/// The ALPN name under which a member forwards requests to the leader of the data store.
+pub(super) const DATA_FORWARDING_PROTOCOL: &[u8] = b"naru-data-forwarding/1";
+/// The protocols that only members may speak.
+pub(super) const MEMBER_PROTOCOLS: [&[u8]; 4] =
+    [MEMBER_PROTOCOL, KEY_VALUE_MEMBER_PROTOCOL, DATA_MEMBER_PROTOCOL, DATA_FORWARDING_PROTOCOL];
 /// The TLS server name in every member's certificate, whatever its address.
 const SERVER_NAME: &str = "kubernetes";
 
@@ -40,37 +47,31 @@ pub(super) struct MemberResponse {
 /// Connects to other members. Unusable until it is given the certificates, which are loaded after the store is opened.
 #[derive(Default)]
 pub(super) struct MemberTransport {
-    store: OnceLock<Arc<ClientConfig>>,
-    key_value: OnceLock<Arc<ClientConfig>>,
-    http: OnceLock<Arc<ClientConfig>>,
+    /// Without an ALPN name, which each connection adds.
+    member: OnceLock<ClientConfig>,
+    http: OnceLock<ClientConfig>,
 }
 
 impl MemberTransport {
     pub fn use_certificates(&self, pki: &Pki) -> Result<(), String> {
         // Only members have certificates of the proxy's CA.
-        let ways = [
-            (&self.store, MEMBER_PROTOCOL, &pki.proxy_client),
-            (&self.key_value, KEY_VALUE_MEMBER_PROTOCOL, &pki.proxy_client),
-            (&self.http, &b"http/1.1"[..], &pki.kubelet_client),
-        ];
-        for (place, protocol, certificate) in ways {
+        for (place, certificate) in [(&self.member, &pki.proxy_client), (&self.http, &pki.kubelet_client)] {
             let mut roots = RootCertStore::empty();
             for certificate in CertificateDer::pem_slice_iter(pki.ca().as_bytes()) {
                 let certificate = certificate.map_err(|error| error.to_string())?;
                 roots.add(certificate).map_err(|error| error.to_string())?;
             }
-            let mut config = naru_trust::tls_builder()
+            let config = naru_trust::tls_builder()
                 .with_root_certificates(roots)
                 .with_client_cert_resolver(certificate.clone());
-            config.alpn_protocols = vec![protocol.to_vec()];
-            let _ = place.set(Arc::new(config));
+            let _ = place.set(config);
         }
         Ok(())
     }
 
     /// Sends a GET request on a new connection. The caller sets the deadline.
     pub async fn get(&self, address: &str, path: &str) -> io::Result<MemberResponse> {
-        let stream = dial(self.http.get().cloned(), address.to_owned()).await?;
+        let stream = dial(self.http.get().cloned(), b"http/1.1", address.to_owned()).await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(io::Error::other)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
@@ -80,32 +81,41 @@ impl MemberTransport {
     }
 }
 
-async fn dial(config: Option<Arc<ClientConfig>>, address: String) -> io::Result<TlsStream<TcpStream>> {
-    let config = config.ok_or_else(|| io::Error::other("this member is starting"))?;
+async fn dial(
+    config: Option<ClientConfig>,
+    protocol: &[u8],
+    address: String,
+) -> io::Result<TlsStream<TcpStream>> {
+    let mut config = config.ok_or_else(|| io::Error::other("this member is starting"))?;
+    config.alpn_protocols = vec![protocol.to_vec()];
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     naru_connections::close_if_silent(&stream)?;
     let name = ServerName::try_from(SERVER_NAME).expect("it is a host name");
-    TlsConnector::from(config).connect(name, stream).await
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
-async fn dial_store(config: Option<Arc<ClientConfig>>, address: String) -> io::Result<Box<dyn MemberStream>> {
-    let stream = dial(config, address).await?;
+async fn dial_store(
+    config: Option<ClientConfig>,
+    protocol: &[u8],
+    address: String,
+) -> io::Result<Box<dyn MemberStream>> {
+    let stream = dial(config, protocol, address).await?;
     naru_connections::close_if_host_is_lost(stream.get_ref().0)?;
     Ok(Box::new(stream))
 }
 
 impl Transport for MemberTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        Box::pin(dial_store(self.store.get().cloned(), address))
+        Box::pin(dial_store(self.member.get().cloned(), MEMBER_PROTOCOL, address))
     }
 }
 
-/// Connects to the key-value stores of other members.
-pub(super) struct KeyValueTransport(pub Arc<MemberTransport>);
+/// Connects to other members with one of the [`MEMBER_PROTOCOLS`].
+pub(super) struct ProtocolTransport(pub Arc<MemberTransport>, pub &'static [u8]);
 
-impl Transport for KeyValueTransport {
+impl Transport for ProtocolTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        Box::pin(dial_store(self.0.key_value.get().cloned(), address))
+        Box::pin(dial_store(self.0.member.get().cloned(), self.1, address))
     }
 }

@@ -4,9 +4,10 @@ use std::{fmt, sync::Arc};
 
 use naru_access::auth::pki::Pki;
 use naru_controllers::WorkQueueMetrics;
+use naru_data::Data;
 use naru_keyvalue::KeyValue;
 use naru_scheduler::SchedulerMetrics;
-use naru_store::{Role, Store};
+use naru_store::{MemberStatus, Role, Store};
 use prometheus_client::{
     collector::Collector,
     encoding::DescriptorEncoder,
@@ -25,6 +26,7 @@ pub(super) struct LeaderMetrics {
 pub(super) struct MemberCollector {
     pub store: Store,
     pub key_value: KeyValue,
+    pub data: Data,
     pub pki: Arc<Pki>,
 }
 
@@ -49,13 +51,31 @@ impl fmt::Debug for MemberCollector {
 
 impl Collector for MemberCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let key_value = self.key_value.store().map(|store| ("keyvalue", store));
-        let stores = || [("objects", &self.store)].into_iter().chain(key_value);
-        let has_leader = |store: &Store| store.members().iter().any(|member| member.role == Role::Leader);
-        let values = stores().map(|(name, store)| ([("store", name)], has_leader(store).into()));
+        let mut groups = vec![("objects", self.store.members(), self.store.term())];
+        groups.extend(self.key_value.store().map(|store| ("keyvalue", store.members(), store.term())));
+        groups.extend(self.data.store().map(|store| ("data", store.members(), store.term())));
+        let has_leader = |members: &[MemberStatus]| members.iter().any(|member| member.role == Role::Leader);
+        let values = groups.iter().map(|(name, members, _)| ([("store", *name)], has_leader(members).into()));
         gauges(&mut encoder, "naru_store_has_leader", "Whether this member knows a leader.", values)?;
-        let values = stores().map(|(name, store)| ([("store", name)], store.term().is_some().into()));
+        let values = groups.iter().map(|(name, _, term)| ([("store", *name)], term.is_some().into()));
         gauges(&mut encoder, "naru_store_is_leader", "Whether this member is the leader.", values)?;
+
+        if let Some(usage) =
+            self.data.store().and_then(|store| store.view().and_then(|view| view.total_usage()).ok())
+        {
+            let limit = self.data.max_bytes();
+            for (name, help, bytes) in [
+                (
+                    "naru_data_store_used_bytes",
+                    "The size of the data store, as quotas count it.",
+                    usage.bytes,
+                ),
+                ("naru_data_store_limit_bytes", "The size limit of the data store.", limit),
+            ] {
+                let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+                gauge.encode_gauge(&i64::try_from(bytes).unwrap_or(i64::MAX))?;
+            }
+        }
 
         let members = self.store.members();
         let count = |role| members.iter().filter(|member| role_label(member.role) == role).count() as i64;

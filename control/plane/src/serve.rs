@@ -27,11 +27,11 @@ use naru_access::log_limit::LogLimiter;
 use naru_apiserver::api::{self, Caller, ServerState};
 use naru_connections::{BodyWith, Connection, Connections};
 
-use naru_keyvalue::{KeyValue, PodServer};
-use naru_store::Store;
+use naru_keyvalue::shared::{self, Service};
 
 use super::{
-    members::{KEY_VALUE_MEMBER_PROTOCOL, MEMBER_PROTOCOL},
+    members::{DATA_FORWARDING_PROTOCOL, MEMBER_PROTOCOLS},
+    stores::Stores,
     tls::Tls,
 };
 
@@ -67,9 +67,7 @@ pub(super) struct Server {
     /// Never empty.
     listeners: Vec<TcpListener>,
     tls: Arc<Tls>,
-    store: Store,
-    key_value: KeyValue,
-    pod_server: Arc<PodServer>,
+    stores: Arc<Stores>,
     /// `None` while the API is not ready. Clients wait until then. Other members do not, since the API may need them to
     /// become ready.
     state: watch::Sender<Option<Arc<ServerState>>>,
@@ -81,21 +79,13 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn new(
-        listeners: Vec<TcpListener>,
-        tls: Arc<Tls>,
-        store: Store,
-        key_value: KeyValue,
-        pod_server: PodServer,
-    ) -> Self {
+    pub(super) fn new(listeners: Vec<TcpListener>, tls: Arc<Tls>, stores: Stores) -> Self {
         let (connections, error_counts, tasks) =
             (Connections::for_process(), Arc::default(), TaskTracker::new());
         Self {
             listeners,
             tls,
-            store,
-            key_value,
-            pod_server: Arc::new(pod_server),
+            stores: Arc::new(stores),
             state: watch::Sender::default(),
             connections,
             error_counts,
@@ -114,7 +104,7 @@ impl Server {
         shutdown.run_until_cancelled(self.accept(&shutdown)).await;
         self.tasks.close();
         let drained = tokio::time::timeout(DRAIN_DEADLINE, self.tasks.wait());
-        let drained = if self.store.members().len() <= 1 {
+        let drained = if self.stores.objects.members().len() <= 1 {
             self.refuse();
             drained.await.is_ok()
         } else {
@@ -166,30 +156,38 @@ impl Server {
             );
         }
         let Some(connection) = connection else { return };
-        let (tls, store, mut state) = (self.tls.clone(), self.store.clone(), self.state.subscribe());
+        let (tls, stores, mut state) = (self.tls.clone(), self.stores.clone(), self.state.subscribe());
         let (error_counts, shutdown) = (self.error_counts.clone(), shutdown.clone());
         let members = self.members.clone();
-        let (key_value, pod_server) = (self.key_value.clone(), self.pod_server.clone());
         self.tasks.spawn(async move {
             let Some(stream) = handshake(stream, &tls, &error_counts).await else { return };
             let protocol = stream.get_ref().1.alpn_protocol().unwrap_or_default();
-            let is_pod = protocol == naru_keyvalue_client::PROTOCOL;
-            if matches!(protocol, MEMBER_PROTOCOL | KEY_VALUE_MEMBER_PROTOCOL) {
-                let store =
-                    if protocol == MEMBER_PROTOCOL { Some(store) } else { key_value.store().cloned() };
-                if let Some(store) = store.filter(|_| tls.is_member(&stream)) {
-                    // Spawned separately from the tasks that stop before the store.
-                    tokio::spawn(async move {
-                        let served = members.run_until_cancelled(store.serve_member(stream)).await;
-                        tracing::debug!(?served, %address, "the connection of another member has ended");
-                    });
+            let is_key_value = protocol == naru_keyvalue_client::PROTOCOL;
+            let is_data = protocol == naru_data_client::PROTOCOL;
+            let member_protocol = MEMBER_PROTOCOLS.into_iter().find(|known| *known == protocol);
+            if let Some(protocol) = member_protocol {
+                if !tls.is_member(&stream) {
+                    return;
                 }
+                if protocol == DATA_FORWARDING_PROTOCOL {
+                    return serve_frames(stream, connection, &stores.data_for_members, shutdown)
+                        .boxed()
+                        .await;
+                }
+                // Spawned separately from the tasks that stop before the store.
+                tokio::spawn(async move {
+                    let served = members.run_until_cancelled(stores.serve_raft(protocol, stream)).await;
+                    tracing::debug!(?served, %address, "the connection of another member has ended");
+                });
                 return;
             }
             let opened = shutdown.run_until_cancelled(state.wait_for(Option::is_some)).await;
             let Some(state) = opened.and_then(Result::ok).and_then(|state| state.clone()) else { return };
-            if is_pod {
-                return serve_pod(stream, connection, pod_server, shutdown).boxed().await;
+            if is_key_value {
+                return serve_frames(stream, connection, &stores.key_value_for_pods, shutdown).boxed().await;
+            }
+            if is_data {
+                return serve_frames(stream, connection, &stores.data_for_pods, shutdown).boxed().await;
             }
             let caller = tls.caller(&stream, address.ip());
             serve_one(stream, caller, connection, state, &error_counts, shutdown).await;
@@ -197,18 +195,18 @@ impl Server {
     }
 }
 
-/// Serves a pod's connection to the key-value store.
-async fn serve_pod(
+/// Serves a connection to the key-value store or the data store.
+async fn serve_frames<S: Service>(
     stream: TlsStream<TcpStream>,
     connection: Arc<Connection>,
-    server: Arc<PodServer>,
+    service: &S,
     shutdown: CancellationToken,
 ) {
     let closing = async {
         shutdown.run_until_cancelled(connection.idle(HEADER_DEADLINE, IDLE_DEADLINE)).await;
     };
-    if let Err(error) = server.serve(stream, &connection, closing.boxed()).await {
-        tracing::debug!(%error, "a pod's connection to the key-value store ended early");
+    if let Err(error) = shared::serve(service, stream, &connection, closing.boxed()).await {
+        tracing::debug!(%error, "a connection to a store for guests ended early");
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
-use super::members::{KEY_VALUE_MEMBER_PROTOCOL, MEMBER_PROTOCOL};
+use super::members::MEMBER_PROTOCOLS;
 
 /// The size of the plaintext write buffer, in bytes. It is four times rustls' default, so that a client that receives a
 /// large list is woken less often.
@@ -82,10 +82,10 @@ impl Tls {
         config.alpn_protocols = vec![
             b"h2".to_vec(),
             b"http/1.1".to_vec(),
-            MEMBER_PROTOCOL.to_vec(),
-            KEY_VALUE_MEMBER_PROTOCOL.to_vec(),
             naru_keyvalue_client::PROTOCOL.to_vec(),
+            naru_data_client::PROTOCOL.to_vec(),
         ];
+        config.alpn_protocols.extend(MEMBER_PROTOCOLS.map(<[u8]>::to_vec));
         Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), clients, members })
     }
 

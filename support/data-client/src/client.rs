@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn an_unknown_outcome_stays_unknown_until_a_repetition_settles_it() {
-        let request = |operation| Request::Database(DatabaseName { owner: "a".into(), label: "b".into() }, operation);
+        let request =
+            |operation| Request::Database(DatabaseName { owner: "a".into(), label: "b".into() }, operation);
         let commit = request(DatabaseOperation::Commit(Commit {
             id: Id::default(),
             parent: None,
@@ -99,7 +100,8 @@ mod tests {
             holder: Id::default(),
             keeps_lock: false,
         }));
-        let (delete, read) = (request(DatabaseOperation::Delete), request(DatabaseOperation::History { before: None }));
+        let (delete, read) =
+            (request(DatabaseOperation::Delete), request(DatabaseOperation::History { before: None }));
         let (done, unknown) = (Ok(Response::Done), Err(Error::OutcomeUnknown));
         let (down, full) = (Err(Error::Unavailable("down".into())), Err(Error::QuotaExceeded("full".into())));
         let conflict = Err(Error::Conflict("late".into()));
@@ -117,9 +119,13 @@ mod tests {
             (&read, &unknown, &down, &down),
         ] {
             let mut attempts = Attempts::start();
-            let result = attempts.delay_after(request, first.clone().unwrap_err(), Duration::from_hours(1)).and_then(|_| {
-                second.clone().map_err(|error| attempts.delay_after(request, error, Duration::ZERO).unwrap_err())
-            });
+            let result = attempts
+                .delay_after(request, first.clone().unwrap_err(), Duration::from_hours(1))
+                .and_then(|_| {
+                    second
+                        .clone()
+                        .map_err(|error| attempts.delay_after(request, error, Duration::ZERO).unwrap_err())
+                });
             assert_eq!(&result, expected, "{request:?} after {first:?} and {second:?}");
         }
     }

@@ -75,7 +75,14 @@ pub enum DatabaseOperation {
     Unlock(Id),
     /// Stores the next part of a large commit; parts count from 0, and are sent one after another. Their pages have ascending
     /// numbers. `parent` and `holder` are those of the commit. Abandoned parts are collected, which makes their commit fail.
-    Stage { commit: Id, parent: Option<Version>, holder: Id, part: u32, #[serde(deserialize_with = "crate::bounded::list")] pages: Vec<Page> },
+    Stage {
+        commit: Id,
+        parent: Option<Version>,
+        holder: Id,
+        part: u32,
+        #[serde(deserialize_with = "crate::bounded::list")]
+        pages: Vec<Page>,
+    },
     /// Responds with [`DatabaseResponse::Committed`], also if it is repeated within a minute. [`Error::Conflict`] means that
     /// this commit is not applied, and never will be.
     Commit(Commit),

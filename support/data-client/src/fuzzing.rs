@@ -36,8 +36,11 @@ mod tests {
 
     #[test]
     fn damaged_messages_cause_no_panic() {
-        let send =
-            QueueOperation::Send { message: Message::default(), delay: Duration::from_secs(1), idempotency_key: None };
+        let send = QueueOperation::Send {
+            message: Message::default(),
+            delay: Duration::from_secs(1),
+            idempotency_key: None,
+        };
         let pages = vec![Page { number: 1, data: vec![7; 3].into() }];
         for valid in [
             encode_request(&delete(vec!["é".into()])),

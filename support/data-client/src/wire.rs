@@ -79,9 +79,11 @@ impl ServiceError for Error {
             Self::Unavailable(_) => ErrorKind::Unavailable,
             Self::Unauthorized(_) => ErrorKind::Unauthorized,
             Self::OutcomeUnknown => ErrorKind::OutcomeUnknown,
-            Self::Invalid(_) | Self::NotFound(_) | Self::Conflict(_) | Self::Expired(_) | Self::QuotaExceeded(_) => {
-                ErrorKind::Final
-            }
+            Self::Invalid(_)
+            | Self::NotFound(_)
+            | Self::Conflict(_)
+            | Self::Expired(_)
+            | Self::QuotaExceeded(_) => ErrorKind::Final,
         }
     }
 }

@@ -18,6 +18,8 @@ use crate::AnyObject;
 pub const QUOTAS: &str = "resourcequotas";
 /// The quota entry for the key-value store, which enforces it and reports its usage.
 pub const KEY_VALUE_BYTES: &str = "naru.dev/key-value-bytes";
+/// The quota entry for the data store, which enforces it and reports its usage.
+pub const DATA_BYTES: &str = "naru.dev/data-bytes";
 
 /// The status of a ResourceQuota whose current usage is `used`.
 pub fn status(quota: &ResourceQuota, used: &Resources) -> ResourceQuotaStatus {
@@ -49,8 +51,10 @@ pub fn recount(
     mut entries: impl FnMut(&str) -> Vec<Arc<Entry>>,
 ) -> Resources {
     let mut used: Resources = hard(quota).into_keys().map(|name| (name, Quantity::ZERO)).collect();
-    if let Some(bytes) = used.get_mut(KEY_VALUE_BYTES) {
-        *bytes = self::used(quota).remove(KEY_VALUE_BYTES).unwrap_or_default();
+    for name in [KEY_VALUE_BYTES, DATA_BYTES] {
+        if let Some(bytes) = used.get_mut(name) {
+            *bytes = self::used(quota).remove(name).unwrap_or_default();
+        }
     }
     let mut by_resource: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for name in used.keys() {

@@ -18,6 +18,7 @@ use serde_json::Value;
 use super::{
     aggregated,
     body::{Body, Payload},
+    data,
     deadline::Deadline,
     documents,
     encoding::{Encoding, compress},
@@ -204,6 +205,9 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
         ("api", Some(_), Some(_)) => return resources::handle(exchange).await,
         ("apis", Some(naru_keyvalue::API_GROUP), Some(rest)) => {
             return key_value::handle(exchange, rest).boxed().await;
+        }
+        ("apis", Some(naru_data_client::API_GROUP), Some(rest)) => {
+            return data::handle(exchange, rest).boxed().await;
         }
         ("apis", Some(naru_model::telemetry::GROUP), Some(rest)) => {
             return telemetry::handle(exchange, rest).boxed().await;

@@ -10,6 +10,7 @@ mod body;
 mod body_piece;
 mod computed;
 mod connections;
+mod data; // The guests' databases, blobs and messages.
 mod deadline; // Time limits of requests.
 mod discovery;
 mod document_cache;

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use naru_access::auth::{Authenticator, pki::Pki};
 use naru_backup::BackupSources;
+use naru_data::Data;
 use naru_keyvalue::KeyValue;
 use naru_model::version::Build;
 use naru_tasks::Supervisor;
@@ -27,6 +28,7 @@ pub struct ServerState {
     /// The files that a cluster snapshot includes besides the objects.
     pub(super) backup: BackupSources,
     pub(super) key_value: Option<KeyValue>,
+    pub(super) data: Option<Data>,
     pub(super) nodes: NodeClient,
     pub(super) resource_metrics: Arc<ResourceMetrics>,
     pub(super) traffic: NodeTraffic,
@@ -71,6 +73,7 @@ impl ServerState {
             images,
             backup: BackupSources::default(),
             key_value: None,
+            data: None,
             nodes,
             resource_metrics: Arc::new(resource_metrics),
             traffic,
@@ -104,6 +107,12 @@ impl ServerState {
     #[must_use]
     pub fn with_key_value(self, key_value: KeyValue) -> Self {
         Self { key_value: Some(key_value), ..self }
+    }
+
+    /// Serves the guests' data store, and includes it in snapshots.
+    #[must_use]
+    pub fn with_data(self, data: Data) -> Self {
+        Self { data: Some(data), ..self }
     }
 
     /// Sets the process's flags and their values, for `/flagz`.

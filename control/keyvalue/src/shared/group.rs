@@ -30,7 +30,11 @@ pub trait GroupKind: Send + Sync + 'static {
     const RECORD_NAME: &'static str;
 
     /// Opens this member's part of the group. `objects` is the cluster's store.
-    fn open<'a>(&'a self, objects: &'a Store, voters: InitialVoters) -> BoxFuture<'a, Result<Self::Store, StoreError>>;
+    fn open<'a>(
+        &'a self,
+        objects: &'a Store,
+        voters: InitialVoters,
+    ) -> BoxFuture<'a, Result<Self::Store, StoreError>>;
 
     /// The client's error for a failure that wrote no data.
     fn unavailable(error: StoreError) -> Self::Error;
@@ -86,8 +90,9 @@ impl<K: GroupKind> Group<K> {
             }
         }
         let opened = timeout(OPEN_TIMEOUT, self.store.wait()).await;
-        opened
-            .map_err(|_| K::Error::unavailable("it has not started on this server; see the server's log".into()))
+        opened.map_err(|_| {
+            K::Error::unavailable("it has not started on this server; see the server's log".into())
+        })
     }
 
     /// Opens the group on this member if the record exists.

@@ -50,7 +50,9 @@ pub fn status_code(error: &Error) -> StatusCode {
 fn parse_delay(text: &str) -> Result<Duration, Error> {
     let with_unit = || Duration::try_from(text.parse::<SignedDuration>().ok()?).ok();
     text.parse::<u64>().ok().map(Duration::from_secs).or_else(with_unit).ok_or_else(|| {
-        Error::Invalid(format!("Naru-Delay: \"{text:.40}\" is not a delay; use seconds, or a duration such as 1h30m"))
+        Error::Invalid(format!(
+            "Naru-Delay: \"{text:.40}\" is not a delay; use seconds, or a duration such as 1h30m"
+        ))
     })
 }
 

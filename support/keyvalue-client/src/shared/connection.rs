@@ -110,8 +110,11 @@ async fn run<P: Protocol>(
     ping_timeout: Duration,
 ) {
     let (reader, writer) = tokio::io::split(stream);
-    let in_flight =
-        Mutex::new(InFlight::<P> { waiters: HashMap::new(), last_sent: Some(Instant::now()), has_heard: true });
+    let in_flight = Mutex::new(InFlight::<P> {
+        waiters: HashMap::new(),
+        last_sent: Some(Instant::now()),
+        has_heard: true,
+    });
     let ping = Notify::new();
     tokio::select! {
         // Reading comes first, so that no write is sent to a server that has already closed the connection.
@@ -161,7 +164,10 @@ async fn send<P: Protocol>(
     }
 }
 
-async fn receive<P: Protocol>(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<InFlight<P>>) -> io::Result<()> {
+async fn receive<P: Protocol>(
+    mut reader: impl AsyncRead + Unpin,
+    in_flight: &Mutex<InFlight<P>>,
+) -> io::Result<()> {
     loop {
         let (id, response) = read_response::<P>(&mut reader).await?;
         let mut in_flight = in_flight.lock();

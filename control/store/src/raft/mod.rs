@@ -21,6 +21,7 @@
 //! - A read of the latest state gets a read index from the leader, which hears from a majority first (`reads`). Before a write, it
 //!   may trust a lease instead, because a write that builds on old data fails by its precondition.
 //! - A member that loses contact with the leader queries the others, and exits if it is no longer a member (`standing`).
+//! - The key-value store and the data store are further groups on the same members (`secondary`, `data`).
 //! - The store gets streams to the other members, and knows neither TLS nor certificates (docs/decisions/members.md).
 
 mod checkpoint;

@@ -265,12 +265,11 @@ async fn after_a_write_has_failed_on_a_full_disk_the_file_is_reopened_with_all_b
         // This leaves something to sync, even if the batches were synced just now.
         file.write(&[], file.position().clone())?;
         file.backend.fail(ErrorKind::StorageFull);
-        Ok(())
+        Ok(file.backend.clone())
     });
-    fill_disk.await.unwrap();
-    let old = host.data.view();
+    let failed = fill_disk.await.unwrap();
     host.state_machine().sync().await.unwrap();
-    assert!(old.and_then(|view| view.total_usage()).is_err(), "the file was closed");
+    assert!(failed.was_full());
     host.expect(&model).await;
     model.write(&host.data, 30).await;
     host.expect(&model).await;

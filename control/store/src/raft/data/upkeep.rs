@@ -12,7 +12,7 @@ use super::{DataStateMachine, blocking, location};
 use crate::{
     StoreError,
     raft::{
-        FailureCell, Log, Member, Metrics, START_TIMEOUT, handover::Handover, messages::Request,
+        FailureCell, Log, LogId, Member, Metrics, START_TIMEOUT, handover::Handover, messages::Request,
         peers::CallError,
     },
 };
@@ -21,7 +21,7 @@ use crate::{
 const KEPT_ENTRIES: u64 = 250_000;
 /// The interval between checks of the disks while they are short of space, and otherwise without writes.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// The timeout for another member's response about its disk.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay after a compaction that a view has prevented.
@@ -176,12 +176,12 @@ impl Upkeep {
             if metrics.purged.is_some_and(|id| id.index >= last) {
                 return Ok(());
             }
-            let is_replicated = metrics
-                .replication
-                .unwrap_or_default()
-                .into_values()
-                .all(|matched| matched.is_some_and(|id| id.index >= last));
-            if is_replicated || Instant::now() > deadline {
+            let is_fetching = |(id, matched): (u64, Option<LogId>)| {
+                matched.is_none_or(|matched| matched.index < last)
+                    && self.handover.peers.has_followed(id, metrics.current_term, SHORT_INTERVAL)
+            };
+            let is_needed = metrics.replication.clone().unwrap_or_default().into_iter().any(is_fetching);
+            if !is_needed || Instant::now() > deadline {
                 self.purge(last).await;
             }
             sleep(Duration::from_millis(20)).await;

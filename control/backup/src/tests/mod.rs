@@ -25,7 +25,7 @@ struct Saved {
 
 /// A key whose bytes count up from `first`, which must be at least 128.
 pub(crate) fn key(first: u8) -> SnapshotKey {
-    SnapshotKey::parse(BASE64.encode(Vec::from_iter(first..first + 32)).as_bytes()).unwrap()
+    SnapshotKey::parse(BASE64.encode((first..first + 32).collect::<Vec<_>>()).as_bytes()).unwrap()
 }
 
 fn go_on(_: u64) -> io::Result<()> {

@@ -98,10 +98,7 @@ impl BucketSnapshots {
                     return Ok((result, status.series));
                 }
                 Err(ApiError::Conflict { .. } | ApiError::AlreadyExists { .. })
-                    if attempts < UPDATE_ATTEMPTS =>
-                {
-                    ()
-                }
+                    if attempts < UPDATE_ATTEMPTS => {}
                 Err(error) => return Err(failed(error)),
             }
         }

@@ -35,7 +35,8 @@ async fn applications_serve_on_fresh_hosts_from_the_bucket_and_the_key_alone() {
         fs::write(home.path().join(name), text).unwrap();
         home.path().join(name).display().to_string()
     };
-    let key = format!("--snapshot-key-file={}", write("key", &BASE64.encode(Vec::from_iter(200..232_u8))));
+    let key =
+        format!("--snapshot-key-file={}", write("key", &BASE64.encode((200..232).collect::<Vec<u8>>())));
     let [credentials, wrong_credentials] = [SeaweedFs::SECRET_KEY, "hunter3"].map(|secret| {
         let (address, id) = (s3.server.address, SeaweedFs::ACCESS_KEY);
         let text = format!(

@@ -26,6 +26,14 @@ impl Received {
     pub fn new(request: Request, payload: Bytes) -> Self {
         Self { request, payload, arrived: Instant::now() }
     }
+
+    /// The size that a write counts as. Each step of a restore is a small request that copies many pages.
+    pub fn written_bytes(&self) -> usize {
+        match self.request {
+            Request::Database(_, DatabaseOperation::Restore { .. }) => MAX_MESSAGE_BYTES,
+            _ => self.payload.len(),
+        }
+    }
 }
 
 /// The size that the response may have, or 0 if it is small. It is reserved before the request is executed.

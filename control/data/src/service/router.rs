@@ -2,8 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use naru_data_client::{Error, Response, databases::DatabaseResponse};
-use naru_keyvalue::shared::SMALL_BYTES;
+use naru_data_client::{Error, Response};
 use naru_store::{DataLeader, DataStore, Store, Transport};
 use tokio::{
     sync::watch,
@@ -122,17 +121,16 @@ impl Router {
         let is_write = received.request.is_write();
         let result = match &route.target {
             Target::Here(leadership, rates) => {
-                let Received { request, payload, arrived } = received;
                 if is_write {
-                    let wait = rates.charge(&tenant.uid, payload.len(), Instant::now())?;
+                    let wait = rates.charge(&tenant.uid, received.written_bytes(), Instant::now())?;
                     if !wait.is_zero() {
                         route.unless_ended(sleep(wait)).await.ok_or_else(leader_changed)?;
                     }
                 }
+                let Received { request, payload, arrived } = received;
                 drop(payload);
                 check_age(arrived)?;
-                let result = route.unless_ended(leadership.executor.execute(tenant, request)).await;
-                result.map(|result| result.map(without_long_changes))
+                route.unless_ended(leadership.executor.execute(tenant, request)).await
             }
             Target::At(_) if origin == Origin::Member => return Err(leader_changed()),
             Target::At(forwarder) => {
@@ -192,12 +190,4 @@ fn check_age(arrived: Instant) -> Result<(), Error> {
         return Err(Error::Unavailable("the request has waited for too long".into()));
     }
     Ok(())
-}
-
-/// Replaces a long list of changed pages with "any page", because the response counts as small in all budgets.
-fn without_long_changes(mut response: Response) -> Response {
-    if let Response::Database(DatabaseResponse::Began { changed, .. }) = &mut response {
-        changed.take_if(|pages| size_of_val(pages.as_slice()) > SMALL_BYTES);
-    }
-    response
 }

@@ -17,10 +17,10 @@ use naru_tests::{
 use serde_json::{Value, json};
 
 const STORES: &str = "/apis/keyvalue.naru.dev/v1/namespaces/shop/stores";
-const SHOP: &str = "/api/v1/namespaces/shop";
+pub const SHOP: &str = "/api/v1/namespaces/shop";
 
 /// Creates the namespace `shop` with the pod `web`, which never runs.
-async fn create_shop(api: &Api) {
+pub async fn create_shop(api: &Api) {
     api.post("/api/v1/namespaces", &json!({ "metadata": { "name": "shop" } })).await.expect(201);
     api.post(&format!("{SHOP}/serviceaccounts"), &json!({ "metadata": { "name": "web" } })).await.expect(201);
     let containers = json!([{ "name": "web", "image": "web:v1" }]);
@@ -30,15 +30,15 @@ async fn create_shop(api: &Api) {
         .expect(201);
 }
 
-async fn token(api: &Api, audiences: &[&str], is_bound: bool) -> String {
+pub async fn token(api: &Api, audiences: &[&str], is_bound: bool) -> String {
     let pod = is_bound.then(|| json!({ "apiVersion": "v1", "kind": "Pod", "name": "web" }));
     let request = json!({ "spec": { "audiences": audiences, "boundObjectRef": pod } });
     let response = api.post(&format!("{SHOP}/serviceaccounts/web/token"), &request).await.expect(201);
     response["status"]["token"].as_str().expect("a token").into()
 }
 
-/// A pod's client for the servers of these kubeconfigs.
-fn pod_client(kubeconfigs: &[impl AsRef<Path>], token: &str) -> Client {
+/// A pod's access to the servers of these kubeconfigs.
+pub fn pod_access(kubeconfigs: &[impl AsRef<Path>], token: &str) -> Access {
     let mut access = Access { servers: Vec::new(), ca_certificates: Vec::new(), token: token.into() };
     for path in kubeconfigs {
         let file = kube::config::Kubeconfig::read_from(path).expect("a kubeconfig");
@@ -46,10 +46,15 @@ fn pod_client(kubeconfigs: &[impl AsRef<Path>], token: &str) -> Client {
         access.servers.extend(config.cluster_url.authority().map(ToString::to_string));
         access.ca_certificates = config.root_cert.expect("a CA");
     }
+    access
+}
+
+fn pod_client(kubeconfigs: &[impl AsRef<Path>], token: &str) -> Client {
+    let access = pod_access(kubeconfigs, token);
     Client::new(move || std::future::ready(Ok(access.clone())))
 }
 
-async fn eventually_status(api: &Api, path: &str, headers: &[(&str, &str)], status: u16) {
+pub async fn eventually_status(api: &Api, path: &str, headers: &[(&str, &str)], status: u16) {
     eventually(&format!("{path} responds with {status}"), async || {
         let reply = api.send("GET", path, headers, "").await;
         if reply.status == status { Ok(()) } else { Err(reply.status) }

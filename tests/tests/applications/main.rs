@@ -5,6 +5,7 @@ mod calls;
 mod cluster_store;
 mod components;
 mod console;
+mod data_store;
 mod databases;
 mod deploy;
 mod dev;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use naru_data_client::{
     MAX_MESSAGE_BYTES, Request,
     blobs::{BlobOperation, CHUNK_BYTES},
-    databases::{DatabaseOperation, MAX_STORED_PAGE_BYTES},
+    databases::{DatabaseOperation, MAX_PAGES, MAX_STORED_PAGE_BYTES},
     queues::QueueOperation,
 };
 use tokio::time::Instant;
@@ -30,7 +30,7 @@ impl Received {
     /// The size that a write counts as. Each step of a restore is a small request that copies many pages.
     pub fn written_bytes(&self) -> usize {
         match self.request {
-            Request::Database(_, DatabaseOperation::Restore { .. }) => MAX_MESSAGE_BYTES,
+            Request::Database(_, DatabaseOperation::Restore { .. }) => MAX_PAGES * MAX_STORED_PAGE_BYTES,
             _ => self.payload.len(),
         }
     }

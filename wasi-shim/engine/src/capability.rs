@@ -52,6 +52,15 @@ impl Extensions {
     }
 }
 
+impl Environment {
+    /// The container's state of a capability.
+    pub fn container_state<C: Capability>(&self) -> &Arc<C::Container> {
+        let container = self.capabilities.containers.iter().find(|(id, _)| *id == TypeId::of::<C>());
+        let container = container.and_then(|(_, container)| container.downcast_ref());
+        container.expect("`IMPORTS` lists the interface that was called")
+    }
+}
+
 impl Guest {
     /// This instance's state of a capability.
     pub fn state<C: Capability>(&mut self) -> &mut C::Instance {
@@ -61,11 +70,7 @@ impl Guest {
     /// As [`Guest::state`], together with the table of handles.
     pub fn state_and_table<C: Capability>(&mut self) -> (&mut C::Instance, &mut ResourceTable) {
         let (state, table) = self.state_or_insert(TypeId::of::<C>(), |environment| {
-            let mut containers = environment.capabilities.containers.iter();
-            let container = containers.find(|(id, _)| *id == TypeId::of::<C>());
-            let container = container.and_then(|(_, container)| container.downcast_ref());
-            let container = container.expect("`IMPORTS` lists the interface that was called");
-            Box::new(C::instantiate(container, environment)) as Box<dyn Any + Send>
+            Box::new(C::instantiate(environment.container_state::<C>(), environment)) as Box<dyn Any + Send>
         });
         (state.downcast_mut().expect("stored under its capability"), table)
     }

@@ -1,7 +1,8 @@
 //! Outgoing wasi:http requests, 0.2 and 0.3. They are sent by the pod's network, or go to a component of the same
-//! application.
+//! application, or to a queue.
 
 mod host_memory;
+mod queues; // `queue.naru.internal`.
 
 use std::{
     fmt::Display,
@@ -28,7 +29,10 @@ use wasmtime_wasi_http::{
     p3::{self, bindings::http::client::HostWithStore as _},
 };
 
-use self::host_memory::{CHUNK, CHUNKS_AHEAD};
+use self::{
+    host_memory::{CHUNK, CHUNKS_AHEAD},
+    queues::Queues,
+};
 
 /// How long a guest waits for a response, if it sets no timeout.
 const FIRST_BYTE: Duration = Duration::from_mins(10);
@@ -45,7 +49,7 @@ const SIBLING_SUFFIX: &str = ".spin.internal";
 pub struct OutgoingHttp;
 
 impl Capability for OutgoingHttp {
-    type Container = ();
+    type Container = Queues;
     type Instance = HttpState;
     const IMPORTS: &[&str] = &[];
     const WEIGH_HANDLE: Option<WeighHandle> = Some(host_memory::weight_of);
@@ -68,11 +72,11 @@ impl Capability for OutgoingHttp {
         Ok(())
     }
 
-    fn configure(_: &Arc<ContainerContext>) -> Result<(), SettingsError> {
-        Ok(())
+    fn configure(_: &Arc<ContainerContext>) -> Result<Queues, SettingsError> {
+        Ok(Queues::default())
     }
 
-    fn instantiate(_: &Arc<()>, environment: &Arc<Environment>) -> HttpState {
+    fn instantiate(_: &Arc<Queues>, environment: &Arc<Environment>) -> HttpState {
         HttpState { context: WasiHttpCtx::new(), sender: Sender(environment.clone()) }
     }
 }
@@ -197,6 +201,12 @@ async fn route(
     depth: u8,
     mut request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NetworkError> {
+    if request.uri().host().is_some_and(|host| host.trim_end_matches('.').eq_ignore_ascii_case(queues::HOST))
+    {
+        environment.egress.check_uri(request.uri())?;
+        // Boxed, so that all other requests stay small.
+        return Box::pin(environment.container_state::<OutgoingHttp>().handle(environment, request)).await;
+    }
     if let Some(application) = environment.application.get().and_then(Weak::upgrade) {
         let host = request.uri().host().unwrap_or_default().to_ascii_lowercase();
         if let Some(component) = host.strip_suffix(SIBLING_SUFFIX) {

@@ -74,6 +74,15 @@ impl Egress {
         self.require(|list| list.allows(scheme, host, port), || format!("{scheme}://{host}:{port}"))
     }
 
+    /// As [`Egress::check`], for an HTTP request.
+    pub fn check_uri(&self, uri: &Uri) -> Result<(), NetworkError> {
+        let (scheme, host, port) = destination(uri);
+        if host.is_empty() {
+            return Err(NetworkError::Other("the request names no host to send it to".into()));
+        }
+        self.check(scheme, host, port)
+    }
+
     /// As [`Egress::check`], for a guest's socket. The address is allowed by itself, or by the name that it was resolved from.
     pub fn check_socket(&self, protocol: Protocol, address: SocketAddr) -> Result<(), NetworkError> {
         let scheme = if protocol == Protocol::Tcp { "tcp" } else { "udp" };
@@ -116,11 +125,7 @@ impl Egress {
 
     /// Sends an HTTP request to the host in its URI. Redirects are not followed.
     pub async fn send(&self, request: Request<HttpBody>) -> Result<Response<HttpBody>, NetworkError> {
-        let (scheme, host, port) = destination(request.uri());
-        if host.is_empty() {
-            return Err(NetworkError::Other("the request names no host to send it to".into()));
-        }
-        self.check(scheme, host, port)?;
+        self.check_uri(request.uri())?;
         self.network.send(request).await
     }
 

@@ -7,6 +7,7 @@ mod components;
 mod console;
 mod data_store;
 mod databases;
+mod deliveries;
 mod deploy;
 mod dev;
 mod documentation;

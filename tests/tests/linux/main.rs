@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod cri;
+mod deliveries;
 mod deploy;
 mod host_events;
 mod images;

@@ -1,0 +1,95 @@
+//! Messages of Queues for Linux containers.
+
+use std::collections::BTreeMap;
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use naru_tests::{api::Api, eventually, linux::LinuxCluster};
+use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
+use serde_json::{Value, json};
+
+use crate::start_pod;
+
+/// Serves a CGI script, which writes its request's headers and body to `/tmp/request`.
+const SERVER: &str = r#"
+mkdir /tmp/cgi-bin
+cat > /tmp/cgi-bin/mail <<'END'
+#!/bin/sh
+{ env; printf BODY=; head -c "$CONTENT_LENGTH"; } > /tmp/next && mv /tmp/next /tmp/request
+printf 'Content-Type: text/plain\r\n\r\n'
+END
+chmod +x /tmp/cgi-bin/mail
+exec httpd -f -p 8099 -h /tmp
+"#;
+
+const DENY_ALL: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny}, \
+                        spec: {podSelector: {}, policyTypes: [Ingress]}}";
+
+/// The claims of a token, if it has the signature of this JSON Web Key.
+fn verified_claims(token: &str, key: &Value) -> Value {
+    let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).expect("base64");
+    let [x, y] = ["x", "y"].map(|name| decode(key[name].as_str().expect("a coordinate")));
+    let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, [vec![4], x, y].concat());
+    let (signed, signature) = token.rsplit_once('.').expect("a signature");
+    key.verify(signed.as_bytes(), &decode(signature)).expect("the cluster has signed it");
+    serde_json::from_slice(&decode(signed.split_once('.').expect("claims").1)).expect("JSON")
+}
+
+#[tokio::test]
+async fn a_linux_handler_gets_a_cloud_event_with_a_token_that_it_can_verify() {
+    let linux = LinuxCluster::start().await;
+    let (kubectl, api) = (linux.cluster.kubectl(), Api::of(&linux.cluster).await);
+    kubectl.apply(DENY_ALL);
+    let probe = json!({"tcpSocket": {"port": 8099}, "periodSeconds": 1});
+    let main = json!({"command": ["sh", "-c", SERVER], "readinessProbe": probe});
+    let mut ids = Vec::new();
+    for (name, is_on_host) in [("mail", false), ("host", true)] {
+        start_pod(&kubectl, name, &json!({"hostNetwork": is_on_host}), &main);
+        kubectl.run(&["label", "pod", name, &format!("app={name}")]).ok();
+        kubectl.apply(&format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, \
+             spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8099}}]}}}}\n---\n\
+             {{apiVersion: naru.dev/v1alpha1, kind: Queue, metadata: {{name: {name}}}, \
+             spec: {{target: {{service: {name}, path: /cgi-bin/mail}}}}}}"
+        ));
+        let path = format!("/apis/data.naru.dev/v1/namespaces/default/queues/{name}/messages");
+        ids.push(
+            api.send("POST", &path, &[("content-type", "text/plain")], "hello").await.expect(202)["id"]
+                .clone(),
+        );
+    }
+
+    let request = eventually("the handler has the message", async || {
+        let output = kubectl.run(&["exec", "mail", "--", "cat", "/tmp/request"]);
+        if output.stdout.is_empty() { Err(output.stderr) } else { Ok(output.stdout) }
+    })
+    .await;
+    let request: BTreeMap<_, _> = request.lines().filter_map(|line| line.split_once('=')).collect();
+    for (name, expected) in [
+        ("BODY", "hello"),
+        ("CONTENT_TYPE", "text/plain"),
+        ("HTTP_CE_SPECVERSION", "1.0"),
+        ("HTTP_CE_ID", ids[0].as_str().expect("an id")),
+        ("HTTP_CE_SOURCE", "/apis/naru.dev/v1alpha1/namespaces/default/queues/mail"),
+        ("HTTP_CE_TYPE", "dev.naru.queue.message"),
+        ("HTTP_NARU_ATTEMPT", "1"),
+    ] {
+        assert_eq!(request.get(name), Some(&expected), "{request:?}");
+    }
+    request["HTTP_CE_TIME"].parse::<jiff::Timestamp>().expect("a time");
+    let token = request["HTTP_NARU_DELIVERY_TOKEN"];
+    let claims = verified_claims(token, &api.get("/openid/v1/jwks").await.expect(200)["keys"][0]);
+    assert_eq!(claims["aud"], json!(["naru.dev/queues/default/mail"]));
+    assert_eq!(claims["sub"], "system:queue:default:mail");
+    let spec = json!({"token": token, "audiences": claims["aud"]});
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec});
+    let review = api.post("/apis/authentication.k8s.io/v1/tokenreviews", &review).await.expect(201);
+    assert_ne!(review["status"]["authenticated"], true);
+
+    // On the host's network, the port could be any program's.
+    eventually("the Queue says why it does not deliver", async || {
+        let queue = api.get("/apis/naru.dev/v1alpha1/namespaces/default/queues/host").await.expect(200);
+        let status = queue["status"].to_string();
+        if status.contains("hostNetwork") { Ok(()) } else { Err(status) }
+    })
+    .await;
+}

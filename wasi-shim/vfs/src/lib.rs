@@ -1,0 +1,36 @@
+//! SQLite on pages in the cluster's data store. `docs/decisions/sqlite-vfs.md` has the reasons.
+//!
+//! Invariants:
+//! - Transactions are strictly serializable. Safety depends on the store's parent check, never on a clock or a lock.
+//! - No result is returned before all that it has committed, or read from other transactions, is durable.
+//! - SQLite trusts its caches if a counter in the file is equal. So a connection that has seen a failed commit, or another
+//!   lineage, is never used again.
+//!
+//! Not here: limits and the policy for guests (`naru-wasm-databases`), and history (`naru-data`).
+
+mod cache; // Durable pages.
+mod changes; // Pages that are not durable yet.
+mod connection; // One attempt at a statement.
+mod database; // Carries out the protocol's effects.
+mod error;
+mod ffi;
+mod files; // Import and export.
+mod host;
+mod pager; // The file, as SQLite sees it.
+mod protocol; // Begin, lock and commit. Pure.
+mod reader; // Cache misses and read-ahead.
+mod requests;
+mod script;
+mod session; // Waits, and begins again.
+mod sql;
+
+pub use cache::PageCache;
+pub use connection::Counters;
+pub use database::Database;
+pub use error::VfsError;
+pub use files::{export, import, normalize};
+pub use host::{HeldBytes, Host, Unlimited};
+pub use rusqlite;
+pub use script::{Table, run_script};
+pub use session::Session;
+pub use sql::Intent;

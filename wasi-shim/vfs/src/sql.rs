@@ -1,0 +1,112 @@
+//! The little that must be known about a statement before SQLite sees it.
+
+use crate::ffi;
+
+/// The access to the database that a statement is expected to need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Intent {
+    Nothing,
+    Read,
+    /// It writes, and begins no transaction that outlasts it.
+    Write,
+    /// It begins a transaction that writes.
+    Transaction,
+}
+
+impl Intent {
+    /// Guesses from the first words. Changes of the schema count as reads, because programs run `CREATE TABLE IF NOT EXISTS` for
+    /// each request.
+    pub fn of(sql: &str) -> Self {
+        let (first, rest) = first_word(sql);
+        if is_among("INSERT UPDATE DELETE REPLACE VACUUM", first) {
+            Self::Write
+        } else if is_among("BEGIN", first) && is_among("IMMEDIATE EXCLUSIVE", first_word(rest).0) {
+            Self::Transaction
+        } else if is_among("BEGIN COMMIT END ROLLBACK SAVEPOINT RELEASE", first)
+            || (is_among("PRAGMA", first) && rest.contains('='))
+        {
+            Self::Nothing
+        } else {
+            Self::Read
+        }
+    }
+}
+
+/// Whether `word` is one of the words in `list`, in any case.
+pub fn is_among(list: &str, word: &str) -> bool {
+    list.split(' ').any(|listed| listed.eq_ignore_ascii_case(word))
+}
+
+/// The statements of a script, without empty ones.
+pub fn split(script: &str) -> Vec<&str> {
+    let (mut statements, mut start, mut end) = (Vec::new(), 0, 0);
+    while end < script.len() {
+        let is_semicolon = script.as_bytes()[end] == b';';
+        end += token_length(&script[end..]);
+        if end == script.len() || (is_semicolon && ffi::is_complete(&script[start..end])) {
+            statements.push(skip_blanks(&script[start..end]));
+            start = end;
+        }
+    }
+    statements.retain(|statement| !statement.is_empty());
+    statements
+}
+
+/// The first word, and the text after it.
+fn first_word(sql: &str) -> (&str, &str) {
+    let sql = skip_blanks(sql);
+    sql.split_at(sql.find(|character: char| !character.is_ascii_alphabetic()).unwrap_or(sql.len()))
+}
+
+/// Skips white space, comments and semicolons.
+fn skip_blanks(mut sql: &str) -> &str {
+    loop {
+        sql = sql.trim_start_matches(|character: char| character.is_ascii_whitespace() || character == ';');
+        if !sql.starts_with("--") && !sql.starts_with("/*") {
+            return sql;
+        }
+        sql = &sql[token_length(sql)..];
+    }
+}
+
+/// The bytes of the comment, the quoted text or else the character with which `sql` begins.
+fn token_length(sql: &str) -> usize {
+    let delimiters = [("--", "\n"), ("/*", "*/"), ("'", "'"), ("\"", "\""), ("`", "`"), ("[", "]")];
+    match delimiters.into_iter().find(|(open, _)| sql.starts_with(open)) {
+        Some((open, close)) => {
+            sql[open.len()..].find(close).map_or(sql.len(), |index| open.len() + index + close.len())
+        }
+        None => sql.chars().next().map_or(0, char::len_utf8),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_words_tell_the_intent() {
+        for (sql, intent) in [
+            (" /* a */ -- b\n insert INTO t VALUES (1)", Intent::Write),
+            ("BEGIN/**/immediate", Intent::Transaction),
+            ("BEGIN", Intent::Nothing),
+            ("PRAGMA foreign_keys=ON", Intent::Nothing),
+            ("PRAGMA table_list", Intent::Read),
+            ("CREATE TABLE IF NOT EXISTS t (a)", Intent::Read),
+            ("é /* open", Intent::Read),
+        ] {
+            assert_eq!(Intent::of(sql), intent, "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_script_is_split_outside_of_quotes_comments_and_triggers() {
+        let statements = [
+            "SELECT 'é;''', [;] /* ; */;",
+            "CREATE TRIGGER a AFTER INSERT ON t BEGIN SELECT 1; SELECT 2; END;",
+            "SELECT 'open;",
+        ];
+        assert_eq!(split(&statements.join(" ; -- ;\n")), statements);
+        assert!(split("; -- nothing").is_empty());
+    }
+}

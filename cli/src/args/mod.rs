@@ -7,6 +7,7 @@ pub mod checks;
 mod console;
 mod container;
 mod data;
+mod db;
 mod deploy;
 mod entrance;
 mod host;
@@ -38,6 +39,7 @@ pub use application::*;
 pub use console::*;
 pub use container::*;
 pub use data::*;
+pub use db::*;
 pub use deploy::*;
 pub use entrance::*;
 pub use host::*;
@@ -151,6 +153,11 @@ pub enum Command {
         #[command(subcommand)]
         command: SecretCommand,
     },
+    /// Query, import, export and restore the SQLite databases of applications.
+    Db {
+        #[command(subcommand)]
+        command: DbCommand,
+    },
     /// Show queues and schedules, send messages, and handle those that have failed.
     ///
     /// With an application, a name is that in its naru.toml. Without one, it is the name of a Queue.
@@ -184,6 +191,9 @@ pub enum Command {
         #[arg(long)]
         unconfined: bool,
     },
+    /// Run SQLite on a database or a file. Started by `naru db`.
+    #[command(hide = true)]
+    SqliteProcess,
     /// Run the WebAssembly containers of one trust group. Started by the runtime.
     #[command(hide = true)]
     Worker { settings: String },

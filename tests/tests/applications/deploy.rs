@@ -1,6 +1,7 @@
 //! `naru deploy` and the commands around it, as a user with the role `edit` in one namespace.
 
 mod claims; // SQLite databases and blobs in a claim, and their move.
+mod db; // `naru db`.
 mod rollouts; // Overlapping and killed commands, rollbacks and the history.
 mod secrets; // Secrets, and the adoption of an earlier release's objects.
 

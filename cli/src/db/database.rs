@@ -1,0 +1,152 @@
+//! One database of a cluster, and the words in which commands describe it.
+
+use anyhow::{Context as _, anyhow, bail};
+use jiff::Timestamp;
+use kube::Api;
+use naru_application::Application;
+use naru_data_client::{
+    Error, UnixMillis,
+    databases::{DatabaseName, DatabaseOperation, DatabaseResponse, Head, PAGE_BYTES, RestorePoint, Version},
+};
+use naru_model::Object as _;
+
+use crate::{
+    args::DatabaseArgs,
+    data::{Connected, DataTarget},
+    progress::human_size,
+};
+
+pub struct Database<'a> {
+    pub cluster: Connected,
+    pub name: DatabaseName,
+    /// Whether its owner is an Application that the user can see.
+    pub is_deployed: bool,
+    target: &'a DataTarget,
+}
+
+impl<'a> Database<'a> {
+    /// Fails for an application that has its databases on a claim.
+    pub async fn connect(args: &'a DatabaseArgs) -> anyhow::Result<Self> {
+        let name = DatabaseName { owner: args.target.application()?, label: args.label.clone() };
+        Self::named(&args.target, name).await
+    }
+
+    /// The database `LABEL` of the same application, or `APPLICATION/LABEL`.
+    pub async fn sibling(&self, name: &str) -> anyhow::Result<Self> {
+        let (owner, label) = name.split_once('/').unwrap_or((self.name.owner.as_str(), name));
+        Self::named(self.target, DatabaseName { owner: owner.into(), label: label.into() }).await
+    }
+
+    async fn named(target: &'a DataTarget, name: DatabaseName) -> anyhow::Result<Self> {
+        name.check()?;
+        let cluster = target.connect().await?;
+        let applications = Api::<Application>::namespaced(cluster.client.clone(), &cluster.namespace);
+        let application = match applications.get(&name.owner).await {
+            Ok(application) => Some(application),
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => None,
+            Err(error) => {
+                return Err(error).with_context(|| format!("cannot read the application {}", name.owner));
+            }
+        };
+        if let Some(notice) = application.as_ref().and_then(|application| claim_notice(application, target)) {
+            bail!(notice);
+        }
+        Ok(Self { cluster, name, is_deployed: application.is_some(), target })
+    }
+
+    pub async fn call(&self, operation: DatabaseOperation) -> Result<DatabaseResponse, Error> {
+        self.cluster.service.database(&self.name, operation).await
+    }
+
+    pub async fn head(&self) -> anyhow::Result<Head> {
+        let response = self.call(DatabaseOperation::Begin { since: Version::default(), lock: None }).await;
+        match response.with_context(|| format!("cannot read the database {}", self.name))? {
+            DatabaseResponse::Began { head, .. } => Ok(head),
+            _ => bail!(Error::unexpected_response()),
+        }
+    }
+
+    /// One page of the restore points before this version number, newest first.
+    pub async fn history(&self, before: Option<u64>) -> anyhow::Result<Vec<RestorePoint>> {
+        let response = self.call(DatabaseOperation::History { before }).await;
+        match response.with_context(|| format!("cannot read the history of {}", self.name))? {
+            DatabaseResponse::History(points) => Ok(points),
+            _ => bail!(Error::unexpected_response()),
+        }
+    }
+
+    /// A line about the content that an import or a restore has replaced. `old` is the head before it, and `new` its own.
+    pub async fn undo_hint(&self, old: Head, new: Head) -> Option<String> {
+        if old.page_count == 0 {
+            return None;
+        }
+        // Transactions may have moved the head meanwhile.
+        let points = self.history(Some(new.version.number)).await.unwrap_or_default();
+        Some(match points.first().filter(|point| point.reason.is_some()) {
+            Some(point) => format!(
+                "the content before ({}) is a restore point; to undo: naru db restore --at {} {}",
+                size(point.page_count),
+                point.version.number,
+                self.flags()
+            ),
+            None => format!("to find the content before: naru db history {}", self.flags()),
+        })
+    }
+
+    /// Warns of a name that may be misspelt, before a database is created under it.
+    pub fn warn_if_unused(&self, head: Head) {
+        if head.page_count == 0 && !self.is_deployed {
+            let (owner, namespace) = (&self.name.owner, &self.cluster.namespace);
+            eprintln!(
+                "naru: {owner} is not deployed in the namespace {namespace}: it finds the database when it is"
+            );
+        }
+    }
+
+    pub fn not_found(&self) -> anyhow::Error {
+        anyhow!(
+            "the namespace {} has no database {}: see `naru db ls {}`; a guest's first write or `naru db import` creates one",
+            self.cluster.namespace,
+            self.name,
+            application_flags(&self.name.owner, self.target)
+        )
+    }
+
+    /// The flags that name this database in another command.
+    pub fn flags(&self) -> String {
+        let flags = application_flags(&self.name.owner, self.target);
+        if self.name.label == "default" { flags } else { format!("{flags} --database {}", self.name.label) }
+    }
+}
+
+/// The sentence for an application that has its databases on a claim.
+pub fn claim_notice(application: &Application, target: &DataTarget) -> Option<String> {
+    let (name, storage) = (application.name(), application.spec.storage.as_ref()?);
+    storage.sqlite.then(|| {
+        format!(
+            "{name} keeps its SQLite databases on a claim, which `naru db` cannot reach: move them to the data store with \
+             `naru db import --from-claim {}`",
+            application_flags(name, target)
+        )
+    })
+}
+
+/// A command that lacked the namespace or the kubeconfig could change another cluster's database.
+fn application_flags(name: &str, target: &DataTarget) -> String {
+    let namespace = target.cluster.namespace.iter().map(|namespace| format!("-n {namespace}"));
+    let kubeconfig = target.cluster.kubeconfig.iter().map(|path| format!("--kubeconfig {}", path.display()));
+    [format!("--app {name}")].into_iter().chain(namespace).chain(kubeconfig).collect::<Vec<_>>().join(" ")
+}
+
+pub fn bytes(page_count: u32) -> u64 {
+    u64::from(page_count) * PAGE_BYTES as u64
+}
+
+pub fn size(page_count: u32) -> String {
+    human_size(bytes(page_count))
+}
+
+/// With milliseconds, so that `--at` with this text chooses the same version.
+pub fn time(millis: UnixMillis) -> String {
+    format!("{:.3}", Timestamp::from_millisecond(millis as i64).unwrap_or(Timestamp::MAX))
+}

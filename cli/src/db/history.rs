@@ -1,0 +1,137 @@
+//! `naru db history` and `restore`.
+
+use anyhow::{Context as _, bail};
+use jiff::Timestamp;
+use naru_data_client::{
+    Error, Id, UnixMillis,
+    databases::{DatabaseOperation, DatabaseResponse, RestorePoint},
+};
+use naru_oci_fallback::Progress;
+
+use super::database::{Database, bytes, size, time};
+use crate::{args::Moment, output, progress::shown};
+
+/// The versions that are listed however close they are. A busy database has thousands in its last minute.
+const LATEST_VERSIONS: usize = 20;
+
+pub async fn list(database: &Database<'_>) -> anyhow::Result<()> {
+    let (mut listed, mut before) = (Vec::new(), None);
+    loop {
+        let points = database.history(before).await?;
+        let Some(oldest) = points.last() else { break };
+        before = Some(oldest.version.number);
+        for point in points {
+            if is_listed(&point, &listed) {
+                listed.push(point);
+            }
+        }
+    }
+    if listed.is_empty() {
+        return Err(database.not_found());
+    }
+    let rows = listed.into_iter().map(|point| {
+        let reason = output::printable(&point.reason.unwrap_or_default(), &[]);
+        [point.version.number.to_string(), time(point.time), size(point.page_count), reason]
+    });
+    output::say(output::table(["VERSION", "COMMITTED", "SIZE", "NOTE"], rows))
+}
+
+/// Beyond the latest versions, the list has the marked ones and the last of each minute.
+fn is_listed(point: &RestorePoint, newer: &[RestorePoint]) -> bool {
+    let minute = |point: &RestorePoint| point.time / 60_000;
+    newer.len() < LATEST_VERSIONS || point.reason.is_some() || newer.last().map(minute) != Some(minute(point))
+}
+
+pub async fn restore(source: &Database<'_>, at: Moment, to: Option<&str>) -> anyhow::Result<()> {
+    let point = choose(source, at).await?;
+    let chosen =
+        format!("version {} of {}, committed at {}", point.version.number, source.name, time(point.time));
+    let sibling = match to {
+        Some(name) => Some(source.sibling(name).await?),
+        None => None,
+    };
+    let target = sibling.as_ref().unwrap_or(source);
+    let old = target.head().await?;
+    if old.version == point.version {
+        return output::say(format_args!("nothing to restore: {chosen}, is the current one"));
+    }
+    target.warn_if_unused(old);
+    let to = sibling.as_ref().map(|target| target.name.clone());
+    let operation = DatabaseOperation::Restore { commit: Id::random(), version: point.version, to };
+    let progress = Progress::default();
+    let copying = async {
+        loop {
+            match source.call(operation.clone()).await? {
+                DatabaseResponse::Committed { head, .. } => return Ok(head),
+                DatabaseResponse::Progress { done_pages, total_pages } => {
+                    progress.begin(bytes(total_pages));
+                    progress.add(bytes(done_pages));
+                }
+                _ => return Err(Error::unexpected_response()),
+            }
+        }
+    };
+    let new = shown(&format!("restoring {}", target.name), &progress, copying).await;
+    let new = new.with_context(|| format!("cannot restore {chosen}"))?;
+    output::say(format_args!("{} now has the content of {chosen}", target.name))?;
+    target.undo_hint(old, new).await.map_or(Ok(()), output::say)
+}
+
+/// The version with that number, or the latest that was committed by that time.
+async fn choose(database: &Database<'_>, at: Moment) -> anyhow::Result<RestorePoint> {
+    let see = format!("see `naru db history {}`", database.flags());
+    let wanted = match at {
+        Moment::Version(number) => {
+            let found = database.history(number.checked_add(1)).await?.into_iter().next();
+            let found = found.filter(|point| point.version.number == number);
+            return found.with_context(|| format!("{} has no version {number}: {see}", database.name));
+        }
+        Moment::Time(wanted) => millis(wanted),
+        Moment::Ago(duration) => millis(Timestamp::now()).saturating_sub(duration.as_millis() as u64),
+    };
+    let mut oldest: Option<RestorePoint> = None;
+    loop {
+        let mut points = database.history(oldest.as_ref().map(|point| point.version.number)).await?;
+        if let Some(point) = points.iter().find(|point| point.time <= wanted) {
+            return Ok(point.clone());
+        }
+        match (points.pop(), &oldest) {
+            (Some(point), _) => oldest = Some(point),
+            (None, Some(point)) => {
+                bail!(
+                    "the history of {} begins at {}, after {}: {see}",
+                    database.name,
+                    time(point.time),
+                    time(wanted)
+                )
+            }
+            (None, None) => return Err(database.not_found()),
+        }
+    }
+}
+
+fn millis(time: Timestamp) -> UnixMillis {
+    time.as_millisecond().max(0) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use naru_data_client::databases::Version;
+
+    use super::*;
+
+    #[test]
+    fn a_busy_minute_is_listed_by_its_latest_versions_and_its_marks() {
+        let mut listed = Vec::new();
+        for number in (0..100).rev() {
+            let (version, reason) =
+                (Version { number, commit: Id::default() }, (number == 70).then(String::new));
+            let point = RestorePoint { version, time: number * 1000, page_count: 1, reason };
+            if is_listed(&point, &listed) {
+                listed.push(point);
+            }
+        }
+        let numbers: Vec<_> = listed.iter().map(|point| point.version.number).collect();
+        assert_eq!(numbers, (80..100).rev().chain([70, 59]).collect::<Vec<u64>>());
+    }
+}

@@ -1,0 +1,134 @@
+//! `naru db`: the SQLite databases in the cluster's data store.
+//!
+//! **Invariant:** this process never opens a database or a file with SQLite. A tenant can write any bytes to its database, and
+//! this process has the credentials of an administrator, so SQLite runs in a confined child.
+//!
+//! Not here: the move of a claim's data (`application::move_data`).
+
+mod child; // SQLite's process.
+mod confinement;
+mod database; // One database, as the flags name it.
+mod files; // Import and export.
+mod history; // Restore points.
+mod parent; // Starts SQLite's process, and relays its requests.
+mod pipe; // The messages between the two.
+mod rows; // Prints the rows of queries.
+
+use std::io::{self, IsTerminal as _};
+
+use anyhow::{Context as _, bail, ensure};
+use kube::{Api, api::ListParams};
+use naru_application::Application;
+use naru_data_client::{Error, Request, Response, databases::DatabaseOperation};
+use naru_model::Object as _;
+
+use self::database::{Database, claim_notice, size, time};
+use crate::{
+    args::{DatabaseArgs, DbCommand},
+    data::DataTarget,
+    output,
+    progress::human_size,
+};
+
+pub use child::run_process;
+
+pub async fn run(command: DbCommand) -> anyhow::Result<()> {
+    match command {
+        DbCommand::Ls { target } => list(&target).await,
+        DbCommand::Sql { sql, database } => run_sql(&database, sql).await,
+        DbCommand::Import { from_claim: true, database, .. } => {
+            crate::application::move_data::run(&database.target).await
+        }
+        DbCommand::Import { file, database, .. } => {
+            files::import(&Database::connect(&database).await?, &file.context("name the file to import")?)
+                .await
+        }
+        DbCommand::Export { file, force, database } => {
+            files::export(&Database::connect(&database).await?, &file, force).await
+        }
+        DbCommand::History { database } => history::list(&Database::connect(&database).await?).await,
+        DbCommand::Restore { at, to, database } => {
+            history::restore(&Database::connect(&database).await?, at, to.as_deref()).await
+        }
+        DbCommand::Rm { yes, database } => remove(&Database::connect(&database).await?, yes).await,
+    }
+}
+
+async fn list(target: &DataTarget) -> anyhow::Result<()> {
+    let (cluster, owner) = (target.connect().await?, target.application().ok());
+    let listed = cluster.service.call(Request::ListDatabases(owner.clone())).await;
+    let Response::Databases(databases) = listed.context("cannot list the databases")? else {
+        bail!(Error::unexpected_response());
+    };
+    // A user may have the right to list databases, but not applications.
+    let applications = Api::<Application>::namespaced(cluster.client.clone(), &cluster.namespace);
+    let applications =
+        applications.list(&ListParams::default()).await.map(|list| list.items).unwrap_or_default();
+    let chosen = applications
+        .iter()
+        .filter(|application| owner.as_deref().is_none_or(|owner| owner == application.name()));
+    let notices: Vec<_> = chosen.filter_map(|application| claim_notice(application, target)).collect();
+    for notice in &notices {
+        eprintln!("naru: {notice}");
+    }
+    if databases.is_empty() {
+        if notices.is_empty() {
+            let subject = owner.unwrap_or_else(|| format!("the namespace {}", cluster.namespace));
+            eprintln!("naru: {subject} has no databases");
+        }
+        return Ok(());
+    }
+    let rows = databases.into_iter().map(|database| {
+        let (stored, written) = (human_size(database.stored_bytes), time(database.written));
+        [database.name.owner, database.name.label, size(database.page_count), stored, written]
+    });
+    output::say(output::table(["APPLICATION", "DATABASE", "SIZE", "STORED", "WRITTEN"], rows))
+}
+
+async fn run_sql(args: &DatabaseArgs, sql: Option<String>) -> anyhow::Result<()> {
+    let database = Database::connect(args).await?;
+    if database.head().await?.page_count == 0 {
+        // Any other name is more likely a mistake than the wish for a new database.
+        if !(database.is_deployed && database.name.label == "default") {
+            return Err(database.not_found());
+        }
+        eprintln!("naru: the database {} is empty so far", database.name);
+    }
+    let sql = match sql {
+        Some(sql) => sql,
+        None => {
+            if io::stdin().is_terminal() {
+                eprintln!("naru: type the statements, and then Ctrl-D");
+            }
+            io::read_to_string(io::stdin()).context("cannot read the statements from standard input")?
+        }
+    };
+    let mut printer = rows::Printer::new(io::stdout().is_terminal(), output::say);
+    let result =
+        parent::run_sql(&*database.cluster.service, &database.name, sql, |row| printer.print(row)).await;
+    printer.flush()?;
+    result.with_context(|| format!("cannot run the statements on {}", database.name))
+}
+
+async fn remove(database: &Database<'_>, is_confirmed: bool) -> anyhow::Result<()> {
+    let Some(latest) = database.history(None).await?.into_iter().next() else {
+        return Err(database.not_found());
+    };
+    let subject =
+        format!("the database {} ({}) with all its history", database.name, size(latest.page_count));
+    if !is_confirmed {
+        ensure!(
+            io::stdin().is_terminal(),
+            "this would delete {subject}, and cannot be undone: confirm with --yes"
+        );
+        eprint!("Delete {subject}? You cannot undo this. [y/N] ");
+        let mut reply = String::new();
+        io::stdin().read_line(&mut reply).context("cannot read the confirmation")?;
+        ensure!(matches!(reply.trim(), "y" | "Y" | "yes"), "nothing was deleted");
+    }
+    database
+        .call(DatabaseOperation::Delete)
+        .await
+        .with_context(|| format!("cannot delete {}", database.name))?;
+    output::say(format_args!("deleted {subject}"))
+}

@@ -1,0 +1,154 @@
+//! Starts SQLite's process, and relays its requests to one database. All that it sends is hostile.
+
+use std::{path::Path, process::Stdio};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use naru_data_client::{
+    DataService, Error,
+    databases::{Commit, DatabaseName, DatabaseOperation},
+};
+use serde::Serialize;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    process::{Child, ChildStdin, ChildStdout, Command},
+};
+
+use super::pipe::{self, ALLOW_UNCONFINED, Job, MAX_REPORT_BYTES, Report, Row};
+use crate::{children, output};
+
+/// Dropping it kills the process.
+struct SqliteProcess {
+    child: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+}
+
+pub async fn run_sql(
+    service: &(dyn DataService + 'static),
+    name: &DatabaseName,
+    sql: String,
+    mut on_row: impl FnMut(Row) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut process = SqliteProcess::start(Path::new("/"), &Job::Sql { name: name.clone(), sql }).await?;
+    let mut holder = None;
+    loop {
+        match process.receive().await? {
+            Report::Request(operation) if is_of_transaction(&operation) => {
+                if let DatabaseOperation::Begin { lock, .. } = &operation {
+                    holder = lock.or(holder);
+                }
+                process.send(&service.database(name, operation).await).await?;
+            }
+            Report::Request(_) => {
+                process
+                    .send(&Err::<(), _>(Error::Unauthorized("`naru db sql` only runs transactions".into())))
+                    .await?;
+            }
+            Report::Row(row) => on_row(row)?,
+            Report::Finished(result) => {
+                // The application's writers would otherwise wait for a lock that the process has kept.
+                if let Some(holder) = holder {
+                    let _ = service.database(name, DatabaseOperation::Unlock(holder)).await;
+                }
+                return process.finish(result).await;
+            }
+        }
+    }
+}
+
+/// Has [`pipe::SOURCE_FILE`] in `dir` checked, and copied to [`pipe::TARGET_FILE`]. The process can open no other files.
+pub async fn normalize(dir: &Path) -> anyhow::Result<()> {
+    let mut process = SqliteProcess::start(dir, &Job::Normalize).await?;
+    match process.receive().await? {
+        Report::Finished(result) => process.finish(result).await,
+        Report::Request(_) | Report::Row(_) => bail!("SQLite's process has sent an unexpected message"),
+    }
+}
+
+/// No other operation is relayed: a restore could write to another database, and a deletion takes the history.
+fn is_of_transaction(operation: &DatabaseOperation) -> bool {
+    matches!(
+        operation,
+        DatabaseOperation::Begin { .. }
+            | DatabaseOperation::Read { .. }
+            | DatabaseOperation::Unlock(_)
+            | DatabaseOperation::Stage { parent: Some(_), .. }
+            | DatabaseOperation::Commit(Commit { parent: Some(_), .. })
+    )
+}
+
+impl SqliteProcess {
+    async fn start(dir: &Path, job: &Job) -> anyhow::Result<Self> {
+        let mut command = Command::new(children::BINARY.as_ref().context("cannot find this program's file")?);
+        command.arg("sqlite-process").current_dir(dir).kill_on_drop(true);
+        command
+            .env_clear()
+            .env("TMPDIR", ".")
+            .envs(std::env::var_os(ALLOW_UNCONFINED).map(|value| (ALLOW_UNCONFINED, value)));
+        // With standard error, it could read and control the terminal.
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.spawn().context("cannot start SQLite's process")?;
+        let (input, output) =
+            (child.stdin.take().expect("it is piped"), child.stdout.take().expect("it is piped"));
+        let mut process = Self { child, input, output: BufReader::new(output) };
+        process.send(job).await?;
+        Ok(process)
+    }
+
+    async fn send(&mut self, message: &impl Serialize) -> anyhow::Result<()> {
+        match self.input.write_all(&pipe::encode(message)).await {
+            // The process has exited. Its last message, or the lack of one, says why.
+            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
+            written => written.context("cannot write to SQLite's process"),
+        }
+    }
+
+    async fn receive(&mut self) -> anyhow::Result<Report> {
+        let Ok(length) = self.output.read_u64().await else {
+            let _ = self.child.start_kill();
+            bail!("SQLite has crashed or run out of memory ({})", self.child.wait().await?);
+        };
+        ensure!(length <= MAX_REPORT_BYTES as u64, "a row has more than {} MiB", MAX_REPORT_BYTES >> 20);
+        let mut body = vec![0; length as usize];
+        self.output.read_exact(&mut body).await.context("SQLite's process has stopped")?;
+        postcard::from_bytes(&body)
+            .map_err(|error| anyhow!("SQLite's process has sent a damaged message: {error}"))
+    }
+
+    /// Afterwards, the process can no longer change its files.
+    async fn finish(mut self, result: Result<(), String>) -> anyhow::Result<()> {
+        self.child.kill().await.context("cannot stop SQLite's process")?;
+        result.map_err(|reason| anyhow!(output::printable(&reason, &[])))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use naru_data_client::{Id, databases::Version};
+
+    use super::*;
+
+    #[test]
+    fn only_the_requests_of_transactions_are_relayed() {
+        let (id, version) = (Id::default(), Version::default());
+        let commit = |parent| {
+            let commit = Commit {
+                id,
+                parent,
+                parts: 0,
+                pages: Vec::new(),
+                page_count: 0,
+                holder: id,
+                keeps_lock: false,
+            };
+            DatabaseOperation::Commit(commit)
+        };
+        assert!(is_of_transaction(&commit(Some(version))));
+        let restore = DatabaseOperation::Restore { commit: id, version, to: None };
+        for operation in
+            [commit(None), restore, DatabaseOperation::Delete, DatabaseOperation::Mark(String::new())]
+        {
+            assert!(!is_of_transaction(&operation), "{operation:?}");
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The messages between `naru db` and SQLite's process, on its standard input and output: each is a length and postcard.
+
+use std::io::{self, Read};
+
+use naru_data_client::databases::{DatabaseName, DatabaseOperation};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+/// The files of [`Job::Normalize`], in the process's directory.
+pub const SOURCE_FILE: &str = "source.db";
+pub const TARGET_FILE: &str = "target.db";
+/// The largest message from SQLite's process.
+pub const MAX_REPORT_BYTES: usize = 256 << 20;
+/// The variable with which a host that cannot confine processes runs them all the same, as it does workers.
+pub const ALLOW_UNCONFINED: &str = "NARU_ALLOW_UNCONFINED_WORKER";
+
+/// The first message to the process. All others are the results of its requests.
+#[derive(Serialize, Deserialize)]
+pub enum Job {
+    Sql { name: DatabaseName, sql: String },
+    Normalize,
+}
+
+/// A message from the process, which is not trusted.
+#[derive(Serialize, Deserialize)]
+pub enum Report {
+    /// It names no database: the parent knows the only one.
+    Request(DatabaseOperation),
+    Row(Row),
+    Finished(Result<(), String>),
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Row {
+    /// `None` if they are those of the row before.
+    pub columns: Option<Vec<String>>,
+    pub values: Vec<String>,
+}
+
+pub fn encode(message: &impl Serialize) -> Vec<u8> {
+    let body = postcard::to_allocvec(message).expect("messages are plain data");
+    [&(body.len() as u64).to_be_bytes()[..], &body].concat()
+}
+
+/// Reads a message of the parent.
+pub fn read<T: DeserializeOwned>(input: &mut impl Read) -> io::Result<T> {
+    let mut length = [0; 8];
+    input.read_exact(&mut length)?;
+    let mut body = vec![0; u64::from_be_bytes(length) as usize];
+    input.read_exact(&mut body)?;
+    postcard::from_bytes(&body).map_err(|error| io::Error::other(error.to_string()))
+}

@@ -1,0 +1,136 @@
+//! `naru db`, beside a guest that uses the same database.
+
+use std::{fs, io::Write as _};
+
+use naru_sqlite_vfs::rusqlite::Connection;
+use naru_tests::{CommandOutput, applications::assert_matches, finish, guest};
+
+use super::{Fixture, call};
+
+const QUERY: &str = "sqlite | open | default\nsqlite | query | ";
+
+/// Deploys `notes`, whose table has the row `first`. Returns its URL.
+async fn deploy_notes(shop: &Fixture) -> String {
+    let url = shop.url(&format!("deploy {} --name notes", guest("spin5").display()));
+    call(&url, &format!("{QUERY}CREATE TABLE notes AS SELECT 'first' AS text")).await;
+    url
+}
+
+/// Checks the rows that the guest sees.
+async fn check_notes(url: &str, expected: &str) {
+    let rows = call(url, &format!("{QUERY}SELECT group_concat(text) FROM notes")).await;
+    assert_eq!(rows, format!("ok\nText({expected:?})"));
+}
+
+fn sql(shop: &Fixture, flags: &str, statements: &str) -> CommandOutput {
+    finish(shop.command(&format!("db sql {flags}")).arg(statements))
+}
+
+/// `naru db ls` in a directory without a project.
+fn list_all(shop: &Fixture) -> CommandOutput {
+    finish(shop.command("db ls").current_dir(shop.cluster.temp_dir()))
+}
+
+/// Runs the command that `printed` names for undoing.
+fn undo(shop: &Fixture, printed: &str) {
+    let command = printed.split_once("to undo: naru ").expect(printed).1;
+    shop.naru(command.split_once(" --kubeconfig").expect(printed).0).ok();
+}
+
+#[tokio::test]
+async fn a_database_is_queried_restored_and_deleted() {
+    let shop = Fixture::start();
+    let url = deploy_notes(&shop).await;
+    assert_matches(&list_all(&shop).ok(), "APPLICATION*\nnotes *default * kB*");
+    let values =
+        sql(&shop, "--app notes", "SELECT text, NULL, 1.0, x'0aff', char(27, 9) FROM notes; SELECT 2");
+    assert_eq!(values.ok(), "first\tNULL\t1.0\tx'0aff'\t\\u{1b}\\t\n2\n");
+    assert_matches(&sql(&shop, "--app notes", "SELECT * FROM absent").refused(), "*no such table: absent*");
+    let outside = shop.cluster.temp_dir().join("outside.db");
+    sql(&shop, "--app notes", &format!("VACUUM INTO '{}'", outside.display())).refused();
+    assert!(!outside.exists());
+    for flags in ["--app ntoes", "--app notes --database defualt"] {
+        assert_matches(&sql(&shop, flags, "CREATE TABLE t (a)").refused(), "*has no database*naru db ls*");
+    }
+
+    let history = shop.naru("db history --app notes").ok();
+    let latest: Vec<_> = history.lines().nth(1).unwrap().split_whitespace().collect();
+    let mut piped = shop.spawn("db sql --app notes");
+    piped.stdin.take().unwrap().write_all(b"UPDATE notes SET text = 'mistake'").unwrap();
+    assert!(piped.wait_with_output().unwrap().status.success());
+    check_notes(&url, "mistake").await;
+
+    shop.naru(&format!("db restore --app notes --at {} --to copy", latest[0])).ok();
+    assert_eq!(sql(&shop, "--app notes --database copy", "SELECT * FROM notes").ok(), "first\n");
+    check_notes(&url, "mistake").await;
+    let restored = shop.naru(&format!("db restore --app notes --at {}", latest[1])).ok();
+    assert_matches(
+        &restored,
+        &format!("*version {} of notes/default, committed at {}*", latest[0], latest[1]),
+    );
+    check_notes(&url, "first").await;
+    undo(&shop, &restored);
+    check_notes(&url, "mistake").await;
+    assert_matches(
+        &shop.naru("db restore --app notes --at 2d").refused(),
+        "*history of notes/default begins at*",
+    );
+
+    assert_matches(&shop.naru("db rm --app notes").refused(), "*would delete*notes/default*--yes*");
+    shop.naru("db rm --app notes --yes").ok();
+    assert_matches(&call(&url, &format!("{QUERY}SELECT * FROM notes")).await, "*no such table*");
+    let listed = shop.naru("db ls --app notes").ok();
+    assert!(listed.contains("copy") && !listed.contains("default"), "{listed}");
+}
+
+#[tokio::test]
+async fn a_database_is_exported_and_imported_and_a_damaged_file_changes_nothing() {
+    let shop = Fixture::start();
+    let url = deploy_notes(&shop).await;
+    let path = shop.cluster.temp_dir().join("notes.db");
+    let (export, import) = (
+        format!("db export --app notes {}", path.display()),
+        format!("db import --app notes {}", path.display()),
+    );
+    fs::write(&path, "other work").unwrap();
+    assert_matches(&shop.naru(&export).refused(), "*exists*--force*");
+    assert_matches(&shop.naru(&import).refused(), "*notes/default is unchanged*");
+    shop.naru(&format!("{export} --force")).ok();
+
+    // The new rows are only in the log, and fill several parts.
+    let file = Connection::open(&path).unwrap();
+    file.execute_batch(
+        "PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0;
+         INSERT INTO notes VALUES ('imported'); CREATE TABLE large AS SELECT randomblob(3000000) AS data",
+    )
+    .unwrap();
+    let imported = shop.naru(&import).ok();
+    drop(file);
+    check_notes(&url, "first,imported").await;
+
+    let mut damaged = fs::read(&path).unwrap();
+    damaged[4096..8192].fill(7);
+    fs::write(&path, damaged).unwrap();
+    assert_matches(&shop.naru(&import).refused(), "*notes/default is unchanged*");
+    assert_eq!(sql(&shop, "--app notes", "SELECT length(data) FROM large").ok(), "3000000\n");
+    undo(&shop, &imported);
+    check_notes(&url, "first").await;
+}
+
+#[tokio::test]
+async fn every_command_says_that_the_databases_are_on_a_claim() {
+    let shop = Fixture::start();
+    shop.cluster.kubectl().apply(
+        "
+apiVersion: naru.dev/v1alpha1
+kind: Application
+metadata: {name: old, namespace: shop}
+spec: {image: 'old:v1', program: Stateless, storage: {sqlite: true}}
+",
+    );
+    let notice = "*old keeps its SQLite databases on a claim*`naru db import --from-claim --app old*";
+    assert_matches(&list_all(&shop).stderr, notice);
+    for command in ["sql VACUUM", "import a.db", "export a.db", "history", "restore --at 1m", "rm --yes"] {
+        assert_matches(&shop.naru(&format!("db {command} --app old")).refused(), notice);
+    }
+}

@@ -151,6 +151,8 @@ pub struct SqliteSettings {
     pub labels: Vec<String>,
     /// In the order in which they are applied.
     pub migrations: Vec<Migration>,
+    /// With an `owner`: the migrations are checked when a guest opens their database, and not at the start. For waking.
+    pub defers_migrations: bool,
 }
 
 /// SQL statements that are applied to a database once.

@@ -94,6 +94,7 @@ impl BackendMounts {
                 owner: options.sqlite,
                 labels: vec![DEFAULT_LABEL.into()],
                 migrations: Vec::new(),
+                defers_migrations: false,
             },
             queue_owner: options.queues,
             copy_data_to: options.copy_data_to,

@@ -151,7 +151,7 @@ impl OnDemandContainer {
             stopping: SetOnce::new(),
         });
         let container = this.load().await?;
-        this.spec.lock().settings.sqlite.migrations = Vec::new(); // They are applied.
+        prepare_for_waking(&mut this.spec.lock().settings.sqlite);
         if this.placement.idle_timeout.is_err() {
             this.close_listeners();
         }
@@ -557,6 +557,16 @@ async fn wait_until_loaded(mut residence: watch::Receiver<Residence>) -> Option<
     let is_settled = |residence: &Residence| matches!(residence.phase, Phase::Loaded(_) | Phase::Exited(_));
     let settled = residence.wait_for(is_settled).await.ok()?;
     settled.phase.resident()
+}
+
+/// Files have their migrations after the first start. Replicated databases may not, if the data store was unavailable, but
+/// waking must not wait for it.
+fn prepare_for_waking(sqlite: &mut SqliteSettings) {
+    if sqlite.owner.is_some() {
+        sqlite.defers_migrations = true;
+    } else {
+        sqlite.migrations = Vec::new();
+    }
 }
 
 /// The present figures, with the counters of earlier loads added. A worker may report any number.

@@ -161,6 +161,10 @@ impl MemoryAccount {
         self.used.load(Relaxed)
     }
 
+    pub fn limit(&self) -> u64 {
+        self.limit.load(Relaxed)
+    }
+
     /// Sets the limit.
     ///
     /// # Errors

@@ -29,7 +29,7 @@ impl<'a> Writer<'a> {
     pub fn plan(mut self, operation: &BlobOperation) -> Result<(DataBatch, BlobResponse), Error> {
         match operation {
             BlobOperation::CreateContainer { container, created } => {
-                self.create_container(container, *created)?
+                self.create_container(container, *created)?;
             }
             BlobOperation::DeleteContainer(container) => self.delete_container(container)?,
             BlobOperation::Append { content, index, chunk } => self.append(*content, *index, chunk)?,

@@ -20,6 +20,8 @@
 //!
 //! Not here: pulling images, pods, restarts, probes, Service addresses.
 
+mod copy; // From a claim to the data store.
+
 use naru_wasm_capabilities::{Arguments, Config, Files, Logging, OpenTelemetry, OutgoingHttp, Sockets};
 pub use naru_wasm_databases::read_migrations;
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
@@ -116,6 +118,9 @@ pub fn is_blobstore(import: &str) -> bool {
 /// # Errors
 /// A user-facing message, for example that a mount cannot be opened.
 pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Container, String> {
+    if let Some(owner) = spec.settings.copy_data_to.clone() {
+        return Ok(Container::start_task(engine, spec, |context| copy::copy_data(context, owner)));
+    }
     Container::start(engine, spec, |context, trigger| {
         Box::pin(naru_wasm_databases::subscribe(context, trigger.url.expose(), &trigger.channel))
     })

@@ -8,6 +8,7 @@ mod exec;
 mod http;
 mod lifecycle;
 mod message;
+mod task;
 
 pub use container::{AdmittedCaller, ComponentSpec, Container, ContainerSpec, Stats};
 pub use exec::{Exec, ExecError};

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use naru_sqlite_vfs::rusqlite::{Connection, config::DbConfig};
 use naru_tests::guest;
 
 use super::{Fixture, call};
@@ -42,10 +43,17 @@ spec: {image: 'notes:v1', program: Stateless, storage: {sqlite: true, blobs: tru
     assert!(error.contains("keeps its data in the claim notes-data") && error.contains("other"), "{error}");
     call(&url, &format!("{OPEN}INSERT INTO notes VALUES ('between')")).await;
 
-    std::fs::remove_file(damaged).unwrap();
+    std::fs::remove_file(&damaged).unwrap();
+    // As another program would leave it in a crash: the table is only in the WAL.
+    let other = Connection::open(&damaged).unwrap();
+    other.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).unwrap();
+    other.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE logged AS SELECT 'in the log'").unwrap();
+    drop(other);
     let moved = shop.naru("db import --from-claim --app notes");
-    assert!(moved.stderr.contains("copied 1 SQLite database and 1 blob;"), "{moved:?}");
+    assert!(moved.stderr.contains("copied 2 SQLite databases and 1 blob;"), "{moved:?}");
     moved.ok();
+    let select = ["db", "sql", "SELECT * FROM logged", "--app", "notes", "-n", "shop", "--database", "other"];
+    assert!(shop.cluster.naru(&select).ok().contains("in the log"));
     call(&url, &format!("{OPEN}INSERT INTO notes VALUES ('after')")).await;
 
     assert!(

@@ -4,6 +4,7 @@
 
 mod allocator; // Limits memory and stack.
 mod capability;
+mod copy; // From a volume to the data store.
 mod costly_functions; // Limits functions that cannot be interrupted.
 mod databases;
 mod files; // Limits the files that are opened.
@@ -18,4 +19,5 @@ mod tests;
 mod types;
 
 pub use capability::Sqlite;
+pub use copy::DatabaseCopy;
 pub use migration_files::read_migrations;

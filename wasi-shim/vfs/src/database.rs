@@ -174,7 +174,7 @@ impl Turn {
     /// Tells whether the transaction is between two statements.
     pub fn set_paused(&self, is_paused: bool) {
         self.database.update(|transactions, now| {
-            transactions.protocol.set_paused(self.ticket, is_paused.then_some(now))
+            transactions.protocol.set_paused(self.ticket, is_paused.then_some(now));
         });
     }
 

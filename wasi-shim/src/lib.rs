@@ -9,6 +9,7 @@
 //! | `engine` | compiles and links modules, leases out instances, limits CPU and memory; the trait `Capability` |
 //! | `capabilities` | files, sockets, outgoing HTTP, configuration, logging, `wasi:otel` |
 //! | `storage`, `databases` | key-value stores and blobs; SQLite, PostgreSQL and Redis |
+//! | `vfs` | SQLite on the pages of the cluster's data store |
 //! | `legacy` | turns core modules into components; two older ABIs |
 //! | `triggers` | containers, and what calls their guests: commands, HTTP with Spin's routes, messages |
 //! | `spin` | reads Spin's manifests and runtime configuration; pure |

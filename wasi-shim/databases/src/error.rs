@@ -24,6 +24,9 @@ pub enum DatabaseError {
     OutOfMemory,
     #[error("the database or its volume is full")]
     Full,
+    /// A quota, or a limit of the data store.
+    #[error("{0}")]
+    Limit(String),
     /// The database is unreachable or broken. A write may still have been applied.
     #[error("{0}")]
     Connection(String),
@@ -42,7 +45,9 @@ impl DatabaseError {
     pub(crate) fn reported(self, context: &ContainerContext, database: &dyn Display) -> Self {
         let reason = match self {
             Self::NotAllowed(_) | Self::Server(_) => return self,
-            Self::TooManyConnections | Self::OutOfMemory | Self::Full => "DatabaseLimitExceeded",
+            Self::TooManyConnections | Self::OutOfMemory | Self::Full | Self::Limit(_) => {
+                "DatabaseLimitExceeded"
+            }
             Self::InvalidAddress(_) | Self::Connection(_) => "DatabaseUnavailable",
         };
         let message = format!("{database}: {:.500}", self.to_string());

@@ -5,7 +5,7 @@
 //! - Arguments and results count towards the container's memory limit, and every call has a timeout.
 //! - No error or event contains a connection string.
 //!
-//! Not here: retries. Only the guest knows whether a statement may run twice.
+//! Not here: retries of a statement that may have had an effect. Only the guest knows whether it may run twice.
 
 mod by_address;
 mod error;

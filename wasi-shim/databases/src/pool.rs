@@ -22,11 +22,15 @@ const RESET_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection that can be reused.
 pub trait Poolable: Send + 'static {
     const MAX_OPEN: usize;
-    const MAX_IDLE: usize = Self::MAX_OPEN;
     /// How long a call waits if all connections are in use.
     const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
     /// Unused connections are closed after this time.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// The most idle connections of this kind.
+    fn max_idle(&self) -> usize {
+        Self::MAX_OPEN
+    }
 
     /// Whether an idle connection still works.
     fn is_alive(&mut self) -> bool;
@@ -106,7 +110,7 @@ impl<C: Poolable> Pool<C> {
 
     fn put_idle(self: &Arc<Self>, connection: C, runtime: &Handle) {
         let mut idle = self.idle.lock();
-        if idle.queue.len() == C::MAX_IDLE {
+        if idle.queue.len() >= connection.max_idle() {
             idle.queue.pop_front();
         }
         idle.queue.push_back((connection, Instant::now() + C::IDLE_TIMEOUT));

@@ -24,6 +24,11 @@ impl Reservation {
         Ok(reservation)
     }
 
+    /// A new reservation from the same account.
+    pub(crate) fn another(&self) -> Self {
+        Self { account: self.account.clone(), steps: Vec::new(), reserved: 0, used: 0 }
+    }
+
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), DatabaseError> {
         let used = self.used.saturating_add(bytes);
         if used > self.reserved {

@@ -29,6 +29,7 @@ use naru_shares::Pool;
 use naru_wasi_shim::{
     Engine, ExitReason, ExitStatus, HttpBody, Limits, Module, NetworkError, PodHost, Stats,
 };
+use naru_wasm_settings::SqliteSettings;
 use naru_worker_protocol::{ContainerId, Counter};
 use parking_lot::Mutex;
 use tokio::{

@@ -3,7 +3,9 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures::{TryFutureExt as _, future::BoxFuture};
-use naru_wasm_engine::{Capability, ContainerContext, Environment, Guest, Linkers, SettingsError};
+use naru_wasm_engine::{
+    Capability, ContainerContext, Environment, Guest, Linkers, SettingsError, data_service,
+};
 use tokio::{runtime::Handle, sync::Mutex};
 use wasmtime::{Result, component::Resource};
 
@@ -64,7 +66,7 @@ impl Capability for Sqlite {
     }
 
     fn configure(context: &Arc<ContainerContext>) -> Result<Databases, SettingsError> {
-        Handle::current().block_on(Databases::new(context))
+        Handle::current().block_on(Databases::new(context, data_service(context.host.clone())))
     }
 
     fn instantiate(databases: &Arc<Databases>, _: &Arc<Environment>) -> SqliteInstance {

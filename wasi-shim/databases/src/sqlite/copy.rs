@@ -156,8 +156,7 @@ fn checked_file(dir: &OwnedFd, label: &str) -> Result<Option<File>, DatabaseErro
 
 /// Converts a database that another program has written, with a WAL or other pages. The result has no name.
 fn converted(dir: &OwnedFd, source: &str) -> Result<File, DatabaseError> {
-    // The first use of SQLite must confine it.
-    drop(policy::open(":memory:", true)?);
+    policy::initialize()?;
     let target = format!("/proc/self/fd/{}/{CONVERTED}", dir.as_raw_fd());
     let _ = fs::remove_file(&target); // An interrupted attempt may have left it.
     let normalized = naru_sqlite_vfs::normalize(source.as_ref(), target.as_ref());

@@ -2,49 +2,52 @@
 
 use std::sync::{Arc, Once};
 
+use naru_data_client::DataService;
 use naru_wasm_engine::{ContainerContext, SettingsError};
 use naru_wasm_settings::Grant;
 
 use super::{
+    host::{SqliteHost, display_name},
     job, migrations,
-    session::{SqliteHost, SqliteSession, display_name},
+    replicated::ReplicatedDatabases,
+    session::SqliteSession,
     types::Error,
 };
 use crate::{
+    DatabaseError,
     error::with_timeout,
     pool::{Pool, Pooled},
 };
 
 pub struct Databases {
     host: Arc<SqliteHost>,
+    /// `None` if they are files.
+    replicated: Option<ReplicatedDatabases>,
     pool: Arc<Pool<SqliteSession>>,
     temporary_warning: Once,
 }
 
 impl Databases {
-    /// Applies the migrations. Without any, it touches no file.
-    pub async fn new(context: &Arc<ContainerContext>) -> Result<Self, SettingsError> {
+    /// Applies the migrations. Without any, it touches neither a file nor the data store.
+    pub async fn new(
+        context: &Arc<ContainerContext>,
+        service: Arc<dyn DataService>,
+    ) -> Result<Self, SettingsError> {
         let (host, settings) = (Arc::new(SqliteHost::new(context)), &context.settings.sqlite);
-        for migration in &settings.migrations {
-            let failed = |reason: String| {
-                let database = display_name(&migration.database);
-                SettingsError(format!(
-                    "cannot apply the migration {} to {database}: {reason:.500}",
-                    migration.name
-                ))
-            };
-            if !settings.labels.contains(&migration.database) {
-                return Err(failed("runtime-config.toml does not declare the database".into()));
-            }
-            let (host, migration) = (host.clone(), migration.clone());
-            let thread = host.threads.take(1).await;
-            let applied = job::run(context, move || {
-                let _thread = thread;
-                migrations::apply(host.open(&migration.database)?, &migration)
-            });
-            with_timeout(applied).await.map_err(|error| failed(error.to_string()))?;
+        if let Some(migration) =
+            settings.migrations.iter().find(|migration| !settings.labels.contains(&migration.database))
+        {
+            let reason = "runtime-config.toml does not declare the database";
+            return Err(SettingsError(migrations::failure(migration, reason)));
         }
-        Ok(Self { host, pool: Arc::new(Pool::new(context)), temporary_warning: Once::new() })
+        let replicated =
+            settings.owner.clone().map(|owner| ReplicatedDatabases::new(host.clone(), service, owner));
+        match &replicated {
+            Some(_) if settings.defers_migrations => {}
+            Some(replicated) => replicated.migrate_all().await?,
+            None => migrate_files(&host).await?,
+        }
+        Ok(Self { host, replicated, pool: Arc::new(Pool::new(context)), temporary_warning: Once::new() })
     }
 
     /// Connects to a database, for a component with this `grant`.
@@ -59,16 +62,41 @@ impl Databases {
             warn("DatabaseDenied", "does not exist: declare it in runtime-config.toml");
             return Err(Error::NoSuchDatabase);
         }
-        if context.settings.sqlite.dir.is_temporary {
+        if self.replicated.is_none() && context.settings.sqlite.dir.is_temporary {
             self.temporary_warning.call_once(|| {
                 warn(
                     "TemporaryDatabase",
-                    "is lost when the container exits: mount a claim at /.naru/sqlite to keep it",
+                    "is lost when the container exits: give the pod the annotation wasm.naru.dev/sqlite, or mount a claim \
+                     at /.naru/sqlite to keep it",
                 );
             });
         }
-        let session =
-            self.pool.acquire(|idle| idle.label == label, || SqliteSession::open(&self.host, label)).await;
-        Ok(session.map_err(|error| error.reported(context, &display_name(label)))?)
+        let session = self.pool.acquire(|idle| idle.label == label, || self.connect(label)).await;
+        let mut session = session.map_err(|error| error.reported(context, &display_name(label)))?;
+        session.reset_counters();
+        Ok(session)
     }
+
+    async fn connect(&self, label: &str) -> Result<SqliteSession, DatabaseError> {
+        match &self.replicated {
+            Some(replicated) => {
+                Ok(SqliteSession::replicated(&self.host, label, replicated.open(label).await?))
+            }
+            None => SqliteSession::open_file(&self.host, label).await,
+        }
+    }
+}
+
+async fn migrate_files(host: &Arc<SqliteHost>) -> Result<(), SettingsError> {
+    for migration in &host.context.settings.sqlite.migrations {
+        let (permit, own_host, own_migration) = (host.admit(false).await, host.clone(), migration.clone());
+        let applied = job::run(&host.context, move || {
+            let _permit = permit;
+            migrations::apply(own_host.open(&own_migration.database)?, &own_migration)
+        });
+        with_timeout(applied)
+            .await
+            .map_err(|error| SettingsError(migrations::failure(migration, &error.to_string())))?;
+    }
+    Ok(())
 }

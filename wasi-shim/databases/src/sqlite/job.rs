@@ -93,6 +93,11 @@ pub fn unlimited<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
+/// Blocks until `event` has happened, or the current job is cancelled. Outside of a job, it returns at once.
+pub fn wait(event: impl Future<Output = ()>) {
+    with_current(|job| job.runtime.block_on(job.cancelled.run_until_cancelled(event)));
+}
+
 /// Waits while the container exceeds its CPU limit. Returns whether the current job is cancelled.
 pub fn should_stop() -> bool {
     let is_cancelled = |job: &Job| {

@@ -1,4 +1,4 @@
-//! SQLite databases in a directory of the container, and Spin's interfaces to them.
+//! SQLite databases in the cluster's data store or in a directory of the container, and Spin's interfaces to them.
 //!
 //! SQLite runs in this process, on statements and files that are not trusted.
 
@@ -8,10 +8,12 @@ mod copy; // From a volume to the data store.
 mod costly_functions; // Limits functions that cannot be interrupted.
 mod databases;
 mod files; // Limits the files that are opened.
+mod host; // The queues and files of a container.
 mod job; // Limits time and CPU.
 mod migration_files; // The layouts of migration tools.
 mod migrations;
 mod policy; // Limits statements.
+mod replicated;
 mod session;
 mod statement;
 #[cfg(test)]

@@ -44,30 +44,42 @@ const ALLOWED_PRAGMAS: &str = "analysis_limit application_id auto_vacuum automat
 const FIXED_PRAGMAS: &str = "busy_timeout cache_size journal_mode journal_size_limit locking_mode max_page_count \
     mmap_size page_size read_uncommitted schema_version synchronous temp_store trusted_schema wal_autocheckpoint";
 
-/// Opens a database. The caller must set an authorizer that uses [`authorize`].
-pub fn open(path: &str, is_temporary: bool) -> Result<Connection, DatabaseError> {
+/// Installs the allocator and the system calls. Must precede every use of SQLite.
+pub fn initialize() -> Result<(), DatabaseError> {
     #[allow(unsafe_code, reason = "SQLite's global configuration is not thread-safe")]
     // SAFETY: Every use of SQLite begins here, and other threads wait for the initialisation.
     static IS_CONFINED: LazyLock<bool> =
         LazyLock::new(|| job::unlimited(|| unsafe { allocator::install() && files::install() }));
-    if !*IS_CONFINED {
-        return Err(DatabaseError::Connection("cannot initialise the SQLite library".into()));
+    if *IS_CONFINED {
+        Ok(())
+    } else {
+        Err(DatabaseError::Connection("cannot initialise the SQLite library".into()))
     }
+}
+
+/// Opens a file. The caller must set an authorizer that uses [`authorize`].
+pub fn open(path: &str, is_temporary: bool) -> Result<Connection, DatabaseError> {
+    initialize()?;
     let mut connection =
         Connection::open_with_flags(path, OpenFlags::default() - OpenFlags::SQLITE_OPEN_URI)?;
+    confine(&mut connection)?;
+    connection.busy_handler(Some(|attempts| {
+        std::thread::sleep(LOCK_DELAY);
+        attempts < LOCK_ATTEMPTS && !job::should_stop()
+    }))?;
+    connection.execute_batch(COMMON_SETTINGS)?;
+    connection.execute_batch(if is_temporary { TEMPORARY_SETTINGS } else { DURABLE_SETTINGS })?;
+    Ok(connection)
+}
+
+/// Sets the limits of a new connection.
+pub fn confine(connection: &mut Connection) -> rusqlite::Result<()> {
     for (limit, value) in LIMITS {
         connection.set_limit(limit, value)?;
     }
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
     connection.progress_handler(CHECK_INTERVAL, Some(job::should_stop))?;
-    connection.busy_handler(Some(|attempts| {
-        std::thread::sleep(LOCK_DELAY);
-        attempts < LOCK_ATTEMPTS && !job::should_stop()
-    }))?;
-    costly_functions::replace(&connection)?;
-    connection.execute_batch(COMMON_SETTINGS)?;
-    connection.execute_batch(if is_temporary { TEMPORARY_SETTINGS } else { DURABLE_SETTINGS })?;
-    Ok(connection)
+    costly_functions::replace(connection)
 }
 
 pub fn authorize(action: AuthAction<'_>) -> Authorization {

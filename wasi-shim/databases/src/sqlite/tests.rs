@@ -1,7 +1,23 @@
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
+use futures::future::BoxFuture;
+use naru_data::{Clock, Executor, LocalService, Tenant};
+use naru_data_client::{
+    DataService, Error, Request, Response,
+    databases::{DatabaseName, DatabaseOperation},
+};
+use naru_store::{DataStore, Store};
 use naru_wasm_engine::MemoryAccount;
 use naru_wasm_settings::{ContainerSettings, DataDir, Grant, Migration, SqliteSettings};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{databases::Databases, job, session::SqliteSession};
@@ -18,20 +34,69 @@ struct Container {
     databases: Databases,
 }
 
+/// A data store that can fail, and that counts writes and locks.
+struct FakeStore {
+    service: LocalService,
+    error: Mutex<Option<Error>>,
+    writes: AtomicUsize,
+}
+
+impl FakeStore {
+    fn new() -> Arc<Self> {
+        let executor = Arc::new(Executor::new(DataStore::in_memory(), Store::in_memory(), Clock::system()));
+        let service = LocalService { executor, tenant: Tenant::unlimited("shop", "uid") };
+        Arc::new(Self { service, error: Mutex::default(), writes: AtomicUsize::new(0) })
+    }
+}
+
+impl DataService for FakeStore {
+    fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
+        self.writes.fetch_add(usize::from(request.is_write() || request.waits_for_lock()), Relaxed);
+        match self.error.lock().clone() {
+            Some(error) if request.is_write() || matches!(error, Error::Unavailable(_)) => {
+                Box::pin(std::future::ready(Err(error)))
+            }
+            _ => self.service.call(request),
+        }
+    }
+}
+
 impl Container {
     async fn start(dir: &Path, migrations: &[&str]) -> Result<Self, String> {
+        let dir = DataDir { path: dir.into(), is_temporary: false };
+        Self::start_with(SqliteSettings { dir, ..SqliteSettings::default() }, &FakeStore::new(), migrations)
+            .await
+    }
+
+    async fn replica(store: &Arc<FakeStore>, migrations: &[&str]) -> Result<Self, String> {
+        let sqlite = SqliteSettings { owner: Some("notes".into()), ..SqliteSettings::default() };
+        Self::start_with(sqlite, store, migrations).await
+    }
+
+    async fn start_with(
+        sqlite: SqliteSettings,
+        store: &Arc<FakeStore>,
+        migrations: &[&str],
+    ) -> Result<Self, String> {
         let migration = |(number, sql): (u8, &&str)| Migration {
             database: "default".into(),
             name: format!("{number}.sql"),
             sql: (*sql).into(),
         };
         let sqlite = SqliteSettings {
-            dir: DataDir { path: dir.into(), is_temporary: false },
             labels: vec!["default".into(), "../other".into()],
             migrations: (1..).zip(migrations).map(migration).collect(),
+            ..sqlite
         };
         let fixture = Fixture::with(ContainerSettings { sqlite, ..ContainerSettings::default() });
-        Ok(Self { databases: Databases::new(&fixture.context).await.map_err(|error| error.0)?, fixture })
+        let databases = Databases::new(&fixture.context, store.clone()).await.map_err(|error| error.0)?;
+        Ok(Self { fixture, databases })
+    }
+
+    /// One with files, and one with replicated databases.
+    async fn both_with_table() -> (TempDir, [Self; 2]) {
+        let (dir, container) = Self::with_table().await;
+        (dir, [container, Self::replica(&FakeStore::new(), &["CREATE TABLE t (a)"]).await.unwrap()])
     }
 
     async fn with_table() -> (TempDir, Self) {
@@ -61,7 +126,7 @@ impl Container {
 
 #[tokio::test]
 async fn statements_reach_no_other_files_or_settings() {
-    let (dir, container) = Container::with_table().await;
+    let (dir, [container, replica]) = Container::both_with_table().await;
     let other = dir.path().join("other.db").display().to_string();
     let cases = [
         (&*format!("ATTACH '{other}' AS other"), "not authorized"),
@@ -73,7 +138,8 @@ async fn statements_reach_no_other_files_or_settings() {
         ("PRAGMA temp_store_directory = '/'", "not authorized"),
         ("PRAGMA writable_schema = ON", "not authorized"),
         ("PRAGMA journal_mode = WAL", "Ok"),
-        ("PRAGMA journal_mode", "truncate"),
+        ("PRAGMA locking_mode = EXCLUSIVE", "Ok"),
+        ("PRAGMA locking_mode", "normal"),
         (&"SELECT 1;".repeat(100_000), "only one statement"),
         ("DELETE FROM t\0 WHERE 0", "NUL"),
         ("VACUUM; -- A comment.", "Ok"),
@@ -85,7 +151,9 @@ async fn statements_reach_no_other_files_or_settings() {
         ("SELECT json_array(json_patch('{}', '[1]'))", "\"[[1]]\""),
         ("SELECT json_patch('{', '')", "malformed JSON"),
     ];
-    container.check(&cases).await;
+    for (container, journal_mode) in [(&container, "truncate"), (&replica, "memory")] {
+        container.check(&[&cases[..], &[("PRAGMA journal_mode", journal_mode)]].concat()).await;
+    }
     container.databases.open("../other", &Grant::All).await.unwrap();
     assert!(dir.path().join("%2E%2E%2Fother.db").exists() && !Path::new(&other).exists());
 }
@@ -119,43 +187,50 @@ async fn memory_stack_and_costly_functions_are_bounded() {
 
 #[tokio::test]
 async fn a_cancelled_statement_stops_and_is_rolled_back() {
-    let (_dir, container) = Container::with_table().await;
-    let mut session = container.open().await;
-    container.check_on(&mut session, &[("BEGIN", "Ok"), ("INSERT INTO t VALUES (1)", "Ok")]).await;
-    let cpu = &container.fixture.context.cpu;
-    let (endless, enough) =
-        (format!("{NUMBERS} SELECT max(i) FROM n"), cpu.used() + Duration::from_millis(50));
-    let cases = [(&*endless, "never returns")];
-    tokio::select! {
-        () = container.check_on(&mut session, &cases) => {}
-        () = eventually("CPU time is charged", || cpu.used() > enough) => {}
+    let (_dir, containers) = Container::both_with_table().await;
+    for container in &containers {
+        let mut session = container.open().await;
+        container.check_on(&mut session, &[("BEGIN", "Ok"), ("INSERT INTO t VALUES (1)", "Ok")]).await;
+        let cpu = &container.fixture.context.cpu;
+        let (endless, enough) =
+            (format!("{NUMBERS} SELECT max(i) FROM n"), cpu.used() + Duration::from_millis(50));
+        let cases = [(&*endless, "never returns")];
+        tokio::select! {
+            () = container.check_on(&mut session, &cases) => {}
+            () = eventually("CPU time is charged", || cpu.used() > enough) => {}
+        }
+        container.check_on(&mut session, &[("COMMIT", "did not finish")]).await;
+        container.check(&[("INSERT INTO t VALUES (2)", "Ok"), ("SELECT sum(a) FROM t", "Integer(2)")]).await;
     }
-    container.check_on(&mut session, &[("COMMIT", "did not finish")]).await;
-    container.check(&[("INSERT INTO t VALUES (2)", "Ok"), ("SELECT sum(a) FROM t", "Integer(2)")]).await;
 }
 
 #[tokio::test]
 async fn the_next_user_of_the_pool_sees_no_state() {
-    let (_dir, container) = Container::with_table().await;
-    for (statement, probe, expected) in [
-        ("BEGIN", "COMMIT", "no transaction"),
-        ("CREATE TEMP TABLE mine (a)", "SELECT * FROM mine", "no such table"),
-        ("CREATE VIEW temp.mine AS SELECT 1", "SELECT * FROM mine", "no such table"),
-        ("ATTACH '' AS mine", "DETACH mine", "no such database"),
-        ("PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys", "Integer(1)"),
-        ("INSERT INTO t VALUES (1)", "SELECT last_insert_rowid() + changes()", "Integer(0)"),
-    ] {
-        container.check(&[(statement, "Ok")]).await;
-        container.check(&[(probe, expected)]).await;
+    let (_dir, containers) = Container::both_with_table().await;
+    for container in &containers {
+        for (statement, probe, expected) in [
+            ("BEGIN", "COMMIT", "no transaction"),
+            ("CREATE TEMP TABLE mine (a)", "SELECT * FROM mine", "no such table"),
+            ("CREATE VIEW temp.mine AS SELECT 1", "SELECT * FROM mine", "no such table"),
+            ("ATTACH '' AS mine", "DETACH mine", "no such database"),
+            ("PRAGMA foreign_keys = OFF", "PRAGMA foreign_keys", "Integer(1)"),
+            ("INSERT INTO t VALUES (1)", "SELECT last_insert_rowid() + changes()", "Integer(0)"),
+        ] {
+            container.check(&[(statement, "Ok")]).await;
+            container.check(&[(probe, expected)]).await;
+        }
     }
 }
 
 #[tokio::test]
 async fn a_transaction_is_not_queued_behind_those_that_wait_for_it() {
-    let (_dir, container) = Container::with_table().await;
-    let cases = [("BEGIN IMMEDIATE", "Ok"), ("INSERT INTO t SELECT count(*) FROM t", "Ok"), ("COMMIT", "Ok")];
-    futures::future::join_all((0..8).map(|_| container.check(&cases))).await;
-    container.check(&[("SELECT count(DISTINCT a) FROM t", "Integer(8)")]).await;
+    let (_dir, containers) = Container::both_with_table().await;
+    for container in &containers {
+        let cases =
+            [("BEGIN IMMEDIATE", "Ok"), ("INSERT INTO t SELECT count(*) FROM t", "Ok"), ("COMMIT", "Ok")];
+        futures::future::join_all((0..8).map(|_| container.check(&cases))).await;
+        container.check(&[("SELECT count(DISTINCT a) FROM t", "Integer(8)")]).await;
+    }
 }
 
 #[tokio::test]
@@ -206,11 +281,77 @@ async fn each_migration_is_applied_once_and_completely() {
 
 #[tokio::test]
 async fn a_write_whose_result_exceeds_the_memory_is_rolled_back() {
-    let (_dir, container) = Container::with_table().await;
+    let (_dir, containers) = Container::both_with_table().await;
+    for container in &containers {
+        let mut session = container.open().await;
+        // The result is charged to an account of its own, so that SQLite itself does not run out of memory first.
+        let memory = Reservation::new(&Arc::new(MemoryAccount::new(1 << 20)), 0).unwrap();
+        let insert = "INSERT INTO t VALUES (1), (2), (3) RETURNING zeroblob(600000)";
+        assert!(session.execute(insert.into(), vec![], memory).await.is_err());
+        container.check_on(&mut session, &[("SELECT count(*) FROM t", "Integer(0)")]).await;
+    }
+}
+
+#[tokio::test]
+async fn replicas_apply_each_migration_once_after_a_restore_point() {
+    let store = FakeStore::new();
+    let (first, second) =
+        ("CREATE TABLE t (a); INSERT INTO t VALUES (1)", "BEGIN; INSERT INTO t VALUES (10); COMMIT;");
+    let error = Container::replica(&store, &[first, "DELETE FROM t; nonsense"]).await.err().unwrap();
+    assert_contains(&error, "cannot apply the migration 2.sql");
+    let both = [first, second];
+    for replica in futures::future::join_all((0..3).map(|_| Container::replica(&store, &both))).await {
+        replica.unwrap().check(&[("SELECT sum(a) FROM t", "Integer(11)")]).await;
+    }
+    let name = DatabaseName { owner: "notes".into(), label: "default".into() };
+    let history = store.call(Request::Database(name, DatabaseOperation::History { before: None })).await;
+    assert_eq!(format!("{history:?}").matches("before the migration 2.sql").count(), 1);
+
+    let writes = store.writes.load(Relaxed);
+    Container::replica(&store, &both).await.unwrap();
+    assert_eq!(store.writes.load(Relaxed), writes);
+}
+
+#[tokio::test]
+async fn a_container_starts_without_the_store_and_opens_no_database_before_its_migrations() {
+    let store = FakeStore::new();
+    *store.error.lock() = Some(Error::Unavailable("no majority".into()));
+    let valid = Container::replica(&store, &["CREATE TABLE t AS SELECT 7"]).await.unwrap();
+    assert_eq!(valid.fixture.events(), ["DatabaseUnavailable"]);
+    let open = async |container: &Container| {
+        format!("{:?}", container.databases.open("default", &Grant::All).await.err())
+    };
+    assert_contains(&open(&valid).await, "no majority");
+    *store.error.lock() = None;
+    valid.check(&[("SELECT * FROM t", "Integer(7)")]).await;
+
+    let woken =
+        SqliteSettings { owner: Some("notes".into()), defers_migrations: true, ..SqliteSettings::default() };
+    let invalid = Container::start_with(woken, &store, &["", "nonsense"]).await.unwrap();
+    assert_contains(&open(&invalid).await, "cannot apply the migration 2.sql");
+}
+
+#[tokio::test]
+async fn the_stores_errors_and_the_memory_limit_reach_the_guest_and_change_nothing() {
+    let store = FakeStore::new();
+    let container = Container::replica(&store, &["CREATE TABLE t (a)"]).await.unwrap();
     let mut session = container.open().await;
-    // The result is charged to an account of its own, so that SQLite itself does not run out of memory first.
-    let memory = Reservation::new(&Arc::new(MemoryAccount::new(1 << 20)), 0).unwrap();
-    let insert = "INSERT INTO t VALUES (1), (2), (3) RETURNING zeroblob(600000)";
-    assert!(session.execute(insert.into(), vec![], memory).await.is_err());
-    container.check_on(&mut session, &[("SELECT count(*) FROM t", "Integer(0)")]).await;
+    for (error, text, event) in [
+        (Error::QuotaExceeded("over the quota".into()), "over the quota", "DatabaseLimitExceeded"),
+        (Error::Unavailable("no majority".into()), "no majority", "DatabaseUnavailable"),
+        (Error::OutcomeUnknown, "may or may not", "DatabaseUnavailable"),
+    ] {
+        *store.error.lock() = Some(error);
+        container.check_on(&mut session, &[("INSERT INTO t VALUES (1)", text)]).await;
+        assert_eq!(container.fixture.events(), [event]);
+    }
+    *store.error.lock() = None;
+    let endless = format!("{NUMBERS} INSERT INTO t SELECT randomblob(100000) FROM n");
+    let cases = [(&*endless, "OutOfMemory"), ("SELECT count(*) FROM t", "Integer(0)")];
+    container.check_on(&mut session, &cases).await;
+
+    let context = container.fixture.context.clone();
+    context.killed.cancel();
+    drop((session, container));
+    eventually("all memory is returned", || context.memory.used() == 0).await;
 }

@@ -1,5 +1,7 @@
 //! The types of the interface, which are the same in all versions.
 
+use naru_data_client::Error as StoreError;
+use naru_sqlite_vfs::VfsError;
 use wasmtime::component::{ComponentType, Lift, Lower};
 
 use crate::{DatabaseError, interface::cases};
@@ -61,6 +63,22 @@ impl From<rusqlite::Error> for DatabaseError {
                 rusqlite::Error::SqlInputError { msg, .. } => msg,
                 _ => error.to_string(),
             }),
+        }
+    }
+}
+
+impl From<VfsError> for DatabaseError {
+    fn from(error: VfsError) -> Self {
+        match error {
+            VfsError::Sqlite(error) => error.into(),
+            VfsError::OutOfMemory => Self::OutOfMemory,
+            VfsError::Busy | VfsError::Refused | VfsError::Outdated | VfsError::Replaced => {
+                Self::Server(error.to_string())
+            }
+            VfsError::TooLarge | VfsError::TooLong | VfsError::Store(StoreError::QuotaExceeded(_)) => {
+                Self::Limit(error.to_string())
+            }
+            _ => Self::Connection(error.to_string()),
         }
     }
 }

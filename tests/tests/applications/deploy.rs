@@ -2,6 +2,7 @@
 
 mod claims; // SQLite databases and blobs in a claim, and their move.
 mod db; // `naru db`.
+mod replicas; // Their shared SQLite database.
 mod rollouts; // Overlapping and killed commands, rollbacks and the history.
 mod secrets; // Secrets, and the adoption of an earlier release's objects.
 

@@ -16,6 +16,7 @@ mod key_value;
 mod legacy;
 mod project_file;
 mod queues;
+mod replicated_sqlite;
 mod requests;
 mod spin;
 mod team;

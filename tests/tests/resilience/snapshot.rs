@@ -146,6 +146,16 @@ async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_tha
     assert!(told.contains(contents), "{told}");
     fixture.cluster.restore_modules();
     fixture.cluster.up();
+    // The node's directory is new, so the pods have other addresses, which their status shows a moment later.
+    let find = async |name: &str| {
+        eventually(&format!("the pod {name} responds"), async || {
+            let guest = fixture.ready(name).await;
+            let host = guest.try_call("env | HOSTNAME").await?;
+            if host == name { Ok(guest) } else { Err(host) }
+        })
+        .await
+    };
+    let (shop, blog, files) = (find("shop").await, find("blog").await, find("files").await);
     for guest in [&shop, &blog] {
         guest.eventually(&select, &row("old")).await;
         guest.call(&sql("UPDATE notes SET note = 'new'")).await;

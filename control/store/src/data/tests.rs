@@ -142,12 +142,12 @@ fn keys(rows: impl Iterator<Item = Result<super::DataRow, StoreError>>) -> Vec<V
     rows.map(|row| row.unwrap().key().to_vec()).collect()
 }
 
-async fn copy(view: DataView) -> DataView {
+async fn copy(view: DataView) -> DataStore {
     let (target, mut copier) = (DataStore::in_memory(), RowCopier::new(view));
     while let Some(batch) = copier.next_batch().unwrap() {
         target.write(batch).await.unwrap();
     }
-    target.view().unwrap()
+    target
 }
 
 #[tokio::test]
@@ -179,7 +179,8 @@ async fn random_batches_and_reads_agree_with_a_model() {
     let view = store.view().unwrap();
     assert!(keys(view.prefix("n", "none", &[]).unwrap()).is_empty());
     // The usage does not depend on the history.
-    let copied = copy(view.clone()).await;
+    let target = copy(view.clone()).await;
+    let copied = target.view().unwrap();
     assert_eq!((contents(&copied), copied.total_usage().unwrap()), (model.rows, view.total_usage().unwrap()));
 }
 
@@ -192,7 +193,7 @@ async fn a_copy_goes_on_in_the_middle_of_a_space() {
     let view = store.view().unwrap();
     assert_eq!(view.total_usage().unwrap().bytes >> 10, 12 * 256, "a chunk counts as its page");
     assert_eq!(RowCopier::new(view.clone()).next_batch().unwrap().unwrap().ops.len(), 5);
-    assert!(contents(&copy(view.clone()).await).into_iter().eq(contents(&view)));
+    assert!(contents(&copy(view.clone()).await.view().unwrap()).into_iter().eq(contents(&view)));
 }
 
 #[tokio::test]

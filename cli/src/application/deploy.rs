@@ -12,6 +12,7 @@ use naru_application::{
     Application, Canary, Exposure, Version, VersionState,
     names::{ApplicationName, FILE_KEYS, RUNTIME_CONFIG_KEY},
 };
+use naru_data_client::{DataService as _, Error, Request};
 use naru_model::{
     Object as _,
     validation::{FieldErrors, summary},
@@ -26,6 +27,7 @@ use super::{
 use crate::{
     args::{DeployArgs, ManifestFormat},
     cluster::NotRunning,
+    data::ApiService,
     needs::{Existing, Inputs, Needs, Source, Target},
     output,
     project::Project,
@@ -93,7 +95,7 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         existing: Some(&existing),
     };
     let needs = Needs::derive(&inputs, &target)?;
-    let notes = needs.notes.clone();
+    let (notes, uses_data_store) = (needs.notes.clone(), needs.uses_data_store);
     let plan = Plan::new(&name, existing.application, needs, args, commit)?;
     for note in notes {
         eprintln!("naru: {}", output::printable(&note, &[]));
@@ -102,6 +104,9 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         return plan.print(args.output).map(|()| None);
     };
 
+    if uses_data_store {
+        check_data_store(&api).await?;
+    }
     plan.check_admission(&api).await?;
     program.upload(&cluster, &namespace).await?;
     if let Some(migrations) = &plan.migrations {
@@ -187,6 +192,18 @@ fn has_failed(application: &Application, version: &Version) -> bool {
 fn lacks_data_store(application: &Application, version: &Version) -> bool {
     let serving = application.status.as_ref().and_then(|status| status.record(status.version?));
     serving.is_some_and(|record| record.version == *version && !record.data_store)
+}
+
+/// Fails if the server has no data store. It would run the program with temporary databases and blobs.
+async fn check_data_store(api: &ApplicationApi) -> anyhow::Result<()> {
+    let ApplicationName { namespace, name } = &api.application;
+    let listed =
+        ApiService::new(api.client.clone(), namespace).call(Request::ListDatabases(Some(name.clone()))).await;
+    ensure!(
+        !matches!(listed, Err(Error::NotFound(_))),
+        "{name} would lose its data, because the cluster's release has no data store: upgrade all servers and nodes first"
+    );
+    Ok(())
 }
 
 /// Creates the ConfigMap, unless an earlier deployment has.

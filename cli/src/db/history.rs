@@ -74,6 +74,11 @@ pub async fn restore(source: &Database<'_>, at: Moment, to: Option<&str>) -> any
     let new = shown(&format!("restoring {}", target.name), &progress, copying).await;
     let new = new.with_context(|| format!("cannot restore {chosen}"))?;
     output::say(format_args!("{} now has the content of {chosen}", target.name))?;
+    if sibling.is_none() && point.reason.is_some_and(|reason| reason.starts_with("before the migration")) {
+        eprintln!(
+            "naru: a version that has this migration applies it again when it starts or wakes: run `naru rollback` now"
+        );
+    }
     target.undo_hint(old, new).await.map_or(Ok(()), output::say)
 }
 

@@ -8,7 +8,7 @@ mod tests;
 mod writes;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     hash::{BuildHasher as _, RandomState},
     ops::Bound,
     sync::Arc,
@@ -45,6 +45,9 @@ const TURNS: usize = 1024;
 /// The rows that one batch of the collection deletes. Large rows cost little more than small ones, as they are not read.
 const COLLECTED_ROWS: usize = 1024;
 
+/// A batch, and the id of the content at which the next one begins.
+type Sweep = (DataBatch, Option<Vec<u8>>);
+
 pub struct Blobs {
     rows: Rows,
     /// Writers of one object take turns, by a hash of its name. That only saves attempts.
@@ -52,12 +55,14 @@ pub struct Blobs {
     hasher: RandomState,
     /// The time of the last read of each content, by the uid of the namespace. Locked for single statements.
     downloads: Mutex<HashMap<Arc<str>, HashMap<Id, UnixMillis>>>,
+    /// The namespaces that may have replaced an object since [`Blobs::free_replaced`]. Locked for single statements.
+    may_have_replaced: Mutex<HashSet<Arc<str>>>,
 }
 
 impl Blobs {
     pub fn new(rows: Rows) -> Self {
         let turns = (0..TURNS).map(|_| tokio::sync::Mutex::default()).collect();
-        Self { rows, turns, hasher: RandomState::new(), downloads: Mutex::default() }
+        Self { rows, turns, hasher: RandomState::new(), downloads: Mutex::default(), may_have_replaced: Mutex::default() }
     }
 
     pub async fn execute(
@@ -96,17 +101,59 @@ impl Blobs {
             }
             _ => None,
         };
-        let operation = Arc::new(operation);
+        let (is_append, operation) = (matches!(operation, BlobOperation::Append { .. }), Arc::new(operation));
         for _ in 0..WRITE_ATTEMPTS {
             let (view, now) = (self.rows.latest().await?, self.rows.clock.now());
-            let (layout, tenant, operation) = (layout.clone(), tenant.clone(), operation.clone());
+            let (layout, owner, operation) = (layout.clone(), tenant.clone(), operation.clone());
             let (batch, response) =
-                blocking(move || Writer::new(&layout, &view, &tenant, now).plan(&operation)).await?;
-            if batch.ops.is_empty() || self.rows.write(batch).await? {
+                blocking(move || Writer::new(&layout, &view, &owner, now).plan(&operation)).await?;
+            if batch.ops.is_empty() {
                 return Ok(response);
+            }
+            match self.rows.write(batch).await {
+                Ok(true) if is_append => return Ok(response),
+                Ok(true) => {
+                    self.may_have_replaced.lock().insert(tenant.uid.clone());
+                    return Ok(response);
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    let is_full = matches!(error, Error::QuotaExceeded(_));
+                    if !(is_full && self.may_have_replaced.lock().remove(&tenant.uid)) {
+                        return Err(error);
+                    }
+                    self.free_replaced(tenant).await?;
+                }
             }
         }
         Err(Error::Unavailable("too many clients change these objects at once".into()))
+    }
+
+    /// Deletes the chunks of replaced objects early, for a write that has failed at the quota. Their downloads fail.
+    async fn free_replaced(&self, tenant: &Tenant) -> Result<(), Error> {
+        self.sweep(tenant, replaced_chunks).await
+    }
+
+    /// Applies the batches that `plan` makes for each store with loose contents. It takes and returns the id at which to go on.
+    async fn sweep(
+        &self,
+        tenant: &Tenant,
+        plan: impl Fn(&Layout, &DataView, Vec<u8>) -> Result<Sweep, Error> + Clone + Send + 'static,
+    ) -> Result<(), Error> {
+        let stores = Layout::stores_with(&self.rows.local()?, &tenant.uid, "loose")?;
+        for store in stores {
+            let mut next = Some(Vec::new());
+            while let Some(from) = next {
+                let (layout, view, plan) = (Layout::new(&tenant.uid, &store), self.rows.local()?, plan.clone());
+                let batch;
+                (batch, next) = blocking(move || plan(&layout, &view, from)).await?;
+                // After a refusal, an upload has gone on. The next pass takes the other contents.
+                if !batch.ops.is_empty() && !self.rows.write(batch).await? {
+                    break;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Deletes abandoned uploads, and the contents of replaced objects.
@@ -120,21 +167,7 @@ impl Blobs {
             });
             Arc::new(all.get(&tenant.uid).cloned().unwrap_or_default())
         };
-        let stores = Layout::stores_with(&self.rows.local()?, &tenant.uid, "loose")?;
-        for store in stores {
-            let mut next = Some(Vec::new());
-            while let Some(from) = next {
-                let (layout, view, downloads) =
-                    (Layout::new(&tenant.uid, &store), self.rows.local()?, downloads.clone());
-                let batch;
-                (batch, next) = blocking(move || collection(&layout, &view, from, now, &downloads)).await?;
-                // After a refusal, an upload has gone on. The next pass takes the other contents.
-                if !batch.ops.is_empty() && !self.rows.write(batch).await? {
-                    break;
-                }
-            }
-        }
-        Ok(())
+        self.sweep(tenant, move |layout, view, from| collection(layout, view, from, now, &downloads)).await
     }
 }
 
@@ -184,7 +217,7 @@ fn collection(
     from: Vec<u8>,
     now: UnixMillis,
     downloads: &HashMap<Id, UnixMillis>,
-) -> Result<(DataBatch, Option<Vec<u8>>), Error> {
+) -> Result<Sweep, Error> {
     let mut batch = DataBatch::new(&layout.namespace, None);
     for row in view.range(&layout.namespace, &layout.loose, from..).map_err(unavailable)? {
         let id = Id(row.map_err(unavailable)?.key().try_into().map_err(|error| failed(&error))?);
@@ -202,11 +235,8 @@ fn collection(
         }
         // From here on, the upload cannot be finished.
         layout.change_content(&mut batch, id, state, Content::Collected);
-        for chunk in view.prefix(&layout.namespace, &layout.chunks, &id.0).map_err(unavailable)? {
-            if batch.ops.len() >= COLLECTED_ROWS {
-                return Ok((batch, Some(id.0.to_vec())));
-            }
-            batch.delete(&layout.chunks, chunk.map_err(unavailable)?.key().to_vec());
+        if !delete_chunks(layout, view, id, &mut batch)? {
+            return Ok((batch, Some(id.0.to_vec())));
         }
         batch.delete(&layout.contents, id.0.to_vec());
         batch.delete(&layout.loose, id.0.to_vec());
@@ -215,6 +245,29 @@ fn collection(
         }
     }
     Ok((batch, None))
+}
+
+/// A batch that deletes chunks of replaced contents, which never become live again. Their states stay for repeated requests.
+fn replaced_chunks(layout: &Layout, view: &DataView, from: Vec<u8>) -> Result<Sweep, Error> {
+    let mut batch = DataBatch::new(&layout.namespace, None);
+    for row in view.range(&layout.namespace, &layout.loose, from..).map_err(unavailable)? {
+        let id = Id(row.map_err(unavailable)?.key().try_into().map_err(|error| failed(&error))?);
+        if matches!(layout.content(view, id)?, Some(Content::Replaced(_))) && !delete_chunks(layout, view, id, &mut batch)? {
+            return Ok((batch, Some(id.0.to_vec())));
+        }
+    }
+    Ok((batch, None))
+}
+
+/// Adds the deletion of a content's chunks. Returns false if the batch is full first.
+fn delete_chunks(layout: &Layout, view: &DataView, id: Id, batch: &mut DataBatch) -> Result<bool, Error> {
+    for chunk in view.prefix(&layout.namespace, &layout.chunks, &id.0).map_err(unavailable)? {
+        if batch.ops.len() >= COLLECTED_ROWS {
+            return Ok(false);
+        }
+        batch.delete(&layout.chunks, chunk.map_err(unavailable)?.key().to_vec());
+    }
+    Ok(true)
 }
 
 /// See [`crate::export`].

@@ -149,6 +149,20 @@ async fn a_full_quota_refuses_writes_but_no_deletions() {
 }
 
 #[tokio::test]
+async fn deleted_objects_give_way_at_once_to_a_write_at_the_quota() {
+    let mut fixture = Fixture::new().await;
+    fixture.tenant.quota.namespace_bytes = 7 * CHUNK_BYTES as u64;
+    fixture.put("kept", 2, 1).await;
+    for byte in 0..3 {
+        let content = fixture.put("a", 3, byte).await;
+        fixture.call(BlobOperation::Delete { container: "c".into(), objects: vec!["a".into()] }).await.unwrap();
+        assert_eq!(fixture.call(finish(content, 3, "a", byte)).await, Ok(BlobResponse::Done));
+    }
+    assert_eq!(fixture.last_byte("kept", 2).await, Ok(1));
+    assert!(matches!(fixture.last_byte("a", 3).await, Err(Error::NotFound(_))));
+}
+
+#[tokio::test]
 async fn listings_and_exports_have_only_finished_objects() {
     let fixture = Fixture::new().await;
     fixture.call(BlobOperation::CreateContainer { container: "c2".into(), created: Some(5) }).await.unwrap();

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use naru_application::Application;
 use naru_data_client::{
@@ -73,6 +74,26 @@ impl<'a> Database<'a> {
             DatabaseResponse::History(points) => Ok(points),
             _ => bail!(Error::unexpected_response()),
         }
+    }
+
+    /// The names of the migrations of the application's versions that serve or are wanted. They are for its default database.
+    pub async fn deployed_migrations(&self) -> anyhow::Result<Vec<String>> {
+        if !self.is_deployed || self.name.label != "default" {
+            return Ok(Vec::new());
+        }
+        let Connected { client, namespace, .. } = &self.cluster;
+        let unreadable = || format!("cannot read the migrations of {}", self.name.owner);
+        let applications = Api::<Application>::namespaced(client.clone(), namespace);
+        let Application { spec, status, .. } = applications.get(&self.name.owner).await.with_context(unreadable)?;
+        let (status, mut names) = (status.unwrap_or_default(), Vec::new());
+        let serving = [status.version, status.canary_version].into_iter().filter_map(|number| status.record(number?));
+        let versions = serving.map(|record| &record.version).chain([&spec.version]);
+        let maps: Vec<_> = versions.filter_map(|version| version.migrations.clone()).collect();
+        for map in maps {
+            let map = Api::<ConfigMap>::namespaced(client.clone(), namespace).get_opt(&map).await.with_context(unreadable)?;
+            names.extend(map.and_then(|map| map.data).unwrap_or_default().into_keys());
+        }
+        Ok(names)
     }
 
     /// A line about the content that an import or a restore has replaced. `old` is the head before it, and `new` its own.

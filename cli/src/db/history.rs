@@ -7,6 +7,7 @@ use naru_data_client::{
     databases::{DatabaseOperation, DatabaseResponse, RestorePoint},
 };
 use naru_oci_fallback::Progress;
+use naru_sqlite_vfs::BEFORE_MIGRATION;
 
 use super::database::{Database, bytes, size, time};
 use crate::{args::Moment, output, progress::shown};
@@ -55,6 +56,9 @@ pub async fn restore(source: &Database<'_>, at: Moment, to: Option<&str>) -> any
     if old.version == point.version {
         return output::say(format_args!("nothing to restore: {chosen}, is the current one"));
     }
+    if sibling.is_none() {
+        check_migrations(source, &point).await?;
+    }
     target.warn_if_unused(old);
     let to = sibling.as_ref().map(|target| target.name.clone());
     let operation = DatabaseOperation::Restore { commit: Id::random(), version: point.version, to };
@@ -74,15 +78,31 @@ pub async fn restore(source: &Database<'_>, at: Moment, to: Option<&str>) -> any
     let new = shown(&format!("restoring {}", target.name), &progress, copying).await;
     let new = new.with_context(|| format!("cannot restore {chosen}"))?;
     output::say(format_args!("{} now has the content of {chosen}", target.name))?;
-    if sibling.is_none() && point.reason.is_some_and(|reason| reason.starts_with("before the migration")) {
-        eprintln!(
-            "naru: a version that has this migration applies it again when it starts or wakes: run `naru rollback` now"
-        );
-    }
     target.undo_hint(old, new).await.map_or(Ok(()), output::say)
 }
 
 /// The version with that number, or the latest that was committed by that time.
+/// Fails if the restore would undo a migration that the application has. Its pods would apply that again, with all its damage.
+async fn check_migrations(database: &Database<'_>, point: &RestorePoint) -> anyhow::Result<()> {
+    let deployed = database.deployed_migrations().await?;
+    let mut before = None;
+    while !deployed.is_empty() {
+        let points = database.history(before).await?;
+        let later: Vec<_> = points.iter().take_while(|later| later.version.number >= point.version.number).collect();
+        let mut undone = later.iter().filter_map(|later| later.reason.as_ref()?.strip_prefix(BEFORE_MIGRATION));
+        if let Some(name) = undone.find(|undone| deployed.iter().any(|name| name.starts_with(undone))) {
+            bail!(
+                "{} would apply the migration {name} again: first roll it back or deploy it without that file, or restore a copy \
+                 with --to",
+                database.name.owner
+            );
+        }
+        let Some(oldest) = later.last().filter(|_| later.len() == points.len()) else { break };
+        before = Some(oldest.version.number);
+    }
+    Ok(())
+}
+
 async fn choose(database: &Database<'_>, at: Moment) -> anyhow::Result<RestorePoint> {
     let see = format!("see `naru db history {}`", database.flags());
     let wanted = match at {

@@ -84,7 +84,8 @@ impl Database {
         Ok(self.requests().mark(reason).await?)
     }
 
-    pub(crate) fn epoch(&self) -> u64 {
+    /// Changes once this client has noticed an import, a restore or a deletion.
+    pub fn epoch(&self) -> u64 {
         self.transactions.lock().protocol.epoch()
     }
 

@@ -34,3 +34,6 @@ pub use rusqlite;
 pub use script::{Table, run_script};
 pub use session::Session;
 pub use sql::Intent;
+
+/// The start of the reason of a restore point that precedes a migration. The migration's name follows.
+pub const BEFORE_MIGRATION: &str = "before the migration ";

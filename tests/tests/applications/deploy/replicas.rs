@@ -1,7 +1,7 @@
 //! Replicas that share a SQLite database.
 
 use futures::future::join_all;
-use naru_tests::guest;
+use naru_tests::{applications::assert_matches, eventually, guest};
 
 use super::{Fixture, call};
 
@@ -40,4 +40,19 @@ async fn a_table_is_rebuilt_while_the_replicas_of_the_older_version_write() {
     std::fs::write(dir.join("3_wrong.sql"), "DELETE FROM orders; nonsense").unwrap();
     assert!(shop.naru(&deploy).refused().contains("3_wrong.sql"));
     assert_eq!(call(&url, &count).await, format!("ok\nText(\"kim\"),Integer({orders})"));
+
+    // A restore does not undo a migration that the pods would apply again.
+    let history = shop.naru("db history --app shop").ok();
+    let line = history.lines().find(|line| line.ends_with("2_rebuild.sql")).unwrap();
+    let restore = format!("db restore --app shop --at {}", line.split_whitespace().next().unwrap());
+    assert_matches(&shop.naru(&restore).refused(), "*would apply the migration 2_rebuild.sql again*");
+    shop.naru(&format!("{restore} --to before")).ok();
+
+    // Running pods give a new database their migrations.
+    shop.naru("db rm --app shop --yes").ok();
+    eventually("the schema is back", async || {
+        let names = call(&url, &format!("{QUERY}SELECT name FROM users")).await;
+        if names == "ok\nText(\"kim\")" { Ok(()) } else { Err(names) }
+    })
+    .await;
 }

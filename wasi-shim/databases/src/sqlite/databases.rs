@@ -71,19 +71,24 @@ impl Databases {
                 );
             });
         }
-        let session = self.pool.acquire(|idle| idle.label == label, || self.connect(label)).await;
-        let mut session = session.map_err(|error| error.reported(context, &display_name(label)))?;
+        let mut session = self.acquire(label).await.map_err(|error| error.reported(context, &display_name(label)))?;
         session.reset_counters();
         Ok(session)
     }
 
-    async fn connect(&self, label: &str) -> Result<SqliteSession, DatabaseError> {
-        match &self.replicated {
-            Some(replicated) => {
-                Ok(SqliteSession::replicated(&self.host, label, replicated.open(label).await?))
+    async fn acquire(&self, label: &str) -> Result<Pooled<SqliteSession>, DatabaseError> {
+        // The migrations are checked for an idle connection, too: the database may have been restored.
+        let database = match &self.replicated {
+            Some(replicated) => Some(replicated.open(label).await?),
+            None => None,
+        };
+        let connect = || async move {
+            match database {
+                Some(database) => Ok(SqliteSession::replicated(&self.host, label, database)),
+                None => SqliteSession::open_file(&self.host, label).await,
             }
-            None => SqliteSession::open_file(&self.host, label).await,
-        }
+        };
+        self.pool.acquire(|idle| idle.label == label, connect).await
     }
 }
 

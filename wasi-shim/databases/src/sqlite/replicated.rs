@@ -7,13 +7,13 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use naru_data_client::{DataService, Error, databases::DatabaseName};
-use naru_sqlite_vfs::{Database, Intent, PageCache, Session, VfsError};
+use naru_sqlite_vfs::{BEFORE_MIGRATION, Database, Intent, PageCache, Session, VfsError};
 use naru_wasm_engine::SettingsError;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -43,7 +43,9 @@ pub struct ReplicatedDatabases {
 
 struct OpenedDatabase {
     database: Arc<Database>,
-    is_migrated: AtomicBool,
+    has_migrations: bool,
+    /// The epoch in which all migrations were found applied. A restored database may lack some again.
+    migrated_epoch: AtomicU64,
     /// Held while migrating. Has the last failure, which is that of all calls that begin before its time.
     migrating: tokio::sync::Mutex<Option<(Instant, MigrationError)>>,
 }
@@ -92,7 +94,7 @@ impl ReplicatedDatabases {
 
     async fn migrated(&self, label: &str, check_timeout: Duration) -> Result<Arc<Database>, MigrationError> {
         let opened = self.opened(label);
-        if !opened.is_migrated.load(Relaxed) {
+        if !opened.is_migrated() {
             // Boxed, so that all other calls stay small.
             Box::pin(self.migrate_once(&opened, label, check_timeout)).await?;
         }
@@ -107,9 +109,9 @@ impl ReplicatedDatabases {
         let name = DatabaseName { owner: self.owner.clone(), label: label.into() };
         let database = Database::with_host(self.service.clone(), name, self.host.clone(), self.cache.clone());
         let migrations = &self.host.context.settings.sqlite.migrations;
-        let is_migrated = AtomicBool::new(migrations.iter().all(|migration| migration.database != label));
+        let has_migrations = migrations.iter().any(|migration| migration.database == label);
         let new =
-            Arc::new(OpenedDatabase { database, is_migrated, migrating: tokio::sync::Mutex::default() });
+            Arc::new(OpenedDatabase { database, has_migrations, migrated_epoch: u64::MAX.into(), migrating: tokio::sync::Mutex::default() });
         opened.insert(label.into(), new.clone());
         new
     }
@@ -123,14 +125,14 @@ impl ReplicatedDatabases {
     ) -> Result<(), MigrationError> {
         let called = Instant::now();
         let mut failure = opened.migrating.lock().await;
-        if opened.is_migrated.load(Relaxed) {
+        if opened.is_migrated() {
             return Ok(());
         }
         if let Some((_, error)) = failure.as_ref().filter(|(until, _)| called < *until) {
             return Err(error.clone());
         }
         let result = self.migrate(&opened.database, label, check_timeout).await;
-        opened.is_migrated.store(result.is_ok(), Relaxed);
+        opened.migrated_epoch.store(if result.is_ok() { opened.database.epoch() } else { u64::MAX }, Relaxed);
         *failure = result.clone().err().map(|error| {
             let delay = if matches!(error, MigrationError::Failed(_)) { RETRY_DELAY } else { Duration::ZERO };
             (Instant::now() + delay, error)
@@ -199,9 +201,15 @@ impl ReplicatedDatabases {
         }
         // The head is the commit's parent now, and a migration that fails at every start uses up no restore points.
         let name = &self.host.context.settings.sqlite.migrations[index].name;
-        database.mark(format!("before the migration {name:.120}")).await?;
+        database.mark(format!("{BEFORE_MIGRATION}{name:.120}")).await?;
         session.query("COMMIT").await?;
         Ok(Ok(()))
+    }
+}
+
+impl OpenedDatabase {
+    fn is_migrated(&self) -> bool {
+        !self.has_migrations || self.migrated_epoch.load(Relaxed) == self.database.epoch()
     }
 }
 

@@ -84,13 +84,18 @@ impl<'a> Database<'a> {
         let Connected { client, namespace, .. } = &self.cluster;
         let unreadable = || format!("cannot read the migrations of {}", self.name.owner);
         let applications = Api::<Application>::namespaced(client.clone(), namespace);
-        let Application { spec, status, .. } = applications.get(&self.name.owner).await.with_context(unreadable)?;
+        let Application { spec, status, .. } =
+            applications.get(&self.name.owner).await.with_context(unreadable)?;
         let (status, mut names) = (status.unwrap_or_default(), Vec::new());
-        let serving = [status.version, status.canary_version].into_iter().filter_map(|number| status.record(number?));
+        let serving =
+            [status.version, status.canary_version].into_iter().filter_map(|number| status.record(number?));
         let versions = serving.map(|record| &record.version).chain([&spec.version]);
         let maps: Vec<_> = versions.filter_map(|version| version.migrations.clone()).collect();
         for map in maps {
-            let map = Api::<ConfigMap>::namespaced(client.clone(), namespace).get_opt(&map).await.with_context(unreadable)?;
+            let map = Api::<ConfigMap>::namespaced(client.clone(), namespace)
+                .get_opt(&map)
+                .await
+                .with_context(unreadable)?;
             names.extend(map.and_then(|map| map.data).unwrap_or_default().into_keys());
         }
         Ok(names)

@@ -88,8 +88,10 @@ async fn check_migrations(database: &Database<'_>, point: &RestorePoint) -> anyh
     let mut before = None;
     while !deployed.is_empty() {
         let points = database.history(before).await?;
-        let later: Vec<_> = points.iter().take_while(|later| later.version.number >= point.version.number).collect();
-        let mut undone = later.iter().filter_map(|later| later.reason.as_ref()?.strip_prefix(BEFORE_MIGRATION));
+        let later: Vec<_> =
+            points.iter().take_while(|later| later.version.number >= point.version.number).collect();
+        let mut undone =
+            later.iter().filter_map(|later| later.reason.as_ref()?.strip_prefix(BEFORE_MIGRATION));
         if let Some(name) = undone.find(|undone| deployed.iter().any(|name| name.starts_with(undone))) {
             bail!(
                 "{} would apply the migration {name} again: first roll it back or deploy it without that file, or restore a copy \

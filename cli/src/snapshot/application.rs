@@ -89,8 +89,11 @@ fn omitted_claim(application: &ApplicationName, data: &ApplicationData) -> Optio
 
 /// A line for each thing that the restore changes.
 fn changes(data: &ApplicationData) -> Vec<String> {
-    let database =
-        |label| format!("the database {label} is replaced; its present state is a restore point while the quota has space for it");
+    let database = |label| {
+        format!(
+            "the database {label} is replaced; its present state is a restore point while the quota has space for it"
+        )
+    };
     let mut lines: Vec<_> = data.databases.iter().map(database).collect();
     if data.has_blob_store {
         let blobs = counted(data.contents.blobs, "blob");

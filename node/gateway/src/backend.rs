@@ -31,7 +31,7 @@ use tower::Service;
 
 use super::{
     Body, BoxError, LocalServices, NoResponse, ResponseFuture,
-    backend_stream::{self, CONNECT_TIMEOUT},
+    backend_stream::{self, CONNECT_TIMEOUT, KEEPALIVE},
     backend_tls::{self, GatewayCertificate},
     pool::{IDLE_TIMEOUT, MAX_IDLE, Pool},
     resend::{BODY_TIMEOUT, Delivery, Resendable},
@@ -383,6 +383,8 @@ fn connector() -> HttpConnector {
     let mut connector = naru_http_client::tcp_connector(Some(CONNECT_TIMEOUT));
     // The kernel closes the connection if the endpoint reads nothing for this long.
     connector.set_tcp_user_timeout(Some(BODY_TIMEOUT));
+    connector.set_keepalive(Some(KEEPALIVE));
+    connector.set_keepalive_interval(Some(KEEPALIVE));
 
     connector
 }

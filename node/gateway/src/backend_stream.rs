@@ -11,13 +11,17 @@ use std::{
 };
 
 use naru_connections::real_address;
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::TcpStream,
 };
 
 use super::resend::BODY_TIMEOUT;
+
+/// The silence after which the kernel probes a connection. A host that has rebooted before it counted as lost passes the checks
+/// of endpoints, so only its reset ends a request that it had received.
+pub const KEEPALIVE: Duration = Duration::from_secs(3);
 
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -50,6 +54,8 @@ impl BackendStream {
         let stream = connect(endpoint).await?;
         // The kernel closes the connection if the endpoint reads nothing for this long.
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(BODY_TIMEOUT));
+        let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
         let stream = Arc::new(stream);
         Ok((Self { stream: Arc::clone(&stream), is_deaf: false }, Observer(stream)))
     }

@@ -62,7 +62,13 @@ pub struct Blobs {
 impl Blobs {
     pub fn new(rows: Rows) -> Self {
         let turns = (0..TURNS).map(|_| tokio::sync::Mutex::default()).collect();
-        Self { rows, turns, hasher: RandomState::new(), downloads: Mutex::default(), may_have_replaced: Mutex::default() }
+        Self {
+            rows,
+            turns,
+            hasher: RandomState::new(),
+            downloads: Mutex::default(),
+            may_have_replaced: Mutex::default(),
+        }
     }
 
     pub async fn execute(
@@ -144,7 +150,8 @@ impl Blobs {
         for store in stores {
             let mut next = Some(Vec::new());
             while let Some(from) = next {
-                let (layout, view, plan) = (Layout::new(&tenant.uid, &store), self.rows.local()?, plan.clone());
+                let (layout, view, plan) =
+                    (Layout::new(&tenant.uid, &store), self.rows.local()?, plan.clone());
                 let batch;
                 (batch, next) = blocking(move || plan(&layout, &view, from)).await?;
                 // After a refusal, an upload has gone on. The next pass takes the other contents.
@@ -252,7 +259,9 @@ fn replaced_chunks(layout: &Layout, view: &DataView, from: Vec<u8>) -> Result<Sw
     let mut batch = DataBatch::new(&layout.namespace, None);
     for row in view.range(&layout.namespace, &layout.loose, from..).map_err(unavailable)? {
         let id = Id(row.map_err(unavailable)?.key().try_into().map_err(|error| failed(&error))?);
-        if matches!(layout.content(view, id)?, Some(Content::Replaced(_))) && !delete_chunks(layout, view, id, &mut batch)? {
+        if matches!(layout.content(view, id)?, Some(Content::Replaced(_)))
+            && !delete_chunks(layout, view, id, &mut batch)?
+        {
             return Ok((batch, Some(id.0.to_vec())));
         }
     }

@@ -155,7 +155,10 @@ async fn deleted_objects_give_way_at_once_to_a_write_at_the_quota() {
     fixture.put("kept", 2, 1).await;
     for byte in 0..3 {
         let content = fixture.put("a", 3, byte).await;
-        fixture.call(BlobOperation::Delete { container: "c".into(), objects: vec!["a".into()] }).await.unwrap();
+        fixture
+            .call(BlobOperation::Delete { container: "c".into(), objects: vec!["a".into()] })
+            .await
+            .unwrap();
         assert_eq!(fixture.call(finish(content, 3, "a", byte)).await, Ok(BlobResponse::Done));
     }
     assert_eq!(fixture.last_byte("kept", 2).await, Ok(1));

@@ -71,7 +71,8 @@ impl Databases {
                 );
             });
         }
-        let mut session = self.acquire(label).await.map_err(|error| error.reported(context, &display_name(label)))?;
+        let mut session =
+            self.acquire(label).await.map_err(|error| error.reported(context, &display_name(label)))?;
         session.reset_counters();
         Ok(session)
     }

@@ -110,8 +110,12 @@ impl ReplicatedDatabases {
         let database = Database::with_host(self.service.clone(), name, self.host.clone(), self.cache.clone());
         let migrations = &self.host.context.settings.sqlite.migrations;
         let has_migrations = migrations.iter().any(|migration| migration.database == label);
-        let new =
-            Arc::new(OpenedDatabase { database, has_migrations, migrated_epoch: u64::MAX.into(), migrating: tokio::sync::Mutex::default() });
+        let new = Arc::new(OpenedDatabase {
+            database,
+            has_migrations,
+            migrated_epoch: u64::MAX.into(),
+            migrating: tokio::sync::Mutex::default(),
+        });
         opened.insert(label.into(), new.clone());
         new
     }

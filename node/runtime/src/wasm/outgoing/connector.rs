@@ -80,6 +80,8 @@ impl Connector {
             socket.bind((address, 0).into())?;
         }
         socket.set_nodelay(true)?;
+        // Otherwise a request would wait for ever for a host that has rebooted.
+        naru_connections::enable_keepalive(&socket)?;
         socket.connect(to).await
     }
 }

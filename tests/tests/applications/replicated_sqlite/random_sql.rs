@@ -77,7 +77,7 @@ async fn compare(seed: u64, steps: usize) {
     for sql in &statements {
         match (sessions[current].query(sql).await, Table::query(&plain, sql)) {
             (Ok(found), Ok(wanted)) => {
-                assert!(found.rows == wanted.rows, "seed {seed}: {sql} gives other rows")
+                assert!(found.rows == wanted.rows, "seed {seed}: {sql} gives other rows");
             }
             (Err(VfsError::Sqlite(_)), Err(_)) => {}
             (found, wanted) => panic!("seed {seed}: {sql} gives {:?}, not {:?}", found.err(), wanted.err()),

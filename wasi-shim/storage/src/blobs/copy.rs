@@ -92,7 +92,7 @@ impl BlobCopy {
                 let mut pages = self.source.list(&container).await?;
                 while let Some(page) = pages.try_next().await? {
                     let paths: Vec<_> =
-                        page.into_iter().map(|name| container.object(name)).filter(Result::is_ok).collect();
+                        page.into_iter().filter_map(|name| container.object(name).ok()).map(Ok).collect();
                     count += paths.len();
                     stream::iter(paths)
                         .try_for_each_concurrent(CONCURRENCY, |path| self.copy_object(path))

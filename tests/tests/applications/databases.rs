@@ -80,6 +80,12 @@ async fn sqlite_is_migrated_once_and_outlives_its_pod_on_a_claim() {
         assert!(!fixture.events(name).await.contains("TemporaryDatabase"));
         fixture.delete(name).await;
     }
+    fixture.run(Pod::new("temporary", "spin5:v1")).await.call("sqlite | open | default").await;
+    assert_matches(
+        &fixture.event("temporary", "TemporaryDatabase").await,
+        "*mount a claim at /.naru/sqlite*",
+    );
+    fixture.delete("temporary").await;
     check_naru_run(&fixture).await;
 }
 
@@ -105,7 +111,11 @@ async fn check_naru_run(fixture: &Fixture) {
         .check(&[("sqlite2 | open | default", "ok"), ("sqlite2 | query | SELECT a FROM t", "Integer(7)")])
         .await;
     let pod = kubectl.run(&["get", "pods", "-o", "jsonpath={.items[0].metadata.name}"]).ok();
-    assert_matches(&fixture.event(&pod, "TemporaryDatabase").await, "*mount a claim at /.naru/sqlite*");
+    // The session's database is in the data store, and goes with the session.
+    let owner = kubectl
+        .run(&["get", "pod", &pod, "-o", r"jsonpath={.metadata.annotations.wasm\.naru\.dev/sqlite}"])
+        .ok();
+    assert_matches(&owner, "naru-owned.*");
     signal(running.id().unwrap(), Signal::INT);
     assert!(running.wait().await.unwrap().success());
 

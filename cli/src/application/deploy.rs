@@ -194,14 +194,14 @@ fn lacks_data_store(application: &Application, version: &Version) -> bool {
     serving.is_some_and(|record| record.version == *version && !record.data_store)
 }
 
-/// Fails if the server has no data store. It would run the program with temporary databases and blobs.
+/// Fails if a server has no data store. It would run the program with temporary databases and blobs.
 async fn check_data_store(api: &ApplicationApi) -> anyhow::Result<()> {
     let ApplicationName { namespace, name } = &api.application;
     let listed =
         ApiService::new(api.client.clone(), namespace).call(Request::ListDatabases(Some(name.clone()))).await;
     ensure!(
         !matches!(listed, Err(Error::NotFound(_))),
-        "{name} would lose its data, because the cluster's release has no data store: upgrade all servers and nodes first"
+        "{name} would lose its data, because a server's release has no data store: upgrade all servers and nodes first"
     );
     Ok(())
 }

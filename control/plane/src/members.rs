@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use naru_access::auth::pki::Pki;
 use naru_store::{MemberStream, Transport};
 use rustls::{
-    ClientConfig, RootCertStore,
+    AlertDescription, ClientConfig, RootCertStore,
     pki_types::{CertificateDer, ServerName, pem::PemObject as _},
 };
 use tokio::net::TcpStream;
@@ -92,7 +92,14 @@ async fn dial(
     stream.set_nodelay(true)?;
     naru_connections::close_if_silent(&stream)?;
     let name = ServerName::try_from(SERVER_NAME).expect("it is a host name");
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
+                io::Error::new(io::ErrorKind::Unsupported, "the member runs a release without this protocol")
+            }
+            _ => error,
+        }
+    })
 }
 
 async fn dial_store(

@@ -187,6 +187,7 @@ pub const SETTINGS: &[Setting] = &[
     own("naru.dev/load-balancer", Field::Other("`loadBalancerClass`"), &["Service"], "Naru's own load balancers."),
     own("naru.dev/ingress", Field::Other("`controller`"), CLASS, "Naru serves the class."),
     own("naru.dev/gateway", Field::Other("`controllerName`"), &["GatewayClass"], "Naru serves the class."),
+    own("naru.dev/queues", Field::Other("audience"), &["a delivery's token"], "[Followed by the namespace and the Queue](../deliveries.md)."),
     own("naru.dev/scrub", Field::Other("image"), POD, "The built-in program that empties a recycled volume."),
     own("naru.dev/images", CRI, &["a sandbox"], "The pod's images that might not be WebAssembly."),
     own("naru.dev/workload", CRI, &["a sandbox"], "The pod's workload, for telemetry."),

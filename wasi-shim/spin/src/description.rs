@@ -217,7 +217,8 @@ mod tests {
     fn a_hostile_response_is_refused_with_a_short_error() {
         let with_routes = |count: usize, route: &str| {
             let http = vec![json!({"route": route, "target": {"Component": "a"}}); count];
-            json!({"Ok": {"name": "", "components": [], "triggers": {"info": "", "http": http, "messages": []}}})
+            let triggers = json!({"info": "", "http": http, "messages": [], "crons": []});
+            json!({"Ok": {"name": "", "components": [], "triggers": triggers}})
         };
         let read =
             |response: &Value| locked("").application(Vec::new(), |_| Ok(response.to_string().into_bytes()));

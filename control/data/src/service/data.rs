@@ -14,7 +14,7 @@ use naru_tasks::Supervisor;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
-    group::DataGroup,
+    group::{DataGroup, older_member, start},
     orphans,
     received::{Received, response_bytes},
     router::{Leadership, Origin, Router},
@@ -132,10 +132,10 @@ impl Data {
         });
     }
 
-    /// Starts the store once a Queue has schedules, and from then on writes the usage to the status of ResourceQuotas. For
+    /// Starts the store once there is a Queue, and from then on writes the usage to the status of ResourceQuotas. For
     /// one member at a time; never returns.
     pub async fn follow_objects(self, client: ApiClient) {
-        let store = upkeep::start_for_schedules(&self.group).await;
+        let store = upkeep::start_for_queues(&self.group).await;
         let usage = |uid: &str| Some(store.view().and_then(|view| view.namespace_usage(uid)).ok()?.bytes);
         shared::report_usage(&client, DATA_BYTES, &usage).await;
     }
@@ -181,8 +181,12 @@ impl Data {
     pub async fn attempt(&self, tenant: &Tenant, request: Request) -> Result<Response, Error> {
         request.check()?;
         if adds_data(&request) {
-            self.group.started().await?;
+            start(&self.group).await?;
         } else if self.group.existing().await?.is_none() {
+            // With this request, `naru deploy` finds out whether the cluster has a data store.
+            if matches!(request, Request::ListDatabases(_)) && older_member(&self.group).await.is_some() {
+                return Err(Error::NotFound("a data store on all members was".into()));
+            }
             let empty = Executor::new(DataStore::in_memory(), self.group.objects.clone(), Clock::system());
             return empty.execute(tenant, request).await;
         }

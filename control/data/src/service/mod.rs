@@ -12,11 +12,12 @@ mod group;
 mod orphans; // The rows of deleted namespaces and owners.
 mod rate; // The write rate of a namespace.
 mod received; // A request and its cost.
+mod releases; // Members that are not upgraded yet.
 mod router; // The current leader.
 mod server; // The connections of pods and of other members.
 #[cfg(test)]
 mod tests;
-mod upkeep; // Collection, and the start for schedules.
+mod upkeep; // Collection, and the start for Queues.
 
 pub use data::{Admission, Data, DataSettings};
 pub use server::DataServer;

@@ -1,14 +1,16 @@
-//! The regular collection of old rows, and the start of the store for schedules.
+//! The regular collection of old rows, and the start of the store for Queues.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use naru_application::queue::Queue;
 use naru_keyvalue::shared::{Group, NAMESPACES};
 use naru_store::{DataStore, Scope, Store, StoreError};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{group::DataGroup, router::Leadership};
+use super::{
+    group::{self, DataGroup},
+    router::Leadership,
+};
 use crate::{queues::QUEUES, tenant::Tenant};
 
 const COLLECT_INTERVAL: Duration = Duration::from_secs(10);
@@ -57,13 +59,13 @@ fn tenants_with_rows(
     Ok(used.filter_map(|namespace| Tenant::find(&objects, namespace.key.name(), total_bytes)).collect())
 }
 
-/// Waits until the store is open, and starts it if a Queue has schedules: no request announces their first tick.
-pub async fn start_for_schedules(group: &Group<DataGroup>) -> &DataStore {
+/// Waits until the store is open, and starts it if there is a Queue: its status and its ticks need no request.
+pub async fn start_for_queues(group: &Group<DataGroup>) -> &DataStore {
     let start = async {
         loop {
-            wait_for_schedules(&group.objects).await;
-            if let Err(error) = Box::pin(group.started()).await {
-                tracing::warn!(%error, "cannot start the data store for a Queue's schedules; will retry");
+            wait_for_queue(&group.objects).await;
+            if let Err(error) = Box::pin(group::start(group)).await {
+                tracing::warn!(%error, "cannot start the data store for a Queue; will retry");
             }
             sleep(START_RETRY).await;
         }
@@ -75,11 +77,10 @@ pub async fn start_for_schedules(group: &Group<DataGroup>) -> &DataStore {
     }
 }
 
-async fn wait_for_schedules(objects: &Store) {
+async fn wait_for_queue(objects: &Store) {
     loop {
         let revision = objects.snapshot().revision();
-        let queues = objects.snapshot().list::<Queue>(&Scope::all(QUEUES));
-        if queues.into_iter().any(|queue| !queue.spec.schedules.is_empty()) {
+        if objects.snapshot().range(&Scope::all(QUEUES), None).next().is_some() {
             return;
         }
         if let Ok(mut watch) = objects.watch(Scope::all(QUEUES), revision) {

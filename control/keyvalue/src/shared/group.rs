@@ -45,7 +45,7 @@ pub struct Group<K: GroupKind> {
     pub objects: Store,
     /// Set once the group is open on this member.
     pub store: SetOnce<K::Store>,
-    kind: K,
+    pub kind: K,
 }
 
 impl<K: GroupKind> Group<K> {

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 
 use crate::{
     program::Program,
-    project::{Project, file::FILE_NAME},
+    project::{Built, Project, file::FILE_NAME},
 };
 
 /// The origin of a program, with its `naru.toml` as it was when it was opened.
@@ -36,8 +36,8 @@ impl Source {
 
     /// Reads the program. With `build`, builds a project first, and says so on stderr. Dropping the future stops the build.
     pub async fn load(&self, build: bool) -> anyhow::Result<Program> {
-        let path = match &self.project {
-            None => PathBuf::from(&self.text),
+        let built = match &self.project {
+            None => Built::File(PathBuf::from(&self.text)),
             Some(project) => match project.file().and_then(|file| file.image.as_deref()) {
                 Some(image) => return Program::of_image(image),
                 None if build => {
@@ -47,10 +47,13 @@ impl Source {
                     eprintln!("naru: built in {:.1} s", started.elapsed().as_secs_f64());
                     built
                 }
-                None => project.built()?,
+                None => project.built().await?,
             },
         };
-        let load = move || Program::load(path.to_str().context("the project's path is not UTF-8")?);
+        let load = move || match built {
+            Built::File(path) => Program::load(path.to_str().context("the project's path is not UTF-8")?),
+            Built::Parts(_) | Built::Archive(_) => anyhow::bail!("this kind of project cannot be packed"),
+        };
         tokio::task::spawn_blocking(load).await?
     }
 

@@ -1,7 +1,7 @@
 //! Downloads the components that a Spin manifest names by URL, such as Spin's file server, and keeps them by digest.
 
 use std::{
-    env, fs,
+    fs,
     io::Write as _,
     path::{Path, PathBuf},
     thread,
@@ -16,9 +16,7 @@ use naru_oci_fallback::content_digest;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn cache_dir() -> anyhow::Result<PathBuf> {
-    let configured = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
-    let dir = configured.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".cache")));
-    Ok(dir.context("set HOME or XDG_CACHE_HOME, so that downloads can be kept")?.join("naru/components"))
+    crate::user_cache::dir("components")
 }
 
 /// The file in `cache` that has this digest. Downloads up to `limit` bytes from `url` if there is none. Blocks.

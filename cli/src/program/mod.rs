@@ -5,6 +5,7 @@
 
 mod data_use;
 mod download; // Components that a Spin manifest names by URL.
+mod parts;
 mod spin; // Packs the directory of a Spin application.
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ use naru_model::image_name::{self, ImageName};
 use naru_oci_fallback::{Progress, content_digest};
 use naru_wasi_shim::Inspection;
 use naru_wasm_spin::CronTrigger;
+pub use parts::{Assets, Fallback, FileLayer, ImageParts};
 
 use crate::{
     cluster::Cluster,

@@ -11,6 +11,7 @@ use naru_model::validation::names::is_dns1123_label;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
+use super::manifest::read_toml;
 use crate::{
     args::{Expose, checks, container_dir},
     program::Program,
@@ -181,6 +182,26 @@ impl ProjectFile {
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
         Self::parse(&text).map(Some).map_err(|error| anyhow!("{}, {error}", path.display()))
+    }
+
+    /// The file in `dir`, if any, on top of `defaults`. Tables are merged entry by entry.
+    pub fn read_over(dir: &Path, mut defaults: toml::Table) -> anyhow::Result<Self> {
+        let path = dir.join(FILE_NAME);
+        let own = if path.exists() { read_toml(&path)? } else { toml::Table::new() };
+        for (key, value) in own {
+            match (defaults.get_mut(&key), value) {
+                (Some(toml::Value::Table(table)), toml::Value::Table(entries)) => table.extend(entries),
+                (_, value) => {
+                    defaults.insert(key, value);
+                }
+            }
+        }
+        defaults.try_into().map_err(|error: toml::de::Error| anyhow!("{}", error.message()))
+    }
+
+    /// Whether `[build]` says how WebAssembly is built, or where it is.
+    pub fn describes_build(&self) -> bool {
+        self.build.output.is_some() || self.build.command.is_some()
     }
 
     /// # Errors

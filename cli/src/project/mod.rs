@@ -3,10 +3,14 @@
 //! A project needs no `naru.toml`: its language's manifest says what it is. All output of the tools goes to stderr.
 //! Not here: reading what was built (`program`).
 
-mod cargo;
 pub mod file; // `naru.toml`.
 mod git;
 mod ignored; // Finds settings for other hosts.
+mod interpreter; // Builds an interpreter once for all projects.
+mod kind;
+mod kinds;
+mod manifest;
+mod output;
 mod packages; // Installs the dependencies of npm and Python projects.
 mod process; // Runs a tool so that it stops with us.
 #[cfg(test)]
@@ -16,47 +20,31 @@ mod toolchain;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail, ensure};
-use tokio::{process::Command, sync::OnceCell};
+use anyhow::{Context as _, anyhow};
+use tokio::sync::OnceCell;
 use toml::Table;
 
 use crate::program::service_name;
 use file::{Build, FILE_NAME, ProjectFile};
-use spin::BuildStep;
+pub use kind::Built;
+use kind::Kind;
+use kinds::Found;
+use output::MissingOutput;
 use toolchain::Toolchain;
 
-/// The file that a build command writes, unless `naru.toml` names another.
-const OUTPUT: &str = "app.wasm";
+/// The TOML files that stand for their directory. Any other is a Spin manifest.
+const DIRECTORY_MANIFESTS: [&str; 4] = [FILE_NAME, "Cargo.toml", "pyproject.toml", "wrangler.toml"];
 
 /// A project that was found in a directory.
 pub struct Project {
     dir: PathBuf,
-    manifest: PathBuf,
-    kind: ProjectKind,
+    kind: Box<dyn Kind>,
+    /// The reason for which the project is built as a Linux image, although it is also of another kind.
+    refusal: Option<String>,
     name: String,
     file: Option<ProjectFile>,
     /// Set once all toolchains have been found.
     has_tools: OnceCell<()>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ProjectKind {
-    Spin,
-    Cargo,
-    Npm,
-    Python,
-    /// Only `naru.toml` says how to build it, or names its image.
-    Other,
-}
-
-impl ProjectKind {
-    /// The manifests, in the order in which they decide: a Spin project also has that of its language.
-    const MANIFESTS: [(&str, Self); 4] = [
-        ("spin.toml", Self::Spin),
-        ("Cargo.toml", Self::Cargo),
-        ("package.json", Self::Npm),
-        ("pyproject.toml", Self::Python),
-    ];
 }
 
 impl Project {
@@ -64,7 +52,7 @@ impl Project {
     /// other path.
     ///
     /// # Errors
-    /// If the project's manifest or its `naru.toml` cannot be read, or is wrong.
+    /// If the project cannot run in Naru, or its manifest or its `naru.toml` cannot be read, or is wrong.
     pub fn detect(path: &Path) -> anyhow::Result<Option<Self>> {
         let Ok(path) = path.canonicalize() else { return Ok(None) };
         let is_manifest = path.is_file() && path.extension().is_some_and(|extension| extension == "toml");
@@ -72,35 +60,29 @@ impl Project {
         if !dir.is_dir() {
             return Ok(None);
         }
-        let file = ProjectFile::read(dir)?;
-        let mut manifests = ProjectKind::MANIFESTS.into_iter().map(|(name, kind)| (dir.join(name), kind));
-        let found = if is_manifest && !path.ends_with(FILE_NAME) {
-            manifests.find(|(manifest, _)| *manifest == path).or(Some((path.clone(), ProjectKind::Spin)))
-        } else if file.as_ref().is_some_and(|file| file.image.is_some()) {
-            None
+        let mut file = ProjectFile::read(dir)?;
+        let found = if is_manifest && !DIRECTORY_MANIFESTS.iter().any(|name| path.ends_with(name)) {
+            Some(Found { kind: kinds::spin::with_manifest(dir, path.clone(), file.as_ref()), refusal: None })
         } else {
-            manifests.find(|(manifest, _)| manifest.is_file())
+            kinds::detect(dir, file.as_ref())?
         };
-        let (manifest, kind) = match (found, &file) {
-            (Some(found), _) => found,
-            (None, None) => return Ok(None),
-            (None, Some(file)) => {
-                ensure!(
-                    file.image.is_some() || file.build.command.is_some() || file.build.output.is_some(),
-                    "{} names no program: add `command` and `output` under [build], or `image`",
-                    dir.join(FILE_NAME).display()
-                );
-                (dir.join(FILE_NAME), ProjectKind::Other)
-            }
-        };
+        let Some(Found { kind, refusal }) = found else { return Ok(None) };
+        let defaults = kind.settings()?;
+        if !defaults.is_empty() {
+            let merged = ProjectFile::read_over(dir, defaults);
+            file = Some(
+                merged.with_context(|| format!("cannot use a setting of {}", kind.manifest().display()))?,
+            );
+        }
         let name = match file.as_ref().and_then(|file| file.name.clone()) {
             Some(name) => name,
             None => {
                 let dir_name = || dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-                service_name(&declared_name(&manifest, kind)?.unwrap_or_else(dir_name))
+                service_name(&kind.declared_name()?.unwrap_or_else(dir_name))
             }
         };
-        Ok(Some(Self { dir: dir.to_owned(), manifest, kind, name, file, has_tools: OnceCell::new() }))
+        let refusal = refusal.map(|error| crate::output::sentence(&error));
+        Ok(Some(Self { dir: dir.to_owned(), kind, refusal, name, file, has_tools: OnceCell::new() }))
     }
 
     /// The name in `naru.toml`; or else the manifest's or the directory's, changed so that it is valid for a Service.
@@ -108,7 +90,7 @@ impl Project {
         self.name.clone()
     }
 
-    /// Its `naru.toml`, as it was when the project was detected.
+    /// Its `naru.toml` on top of the settings in its manifest, as they were when the project was detected.
     pub fn file(&self) -> Option<&ProjectFile> {
         self.file.as_ref()
     }
@@ -120,17 +102,21 @@ impl Project {
 
     /// A sentence for each file or key of the project that has no effect in Naru.
     pub fn warnings(&self) -> Vec<String> {
-        ignored::warnings(&self.dir, self.file(), self.spin_manifest().as_ref())
+        let mut warnings = ignored::warnings(&self.dir, self.file(), self.spin_manifest().as_ref());
+        warnings.extend(self.kind.warnings());
+        warnings
+            .extend(self.refusal.iter().map(|reason| format!("the Dockerfile is used, because {reason}")));
+        warnings
     }
 
     /// Glob patterns, relative to its directory, of the files whose change needs a new version. `None` without `build.watch`.
     pub fn watch_patterns(&self) -> Option<Vec<String>> {
         let mut patterns = match self.build_setting(|build| build.watch.as_ref()) {
             Some(patterns) => patterns.clone(),
-            None => spin::watch_patterns(&self.spin_manifest()?)?,
+            None => self.kind.watch_patterns()?,
         };
         patterns.push(FILE_NAME.into());
-        patterns.extend(self.manifest.file_name().map(|name| name.to_string_lossy().into_owned()));
+        patterns.extend(self.kind.manifest().file_name().map(|name| name.to_string_lossy().into_owned()));
         if let Some(file) = &self.file {
             patterns.extend(file.migrations.iter().map(|dir| format!("{}/**/*", dir.trim_end_matches('/'))));
             patterns.extend(file.runtime_config.clone());
@@ -140,16 +126,16 @@ impl Project {
 
     /// Whether it has the manifest of a language or of Spin, by which it is built unless `naru.toml` has a command.
     pub fn has_usual_build(&self) -> bool {
-        self.kind != ProjectKind::Other
+        !self.kind.manifest().ends_with(FILE_NAME)
     }
 
     /// The text of its manifest, if that is Spin's.
     pub fn spin_manifest_text(&self) -> Option<String> {
-        std::fs::read_to_string(&self.manifest).ok().filter(|_| self.kind == ProjectKind::Spin)
+        std::fs::read_to_string(self.kind.manifest()).ok().filter(|_| self.kind.is_spin())
     }
 
     fn spin_manifest(&self) -> Option<Table> {
-        read_toml(&self.manifest).ok().filter(|_| self.kind == ProjectKind::Spin)
+        toml::from_str(&self.spin_manifest_text()?).ok()
     }
 
     fn build_setting<T>(&self, setting: impl FnOnce(&Build) -> Option<&T>) -> Option<&T> {
@@ -167,19 +153,11 @@ impl Project {
     pub async fn check_tools(&self) -> anyhow::Result<()> {
         let check = async || {
             let command = self.build_setting(|build| build.command.as_ref());
-            let toolchains: Vec<_> = match self.kind {
-                _ if command.is_some() => {
-                    command.and_then(|line| Toolchain::of_command(line)).into_iter().collect()
-                }
-                ProjectKind::Other => Vec::new(),
-                ProjectKind::Spin => {
-                    let steps = spin::build_steps(&read_toml(&self.manifest)?);
-                    steps.iter().filter_map(|step| Toolchain::of_command(&step.command)).collect()
-                }
-                ProjectKind::Cargo => vec![Toolchain::Rust { target: cargo::TARGET }],
-                ProjectKind::Npm => vec![Toolchain::Node],
-                ProjectKind::Python => vec![Toolchain::Python],
-            };
+            let mut toolchains: Vec<_> =
+                command.and_then(|line| Toolchain::of_command(line)).into_iter().collect();
+            if command.is_none() || !self.kind.is_replaced_by_command() {
+                toolchains.extend(self.kind.toolchains()?);
+            }
             for toolchain in toolchains {
                 toolchain.check(&self.dir).await?;
             }
@@ -188,88 +166,37 @@ impl Project {
         self.has_tools.get_or_try_init(check).await.copied()
     }
 
-    /// Builds the project, and returns the path for `Program::load`. Dropping the future stops the tools.
-    pub async fn build(&self) -> anyhow::Result<PathBuf> {
+    /// Builds the project. Dropping the future stops the tools.
+    pub async fn build(&self) -> anyhow::Result<Built> {
         self.check_tools().await?;
-        let built = match (self.build_setting(|build| build.command.as_ref()), self.kind) {
-            (Some(line), _) => self.write_output(line, &mut shell(line)).await,
-            (None, ProjectKind::Spin) => self.build_spin().await,
-            (None, ProjectKind::Cargo) => cargo::build(&self.dir, self.named_output()).await,
-            (None, ProjectKind::Npm) => self.build_npm().await,
-            (None, ProjectKind::Python) => self.build_python().await,
-            (None, ProjectKind::Other) => return self.built(),
-        };
+        let built = self.run_build().await.map_err(|error| self.explain_missing(error));
         built.with_context(|| format!("cannot build {}", self.name))
     }
 
-    /// The path that an earlier [`Project::build`] has returned. Needs no tools.
-    pub fn built(&self) -> anyhow::Result<PathBuf> {
-        let output = self.output()?;
-        ensure!(
-            output.is_file(),
-            "{} is not built, since {} does not exist: build it, as `naru dev` does, or name its file as `output` under \
-             [build] in {FILE_NAME}",
-            self.name,
-            output.display()
-        );
-        Ok(output)
+    /// The result of an earlier [`Project::build`].
+    pub async fn built(&self) -> anyhow::Result<Built> {
+        self.kind.built().await.map_err(|error| self.explain_missing(error))
     }
 
-    fn named_output(&self) -> Option<PathBuf> {
-        self.build_setting(|build| build.output.as_ref()).map(|output| self.dir.join(output))
-    }
-
-    /// The path at which a build leaves the program.
-    fn output(&self) -> anyhow::Result<PathBuf> {
-        Ok(match (self.named_output(), self.kind) {
-            (Some(output), _) => output,
-            (None, ProjectKind::Spin) => self.manifest.clone(),
-            (None, ProjectKind::Cargo) => {
-                cargo::usual_output(&self.dir, &declared_name(&self.manifest, self.kind)?.unwrap_or_default())
+    async fn run_build(&self) -> anyhow::Result<Built> {
+        if let Some(line) = self.build_setting(|build| build.command.as_ref()) {
+            process::run(line, process::shell(line).current_dir(&self.dir)).await?;
+            if self.kind.is_replaced_by_command() {
+                return self.kind.built().await.map_err(|error| output::unwritten(error, line, &self.dir));
             }
-            (None, _) => self.dir.join(OUTPUT),
-        })
-    }
-
-    async fn build_spin(&self) -> anyhow::Result<PathBuf> {
-        for BuildStep { command, workdir } in spin::build_steps(&read_toml(&self.manifest)?) {
-            let dir = self.dir.join(workdir);
-            ensure!(dir.is_dir(), "the workdir {} does not exist: correct it in the manifest", dir.display());
-            process::run(&command, shell(&command).current_dir(dir)).await?;
         }
-        self.output()
+        self.kind.build().await
     }
 
-    async fn build_npm(&self) -> anyhow::Result<PathBuf> {
-        if read_json(&self.manifest)?["scripts"]["build"].is_null() {
-            bail!("package.json has no script \"build\": add one that writes {OUTPUT}");
-        }
-        packages::install_with_npm(&self.dir).await?;
-        self.write_output("npm run build", Command::new("npm").args(["run", "--silent", "build"])).await
-    }
-
-    async fn build_python(&self) -> anyhow::Result<PathBuf> {
-        let manifest = read_toml(&self.manifest)?;
-        let Some(line) = text_at(&manifest, &["tool", "naru", "build"]) else {
-            bail!("pyproject.toml has no `build` in [tool.naru]: add the command that writes {OUTPUT}");
+    /// Adds the next step to a [`MissingOutput`].
+    fn explain_missing(&self, error: anyhow::Error) -> anyhow::Error {
+        let Some(missing) = error.downcast_ref::<MissingOutput>() else { return error };
+        let remedy = if missing.0.extension().is_some_and(|extension| extension == "wasm") {
+            format!("build it, as `naru dev` does, or name its file as `output` under [build] in {FILE_NAME}")
+        } else {
+            "build it, as `naru deploy` does without --no-build".into()
         };
-        let environment = packages::install_with_pip(&self.dir).await?;
-        let inherited = std::env::var_os("PATH").unwrap_or_default();
-        let path = [environment.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
-        let path = std::env::join_paths(path).context("the project's path must not contain a colon")?;
-        self.write_output(&line, shell(&line).env("VIRTUAL_ENV", environment).env("PATH", path)).await
-    }
-
-    /// Runs the command `line`, which must write the project's output.
-    async fn write_output(&self, line: &str, command: &mut Command) -> anyhow::Result<PathBuf> {
-        process::run(line, command.current_dir(&self.dir)).await?;
-        let output = self.output()?;
-        ensure!(
-            output.is_file(),
-            "`{line}` wrote no {}: name its file as `output` under [build] in {FILE_NAME}",
-            output.strip_prefix(&self.dir).unwrap_or(&output).display()
-        );
-        Ok(output)
+        anyhow!("{} is not built, since {missing}: {remedy}", self.name)
     }
 }
 
@@ -277,47 +204,6 @@ impl Project {
 pub fn default_application_name() -> anyhow::Result<String> {
     let name = Project::detect(Path::new("."))?.map(|project| project.name);
     name.context("this directory has no project: name the application, which `naru status` lists")
-}
-
-fn shell(line: &str) -> Command {
-    let mut command = Command::new("sh");
-    command.args(["-c", line]);
-    command
-}
-
-fn declared_name(manifest: &Path, kind: ProjectKind) -> anyhow::Result<Option<String>> {
-    let keys: &[&[&str]] = match kind {
-        ProjectKind::Spin => &[&["application", "name"], &["name"]],
-        ProjectKind::Cargo => &[&["package", "name"]],
-        ProjectKind::Python => &[&["project", "name"]],
-        ProjectKind::Other => return Ok(None),
-        ProjectKind::Npm => {
-            // Without the scope of `@team/shop`.
-            let package = read_json(manifest)?;
-            return Ok(package["name"].as_str().and_then(|name| name.rsplit('/').next()).map(String::from));
-        }
-    };
-    let table = read_toml(manifest)?;
-    Ok(keys.iter().find_map(|keys| text_at(&table, keys)))
-}
-
-/// The string at a dotted key.
-fn text_at(table: &Table, keys: &[&str]) -> Option<String> {
-    let (first, others) = keys.split_first()?;
-    others.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))?.as_str().map(String::from)
-}
-
-fn read_toml(file: &Path) -> anyhow::Result<Table> {
-    let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-    toml::from_str(&text).map_err(|error: toml::de::Error| {
-        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        anyhow::anyhow!("{}, line {}: {}", file.display(), before.matches('\n').count() + 1, error.message())
-    })
-}
-
-fn read_json(file: &Path) -> anyhow::Result<serde_json::Value> {
-    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    serde_json::from_slice(&bytes).with_context(|| format!("{} is not JSON", file.display()))
 }
 
 #[cfg(test)]
@@ -337,19 +223,22 @@ mod tests {
 
     #[test]
     fn the_manifest_decides_the_kind_and_the_name() {
-        let check = |files: &[(&str, &str)], expected: Option<(ProjectKind, &str)>| {
+        let check = |files: &[(&str, &str)], expected: Option<(&str, &str)>| {
             let found = project(files).1.unwrap();
-            assert_eq!(found.as_ref().map(|project| (project.kind, project.name.as_str())), expected);
+            let found = found.as_ref().map(|project| {
+                (project.kind.manifest().file_name().unwrap().to_str().unwrap(), project.name.as_str())
+            });
+            assert_eq!(found, expected);
         };
         let cargo = ("Cargo.toml", "package.name = 'web_shop'");
-        check(&[cargo], Some((ProjectKind::Cargo, "web-shop")));
-        check(&[cargo, ("spin.toml", "application.name = 'cart'")], Some((ProjectKind::Spin, "cart")));
-        check(&[("package.json", r#"{"name": "@team/shop"}"#)], Some((ProjectKind::Npm, "shop")));
-        check(&[("pyproject.toml", "")], Some((ProjectKind::Python, "my-dir")));
+        check(&[cargo], Some(("Cargo.toml", "web-shop")));
+        check(&[cargo, ("spin.toml", "application.name = 'cart'")], Some(("spin.toml", "cart")));
+        check(&[("package.json", r#"{"name": "@team/shop"}"#)], Some(("package.json", "shop")));
+        check(&[("pyproject.toml", "tool.naru.build = 'make'")], Some(("pyproject.toml", "my-dir")));
         check(&[("main.go", "")], None);
-        check(&[cargo, ("naru.toml", "name = 'shop'")], Some((ProjectKind::Cargo, "shop")));
-        check(&[cargo, ("naru.toml", "image = 'web:v1'")], Some((ProjectKind::Other, "my-dir")));
-        check(&[("naru.toml", "build.command = 'make'")], Some((ProjectKind::Other, "my-dir")));
+        check(&[cargo, ("naru.toml", "name = 'shop'")], Some(("Cargo.toml", "shop")));
+        check(&[cargo, ("naru.toml", "image = 'web:v1'")], Some(("naru.toml", "my-dir")));
+        check(&[("naru.toml", "build.command = 'make'")], Some(("naru.toml", "my-dir")));
         assert!(project(&[("naru.toml", "")]).1.err().unwrap().to_string().contains("names no program"));
     }
 
@@ -360,7 +249,7 @@ mod tests {
         let manifest = found.unwrap().unwrap().dir.join("prod.toml");
         let project = Project::detect(&manifest).unwrap().unwrap();
         assert!(format!("{:#}", project.build().await.unwrap_err()).contains("`false` failed"));
-        assert_eq!(project.built().unwrap(), manifest);
+        assert_eq!(project.built().await.unwrap(), Built::File(manifest));
     }
 
     #[tokio::test]
@@ -368,9 +257,9 @@ mod tests {
         let file = "build = { command = 'touch web/a.wasm', output = 'web/a.wasm', watch = ['./src/*'] }";
         let (_parent, project) = project(&[("package.json", "{}"), ("naru.toml", file)]);
         let project = project.unwrap().unwrap();
-        assert!(project.built().unwrap_err().to_string().contains("my-dir is not built"));
-        assert_eq!(project.build().await.unwrap(), project.dir.join("web/a.wasm"));
-        assert_eq!(project.built().unwrap(), project.dir.join("web/a.wasm"));
+        assert!(project.built().await.unwrap_err().to_string().contains("my-dir is not built"));
+        assert_eq!(project.build().await.unwrap(), Built::File(project.dir.join("web/a.wasm")));
+        assert_eq!(project.built().await.unwrap(), Built::File(project.dir.join("web/a.wasm")));
         assert_eq!(project.watch_patterns().unwrap(), ["src/*", "naru.toml", "package.json"]);
     }
 

@@ -12,6 +12,13 @@ use super::process;
 /// The name of the copy.
 const INSTALLED: &str = ".naru-installed";
 
+/// Installs the packages, and runs the script `build`.
+pub async fn build_with_npm(dir: &Path) -> anyhow::Result<()> {
+    install_with_npm(dir).await?;
+    process::run("npm run build", Command::new("npm").args(["run", "--silent", "build"]).current_dir(dir))
+        .await
+}
+
 pub async fn install_with_npm(dir: &Path) -> anyhow::Result<()> {
     // Other package managers have their own layout, which npm would destroy.
     let other_locks = ["pnpm-lock.yaml", "yarn.lock", "bun.lock"];

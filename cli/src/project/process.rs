@@ -9,6 +9,13 @@ use tokio::process::Command;
 /// The exit code of a shell that did not find a command.
 const NOT_FOUND: i32 = 127;
 
+/// The command that runs `line` in a shell.
+pub fn shell(line: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", line]);
+    command
+}
+
 /// Runs a command with all its output on stderr. Errors call it `name`.
 pub async fn run(name: &str, command: &mut Command) -> anyhow::Result<()> {
     finish(name, command.stdout(std::io::stderr())).await.map(drop)

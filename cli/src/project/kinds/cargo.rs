@@ -1,17 +1,87 @@
-//! Builds a Rust project, and finds the file that cargo wrote.
+//! A Rust package, which cargo builds.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
+use async_trait::async_trait;
 use serde::Deserialize;
 use tokio::process::Command;
 
-use super::process;
+use super::Detected;
+use crate::project::{
+    file::ProjectFile,
+    kind::{Built, Kind},
+    manifest::{read_toml, text_at},
+    output, process,
+    toolchain::Toolchain,
+};
 
-pub const TARGET: &str = "wasm32-wasip2";
+const MANIFEST: &str = "Cargo.toml";
+const TARGET: &str = "wasm32-wasip2";
+/// Crates that only programs for WASI depend on.
+const WASI_CRATES: [&str; 8] =
+    ["spin-sdk", "wasi", "wasip2", "wasip3", "wasmcloud-component", "wit-bindgen", "wstd", "wstd-axum"];
+
+struct Cargo {
+    dir: PathBuf,
+    manifest: PathBuf,
+    output: Option<PathBuf>,
+}
+
+/// Finds only a package that is known to be for WASI.
+pub fn detect_wasm(dir: &Path, file: Option<&ProjectFile>) -> Detected {
+    let Ok(manifest) = read_toml(&dir.join(MANIFEST)) else { return Ok(None) };
+    let lists =
+        [manifest.get("dependencies"), manifest.get("workspace").and_then(|table| table.get("dependencies"))];
+    let has_crate =
+        lists.into_iter().flatten().any(|list| WASI_CRATES.iter().any(|name| list.get(*name).is_some()));
+    let config = read_toml(&dir.join(".cargo/config.toml")).unwrap_or_default();
+    let has_target =
+        text_at(&config, &["build", "target"]).is_some_and(|target| target.starts_with("wasm32-wasi"));
+    if has_crate || has_target { detect(dir, file) } else { Ok(None) }
+}
+
+pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
+    let manifest = dir.join(MANIFEST);
+    if !manifest.is_file() {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(Cargo { dir: dir.to_owned(), manifest, output: output::named(dir, file) })))
+}
+
+#[async_trait(?Send)]
+impl Kind for Cargo {
+    fn manifest(&self) -> &Path {
+        &self.manifest
+    }
+
+    fn declared_name(&self) -> anyhow::Result<Option<String>> {
+        Ok(text_at(&read_toml(&self.manifest)?, &["package", "name"]))
+    }
+
+    fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
+        Ok(vec![Toolchain::Rust { target: TARGET }])
+    }
+
+    async fn build(&self) -> anyhow::Result<Built> {
+        build(&self.dir, self.output.clone()).await.map(Built::File)
+    }
+
+    async fn built(&self) -> anyhow::Result<Built> {
+        let path = match &self.output {
+            Some(path) => path.clone(),
+            None => usual_output(&self.dir, &self.declared_name()?.unwrap_or_default()),
+        };
+        output::require(path).map(Built::File)
+    }
+
+    fn is_replaced_by_command(&self) -> bool {
+        true
+    }
+}
 
 /// Returns `output`, or else the only program that cargo wrote.
-pub async fn build(dir: &Path, output: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+async fn build(dir: &Path, output: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     // Only cargo knows its target directory, so it reports its files. The compiler's errors still go to stderr.
     let mut command = Command::new("cargo");
     command.args(["build", "--release", "--target", TARGET, "--message-format=json-render-diagnostics"]);
@@ -31,7 +101,7 @@ pub async fn build(dir: &Path, output: Option<PathBuf>) -> anyhow::Result<PathBu
 }
 
 /// The file of the package in `dir`, found without cargo, which a host that only deploys may lack.
-pub fn usual_output(dir: &Path, package: &str) -> PathBuf {
+fn usual_output(dir: &Path, package: &str) -> PathBuf {
     // A library has `_` for each `-`. A workspace has its target directory above the package.
     let files =
         [package.replace('-', "_"), package.into()].map(|name| format!("{TARGET}/release/{name}.wasm"));

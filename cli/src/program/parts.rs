@@ -1,0 +1,48 @@
+//! The files from which a WebAssembly image is packed.
+
+use std::path::PathBuf;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+/// The content of a WebAssembly image. It has no variables or secrets of the user's.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct ImageParts {
+    /// The user's component, or an interpreter. `None` for a static site.
+    pub module: Option<PathBuf>,
+    /// Those that change least come first.
+    pub layers: Vec<FileLayer>,
+    pub assets: Option<Assets>,
+    pub env: Vec<(String, String)>,
+    pub working_dir: Option<String>,
+    /// Whether an instance may handle many requests.
+    pub reuses_instances: bool,
+}
+
+/// A prepared directory, which is taken whole.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileLayer {
+    pub source: PathBuf,
+    /// Its absolute path in the image.
+    pub target: String,
+}
+
+/// A directory of static files. Private files are left out when it is packed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Assets {
+    pub dir: PathBuf,
+    pub fallback: Option<Fallback>,
+    /// Whether the module gets every request, even those for which there is a file.
+    pub is_handler_first: bool,
+}
+
+/// The response to a request for which there is no file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+pub enum Fallback {
+    /// `/index.html`, with the status 200.
+    #[serde(rename = "single-page-application")]
+    SinglePageApplication,
+    /// The nearest `404.html`. Only for a site without a module.
+    #[serde(rename = "404-page")]
+    NotFoundPage,
+}

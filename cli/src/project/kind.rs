@@ -1,0 +1,81 @@
+//! The interface of a kind of project, and the result of its build.
+
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use toml::Table;
+
+use super::toolchain::Toolchain;
+use crate::program::ImageParts;
+
+/// A project of one kind, such as a Cargo package. It is made by its detector in [`super::kinds`], and knows its directory.
+#[async_trait(?Send)]
+pub trait Kind: Send + Sync {
+    /// The file by which the project was recognized. `naru dev` detects the project again when it changes.
+    fn manifest(&self) -> &Path;
+
+    /// The name in the manifest, which need not be valid for a Service.
+    fn declared_name(&self) -> anyhow::Result<Option<String>> {
+        Ok(None)
+    }
+
+    /// Defaults for the keys of `naru.toml`, spelled as there. They are checked like the file's own, which replace them:
+    /// entry by entry in a table such as `env`, and otherwise whole.
+    fn settings(&self) -> anyhow::Result<Table> {
+        Ok(Table::new())
+    }
+
+    /// The tools that [`Kind::build`] needs.
+    fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
+        Ok(Vec::new())
+    }
+
+    /// Builds the project. Dropping the future must stop the tools, as [`super::process`] does.
+    async fn build(&self) -> anyhow::Result<Built>;
+
+    /// The result of an earlier build, for `--no-build` and `naru run`. [`super::output::require`] reports a missing file.
+    async fn built(&self) -> anyhow::Result<Built>;
+
+    /// Whether `command` under `[build]` runs in place of [`Kind::build`], and is followed by [`Kind::built`]. Otherwise it
+    /// runs before [`Kind::build`].
+    fn is_replaced_by_command(&self) -> bool {
+        false
+    }
+
+    /// Whether it is built to a Linux image. Such a kind is chosen over one whose detector has failed.
+    fn is_linux(&self) -> bool {
+        false
+    }
+
+    /// Whether its manifest is Spin's.
+    fn is_spin(&self) -> bool {
+        false
+    }
+
+    /// Glob patterns, relative to the project, of the files whose change needs a new version. `None` selects all source files.
+    fn watch_patterns(&self) -> Option<Vec<String>> {
+        None
+    }
+
+    /// The paths that a build writes, which `naru dev` must not watch. Hidden files, `.wasm` files, `node_modules` and
+    /// `target` need not be named.
+    fn outputs(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
+    /// A sentence for each of its settings that has no effect in Naru.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// The result of a build.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Built {
+    /// A `.wasm` file or a Spin manifest.
+    File(PathBuf),
+    /// Files that are packed into a WebAssembly image.
+    Parts(ImageParts),
+    /// An OCI or Docker archive of one Linux image.
+    Archive(PathBuf),
+}

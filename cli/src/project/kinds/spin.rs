@@ -1,0 +1,75 @@
+//! A Spin application, whose manifest has the commands that build its components.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use async_trait::async_trait;
+
+use super::Detected;
+use crate::project::{
+    file::ProjectFile,
+    kind::{Built, Kind},
+    manifest::{read_toml, text_at},
+    output, process,
+    spin::{BuildStep, build_steps, watch_patterns},
+    toolchain::Toolchain,
+};
+
+struct Spin {
+    dir: PathBuf,
+    manifest: PathBuf,
+    output: PathBuf,
+}
+
+pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
+    let manifest = dir.join("spin.toml");
+    Ok(manifest.is_file().then(|| with_manifest(dir, manifest, file)))
+}
+
+/// The application of a manifest in `dir`, which may have any name.
+pub fn with_manifest(dir: &Path, manifest: PathBuf, file: Option<&ProjectFile>) -> Box<dyn Kind> {
+    let output = output::named(dir, file).unwrap_or_else(|| manifest.clone());
+    Box::new(Spin { dir: dir.to_owned(), manifest, output })
+}
+
+#[async_trait(?Send)]
+impl Kind for Spin {
+    fn manifest(&self) -> &Path {
+        &self.manifest
+    }
+
+    fn declared_name(&self) -> anyhow::Result<Option<String>> {
+        let manifest = read_toml(&self.manifest)?;
+        Ok(text_at(&manifest, &["application", "name"]).or_else(|| text_at(&manifest, &["name"])))
+    }
+
+    fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
+        let steps = build_steps(&read_toml(&self.manifest)?);
+        Ok(steps.iter().filter_map(|step| Toolchain::of_command(&step.command)).collect())
+    }
+
+    async fn build(&self) -> anyhow::Result<Built> {
+        for BuildStep { command, workdir } in build_steps(&read_toml(&self.manifest)?) {
+            let dir = self.dir.join(workdir);
+            ensure!(dir.is_dir(), "the workdir {} does not exist: correct it in the manifest", dir.display());
+            process::run(&command, process::shell(&command).current_dir(dir)).await?;
+        }
+        self.built().await
+    }
+
+    async fn built(&self) -> anyhow::Result<Built> {
+        output::require(self.output.clone()).map(Built::File)
+    }
+
+    fn is_replaced_by_command(&self) -> bool {
+        true
+    }
+
+    fn is_spin(&self) -> bool {
+        true
+    }
+
+    fn watch_patterns(&self) -> Option<Vec<String>> {
+        watch_patterns(&read_toml(&self.manifest).ok()?)
+    }
+}

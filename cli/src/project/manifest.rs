@@ -1,0 +1,30 @@
+//! Reads the manifests of projects, with errors that name the file.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use toml::Table;
+
+/// The string at a dotted key.
+pub fn text_at(table: &Table, keys: &[&str]) -> Option<String> {
+    let (first, others) = keys.split_first()?;
+    others.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))?.as_str().map(String::from)
+}
+
+pub fn read_toml(file: &Path) -> anyhow::Result<Table> {
+    let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    toml::from_str(&text).map_err(|error: toml::de::Error| {
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        anyhow::anyhow!("{}, line {}: {}", file.display(), before.matches('\n').count() + 1, error.message())
+    })
+}
+
+pub fn read_json(file: &Path) -> anyhow::Result<serde_json::Value> {
+    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    serde_json::from_slice(&bytes).with_context(|| format!("{} is not JSON", file.display()))
+}
+
+/// The name in a `package.json`, without the scope of `@team/shop`.
+pub fn package_name(package: &serde_json::Value) -> Option<String> {
+    package["name"].as_str().and_then(|name| name.rsplit('/').next()).map(String::from)
+}

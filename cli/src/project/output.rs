@@ -1,0 +1,61 @@
+//! The places where builds leave their results.
+
+use std::{
+    fmt, fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context as _;
+
+use super::file::{FILE_NAME, ProjectFile};
+
+/// The file that a build command writes, unless `naru.toml` names another.
+pub const DEFAULT_NAME: &str = "app.wasm";
+
+/// The result of a build does not exist.
+#[derive(Debug)]
+pub struct MissingOutput(pub PathBuf);
+
+impl fmt::Display for MissingOutput {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} does not exist", self.0.display())
+    }
+}
+
+impl std::error::Error for MissingOutput {}
+
+/// Returns `path`, a file or directory that a build writes.
+///
+/// # Errors
+/// [`MissingOutput`], to which the project adds the next step.
+pub fn require(path: PathBuf) -> anyhow::Result<PathBuf> {
+    if path.exists() { Ok(path) } else { Err(MissingOutput(path).into()) }
+}
+
+/// Rewords a [`MissingOutput`] after the command `line` has succeeded in `dir`.
+pub fn unwritten(error: anyhow::Error, line: &str, dir: &Path) -> anyhow::Error {
+    let Some(MissingOutput(path)) = error.downcast_ref() else { return error };
+    anyhow::anyhow!(
+        "`{line}` wrote no {}: name its file as `output` under [build] in {FILE_NAME}",
+        path.strip_prefix(dir).unwrap_or(path).display()
+    )
+}
+
+/// The path that `output` under `[build]` names.
+pub fn named(dir: &Path, file: Option<&ProjectFile>) -> Option<PathBuf> {
+    Some(dir.join(file?.build.output.as_ref()?))
+}
+
+/// The directory for a kind's own results in the project `dir`. Git and `naru dev` ignore it.
+pub fn build_dir(dir: &Path) -> PathBuf {
+    dir.join(".naru/build")
+}
+
+/// Creates and returns [`build_dir`].
+pub fn create_build_dir(dir: &Path) -> anyhow::Result<PathBuf> {
+    let build_dir = build_dir(dir);
+    let created =
+        fs::create_dir_all(&build_dir).and_then(|()| fs::write(build_dir.join(".gitignore"), "*\n"));
+    created.with_context(|| format!("cannot write {}", build_dir.display()))?;
+    Ok(build_dir)
+}

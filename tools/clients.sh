@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the Python and the JavaScript client of Kubernetes, a framework for operators, and a driver for Chromium into a
-# directory; each with what it needs, nothing system-wide.
+# Installs the Python and the JavaScript client of Kubernetes, a framework for operators, a driver for Chromium, and the packages
+# of the tests' projects into a directory; each with what it needs, nothing system-wide.
 set -euo pipefail
 out=${1:?directory}
 python=37.0.2
@@ -16,13 +16,16 @@ if [ "$(cat "$out/python/.version" 2>/dev/null)" != "$python $operators" ]; then
   echo "$python $operators" >"$out/python/.version"
 fi
 
-npm_package() { # directory, package, version
-  command -v npm >/dev/null && [ "$(cat "$out/$1/.version" 2>/dev/null)" != "$3" ] || return 0
-  echo "fetching $2 $3"
-  rm -rf "${out:?}/$1"
-  mkdir -p "$out/$1"
-  npm install --silent --no-fund --no-audit --ignore-scripts --prefix "$out/$1" "$2@$3"
-  echo "$3" >"$out/$1/.version"
+npm_packages() { # directory, PACKAGE@VERSION...
+  local dir=$out/$1
+  shift
+  command -v npm >/dev/null && [ "$(cat "$dir/.version" 2>/dev/null)" != "$*" ] || return 0
+  echo "fetching $*"
+  rm -rf "$dir"
+  mkdir -p "$dir"
+  npm install --silent --no-fund --no-audit --ignore-scripts --prefix "$dir" "$@"
+  echo "$*" >"$dir/.version"
 }
-npm_package javascript @kubernetes/client-node $javascript
-npm_package playwright playwright-core $playwright
+npm_packages javascript @kubernetes/client-node@$javascript
+npm_packages playwright playwright-core@$playwright
+npm_packages applications hono@4.13.28 @modelcontextprotocol/sdk@1.32.3 zod@4.6.7

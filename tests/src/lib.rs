@@ -17,6 +17,7 @@ mod guest;
 pub mod history;
 pub mod hosts;
 pub mod https;
+pub mod javascript;
 mod kubectl;
 pub mod kubelet;
 pub mod linux;

@@ -1,0 +1,61 @@
+// The application's static files, which the host serves: https://developers.cloudflare.com/workers/static-assets/binding/
+
+/** The headers that select a response. Without `Accept-Encoding`, a handler gets a body that it can read. */
+const FORWARDED = [
+  "accept",
+  "if-match",
+  "if-modified-since",
+  "if-none-match",
+  "if-range",
+  "if-unmodified-since",
+  "range",
+  "sec-fetch-mode",
+];
+
+export const assets = {
+  async fetch(input, init) {
+    const isRequest = input instanceof Request;
+    const { pathname, search } = new URL(isRequest ? input.url : input, "http://assets.naru.internal");
+    const given = new Headers(init?.headers ?? (isRequest ? input.headers : {}));
+    const headers = FORWARDED.filter((name) => given.has(name)).map((name) => [name, given.get(name)]);
+    const method = init?.method ?? (isRequest ? input.method : "GET");
+    return fetch(`http://assets.naru.internal${pathname}${search}`, { method, headers, redirect: "manual" });
+  },
+};
+
+/**
+ * Wraps `handle` for a list in `run_worker_first`: it gets the paths that match a pattern, and the requests for which
+ * there is no file. A pattern that begins with `!` names paths that it never gets.
+ */
+export function routeAssets(patterns, handle) {
+  const included = patterns.filter((pattern) => !pattern.startsWith("!")).map(toRegExp);
+  const excluded = patterns
+    .filter((pattern) => pattern.startsWith("!"))
+    .map((pattern) => toRegExp(pattern.slice(1)));
+  return async (request, context) => {
+    const path = normalize(new URL(request.url).pathname);
+    const matches = (expression) => expression.test(path);
+    if (path !== undefined && excluded.some(matches)) return assets.fetch(request);
+    if (path === undefined || included.some(matches) || !["GET", "HEAD"].includes(request.method)) {
+      return handle(request, context);
+    }
+    const response = await assets.fetch(request);
+    if (response.status !== 404) return response;
+    await response.body?.cancel();
+    return handle(request, context);
+  };
+}
+
+function toRegExp(pattern) {
+  return new RegExp(`^${pattern.replace(/[.+?^${}()|[\]\\]/g, "\\$&").replaceAll("*", ".*")}$`, "s");
+}
+
+/** The path of the file that is meant, so that `/%61dmin/a` cannot pass a handler that guards `/admin/*`. `undefined` if in doubt. */
+function normalize(pathname) {
+  try {
+    const path = decodeURIComponent(pathname).replace(/\/+/g, "/");
+    return /\/\.\.?(\/|$)|\\/.test(path) ? undefined : path;
+  } catch {
+    return undefined;
+  }
+}

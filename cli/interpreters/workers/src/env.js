@@ -1,0 +1,32 @@
+// Makes `env` from the container's variables and the bindings of the project.
+
+import { assets } from "./assets.js";
+import { D1Database } from "./d1.js";
+import { KVNamespace } from "./kv.js";
+import { Queue } from "./queue.js";
+import { R2Bucket } from "./r2.js";
+
+const BINDINGS = {
+  assets: () => assets,
+  d1: ({ target }) => new D1Database(target),
+  kv: ({ target }) => new KVNamespace(target),
+  queue: ({ target, delay }) => new Queue(target, delay),
+  r2: ({ target }) => new R2Bucket(target),
+};
+
+/** `config` is the `AdapterConfig` of the command line. */
+export function createEnv(config, variables) {
+  const env = { ...variables };
+  for (const name of config.jsonVariables) {
+    try {
+      env[name] = JSON.parse(env[name]);
+    } catch {
+      // A flag or a secret has replaced the wrangler file's value by a text.
+    }
+  }
+  for (const binding of config.bindings) {
+    // A binding that the project has not declared must not hide a variable.
+    if (config.hasWranglerFile || !(binding.name in env)) env[binding.name] = BINDINGS[binding.kind](binding);
+  }
+  return env;
+}

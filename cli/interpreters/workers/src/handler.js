@@ -1,0 +1,81 @@
+// Passes requests, ticks of schedules and messages to the handlers of an application's default export.
+
+import { routeAssets } from "./assets.js";
+import { unsupported } from "./host.js";
+import { consume } from "./queue.js";
+
+/** The context of the latest call of a handler. */
+let latestContext;
+
+export function waitUntil(promise) {
+  if (!latestContext) throw new Error("waitUntil can be called only while a handler runs");
+  latestContext.waitUntil(promise);
+}
+
+/** The function for the interpreter's `serve`. `config` is the `AdapterConfig` of the command line. */
+export function createHandler(exported, env, config) {
+  // Frameworks export objects and functions with a method `fetch`. A `WorkerEntrypoint` is a class.
+  const isClass = typeof exported === "function" && !exported.fetch;
+  const has = (name) => typeof (isClass ? exported.prototype : exported)?.[name] === "function";
+  const call = (name, event, waitUntil) => {
+    if (!has(name)) throw new TypeError(`the application's default export has no method ${name}`);
+    const context = (latestContext = { waitUntil, passThroughOnException, props: {} });
+    return isClass ? new exported(context, env)[name](event) : exported[name](event, env, context);
+  };
+
+  /** A delivery is confirmed only when the work of `waitUntil` has succeeded, too. */
+  const callToEnd = async (name, event) => {
+    const results = [];
+    const add = (promise) =>
+      void results.push(
+        Promise.resolve(promise).then(
+          () => undefined,
+          (error) => ({ error }),
+        ),
+      );
+    add((async () => call(name, event, add))());
+    let failure;
+    // The loop also gets the promises that are added while it waits.
+    for (const result of results) failure = (await result) ?? failure;
+    if (failure) throw failure.error;
+  };
+
+  const callFetch = async (request, context) => {
+    const response = await call("fetch", request, (promise) => context.waitUntil(promise));
+    if (!(response instanceof Response))
+      throw new TypeError("the application's fetch has returned no Response");
+    return response;
+  };
+  const serve = config.workerFirst.length > 0 ? routeAssets(config.workerFirst, callFetch) : callFetch;
+
+  return (request, context) => {
+    // The host refuses these paths to clients.
+    const [, kind, name] = /^\w+:\/\/[^/?]*\/\.naru\/(queues|schedules)\/([^/?]+)$/.exec(request.url) ?? [];
+    if (!kind) return serve(request, context);
+    // Without the method, `fetch` gets the delivery, as the handler of any other language does.
+    if (!has(kind === "queues" ? "queue" : "scheduled") && !config.hasWranglerFile)
+      return callFetch(request, context);
+    const target = config[kind].find((known) => known.name === name);
+    // During a rollout, this version may get a delivery that is meant for the next.
+    if (!target) return new Response(null, { status: 404 });
+    return kind === "queues"
+      ? consume(request, target, (batch) => callToEnd("queue", batch))
+      : tick(request, target, (controller) => callToEnd("scheduled", controller));
+  };
+}
+
+async function tick(request, { name, cron }, handle) {
+  let mayRetry = true;
+  const scheduledTime = Date.parse(request.headers.get("ce-time"));
+  try {
+    await handle({ type: "scheduled", cron, scheduledTime, noRetry: () => void (mayRetry = false) });
+  } catch (error) {
+    console.error(`the handler of the schedule ${name} has failed:`, error);
+    if (mayRetry) return new Response(null, { status: 500 });
+  }
+  return new Response(null, { status: 204 });
+}
+
+function passThroughOnException() {
+  throw unsupported("passThroughOnException: an application has no origin server behind it");
+}

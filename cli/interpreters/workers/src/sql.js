@@ -1,0 +1,28 @@
+// Splits SQL into statements, since the host runs one in each call.
+
+/** A comment, a quoted text or name, a word, or any other character but white space. */
+const TOKEN = /--[^\n]*|\/\*[^]*?(?:\*\/|$)|'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|\w+|\S/g;
+const TRIGGER = /^CREATE (TEMP |TEMPORARY )?TRIGGER\b/i;
+
+/** The statements of `sql`, without their semicolons, and without the comments between them. */
+export function splitStatements(sql) {
+  const statements = [];
+  let tokens = [];
+  let start = 0;
+  for (const { 0: token, index } of sql.matchAll(TOKEN)) {
+    if (token.startsWith("--") || token.startsWith("/*")) continue;
+    if (token === ";" && isComplete(tokens)) {
+      if (tokens.length > 0) statements.push(sql.slice(start, index));
+      tokens = [];
+    } else if (tokens.push(token) === 1) {
+      start = index;
+    }
+  }
+  if (tokens.length > 0) statements.push(sql.slice(start));
+  return statements;
+}
+
+/** A trigger has semicolons of its own, and ends with `; END`. */
+function isComplete(tokens) {
+  return !TRIGGER.test(tokens.slice(0, 3).join(" ")) || tokens.slice(-2).join("").toUpperCase() === ";END";
+}

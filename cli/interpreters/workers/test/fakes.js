@@ -1,0 +1,116 @@
+// Stands in for the interpreter's host, with the rules of Naru's interfaces that the adapter must keep.
+
+import assert from "node:assert/strict";
+
+const witError = (payload) => Object.assign(new Error("WIT error"), { payload });
+
+/** The resources that have been neither dropped nor consumed. */
+export const open = new Set();
+
+function resource(methods) {
+  const value = { ...methods, [Symbol.dispose]: () => assert.ok(open.delete(value), "it was dropped twice") };
+  open.add(value);
+  return value;
+}
+
+export function install(bindings) {
+  globalThis[Symbol.for("naru.host")] = bindings;
+}
+
+export function keyValue() {
+  const entries = new Map();
+  return {
+    get: (_, key) => entries.get(key),
+    set(store, key, entry) {
+      if (store === "full") throw witError({ tag: "other", val: "the quota is reached" });
+      entries.set(key, entry);
+    },
+    delete: (_, key) => entries.delete(key),
+    listKeys(_, prefix, cursor, limit) {
+      const names = [...entries.keys()]
+        .filter((name) => name.startsWith(prefix) && name > (cursor ?? ""))
+        .sort();
+      const keys = names.slice(0, limit).map((name) => ({ name, attributes: entries.get(name).attributes }));
+      return { keys, cursor: names.length > limit ? names[limit - 1] : undefined };
+    },
+  };
+}
+
+/** Adds each statement to `log`. An `INSERT` changes a row, `FAIL` fails, and the others return their parameters. */
+export function sqlite(log) {
+  const connect = () => {
+    let changes = 0n;
+    const execute = (sql, parameters) => {
+      if (sql.includes("total_changes")) {
+        return {
+          columns: [],
+          rows: [{ values: [changes, changes + 10n].map((val) => ({ tag: "integer", val })) }],
+        };
+      }
+      log.push(sql);
+      if (sql === "FAIL") throw witError({ tag: "io", val: "syntax error" });
+      if (sql.startsWith("INSERT")) changes++;
+      return {
+        columns: parameters.map((_, index) => `c${index}`),
+        rows: parameters.length ? [{ values: parameters }] : [],
+      };
+    };
+    return resource({ execute });
+  };
+  return { Connection: { open: connect } };
+}
+
+/** One container, whose blobs are the `Buffer`s of the map `blobs`. */
+export function blobstore(blobs) {
+  let exists = blobs.size > 0;
+  const find = (name) => {
+    if (!blobs.has(name)) throw witError("object not found");
+    return blobs.get(name);
+  };
+  const container = {
+    getData: (name, first, last) =>
+      resource({ bytes: new Uint8Array(find(name).subarray(Number(first), Number(last) + 1)) }),
+    objectInfo: (name) => ({ size: BigInt(find(name).length), createdAt: 7n }),
+    writeData(name, value) {
+      assert.ok(name.split("/").every((segment) => !["", ".", ".."].includes(segment)));
+      value.name = name;
+    },
+    deleteObjects: (names) => names.forEach((name) => blobs.delete(name)),
+    listObjects() {
+      const names = [...blobs.keys()];
+      return resource({ readStreamObjectNames: () => [names.splice(-2), names.length === 0] });
+    },
+  };
+  const newOutgoingValue = () => {
+    const chunks = [];
+    let permitted = 0;
+    const stream = {
+      checkWrite: () => BigInt(permitted),
+      blockingFlush: () => (permitted = 100_000),
+      write(bytes) {
+        assert.ok((permitted -= bytes.length) >= 0);
+        chunks.push(bytes);
+      },
+    };
+    return resource({ chunks, outgoingValueWriteBody: () => resource(stream) });
+  };
+  return {
+    blobstore: {
+      createContainer() {
+        exists = true;
+        return container;
+      },
+      getContainer() {
+        if (!exists) throw witError("container not found");
+        return container;
+      },
+    },
+    types: {
+      IncomingValue: { incomingValueConsumeSync: (value) => open.delete(value) && value.bytes },
+      OutgoingValue: {
+        newOutgoingValue,
+        finish: (value) => open.delete(value) && blobs.set(value.name, Buffer.concat(value.chunks)),
+      },
+    },
+  };
+}

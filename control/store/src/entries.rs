@@ -2,7 +2,7 @@
 
 use std::{ops::RangeBounds, sync::Arc};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use super::{Entry, Key};
 
@@ -15,6 +15,8 @@ pub(super) struct Entries {
     /// The sum of [`Entry::value_size`] for each namespace that has values.
     pub value_bytes: OrdMap<Arc<str>, u64>,
     pub total_value_bytes: u64,
+    /// The values that expire, with their Unix time in seconds.
+    pub expiring: OrdSet<(u64, Key)>,
 }
 
 impl Entries {
@@ -24,8 +26,9 @@ impl Entries {
 
     /// Inserts `entry`, and returns the one that it replaces.
     pub fn insert(&mut self, entry: Arc<Entry>) -> Option<Arc<Entry>> {
-        let (key, size) = (entry.key.clone(), entry.value_size());
+        let (key, size, expires_at) = (entry.key.clone(), entry.value_size(), entry.attributes().expires_at);
         let previous = self.by_key.insert(key.clone(), entry);
+        self.move_expiry(&key, previous.as_ref().and_then(|entry| entry.attributes().expires_at), expires_at);
         self.count_value_bytes(&key, previous.as_deref().map_or(0, Entry::value_size), size);
         if previous.is_none() {
             match self.per_namespace.get_mut(key.namespace()) {
@@ -38,6 +41,7 @@ impl Entries {
 
     pub fn remove(&mut self, key: &Key) -> Option<Arc<Entry>> {
         let previous = self.by_key.remove(key)?;
+        self.move_expiry(key, previous.attributes().expires_at, None);
         self.count_value_bytes(key, previous.value_size(), 0);
         if let Some(count) = self.per_namespace.get_mut(key.namespace()) {
             *count -= 1;
@@ -46,6 +50,15 @@ impl Entries {
             }
         }
         Some(previous)
+    }
+
+    fn move_expiry(&mut self, key: &Key, from: Option<u64>, to: Option<u64>) {
+        if let Some(time) = from {
+            self.expiring.remove(&(time, key.clone()));
+        }
+        if let Some(time) = to {
+            self.expiring.insert((time, key.clone()));
+        }
     }
 
     fn count_value_bytes(&mut self, key: &Key, removed: u64, added: u64) {

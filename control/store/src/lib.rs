@@ -5,6 +5,7 @@
 //!
 //! The [`DataStore`] is a further Raft group on the same members, whose rows are on disk.
 
+mod attributes; // The expiry and the metadata of a value.
 mod cache; // All objects and their recent history, in memory.
 mod data; // The data store: ordered rows on disk.
 mod data_store;
@@ -37,6 +38,7 @@ use futures::future::join_all;
 use naru_model::ApiError;
 use raft::{AllowedWriter, Member, MembersChange, Peer};
 
+pub use attributes::ValueAttributes;
 pub use data::{Condition, DataBatch, DataError, DataOp, DataRow, DataRows, DataView, DataWrite, Usage};
 pub use data_store::{DataLeader, DataStore};
 pub use encryption::{DecryptionError, Encryptor};

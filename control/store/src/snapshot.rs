@@ -124,6 +124,12 @@ impl Snapshot {
             .map(|name| &**name)
     }
 
+    /// The values that expire, the earliest first, with their Unix time in seconds.
+    pub fn expiring_values(&self) -> impl Iterator<Item = (u64, &Key)> {
+        let expiring = self.resources.get(VALUES).into_iter().flat_map(|values| values.expiring.iter());
+        expiring.map(|(time, key)| (*time, key))
+    }
+
     pub(super) fn put(&mut self, entry: Arc<Entry>) -> Option<Arc<Entry>> {
         let resource = entry.key.resource();
         if let Some(entries) = self.resources.get_mut(resource) {

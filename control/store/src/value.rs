@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::{Entry, Key};
+use crate::{Entry, Key, ValueAttributes};
 
 /// The resource of all values.
 pub const VALUES: &str = "values.keyvalue.naru.dev";
@@ -31,12 +31,18 @@ pub struct Quota {
 }
 
 impl ValueWrite {
-    /// Sets a value. The transaction's result has no entry for it.
+    /// Sets a value without attributes. The transaction's result has no entry for it.
     pub fn set(value: &[u8], quota: Quota) -> Self {
-        Self { operand: tagged(value), is_increment: false, quota }
+        Self::set_with(value, ValueAttributes::default(), quota)
     }
 
-    /// Adds to a counter. Also fails if [`incremented`] does.
+    /// As [`ValueWrite::set`], with attributes.
+    pub fn set_with(value: &[u8], attributes: ValueAttributes<'_>, quota: Quota) -> Self {
+        let header = attributes.header(value);
+        Self { operand: [&[TAG], header.as_slice(), value].concat().into(), is_increment: false, quota }
+    }
+
+    /// Adds to a counter. Also fails if [`incremented`] does, or the counter has attributes.
     pub fn increment(delta: i64, quota: Quota) -> Self {
         Self { operand: tagged(delta.to_string().as_bytes()), is_increment: true, quota }
     }
@@ -46,19 +52,28 @@ impl ValueWrite {
         if !self.is_increment {
             return Some(self.operand.clone());
         }
-        Some(tagged(incremented(current, number(&self.operand)?)?.to_string().as_bytes()))
+        let delta = number(untagged(&self.operand))?;
+        let sum = incremented(current.map(|entry| untagged(&entry.json)), delta)?;
+        Some(tagged(sum.to_string().as_bytes()))
     }
 }
 
-/// The sum of a counter and `delta`, where an absent counter is 0. `None` for other values, and on overflow.
-pub fn incremented(counter: Option<&Entry>, delta: i64) -> Option<i64> {
-    counter.map_or(Some(0), |entry| number(&entry.json))?.checked_add(delta)
+/// The sum of a counter's value and `delta`, where an absent counter is 0. `None` for other values, and on overflow.
+pub fn incremented(counter: Option<&[u8]>, delta: i64) -> Option<i64> {
+    counter.map_or(Some(0), number)?.checked_add(delta)
 }
 
 impl Entry {
     /// The value of an entry of [`VALUES`].
     pub fn value(&self) -> Bytes {
-        self.json.slice(self.json.len().min(1)..)
+        let stored = untagged(&self.json);
+        let value = ValueAttributes::split(stored).map_or(stored, |(_, value)| value);
+        self.json.slice(self.json.len() - value.len()..)
+    }
+
+    /// The attributes of an entry of [`VALUES`]. An object has none.
+    pub fn attributes(&self) -> ValueAttributes<'_> {
+        ValueAttributes::split(untagged(&self.json)).map(|(attributes, _)| attributes).unwrap_or_default()
     }
 
     /// The bytes that the entry counts towards a [`Quota`]; 0 for an object.
@@ -79,9 +94,13 @@ fn tagged(value: &[u8]) -> Bytes {
     [&[TAG], value].concat().into()
 }
 
-/// Parses a stored counter. As in Redis, `+1` and `01` are no counters.
-fn number(stored: &[u8]) -> Option<i64> {
+fn untagged(stored: &[u8]) -> &[u8] {
+    stored.get(1..).unwrap_or_default()
+}
+
+/// Parses a counter. As in Redis, `+1` and `01` are no counters.
+fn number(value: &[u8]) -> Option<i64> {
     const MAX_DIGITS: usize = 20;
-    let text = str::from_utf8(stored.get(1..).filter(|text| text.len() <= MAX_DIGITS)?).ok()?;
+    let text = str::from_utf8((value.len() <= MAX_DIGITS).then_some(value)?).ok()?;
     text.parse().ok().filter(|number: &i64| number.to_string() == text)
 }

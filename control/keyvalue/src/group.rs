@@ -4,14 +4,29 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use naru_keyvalue_client::Error;
-use naru_store::{InitialVoters, Store, StoreError, Transport};
+use naru_store::{InitialVoters, Key, Store, StoreError, Transport};
 
-use crate::shared::{self, GroupKind};
+use crate::{
+    error::unavailable,
+    key_locks::KeyLocks,
+    shared::{self, GroupKind},
+    upgrade::UpgradeCheck,
+};
 
 pub type Group = shared::Group<Values>;
 
-/// Has the way to the other members' stores of values.
-pub struct Values(pub Arc<dyn Transport>);
+pub struct Values {
+    /// Connects to the other members' stores of values.
+    pub transport: Arc<dyn Transport>,
+    pub upgrade: UpgradeCheck,
+    /// The counters with attributes that are being incremented.
+    pub counters: KeyLocks,
+}
+
+/// The key of the record that all members know attributes. The group must have started before it is written.
+pub fn upgrade_record() -> Key {
+    Key::new(Values::RECORDS, "", "attributes")
+}
 
 impl GroupKind for Values {
     type Store = Store;
@@ -26,22 +41,10 @@ impl GroupKind for Values {
         objects: &'a Store,
         voters: InitialVoters,
     ) -> BoxFuture<'a, Result<Store, StoreError>> {
-        Box::pin(objects.open_secondary(voters, self.0.clone()))
+        Box::pin(objects.open_secondary(voters, self.transport.clone()))
     }
 
     fn unavailable(error: StoreError) -> Error {
         unavailable(error)
-    }
-}
-
-/// The client's error for a failure that wrote no value. Paths and other details go to the log only.
-pub fn unavailable(error: StoreError) -> Error {
-    match error {
-        StoreError::NoLeader | StoreError::LagsBehind => Error::Unavailable(error.to_string()),
-        StoreError::Full(_) => Error::QuotaExceeded("the disk of the key-value store is full".into()),
-        error => {
-            tracing::error!(%error, "the key-value store refused a request");
-            Error::Unavailable("it has failed; see the server's log".into())
-        }
     }
 }

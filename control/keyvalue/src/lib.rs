@@ -5,12 +5,17 @@
 //!
 //! Not here: replication, and applying writes and quotas (`naru-store`); the protocol (`naru-keyvalue-client`).
 
+mod error;
+mod expiry; // Hides and deletes expired keys.
 mod group;
+mod key_locks;
+mod listing;
 mod operations; // Requests as reads and transactions.
 mod pod_server; // The connections of pods.
 mod service;
 pub mod shared; // Groups, connections and budgets, also for the data store.
 mod tenant; // A namespace's keys and quota.
+mod upgrade; // Members whose release has no attributes.
 mod upkeep; // The leader's tasks.
 
 #[cfg(test)]
@@ -20,6 +25,7 @@ pub use pod_server::PodServer;
 pub use service::{KeyValue, StoreList, StoreUsage};
 pub use shared::OWNED_STORE_PREFIX;
 pub use tenant::Tenant;
+pub use upgrade::UpgradeCheck;
 
 /// The API group under which RBAC rules name the stores.
 pub const API_GROUP: &str = "keyvalue.naru.dev";

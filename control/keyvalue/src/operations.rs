@@ -4,18 +4,24 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use naru_apimachinery::quota::KEY_VALUE_BYTES;
-use naru_keyvalue_client::{Error, KeyPage, MAX_BATCH_BYTES, MAX_BATCH_KEYS, Operation, Request, Response};
+use naru_keyvalue_client::{
+    self as protocol, Error, KeyPage, MAX_BATCH_BYTES, MAX_BATCH_KEYS, Operation, Request, Response,
+};
 use naru_store::{
-    Change, Entry, Key, Op, Precondition, Quota, Snapshot, StoreError, ValueWrite, incremented,
+    Change, Entry, Key, Op, Precondition, Quota, Snapshot, StoreError, ValueAttributes, ValueWrite,
+    incremented,
 };
 
 use crate::{
-    group::{Group, unavailable},
-    tenant::{Tenant, store_and_key},
+    error::unavailable,
+    expiry::{has_passed, is_live},
+    group::{Group, upgrade_record},
+    listing,
+    tenant::Tenant,
 };
 
-/// How often a swap is proposed while other writers keep rewriting the expected value.
-const SWAP_ATTEMPTS: usize = 16;
+/// How often a conditional write is proposed while other writers keep rewriting its key.
+const ATTEMPTS: usize = 16;
 
 /// The result of a transaction with a known outcome.
 enum Transacted {
@@ -32,9 +38,34 @@ pub async fn execute(group: &Group, tenant: &Tenant, request: &Request) -> Resul
     let set = |value: &[u8]| Change::Value(ValueWrite::set(value, tenant.quota));
     match &request.operation {
         Operation::Get(names) => get(&latest(group).await?, names.iter().map(|name| key(name))),
-        Operation::Exists(name) => Ok(Response::Flag(latest(group).await?.get(&key(name)).is_some())),
+        Operation::GetEntry(name) => {
+            let entry = live(&latest(group).await?, &key(name));
+            Ok(Response::Entry(entry.map(|entry| protocol::Entry {
+                value: entry.value(),
+                attributes: listing::attributes(&entry),
+            })))
+        }
+        Operation::Exists(name) => Ok(Response::Flag(live(&latest(group).await?, &key(name)).is_some())),
         Operation::List(cursor) => {
-            Ok(Response::Keys(list(&latest(group).await?, tenant, &request.store, cursor.as_deref())))
+            let view = latest(group).await?;
+            let page = listing::page(&view, tenant, &request.store, "", cursor.as_deref(), MAX_BATCH_KEYS);
+            let keys = page.keys.into_iter().map(|(name, _)| name).collect();
+            Ok(Response::Keys(KeyPage { keys, cursor: page.cursor }))
+        }
+        Operation::ListEntries { prefix, cursor, limit } => {
+            let (view, limit) = (latest(group).await?, *limit as usize);
+            Ok(Response::Listing(listing::page(
+                &view,
+                tenant,
+                &request.store,
+                prefix,
+                cursor.as_deref(),
+                limit,
+            )))
+        }
+        // Boxed, so that the future of a plain operation stays small.
+        Operation::SetEntry { key: name, entry } => {
+            Box::pin(set_entry(group, tenant, key(name), entry)).await
         }
         Operation::Set(pairs) => {
             let ops = pairs.iter().map(|(name, value)| op(name, set(value))).collect();
@@ -51,9 +82,14 @@ pub async fn execute(group: &Group, tenant: &Tenant, request: &Request) -> Resul
             let change = Change::Value(ValueWrite::increment(*delta, tenant.quota));
             match transact(group, vec![op(name, change)]).await? {
                 Transacted::Applied(counter) => {
-                    incremented(counter.as_deref(), 0).map(Response::Counter).ok_or(Error::OutcomeUnknown)
+                    sum(counter.as_deref(), 0).map(Response::Counter).ok_or(Error::OutcomeUnknown)
                 }
-                Transacted::Rejected(found) if incremented(found.as_deref(), *delta).is_none() => {
+                Transacted::Rejected(Some(found)) if found.attributes() != ValueAttributes::default() => {
+                    Box::pin(increment_with_attributes(group, tenant, found, *delta))
+                        .await
+                        .map(Response::Counter)
+                }
+                Transacted::Rejected(found) if sum(found.as_deref(), *delta).is_none() => {
                     Err(Error::NotACounter)
                 }
                 Transacted::Rejected(_) => Err(quota_exceeded(group, tenant)),
@@ -72,8 +108,12 @@ pub async fn latest(group: &Group) -> Result<Snapshot, Error> {
     Ok(values.snapshot())
 }
 
+fn live(view: &Snapshot, key: &Key) -> Option<Arc<Entry>> {
+    view.get(key).filter(|entry| is_live(entry))
+}
+
 fn get(view: &Snapshot, keys: impl Iterator<Item = Key>) -> Result<Response, Error> {
-    let values: Vec<_> = keys.map(|key| view.get(&key).map(|entry| entry.value())).collect();
+    let values: Vec<_> = keys.map(|key| live(view, &key).map(|entry| entry.value())).collect();
     if values.iter().flatten().map(Bytes::len).sum::<usize>() > MAX_BATCH_BYTES {
         return Err(Error::Invalid(format!(
             "the values exceed the limit of {MAX_BATCH_BYTES} bytes; get fewer keys at once"
@@ -82,27 +122,70 @@ fn get(view: &Snapshot, keys: impl Iterator<Item = Key>) -> Result<Response, Err
     Ok(Response::Values(values))
 }
 
-fn list(view: &Snapshot, tenant: &Tenant, store: &str, cursor: Option<&str>) -> KeyPage {
-    let start = tenant.key(store, cursor.unwrap_or_default());
-    // The range excludes its start, which on the first page is the empty key.
-    let empty_key = view.get(&start).filter(|_| cursor.is_none());
-    let entries = empty_key.into_iter().chain(view.range(&tenant.scope(), Some(&start)));
-    let mut entries = entries.take_while(|entry| store_and_key(&entry.key).0 == store);
-    let page = entries.by_ref().take(MAX_BATCH_KEYS);
-    let keys: Vec<_> = page.map(|entry| store_and_key(&entry.key).1.to_owned()).collect();
-    KeyPage { cursor: entries.next().and(keys.last()).cloned(), keys }
+async fn set_entry(
+    group: &Group,
+    tenant: &Tenant,
+    key: Key,
+    entry: &protocol::Entry,
+) -> Result<Response, Error> {
+    let protocol::Attributes { expires_at, metadata } = &entry.attributes;
+    let attributes = ValueAttributes { expires_at: *expires_at, metadata: metadata.as_deref() };
+    // Keys are deleted in the order of their expiry, so no namespace may put its own in front of all others.
+    let change = if has_passed(*expires_at) {
+        Change::Delete
+    } else {
+        if attributes != ValueAttributes::default() {
+            group.started().await?;
+            group.kind.upgrade.require(&group.objects, &upgrade_record()).await?;
+        }
+        Change::Value(ValueWrite::set_with(&entry.value, attributes, tenant.quota))
+    };
+    match transact(group, vec![Op { key, precondition: Precondition::Any, change }]).await? {
+        Transacted::Applied(_) => Ok(Response::Done),
+        Transacted::Rejected(_) => Err(quota_exceeded(group, tenant)),
+    }
+}
+
+fn sum(counter: Option<&Entry>, delta: i64) -> Option<i64> {
+    incremented(counter.map(Entry::value).as_deref(), delta)
+}
+
+/// Adds here, because the state machine cannot tell whether the counter has expired. `found` is a recent entry of it.
+async fn increment_with_attributes(
+    group: &Group,
+    tenant: &Tenant,
+    found: Arc<Entry>,
+    delta: i64,
+) -> Result<i64, Error> {
+    let _turn = group.kind.counters.lock(&found.key).await;
+    let mut current = latest(group).await?.get(&found.key);
+    for _ in 0..ATTEMPTS {
+        let counter = current.as_deref().filter(|entry| is_live(entry));
+        let value = sum(counter, delta).ok_or(Error::NotACounter)?;
+        let attributes = counter.map(Entry::attributes).unwrap_or_default();
+        let change =
+            Change::Value(ValueWrite::set_with(value.to_string().as_bytes(), attributes, tenant.quota));
+        let precondition = unchanged(current.as_deref());
+        current = match transact(group, vec![Op { key: found.key.clone(), precondition, change }]).await? {
+            Transacted::Applied(_) => return Ok(value),
+            Transacted::Rejected(other) if unchanged(other.as_deref()) == precondition => {
+                return Err(quota_exceeded(group, tenant));
+            }
+            Transacted::Rejected(other) => other,
+        };
+    }
+    Err(contended())
 }
 
 /// Compares here, and proposes `write` for the revision that matched. So the log never has the expected value.
 async fn swap(group: &Group, tenant: &Tenant, write: Op, expected: Option<&Bytes>) -> Result<bool, Error> {
-    let matches = |entry: Option<&Entry>| entry.map(Entry::value).as_ref() == expected;
-    let unchanged =
-        |entry: Option<&Entry>| entry.map_or(Precondition::Absent, |entry| Precondition::At(entry.revision));
+    let matches =
+        |entry: Option<&Entry>| entry.filter(|entry| is_live(entry)).map(Entry::value).as_ref() == expected;
     let mut current = group.started().await?.snapshot().get(&write.key);
     if !matches(current.as_deref()) {
         current = latest(group).await?.get(&write.key);
     }
-    for _ in 0..SWAP_ATTEMPTS {
+    for _ in 0..ATTEMPTS {
         if !matches(current.as_deref()) {
             return Ok(false);
         }
@@ -115,7 +198,15 @@ async fn swap(group: &Group, tenant: &Tenant, write: Op, expected: Option<&Bytes
             Transacted::Rejected(found) => found,
         };
     }
-    Err(Error::Unavailable("too many clients write this key at once".into()))
+    Err(contended())
+}
+
+fn unchanged(entry: Option<&Entry>) -> Precondition {
+    entry.map_or(Precondition::Absent, |entry| Precondition::At(entry.revision))
+}
+
+fn contended() -> Error {
+    Error::Unavailable("too many clients write this key at once".into())
 }
 
 async fn transact(group: &Group, ops: Vec<Op>) -> Result<Transacted, Error> {

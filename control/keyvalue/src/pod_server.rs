@@ -10,7 +10,7 @@ use naru_store::StoreError;
 use tokio::time::sleep;
 
 use crate::{
-    group::unavailable,
+    error::unavailable,
     service::KeyValue,
     shared::{Budget, Budgets, Permits, SMALL_BYTES, Service, pod_tenant, verify_token},
     tenant::Tenant,
@@ -94,7 +94,9 @@ impl Service for PodServer {
         let bytes = match &response {
             Response::Values(values) => values.iter().flatten().map(Bytes::len).sum(),
             Response::Keys(page) => page.keys.iter().map(String::len).sum(),
-            Response::Done | Response::Flag(_) | Response::Counter(_) => 0,
+            Response::Entry(Some(entry)) => entry.value.len() + entry.attributes.metadata_bytes(),
+            Response::Listing(listing) => listing.text_bytes(),
+            Response::Done | Response::Entry(None) | Response::Flag(_) | Response::Counter(_) => 0,
         };
         if bytes <= SMALL_BYTES {
             return Ok(response);

@@ -9,9 +9,13 @@ use naru_tasks::Supervisor;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    group::{Group, Values, unavailable},
+    error::unavailable,
+    expiry::is_live,
+    group::{Group, Values},
+    key_locks::KeyLocks,
     operations, shared,
     tenant::{Tenant, store_and_key},
+    upgrade::UpgradeCheck,
     upkeep,
 };
 
@@ -40,8 +44,9 @@ pub struct StoreUsage {
 
 impl KeyValue {
     /// `objects` is the cluster's store. `transport` must lead to [`KeyValue::store`] of the other members.
-    pub fn new(objects: Store, transport: Arc<dyn Transport>, max_bytes: u64) -> Self {
-        Self { group: Arc::new(Group::new(objects, Values(transport))), max_bytes }
+    pub fn new(objects: Store, transport: Arc<dyn Transport>, upgrade: UpgradeCheck, max_bytes: u64) -> Self {
+        let values = Values { transport, upgrade, counters: KeyLocks::default() };
+        Self { group: Arc::new(Group::new(objects, values)), max_bytes }
     }
 
     /// Loads the values, if there are any, and starts the tasks. The cluster's store must have caught up.
@@ -99,9 +104,11 @@ impl KeyValue {
     pub async fn stores(&self, tenant: &Tenant) -> Result<StoreList, Error> {
         let (view, mut stores) = (operations::latest(&self.group).await?, BTreeMap::<_, StoreUsage>::new());
         for entry in view.range(&tenant.scope(), None) {
-            let usage = stores.entry(store_and_key(&entry.key).0.to_owned()).or_default();
-            usage.keys += 1;
-            usage.bytes += entry.value_size();
+            if is_live(&entry) {
+                let usage = stores.entry(store_and_key(&entry.key).0.to_owned()).or_default();
+                usage.keys += 1;
+                usage.bytes += entry.value_size();
+            }
             tokio::task::coop::consume_budget().await;
         }
         Ok(StoreList { stores, quota_bytes: tenant.quota.namespace_bytes })

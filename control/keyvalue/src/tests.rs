@@ -5,13 +5,20 @@ use std::{io, path::Path, sync::Arc};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use naru_keyvalue_client::{
-    Error, MAX_BATCH_KEYS, MAX_KEY_BYTES, MAX_VALUE_BYTES, Operation, Request, Response,
+    Attributes, Entry, Error, MAX_BATCH_KEYS, MAX_KEY_BYTES, MAX_METADATA_BYTES, MAX_VALUE_BYTES, Operation,
+    Request, Response,
 };
-use naru_store::{Change, Draft, Key, MemberStream, Op, Precondition, Revision, Store, Transport};
+use naru_store::{
+    Change, Draft, Key, MemberStream, Op, Precondition, Revision, Store, Transport, ValueAttributes,
+    ValueWrite,
+};
 use naru_tasks::Supervisor;
 use serde_json::json;
 
-use crate::KeyValue;
+use crate::{KeyValue, UpgradeCheck, expiry};
+
+/// A time in the year 3000.
+const LATER: u64 = 32_503_680_000;
 
 struct NoOthers;
 
@@ -19,6 +26,11 @@ impl Transport for NoOthers {
     fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
         unreachable!("there is one member")
     }
+}
+
+fn alone(objects: Store, max_bytes: u64) -> KeyValue {
+    let upgrade = UpgradeCheck::new("only".into(), Arc::new(NoOthers));
+    KeyValue::new(objects, Arc::new(NoOthers), upgrade, max_bytes)
 }
 
 /// A member with the namespaces `shop` and `blog`.
@@ -31,7 +43,7 @@ struct Fixture {
 impl Fixture {
     async fn open(dir: &Path, max_bytes: u64) -> Self {
         let objects = Store::open(dir).await.unwrap();
-        let key_value = KeyValue::new(objects.clone(), Arc::new(NoOthers), max_bytes);
+        let key_value = alone(objects.clone(), max_bytes);
         let fixture = Self { objects, key_value, supervisor: Supervisor::default() };
         for name in ["shop", "blog"] {
             let draft = Draft::from_value(&json!({ "metadata": { "uid": name } })).unwrap();
@@ -62,6 +74,49 @@ impl Fixture {
         values.remove(0)
     }
 
+    async fn attributes(&self, key: &str) -> Option<Attributes> {
+        let Ok(Response::Entry(entry)) = self.run(Operation::GetEntry(key.into())).await else {
+            panic!("cannot get {key}")
+        };
+        entry.map(|entry| entry.attributes)
+    }
+
+    /// The keys of each page of a listing, joined by commas.
+    async fn pages(&self, prefix: &str, limit: u32) -> Vec<String> {
+        let (mut pages, mut cursor) = (Vec::new(), None);
+        loop {
+            let operation = Operation::ListEntries { prefix: prefix.into(), cursor, limit };
+            let Ok(Response::Listing(page)) = self.run(operation).await else { panic!("no page") };
+            pages.push(page.keys.into_iter().map(|(key, _)| key).collect::<Vec<_>>().join(","));
+            cursor = page.cursor;
+            if cursor.is_none() {
+                return pages;
+            }
+        }
+    }
+
+    /// Writes the value 5 with an expiry in the past, which no request can do.
+    async fn write_expired(&self, names: &[String]) -> &Store {
+        let tenant = self.key_value.tenant("shop").unwrap();
+        let attributes = ValueAttributes { expires_at: Some(1), metadata: Some("old") };
+        let change = Change::Value(ValueWrite::set_with(b"5", attributes, tenant.quota));
+        let op = |name: &String| Op {
+            key: tenant.key("a", name),
+            precondition: Precondition::Any,
+            change: change.clone(),
+        };
+        let values = self.key_value.group.started().await.unwrap();
+        values.transact(names.iter().map(op).collect()).await.unwrap();
+        values
+    }
+
+    /// Stops the leader's tasks, so that expired keys stay.
+    async fn stop_upkeep(&self) {
+        self.key_value.group.started().await.unwrap();
+        self.supervisor.shutdown().cancel();
+        self.supervisor.stopped().await;
+    }
+
     async fn close(self) {
         self.supervisor.shutdown().cancel();
         self.supervisor.stopped().await;
@@ -71,6 +126,11 @@ impl Fixture {
 
 fn set(key: &str, value: impl Into<Bytes>) -> Operation {
     Operation::Set(vec![(key.into(), value.into())])
+}
+
+fn set_entry(key: &str, value: &'static str, expires_at: Option<u64>, metadata: Option<&str>) -> Operation {
+    let attributes = Attributes { expires_at, metadata: metadata.map(str::to_owned) };
+    Operation::SetEntry { key: key.into(), entry: Entry { value: value.into(), attributes } }
 }
 
 fn increment(key: &str, delta: i64) -> Operation {
@@ -157,6 +217,10 @@ async fn requests_beyond_the_limits_are_invalid() {
         ("a", Operation::Set(vec![(key.clone(), value); 5])),
         ("a", Operation::Get(vec![key; 5])),
         ("a", Operation::Delete(vec![String::new(); MAX_BATCH_KEYS + 1])),
+        ("a", set_entry("", "", None, Some(&"m".repeat(MAX_METADATA_BYTES + 1)))),
+        ("a", set_entry("", "", Some(LATER * 1000), None)),
+        ("a", Operation::ListEntries { prefix: String::new(), cursor: None, limit: 0 }),
+        ("a", Operation::ListEntries { prefix: String::new(), cursor: None, limit: 1001 }),
     ] {
         assert!(matches!(fixture.run_in("shop", store, operation).await, Err(Error::Invalid(_))));
     }
@@ -216,7 +280,96 @@ async fn a_member_whose_directory_of_values_is_missing_does_not_start_empty() {
     fixture.run(set("key", "value")).await.unwrap();
     fixture.close().await;
     std::fs::remove_dir_all(dir.path().join("keyvalue")).unwrap();
-    let key_value = KeyValue::new(Store::open(dir.path()).await.unwrap(), Arc::new(NoOthers), u64::MAX);
+    let key_value = alone(Store::open(dir.path()).await.unwrap(), u64::MAX);
     let error = key_value.start(&Supervisor::default()).await.unwrap_err();
     assert!(error.to_string().contains("is missing; restore a snapshot"), "{error}");
+}
+
+#[tokio::test]
+async fn attributes_count_towards_the_quota_and_survive_restarts_and_increments() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::open(dir.path(), 1000).await;
+    let too_large = fixture.run(set_entry("count", "0", None, Some(&"m".repeat(MAX_METADATA_BYTES)))).await;
+    assert!(matches!(too_large, Err(Error::QuotaExceeded(_))), "{too_large:?}");
+    fixture.run(set_entry("count", "0", Some(LATER), Some("note"))).await.unwrap();
+    // The first restart reads the log, and the second one a checkpoint.
+    for expected in ["40", "80"] {
+        let results = join_all((0..40).map(|_| fixture.run(increment("count", 1)))).await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        fixture.close().await;
+        fixture = Fixture::open(dir.path(), 1000).await;
+        assert_eq!(fixture.get("count").await.unwrap(), expected);
+        let kept = Attributes { expires_at: Some(LATER), metadata: Some("note".into()) };
+        assert_eq!(fixture.attributes("count").await, Some(kept));
+        let values = fixture.key_value.store().unwrap();
+        assert_eq!(values.snapshot().expiring_values().count(), 1);
+        values.checkpoint().await.unwrap();
+    }
+    for plain in [set("count", "1"), swap("count", Some("0"), "1")] {
+        fixture.run(set_entry("count", "0", Some(LATER), Some("note"))).await.unwrap();
+        fixture.run(plain).await.unwrap();
+        assert_eq!(fixture.attributes("count").await, Some(Attributes::default()));
+    }
+}
+
+#[tokio::test]
+async fn an_expired_key_is_absent_before_it_is_deleted_and_its_successor_is_never_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = Fixture::open(dir.path(), u64::MAX).await;
+    fixture.stop_upkeep().await;
+    let values = fixture.write_expired(&["count", "gone", "lock"].map(str::to_owned)).await;
+    let late_deletions = expiry::deletions(&values.snapshot(), expiry::now());
+    assert_eq!(late_deletions.len(), 3);
+
+    assert_eq!((fixture.get("gone").await, fixture.attributes("gone").await), (None, None));
+    assert_eq!(fixture.pages("", 1).await, [""]);
+    let stores = fixture.key_value.stores(&fixture.key_value.tenant("shop").unwrap()).await.unwrap().stores;
+    assert!(stores.is_empty(), "{stores:?}");
+    for (operation, expected) in [
+        (Operation::Exists("gone".into()), Response::Flag(false)),
+        (Operation::List(None), Response::Keys(Default::default())),
+        (swap("lock", Some("5"), "stale"), Response::Flag(false)),
+        (swap("lock", None, "new"), Response::Flag(true)),
+        (increment("count", 2), Response::Counter(2)),
+    ] {
+        assert_eq!(fixture.run(operation).await, Ok(expected));
+    }
+
+    expiry::delete(values, late_deletions).await.unwrap();
+    assert_eq!(values.snapshot().expiring_values().count(), 0);
+    assert_eq!(fixture.pages("", 9).await, ["count,lock"]);
+}
+
+#[tokio::test]
+async fn the_leader_deletes_any_number_of_expired_keys_and_waits_for_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = Fixture::open(dir.path(), u64::MAX).await;
+    fixture.run(set_entry("kept", "", Some(LATER), None)).await.unwrap();
+    let used = fixture.key_value.store().unwrap().snapshot().value_bytes();
+    // No write follows this key's expiry, so only a timer can cause its deletion.
+    fixture.run(set_entry("soon", "", Some(expiry::now() + 3), None)).await.unwrap();
+    let values = fixture.write_expired(&(0..1200).map(|key| key.to_string()).collect::<Vec<_>>()).await;
+    loop {
+        let view = values.snapshot();
+        if view.value_bytes() == used {
+            break;
+        }
+        values.wait_for(Revision(view.revision().0 + 1)).await.unwrap();
+    }
+    assert_eq!(fixture.pages("", 9).await, ["kept"]);
+}
+
+#[tokio::test]
+async fn a_listing_by_prefix_is_sorted_and_examines_a_bounded_number_of_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = Fixture::open(dir.path(), u64::MAX).await;
+    fixture.stop_upkeep().await;
+    join_all(["c", "bé", "bb", "ba", "b", "a"].map(|key| fixture.run(set(key, "")))).await;
+    fixture.run_in("shop", "ab", set("c", "")).await.unwrap();
+    assert_eq!(fixture.pages("b", 1).await, ["b", "ba", "bb", "bé"]);
+    assert_eq!(fixture.pages("b", 2).await, ["b,ba", "bb,bé"]);
+    assert_eq!(fixture.pages("c", 2).await, ["c"]);
+    assert_eq!(fixture.pages("d", 2).await, [""]);
+    fixture.write_expired(&(0..10_000).map(|key| format!("b{key}")).collect::<Vec<_>>()).await;
+    assert_eq!(fixture.pages("b", 9).await, ["b", "ba,bb,bé"]);
 }

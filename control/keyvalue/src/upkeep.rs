@@ -1,4 +1,4 @@
-//! The tasks that one member runs for all: membership, and the values of deleted namespaces and owners.
+//! The tasks that one member runs for all: membership, expired keys, and the values of deleted namespaces and owners.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -6,20 +6,23 @@ use naru_keyvalue_client::MAX_BATCH_KEYS;
 use naru_store::{Change, Key, Op, Precondition, Scope, Snapshot, Store, StoreError, VALUES};
 
 use crate::{
-    group::Group,
+    expiry::delete_expired,
+    group::{Group, upgrade_record},
     shared::{NAMESPACES, OWNED_STORE_PREFIX, Owners, next_sweep},
     tenant::store_and_key,
 };
 
 /// Maintains the group whenever this member is its leader. Never returns.
 pub async fn run(group: Arc<Group>) {
-    let values = group.store.wait().await;
+    let (values, record) = (group.store.wait().await, upgrade_record());
     loop {
         let term = values.leads().await;
         tokio::select! {
             () = values.lost(term) => (),
             () = values.follow_members(&group.objects) => (),
             () = follow_owners(values, &group.objects) => (),
+            () = delete_expired(values) => (),
+            () = group.kind.upgrade.record_early(&group.objects, &record) => (),
         }
         // A store that has stopped still names its last term, and loses it at once.
         tokio::task::yield_now().await;

@@ -47,7 +47,7 @@ pub use naru_backup::{BackupSources, finish_restore};
 use naru_controllers::ControllerSettings;
 use naru_data::{Data, DataSettings, QueueMetrics};
 use naru_files::durable::{self, Flush};
-use naru_keyvalue::KeyValue;
+use naru_keyvalue::{KeyValue, UpgradeCheck};
 use naru_kinds::CustomResources;
 use naru_model::{ApiError, ClusterSettings, version::Build};
 use naru_routing::{EXCLUSIVE_HOSTS, entrance::Entrance};
@@ -58,8 +58,8 @@ use tokio::net::TcpListener;
 
 use image_copies::OtherMembers;
 use members::{
-    DATA_FORWARDING_PROTOCOL, DATA_MEMBER_PROTOCOL, KEY_VALUE_MEMBER_PROTOCOL, MemberTransport,
-    ProtocolTransport,
+    DATA_FORWARDING_PROTOCOL, DATA_MEMBER_PROTOCOL, KEY_VALUE_ATTRIBUTES_PROTOCOL, KEY_VALUE_MEMBER_PROTOCOL,
+    MemberTransport, ProtocolTransport,
 };
 use metrics::MemberCollector;
 pub use naru_controllers::DefaultGatewayPort;
@@ -225,8 +225,13 @@ impl ControlPlane {
         transport.use_certificates(&pki).map_err(StartError::Tls)?;
         let tls = Arc::new(tls::Tls::new(&pki).map_err(StartError::Tls)?);
         let speaking = |protocol: &'static [u8]| Arc::new(ProtocolTransport(transport.clone(), protocol));
-        let key_value =
-            KeyValue::new(store.clone(), speaking(KEY_VALUE_MEMBER_PROTOCOL), settings.max_key_value_bytes);
+        let upgrade = UpgradeCheck::new(settings.name.clone(), speaking(KEY_VALUE_ATTRIBUTES_PROTOCOL));
+        let key_value = KeyValue::new(
+            store.clone(),
+            speaking(KEY_VALUE_MEMBER_PROTOCOL),
+            upgrade,
+            settings.max_key_value_bytes,
+        );
         let data_settings = DataSettings {
             replication: speaking(DATA_MEMBER_PROTOCOL),
             forwarding: speaking(DATA_FORWARDING_PROTOCOL),

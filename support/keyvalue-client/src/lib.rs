@@ -20,8 +20,8 @@ mod tests;
 pub use client::Client;
 pub use error::Error;
 pub use operation::{
-    KeyPage, MAX_BATCH_BYTES, MAX_BATCH_KEYS, MAX_KEY_BYTES, MAX_VALUE_BYTES, Operation, Request, Response,
-    check_store_name,
+    Attributes, Entry, KeyPage, Listing, MAX_BATCH_BYTES, MAX_BATCH_KEYS, MAX_KEY_BYTES, MAX_METADATA_BYTES,
+    MAX_VALUE_BYTES, Operation, Request, Response, check_store_name,
 };
 pub use protocol::KeyValueProtocol;
 pub use shared::Access;

@@ -10,7 +10,10 @@ pub const MAX_VALUE_BYTES: usize = 1 << 20;
 pub const MAX_BATCH_KEYS: usize = 1000;
 /// The maximum size of all values that one batch writes or reads.
 pub const MAX_BATCH_BYTES: usize = 4 << 20;
+pub const MAX_METADATA_BYTES: usize = 1 << 10;
 const MAX_STORE_NAME_BYTES: usize = 128;
+/// The end of the year 9999, in Unix time. Today's time in milliseconds is beyond it.
+const MAX_EXPIRY: u64 = 253_402_300_799;
 
 /// An operation on one store of the client's namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +22,9 @@ pub struct Request {
     pub operation: Operation,
 }
 
-/// Every operation is atomic and linearizable.
+/// Every operation is atomic and linearizable. A key that has expired is absent for all of them.
+///
+/// `Set` and `CompareAndSwap` clear a key's [`Attributes`], and `Increment` keeps them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     Get(Vec<String>),
@@ -39,11 +44,38 @@ pub enum Operation {
         expected: Option<Bytes>,
         value: Bytes,
     },
+    GetEntry(String),
+    /// Sets a value with its attributes. An expiry that has passed deletes the key.
+    SetEntry {
+        key: String,
+        entry: Entry,
+    },
+    /// Lists up to `limit` keys that begin with `prefix`, and sort after `cursor`.
+    ListEntries {
+        prefix: String,
+        cursor: Option<String>,
+        limit: u32,
+    },
+}
+
+/// A value with its attributes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    pub value: Bytes,
+    pub attributes: Attributes,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Attributes {
+    /// The Unix time in seconds from which the key is absent.
+    pub expires_at: Option<u64>,
+    /// Text of up to [`MAX_METADATA_BYTES`], which listings return with the key.
+    pub metadata: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// For `Set` and `Delete`.
+    /// For `Set`, `SetEntry` and `Delete`.
     Done,
     /// For `Get`, in the order of its keys.
     Values(Vec<Option<Bytes>>),
@@ -52,6 +84,8 @@ pub enum Response {
     Keys(KeyPage),
     /// The value after an increment.
     Counter(i64),
+    Entry(Option<Entry>),
+    Listing(Listing),
 }
 
 /// A page of a listing, in the order of the keys' bytes.
@@ -62,9 +96,43 @@ pub struct KeyPage {
     pub cursor: Option<String>,
 }
 
+/// As [`KeyPage`], with attributes. A page that is not the last may have fewer keys than its limit, or none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Listing {
+    pub keys: Vec<(String, Attributes)>,
+    /// The cursor for the next page; `None` on the last one.
+    pub cursor: Option<String>,
+}
+
+impl Attributes {
+    /// The size of the metadata.
+    pub fn metadata_bytes(&self) -> usize {
+        self.metadata.as_ref().map_or(0, String::len)
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        if let Some(time) = self.expires_at.filter(|time| *time > MAX_EXPIRY) {
+            return Err(Error::Invalid(format!(
+                "the expiry {time} is after the year 9999: give it as Unix time in seconds"
+            )));
+        }
+        check_size("bytes of metadata", self.metadata_bytes(), MAX_METADATA_BYTES)
+    }
+}
+
+impl Listing {
+    /// The size of all keys and their metadata.
+    pub fn text_bytes(&self) -> usize {
+        self.keys.iter().map(|(key, attributes)| key.len() + attributes.metadata_bytes()).sum()
+    }
+}
+
 impl Operation {
     pub fn is_write(&self) -> bool {
-        !matches!(self, Self::Get(_) | Self::Exists(_) | Self::List(_))
+        !matches!(
+            self,
+            Self::Get(_) | Self::Exists(_) | Self::List(_) | Self::GetEntry(_) | Self::ListEntries { .. }
+        )
     }
 
     /// Checks all limits.
@@ -72,7 +140,7 @@ impl Operation {
         let check_key = |key: &String| check_size("bytes in a key", key.len(), MAX_KEY_BYTES);
         let check_value = |value: &Bytes| check_size("bytes in a value", value.len(), MAX_VALUE_BYTES);
         match self {
-            Self::Exists(key) | Self::Increment { key, .. } => check_key(key),
+            Self::Exists(key) | Self::GetEntry(key) | Self::Increment { key, .. } => check_key(key),
             Self::List(cursor) => cursor.iter().try_for_each(check_key),
             Self::Get(keys) | Self::Delete(keys) => {
                 check_size("keys in a batch", keys.len(), MAX_BATCH_KEYS)?;
@@ -87,6 +155,19 @@ impl Operation {
             Self::CompareAndSwap { key, expected, value } => {
                 check_key(key)?;
                 expected.iter().chain([value]).try_for_each(check_value)
+            }
+            Self::SetEntry { key, entry } => {
+                check_key(key)?;
+                check_value(&entry.value)?;
+                entry.attributes.check()
+            }
+            Self::ListEntries { prefix, cursor, limit } => {
+                if !(1..=MAX_BATCH_KEYS).contains(&(*limit as usize)) {
+                    return Err(Error::Invalid(format!(
+                        "the limit of a listing is {limit}: use 1 to {MAX_BATCH_KEYS}"
+                    )));
+                }
+                cursor.iter().chain([prefix]).try_for_each(check_key)
             }
         }
     }

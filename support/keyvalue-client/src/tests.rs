@@ -7,7 +7,7 @@ use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    Access, Client, Error, KeyPage, MAX_BATCH_KEYS, Operation, Request, Response,
+    Access, Attributes, Client, Entry, Error, KeyPage, Listing, MAX_BATCH_KEYS, Operation, Request, Response,
     wire::{self, Header, MAX_PAYLOAD_BYTES, Wire},
 };
 
@@ -25,6 +25,12 @@ fn only_complete_messages_are_decoded() {
     check(Operation::CompareAndSwap { key: "k".into(), expected: Some("".into()), value: "v".into() });
     check(Operation::Increment { key: String::new(), delta: i64::MIN });
     check(Ok(Response::Keys(KeyPage { keys: vec!["a".into()], cursor: None })));
+    let attributes = Attributes { expires_at: Some(u64::MAX), metadata: Some("é".into()) };
+    let entry = Entry { value: "v".into(), attributes: attributes.clone() };
+    check(Operation::SetEntry { key: "k".into(), entry: entry.clone() });
+    check(Operation::ListEntries { prefix: "a".into(), cursor: Some("b".into()), limit: 7 });
+    check(Ok(Response::Entry(Some(entry))));
+    check(Ok(Response::Listing(Listing { keys: vec![("a".into(), attributes)], cursor: None })));
     check(Err(Error::QuotaExceeded("full".into())));
     let too_many = Operation::Get(vec![String::new(); MAX_BATCH_KEYS + 1]);
     assert_eq!(wire::decode::<Operation>(wire::encode(&too_many)), None);

@@ -13,7 +13,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::{
     error::Error,
-    operation::{KeyPage, MAX_BATCH_BYTES, MAX_BATCH_KEYS, MAX_KEY_BYTES, Operation, Request, Response},
+    operation::{
+        Attributes, Entry, KeyPage, Listing, MAX_BATCH_BYTES, MAX_BATCH_KEYS, MAX_KEY_BYTES, Operation,
+        Request, Response,
+    },
 };
 
 /// The size limit of a payload. The largest batch fits.
@@ -114,6 +117,9 @@ impl Wire for Operation {
         4 => Delete(keys),
         5 => Increment { key, delta },
         6 => CompareAndSwap { key, expected, value },
+        7 => GetEntry(key),
+        8 => SetEntry { key, entry },
+        9 => ListEntries { prefix, cursor, limit },
     }
 }
 
@@ -124,6 +130,8 @@ impl Wire for Response {
         2 => Flag(flag),
         3 => Keys(page),
         4 => Counter(value),
+        5 => Entry(entry),
+        6 => Listing(listing),
     }
 }
 
@@ -152,24 +160,26 @@ impl<T: Wire> Wire for Option<T> {
     }
 }
 
-impl Wire for Request {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.store.put(out);
-        self.operation.put(out);
-    }
-    fn get(input: &mut Bytes) -> Option<Self> {
-        Wire::get(input).map(|(store, operation)| Self { store, operation })
-    }
+/// Implements [`Wire`] for structs, with their fields in the given order.
+macro_rules! structs {
+    ($($name:ident { $($field:ident),* },)*) => {$(
+        impl Wire for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                $(self.$field.put(out);)*
+            }
+            fn get(input: &mut Bytes) -> Option<Self> {
+                Some(Self { $($field: Wire::get(input)?),* })
+            }
+        }
+    )*};
 }
 
-impl Wire for KeyPage {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.keys.put(out);
-        self.cursor.put(out);
-    }
-    fn get(input: &mut Bytes) -> Option<Self> {
-        Wire::get(input).map(|(keys, cursor)| Self { keys, cursor })
-    }
+structs! {
+    Request { store, operation },
+    KeyPage { keys, cursor },
+    Listing { keys, cursor },
+    Entry { value, attributes },
+    Attributes { expires_at, metadata },
 }
 
 impl<A: Wire, B: Wire> Wire for (A, B) {
@@ -214,13 +224,23 @@ impl Wire for String {
     }
 }
 
-impl Wire for i64 {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.to_le_bytes());
-    }
-    fn get(input: &mut Bytes) -> Option<Self> {
-        input.try_get_i64_le().ok()
-    }
+macro_rules! numbers {
+    ($($number:ty => $get:ident,)*) => {$(
+        impl Wire for $number {
+            fn put(&self, out: &mut Vec<u8>) {
+                out.extend_from_slice(&self.to_le_bytes());
+            }
+            fn get(input: &mut Bytes) -> Option<Self> {
+                input.$get().ok()
+            }
+        }
+    )*};
+}
+
+numbers! {
+    i64 => try_get_i64_le,
+    u64 => try_get_u64_le,
+    u32 => try_get_u32_le,
 }
 
 impl Wire for bool {

@@ -5,7 +5,7 @@
 
 use http::{Method, Response, StatusCode};
 use k8s_openapi::ByteString;
-use naru_keyvalue_client::{self as protocol, Error, Operation, Request};
+use naru_keyvalue_client::{self as protocol, Attributes, Entry, Error, Operation, Request};
 use naru_model::ApiError;
 use serde::Deserialize;
 use serde_json::json;
@@ -23,7 +23,20 @@ use super::{
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 enum AtomicUpdate {
     Increment(i64),
-    CompareAndSwap { expected: Option<ByteString>, value: ByteString },
+    CompareAndSwap {
+        expected: Option<ByteString>,
+        value: ByteString,
+    },
+    /// Unlike a parameter of PUT, this is refused by earlier releases, and keeps the metadata out of the audit log.
+    Set(NewEntry),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct NewEntry {
+    value: ByteString,
+    expires_at: Option<u64>,
+    metadata: Option<String>,
 }
 
 /// Handles a request. `path` is what follows the API group.
@@ -63,6 +76,9 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
             form::to_bytes(&json!({ "keys": page.keys, "continue": page.cursor }))
         }
         protocol::Response::Counter(value) => form::to_bytes(&json!({ "value": value })),
+        protocol::Response::Entry(_) | protocol::Response::Listing(_) => {
+            unreachable!("no request of the API reads attributes")
+        }
     };
     Ok(unaudited("application/json", body))
 }
@@ -86,10 +102,14 @@ async fn operation(exchange: Exchange<'_>, subresource: &str) -> Result<Operatio
                 expected: expected.map(|bytes| bytes.0.into()),
                 value: value.0.into(),
             },
+            Ok(AtomicUpdate::Set(NewEntry { value, expires_at, metadata })) => {
+                let attributes = Attributes { expires_at, metadata };
+                Operation::SetEntry { key, entry: Entry { value: value.0.into(), attributes } }
+            }
             // The parser's message could quote a value.
             Err(_) => {
                 return Err(ApiError::BadRequest(
-                    r#"the body must be {"increment": NUMBER} or {"compareAndSwap": {"expected": BASE64, "value": BASE64}}"#.into(),
+                    r#"the body must be {"increment": NUMBER}, {"compareAndSwap": {"expected": BASE64, "value": BASE64}} or {"set": {"value": BASE64, "expiresAt": SECONDS, "metadata": TEXT}}"#.into(),
                 ));
             }
         },

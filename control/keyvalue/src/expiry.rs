@@ -1,0 +1,70 @@
+//! Hides the keys that have expired, and deletes them.
+//!
+//! The state machine knows no time. A member compares with its own clock when it handles a request, and every write that
+//! relies on an expiry names the revision that expired. So a newer value is never removed.
+
+use std::time::{Duration, SystemTime};
+
+use futures::future::join_all;
+use naru_store::{Change, Entry, Op, Precondition, Revision, Snapshot, Store, StoreError};
+use tokio::time::sleep;
+
+/// The deletions in flight. They take an eighth of the slots in the write queue.
+const BATCH_KEYS: usize = 512;
+/// The shortest time between two searches for expired keys, unless the first one filled a batch.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest wait for an expiry, in seconds. Timers do not notice when the clock is set.
+const MAX_WAIT_SECONDS: u64 = 60;
+
+/// Unix time in seconds.
+pub fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Reads the clock only if there is an expiry.
+pub fn has_passed(expires_at: Option<u64>) -> bool {
+    expires_at.is_some_and(|time| time <= now())
+}
+
+pub fn is_live(entry: &Entry) -> bool {
+    !has_passed(entry.attributes().expires_at)
+}
+
+/// Deletes keys as they expire, and sleeps while none does and nothing is written. For the leader; never returns.
+pub async fn delete_expired(values: &Store) {
+    loop {
+        let (deletions, revision, next_expiry) = {
+            let view = values.snapshot();
+            (deletions(&view, now()), view.revision(), view.expiring_values().next().map(|(time, _)| time))
+        };
+        let is_full = deletions.len() == BATCH_KEYS;
+        match delete(values, deletions).await {
+            Ok(()) if is_full => continue,
+            Ok(()) => (),
+            Err(error) => tracing::warn!(%error, "cannot delete expired values; will retry"),
+        }
+        sleep(SEARCH_INTERVAL).await;
+        let wait = next_expiry.map(|time| time.saturating_sub(now()).min(MAX_WAIT_SECONDS));
+        tokio::select! {
+            _ = values.wait_for(Revision(revision.0 + 1)) => (),
+            () = sleep(Duration::from_secs(wait.unwrap_or_default())), if wait.is_some() => (),
+        }
+    }
+}
+
+/// A batch of deletions for the keys that expired first.
+pub fn deletions(view: &Snapshot, now: u64) -> Vec<Op> {
+    let expired = view.expiring_values().take_while(|(time, _)| *time <= now).take(BATCH_KEYS);
+    let deletion =
+        |revision, key| Op { key, precondition: Precondition::At(revision), change: Change::Delete };
+    expired.filter_map(|(_, key)| view.get(key).map(|entry| deletion(entry.revision, key.clone()))).collect()
+}
+
+/// Each deletion is a transaction of its own, so that a key which was set again does not keep the others.
+pub async fn delete(values: &Store, deletions: Vec<Op>) -> Result<(), StoreError> {
+    let results = join_all(deletions.into_iter().map(|op| values.transact(vec![op]))).await;
+    results.into_iter().try_for_each(|result| match result {
+        Ok(_) | Err(StoreError::Precondition { .. }) => Ok(()),
+        Err(error) => Err(error),
+    })
+}

@@ -4,9 +4,12 @@ use std::io::{self, ErrorKind, IsTerminal as _, Read as _, Write as _};
 
 use anyhow::{Context as _, bail, ensure};
 use http::Request;
+use k8s_openapi::ByteString;
 use naru_keyvalue::{API_GROUP, StoreList};
 use naru_keyvalue_client::{MAX_VALUE_BYTES, check_store_name};
+use naru_store::ValueAttributes;
 use serde::Deserialize;
+use serde_json::json;
 
 use crate::{
     args::{KeyValueArgs, KeyValueCommand, OutputFormat},
@@ -42,6 +45,20 @@ impl KeyValueStore {
 
     pub async fn set(&self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
         self.client.request_text(Request::put(self.value_url(key)).body(value)?).await?;
+        Ok(())
+    }
+
+    /// Sets a key with its expiry and metadata. A server of an earlier release refuses that.
+    pub async fn set_with(
+        &self,
+        key: &str,
+        value: Vec<u8>,
+        attributes: ValueAttributes<'_>,
+    ) -> anyhow::Result<()> {
+        let ValueAttributes { expires_at, metadata } = attributes;
+        let entry = json!({ "value": ByteString(value), "expiresAt": expires_at, "metadata": metadata });
+        let body = serde_json::to_vec(&json!({ "set": entry }))?;
+        self.client.request_text(Request::patch(self.value_url(key)).body(body)?).await?;
         Ok(())
     }
 

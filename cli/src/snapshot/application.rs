@@ -11,6 +11,7 @@ use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxF
 use naru_application::names::ApplicationName;
 use naru_backup::{ApplicationData, ApplicationTarget};
 use naru_data_client::{DataService, Error, Request, Response};
+use naru_store::ValueAttributes;
 use tokio_util::sync::CancellationToken;
 
 use super::{contents::counted, source};
@@ -168,9 +169,21 @@ impl ApplicationTarget for ApiTarget {
         retain_keys(self.store(store), kept).map_err(|error| output::sentence(&error)).boxed()
     }
 
-    fn set<'a>(&'a self, store: &'a str, key: &'a str, value: Bytes) -> BoxFuture<'a, Result<(), String>> {
+    fn set<'a>(
+        &'a self,
+        store: &'a str,
+        key: &'a str,
+        value: Bytes,
+        attributes: ValueAttributes<'a>,
+    ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
-            self.store(store).set(key, value.into()).await.map_err(|error| output::sentence(&error))
+            let store = self.store(store);
+            let written = if attributes == ValueAttributes::default() {
+                store.set(key, value.into()).await
+            } else {
+                store.set_with(key, value.into(), attributes).await
+            };
+            written.map_err(|error| output::sentence(&error))
         })
     }
 }

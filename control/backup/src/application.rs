@@ -14,7 +14,7 @@ use naru_data_client::{
     DataService, Error, Record, Replay,
     blobs::{BlobOperation, BlobResponse},
 };
-use naru_store::{Entry, Export, Key};
+use naru_store::{Entry, Export, Key, ValueAttributes};
 use tokio::runtime::Handle;
 
 use crate::{Contents, NAMESPACES, OnProgress, RestoreError, SnapshotSource, Summary, read::Part};
@@ -46,7 +46,14 @@ pub trait ApplicationTarget: Sync {
         store: &'a str,
         kept: &'a BTreeSet<String>,
     ) -> BoxFuture<'a, Result<(), String>>;
-    fn set<'a>(&'a self, store: &'a str, key: &'a str, value: Bytes) -> BoxFuture<'a, Result<(), String>>;
+    /// Sets a key. If it has expired since the snapshot, it is absent afterwards.
+    fn set<'a>(
+        &'a self,
+        store: &'a str,
+        key: &'a str,
+        value: Bytes,
+        attributes: ValueAttributes<'a>,
+    ) -> BoxFuture<'a, Result<(), String>>;
 }
 
 /// Selects the records and values of an application.
@@ -139,7 +146,7 @@ impl SnapshotSource {
             }
             let writes = stream::iter(&batch).map(|entry| {
                 let (store, key) = store_and_key(entry);
-                target.set(store, key, entry.value())
+                target.set(store, key, entry.value(), entry.attributes())
             });
             let written = writes.buffer_unordered(CONCURRENT_VALUES).try_collect::<()>();
             runtime.block_on(written).map_err(RestoreError::Values)?;

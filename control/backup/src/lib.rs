@@ -41,8 +41,9 @@ pub use save::{Backup, BackupSources, ClusterState};
 pub use stream::Pieces;
 
 /// The version of the format. Increase it when earlier builds could no longer read what this one writes.
-const FORMAT: u32 = 3;
-/// The versions of snapshots that lack the later members, which earlier builds can restore.
+const FORMAT: u32 = 4;
+/// The versions of snapshots that lack the later features, which earlier builds can restore.
+const FORMAT_WITHOUT_ATTRIBUTES: u32 = 3;
 const FORMAT_WITHOUT_DATA: u32 = 2;
 const FORMAT_WITHOUT_VALUES: u32 = 1;
 const ABOUT: &str = "naru-snapshot.json";

@@ -8,12 +8,12 @@ use std::{
 };
 
 use jiff::Timestamp;
-use naru_store::{DataView, Encryptor, Export, Scope, Snapshot, StoreError};
+use naru_store::{DataView, Encryptor, Export, Scope, Snapshot, StoreError, ValueAttributes};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    ABOUT, About, BLOCK, CHECKSUM, CONTENTS, Contents, ENCRYPTION, FILES, FORMAT, FORMAT_WITHOUT_DATA,
-    FORMAT_WITHOUT_VALUES, NAMESPACES, OBJECTS, TAIL_BYTES, VALUES, records::Namespace,
+    ABOUT, About, BLOCK, CHECKSUM, CONTENTS, Contents, ENCRYPTION, FILES, FORMAT, FORMAT_WITHOUT_ATTRIBUTES,
+    FORMAT_WITHOUT_DATA, FORMAT_WITHOUT_VALUES, NAMESPACES, OBJECTS, TAIL_BYTES, VALUES, records::Namespace,
 };
 
 const CLAIMS: &str = "persistentvolumeclaims";
@@ -96,10 +96,15 @@ impl Backup {
         let (namespaces, data_bytes) =
             in_use.map_err(|error| format!("cannot read the data store: {error}"))?.unwrap_or_default();
         let values = Export::new(&state.values);
+        let has_attributes = state
+            .values
+            .range(&Scope::all(naru_store::VALUES), None)
+            .any(|entry| entry.attributes() != ValueAttributes::default());
         let format = match (namespaces.len(), values.size()) {
+            _ if has_attributes => FORMAT,
             (0, 0) => FORMAT_WITHOUT_VALUES,
             (0, _) => FORMAT_WITHOUT_DATA,
-            _ => FORMAT,
+            _ => FORMAT_WITHOUT_ATTRIBUTES,
         };
         let (revision, values_revision) = (state.objects.revision().0, state.values.revision().0);
         let about = About { format, revision, values_revision, created };

@@ -12,7 +12,7 @@ use naru_data_client::{
     databases::{DatabaseName, Page},
     queues::{Message, StoredMessage},
 };
-use naru_store::{Change, DataStore, Key, Op, Precondition, Quota, Store, ValueWrite};
+use naru_store::{Change, DataStore, Key, Op, Precondition, Quota, Store, ValueAttributes, ValueWrite};
 use tokio::sync::mpsc;
 
 use super::{go_on, key, put};
@@ -38,8 +38,15 @@ impl ApplicationTarget for Target {
         std::future::ready(Ok(())).boxed()
     }
 
-    fn set<'a>(&'a self, store: &'a str, key: &'a str, value: Bytes) -> BoxFuture<'a, Result<(), String>> {
-        self.log.send(format!("{store}: {key}={}", String::from_utf8_lossy(&value))).unwrap();
+    fn set<'a>(
+        &'a self,
+        store: &'a str,
+        key: &'a str,
+        value: Bytes,
+        attributes: ValueAttributes<'a>,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        let (value, ValueAttributes { expires_at, metadata }) = (String::from_utf8_lossy(&value), attributes);
+        self.log.send(format!("{store}: {key}={value} {expires_at:?} {metadata:?}")).unwrap();
         std::future::ready(Ok(())).boxed()
     }
 }
@@ -98,8 +105,12 @@ async fn snapshot(file: &std::path::Path) -> SnapshotSource {
         ("old-uid", "shop-2/d"),
         ("other-uid", "shop/e"),
     ] {
-        let change =
-            Change::Value(ValueWrite::set(b"old", Quota { namespace_bytes: 9999, total_bytes: 9999 }));
+        let attributes = match name {
+            "shop.carts/c" => ValueAttributes { expires_at: Some(7), metadata: Some("note") },
+            _ => ValueAttributes::default(),
+        };
+        let quota = Quota { namespace_bytes: 9999, total_bytes: 9999 };
+        let change = Change::Value(ValueWrite::set_with(b"old", attributes, quota));
         let key = Key::new(naru_store::VALUES, uid, name);
         values.transact(vec![Op { key, precondition: Precondition::Any, change }]).await.unwrap();
     }
@@ -141,7 +152,11 @@ async fn one_application_is_restored_into_a_recreated_namespace_and_its_neighbou
     let is_expected = exported(&store, "new-uid") == exported(&store, "expected");
     assert!(is_expected);
     let writes: BTreeSet<_> = std::iter::from_fn(|| logged.try_recv().ok()).collect();
-    let expected =
-        [r#"shop keeps {"a/b"}"#, r#"shop.carts keeps {"c"}"#, "shop: a/b=old", "shop.carts: c=old"];
+    let expected = [
+        r#"shop keeps {"a/b"}"#,
+        r#"shop.carts keeps {"c"}"#,
+        "shop: a/b=old None None",
+        r#"shop.carts: c=old Some(7) Some("note")"#,
+    ];
     assert_eq!(writes, BTreeSet::from(expected.map(str::to_owned)));
 }

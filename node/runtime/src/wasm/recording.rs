@@ -115,7 +115,10 @@ pub fn imports(
 fn bindings(interface: &str, settings: &ContainerSettings, program: &Program) -> Vec<String> {
     let own = &program.settings;
     match interface.split('@').next().unwrap_or_default() {
-        "wasi:keyvalue/store" | "fermyon:spin/key-value" | "spin:key-value/key-value" => {
+        "wasi:keyvalue/store"
+        | "naru:keyvalue/store"
+        | "fermyon:spin/key-value"
+        | "spin:key-value/key-value" => {
             let granted =
                 settings.key_value_stores.iter().filter(|(label, _)| own.key_value_stores.allows(label));
             let describe = |(label, store): (&String, &KeyValueStore)| match store {

@@ -9,6 +9,6 @@ pub trait Backend: Send + Sync {
 
     /// Executes an operation that is within the limits. Has a timeout, and never applies a write twice.
     ///
-    /// The order of a listing and the form of its cursor are the backend's own, and its pages may repeat keys.
+    /// For [`Operation::List`], the order and the form of the cursor are the backend's own, and pages may repeat keys.
     async fn execute(&self, operation: Operation) -> Result<Response, Error>;
 }

@@ -21,6 +21,9 @@ pub struct Bucket {
 /// Finds the stores that a guest may open.
 pub trait OpenBucket: 'static {
     fn open(guest: &mut Guest, label: &str) -> Result<Bucket, StoreError>;
+
+    /// As [`Bucket::returned_keys`], for an interface without handles.
+    fn returned_listing(guest: &mut Guest) -> &mut Option<HeldMemory>;
 }
 
 /// The `error` of an interface.

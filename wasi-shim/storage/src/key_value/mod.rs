@@ -1,10 +1,11 @@
-//! Key-value stores: every version of `wasi:keyvalue` and of Spin's interface, on the cluster's store or on Redis.
+//! Key-value stores: every version of `wasi:keyvalue`, of Spin's interface and of our own, on the cluster's store or on Redis.
 //!
 //! Invariant: both backends have the same limits, and every operation but listing is atomic on both.
 
 mod backend;
 mod bucket; // The handle, and the functions that all versions share.
 mod cluster;
+mod naru;
 mod redis;
 mod spin;
 mod spin_async;
@@ -15,7 +16,9 @@ mod wasi;
 use std::{collections::BTreeMap, sync::Arc};
 
 use naru_keyvalue_client::Client;
-use naru_wasm_engine::{Capability, ContainerContext, Environment, Guest, Linkers, SettingsError};
+use naru_wasm_engine::{
+    Capability, ContainerContext, Environment, Guest, HeldMemory, Linkers, SettingsError,
+};
 use naru_wasm_settings::{DEFAULT_LABEL, KeyValueStore, store_of_label};
 
 use self::{
@@ -38,6 +41,12 @@ pub struct Stores {
     context: Arc<ContainerContext>,
 }
 
+/// The state of one instance.
+pub struct InstanceStores {
+    stores: Arc<Stores>,
+    returned_listing: Option<HeldMemory>,
+}
+
 impl Stores {
     /// The store behind a label, or the reason why there is none. One that nothing configures lives only as long as its
     /// handles, so labels that a guest invents cost no memory.
@@ -57,12 +66,14 @@ impl Stores {
 
 impl Capability for KeyValue {
     type Container = Stores;
-    type Instance = Arc<Self::Container>;
+    type Instance = InstanceStores;
 
-    const IMPORTS: &'static [&'static str] = &["wasi:keyvalue/", "fermyon:spin/key-value", "spin:key-value/"];
+    const IMPORTS: &'static [&'static str] =
+        &["wasi:keyvalue/", "naru:keyvalue/", "fermyon:spin/key-value", "spin:key-value/"];
 
     fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
         wasi::link::<Self>(&mut linkers.components)?;
+        naru::link::<Self>(&mut linkers.components)?;
         spin::link::<Self>(&mut linkers.components)?;
         spin_unversioned::link::<Self>(&mut linkers.components)?;
         if linkers.is_concurrent {
@@ -88,7 +99,7 @@ impl Capability for KeyValue {
     }
 
     fn instantiate(stores: &Arc<Self::Container>, _: &Arc<Environment>) -> Self::Instance {
-        stores.clone()
+        InstanceStores { stores: stores.clone(), returned_listing: None }
     }
 }
 
@@ -96,7 +107,7 @@ impl OpenBucket for KeyValue {
     fn open(guest: &mut Guest, label: &str) -> Result<Bucket, StoreError> {
         let label = if label.is_empty() { DEFAULT_LABEL } else { label };
         let (error, reason) = if guest.environment().program.settings.key_value_stores.allows(label) {
-            match guest.state::<Self>().open(label) {
+            match guest.state::<Self>().stores.open(label) {
                 Ok(store) => return Ok(Bucket::new(store)),
                 Err(reason) => (StoreError::NoSuchStore, reason),
             }
@@ -106,5 +117,9 @@ impl OpenBucket for KeyValue {
         let label: String = label.chars().take(SHOWN_LABEL_CHARS).collect();
         guest.environment().warn("KeyValueDenied", format!("key-value store {label:?} {reason}"));
         Err(error)
+    }
+
+    fn returned_listing(guest: &mut Guest) -> &mut Option<HeldMemory> {
+        &mut guest.state::<Self>().returned_listing
     }
 }

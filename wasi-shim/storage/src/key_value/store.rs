@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
-use naru_keyvalue_client::{Error, KeyPage, Operation, Response};
+use naru_keyvalue_client::{Attributes, Entry, Error, KeyPage, Listing, Operation, Response};
 use naru_wasm_engine::{BackendCall, ContainerContext, HeldMemory};
 
 use super::backend::Backend;
@@ -40,11 +40,20 @@ impl Store {
     /// The values in the order of `keys`. They count towards the container's memory until they are dropped.
     pub async fn get_many(&self, keys: Vec<String>) -> Result<Vec<Option<Bytes>>, StoreError> {
         let count = keys.len();
-        let counted =
-            |value| memory::counted(&self.context.memory, value).map_err(|error| self.too_large(error));
         match self.execute(Operation::Get(keys)).await? {
             Response::Values(values) if values.len() == count => {
-                values.into_iter().map(|value| value.map(counted).transpose()).collect()
+                values.into_iter().map(|value| value.map(|value| self.counted(value)).transpose()).collect()
+            }
+            _ => Err(self.wrong_response()),
+        }
+    }
+
+    /// The value counts towards the container's memory until it is dropped.
+    pub async fn get_entry(&self, key: String) -> Result<Option<Entry>, StoreError> {
+        match self.execute(Operation::GetEntry(key)).await? {
+            Response::Entry(None) => Ok(None),
+            Response::Entry(Some(Entry { value, attributes })) => {
+                Ok(Some(Entry { value: self.counted(value)?, attributes }))
             }
             _ => Err(self.wrong_response()),
         }
@@ -56,6 +65,16 @@ impl Store {
 
     pub async fn set(&self, pairs: Vec<(String, Bytes)>) -> Result<(), StoreError> {
         self.execute(Operation::Set(pairs)).await.map(drop)
+    }
+
+    pub async fn set_entry(&self, key: String, entry: Entry) -> Result<(), StoreError> {
+        // Servers of earlier releases know only the plain write.
+        let operation = if entry.attributes == Attributes::default() {
+            Operation::Set(vec![(key, entry.value)])
+        } else {
+            Operation::SetEntry { key, entry }
+        };
+        self.execute(operation).await.map(drop)
     }
 
     pub async fn delete(&self, keys: Vec<String>) -> Result<(), StoreError> {
@@ -77,6 +96,21 @@ impl Store {
     pub async fn page(&self, cursor: Option<String>) -> Result<(KeyPage, HeldMemory), StoreError> {
         match self.execute(Operation::List(cursor)).await? {
             Response::Keys(page) => self.hold(size_of_names(&page.keys)).map(|held| (page, held)),
+            _ => Err(self.wrong_response()),
+        }
+    }
+
+    /// A sorted page of the keys that begin with `prefix`.
+    pub async fn listing(
+        &self,
+        prefix: String,
+        cursor: Option<String>,
+        limit: u32,
+    ) -> Result<(Listing, HeldMemory), StoreError> {
+        match self.execute(Operation::ListEntries { prefix, cursor, limit }).await? {
+            Response::Listing(listing) => {
+                self.hold(listing.keys.len() * ITEM_BYTES + listing.text_bytes()).map(|held| (listing, held))
+            }
             _ => Err(self.wrong_response()),
         }
     }
@@ -134,6 +168,10 @@ impl Store {
         }
     }
 
+    fn counted(&self, value: Bytes) -> Result<Bytes, StoreError> {
+        memory::counted(&self.context.memory, value).map_err(|error| self.too_large(error))
+    }
+
     fn too_large(&self, error: MemoryLimitError) -> StoreError {
         self.report(Error::Invalid(error.to_string()))
     }
@@ -145,10 +183,10 @@ impl Store {
 
 fn name_of(operation: &Operation) -> &'static str {
     match operation {
-        Operation::Get(_) => "get",
+        Operation::Get(_) | Operation::GetEntry(_) => "get",
         Operation::Exists(_) => "exists",
-        Operation::List(_) => "list",
-        Operation::Set(_) => "set",
+        Operation::List(_) | Operation::ListEntries { .. } => "list",
+        Operation::Set(_) | Operation::SetEntry { .. } => "set",
         Operation::Delete(_) => "delete",
         Operation::Increment { .. } => "increment",
         Operation::CompareAndSwap { .. } => "compare-and-swap",
@@ -160,7 +198,13 @@ fn argument_bytes(operation: &Operation) -> usize {
         Operation::Get(keys) | Operation::Delete(keys) => size_of_names(keys),
         Operation::Set(pairs) => pairs.iter().map(|(key, value)| ITEM_BYTES + key.len() + value.len()).sum(),
         Operation::CompareAndSwap { key, value, .. } => key.len() + value.len(),
-        Operation::Exists(key) | Operation::Increment { key, .. } => key.len(),
+        Operation::SetEntry { key, entry } => {
+            key.len() + entry.value.len() + entry.attributes.metadata_bytes()
+        }
+        Operation::Exists(key) | Operation::GetEntry(key) | Operation::Increment { key, .. } => key.len(),
+        Operation::ListEntries { prefix, cursor, .. } => {
+            prefix.len() + cursor.as_ref().map_or(0, String::len)
+        }
         Operation::List(cursor) => cursor.as_ref().map_or(0, String::len),
     }
 }

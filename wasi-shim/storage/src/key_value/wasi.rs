@@ -16,9 +16,10 @@ use crate::{
     memory::size_of_names,
 };
 
+/// Also the error of `naru:keyvalue`.
 #[derive(ComponentType, Lower)]
 #[component(variant)]
-enum WasiError {
+pub enum WasiError {
     #[component(name = "no-such-store")]
     NoSuchStore,
     #[component(name = "access-denied")]

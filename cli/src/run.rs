@@ -15,7 +15,7 @@ use crate::{
 pub async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     // Files are checked first: a bad one needs no cluster.
     let source = Source::open(&args.source)?;
-    let program = source.load(false).await?;
+    let program = source.load(false, &args.session.program).await?;
     let settings = Settings::read(args.session)?;
     let needs = ClusterNeeds { linux: program.serves_http().is_none(), lasting_cache: true };
     with_session(&source.name(&program), &settings, needs, async |session| {

@@ -78,7 +78,7 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         Some(project) => project.commit().await,
         None => None,
     };
-    let program = source.load(!args.no_build).await?;
+    let program = source.load(!args.no_build, &args.program).await?;
     let data_use = program.data_use(cluster.as_ref()).await;
     let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| source.name(&program)))?;
 

@@ -36,6 +36,13 @@ pub struct ProgramArgs {
     pub args: Vec<String>,
 }
 
+impl ProgramArgs {
+    /// The files and directories that the flags name.
+    pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.environment.env_file.iter().chain(&self.migrations).chain(&self.runtime_config)
+    }
+}
+
 /// The environment of a program.
 #[derive(Debug, Clone, Default, Args)]
 pub struct EnvironmentArgs {

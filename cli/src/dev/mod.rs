@@ -3,7 +3,6 @@
 //! The version that serves is removed only after the local port leads to the next one. A version that does not build or
 //! start changes nothing.
 
-mod gitignore;
 mod sources; // Notices changed files.
 mod watched;
 
@@ -51,27 +50,29 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
 struct Input<'a> {
     path: &'a Path,
     source: Source,
-    /// The `naru.toml` with which `source` was opened.
-    project_file: Option<Vec<u8>>,
+    /// See [`read_manifests`], when `source` was opened.
+    manifests: [Option<Vec<u8>>; 2],
 }
 
 impl<'a> Input<'a> {
     fn open(path: &'a Path) -> anyhow::Result<Self> {
         path.metadata()
             .with_context(|| format!("cannot use {}; give a project's directory", path.display()))?;
-        let project_file = read_project_file(path);
         let source = Source::open(path.to_str().context("the project's path is not UTF-8")?)?;
-        Ok(Self { path, source, project_file })
+        if let Some(project) = source.project() {
+            project.check_runs_locally("`naru dev`")?;
+        }
+        Ok(Self { path, manifests: read_manifests(&source), source })
     }
 
-    /// Builds the program with the current `naru.toml`, and watches the files that the current settings name.
+    /// Builds the program with the current manifests, and watches the files that the current settings name.
     async fn build(&mut self, settings: &Settings, sources: &mut Sources) -> anyhow::Result<Program> {
         // A project that is opened again searches for its tools again, which takes time.
-        if read_project_file(self.path) != self.project_file {
+        if read_manifests(&self.source) != self.manifests {
             *self = Self::open(self.path)?;
         }
         sources.watch(self.watched(settings)?).await?;
-        self.source.load(true).await
+        self.source.load(true, &settings.program).await
     }
 
     fn watched(&self, settings: &Settings) -> anyhow::Result<Watched> {
@@ -79,8 +80,7 @@ impl<'a> Input<'a> {
         // The program's writes to its volumes are no reason to build it again.
         let written = settings.volumes.iter().filter(|volume| !volume.is_read_only);
         watched.excluded.extend(written.map(|volume| volume.source.clone()));
-        let flags = &settings.program;
-        for path in flags.environment.env_file.iter().chain(&flags.migrations).chain(&flags.runtime_config) {
+        for path in settings.program.files() {
             watched.add(path);
         }
         let Some(project) = self.source.project() else {
@@ -92,24 +92,19 @@ impl<'a> Input<'a> {
             Some(patterns) => patterns.iter().try_for_each(|pattern| watched.add_pattern(dir, pattern))?,
             None => watched.add(dir),
         }
-        if let Some(file) = project.file() {
-            // Git may ignore these. Without a command, another tool writes the output.
-            let output = file
-                .build
-                .output
-                .iter()
-                .filter(|_| file.build.command.is_none() && !project.has_usual_build());
-            for path in file.migrations.iter().chain(&file.runtime_config).chain(output) {
-                watched.add(&dir.join(path));
-            }
+        watched.excluded.extend(project.outputs());
+        // Git may ignore these.
+        for path in project.named_inputs() {
+            watched.add(&path);
         }
         Ok(watched)
     }
 }
 
-/// The `naru.toml` in the directory `path`, or beside the file `path`.
-fn read_project_file(path: &Path) -> Option<Vec<u8>> {
-    std::fs::read(if path.is_dir() { path.join(FILE_NAME) } else { path.with_file_name(FILE_NAME) }).ok()
+/// The content of a project's `naru.toml` and of its own manifest, which decide its kind and its settings.
+fn read_manifests(source: &Source) -> [Option<Vec<u8>>; 2] {
+    let Some(project) = source.project() else { return [None, None] };
+    [project.dir().join(FILE_NAME), project.manifest().to_owned()].map(|path| std::fs::read(path).ok())
 }
 
 async fn develop(

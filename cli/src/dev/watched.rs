@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use glob::{MatchOptions, Pattern};
 use walkdir::{DirEntry, WalkDir};
 
-use super::gitignore::Gitignore;
+use crate::gitignore::Gitignore;
 
 const OUTPUT_NAMES: [&str; 5] = ["target", "node_modules", "__pycache__", "Cargo.lock", "package-lock.json"];
 

@@ -50,10 +50,30 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         }
         DataUse::Wasm { trigger: Trigger::Command, .. } => merged
             .exclude(&["limits.request-timeout"], &format!("{name} is a command, not a wasi:http service")),
+        DataUse::Wasm { trigger: Trigger::StaticSite, .. } => fit_static_site(merged, name),
         DataUse::Wasm { is_spin: true, .. } => merged
             .exclude(&["args"], &format!("{name} is a Spin application, whose components get no arguments")),
         _ => Ok(()),
     }
+}
+
+/// Excludes the settings that only a handler could use.
+fn fit_static_site(merged: &mut Merged, name: &str) -> anyhow::Result<()> {
+    let version = &merged.spec.version;
+    let variables = version.env.keys().map(|name| format!("env.{name}"));
+    let entries: Vec<_> =
+        variables.chain(version.key_value_stores.keys().map(|label| format!("stores.{label}"))).collect();
+    let keys = [
+        "args",
+        "limits.request-timeout",
+        "migrations",
+        "queues",
+        "runtime-config",
+        "schedules",
+        "storage.paths",
+    ];
+    let keys: Vec<_> = keys.into_iter().chain(entries.iter().map(String::as_str)).collect();
+    merged.exclude(&keys, &format!("{name} is a static site, which runs no code"))
 }
 
 /// A program that cannot be read is taken to be like the `previous` one.
@@ -78,7 +98,7 @@ fn choose_exposure(
     let is_given = merged.given.contains_key("expose");
     let DataUse::Wasm { trigger, .. } = target.data_use else { return Ok(()) };
     if spec.expose == Some(Exposure::None) {
-        if !is_given && matches!(trigger, Trigger::Http | Trigger::Messages { and_http: true }) {
+        if !is_given && trigger.serves_http() {
             merged.warn(format!(
                 "{name} serves HTTP, but has no port: give --expose public or --expose private"
             ));
@@ -87,7 +107,7 @@ fn choose_exposure(
     }
     let had_port = target.current().is_some_and(|current| current.expose != Some(Exposure::None));
     let remedy = match trigger {
-        Trigger::Http | Trigger::Messages { and_http: true } => return Ok(()),
+        Trigger::Http | Trigger::StaticSite | Trigger::Messages { and_http: true } => return Ok(()),
         Trigger::Messages { and_http: false } => {
             ensure!(
                 !is_given,

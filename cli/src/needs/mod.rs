@@ -24,7 +24,7 @@ use serde_json::json;
 
 use crate::{
     args::ProgramArgs,
-    program::{DataUse, Program},
+    program::{DataUse, Program, Trigger},
 };
 pub use inputs::Inputs;
 use merge::Merged;
@@ -93,6 +93,12 @@ impl Needs {
         merged.spec.version.image.clone_from(&target.image);
         schedules::fit(&mut merged, target)?;
         behavior::fit(&mut merged, target)?;
+        ensure!(
+            inputs.secrets.is_empty()
+                || !matches!(target.data_use, DataUse::Wasm { trigger: Trigger::StaticSite, .. }),
+            "{} is a static site, which runs no code: leave out --secret",
+            target.name.name
+        );
         name_migrations(&mut merged, inputs, target)?;
         storage::fit(&mut merged, target)?;
         check_hidden_variables(&mut merged, inputs, target)?;

@@ -8,6 +8,7 @@ use std::{
 use anyhow::Context as _;
 
 use crate::{
+    args::ProgramArgs,
     program::Program,
     project::{Built, Project, file::FILE_NAME},
 };
@@ -35,7 +36,8 @@ impl Source {
     }
 
     /// Reads the program. With `build`, builds a project first, and says so on stderr. Dropping the future stops the build.
-    pub async fn load(&self, build: bool) -> anyhow::Result<Program> {
+    /// The files that `flags` name are never published as assets.
+    pub async fn load(&self, build: bool, flags: &ProgramArgs) -> anyhow::Result<Program> {
         let built = match &self.project {
             None => Built::File(PathBuf::from(&self.text)),
             Some(project) => match project.file().and_then(|file| file.image.as_deref()) {
@@ -50,9 +52,13 @@ impl Source {
                 None => project.built().await?,
             },
         };
+        let name = self.project.as_ref().map(Project::name).unwrap_or_default();
+        let mut private = self.project.as_ref().map(Project::private_paths).unwrap_or_default();
+        private.extend(flags.files().cloned());
         let load = move || match built {
             Built::File(path) => Program::load(path.to_str().context("the project's path is not UTF-8")?),
-            Built::Parts(_) | Built::Archive(_) => anyhow::bail!("this kind of project cannot be packed"),
+            Built::Parts(parts) => Program::of_parts(&parts, &name, &private),
+            Built::Archive(_) => anyhow::bail!("this kind of project cannot be packed"),
         };
         tokio::task::spawn_blocking(load).await?
     }

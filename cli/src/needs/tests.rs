@@ -30,7 +30,7 @@ impl Fixture {
         };
         fs::create_dir(fixture.dir.path().join("sql")).unwrap();
         fixture.write("sql/1.sql", "SELECT 1");
-        fixture.write("package.json", "{}");
+        fixture.write("package.json", r#"{"scripts": {"build": "true"}}"#);
         fixture
     }
 
@@ -339,6 +339,21 @@ fn a_left_over_claim_is_used_again_with_its_size() {
     unknown.check_note("cannot tell whether the image stores data in files (denied)");
     unknown.existing = Existing { claim: claim(json!({})), ..Existing::default() };
     unknown.check(None, "", json!({ "storage": { "sqlite": true, "blobs": true } }));
+}
+
+#[test]
+fn a_static_site_is_a_stateless_service_without_the_settings_of_a_handler() {
+    let mut site = Fixture::new(wasm(Trigger::Http, false, false));
+    site.check(None, "--env A=1", json!({ "env": { "A": "1" } }));
+    site.data_use = wasm(Trigger::StaticSite, false, false);
+    site.check_refused(None, "--env B=1", "is a static site, which runs no code: leave out --env");
+    site.check_refused(None, "--secret B=1", "leave out --secret");
+    site.check_refused(Some("migrations = 'sql'"), "", "leave out `migrations` in naru.toml");
+    site.check_refused(Some("[[queues]]\nname = 'mail'"), "", "leave out `queues` in naru.toml");
+    site.check(None, "", json!({}));
+    site.check_note("its setting `env.A` is removed");
+    let program = site.existing.application.unwrap().spec.version.program;
+    assert_eq!(program, Some(naru_application::ProgramKind::Stateless));
 }
 
 #[test]

@@ -46,9 +46,16 @@ pub enum Trigger {
     },
     /// It is started once, and may listen on a socket.
     Command,
+    /// There is no WebAssembly: the host serves the image's files.
+    StaticSite,
 }
 
 impl Trigger {
+    /// Whether Naru serves HTTP for the program.
+    pub fn serves_http(self) -> bool {
+        matches!(self, Self::Http | Self::StaticSite | Self::Messages { and_http: true })
+    }
+
     pub(super) fn of_file(inspection: &Inspection) -> Self {
         let is = |property: fn(ModuleKind) -> bool| inspection.kind.is_some_and(property);
         Self::new(is(ModuleKind::is_http), is(ModuleKind::is_message))

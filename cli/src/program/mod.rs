@@ -3,8 +3,11 @@
 //! Files are read and checked once, without a cluster, and uploaded as an image that belongs to a namespace. The cluster
 //! removes that image when nothing names it, so no command has to. Not here: building (`project`).
 
+mod assets; // Selects the static files that are published.
 mod data_use;
 mod download; // Components that a Spin manifest names by URL.
+mod layer;
+mod pack; // Packs an image from its parts.
 mod parts;
 mod spin; // Packs the directory of a Spin application.
 #[cfg(test)]
@@ -54,7 +57,7 @@ pub struct Program {
 #[derive(Clone)]
 enum Content {
     /// A WebAssembly file, or an archive with the image `digest`.
-    Local { digest: String, bytes: Bytes, is_archive: bool },
+    Local { digest: String, bytes: Bytes, is_archive: bool, is_spin: bool },
     /// The name of an image in the cluster or in a registry.
     Image(String),
 }
@@ -76,8 +79,8 @@ impl Program {
                  that by its name and tag, or as `image` in naru.toml"
             );
             bail!(
-                "the directory {text} has no project: create one with `naru new NAME`, add a naru.toml with [build] or \
-                 `image`, or give a .wasm file, or an image's name with its tag"
+                "the directory {text} has no project: add a Dockerfile or an index.html, create a project with `naru new NAME`, \
+                 or give a .wasm file, or an image's name with its tag"
             );
         }
         if text.ends_with(".toml") {
@@ -112,6 +115,7 @@ impl Program {
                 digest: content_digest(&bytes),
                 bytes: bytes.into(),
                 is_archive: false,
+                is_spin: false,
             },
             uses_sqlite: imports_sqlite(&inspection),
             uses_blobs: imports_blobs(&inspection),
@@ -129,10 +133,10 @@ impl Program {
     pub async fn data_use(&self, cluster: Option<&Cluster>) -> DataUse {
         match &self.content {
             Content::Image(name) => DataUse::of_image(cluster, name).await,
-            Content::Local { is_archive, .. } => DataUse::Wasm {
+            Content::Local { is_spin, .. } => DataUse::Wasm {
                 sqlite: self.uses_sqlite,
                 blobs: self.uses_blobs,
-                is_spin: *is_archive,
+                is_spin: *is_spin,
                 volumes: Vec::new(),
                 trigger: self.trigger.unwrap_or(Trigger::Command),
                 crons: self.crons.clone(),
@@ -142,7 +146,7 @@ impl Program {
 
     /// Whether Naru calls the program for HTTP requests; `None` for an image. A command may still listen on a port.
     pub fn serves_http(&self) -> Option<bool> {
-        self.trigger.map(|trigger| matches!(trigger, Trigger::Http | Trigger::Messages { and_http: true }))
+        self.trigger.map(Trigger::serves_http)
     }
 
     /// The value for a container's `image` in this namespace. For files, it changes whenever their content does.
@@ -157,7 +161,7 @@ impl Program {
     /// namespace names the image soon, the cluster removes it again.
     pub async fn upload(&self, cluster: &Cluster, namespace: &str) -> anyhow::Result<String> {
         let reference = self.reference(namespace);
-        let Content::Local { digest, bytes, is_archive } = &self.content else { return Ok(reference) };
+        let Content::Local { digest, bytes, is_archive, .. } = &self.content else { return Ok(reference) };
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("name", &reference)
             .extend_pairs(is_archive.then_some(("id", digest)))

@@ -2,9 +2,6 @@
 
 use std::path::PathBuf;
 
-use schemars::JsonSchema;
-use serde::Deserialize;
-
 /// The content of a WebAssembly image. It has no variables or secrets of the user's.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct ImageParts {
@@ -37,12 +34,25 @@ pub struct Assets {
 }
 
 /// The response to a request for which there is no file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fallback {
     /// `/index.html`, with the status 200.
-    #[serde(rename = "single-page-application")]
     SinglePageApplication,
     /// The nearest `404.html`. Only for a site without a module.
-    #[serde(rename = "404-page")]
     NotFoundPage,
+}
+
+impl Fallback {
+    /// The fallback with this [`Fallback::name`].
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::SinglePageApplication, Self::NotFoundPage].into_iter().find(|fallback| fallback.name() == name)
+    }
+
+    /// Its name in `naru.toml`, and in the label of an image.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::SinglePageApplication => "single-page-application",
+            Self::NotFoundPage => "404-page",
+        }
+    }
 }

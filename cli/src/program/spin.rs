@@ -44,7 +44,12 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
     let archive = SpinArchive::pack(&locked.to_json(), &blobs.components, &blobs.files)?;
     Ok(Program {
         name: service_name(locked.name()),
-        content: Content::Local { digest: archive.digest, bytes: archive.bytes.into(), is_archive: true },
+        content: Content::Local {
+            digest: archive.digest,
+            bytes: archive.bytes.into(),
+            is_archive: true,
+            is_spin: true,
+        },
         uses_sqlite: locked.uses_sqlite(),
         uses_blobs: blobs.has_blobstore_import,
         trigger: Some(Trigger::new(locked.serves_http(), locked.has_message_trigger())),

@@ -127,3 +127,57 @@ fn bad_input_is_explained() {
     }
     assert!(Program::load("Not a name").is_err());
 }
+
+#[test]
+fn a_node_finds_the_parts_of_an_image_whose_digest_changes_only_with_them() {
+    let files: [(&str, &[u8]); 3] = [("job.wasm", COMMAND), ("app/main.py", b"one"), ("app/lib/a.py", b"a")];
+    let (one, other) = (dir_with(&files), dir_with(&files));
+    let pack = |dir: &TempDir| {
+        let parts = ImageParts {
+            module: Some(dir.path().join("job.wasm")),
+            layers: vec![FileLayer { source: dir.path().join("app"), target: "/opt/app".into() }],
+            env: vec![("A".into(), "1".into())],
+            working_dir: Some("/opt/app".into()),
+            ..ImageParts::default()
+        };
+        Program::of_parts(&parts, "job", &[]).unwrap()
+    };
+    let program = pack(&one);
+    let older = fs::File::options().write(true).open(other.path().join("app/main.py")).unwrap();
+    older.set_modified(std::time::UNIX_EPOCH).unwrap();
+    assert_eq!(program.reference("shop"), pack(&other).reference("shop"));
+    fs::write(other.path().join("app/main.py"), "two").unwrap();
+    assert_ne!(program.reference("shop"), pack(&other).reference("shop"));
+
+    let Content::Local { bytes, .. } = &program.content else { panic!("it is local") };
+    let store = ImageStore::open(&one.path().join("node")).unwrap();
+    let mut pending = store.receive().unwrap();
+    pending.write(bytes).unwrap();
+    let image = pending.finish(&program.reference("shop"), None).unwrap();
+    assert!(matches!(image.kind, ImageKind::Wasm { layout: WasmLayout::ProgramWithFiles, .. }), "{image:?}");
+    assert_eq!(image.content_digest, content_digest(COMMAND));
+    assert_eq!((image.env.join(" "), image.working_dir.as_deref()), ("A=1".into(), Some("/opt/app")));
+    let files = store.files(&image).unwrap();
+    assert_eq!(fs::read(files.content(&content_digest(b"one")).unwrap()).unwrap(), b"one");
+}
+
+#[test]
+fn assets_that_could_have_no_effect_are_refused() {
+    let dir = dir_with(&[("job.wasm", COMMAND), ("site/a.txt", b""), ("empty/.env", b"")]);
+    for (module, site, fallback, is_handler_first, expected) in [
+        (Some("job.wasm"), "site", None, false, "not a wasi:http service"),
+        (None, "site", None, true, "has no handler"),
+        (None, "site", Some(Fallback::SinglePageApplication), false, "needs an index.html"),
+        (None, "site", Some(Fallback::NotFoundPage), false, "needs a 404.html"),
+        (None, "empty", None, false, "no file to serve"),
+        (None, "missing", None, false, "not a directory"),
+    ] {
+        let parts = ImageParts {
+            module: module.map(|name| dir.path().join(name)),
+            assets: Some(Assets { dir: dir.path().join(site), fallback, is_handler_first }),
+            ..ImageParts::default()
+        };
+        let error = Program::of_parts(&parts, "web", &[]).err().unwrap().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -2,28 +2,29 @@
 //!
 //! The docstrings of the fields are the text of `docs/reference/naru-toml.md`.
 
-use std::{collections::BTreeMap, io::ErrorKind, num::NonZeroU16, path::Path};
+use std::{collections::BTreeMap, fmt, io::ErrorKind, num::NonZeroU16, path::Path};
 
 use anyhow::{Context as _, anyhow};
 use naru_annotations::edit_distance;
 use naru_application::{names::ApplicationName, queue::check_schedule};
 use naru_model::validation::names::is_dns1123_label;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{Error as _, MapAccess, Visitor, value::MapAccessDeserializer},
+};
 
 use super::manifest::read_toml;
 use crate::{
     args::{Expose, checks, container_dir},
-    program::Program,
+    program::{Fallback, Program},
 };
 
 pub const FILE_NAME: &str = "naru.toml";
 
 /// Keys that users may expect, each with the thing to do instead.
-const UNSUPPORTED: [(&str, &str); 2] = [
-    ("assets", "embed the files in the program, or name them in `files` of a spin.toml"),
-    ("secrets", "keep them out of the file, and use `naru secret set` or --secret"),
-];
+const UNSUPPORTED: [(&str, &str); 1] =
+    [("secrets", "keep them out of the file, and use `naru secret set` or --secret")];
 
 /// The content of a `naru.toml`. Serializing it leaves out the keys that do not go to the cluster.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -71,6 +72,8 @@ pub struct ProjectFile {
     pub schedules: Option<Vec<Schedule>>,
     #[serde(skip_serializing)]
     pub build: Build,
+    #[serde(deserialize_with = "assets", skip_serializing)]
+    pub assets: Option<AssetSettings>,
     pub limits: Limits,
     pub scaling: Scaling,
     pub storage: Storage,
@@ -129,6 +132,21 @@ pub struct Build {
     /// Glob patterns of the files whose change makes `naru dev` build again.
     #[serde(deserialize_with = "patterns")]
     pub watch: Option<Vec<String>>,
+}
+
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", default, deny_unknown_fields)]
+pub struct AssetSettings {
+    /// A directory of static files, which are served before the program gets a request. Without a program, the project is a
+    /// static site. `assets = "public"` is short for this key alone.
+    pub directory: Option<String>,
+    /// The response if there is no file: `single-page-application` (`/index.html`), `404-page` (the nearest `404.html`; only
+    /// without a program) or `none`. The default is `404-page` for a site with a `404.html`, `single-page-application` for any
+    /// other site that npm builds, and else `none`.
+    #[serde(deserialize_with = "fallback")]
+    pub fallback: Option<String>,
+    /// With `true`, the program gets every request, and can fetch the files from `http://assets.naru.internal`.
+    pub handler_first: Option<bool>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -199,9 +217,9 @@ impl ProjectFile {
         defaults.try_into().map_err(|error: toml::de::Error| anyhow!("{}", error.message()))
     }
 
-    /// Whether `[build]` says how WebAssembly is built, or where it is.
+    /// Whether `[build]` says where the program is, or has a command that cannot be meant for the assets.
     pub fn describes_build(&self) -> bool {
-        self.build.output.is_some() || self.build.command.is_some()
+        self.build.output.is_some() || (self.build.command.is_some() && self.assets.is_none())
     }
 
     /// # Errors
@@ -215,6 +233,9 @@ impl ProjectFile {
         let Build { command, output, watch } = &file.build;
         if file.image.is_some() && (command.is_some() || output.is_some() || watch.is_some()) {
             return Err("[build]: a project with an `image` is not built: remove one of the two".into());
+        }
+        if file.image.is_some() && file.assets.is_some() {
+            return Err("`assets`: no files can be added to an `image`: remove one of the two".into());
         }
         Ok(file)
     }
@@ -282,9 +303,40 @@ checked! {
     timeout: one(checks::timeout) -> String;
     idle_timeout: one(checks::idle_timeout) -> String;
     time_zone: one(|text| check_schedule("* * * * *", Some(text)).map(|()| text.to_owned())) -> String;
+    fallback: one(check_fallback) -> String;
     hosts: each(checks::host) -> Vec<String>;
     directories: each(container_dir) -> Vec<String>;
     patterns: each(|text| glob::Pattern::new(text).map(|_| text.to_owned()).map_err(|error| error.msg.to_owned())) -> Vec<String>;
+}
+
+fn check_fallback(text: &str) -> Result<String, String> {
+    let is_known = text == "none" || Fallback::named(text).is_some();
+    is_known
+        .then(|| text.to_owned())
+        .ok_or_else(|| "must be single-page-application, 404-page or none".into())
+}
+
+/// Reads a table, or only its directory. An untagged enum would hide the mistakes in the table.
+fn assets<'de, D: Deserializer<'de>>(input: D) -> Result<Option<AssetSettings>, D::Error> {
+    struct AssetsVisitor;
+
+    impl<'de> Visitor<'de> for AssetsVisitor {
+        type Value = AssetSettings;
+
+        fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+            formatter.write_str("a directory, or a table")
+        }
+
+        fn visit_str<E: serde::de::Error>(self, directory: &str) -> Result<AssetSettings, E> {
+            Ok(AssetSettings { directory: Some(directory.into()), ..AssetSettings::default() })
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, table: A) -> Result<AssetSettings, A::Error> {
+            AssetSettings::deserialize(MapAccessDeserializer::new(table))
+        }
+    }
+
+    input.deserialize_any(AssetsVisitor).map(Some)
 }
 
 fn label<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
@@ -317,7 +369,10 @@ mod tests {
                 "line 3: unknown key `request_timeout`: did you mean `request-timeout`?",
             ),
             ("[limits]\nzzz = 1", "line 2: unknown key `zzz`: this table has memory, cpu, request-timeout"),
-            ("assets = 'dist'", "line 1: this version of Naru does not support `assets`: embed"),
+            ("secrets = []", "line 1: this version of Naru does not support `secrets`: keep"),
+            ("[assets]\n\nfallback = 'spa'", "line 3: \"spa\": must be single-page-application"),
+            ("[assets]\ndirectry = 'a'", "line 2: unknown key `directry`: did you mean `directory`?"),
+            ("image = 'web:v1'\nassets = 'dist'", "`assets`: no files can be added to an `image`"),
             ("[[schedules]]\nname = 'a'\ncron = '3 * * *'", "line 3: \"3 * * *\": "),
             (
                 "[[queues]]\nname = 'a'\nmaxAttempts = 3",

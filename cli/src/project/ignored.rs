@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use toml::{Table, Value};
 
-use super::{file::ProjectFile, spin};
+use super::spin;
 
 const OTHER_MANIFESTS: [&str; 7] = [
     ".wash/config.yaml",
@@ -25,9 +25,15 @@ const COMPONENT_KEYS: &str = "id trigger source description environment files ex
                               allowed_outbound_hosts allowed_http_hosts key_value_stores sqlite_databases databases build tool";
 const BUILD_KEYS: &str = "command workdir watch";
 
-/// A sentence for each such file in `dir`, and one for the keys of its Spin manifest.
-pub fn warnings(dir: &Path, file: Option<&ProjectFile>, spin_manifest: Option<&Table>) -> Vec<String> {
-    let others = OTHER_MANIFESTS.into_iter().filter(|name| dir.join(name).is_file());
+/// A sentence for each such file in `dir` but the project's own `manifest`, and one for the keys of its Spin manifest.
+pub fn warnings(
+    dir: &Path,
+    manifest: &Path,
+    uses_public_dir: bool,
+    spin_manifest: Option<&Table>,
+) -> Vec<String> {
+    let others =
+        OTHER_MANIFESTS.into_iter().filter(|name| dir.join(name).is_file() && !manifest.ends_with(name));
     let mut warnings: Vec<_> = others
         .map(|name| format!("{name} has no effect in Naru: put the settings that you need into naru.toml"))
         .collect();
@@ -40,12 +46,10 @@ pub fn warnings(dir: &Path, file: Option<&ProjectFile>, spin_manifest: Option<&T
         let path = path.trim_start_matches("./");
         path.starts_with("public") || path.starts_with("**") || matches!(path, "" | ".")
     };
-    let is_image = file.is_some_and(|file| file.image.is_some());
-    if dir.join("public").is_dir() && !is_image && !packed.iter().any(may_be_packed) {
-        warnings.push(
-            "the directory public is not deployed: embed its files in the program, or name them in `files` of a spin.toml"
-                .into(),
-        );
+    if dir.join("public").is_dir() && !uses_public_dir && !packed.iter().any(may_be_packed) {
+        let remedy =
+            if spin_manifest.is_some() { "in `files` of spin.toml" } else { "as `assets` in naru.toml" };
+        warnings.push(format!("the directory public is not deployed: name it {remedy}"));
     }
     warnings
 }
@@ -82,8 +86,10 @@ mod tests {
     fn settings_for_other_hosts_are_named() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("public")).unwrap();
-        let found =
-            |manifest: &str| warnings(dir.path(), None, Some(&toml::from_str(manifest).unwrap())).join("\n");
+        let found = |manifest: &str| {
+            warnings(dir.path(), Path::new("spin.toml"), false, Some(&toml::from_str(manifest).unwrap()))
+                .join("\n")
+        };
         let packed =
             "trigger.http = [{ route = '/', component = 'a' }]\ncomponent.a.files = [{ source = 'public' }]";
         assert_eq!(found(packed), "");

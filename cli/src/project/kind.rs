@@ -63,6 +63,11 @@ pub trait Kind: Send + Sync {
         Vec::new()
     }
 
+    /// Whether the build takes care of a directory `public`. Otherwise the user is warned unless it is the assets.
+    fn takes_public_dir(&self) -> bool {
+        false
+    }
+
     /// A sentence for each of its settings that has no effect in Naru.
     fn warnings(&self) -> Vec<String> {
         Vec::new()

@@ -1,8 +1,9 @@
-//! A directory of source code, and how the usual tools of its language build it to WebAssembly.
+//! A directory of source code, and how the usual tools of its language build it.
 //!
 //! A project needs no `naru.toml`: its language's manifest says what it is. All output of the tools goes to stderr.
 //! Not here: reading what was built (`program`).
 
+mod assets; // Static files, for any kind.
 pub mod file; // `naru.toml`.
 mod git;
 mod ignored; // Finds settings for other hosts.
@@ -16,11 +17,13 @@ mod process; // Runs a tool so that it stops with us.
 #[cfg(test)]
 mod reference; // Generates the reference page of `naru.toml`.
 mod spin;
+#[cfg(test)]
+mod tests;
 mod toolchain;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use tokio::sync::OnceCell;
 use toml::Table;
 
@@ -67,6 +70,16 @@ impl Project {
             kinds::detect(dir, file.as_ref())?
         };
         let Some(Found { kind, refusal }) = found else { return Ok(None) };
+        if file.as_ref().is_some_and(|file| file.assets.is_some()) {
+            ensure!(
+                !kind.is_spin(),
+                "a Spin application cannot have `assets`: remove that from {FILE_NAME}, and serve the files with a component"
+            );
+            ensure!(
+                !kind.is_linux(),
+                "the image of a Dockerfile cannot have `assets`: remove that from {FILE_NAME}, or remove the Dockerfile"
+            );
+        }
         let defaults = kind.settings()?;
         if !defaults.is_empty() {
             let merged = ProjectFile::read_over(dir, defaults);
@@ -102,7 +115,11 @@ impl Project {
 
     /// A sentence for each file or key of the project that has no effect in Naru.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = ignored::warnings(&self.dir, self.file(), self.spin_manifest().as_ref());
+        let uses_public_dir = self.kind.is_linux()
+            || self.kind.takes_public_dir()
+            || self.file().is_some_and(|file| file.image.is_some() || file.assets.is_some());
+        let mut warnings =
+            ignored::warnings(&self.dir, self.manifest(), uses_public_dir, self.spin_manifest().as_ref());
         warnings.extend(self.kind.warnings());
         warnings
             .extend(self.refusal.iter().map(|reason| format!("the Dockerfile is used, because {reason}")));
@@ -124,9 +141,42 @@ impl Project {
         Some(patterns.iter().map(|pattern| pattern.trim_start_matches("./").to_owned()).collect())
     }
 
-    /// Whether it has the manifest of a language or of Spin, by which it is built unless `naru.toml` has a command.
-    pub fn has_usual_build(&self) -> bool {
-        !self.kind.manifest().ends_with(FILE_NAME)
+    /// The paths in `naru.toml` that a new version is made from, and that no build of Naru's writes.
+    pub fn named_inputs(&self) -> Vec<PathBuf> {
+        let Some(file) = &self.file else { return Vec::new() };
+        let mut paths = vec![&file.migrations, &file.runtime_config];
+        if file.build.command.is_none() {
+            paths.extend(self.manifest().ends_with(FILE_NAME).then_some(&file.build.output));
+            let has_scripts = self.dir.join("package.json").is_file();
+            paths.extend(file.assets.as_ref().filter(|_| !has_scripts).map(|assets| &assets.directory));
+        }
+        paths.into_iter().flatten().map(|path| self.dir.join(path)).collect()
+    }
+
+    /// The paths that its build writes.
+    pub fn outputs(&self) -> Vec<PathBuf> {
+        self.kind.outputs()
+    }
+
+    /// The files and directories that must not be published as assets.
+    pub fn private_paths(&self) -> Vec<PathBuf> {
+        assets::private_paths(&self.dir, self.file())
+    }
+
+    /// The file by which its kind was recognized.
+    pub fn manifest(&self) -> &Path {
+        self.kind.manifest()
+    }
+
+    /// Fails for a project that only `naru deploy` builds and runs. The error names `command`.
+    pub fn check_runs_locally(&self, command: &str) -> anyhow::Result<()> {
+        ensure!(
+            !self.kind.is_linux(),
+            "{} is built from its Dockerfile, which {command} cannot do: build and deploy it with `naru deploy`, or run it \
+             with `docker build -t {0} .` and `docker run -P {0}`",
+            self.name
+        );
+        Ok(())
     }
 
     /// The text of its manifest, if that is Spin's.
@@ -170,12 +220,23 @@ impl Project {
     pub async fn build(&self) -> anyhow::Result<Built> {
         self.check_tools().await?;
         let built = self.run_build().await.map_err(|error| self.explain_missing(error));
-        built.with_context(|| format!("cannot build {}", self.name))
+        self.add_assets(built.with_context(|| format!("cannot build {}", self.name))?)
     }
 
     /// The result of an earlier [`Project::build`].
     pub async fn built(&self) -> anyhow::Result<Built> {
-        self.kind.built().await.map_err(|error| self.explain_missing(error))
+        self.check_runs_locally("`naru run` and --no-build")?;
+        self.add_assets(self.kind.built().await.map_err(|error| self.explain_missing(error))?)
+    }
+
+    fn add_assets(&self, built: Built) -> anyhow::Result<Built> {
+        if let Built::File(path) = &built {
+            ensure!(
+                !path.is_dir() || path.join("spin.toml").is_file(),
+                "`output` in {FILE_NAME} is a directory: name static files as `assets` instead"
+            );
+        }
+        assets::apply(built, &self.dir, self.file().and_then(|file| file.assets.as_ref()))
     }
 
     async fn run_build(&self) -> anyhow::Result<Built> {
@@ -202,81 +263,9 @@ impl Project {
 
 /// The name of the application of the project in the current directory.
 pub fn default_application_name() -> anyhow::Result<String> {
-    let name = Project::detect(Path::new("."))?.map(|project| project.name);
+    let project = Project::detect(Path::new("."));
+    let name = project
+        .context("name the application, since the project here is not usable")?
+        .map(|project| project.name);
     name.context("this directory has no project: name the application, which `naru status` lists")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn project(files: &[(&str, &str)]) -> (tempfile::TempDir, anyhow::Result<Option<Project>>) {
-        let parent = tempfile::tempdir().unwrap();
-        let dir = parent.path().join("My_Dir");
-        std::fs::create_dir_all(dir.join("web")).unwrap();
-        for (name, text) in files {
-            std::fs::write(dir.join(name), text).unwrap();
-        }
-        let project = Project::detect(&dir);
-        (parent, project)
-    }
-
-    #[test]
-    fn the_manifest_decides_the_kind_and_the_name() {
-        let check = |files: &[(&str, &str)], expected: Option<(&str, &str)>| {
-            let found = project(files).1.unwrap();
-            let found = found.as_ref().map(|project| {
-                (project.kind.manifest().file_name().unwrap().to_str().unwrap(), project.name.as_str())
-            });
-            assert_eq!(found, expected);
-        };
-        let cargo = ("Cargo.toml", "package.name = 'web_shop'");
-        check(&[cargo], Some(("Cargo.toml", "web-shop")));
-        check(&[cargo, ("spin.toml", "application.name = 'cart'")], Some(("spin.toml", "cart")));
-        check(&[("package.json", r#"{"name": "@team/shop"}"#)], Some(("package.json", "shop")));
-        check(&[("pyproject.toml", "tool.naru.build = 'make'")], Some(("pyproject.toml", "my-dir")));
-        check(&[("main.go", "")], None);
-        check(&[cargo, ("naru.toml", "name = 'shop'")], Some(("Cargo.toml", "shop")));
-        check(&[cargo, ("naru.toml", "image = 'web:v1'")], Some(("naru.toml", "my-dir")));
-        check(&[("naru.toml", "build.command = 'make'")], Some(("naru.toml", "my-dir")));
-        assert!(project(&[("naru.toml", "")]).1.err().unwrap().to_string().contains("names no program"));
-    }
-
-    #[tokio::test]
-    async fn a_spin_manifest_of_another_name_is_built() {
-        let (_parent, found) =
-            project(&[("spin.toml", ""), ("prod.toml", "component.a.build.command = 'false'")]);
-        let manifest = found.unwrap().unwrap().dir.join("prod.toml");
-        let project = Project::detect(&manifest).unwrap().unwrap();
-        assert!(format!("{:#}", project.build().await.unwrap_err()).contains("`false` failed"));
-        assert_eq!(project.built().await.unwrap(), Built::File(manifest));
-    }
-
-    #[tokio::test]
-    async fn the_file_replaces_the_usual_build() {
-        let file = "build = { command = 'touch web/a.wasm', output = 'web/a.wasm', watch = ['./src/*'] }";
-        let (_parent, project) = project(&[("package.json", "{}"), ("naru.toml", file)]);
-        let project = project.unwrap().unwrap();
-        assert!(project.built().await.unwrap_err().to_string().contains("my-dir is not built"));
-        assert_eq!(project.build().await.unwrap(), Built::File(project.dir.join("web/a.wasm")));
-        assert_eq!(project.built().await.unwrap(), Built::File(project.dir.join("web/a.wasm")));
-        assert_eq!(project.watch_patterns().unwrap(), ["src/*", "naru.toml", "package.json"]);
-    }
-
-    #[test]
-    fn a_broken_manifest_is_named_with_its_line() {
-        let error = project(&[("Cargo.toml", "[package]\nname =\n")]).1.err().unwrap().to_string();
-        assert!(error.contains("Cargo.toml, line 2: ") && !error.contains('\n'), "{error}");
-    }
-
-    #[tokio::test]
-    async fn a_spin_build_stops_at_the_first_command_that_fails() {
-        let manifest =
-            "component.a.build = { workdir = 'web', command = ['touch one', 'exit 3', 'touch two'] }";
-        let (_parent, project) = project(&[("spin.toml", manifest)]);
-        let project = project.unwrap().unwrap();
-        let error = format!("{:#}", project.build().await.unwrap_err());
-        assert!(error.starts_with("cannot build my-dir: `exit 3` failed"), "{error}");
-        assert!(project.dir.join("web/one").exists() && !project.dir.join("web/two").exists());
-    }
 }

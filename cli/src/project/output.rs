@@ -36,7 +36,7 @@ pub fn require(path: PathBuf) -> anyhow::Result<PathBuf> {
 pub fn unwritten(error: anyhow::Error, line: &str, dir: &Path) -> anyhow::Error {
     let Some(MissingOutput(path)) = error.downcast_ref() else { return error };
     anyhow::anyhow!(
-        "`{line}` wrote no {}: name its file as `output` under [build] in {FILE_NAME}",
+        "`{line}` wrote no {}: name its file as `output` under [build] in {FILE_NAME}, or a directory of static files as `assets`",
         path.strip_prefix(dir).unwrap_or(path).display()
     )
 }

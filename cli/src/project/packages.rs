@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use tokio::process::Command;
 
 use super::process;
@@ -21,8 +21,13 @@ pub async fn build_with_npm(dir: &Path) -> anyhow::Result<()> {
 
 pub async fn install_with_npm(dir: &Path) -> anyhow::Result<()> {
     // Other package managers have their own layout, which npm would destroy.
-    let other_locks = ["pnpm-lock.yaml", "yarn.lock", "bun.lock"];
-    if other_locks.iter().any(|lock| dir.join(lock).exists()) {
+    let others =
+        [("pnpm-lock.yaml", "pnpm"), ("yarn.lock", "yarn"), ("bun.lock", "bun"), ("bun.lockb", "bun")];
+    if let Some((lock, manager)) = others.iter().find(|(lock, _)| dir.join(lock).exists()) {
+        ensure!(
+            dir.join("node_modules").is_dir() || dir.join(".pnp.cjs").is_file(),
+            "the project has a {lock}, and its packages are missing: run `{manager} install`"
+        );
         return Ok(());
     }
     let lists = [dir.join("package.json"), dir.join("package-lock.json")];

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use async_trait::async_trait;
 use serde::Deserialize;
 use tokio::process::Command;
 
-use super::Detected;
+use super::{Detected, unsupported::refusal};
 use crate::project::{
     file::ProjectFile,
     kind::{Built, Kind},
@@ -22,6 +22,9 @@ const TARGET: &str = "wasm32-wasip2";
 const WASI_CRATES: [&str; 8] =
     ["spin-sdk", "wasi", "wasip2", "wasip3", "wasmcloud-component", "wit-bindgen", "wstd", "wstd-axum"];
 
+/// Crates with which a server listens on a socket of its own.
+const SERVER_CRATES: [&str; 6] = ["axum", "actix-web", "rocket", "warp", "poem", "tokio"];
+
 struct Cargo {
     dir: PathBuf,
     manifest: PathBuf,
@@ -30,11 +33,7 @@ struct Cargo {
 
 /// Finds only a package that is known to be for WASI.
 pub fn detect_wasm(dir: &Path, file: Option<&ProjectFile>) -> Detected {
-    let Ok(manifest) = read_toml(&dir.join(MANIFEST)) else { return Ok(None) };
-    let lists =
-        [manifest.get("dependencies"), manifest.get("workspace").and_then(|table| table.get("dependencies"))];
-    let has_crate =
-        lists.into_iter().flatten().any(|list| WASI_CRATES.iter().any(|name| list.get(*name).is_some()));
+    let has_crate = find_dependency(&dir.join(MANIFEST), &WASI_CRATES).is_some();
     let config = read_toml(&dir.join(".cargo/config.toml")).unwrap_or_default();
     let has_target =
         text_at(&config, &["build", "target"]).is_some_and(|target| target.starts_with("wasm32-wasi"));
@@ -47,6 +46,26 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
         return Ok(None);
     }
     Ok(Some(Box::new(Cargo { dir: dir.to_owned(), manifest, output: output::named(dir, file) })))
+}
+
+/// The first of `names` on which a manifest depends.
+fn find_dependency(manifest: &Path, names: &[&'static str]) -> Option<&'static str> {
+    let manifest = read_toml(manifest).ok()?;
+    let lists =
+        [manifest.get("dependencies"), manifest.get("workspace").and_then(|table| table.get("dependencies"))];
+    names.iter().copied().find(|name| lists.iter().flatten().any(|list| list.get(*name).is_some()))
+}
+
+/// Adds the next step to the `error` of a build, if the package is a server for Linux.
+fn explain_failure(error: anyhow::Error, manifest: &Path) -> anyhow::Error {
+    let (None, Some(name)) =
+        (find_dependency(manifest, &WASI_CRATES), find_dependency(manifest, &SERVER_CRATES))
+    else {
+        return error;
+    };
+    let refusal = refusal(&format!("{MANIFEST} has {name}, whose server does not compile to WebAssembly"));
+    let port = if name == "axum" { "; or serve the router with the crate wstd-axum" } else { "" };
+    anyhow!("{refusal}{port}")
 }
 
 #[async_trait(?Send)]
@@ -85,7 +104,8 @@ async fn build(dir: &Path, output: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     // Only cargo knows its target directory, so it reports its files. The compiler's errors still go to stderr.
     let mut command = Command::new("cargo");
     command.args(["build", "--release", "--target", TARGET, "--message-format=json-render-diagnostics"]);
-    let messages = process::output("cargo build", command.current_dir(dir)).await?;
+    let messages = process::output("cargo build", command.current_dir(dir)).await;
+    let messages = messages.map_err(|error| explain_failure(error, &dir.join(MANIFEST)))?;
     if let Some(output) = output {
         return Ok(output);
     }
@@ -134,6 +154,19 @@ fn wasm_files(messages: &str) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_that_does_not_compile_is_pointed_to_a_dockerfile() {
+        let dir = tempfile::tempdir().unwrap();
+        let explained = |dependencies: &str| {
+            let manifest = dir.path().join(MANIFEST);
+            std::fs::write(&manifest, format!("[dependencies]\n{dependencies}")).unwrap();
+            explain_failure(anyhow!("it failed"), &manifest).to_string()
+        };
+        let error = explained("tokio = '1'\naxum = '0.8'");
+        assert!(["has axum", "Dockerfile", "wstd-axum"].iter().all(|text| error.contains(text)), "{error}");
+        assert_eq!(explained("axum = '0.8'\nwstd-axum = '0.6'"), "it failed");
+    }
 
     #[test]
     fn the_files_of_dependencies_are_not_programs() {

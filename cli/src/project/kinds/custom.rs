@@ -26,7 +26,7 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     let manifest = dir.join(FILE_NAME);
     ensure!(
         file.image.is_some() || file.build.command.is_some() || file.build.output.is_some(),
-        "{} names no program: add `command` and `output` under [build], or `image`",
+        "{} names no program: add `command` and `output` under [build], `assets`, or `image`",
         manifest.display()
     );
     let output = output::named(dir, Some(file)).unwrap_or_else(|| dir.join(output::DEFAULT_NAME));

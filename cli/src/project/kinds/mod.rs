@@ -2,9 +2,11 @@
 
 mod cargo;
 mod custom; // Only `naru.toml` describes it.
-mod npm;
+mod npm; // A package whose build writes a component or a site.
 mod pyproject; // A Python project with its own command that builds a component.
+mod site; // Static files.
 pub mod spin;
+mod unsupported; // Refuses the projects that need a Dockerfile.
 
 use std::path::Path;
 
@@ -29,6 +31,9 @@ const DETECTORS: &[Detector] = &[
     // Projects that are not written for WebAssembly.
     cargo::detect,
     npm::detect,
+    site::detect_named,
+    unsupported::detect,
+    site::detect,
     custom::detect,
 ];
 
@@ -54,11 +59,11 @@ pub struct Found {
     pub refusal: Option<anyhow::Error>,
 }
 
-/// A project whose `[build]` names its output, or has a command that is not for its assets. That is always WebAssembly.
+/// A project whose `[build]` names its output, or has a command that is not for its assets.
 fn detect_described(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     if !file.is_some_and(ProjectFile::describes_build) {
         return Ok(None);
     }
-    let detectors: [Detector; 4] = [cargo::detect, npm::detect, pyproject::detect_any, custom::detect];
+    let detectors: [Detector; 4] = [cargo::detect, npm::detect_any, pyproject::detect_any, custom::detect];
     detectors.iter().find_map(|detector| detector(dir, file).transpose()).transpose()
 }

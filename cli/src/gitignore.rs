@@ -18,7 +18,12 @@ struct IgnoreRule {
 impl Gitignore {
     /// The rules of the file in `dir`; none if there is no such file.
     pub fn read(dir: &Path) -> Self {
-        Self::parse(dir, &std::fs::read_to_string(dir.join(".gitignore")).unwrap_or_default())
+        Self::read_file(dir, ".gitignore")
+    }
+
+    /// As [`Gitignore::read`], for a file of another name.
+    pub fn read_file(dir: &Path, name: &str) -> Self {
+        Self::parse(dir, &std::fs::read_to_string(dir.join(name)).unwrap_or_default())
     }
 
     /// The rules that apply to `root` from its repository and the directories above it, the weakest first. None if they

@@ -1,0 +1,106 @@
+//! Selects the static files that are published. Everybody can read them, and the project may be somebody else's.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+
+use super::{Assets, Fallback, layer::Listing};
+use crate::gitignore::Gitignore;
+
+/// Further files to leave out, in Git's syntax. It is also read by Cloudflare's tools.
+const IGNORE_FILE: &str = ".assetsignore";
+/// Names that are private at any depth, as are hidden ones.
+const PRIVATE_NAMES: [&str; 4] = ["naru.toml", "runtime-config.toml", "node_modules", "_worker.js"];
+/// Rules for other hosts.
+const RULE_FILES: [&str; 2] = ["_headers", "_redirects"];
+
+/// The files of `assets`, without the files and directories `private`. Warns on stderr of links and rules that are left out.
+pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
+    let dir = assets.dir.display();
+    ensure!(assets.dir.is_dir(), "the assets {dir} are not a directory: build them, or correct the path");
+    let root = assets.dir.canonicalize().with_context(|| format!("cannot read {dir}"))?;
+    let mut private: Vec<_> = private.iter().filter_map(|path| path.canonicalize().ok()).collect();
+    for path in RULE_FILES.map(|name| root.join(name)).into_iter().filter(|path| path.is_file()) {
+        eprintln!("naru: warning: the rules in {} have no effect in Naru", path.display());
+        private.push(path);
+    }
+    // A directory of migrations may also contain the assets.
+    private.retain(|path| path.starts_with(&root));
+    let ignored = [Gitignore::read_file(&root, IGNORE_FILE)];
+    let is_public = |path: &Path| {
+        let is_private = |path: &Path| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            is_private_name(&name) || Gitignore::any_ignores(&ignored, path, path.is_dir())
+        };
+        !private.iter().any(|other| path.starts_with(other))
+            && !path.ancestors().take_while(|path| *path != root).any(is_private)
+    };
+    let listing = Listing::read(&root, is_public)?;
+    for link in &listing.outward_links {
+        eprintln!("naru: warning: the link {} leaves the assets, so it is not served", link.display());
+    }
+    ensure!(
+        listing.files().next().is_some(),
+        "the assets {dir} have no file to serve: build them, or correct the path"
+    );
+    match assets.fallback {
+        Some(Fallback::SinglePageApplication) => ensure!(
+            listing.files().any(|path| path == "index.html"),
+            "the fallback single-page-application needs an index.html in {dir}: add one, or choose another fallback"
+        ),
+        Some(Fallback::NotFoundPage) => ensure!(
+            listing.files().any(|path| path.ends_with("404.html")),
+            "the fallback 404-page needs a 404.html in {dir}: add one, or choose another fallback"
+        ),
+        None => {}
+    }
+    Ok(listing)
+}
+
+fn is_private_name(name: &str) -> bool {
+    // `~` and `#` end the names of editors' backups.
+    (name.starts_with('.') && name != ".well-known")
+        || name.ends_with(['~', '#'])
+        || PRIVATE_NAMES.contains(&name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::symlink};
+
+    use super::*;
+
+    #[test]
+    fn private_files_are_left_out_also_behind_links() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join(".site");
+        let public = [".well-known/security.txt", "docs/a.html", "index.html"];
+        let private = [
+            "../outside.txt",
+            ".env",
+            ".git/config",
+            ".well-known/.key",
+            "docs/naru.toml",
+            "drafts/a.html",
+            "index.html~",
+            "node_modules/a/index.js",
+            "prod.toml",
+            "sql/1.sql",
+        ];
+        for name in public.iter().chain(&private) {
+            fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
+            fs::write(dir.join(name), "").unwrap();
+        }
+        fs::write(dir.join(IGNORE_FILE), "drafts/").unwrap();
+        let targets = ["../outside.txt", "..", ".", ".env", ".git", "drafts/a.html", "sql/1.sql", "missing"];
+        for (number, target) in targets.iter().enumerate() {
+            symlink(target, dir.join(format!("link{number}"))).unwrap();
+        }
+        symlink("docs", dir.join("latest")).unwrap();
+
+        let assets = Assets { dir: dir.clone(), fallback: None, is_handler_first: false };
+        let listing = list(&assets, &[dir.join("sql"), dir.join("prod.toml")]).unwrap();
+        let expected: Vec<_> = public.into_iter().chain(["latest/a.html"]).map(Path::new).collect();
+        assert_eq!(listing.files().collect::<Vec<_>>(), expected);
+    }
+}

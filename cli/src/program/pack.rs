@@ -1,0 +1,152 @@
+//! Packs [`ImageParts`] as an OCI archive: <https://github.com/opencontainers/image-spec/blob/v1.1.1/image-layout.md>.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use anyhow::{bail, ensure};
+use naru_oci_fallback::content_digest;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tar::EntryType;
+
+use super::{
+    Content, Fallback, ImageParts, MAX_BYTES, Program, Trigger, assets, check, imports_blobs, imports_sqlite,
+    layer::{Layer, Listing, header},
+    read_file,
+};
+
+/// The directory of the assets in the image.
+const ASSETS_DIR: &str = "/srv/assets";
+const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
+const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";
+const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
+
+/// The layers of the last image, so that `naru dev` compresses only those that have changed.
+static LAST_LAYERS: Mutex<Vec<Layer>> = Mutex::new(Vec::new());
+
+impl Program {
+    /// Packs an image, whose digest depends only on the content. The assets leave out the files and directories `private`.
+    /// Blocks.
+    pub fn of_parts(parts: &ImageParts, name: &str, private: &[PathBuf]) -> anyhow::Result<Self> {
+        let (module, inspection) = match &parts.module {
+            Some(path) => {
+                let wasm = read_file(path)?;
+                let inspection = check(path, &wasm)?;
+                (Some(wasm), Some(inspection))
+            }
+            None => (None, None),
+        };
+        let trigger = inspection.as_ref().map_or(Trigger::StaticSite, Trigger::of_file);
+        check_assets(parts, name, trigger)?;
+        let layers = file_layers(parts, private, MAX_BYTES - module.as_ref().map_or(0, Vec::len) as u64)?;
+        let (digest, bytes) = archive(parts, module.as_deref(), &layers)?;
+        *LAST_LAYERS.lock() = layers;
+        Ok(Self {
+            name: name.into(),
+            content: Content::Local { digest, bytes: bytes.into(), is_archive: true, is_spin: false },
+            uses_sqlite: inspection.as_ref().is_some_and(imports_sqlite),
+            uses_blobs: inspection.as_ref().is_some_and(imports_blobs),
+            trigger: Some(trigger),
+            crons: Vec::new(),
+        })
+    }
+}
+
+/// Fails if a setting of the assets could have no effect.
+fn check_assets(parts: &ImageParts, name: &str, trigger: Trigger) -> anyhow::Result<()> {
+    let Some(assets) = &parts.assets else {
+        ensure!(parts.module.is_some(), "{name} has neither a program nor assets: name them in naru.toml");
+        return Ok(());
+    };
+    ensure!(
+        trigger.serves_http(),
+        "{name} is not a wasi:http service, so it cannot have assets: remove `assets`"
+    );
+    if parts.module.is_some() {
+        ensure!(
+            assets.fallback != Some(Fallback::NotFoundPage),
+            "the handler of {name} gets the requests for which there is no file: remove the fallback 404-page"
+        );
+    } else {
+        ensure!(
+            !assets.is_handler_first,
+            "{name} is a static site, which has no handler: remove `handler-first`"
+        );
+    }
+    Ok(())
+}
+
+/// The layers with files, which may have `remaining` bytes.
+fn file_layers(parts: &ImageParts, private: &[PathBuf], mut remaining: u64) -> anyhow::Result<Vec<Layer>> {
+    let mut listings = Vec::new();
+    for layer in &parts.layers {
+        let listing = Listing::read(&layer.source, |_| true)?;
+        if let Some(link) = listing.outward_links.first() {
+            bail!("{} is a link that leaves its directory: copy the file instead", link.display());
+        }
+        listings.push((listing, layer.target.as_str()));
+    }
+    if let Some(assets) = &parts.assets {
+        let private: Vec<_> = private.iter().chain(&parts.module).cloned().collect();
+        listings.push((assets::list(assets, &private)?, ASSETS_DIR));
+    }
+    let (known, mut layers) = (LAST_LAYERS.lock().clone(), Vec::new());
+    for (listing, target) in listings {
+        layers.push(Layer::compress(&listing.archive(target, &mut remaining)?, &known)?);
+    }
+    Ok(layers)
+}
+
+/// Returns the image's digest, and the archive.
+fn archive(parts: &ImageParts, module: Option<&[u8]>, layers: &[Layer]) -> anyhow::Result<(String, Vec<u8>)> {
+    let mut archive = tar::Builder::new(Vec::new());
+    let mut add_file = |path: &str, content: &[u8]| {
+        archive.append_data(&mut header(EntryType::Regular, content.len()), path, content)
+    };
+    let mut add_blob = |media_type: &str, digest: &str, content: &[u8]| {
+        add_file(&format!("blobs/{}", digest.replace(':', "/")), content)?;
+        anyhow::Ok(json!({ "mediaType": media_type, "digest": digest, "size": content.len() }))
+    };
+    let (mut descriptors, mut diff_ids) = (Vec::new(), Vec::new());
+    if let Some(wasm) = module {
+        let digest = content_digest(wasm);
+        descriptors.push(add_blob("application/wasm", &digest, wasm)?);
+        diff_ids.push(digest);
+    }
+    for layer in layers {
+        descriptors.push(add_blob(LAYER_TYPE, &layer.digest, &layer.bytes)?);
+        diff_ids.push(layer.diff_id.clone());
+    }
+    let config = config(parts, &diff_ids).to_string();
+    let config = add_blob(CONFIG_TYPE, &content_digest(config.as_bytes()), config.as_bytes())?;
+    let manifest =
+        json!({ "schemaVersion": 2, "mediaType": MANIFEST_TYPE, "config": config, "layers": descriptors })
+            .to_string();
+    let digest = content_digest(manifest.as_bytes());
+    let manifest = add_blob(MANIFEST_TYPE, &digest, manifest.as_bytes())?;
+    let index = json!({ "schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": [manifest] }).to_string();
+    add_file("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    add_file("index.json", index.as_bytes())?;
+    Ok((digest, archive.into_inner()?))
+}
+
+fn config(parts: &ImageParts, diff_ids: &[String]) -> Value {
+    let mut labels = BTreeMap::new();
+    if let Some(assets) = &parts.assets {
+        labels.insert("dev.naru.assets", ASSETS_DIR);
+        labels.extend(assets.fallback.map(|fallback| ("dev.naru.assets.fallback", fallback.name())));
+        labels.extend(assets.is_handler_first.then_some(("dev.naru.assets.handler-first", "true")));
+    }
+    labels.extend(parts.reuses_instances.then_some(("dev.naru.reuse-instances", "true")));
+    let env: Vec<_> = parts.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let mut config = json!({ "Env": env, "Labels": labels });
+    if let Some(dir) = &parts.working_dir {
+        config["WorkingDir"] = json!(dir);
+    }
+    json!({
+        "architecture": "wasm",
+        "os": "wasip2",
+        "config": config,
+        "rootfs": { "type": "layers", "diff_ids": diff_ids },
+    })
+}

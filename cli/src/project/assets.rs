@@ -1,0 +1,85 @@
+//! Applies `assets` of `naru.toml` to the result of any build, and knows which of a project's files are not for visitors.
+
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+
+use super::{
+    file::{AssetSettings, FILE_NAME, ProjectFile},
+    kind::Built,
+};
+use crate::program::{Assets, Fallback, ImageParts};
+
+/// The files in a project's own directory that describe it, or that its tools write.
+const PROJECT_FILES: &str = "Cargo.lock Cargo.toml Containerfile Dockerfile Gemfile Gemfile.lock Makefile bun.lock bun.lockb \
+                             compose.yaml compose.yml composer.json composer.lock docker-compose.yaml docker-compose.yml \
+                             fastly.toml fly.toml go.mod go.sum migrations netlify.toml package-lock.json package.json \
+                             pnpm-lock.yaml pyproject.toml requirements.txt spin.toml target tsconfig.json uv.lock \
+                             vercel.json wrangler.json wrangler.jsonc wrangler.toml yarn.lock";
+
+/// A static site of the files in `dir`. A `404.html` takes precedence over the `fallback`.
+pub fn site(dir: PathBuf, fallback: Option<Fallback>) -> Built {
+    let fallback = if dir.join("404.html").is_file() { Some(Fallback::NotFoundPage) } else { fallback };
+    let assets = Assets { dir, fallback, is_handler_first: false };
+    Built::Parts(ImageParts { assets: Some(assets), ..ImageParts::default() })
+}
+
+/// The directory that `naru.toml` names for the project in `dir`.
+pub fn named_dir(dir: &Path, file: Option<&ProjectFile>) -> Option<PathBuf> {
+    Some(dir.join(file?.assets.as_ref()?.directory.as_ref()?))
+}
+
+/// Adds the `settings` to the result of the project in `dir`. They take precedence over those of its kind.
+pub fn apply(built: Built, dir: &Path, settings: Option<&AssetSettings>) -> anyhow::Result<Built> {
+    let mut parts = match (built, settings) {
+        (Built::Parts(parts), _) => parts,
+        (built, None) => return Ok(built),
+        (Built::File(path), Some(_))
+            if path.is_file() && path.extension().is_none_or(|end| end != "toml") =>
+        {
+            ImageParts { module: Some(path), ..ImageParts::default() }
+        }
+        _ => bail!(
+            "`assets` in {FILE_NAME} is only for one WebAssembly component, or a static site: remove it"
+        ),
+    };
+    if let Some(settings) = settings {
+        let (named, found) = (settings.directory.as_ref().map(|path| dir.join(path)), parts.assets.as_ref());
+        let assets_dir = named.or_else(|| Some(found?.dir.clone()));
+        parts.assets = Some(Assets {
+            dir: assets_dir
+                .with_context(|| format!("[assets] in {FILE_NAME} names no files: add `directory`"))?,
+            fallback: match &settings.fallback {
+                Some(name) => Fallback::named(name),
+                None => found.and_then(|found| found.fallback),
+            },
+            is_handler_first: settings
+                .handler_first
+                .unwrap_or(found.is_some_and(|found| found.is_handler_first)),
+        });
+    }
+    if let Some(assets) = &parts.assets {
+        check_link(dir, &assets.dir)?;
+    }
+    Ok(Built::Parts(parts))
+}
+
+/// Fails if a path that seems to be in the project `dir` leads out of it.
+fn check_link(dir: &Path, path: &Path) -> anyhow::Result<()> {
+    let seems_inside = path.starts_with(dir) && path.components().all(|name| name != Component::ParentDir);
+    if seems_inside && let Ok(real) = path.canonicalize() {
+        ensure!(
+            real.starts_with(dir),
+            "{} is a link that leaves the project: to serve {}, name that as `assets` in {FILE_NAME}",
+            path.display(),
+            real.display()
+        );
+    }
+    Ok(())
+}
+
+/// The paths that are never assets of the project in `dir`. They need not exist.
+pub fn private_paths(dir: &Path, file: Option<&ProjectFile>) -> Vec<PathBuf> {
+    let named = file.into_iter().flat_map(|file| file.migrations.iter().chain(&file.runtime_config));
+    named.map(|path| dir.join(path)).chain(PROJECT_FILES.split(' ').map(|name| dir.join(name))).collect()
+}

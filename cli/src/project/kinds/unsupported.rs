@@ -1,0 +1,45 @@
+//! Names the kinds of project that run only in a Linux container. Their `index.html` must not make them a static site,
+//! which would publish their source code.
+
+use std::path::Path;
+
+use anyhow::{anyhow, bail};
+
+use super::Detected;
+use crate::project::file::{FILE_NAME, ProjectFile};
+
+/// A file by which a language is recognized, and that language.
+const MANIFESTS: [(&str, &str); 13] = [
+    ("go.mod", "Go"),
+    ("Gemfile", "Ruby"),
+    ("composer.json", "PHP"),
+    ("index.php", "PHP"),
+    ("pom.xml", "Java"),
+    ("build.gradle", "Java"),
+    ("build.gradle.kts", "Kotlin"),
+    ("mix.exs", "Elixir"),
+    ("Package.swift", "Swift"),
+    ("Program.cs", "C#"),
+    ("deno.json", "Deno"),
+    ("pyproject.toml", "Python"),
+    ("requirements.txt", "Python"),
+];
+
+pub fn detect(dir: &Path, _: Option<&ProjectFile>) -> Detected {
+    let Some(found) = find(dir) else { return Ok(None) };
+    bail!(
+        "{}; for a static site, name its directory as `assets` in {FILE_NAME}",
+        refusal(&format!("the project has {found}, which Naru cannot build to WebAssembly"))
+    )
+}
+
+/// The first manifest in `dir`, as `go.mod (Go)`.
+pub fn find(dir: &Path) -> Option<String> {
+    let (name, language) = MANIFESTS.iter().find(|(name, _)| dir.join(name).is_file())?;
+    Some(format!("{name} ({language})"))
+}
+
+/// The error for a project that needs a Linux container for `reason`.
+pub fn refusal(reason: &str) -> anyhow::Error {
+    anyhow!("{reason}: add a Dockerfile, and `naru deploy` builds that and runs it as a Linux container")
+}

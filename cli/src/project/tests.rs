@@ -1,0 +1,144 @@
+use super::*;
+use crate::{output::sentence, program::Fallback};
+
+const VITE: (&str, &str) = ("package.json", r#"{"scripts": {"build": "vite build"}}"#);
+const INDEX: (&str, &str) = ("index.html", "");
+
+fn project(files: &[(&str, &str)]) -> (tempfile::TempDir, anyhow::Result<Option<Project>>) {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("My_Dir");
+    std::fs::create_dir_all(dir.join("web")).unwrap();
+    for (name, text) in files {
+        std::fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
+        std::fs::write(dir.join(name), text).unwrap();
+    }
+    let project = Project::detect(&dir);
+    (parent, project)
+}
+
+#[test]
+fn the_manifest_decides_the_kind_and_the_name() {
+    let check = |files: &[(&str, &str)], expected: Option<(&str, &str)>| {
+        let found = project(files).1.unwrap();
+        let found = found.as_ref().map(|project| {
+            (project.kind.manifest().file_name().unwrap().to_str().unwrap(), project.name.as_str())
+        });
+        assert_eq!(found, expected);
+    };
+    let cargo = ("Cargo.toml", "package.name = 'web_shop'");
+    check(&[cargo], Some(("Cargo.toml", "web-shop")));
+    check(&[cargo, ("spin.toml", "application.name = 'cart'")], Some(("spin.toml", "cart")));
+    check(
+        &[("package.json", r#"{"name": "@team/shop", "scripts": {"build": "a"}}"#)],
+        Some(("package.json", "shop")),
+    );
+    check(&[("pyproject.toml", "tool.naru.build = 'make'")], Some(("pyproject.toml", "my-dir")));
+    check(&[("notes.txt", "")], None);
+    check(&[INDEX, ("package.json", "{}")], Some(("index.html", "my-dir")));
+    check(&[INDEX, VITE], Some(("package.json", "my-dir")));
+    check(&[cargo, ("naru.toml", "name = 'shop'")], Some(("Cargo.toml", "shop")));
+    check(&[cargo, ("naru.toml", "image = 'web:v1'")], Some(("naru.toml", "my-dir")));
+    check(&[("naru.toml", "build.command = 'make'")], Some(("naru.toml", "my-dir")));
+    assert!(project(&[("naru.toml", "")]).1.err().unwrap().to_string().contains("names no program"));
+}
+
+#[tokio::test]
+async fn a_spin_manifest_of_another_name_is_built() {
+    let (_parent, found) =
+        project(&[("spin.toml", ""), ("prod.toml", "component.a.build.command = 'false'")]);
+    let manifest = found.unwrap().unwrap().dir.join("prod.toml");
+    let project = Project::detect(&manifest).unwrap().unwrap();
+    assert!(format!("{:#}", project.build().await.unwrap_err()).contains("`false` failed"));
+    assert_eq!(project.built().await.unwrap(), Built::File(manifest));
+}
+
+#[tokio::test]
+async fn the_file_replaces_the_usual_build() {
+    let file = "build = { command = 'touch web/a.wasm', output = 'web/a.wasm', watch = ['./src/*'] }";
+    let (_parent, project) = project(&[("package.json", "{}"), ("naru.toml", file)]);
+    let project = project.unwrap().unwrap();
+    assert!(project.built().await.unwrap_err().to_string().contains("my-dir is not built"));
+    assert_eq!(project.build().await.unwrap(), Built::File(project.dir.join("web/a.wasm")));
+    assert_eq!(project.built().await.unwrap(), Built::File(project.dir.join("web/a.wasm")));
+    assert_eq!(project.watch_patterns().unwrap(), ["src/*", "naru.toml", "package.json"]);
+}
+
+#[test]
+fn a_broken_manifest_is_named_with_its_line() {
+    let error = project(&[("Cargo.toml", "[package]\nname =\n")]).1.err().unwrap().to_string();
+    assert!(error.contains("Cargo.toml, line 2: ") && !error.contains('\n'), "{error}");
+}
+
+#[tokio::test]
+async fn a_spin_build_stops_at_the_first_command_that_fails() {
+    let manifest = "component.a.build = { workdir = 'web', command = ['touch one', 'exit 3', 'touch two'] }";
+    let (_parent, project) = project(&[("spin.toml", manifest)]);
+    let project = project.unwrap().unwrap();
+    let error = format!("{:#}", project.build().await.unwrap_err());
+    assert!(error.starts_with("cannot build my-dir: `exit 3` failed"), "{error}");
+    assert!(project.dir.join("web/one").exists() && !project.dir.join("web/two").exists());
+}
+
+/// The result of the last build, as its module and its assets by their relative paths, and its fallback.
+async fn built(files: &[(&str, &str)]) -> Result<(String, Option<Fallback>), String> {
+    let (_parent, project) = project(files);
+    let project = project.map_err(|error| sentence(&error))?.unwrap();
+    let Built::Parts(parts) = project.built().await.map_err(|error| sentence(&error))? else {
+        panic!("no parts")
+    };
+    let assets = parts.assets.unwrap();
+    let paths = parts.module.iter().chain([&assets.dir]);
+    let paths: Vec<_> =
+        paths.map(|path| path.strip_prefix(&project.dir).unwrap().to_str().unwrap()).collect();
+    Ok((paths.join(" "), assets.fallback))
+}
+
+#[tokio::test]
+async fn a_site_gets_its_directory_and_fallback_from_its_files_or_the_settings() {
+    let (single_page, not_found) = (Some(Fallback::SinglePageApplication), Some(Fallback::NotFoundPage));
+    let (dist, file) = (("dist/index.html", ""), |text: &'static str| ("naru.toml", text));
+    let next = ("package.json", r#"{"scripts": {"build": "next build"}, "dependencies": {"next": "16"}}"#);
+    for (files, paths, fallback) in [
+        (vec![INDEX], "", None),
+        (vec![INDEX, ("404.html", "")], "", not_found),
+        (vec![INDEX, VITE, dist], "dist", single_page),
+        (vec![VITE, dist, ("dist/404.html", "")], "dist", not_found),
+        (vec![VITE, dist, file("assets.fallback = 'none'")], "dist", None),
+        (vec![VITE, dist, file("build.command = 'pnpm build'")], "dist", single_page),
+        (vec![VITE, ("dist/shop/browser/index.html", "")], "dist/shop/browser", single_page),
+        (vec![next, ("next.config.js", "output: 'export'"), ("out/index.html", "")], "out", single_page),
+        (vec![("go.mod", ""), file("assets = 'web'\nbuild.command = 'hugo'")], "web", None),
+        (vec![("a.wasm", ""), file("assets = 'web'\nbuild.output = 'a.wasm'")], "a.wasm web", None),
+        (vec![("app.wasm", ""), file("assets = 'web'\nbuild.command = 'make'")], "app.wasm web", None),
+    ] {
+        assert_eq!(built(&files).await, Ok((paths.into(), fallback)), "{files:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_names_its_cause_and_a_next_step() {
+    let (package, file) =
+        (|text: &'static str| ("package.json", text), |text: &'static str| ("naru.toml", text));
+    for (files, cause, step) in [
+        (vec![("go.mod", ""), INDEX], "go.mod (Go)", "add a Dockerfile"),
+        (vec![package(r#"{"dependencies": {"express": "5"}}"#), INDEX], "server express", "add a Dockerfile"),
+        (vec![package(r#"{"dependencies": {"next": "16"}}"#)], "Next.js", "add a Dockerfile"),
+        (vec![package(r#"{"scripts": {"start": "node a.js"}}"#)], "needs Node.js", "add a Dockerfile"),
+        (vec![package("{}")], "no script \"build\"", "add a Dockerfile"),
+        (vec![VITE], "index.html in dist", "`assets` in naru.toml"),
+        (vec![("spin.toml", ""), file("assets = 'web'")], "Spin application cannot have `assets`", "remove"),
+        (vec![file("build.output = 'web'")], "is a directory", "as `assets`"),
+        (vec![("a.wasm", ""), file("build.output = 'a.wasm'\n[assets]")], "names no files", "`directory`"),
+    ] {
+        let error = built(&files).await.unwrap_err();
+        assert!(error.contains(cause) && error.contains(step), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_site_behind_a_link_that_leaves_the_project_is_refused() {
+    let (parent, project) = project(&[VITE, ("../index.html", "")]);
+    let project = project.unwrap().unwrap();
+    std::os::unix::fs::symlink(parent.path(), project.dir.join("dist")).unwrap();
+    assert!(project.built().await.unwrap_err().to_string().contains("a link that leaves the project"));
+}

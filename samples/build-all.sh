@@ -29,7 +29,7 @@ if [ "${2:-}" = --guests ]; then
   for name in command02 command03 relay service02 service03; do
     build guest-$name $guests/$name --component
   done
-  build guest-wasmcloud $guests/wasmcloud --http $guests/script
+  build guest-wasmcloud $guests/wasmcloud --http $guests/script ../wasi-shim/storage/wit
   workspace=$guests/spin
   build guest-spin5 $workspace/spin5 '' $guests/script
   build guest-spin5-redis $workspace/spin5-redis

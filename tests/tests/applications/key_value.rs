@@ -1,5 +1,7 @@
 //! Guests' key-value stores. The same contract holds on the cluster's store and on Redis.
 
+use std::time::SystemTime;
+
 use futures::future::join_all;
 use naru_tests::{
     Options,
@@ -67,6 +69,10 @@ async fn every_interface_keeps_the_contract_on_every_backend() {
         check_batches(draft2, "missing=none").await;
         check_counters(draft, draft2).await;
         check_swaps([draft2, blocking]).await;
+        let own = Store::new(wasmcloud, "naru-kv", label);
+        check_attributes(&own, draft2).await;
+        check_prefixes(&own).await;
+        check_expiry(&own, draft2).await;
     }
 
     // Each label has its own keys, and the empty one is `default`.
@@ -196,6 +202,65 @@ async fn check_swaps(stores: [&Store; 2]) {
     let race = async |index: usize| stores[index % 2].call(&format!("cas | lock\nswap | {index}")).await;
     let results = join_all((0..16).map(race)).await;
     assert_eq!(results.iter().filter(|result| *result == "none\nok").count(), 1, "{results:?}");
+}
+
+/// `own` has `naru:keyvalue`, and `plain` the second draft of `wasi:keyvalue`.
+async fn check_attributes(own: &Store, plain: &Store) {
+    const SET: (&str, &str) = ("set | e | 7 | 32503680000 | é", "ok");
+    own.check(&[
+        ("get | e", "none"),
+        ("set | e | @0 | none | @0", "ok"),
+        ("get | e", " none "),
+        ("set | e | @1048576 | none | @1024", "ok"),
+        ("set | e | 1 | none | @1025", "error: *1025 bytes of metadata*"),
+        ("set | e | 1 | 1800000000000 | none", "error: *Unix time in seconds*"),
+        ("get | e", "@1048576 none xxx*"),
+        ("delete | e", "ok"),
+        ("get | e", "none"),
+        SET,
+    ])
+    .await;
+    plain.check(&[("get | e", "7"), ("increment | e | 1", "8"), ("get-many | e", "e=8")]).await;
+    own.check(&[("get | e", "8 32503680000 é"), SET]).await;
+    plain.check(&[("cas | e", "7"), ("swap | 9", "ok")]).await;
+    own.check(&[("get | e", "9"), SET]).await;
+    plain.check(&[("set | e | 10", "ok")]).await;
+    own.check(&[("get | e", "10"), ("set | e | 1 | 0 | none", "ok"), ("get | e", "none")]).await;
+}
+
+/// The store has the keys of [`check_listing`].
+async fn check_prefixes(own: &Store) {
+    own.check(&[
+        ("set | p*b | 1 | 32503680000 | none", "ok"),
+        ("set | p*é | 1 | none | note", "ok"),
+        ("set | p* | 1 | none | none", "ok"),
+        ("set | pq | 1 | none | none", "ok"),
+        ("list | 209 | 4", "2090,2091,2092,2093;2094,2095,2096,2097;2098,2099"),
+        ("list | 209 | 5", "2090,2091,2092,2093,2094;2095,2096,2097,2098,2099"),
+        ("list | missing | 1", ""),
+        ("list | p | 0", "error: *use 1 to 1000*"),
+        ("list | p | 1001", "error: *use 1 to 1000*"),
+    ])
+    .await;
+    assert_eq!(own.call("list | p* | 2").await, "p*,p*b 32503680000 none;p*é none note");
+}
+
+async fn check_expiry(own: &Store, plain: &Store) {
+    let soon = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 2;
+    for key in ["t1", "t2", "t3"] {
+        assert_eq!(own.call(&format!("set | {key} | 5 | {soon} | note")).await, "ok");
+    }
+    own.guest.eventually(&format!("{}list | t | 9", own.prefix), "").await;
+    plain
+        .check(&[
+            ("get | t1", "none"),
+            ("exists | t1", "false"),
+            ("increment | t2 | 1", "1"),
+            ("cas | t3", "none"),
+            ("swap | new", "ok"),
+        ])
+        .await;
+    own.check(&[("list | t | 9", "t2,t3")]).await;
 }
 
 #[tokio::test]

@@ -121,7 +121,8 @@ async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_tha
     fixture.apply(QUEUE_AND_CLAIM);
     let shop = fixture.run(Pod::new("shop", "spin5:v1").annotation("sqlite", "shop")).await;
     let blog = fixture.run(Pod::new("blog", "spin5:v1").annotation("sqlite", "blog")).await;
-    let files = fixture.run(Pod::new("files", "wasmcloud:v1").annotation("blobs", "shop")).await;
+    let files = Pod::new("files", "wasmcloud:v1").annotation("blobs", "shop");
+    let files = fixture.run(files.annotation("key-value-store", "shop")).await;
     let sql = |statement: &str| format!("sqlite | open | default\nsqlite | query | {statement}");
     // The padding needs several requests, and several members of the archive.
     let create = sql("CREATE TABLE notes AS SELECT 'old' AS note, randomblob(1500000) AS padding");
@@ -132,7 +133,8 @@ async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_tha
         assert_eq!(guest.call(&select).await, row("old"));
     }
     files.check(&[("blob | c | create", "ok"), ("blob | c | put | old | @600000", "ok")]).await;
-    fixture.cluster.naru(&["kv", "put", "old", "1", "--store", "shop.carts"]).ok();
+    files.check(&[("naru-kv | carts | set | old | 1 | 32503680000 | note", "ok")]).await;
+    let (get_entry, entry) = ("naru-kv | carts | get | old", "1 32503680000 note");
     fixture.cluster.naru(&["queue", "send", "mail", "hello", "--app", "shop"]).ok();
     let contents = "it has 2 SQLite databases, 1 blob, 1 message and 1 key-value pair\n\
                     it leaves out the data of volumes, which need a backup of their own: default/uploads\n";
@@ -161,6 +163,7 @@ async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_tha
         guest.call(&sql("UPDATE notes SET note = 'new'")).await;
     }
     files.eventually("blob | c | get | old", "@600000").await;
+    files.eventually(get_entry, entry).await;
     let naru = |args: &[&str]| fixture.cluster.naru(args);
     let saved_again = || naru(&["snapshot", "save", &format!("{file}.later")]).ok();
     assert!(saved_again().contains(contents));
@@ -179,7 +182,7 @@ async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_tha
 
     naru(&["snapshot", "restore", &file, "--app", "shop", "--yes"]).ok();
     assert_eq!((shop.call(&select).await, blog.call(&select).await), (row("old"), row("new")));
-    files.check(&[("blob | c | list", "old"), ("blob | c | get | old", "@600000")]).await;
+    files.check(&[("blob | c | list", "old"), ("blob | c | get | old", "@600000"), (get_entry, entry)]).await;
     assert_eq!(naru(&["kv", "get", "old", "--store", "shop.carts"]).ok(), "1");
     assert!(saved_again().contains(contents), "the later key is gone, and the message is back");
 }

@@ -1,5 +1,7 @@
 //! Runs scripts with wasmCloud's SDK.
 
+mod naru_key_value;
+
 use std::{
     pin::pin,
     task::{Context, Poll, Waker},
@@ -58,6 +60,7 @@ fn execute(command: &[&str]) -> Result {
             let page = |cursor: Option<&str>| bucket.list_keys(cursor.map(|cursor| cursor.parse().unwrap()));
             script::wasi_key_value!(keyvalue, bucket, operation, page)
         }
+        ["naru-kv", store, operation @ ..] => naru_key_value::execute(store, operation),
         ["blob", container, operation @ ..] => blob_store(&container.to_string(), operation),
         _ => unknown(command),
     }

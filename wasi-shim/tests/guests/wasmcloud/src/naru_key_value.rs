@@ -27,7 +27,8 @@ fn list(label: &str, prefix: &str, limit: u32) -> Result {
     let (mut pages, mut cursor) = (Vec::new(), None::<String>);
     loop {
         let page = store::list_keys(label, prefix, cursor.as_deref(), limit)?;
-        let keys: Vec<_> = page.keys.into_iter().map(|key| with_attributes(key.name, &key.attributes)).collect();
+        let keys: Vec<_> =
+            page.keys.into_iter().map(|key| with_attributes(key.name, &key.attributes)).collect();
         pages.push(keys.show());
         cursor = page.cursor;
         if cursor.is_none() {

@@ -28,7 +28,7 @@ pub use naru_wasm_databases::read_migrations;
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
 pub use naru_wasm_engine::{
     Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine, EngineKind,
-    EngineSettings, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream,
+    EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream,
     LogWriter, MachineCode, ManifestReader, MemoryGuard, MissingImports, Module, ModuleCode, ModuleKind,
     Mount, NetworkError, NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork, Program,
     Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles, confine_process, event_loops,

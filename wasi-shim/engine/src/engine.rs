@@ -18,6 +18,7 @@ use naru_tasks::Supervisor;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     compile::{
@@ -25,6 +26,7 @@ use crate::{
         ManifestReader, Module, ModuleCode, ModuleKind, NextTier, Origin, PooledEngine, Reuse, SpaceRequest,
         WasmFiles, module_cache,
     },
+    demand::{Demands, FileDemand},
     instance::Limits,
     limits::{CpuAccount, CpuScheduler, EventLoops, MemoryAccount, MemoryGuard},
 };
@@ -77,6 +79,7 @@ struct EngineInner {
     preparing: tokio::sync::Mutex<()>,
     /// A unit is held while optimizing the module of a container that runs on baseline code: one per namespace.
     optimizing: Pool,
+    demands: Demands,
     /// A unit is held for each file that is in memory, with a thread, while it is examined or waits for the compiler.
     loads: Pool,
     /// The files that have run into a limit of the compiler, oldest first, each with the time and the limit.
@@ -99,6 +102,9 @@ type Loading = tokio::sync::Mutex<Weak<Module>>;
 /// The minimum file size in bytes for a service to start with baseline code. Smaller files take one or two seconds to
 /// optimize.
 const MIN_BASELINE_SIZE: u64 = 1 << 20;
+
+/// How long a compiler goes on after the last container of its file has exited. A replacement may be on its way.
+const COMPILER_GRACE: Duration = Duration::from_secs(3);
 
 /// The number of modules that stay loaded without a container.
 const MAX_KEPT: usize = 16;
@@ -148,6 +154,7 @@ impl Engine {
             kept: Mutex::default(),
             preparing: tokio::sync::Mutex::default(),
             optimizing: Pool::with_reserve("optimizations", 2, 1),
+            demands: Demands::default(),
             loads: Pool::with_reserve("loads of wasm files", MAX_LOADS.0, MAX_LOADS.1),
             over_limit: Mutex::default(),
         })))
@@ -241,8 +248,14 @@ impl Engine {
         Ok(())
     }
 
+    /// Registers a container, which may be idle, for the wasm file with this `digest`. Without one,
+    /// [`load_next_tier`](Self::load_next_tier) stops its compiler.
+    pub fn demand(&self, digest: &str) -> FileDemand {
+        self.0.demands.add(digest)
+    }
+
     /// Loads the module that replaces the one with this `code`. `None` if the container does not want it any more by the time of its
-    /// namespace's turn, or if optimizing has failed before.
+    /// namespace's turn, if the file's last [`demand`](Self::demand) has ended since, or if optimizing has failed before.
     ///
     /// # Errors
     /// The file cannot be read or compiled.
@@ -256,7 +269,7 @@ impl Engine {
         let key = |reuse| self.key(&code.digest, reuse, code.origin);
         let NextTier::Optimized(reuse) = tier else {
             let key = ModuleKey { is_per_request: false, ..key(Reuse::Never) };
-            return self.load_for(&code.path, key, namespace).await.map(Some);
+            return self.load_while_needed(&code.path, key, namespace).await;
         };
         // All containers with this module wait here, and only the first one compiles.
         let mut cannot_optimize = code.cannot_optimize.lock().await;
@@ -266,9 +279,27 @@ impl Engine {
         if *cannot_optimize || !is_wanted() {
             return Ok(None);
         }
-        let optimized = self.load_for(&code.path, key(reuse), namespace).await;
+        let optimized = self.load_while_needed(&code.path, key(reuse), namespace).await;
         *cannot_optimize = optimized.is_err();
-        optimized.map(Some)
+        optimized
+    }
+
+    /// `None` if the compiler was stopped. The functions that it has finished stay in their cache.
+    async fn load_while_needed(
+        &self,
+        path: &Path,
+        key: ModuleKey,
+        namespace: &str,
+    ) -> Result<Option<Arc<Module>>, LoadError> {
+        let (digest, cancelled) = (key.digest.clone(), CancellationToken::new());
+        tokio::select! {
+            loaded = self.load_until(path, key, namespace, cancelled.clone()) => loaded.map(Some),
+            () = self.0.demands.until_unneeded(&digest, COMPILER_GRACE) => {
+                tracing::debug!(digest, "stopping a compiler whose code no container needs");
+                cancelled.cancel();
+                Ok(None)
+            }
+        }
     }
 
     /// Deletes the compiled code of files other than `wasm_files`, and as much unused code as `request` needs. The code of
@@ -338,6 +369,17 @@ impl Engine {
     }
 
     async fn load_for(&self, path: &Path, key: ModuleKey, namespace: &str) -> Result<Arc<Module>, LoadError> {
+        self.load_until(path, key, namespace, CancellationToken::new()).await
+    }
+
+    /// `cancelled` kills the compiler. Other calls that wait for the same module then start their own.
+    async fn load_until(
+        &self,
+        path: &Path,
+        key: ModuleKey,
+        namespace: &str,
+        cancelled: CancellationToken,
+    ) -> Result<Arc<Module>, LoadError> {
         let loading = self.lock_modules().entry(key.clone()).or_default().clone();
         if let Some(module) = loading.try_lock().ok().and_then(|module| intact(&module)) {
             return Ok(module);
@@ -357,7 +399,8 @@ impl Engine {
                 }
             };
             let shared = engine.0.clone();
-            let module = on_own_thread(move || shared.load_unless_over_limit(&path, key, &namespace)).await;
+            let load = move || shared.load_unless_over_limit(&path, key, &namespace, &cancelled);
+            let module = on_own_thread(load).await;
             let result = module.unwrap_or_else(|error| Err(LoadError::Invalid(error.to_string())));
             if let Ok(module) = &result {
                 *loaded = Arc::downgrade(module);
@@ -464,6 +507,7 @@ impl EngineInner {
         path: &Path,
         key: ModuleKey,
         namespace: &str,
+        cancelled: &CancellationToken,
     ) -> Result<Arc<Module>, LoadError> {
         let (lifetime, capacity) = OVER_LIMIT;
         let is_known =
@@ -471,7 +515,7 @@ impl EngineInner {
         if let Some((.., limit)) = self.over_limit.lock().iter().find(is_known) {
             return Err(LoadError::CompilerLimit(limit.clone()));
         }
-        let loaded = self.load(path, &key, namespace);
+        let loaded = self.load(path, &key, namespace, cancelled);
         if let Err(LoadError::CompilerLimit(limit)) = &loaded {
             tracing::warn!(digest = key.digest, namespace, limit, "a compiler was ended at its limit");
             let mut over_limit = self.over_limit.lock();
@@ -483,7 +527,7 @@ impl EngineInner {
         loaded
     }
 
-    fn load(&self, path: &Path, key: &ModuleKey, namespace: &str) -> Result<Arc<Module>, LoadError> {
+    fn load(&self, path: &Path, key: &ModuleKey, namespace: &str, cancelled: &CancellationToken) -> Result<Arc<Module>, LoadError> {
         let io = |source| LoadError::Io { path: path.to_owned(), source };
         let binary = self.read(path, &key.digest, namespace)?;
         let kind = if key.is_baseline {
@@ -492,7 +536,7 @@ impl EngineInner {
             EngineKind::of(binary.wasm(), key.is_per_request)
         };
         let load = |engine: Arc<PooledEngine>| {
-            let (linked, file) = engine.load(&binary, &key.digest, key.origin, namespace)?;
+            let (linked, file) = engine.load(&binary, &key.digest, key.origin, namespace, cancelled)?;
             let machine_code = MachineCode { file, engine: engine.kind() };
             let code =
                 ModuleCode::new(machine_code, &linked, path.to_owned(), key.digest.clone(), key.origin);

@@ -12,6 +12,7 @@
 
 mod capability;
 mod compile;
+mod demand;
 mod engine;
 mod idle_instances;
 mod instance;
@@ -26,6 +27,7 @@ pub use compile::{
     ManifestReader, MissingImports, Module, ModuleCode, ModuleKind, NextTier, Origin, Reuse, SettingsError,
     SpaceRequest, WASI_02, WASI_03, WasmFiles, confine_process, inspect, run_compiler,
 };
+pub use demand::FileDemand;
 pub use engine::{Engine, EngineSettings};
 pub use instance::{
     Application, BackendCall, Backpressure, CapabilityStates, Connection, ConnectionAccount,

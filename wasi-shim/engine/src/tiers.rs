@@ -18,6 +18,7 @@ use tokio::sync::{Notify, futures::Notified};
 
 use crate::{
     compile::{EngineKind, LoadError, Module, NextTier, Reuse},
+    demand::FileDemand,
     engine::Engine,
     instance::ContainerContext,
     limits::PoolShare,
@@ -51,6 +52,7 @@ pub struct ModuleTiers {
     /// With `None`, the engine compiles.
     code_source: Option<Arc<dyn CodeSource>>,
     context: Arc<ContainerContext>,
+    _demand: FileDemand,
     first: Arc<Tier>,
     /// Set if `first` is on the baseline engine and the optimized code is ready.
     optimized: OnceLock<Arc<Tier>>,
@@ -71,6 +73,7 @@ impl ModuleTiers {
         module: Arc<Module>,
     ) -> Self {
         Self {
+            _demand: engine.demand(module.digest()),
             first: Tier::new(module, &context),
             engine,
             code_source,

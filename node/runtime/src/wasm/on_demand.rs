@@ -27,7 +27,7 @@ use naru_network::Traffic;
 use naru_records::{Arrival, Period, Timestamp};
 use naru_shares::Pool;
 use naru_wasi_shim::{
-    Engine, ExitReason, ExitStatus, HttpBody, Limits, Module, NetworkError, PodHost, Stats,
+    Engine, ExitReason, ExitStatus, FileDemand, HttpBody, Limits, Module, NetworkError, PodHost, Stats,
 };
 use naru_wasm_settings::SqliteSettings;
 use naru_worker_protocol::{ContainerId, Counter};
@@ -135,6 +135,7 @@ impl OnDemandContainer {
         spec: PreparedContainer,
         modules: Vec<Arc<Module>>,
     ) -> Result<(Arc<Self>, AbortOnDropHandle<()>), String> {
+        let demands = modules.iter().map(|module| placement.engine.demand(module.digest())).collect();
         let users = TaskTracker::new();
         users.close(); // `wait` then returns whenever the tracker has no tokens.
         let this = Arc::new(Self {
@@ -156,12 +157,13 @@ impl OnDemandContainer {
         if this.placement.idle_timeout.is_err() {
             this.close_listeners();
         }
-        let task = AbortOnDropHandle::new(tokio::spawn(this.clone().run(container, modules)));
+        let task = AbortOnDropHandle::new(tokio::spawn(this.clone().run(container, modules, demands)));
         Ok((this, task))
     }
 
-    /// Unloads and loads the container until it exits. No other task changes its phase.
-    async fn run(self: Arc<Self>, mut container: Arc<RemoteContainer>, mut modules: Vec<Arc<Module>>) {
+    /// Unloads and loads the container until it exits. No other task changes its phase. An idle container keeps its
+    /// demands, or else a service with rare requests would never get optimized code.
+    async fn run(self: Arc<Self>, mut container: Arc<RemoteContainer>, mut modules: Vec<Arc<Module>>, _demands: Vec<FileDemand>) {
         let mut last_request = Instant::now();
         let status = loop {
             if let Some(status) = self.serve(container, &mut last_request).await {

@@ -12,6 +12,8 @@
 
 use std::{fs::File, io, os::fd::AsRawFd as _, path::Path, sync::Arc};
 
+use tokio_util::sync::CancellationToken;
+
 use super::{
     binary::Binary,
     compiled::Compiled,
@@ -73,18 +75,19 @@ impl PooledEngine {
     }
 
     /// Loads a module from the cache on disk, or compiles it, and also returns the file with its code. `digest` is that of
-    /// the file that `binary` was read from. `namespace` waits for the compiler.
+    /// the file that `binary` was read from. `namespace` waits for the compiler, and `cancelled` kills it.
     pub fn load(
         &self,
         binary: &Binary,
         digest: &str,
         origin: Origin,
         namespace: &str,
+        cancelled: &CancellationToken,
     ) -> Result<(Linked, File), LoadError> {
         let key = self.cache.key(digest, &binary.key(digest), origin);
         let (compiled, file) = match self.load_cached(&key) {
             Some(found) => found,
-            None => self.compile(binary, &key, origin, namespace)?,
+            None => self.compile(binary, &key, origin, namespace, cancelled)?,
         };
         Ok((self.link(&compiled)?, file))
     }
@@ -137,9 +140,10 @@ impl PooledEngine {
         key: &str,
         origin: Origin,
         namespace: &str,
+        cancelled: &CancellationToken,
     ) -> Result<(Compiled, File), LoadError> {
-        let code =
-            self.compiler.compile(binary.wasm(), self.target, origin == Origin::AnyCompiler, namespace)?;
+        let shares_functions = origin == Origin::AnyCompiler;
+        let code = self.compiler.compile(binary.wasm(), self.target, shares_functions, namespace, cancelled)?;
         // All pods share the memory of a mapped file, and the kernel can free it. If that fails, the code is used
         // from memory.
         let kept = self.cache.put(key, &code.bytes).map_err(wasmtime::Error::from);

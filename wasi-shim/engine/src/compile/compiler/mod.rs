@@ -82,31 +82,33 @@ impl Compiler {
 
     /// Turns a core module into a component. Blocks until it is the turn of `namespace`, and then until that is done.
     pub fn convert(&self, wasm: &[u8], namespace: &str) -> Result<Vec<u8>, LoadError> {
-        self.run(Task::Convert, Lane::Conversion, wasm, namespace)
+        self.run(Task::Convert, Lane::Conversion, wasm, namespace, None)
     }
 
     /// Checks the imports and exports of `wasm`, and compiles it. Blocks as [`Compiler::convert`] does. Without
-    /// `shares_functions`, the code depends on no other file's compiler.
+    /// `shares_functions`, the code depends on no other file's compiler. `cancelled` kills the compiler within a second.
     pub fn compile(
         &self,
         wasm: &[u8],
         target: Target,
         shares_functions: bool,
         namespace: &str,
+        cancelled: &CancellationToken,
     ) -> Result<Code, LoadError> {
         let code = self.run(
             Task::Compile { target, shares_functions },
             Lane::of(target.kind, wasm.len()),
             wasm,
             namespace,
+            Some(cancelled.clone()),
         );
         self.functions.save();
         code.map(|bytes| Code { bytes })
     }
 
-    fn run(&self, task: Task, lane: Lane, wasm: &[u8], namespace: &str) -> Result<Vec<u8>, LoadError> {
+    fn run(&self, task: Task, lane: Lane, wasm: &[u8], namespace: &str, cancelled: Option<CancellationToken>) -> Result<Vec<u8>, LoadError> {
         let _turn = self.queue.wait(lane, wasm.len(), namespace);
-        self.run_job(&Job { task, limits: limits(wasm.len() as u64, lane) }, wasm, None)
+        self.run_job(&Job { task, limits: limits(wasm.len() as u64, lane) }, wasm, cancelled)
     }
 
     fn run_job(
@@ -235,7 +237,7 @@ mod tests {
         let command = ["/bin/sh", "-c", script].map(OsString::from).to_vec();
         let compiler = Compiler::new(Some(command), Extensions::default(), dir.path().join("functions"));
         let target = Target { kind: EngineKind::Standard, is_pooled: true };
-        compiler.compile(b"\0asm\x01\0\0\0", target, true, "a").err().unwrap().to_string()
+        compiler.compile(b"\0asm\x01\0\0\0", target, true, "a", &CancellationToken::new()).err().unwrap().to_string()
     }
 
     #[test]

@@ -27,13 +27,14 @@ pub const MAX_CALLS: usize = 4096;
 pub const MAX_DELETED_FILES: usize = 4096;
 
 /// The reasons of [`Report::Warning`]s. The runtime limits a container's warnings by reason, so it accepts no others.
-pub const WARNING_REASONS: [&str; 17] = [
+pub const WARNING_REASONS: [&str; 18] = [
     "BlobStoreFailed",
     "BlobStoreRejected",
     "DatabaseDenied",
     "DatabaseLimitExceeded",
     "DatabaseUnavailable",
     "EgressDenied",
+    "InstancesNotReused",
     "KeyValueDenied",
     "KeyValueQuotaExceeded",
     "KeyValueRejected",

@@ -30,6 +30,12 @@ async fn a_python_application_uses_variables_the_default_store_and_sqlite() {
 async fn a_javascript_component_uses_configuration_and_the_default_store() {
     naru_test_needs::programs(&["pip3", "npm"]);
     let fixture = Fixture::start(&["javascript"]).await;
-    let guest = fixture.run(Pod::new("javascript", "javascript:v1").env("greeting", "hello")).await;
-    assert_eq!([guest.call("").await, guest.call("").await], ["hello 1", "hello 2"]);
+    let pod = Pod::new("javascript", "javascript:v1").env("greeting", "hello");
+    // With its `fetch` listener, an instance would fail its second request.
+    let guest = fixture.run(pod.annotation("max-requests-per-instance", "1000")).await;
+    for visits in 1..=20 {
+        assert_eq!(guest.call("").await, format!("hello {visits}"));
+    }
+    let event = fixture.event("javascript", "InstancesNotReused").await;
+    assert!(event.contains("`fetch` listener"), "{event}");
 }

@@ -227,7 +227,7 @@ impl Engine {
             self.0.pooled_engine(code.engine).map_err(|error| LoadError::Compiler(error.to_string()))?;
         let linked = engine.load_code(&code.file)?;
         let code = Arc::new(ModuleCode::new(code, &linked, PathBuf::new(), digest, Origin::OwnCompiler));
-        Ok(Module { engine, linked, code })
+        Ok(Module { engine, linked, code, has_fetch_listener: false })
     }
 
     /// Precompiles the wasm file at `path` for future containers. Does nothing if containers already use it, or if its
@@ -540,7 +540,8 @@ impl EngineInner {
             let machine_code = MachineCode { file, engine: engine.kind() };
             let code =
                 ModuleCode::new(machine_code, &linked, path.to_owned(), key.digest.clone(), key.origin);
-            Ok(Arc::new(Module { engine, linked, code: Arc::new(code) }))
+            let has_fetch_listener = binary.has_fetch_listener();
+            Ok(Arc::new(Module { engine, linked, code: Arc::new(code), has_fetch_listener }))
         };
         match load(self.pooled_engine(kind).map_err(io)?) {
             // This engine has fewer features and a smaller pool (see `engine_config`). If the file is damaged, the

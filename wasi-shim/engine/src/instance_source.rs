@@ -9,6 +9,7 @@ use crate::{
     instance::Environment,
     lease::Lease,
     limits::{Admission, CallDepth, FREE_TICKS, GuestRun, InstancePermit, NoInstance, Reservation},
+    reuse_trial::ReuseTrial,
     tiers::{CodeSource, ModuleTiers, Tier},
 };
 
@@ -24,6 +25,7 @@ pub struct InstanceSource {
     max_calls: u32,
     /// `None` if instances are not reused.
     idle: Option<Arc<IdleInstances>>,
+    trial: ReuseTrial,
 }
 
 impl InstanceSource {
@@ -48,12 +50,13 @@ impl InstanceSource {
         if let Some(idle) = idle.as_ref().map(Arc::downgrade) {
             environment.context.queue.add_idle(move || idle.upgrade().iter().for_each(|idle| idle.clear()));
         }
-        Self { environment, kind, tiers, max_calls, idle }
+        Self { environment, kind, tiers, max_calls, idle, trial: ReuseTrial::default() }
     }
 
     /// A source of single-use instances of the same module, in another environment.
     pub fn with_environment(&self, environment: Arc<Environment>) -> Self {
-        Self { environment, kind: self.kind, tiers: self.tiers.clone(), max_calls: 1, idle: None }
+        let (tiers, trial) = (self.tiers.clone(), ReuseTrial::default());
+        Self { environment, kind: self.kind, tiers, max_calls: 1, idle: None, trial }
     }
 
     /// An idle instance, or else a new one, which starts on the calling thread. Waits for CPU quota, memory and a place
@@ -147,6 +150,9 @@ impl InstanceSource {
 
     /// Takes back an instance whose calls have all succeeded, and keeps it for later ones if possible.
     pub fn release(&self, mut lease: Lease) {
+        if self.is_reused(&lease) {
+            self.trial.record_success();
+        }
         let Some(idle) = self.idle.as_ref().filter(|_| lease.calls_left > 0 && lease.pass.is_none()) else {
             return;
         };
@@ -158,6 +164,23 @@ impl InstanceSource {
             lease.store.data_mut().end_requests();
             idle.put(lease, &self.environment);
         }
+    }
+
+    /// Records that the guest has failed in the last call of `lease`. If reused instances do nothing else, the source stops
+    /// reusing them, with an event.
+    pub fn record_failure(&self, lease: &Lease) {
+        if self.is_reused(lease) && self.trial.record_failure() {
+            self.close();
+            self.environment.context.warn(
+                "InstancesNotReused",
+                "each request gets a new instance from now on, since every reused one has failed; the log has the errors",
+            );
+        }
+    }
+
+    /// Whether the instance has taken more than one call.
+    fn is_reused(&self, lease: &Lease) -> bool {
+        self.max_calls.saturating_sub(lease.calls_left) > 1
     }
 
     /// Lets the source choose its engine by the CPU time per request. `count` is the number of the container's earlier requests.

@@ -19,6 +19,7 @@ mod instance;
 mod instance_source;
 mod lease;
 mod limits;
+mod reuse_trial;
 mod tiers;
 
 pub use capability::Capability;

@@ -353,6 +353,25 @@ async fn a_reused_instance_that_fails_returns_500_and_is_discarded() {
 }
 
 #[tokio::test]
+async fn a_container_whose_reused_instances_always_fail_returns_to_new_ones() {
+    let node = Node::new();
+    let reuse = Reuse::Instances { max_requests: 1000 };
+    let (container, log) = node.start(node.guest("service02").await, |spec| spec.reuse = reuse).await;
+    let mut failures = 0;
+    // A request may come before the last one's instance is available again.
+    within(async {
+        while !log.text().contains("event InstancesNotReused") {
+            failures += u32::from(get(&container, "/once").await.0 == 500);
+        }
+    })
+    .await;
+    assert_eq!(failures, 3);
+    for _ in 0..20 {
+        assert_eq!(get(&container, "/once").await, (200, "first".into()));
+    }
+}
+
+#[tokio::test]
 async fn a_response_is_cut_off_when_its_guest_traps() {
     let node = Node::new();
     let (container, _) = node.start(node.guest("service02").await, |_| {}).await;

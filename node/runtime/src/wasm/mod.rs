@@ -20,6 +20,7 @@ mod ports; // Declared and default ports.
 mod program; // The module that a container runs.
 mod recording; // Log lines, imports and traces, for the node's telemetry.
 pub mod resolver; // The names that guests look up.
+mod reuse; // Components whose instances serve one request.
 mod session; // Attaches to a container.
 mod source; // The source address of connections.
 pub mod spin; // Spin applications.
@@ -392,6 +393,7 @@ impl Backend for Wasm {
             recent: Default::default(),
         });
         file_warnings::send(request, &loaded, &trust, &*host);
+        let reuse = reuse::limited(reuse, &loaded.components, &*host);
         let idle_timeout = loaded.idle_timeout(&options);
         let Loaded { application, manifest_bytes, components, triggers, files, image_files } = loaded;
         let backend_mounts = BackendMounts::resolve(&config.mounts).map_err(PodError::Start)?;

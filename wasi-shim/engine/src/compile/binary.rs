@@ -9,6 +9,7 @@
 
 use std::borrow::Cow;
 
+use memchr::memmem;
 use sha2::{Digest as _, Sha256};
 use wasmparser::{Chunk, Parser, Payload, Validator, WasmFeatures};
 
@@ -48,6 +49,12 @@ const DISTINCT_CANDIDATE: &str = "@0.2.0-rc-2023-10-18";
 const MAX_HEAD: usize = 1 << 20;
 
 const MAX_LISTED_IMPORTS: usize = 10_000;
+
+/// A part of the error with which StarlingMonkey's `fetch` event refuses the second request of an instance.
+const FETCH_EVENT_ERROR: &[u8] = b"FetchEvent#respondWith can't be called twice";
+/// The start of a core export that ComponentizeJS adds for a handler that the script itself exports. StarlingMonkey's built-in
+/// handler has none.
+const OWN_HANDLER: &[u8] = b"cabi_post_wasi:http/incoming-handler@";
 
 /// The WebAssembly features that at least one of our engines supports (see `engine_config`).
 const FEATURES: WasmFeatures = WasmFeatures::WASM3
@@ -100,6 +107,13 @@ impl Binary {
     /// The names of the exports. `None` if the file is damaged.
     pub fn exports(&self) -> Option<&[String]> {
         self.outline.as_ref().map(|outline| outline.exports.as_slice())
+    }
+
+    /// Whether this is JavaScript on StarlingMonkey that gets its requests as `fetch` events. An instance has one such event in
+    /// its life.
+    pub fn has_fetch_listener(&self) -> bool {
+        let contains = |text: &[u8]| memmem::find(&self.wasm, text).is_some();
+        contains(FETCH_EVENT_ERROR) && !contains(OWN_HANDLER)
     }
 
     /// The cache key of the compiled code. It differs from the file's digest if the binary was changed.
@@ -244,6 +258,19 @@ mod tests {
         check(b"hello", "does not start with");
         check(b"\0asm\x01", "it ends within the header");
         check(b"\0asm\x07\0\0\0", "unknown binary version 07000000");
+    }
+
+    #[test]
+    fn starlingmonkey_has_a_fetch_listener_unless_its_script_exports_the_handler() {
+        let has_listener = |items: &str| {
+            let text = format!("(component (core module (memory 1) (func) {items}))");
+            Binary::new(wat::parse_str(text).unwrap()).unwrap().has_fetch_listener()
+        };
+        let engine = r#"(data "FetchEvent#respondWith can't be called twice on the same event")"#;
+        let handler = r#"(export "cabi_post_wasi:http/incoming-handler@0.2.10#handle" (func 0))"#;
+        assert!(has_listener(engine));
+        assert!(!has_listener(&format!("{engine} {handler}")));
+        assert!(!has_listener(""));
     }
 
     #[test]

@@ -17,6 +17,7 @@ pub struct Module {
     pub(crate) engine: Arc<PooledEngine>,
     pub(crate) linked: Linked,
     pub(crate) code: Arc<ModuleCode>,
+    pub(crate) has_fetch_listener: bool,
 }
 
 /// Whether an instance serves more than one request.
@@ -63,6 +64,12 @@ impl Module {
     /// The names of a component's imports.
     pub fn imports(&self) -> &[String] {
         &self.linked.imports
+    }
+
+    /// Whether this is JavaScript on StarlingMonkey with a `fetch` listener, whose instances fail their second request. False in
+    /// a worker process, which never sees the wasm file.
+    pub fn has_fetch_listener(&self) -> bool {
+        self.has_fetch_listener
     }
 
     /// Whether the guest can open files. Assumed of core modules.

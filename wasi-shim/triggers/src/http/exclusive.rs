@@ -6,7 +6,7 @@ use std::{future::poll_fn, mem, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use http::{Request, Response};
-use naru_wasm_engine::{HttpBody, Lease, Metered, ModuleKind, NoInstance};
+use naru_wasm_engine::{HttpBody, Lease, Metered, ModuleKind, NoInstance, OutOfMemory};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use wasmtime_wasi_http::{
@@ -74,6 +74,10 @@ async fn run_guest(
     match result {
         Ok(()) => source.release(lease),
         Err(error) => {
+            // Load causes these, too, so they say nothing about reuse.
+            if !error.is::<TimedOut>() && !error.is::<OutOfMemory>() {
+                source.record_failure(&lease);
+            }
             let response = report.fail(&RequestError::Terminated(&error));
             cut_off_bodies(&mut lease);
             drop(lease);

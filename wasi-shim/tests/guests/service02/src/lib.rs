@@ -76,6 +76,11 @@ impl wasip2::exports::http::incoming_handler::Guest for Service {
             ("read", address) => respond(out, &read(address.parse().unwrap()).to_string()),
             ("call", index) => call(index.parse().unwrap()),
             ("recurse", _) => respond(out, &recurse(u64::MAX).to_string()),
+            // Fails in a reused instance, as the runtimes of some languages do.
+            ("once", _) => {
+                assert_eq!(count(), 1);
+                respond(out, "first");
+            }
             ("count", _) => respond(out, &count().to_string()),
             ("env", name) => respond(out, &std::env::var(name).unwrap_or_default()),
             ("get", authority) => respond(out, &get(Scheme::Http, authority, &[])),

@@ -28,10 +28,11 @@ pub use naru_wasm_databases::read_migrations;
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
 pub use naru_wasm_engine::{
     Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine, EngineKind,
-    EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError, LogStream,
-    LogWriter, MachineCode, ManifestReader, MemoryGuard, MissingImports, Module, ModuleCode, ModuleKind,
-    Mount, NetworkError, NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork, Program,
-    Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles, confine_process, event_loops,
+    EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError,
+    LogStream, LogWriter, MachineCode, ManifestReader, MemoryGuard, MissingImports, Module, ModuleCode,
+    ModuleKind, Mount, NetworkError, NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork,
+    Program, Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles, confine_process,
+    event_loops,
 };
 use naru_wasm_engine::{Capability as _, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};

@@ -527,7 +527,13 @@ impl EngineInner {
         loaded
     }
 
-    fn load(&self, path: &Path, key: &ModuleKey, namespace: &str, cancelled: &CancellationToken) -> Result<Arc<Module>, LoadError> {
+    fn load(
+        &self,
+        path: &Path,
+        key: &ModuleKey,
+        namespace: &str,
+        cancelled: &CancellationToken,
+    ) -> Result<Arc<Module>, LoadError> {
         let io = |source| LoadError::Io { path: path.to_owned(), source };
         let binary = self.read(path, &key.digest, namespace)?;
         let kind = if key.is_baseline {

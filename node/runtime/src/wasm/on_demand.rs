@@ -163,7 +163,12 @@ impl OnDemandContainer {
 
     /// Unloads and loads the container until it exits. No other task changes its phase. An idle container keeps its
     /// demands, or else a service with rare requests would never get optimized code.
-    async fn run(self: Arc<Self>, mut container: Arc<RemoteContainer>, mut modules: Vec<Arc<Module>>, _demands: Vec<FileDemand>) {
+    async fn run(
+        self: Arc<Self>,
+        mut container: Arc<RemoteContainer>,
+        mut modules: Vec<Arc<Module>>,
+        _demands: Vec<FileDemand>,
+    ) {
         let mut last_request = Instant::now();
         let status = loop {
             if let Some(status) = self.serve(container, &mut last_request).await {

@@ -143,7 +143,8 @@ impl PooledEngine {
         cancelled: &CancellationToken,
     ) -> Result<(Compiled, File), LoadError> {
         let shares_functions = origin == Origin::AnyCompiler;
-        let code = self.compiler.compile(binary.wasm(), self.target, shares_functions, namespace, cancelled)?;
+        let code =
+            self.compiler.compile(binary.wasm(), self.target, shares_functions, namespace, cancelled)?;
         // All pods share the memory of a mapped file, and the kernel can free it. If that fails, the code is used
         // from memory.
         let kept = self.cache.put(key, &code.bytes).map_err(wasmtime::Error::from);

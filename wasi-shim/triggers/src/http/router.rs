@@ -103,7 +103,7 @@ impl Router {
         let (route, target) = found.handler();
         set_headers(request, route, origin);
         for (name, value) in found.captures().iter() {
-            if let Ok(name) = HeaderName::try_from(format!("spin-path-match-{name}")) {
+            if let Ok(name) = HeaderName::try_from(format!("spin-path-match-{}", name.replace('_', "-"))) {
                 insert(request.headers_mut(), name, value);
             }
         }
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn the_most_specific_route_serves_and_of_equal_ones_the_later() {
-        let routes = ["/...", "/a", "/a", "/a/...", "/users/:id/...", "/users/me"].iter().zip(0..);
+        let routes = ["/...", "/a", "/a", "/a/...", "/users/:user_id/...", "/users/me"].iter().zip(0..);
         let http = routes.map(|(route, id)| HttpTrigger {
             route: Some((*route).into()),
             target: HttpTarget::Component(format!("{id}")),
@@ -223,11 +223,12 @@ mod tests {
             ("/users/7/x.y", 4, "/x.y"),
             ("/users/me", 5, ""),
         ] {
-            let mut request = Request::get(path).header("spin-path-match-id", "forged").body(()).unwrap();
+            let mut request =
+                Request::get(path).header("spin-path-match-user-id", "forged").body(()).unwrap();
             let target = router.route(&mut request, Origin::default());
             assert!(matches!(target, Target::Component(found) if found == component), "{path}: {target:?}");
             assert_eq!(request.headers()["spin-path-info"], path_info);
-            let id = request.headers().get("spin-path-match-id").map(|id| id.to_str().unwrap());
+            let id = request.headers().get("spin-path-match-user-id").map(|id| id.to_str().unwrap());
             assert_eq!(id, (component == 4).then_some("7"));
         }
     }

@@ -106,7 +106,14 @@ impl Compiler {
         code.map(|bytes| Code { bytes })
     }
 
-    fn run(&self, task: Task, lane: Lane, wasm: &[u8], namespace: &str, cancelled: Option<CancellationToken>) -> Result<Vec<u8>, LoadError> {
+    fn run(
+        &self,
+        task: Task,
+        lane: Lane,
+        wasm: &[u8],
+        namespace: &str,
+        cancelled: Option<CancellationToken>,
+    ) -> Result<Vec<u8>, LoadError> {
         let _turn = self.queue.wait(lane, wasm.len(), namespace);
         self.run_job(&Job { task, limits: limits(wasm.len() as u64, lane) }, wasm, cancelled)
     }
@@ -237,7 +244,11 @@ mod tests {
         let command = ["/bin/sh", "-c", script].map(OsString::from).to_vec();
         let compiler = Compiler::new(Some(command), Extensions::default(), dir.path().join("functions"));
         let target = Target { kind: EngineKind::Standard, is_pooled: true };
-        compiler.compile(b"\0asm\x01\0\0\0", target, true, "a", &CancellationToken::new()).err().unwrap().to_string()
+        compiler
+            .compile(b"\0asm\x01\0\0\0", target, true, "a", &CancellationToken::new())
+            .err()
+            .unwrap()
+            .to_string()
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod file; // `naru.toml`.
 mod git;
 mod ignored; // Finds settings for other hosts.
 mod interpreter; // Builds an interpreter once for all projects.
+mod javascript_interpreter;
 mod kind;
 mod kinds;
 mod manifest;

@@ -1,0 +1,39 @@
+// Builds interpreter.wasm, and the stubs in node/ that stand for Node.js's modules in an application's bundle.
+// It runs in a copy of this directory, after `npm install`.
+
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { componentize } from "componentize-qjs";
+import { build } from "esbuild";
+
+const { outputFiles } = await build({
+  entryPoints: ["src/main.js"],
+  bundle: true,
+  write: false,
+  format: "esm",
+  // The variants of packages for browsers rely on APIs that are only being defined here.
+  platform: "neutral",
+  mainFields: ["module", "main"],
+  // The engine keeps the source of each function in memory.
+  minifyWhitespace: true,
+  external: ["wasi:*", "fermyon:*", "naru:*"],
+  alias: {
+    "abort-controller": "./src/web/events.js",
+    "node:async_hooks": "unenv/node/async_hooks",
+    "node:events": "unenv/node/events",
+    "node:path": "path-browserify",
+    "node:punycode": "punycode",
+    "node:querystring": "unenv/node/querystring",
+    "node:util": "unenv/node/util",
+    "node:util/types": "unenv/node/util/types",
+  },
+  logLevel: "error",
+});
+
+const { component } = await componentize({ witPath: "wit", jsSource: outputFiles[0].text });
+writeFileSync("interpreter.wasm", component);
+
+for (const name of readFileSync("node-modules.txt", "utf8").trim().split("\n")) {
+  mkdirSync(`node/${name}`, { recursive: true });
+  writeFileSync(`node/${name}/index.js`, `module.exports = globalThis[Symbol.for("naru.node")]("${name}");\n`);
+}
+writeFileSync("node/package.json", '{ "type": "commonjs" }\n');

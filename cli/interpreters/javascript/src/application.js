@@ -1,0 +1,73 @@
+// Evaluates the application's bundle, and gives it the host's interfaces.
+
+import sqlite from "fermyon:spin/sqlite@2.0.0";
+import store from "naru:keyvalue/store@0.1.0";
+import blobstore from "wasi:blobstore/blobstore@0.2.0-draft";
+import container from "wasi:blobstore/container@0.2.0-draft";
+import types from "wasi:blobstore/types@0.2.0-draft";
+import environment from "wasi:cli/environment@0.2.12";
+import preopens from "wasi:filesystem/preopens@0.2.12";
+import { concat } from "./bytes.js";
+import { discardPool } from "./crypto/random.js";
+import { process } from "./node/process.js";
+import { startClock } from "./timers.js";
+import { decodeUtf8 } from "./web/encoding.js";
+
+const BUNDLE = "/app/bundle.js";
+const READ_BYTES = 1n << 20n;
+
+// The engine gives `null` for an option without a value. Bundles expect `undefined`, as in jco's bindings.
+const withAttributes = (item) => {
+  const { expiresAt, metadata } = item.attributes;
+  return { ...item, attributes: { expiresAt: expiresAt ?? undefined, metadata: metadata ?? undefined } };
+};
+const keyValue = {
+  ...store,
+  get(label, key) {
+    const entry = store.get(label, key);
+    return entry ? withAttributes(entry) : undefined;
+  },
+  listKeys(label, prefix, cursor, limit) {
+    const page = store.listKeys(label, prefix, cursor, limit);
+    return { keys: page.keys.map(withAttributes), cursor: page.cursor ?? undefined };
+  },
+};
+
+let hasStarted = false;
+
+/** Returns the handler that the bundle has passed to `serve`. */
+export async function loadApplication() {
+  if (!hasStarted) {
+    hasStarted = true;
+    startClock();
+    discardPool();
+    Object.assign(process.env, Object.fromEntries(environment.getEnvironment()));
+  }
+  let handler;
+  const serve = (value) => void (handler = value);
+  globalThis[Symbol.for("naru.host")] = { keyValue, sqlite, blobstore: { blobstore, container, types }, serve };
+  // The wrapper allows `await` at the top level. It has no line of its own, so stack traces have the bundle's numbers.
+  const source = decodeUtf8(readFile(BUNDLE)).replace(/^#!/, "//");
+  await (0, eval)(`(async function () { "use strict"; ${source}\n})`)();
+  if (typeof handler !== "function") throw new TypeError(`${BUNDLE} has registered no handler`);
+  return handler;
+}
+
+function readFile(path) {
+  const mounts = preopens.getDirectories().map(([dir, name]) => ({ dir, prefix: name.replace(/\/?$/, "/") }));
+  mounts.sort((a, b) => b.prefix.length - a.prefix.length);
+  const mount = mounts.find(({ prefix }) => path.startsWith(prefix));
+  try {
+    if (!mount) throw new Error("no directory contains it");
+    const file = mount.dir.openAt({ symlinkFollow: true }, path.slice(mount.prefix.length), {}, { read: true });
+    const chunks = [];
+    for (let offset = 0n; ; ) {
+      const [chunk, isEnd] = file.read(READ_BYTES, offset);
+      chunks.push(chunk);
+      if (isEnd) return concat(chunks);
+      offset += BigInt(chunk.length);
+    }
+  } catch (error) {
+    throw new Error(`cannot read ${path}: ${error.message}`);
+  }
+}

@@ -1,0 +1,12 @@
+// The callback style of Node.js.
+
+/** Makes a function that passes the result of `run`, or its error, to its last argument. */
+export const withCallback =
+  (run) =>
+  (...args) => {
+    const callback = args.pop();
+    new Promise((resolve) => resolve(run(...args))).then(
+      (result) => queueMicrotask(() => callback(null, result)),
+      (error) => queueMicrotask(() => callback(error)),
+    );
+  };

@@ -1,0 +1,86 @@
+// The `node:` modules. They are in the snapshot, and a bundle only has stubs that look them up (see build.mjs).
+
+import { format, formatWithOptions, inspect, stripVTControlCharacters } from "node-inspect-extracted";
+import path from "path-browserify";
+import stream from "readable-stream/lib/ours/browser.js";
+import { StringDecoder } from "string_decoder";
+import assert from "unenv/node/assert";
+import EventEmitter from "unenv/node/events";
+import querystring from "unenv/node/querystring";
+import url from "unenv/node/url";
+import { inherits, promisify } from "unenv/node/util";
+import * as webStreams from "web-streams-polyfill";
+import { timerFunctions } from "../timers.js";
+import { partialModule } from "../unsupported.js";
+import * as transforms from "../web/transforms.js";
+import { AsyncLocalStorage } from "./async-hooks.js";
+import * as buffer from "./buffer.js";
+import { withCallback } from "./callback.js";
+import * as crypto from "./crypto.js";
+import { process } from "./process.js";
+import { zlib } from "./zlib.js";
+
+const hasTag = (pattern) => (value) => pattern.test(Object.prototype.toString.call(value));
+
+const types = partialModule("node:util/types", {
+  ...Object.fromEntries(
+    ["ArrayBuffer", "Date", "Map", "Promise", "RegExp", "Set", "Uint8Array", "CryptoKey"].map((name) => [
+      `is${name}`,
+      hasTag(new RegExp(` ${name}]`)),
+    ]),
+  ),
+  isAnyArrayBuffer: hasTag(/ArrayBuffer]/),
+  isArrayBufferView: ArrayBuffer.isView,
+  isNativeError: hasTag(/ Error]/),
+  isTypedArray: (value) => ArrayBuffer.isView(value) && !(value instanceof DataView),
+});
+
+const util = {
+  ...{ format, formatWithOptions, inherits, inspect, promisify, stripVTControlCharacters, types },
+  ...{ TextDecoder, TextEncoder },
+  callbackify: withCallback,
+  debuglog: () => () => {},
+  deprecate: (deprecated) => deprecated,
+};
+
+function sleep(delay, value, { signal } = {}) {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    signal?.addEventListener("abort", () => reject(signal.reason));
+    setTimeout(resolve, delay, value);
+  });
+}
+
+timerFunctions.setTimeout[Symbol.for("nodejs.util.promisify.custom")] = sleep;
+
+const WHOLE = {
+  assert,
+  "assert/strict": assert.strict,
+  console,
+  events: EventEmitter,
+  process,
+  querystring,
+  stream,
+  "stream/promises": stream.promises,
+  "util/types": types,
+};
+
+const PARTIAL = {
+  async_hooks: { AsyncLocalStorage },
+  buffer: { ...buffer, Blob, File, atob, btoa },
+  crypto,
+  path,
+  "path/posix": path,
+  perf_hooks: { performance },
+  "stream/web": { ...webStreams, ...transforms },
+  string_decoder: { StringDecoder },
+  timers: timerFunctions,
+  "timers/promises": { setTimeout: sleep, setImmediate: (value) => sleep(0, value) },
+  tty: { isatty: () => false },
+  url: { ...url, URL, URLSearchParams },
+  util,
+  zlib,
+};
+
+Object.assign(globalThis, { Buffer: buffer.Buffer, global: globalThis, process });
+globalThis[Symbol.for("naru.node")] = (name) => (WHOLE[name] ??= partialModule(`node:${name}`, PARTIAL[name]));

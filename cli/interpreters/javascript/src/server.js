@@ -1,0 +1,79 @@
+// The export wasi:http/handler: passes each request to the application.
+
+import types from "wasi:http/types@0.3.0";
+import { loadApplication } from "./application.js";
+import { decodeLatin1 } from "./bytes.js";
+import { IncomingBody, OutgoingBody, fromFields, toFields } from "./http.js";
+import { beginTask, keepTask } from "./tasks.js";
+import { beginRequest, endRequest } from "./timers.js";
+import { takeBody } from "./web/body.js";
+import { reportError } from "./web/console.js";
+import { abortRequest, incomingRequest } from "./web/request.js";
+import { Response } from "./web/response.js";
+
+let loading;
+let application;
+
+export async function handle(incoming) {
+  beginTask();
+  const wake = keepTask();
+  /** The work that goes on after the response has begun. */
+  const pending = [];
+  const waitUntil = (promise) => void pending.push(Promise.resolve(promise).catch(reportError));
+  let request;
+  try {
+    loading ??= loadApplication();
+    beginRequest();
+    application ??= await loading;
+    request = toRequest(incoming);
+    return toOutgoing(await application(request, { waitUntil }), request, waitUntil);
+  } catch (error) {
+    reportError(error);
+    // A failure may be temporary, as when a module fetches something while it loads.
+    if (!application) loading = undefined;
+    return toOutgoing(new Response("Internal Server Error\n", { status: 500 }), request, waitUntil);
+  } finally {
+    wake();
+    finish(pending);
+  }
+}
+
+async function finish(pending) {
+  while (pending.length > 0) await pending.pop();
+  endRequest();
+}
+
+function toRequest(incoming) {
+  const { tag, val } = incoming.getMethod();
+  const method = val ?? tag.toUpperCase();
+  const fields = incoming.getHeaders();
+  const [forwarded] = fields.get("x-forwarded-proto");
+  const scheme = forwarded && decodeLatin1(forwarded) === "https" ? "https" : "http";
+  const host = incoming.getAuthority() ?? "localhost";
+  const url = `${scheme}://${host}${incoming.getPathWithQuery() ?? "/"}`;
+  const readHeaders = () => {
+    const headers = fromFields(fields);
+    headers.set("host", host);
+    return headers;
+  };
+  const body = method === "GET" || method === "HEAD" ? null : new IncomingBody(types.Request, incoming);
+  return incomingRequest(method, url, readHeaders, body);
+}
+
+function toOutgoing(response, request, waitUntil) {
+  if (!(response instanceof Response) || response.type === "error") {
+    throw new TypeError("the handler must return a Response");
+  }
+  let source = takeBody(response);
+  const fields = toFields(response.headers, source instanceof Uint8Array ? source.length : undefined);
+  if (request?.method === "HEAD") {
+    waitUntil(source?.cancel?.());
+    source = null;
+  }
+  const body = new OutgoingBody(source);
+  const [outgoing, transmission] = types.Response.new(fields, body.contents, body.trailers);
+  transmission.drop();
+  if (response.status !== 200) outgoing.setStatusCode(response.status);
+  waitUntil(body.send().then((isComplete) => isComplete || !request || abortRequest(request)));
+  return outgoing;
+}

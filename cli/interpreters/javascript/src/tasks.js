@@ -1,0 +1,32 @@
+// Tracks the running task of the component model: each request has one, and several may share an instance.
+//
+// A call to the host belongs to the task that made it. The engine traps if another task cancels it.
+
+const { Stream } = globalThis.wit;
+
+let current;
+
+export const currentTask = () => current;
+
+export function beginTask() {
+  current = {};
+}
+
+/** Every promise of the host must pass through here, because its completion resumes the task that it belongs to. */
+export function hostCall(promise) {
+  const task = current;
+  const resume = () => (current = task);
+  promise.then(resume, resume);
+  return promise;
+}
+
+/**
+ * Lets the task sleep until the returned function is called, by any task.
+ *
+ * The engine polls a task that has neither a result nor a pending call, as when it awaits another request's promise.
+ */
+export function keepTask() {
+  const { readable, writable } = Stream(Stream.U8);
+  hostCall(readable.read(1)).then(() => readable.drop());
+  return () => writable.drop();
+}

@@ -1,0 +1,64 @@
+// `console`, on the container's standard output and error.
+
+import { format, inspect } from "node-inspect-extracted";
+import stderr from "wasi:cli/stderr@0.2.12";
+import stdout from "wasi:cli/stdout@0.2.12";
+import { encodeUtf8 } from "../bytes.js";
+
+/** The limit of `blocking-write-and-flush`. */
+const MAX_WRITE_BYTES = 4096;
+
+function writer(open) {
+  let stream;
+  return (data) => {
+    stream ??= open();
+    const bytes = typeof data === "string" ? encodeUtf8(data) : data;
+    for (let offset = 0; offset < bytes.length; offset += MAX_WRITE_BYTES) {
+      stream.blockingWriteAndFlush(bytes.subarray(offset, offset + MAX_WRITE_BYTES));
+    }
+    return true;
+  };
+}
+
+export const writeOutput = writer(() => stdout.getStdout());
+export const writeError = writer(() => stderr.getStderr());
+
+// QuickJS's stack traces lack the error's name and message.
+function describe(value) {
+  if (!(value instanceof Error)) return value;
+  const cause = value.cause instanceof Error && value.cause !== value ? `\ncaused by ${value.cause}` : "";
+  return `${value}\n${value.stack ?? ""}`.trimEnd() + cause;
+}
+
+const line = (values) => `${format(...values.map(describe))}\n`;
+const log = (...values) => void writeOutput(line(values));
+const error = (...values) => void writeError(line(values));
+
+export const reportError = (thrown) => error("Uncaught", thrown);
+
+const counts = new Map();
+const starts = new Map();
+const timeLog = (label = "default") => log(`${label}: ${(performance.now() - starts.get(label)).toFixed(3)}ms`);
+
+export const console = {
+  log,
+  info: log,
+  debug: log,
+  table: log,
+  group: log,
+  groupCollapsed: log,
+  groupEnd() {},
+  warn: error,
+  error,
+  dir: (value, options) => log(inspect(value, options)),
+  trace: (...values) => error(`Trace: ${line(values)}${new Error().stack}`),
+  assert: (condition, ...values) => void (condition || error("Assertion failed:", ...values)),
+  count: (label = "default") => log(`${label}: ${counts.set(label, (counts.get(label) ?? 0) + 1).get(label)}`),
+  countReset: (label = "default") => void counts.delete(label),
+  time: (label = "default") => void starts.set(label, performance.now()),
+  timeLog,
+  timeEnd(label = "default") {
+    timeLog(label);
+    starts.delete(label);
+  },
+};

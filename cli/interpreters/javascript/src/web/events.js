@@ -1,0 +1,116 @@
+// The classes that build on `EventTarget`.
+
+import { Event, EventTarget, defineEventAttribute, setErrorHandler, setWarningHandler } from "event-target-shim";
+import { timerFunctions } from "../timers.js";
+import { structuredClone } from "./clone.js";
+import { reportError } from "./console.js";
+
+export { Event, EventTarget };
+
+setErrorHandler(reportError);
+setWarningHandler(() => {});
+
+export class CustomEvent extends Event {
+  constructor(type, init) {
+    super(type, init);
+    this.detail = init?.detail ?? null;
+  }
+}
+
+export class MessageEvent extends Event {
+  constructor(type, init) {
+    super(type, init);
+    this.data = init?.data ?? null;
+  }
+}
+
+let abort;
+
+export class AbortSignal extends EventTarget {
+  #reason;
+
+  static {
+    abort = (signal, reason = new DOMException("The operation was aborted", "AbortError")) => {
+      if (signal.aborted) return;
+      signal.#reason = reason;
+      signal.dispatchEvent(new Event("abort"));
+    };
+  }
+
+  static abort(reason) {
+    const signal = new AbortSignal();
+    abort(signal, reason);
+    return signal;
+  }
+
+  static timeout(milliseconds) {
+    const signal = new AbortSignal();
+    const expire = () => abort(signal, new DOMException("The operation timed out", "TimeoutError"));
+    timerFunctions.setTimeout(expire, milliseconds);
+    return signal;
+  }
+
+  static any(signals) {
+    const signal = new AbortSignal();
+    for (const source of signals) {
+      if (source.aborted) abort(signal, source.reason);
+      else source.addEventListener("abort", () => abort(signal, source.reason));
+    }
+    return signal;
+  }
+
+  get aborted() {
+    return this.#reason !== undefined;
+  }
+
+  get reason() {
+    return this.#reason;
+  }
+
+  throwIfAborted() {
+    if (this.aborted) throw this.#reason;
+  }
+}
+
+defineEventAttribute(AbortSignal.prototype, "abort");
+
+export class AbortController {
+  #signal = new AbortSignal();
+
+  get signal() {
+    return this.#signal;
+  }
+
+  abort(reason) {
+    abort(this.#signal, reason);
+  }
+}
+
+const peers = new WeakMap();
+
+export class MessagePort extends EventTarget {
+  postMessage(message) {
+    const event = new MessageEvent("message", { data: structuredClone(message) });
+    const peer = peers.get(this);
+    if (peer) timerFunctions.setTimeout(() => peer.dispatchEvent(event));
+  }
+
+  /** A port delivers its messages from the beginning. */
+  start() {}
+
+  close() {
+    peers.delete(peers.get(this));
+    peers.delete(this);
+  }
+}
+
+defineEventAttribute(MessagePort.prototype, "message");
+
+export class MessageChannel {
+  port1 = new MessagePort();
+  port2 = new MessagePort();
+
+  constructor() {
+    peers.set(this.port1, this.port2).set(this.port2, this.port1);
+  }
+}

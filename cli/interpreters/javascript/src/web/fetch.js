@@ -1,0 +1,95 @@
+// `fetch`, on wasi:http/client.
+
+import client from "wasi:http/client@0.3.0";
+import types from "wasi:http/types@0.3.0";
+import { IncomingBody, OutgoingBody, fromFields, networkError, toFields } from "../http.js";
+import { currentTask, hostCall } from "../tasks.js";
+import { unsupported } from "../unsupported.js";
+import { takeBody } from "./body.js";
+import { Request } from "./request.js";
+import { BODILESS_STATUSES, REDIRECT_STATUSES, Response, fetchedResponse } from "./response.js";
+import { DecompressionStream } from "./transforms.js";
+import { URL } from "./url.js";
+
+const MAX_REDIRECTS = 20;
+const STANDARD_METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
+const BODY_HEADERS = ["content-encoding", "content-language", "content-length", "content-location", "content-type"];
+const CREDENTIAL_HEADERS = ["authorization", "cookie"];
+const COMPRESSIONS = new Map([
+  ["gzip", "gzip"],
+  ["x-gzip", "gzip"],
+  ["deflate", "deflate"],
+]);
+
+export async function fetch(input, init) {
+  const request = new Request(input, init);
+  const { headers, signal } = request;
+  let { method } = request;
+  let url = new URL(request.url);
+  let source = takeBody(request);
+  if (!headers.has("accept")) headers.set("accept", "*/*");
+  // A proxy passes on the header of its client, which may name encodings that cannot be unpacked here.
+  if (/\b(?:br|zstd)\b/.test(headers.get("accept-encoding"))) headers.set("accept-encoding", "gzip");
+  for (let redirects = 0; ; redirects++) {
+    const incoming = await send(method, url, headers, source, signal);
+    const head = { status: incoming.getStatusCode(), headers: fromFields(incoming.getHeaders()) };
+    const body = new IncomingBody(types.Response, incoming);
+    const location = REDIRECT_STATUSES.includes(head.status) ? head.headers.get("location") : null;
+    if (location === null || request.redirect === "manual") {
+      return toResponse({ ...head, url: url.href.split("#")[0], redirected: redirects > 0 }, body, method, signal);
+    }
+    body.cancel();
+    if (request.redirect === "error") throw new TypeError(`${url.origin} has responded with a redirect`);
+    if (redirects === MAX_REDIRECTS) throw new TypeError(`${url.origin} has redirected too often`);
+    if (head.status === 303 ? method !== "HEAD" : head.status < 303 && method === "POST") {
+      [method, source] = ["GET", null];
+      for (const name of BODY_HEADERS) headers.delete(name);
+    }
+    if (source?.read) throw new TypeError(`cannot follow a redirect of ${url.origin}: the body was a stream`);
+    const next = new URL(location, url);
+    if (next.origin !== url.origin) for (const name of CREDENTIAL_HEADERS) headers.delete(name);
+    url = next;
+  }
+}
+
+function send(method, url, headers, source, signal) {
+  signal.throwIfAborted();
+  if (url.protocol !== "http:" && url.protocol !== "https:") throw unsupported(`fetch of a ${url.protocol} URL`);
+  if (url.username || url.password) throw new TypeError("the URL of a request cannot have credentials");
+  const isEmptyUpload = source === null && (method === "POST" || method === "PUT");
+  const fields = toFields(headers, source instanceof Uint8Array ? source.length : isEmptyUpload ? 0 : undefined);
+  const body = new OutgoingBody(source);
+  const [outgoing, transmission] = types.Request.new(fields, body.contents, body.trailers, null);
+  transmission.drop();
+  return new Promise((resolve, reject) => {
+    body.send().catch(reject);
+    outgoing.setMethod(STANDARD_METHODS.includes(method) ? { tag: method.toLowerCase() } : { tag: "other", val: method });
+    outgoing.setScheme({ tag: url.protocol === "https:" ? "HTTPS" : "HTTP" });
+    outgoing.setAuthority(url.host);
+    outgoing.setPathWithQuery(url.pathname + url.search);
+    const call = hostCall(client.send(outgoing));
+    const task = currentTask();
+    const abort = () => {
+      reject(signal.reason);
+      if (task === currentTask()) call.cancel?.();
+    };
+    const fail = (error) => reject(error.payload ? networkError(`cannot fetch ${url.origin}`, error.payload) : error);
+    signal.addEventListener("abort", abort);
+    call.then(resolve, fail).finally(() => signal.removeEventListener("abort", abort));
+  });
+}
+
+function toResponse(head, body, method, signal) {
+  if (method === "HEAD" || BODILESS_STATUSES.includes(head.status)) {
+    body.cancel();
+    return fetchedResponse(head, null);
+  }
+  signal.addEventListener("abort", () => body.cancel(signal.reason));
+  const response = fetchedResponse(head, body);
+  const format = COMPRESSIONS.get(head.headers.get("content-encoding")?.toLowerCase());
+  if (!format) return response;
+  // Without these headers, the response stays right if the application passes it on.
+  head.headers.delete("content-encoding");
+  head.headers.delete("content-length");
+  return fetchedResponse(head, takeBody(new Response(response.body.pipeThrough(new DecompressionStream(format)))));
+}

@@ -1,0 +1,64 @@
+// Defines the global names. A missing API has none, so that `typeof` detects it, and its use is a `ReferenceError`.
+
+import "./encoding.js";
+import "./locale.js";
+import { URLPattern } from "urlpattern-polyfill/urlpattern";
+import * as streams from "web-streams-polyfill";
+import { bindContext } from "../context.js";
+import { getRandomValues, random, randomUUID } from "../crypto/random.js";
+import { CryptoKey, subtle } from "../crypto/subtle.js";
+import { performance, timerFunctions } from "../timers.js";
+import { Blob, File } from "./blob.js";
+import { structuredClone } from "./clone.js";
+import { console, reportError } from "./console.js";
+import * as events from "./events.js";
+import { fetch } from "./fetch.js";
+import { FormData } from "./form-data.js";
+import { Headers } from "./headers.js";
+import { Request } from "./request.js";
+import { Response } from "./response.js";
+import * as transforms from "./transforms.js";
+import { URL, URLSearchParams } from "./url.js";
+
+const classes = {
+  ...streams,
+  ...events,
+  ...transforms,
+  ...{ Blob, CryptoKey, File, FormData, Headers, Request, Response, URL, URLPattern, URLSearchParams },
+};
+
+// Libraries recognize types by their tags. The bundler may have renamed a class.
+for (const [name, type] of Object.entries(classes)) {
+  Object.defineProperty(type, "name", { value: name });
+  Object.defineProperty(type.prototype, Symbol.toStringTag, { value: name, configurable: true });
+}
+
+// The engine traps if a job throws.
+const enqueueJob = globalThis.queueMicrotask;
+
+function queueMicrotask(callback) {
+  const bound = bindContext(callback);
+  enqueueJob(() => {
+    try {
+      bound();
+    } catch (error) {
+      reportError(error);
+    }
+  });
+}
+
+const globals = {
+  ...classes,
+  ...timerFunctions,
+  ...{ console, fetch, performance, queueMicrotask, reportError, structuredClone },
+  crypto: { getRandomValues, randomUUID, subtle },
+  navigator: { userAgent: "Naru", language: "en-US" },
+  self: globalThis,
+};
+
+for (const [name, value] of Object.entries(globals)) {
+  Object.defineProperty(globalThis, name, { value, writable: true, configurable: true });
+}
+
+// The state of the engine's own generator is in the snapshot, so all instances would give the same numbers.
+Math.random = random;

@@ -1,0 +1,85 @@
+// `Request` of https://fetch.spec.whatwg.org.
+
+import { unsupported } from "../unsupported.js";
+import { Body, cloneBody, hasBody, initBody, setSource, takeBody } from "./body.js";
+import { AbortController } from "./events.js";
+import { Headers } from "./headers.js";
+import { normalizeUrl } from "./url.js";
+
+const NORMALIZED_METHOD = /^(?:delete|get|head|options|post|put)$/i;
+const REDIRECT_MODES = ["follow", "manual", "error"];
+/** Makes the constructor return an empty request. */
+const EMPTY = Symbol();
+
+/** A request of a client. `readHeaders` is called when they are first needed. */
+export let incomingRequest;
+/** Aborts the signal of a request whose client has left. */
+export let abortRequest;
+
+export class Request extends Body {
+  #method;
+  #url;
+  #headers;
+  #readHeaders;
+  #redirect = "manual";
+  #signal;
+  #controller;
+
+  static {
+    incomingRequest = (method, url, readHeaders, source) => {
+      const request = new Request(EMPTY);
+      request.#method = method;
+      request.#url = normalizeUrl(url);
+      request.#readHeaders = readHeaders;
+      setSource(request, source);
+      return request;
+    };
+    abortRequest = (request) => (request.#controller ??= new AbortController()).abort();
+  }
+
+  constructor(input, init) {
+    super();
+    if (input === EMPTY) return;
+    const original = input instanceof Request ? input : undefined;
+    const method = String(init?.method ?? original?.method ?? "GET");
+    this.#method = NORMALIZED_METHOD.test(method) ? method.toUpperCase() : method;
+    this.#url = original?.url ?? normalizeUrl(String(input));
+    this.#headers = new Headers(init?.headers ?? original?.headers);
+    this.#redirect = init?.redirect ?? original?.redirect ?? "follow";
+    if (!REDIRECT_MODES.includes(this.#redirect)) throw new TypeError(`"${this.#redirect}" is no mode of redirect`);
+    this.#signal = init?.signal === undefined ? original?.signal : init.signal;
+    if (init?.integrity) throw unsupported("the option integrity of Request");
+    const body = init?.body ?? null;
+    if (body === null && !(original && hasBody(original))) return;
+    if (this.#method === "GET" || this.#method === "HEAD") throw new TypeError(`a ${method} request cannot have a body`);
+    if (body === null) setSource(this, takeBody(original));
+    else initBody(this, body);
+  }
+
+  get method() {
+    return this.#method;
+  }
+
+  get url() {
+    return this.#url;
+  }
+
+  get headers() {
+    return (this.#headers ??= this.#readHeaders());
+  }
+
+  get redirect() {
+    return this.#redirect;
+  }
+
+  get signal() {
+    return this.#signal ?? (this.#controller ??= new AbortController()).signal;
+  }
+
+  clone() {
+    const { method, headers, redirect, signal } = this;
+    const copy = new Request(this.#url, { method, headers, redirect, signal });
+    cloneBody(this, copy);
+    return copy;
+  }
+}

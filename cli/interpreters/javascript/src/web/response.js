@@ -1,0 +1,95 @@
+// `Response` of https://fetch.spec.whatwg.org.
+
+import { Body, cloneBody, initBody, setSource } from "./body.js";
+import { Headers } from "./headers.js";
+import { normalizeUrl } from "./url.js";
+
+export const BODILESS_STATUSES = [204, 205, 304];
+export const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
+
+/** The result of `fetch`. */
+export let fetchedResponse;
+
+export class Response extends Body {
+  #status;
+  #statusText;
+  #headers;
+  #url = "";
+  #isRedirected = false;
+
+  static {
+    fetchedResponse = ({ status, headers, url, redirected }, source) => {
+      const response = new Response();
+      response.#status = status;
+      response.#headers = headers;
+      response.#url = url;
+      response.#isRedirected = redirected;
+      setSource(response, source);
+      return response;
+    };
+  }
+
+  constructor(body = null, init) {
+    super();
+    this.#status = Math.trunc(init?.status ?? 200);
+    if (!(this.#status >= 200 && this.#status <= 599)) throw new RangeError("a status must be from 200 to 599");
+    this.#statusText = String(init?.statusText ?? "");
+    this.#headers = new Headers(init?.headers ?? undefined);
+    if (body === null) return;
+    if (!BODILESS_STATUSES.includes(this.#status)) initBody(this, body);
+    else if (body !== "") throw new TypeError(`a response with status ${this.#status} cannot have a body`);
+  }
+
+  static json(value, init) {
+    const text = JSON.stringify(value);
+    if (text === undefined) throw new TypeError("the value cannot be written as JSON");
+    const headers = new Headers(init?.headers);
+    if (!headers.has("content-type")) headers.set("content-type", "application/json");
+    return new Response(text, { status: init?.status, statusText: init?.statusText, headers });
+  }
+
+  static redirect(url, status = 302) {
+    if (!REDIRECT_STATUSES.includes(status)) throw new RangeError(`${status} is no status of a redirect`);
+    return new Response(null, { status, headers: { location: normalizeUrl(String(url)) } });
+  }
+
+  static error() {
+    return fetchedResponse({ status: 0, headers: new Headers(), url: "", redirected: false }, null);
+  }
+
+  get status() {
+    return this.#status;
+  }
+
+  get statusText() {
+    return this.#statusText;
+  }
+
+  get ok() {
+    return this.#status >= 200 && this.#status <= 299;
+  }
+
+  get headers() {
+    return this.#headers;
+  }
+
+  get url() {
+    return this.#url;
+  }
+
+  get redirected() {
+    return this.#isRedirected;
+  }
+
+  get type() {
+    return this.#status === 0 ? "error" : "default";
+  }
+
+  clone() {
+    const { status, url, redirected } = this;
+    const copy = fetchedResponse({ status, headers: new Headers(this.#headers), url, redirected }, null);
+    copy.#statusText = this.#statusText;
+    cloneBody(this, copy);
+    return copy;
+  }
+}

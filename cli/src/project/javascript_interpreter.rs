@@ -1,0 +1,147 @@
+//! The fixed JavaScript interpreter, which evaluates `/app/bundle.js`. Its sources are in `cli/interpreters/javascript`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use tokio::process::Command;
+
+use super::{interpreter, process};
+use crate::program::FileLayer;
+
+/// Each path with the content of its file.
+macro_rules! sources {
+    ($($path:literal),*) => {
+        &[$(($path, include_str!(concat!("../../interpreters/javascript/", $path)))),*]
+    };
+}
+
+const SOURCES: &[(&str, &str)] = sources![
+    "build.mjs",
+    "finish.mjs",
+    "node-modules.txt",
+    "package.json",
+    "src/application.js",
+    "src/bytes.js",
+    "src/context.js",
+    "src/crypto/common.js",
+    "src/crypto/curves.js",
+    "src/crypto/der.js",
+    "src/crypto/random.js",
+    "src/crypto/rsa.js",
+    "src/crypto/subtle.js",
+    "src/crypto/symmetric.js",
+    "src/http.js",
+    "src/main.js",
+    "src/node/async-hooks.js",
+    "src/node/buffer.js",
+    "src/node/callback.js",
+    "src/node/crypto.js",
+    "src/node/modules.js",
+    "src/node/process.js",
+    "src/node/zlib.js",
+    "src/server.js",
+    "src/tasks.js",
+    "src/timers.js",
+    "src/unsupported.js",
+    "src/web/blob.js",
+    "src/web/body.js",
+    "src/web/clone.js",
+    "src/web/console.js",
+    "src/web/encoding.js",
+    "src/web/events.js",
+    "src/web/fetch.js",
+    "src/web/form-data.js",
+    "src/web/globals.js",
+    "src/web/headers.js",
+    "src/web/locale.js",
+    "src/web/pairs.js",
+    "src/web/request.js",
+    "src/web/response.js",
+    "src/web/transforms.js",
+    "src/web/url.js",
+    "wit/deps/blobstore.wit",
+    "wit/deps/cli.wit",
+    "wit/deps/clocks.wit",
+    "wit/deps/filesystem.wit",
+    "wit/deps/http.wit",
+    "wit/deps/io.wit",
+    "wit/deps/keyvalue.wit",
+    "wit/deps/random.wit",
+    "wit/deps/spin.wit",
+    "wit/world.wit"
+];
+
+/// The names of Node.js's modules, one on each line. The build writes a stub for each.
+const NODE_MODULES: &str = include_str!("../../interpreters/javascript/node-modules.txt");
+
+/// A built interpreter in the user's cache.
+pub struct Interpreter {
+    /// The component.
+    pub module: PathBuf,
+    /// The files that an image needs beside the module and the bundle.
+    pub files: Option<FileLayer>,
+    /// The directory of the build, whose `node_modules` has esbuild.
+    pub dir: PathBuf,
+}
+
+/// Builds the interpreter with Node.js and npm, unless it is in the cache.
+pub async fn prepare() -> anyhow::Result<Interpreter> {
+    let dir = interpreter::cached("JavaScript", SOURCES, build).await?;
+    Ok(Interpreter { module: dir.join("interpreter.wasm"), files: None, dir })
+}
+
+async fn build(dir: &Path) -> anyhow::Result<()> {
+    // The binaries of esbuild and of the engine's builder are optional dependencies, which a user's settings may omit.
+    let flags = ["--include=optional", "--ignore-scripts", "--no-fund", "--no-audit", "--loglevel=error"];
+    process::run("npm install", Command::new("npm").arg("install").args(flags).current_dir(dir)).await?;
+    process::run("node build.mjs", Command::new("node").arg("build.mjs").current_dir(dir)).await
+}
+
+impl Interpreter {
+    /// The flags with which esbuild writes a bundle that the interpreter can evaluate.
+    pub fn bundle_arguments(&self) -> Vec<String> {
+        // The bundle runs as the body of a function, which has no `import.meta`.
+        let flags = [
+            "--format=esm",
+            "--target=es2024",
+            "--platform=browser",
+            "--supported:import-meta=false",
+            "--define:import.meta.url=\"file:///app/bundle.js\"",
+        ];
+        let aliases = NODE_MODULES.lines().flat_map(|name| {
+            let stub = self.dir.join("node").join(name);
+            ["", "node:"].map(|prefix| format!("--alias:{prefix}{name}={}", stub.display()))
+        });
+        flags.into_iter().map(String::from).chain(aliases).collect()
+    }
+
+    /// Rewrites a bundle of esbuild in place if it uses `AsyncLocalStorage`, which makes its `await` slower.
+    pub async fn finish_bundle(&self, bundle: &Path) -> anyhow::Result<()> {
+        let text = std::fs::read(bundle).with_context(|| format!("cannot read {}", bundle.display()))?;
+        if !String::from_utf8_lossy(&text).contains("AsyncLocalStorage") {
+            return Ok(());
+        }
+        process::run("node finish.mjs", Command::new("node").arg(self.dir.join("finish.mjs")).arg(bundle))
+            .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files_in(dir: &Path) -> Vec<PathBuf> {
+        let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
+    }
+
+    #[test]
+    fn every_source_of_the_interpreter_is_embedded() {
+        let package =
+            std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+        let dir = Path::new(&package).join("interpreters/javascript");
+        for file in files_in(&dir) {
+            assert!(SOURCES.iter().any(|(path, _)| dir.join(path) == file), "{}", file.display());
+        }
+    }
+}

@@ -17,11 +17,12 @@ use anyhow::Context as _;
 use tokio::task::JoinSet;
 
 use crate::{
-    args::DevArgs,
+    args::{DevArgs, ProgramArgs},
+    dotenv,
     needs::Source,
     output,
     program::{Program, service_name},
-    project::file::FILE_NAME,
+    project::{Project, file::FILE_NAME},
     session::{ClusterNeeds, Exit, Launch, LogEnd, ProgramPod, Session, Settings, with_session},
 };
 use sources::Sources;
@@ -29,13 +30,16 @@ use watched::Watched;
 
 /// The time for a command to listen. Then the old version is removed all the same, since it may not be a server.
 const LISTEN_DEADLINE: Duration = Duration::from_secs(1);
+/// The secrets for development, beside a wrangler file.
+const LOCAL_SECRETS: &str = ".dev.vars";
 
 pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     let input = Input::open(&args.dir)?;
-    let settings = Settings::read(args.session)?;
+    let mut settings = Settings::read(args.session)?;
     let (project, stem) = (input.source.project(), args.dir.file_stem().unwrap_or_default());
     if let Some(project) = project {
         project.check_tools().await?;
+        add_local_secrets(project, &mut settings.program)?;
     }
     let name = project.map_or_else(|| service_name(&stem.to_string_lossy()), |project| project.name());
     let has_image = project.and_then(|project| project.file()).is_some_and(|file| file.image.is_some());
@@ -44,6 +48,19 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     sources.watch(input.watched(&settings)?).await?;
     with_session(&name, &settings, needs, async |session| develop(session, &settings, input, sources).await)
         .await
+}
+
+/// Adds the entries of [`LOCAL_SECRETS`] to the secrets, apart from those that a flag names.
+fn add_local_secrets(project: &Project, flags: &mut ProgramArgs) -> anyhow::Result<()> {
+    let path = project.dir().join(LOCAL_SECRETS);
+    if project.manifest().file_stem() != Some("wrangler".as_ref()) || !path.is_file() {
+        return Ok(());
+    }
+    let variables = flags.environment.variables()?;
+    let secrets = dotenv::read(&path)?.into_iter().filter(|(name, _)| !variables.contains_key(name));
+    // Of two secrets with one name, the later counts.
+    flags.secret.splice(..0, secrets.map(|(name, value)| format!("{name}={value}")));
+    Ok(())
 }
 
 /// A project, or a WebAssembly file that another tool builds.

@@ -85,7 +85,7 @@ pub struct ProjectFile {
 pub struct Queue {
     /// Required. Guests send a message with a POST request to `http://queue.naru.internal/NAME`.
     #[serde(deserialize_with = "label")]
-    name: String,
+    pub name: String,
     /// The path that gets a POST request for each message. The default is `/.naru/queues/NAME`.
     #[serde(default, deserialize_with = "url_path")]
     path: Option<String>,
@@ -104,10 +104,10 @@ pub struct Queue {
 pub struct Schedule {
     /// Required.
     #[serde(deserialize_with = "label")]
-    name: String,
+    pub name: String,
     /// Required. The times, as for a CronJob, such as `0 3 * * *`. With six fields, the first is the second.
     #[serde(deserialize_with = "cron")]
-    cron: String,
+    pub cron: String,
     /// A name of the time zone database, such as `Europe/Berlin`. The default is UTC.
     #[serde(default, deserialize_with = "time_zone")]
     time_zone: Option<String>,

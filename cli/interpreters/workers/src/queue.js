@@ -58,12 +58,19 @@ function encode(body, contentType) {
   return typeof body === "string" ? body : undefined;
 }
 
-/** The body of a delivery. One that has neither the type of JSON nor that of bytes is text. */
+/** The body of a delivery. One without a type, as from `naru queue send`, is JSON if it can be, and else text. */
 async function decode(request) {
   const type = request.headers.get("content-type")?.split(";")[0].trim();
   const buffer = await request.arrayBuffer();
   if (type === MEDIA_TYPES.get("bytes")) return buffer;
-  return type === MEDIA_TYPES.get("json") ? JSON.parse(decoder.decode(buffer)) : decoder.decode(buffer);
+  const text = decoder.decode(buffer);
+  if (type && type !== MEDIA_TYPES.get("json")) return text;
+  try {
+    return JSON.parse(text);
+  } catch (error) {
+    if (type) throw error;
+    return text;
+  }
 }
 
 /**

@@ -2,6 +2,7 @@
 
 mod cargo;
 mod custom; // Only `naru.toml` describes it.
+mod javascript; // A module with `export default { fetch }`.
 mod npm; // A package whose build writes a component or a site.
 mod pyproject; // A Python project with its own command that builds a component.
 mod site; // Static files.
@@ -25,6 +26,7 @@ const DETECTORS: &[Detector] = &[
     // A build that naru.toml describes.
     detect_described,
     // WebAssembly, by the project's own files.
+    javascript::detect,
     cargo::detect_wasm,
     npm::detect_wasm,
     pyproject::detect,

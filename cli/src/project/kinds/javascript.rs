@@ -1,0 +1,304 @@
+//! JavaScript or TypeScript with `export default { fetch }`, as for Cloudflare Workers or Hono, with or without a wrangler file.
+//!
+//! The image has the fixed interpreter, and one bundle of the project's code with the adapter in `cli/interpreters/workers`.
+//! Variables go to the Application, never into the bundle.
+
+mod bindings; // The names in `env`, and the queues and schedules behind the handlers.
+mod bundle; // Runs esbuild.
+mod cron; // Converts Cloudflare's expressions.
+mod entry; // Finds the entry of a project without `main`.
+mod wrangler; // Reads the wrangler file.
+
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use async_trait::async_trait;
+use serde_json::Value;
+use toml::Table;
+
+use super::{Detected, npm};
+use crate::{
+    program::{Assets, FileLayer, ImageParts},
+    project::{
+        file::ProjectFile,
+        javascript_interpreter,
+        kind::{Built, Kind},
+        manifest::{package_name, read_json},
+        output, packages, process,
+        toolchain::Toolchain,
+    },
+};
+use bindings::AdapterConfig;
+use wrangler::Wrangler;
+
+const PACKAGE: &str = "package.json";
+/// The directories to which the usual tools write, beside hidden ones.
+const OUTPUT_DIRS: [&str; 3] = ["build", "dist", "out"];
+
+struct JavaScript {
+    dir: PathBuf,
+    manifest: PathBuf,
+    /// Relative to `dir`. `None` if a wrangler file has only assets.
+    entry: Option<PathBuf>,
+    /// Empty without a wrangler file.
+    wrangler: Wrangler,
+    config: AdapterConfig,
+    /// The directory of the static files, in `naru.toml` or else in the wrangler file. Relative to `dir`.
+    assets_dir: Option<PathBuf>,
+    /// Whether `naru.toml` has a command, which replaces the wrangler file's and the script `build`.
+    has_own_command: bool,
+}
+
+pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
+    if npm::builds_wasm(dir) {
+        return Ok(None);
+    }
+    let wrangler = Wrangler::read(dir)?;
+    let entry = match &wrangler {
+        Some(Wrangler { main: Some(main), .. }) => Some(main.clone()),
+        Some(Wrangler { assets: Some(_), .. }) => None,
+        _ => match entry::find(dir, &read_package(dir)?, wrangler.is_some() || file.is_some()) {
+            Some(entry) => Some(entry),
+            None => return Ok(None),
+        },
+    };
+    let manifest = match (&wrangler, &entry) {
+        (Some(wrangler), _) => wrangler.path.clone(),
+        (None, Some(entry)) if !dir.join(PACKAGE).is_file() => dir.join(entry),
+        (None, _) => dir.join(PACKAGE),
+    };
+    let config = AdapterConfig::new(wrangler.as_ref(), file)
+        .with_context(|| format!("cannot use {}", manifest.display()))?;
+    let own_assets = file.and_then(|file| file.assets.as_ref()?.directory.as_ref()).map(PathBuf::from);
+    let assets_dir = own_assets.or_else(|| Some(wrangler.as_ref()?.assets.as_ref()?.dir.clone()));
+    Ok(Some(Box::new(JavaScript {
+        dir: dir.to_owned(),
+        manifest,
+        entry,
+        wrangler: wrangler.unwrap_or_default(),
+        config,
+        assets_dir,
+        has_own_command: file.is_some_and(|file| file.build.command.is_some()),
+    })))
+}
+
+#[async_trait(?Send)]
+impl Kind for JavaScript {
+    fn manifest(&self) -> &Path {
+        &self.manifest
+    }
+
+    fn declared_name(&self) -> anyhow::Result<Option<String>> {
+        Ok(self.wrangler.name.clone().or(package_name(&read_package(&self.dir)?)))
+    }
+
+    fn settings(&self) -> anyhow::Result<Table> {
+        Ok(if self.config.has_wrangler_file { self.wrangler.settings() } else { Table::new() })
+    }
+
+    fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
+        Ok((self.entry.is_some() || self.has_build_script()).then_some(Toolchain::Node).into_iter().collect())
+    }
+
+    async fn build(&self) -> anyhow::Result<Built> {
+        self.run_own_build().await?;
+        if let Some(entry) = &self.entry {
+            ensure!(
+                self.dir.join(entry).is_file(),
+                "{} does not exist: correct `main` in {}, or name the command that writes it as `build.command` there",
+                entry.display(),
+                self.manifest.display()
+            );
+            let interpreter = javascript_interpreter::prepare().await?;
+            bundle::write(&self.dir, entry, &self.config, &self.wrangler, &interpreter).await?;
+        }
+        self.built().await
+    }
+
+    async fn built(&self) -> anyhow::Result<Built> {
+        let mut parts = ImageParts { assets: self.assets()?, ..ImageParts::default() };
+        if self.entry.is_some() {
+            output::require(bundle::file(&self.dir))?;
+            let interpreter = javascript_interpreter::prepare().await?;
+            let application = FileLayer { source: bundle::layer_dir(&self.dir), target: "/app".into() };
+            parts.module = Some(interpreter.module);
+            parts.layers = interpreter.files.into_iter().chain([application]).collect();
+            parts.reuses_instances = true;
+        }
+        Ok(Built::Parts(parts))
+    }
+
+    fn takes_public_dir(&self) -> bool {
+        self.assets_dir.is_some()
+    }
+
+    fn outputs(&self) -> Vec<PathBuf> {
+        let has_build = self.has_own_command || self.wrangler.build.is_some() || self.has_build_script();
+        self.output_dirs().filter(|_| has_build).collect()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.wrangler.warnings()
+    }
+}
+
+impl JavaScript {
+    /// Installs the packages, and runs the build that writes the entry or the assets, if there is one.
+    async fn run_own_build(&self) -> anyhow::Result<()> {
+        let command = self.wrangler.build.as_ref().filter(|_| !self.has_own_command);
+        if command.is_none() && !self.has_own_command && self.has_build_script() {
+            return packages::build_with_npm(&self.dir).await;
+        }
+        let package = read_package(&self.dir)?;
+        let has_packages =
+            ["dependencies", "devDependencies", "workspaces"].iter().any(|key| package.get(key).is_some());
+        if has_packages && (self.entry.is_some() || command.is_some()) {
+            packages::install_with_npm(&self.dir).await?;
+        }
+        let Some(build) = command else { return Ok(()) };
+        process::run(&build.command, process::shell(&build.command).current_dir(self.dir.join(&build.cwd)))
+            .await
+    }
+
+    /// Whether the script `build` writes the entry or the assets. In other projects, it only checks types or calls wrangler.
+    fn has_build_script(&self) -> bool {
+        let package = read_package(&self.dir).unwrap_or_default();
+        self.output_dirs().next().is_some()
+            && package["scripts"]["build"].as_str().is_some_and(|script| !script.contains("wrangler deploy"))
+    }
+
+    /// The directories of the entry and of the assets, where their names show that a build writes them.
+    fn output_dirs(&self) -> impl Iterator<Item = PathBuf> {
+        let paths = self.entry.iter().chain(&self.assets_dir);
+        paths.filter_map(|path| output_dir_of(path)).map(|dir| self.dir.join(dir))
+    }
+
+    fn assets(&self) -> anyhow::Result<Option<Assets>> {
+        let Some(assets) = &self.wrangler.assets else { return Ok(None) };
+        let dir = self.dir.join(&assets.dir);
+        ensure!(
+            dir.is_dir(),
+            "the directory {} does not exist: build it, or correct `assets.directory` in {}",
+            assets.dir.display(),
+            self.manifest.display()
+        );
+        Ok(Some(Assets { dir, ..assets.clone() }))
+    }
+}
+
+/// The project's `package.json`, or null.
+fn read_package(dir: &Path) -> anyhow::Result<Value> {
+    let path = dir.join(PACKAGE);
+    if path.is_file() { read_json(&path) } else { Ok(Value::Null) }
+}
+
+/// The beginning of `path` up to a directory that builds write, such as `web/dist`.
+fn output_dir_of(path: &Path) -> Option<PathBuf> {
+    let is_output = |component: Component<'_>| match component {
+        Component::Normal(name) => {
+            name.to_str().is_some_and(|name| name.starts_with('.') || OUTPUT_DIRS.contains(&name))
+        }
+        _ => false,
+    };
+    Some(path.components().take(path.components().position(is_output)? + 1).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{program::Fallback, project::Project};
+
+    const HANDLER: &str = "export default { fetch() {} }";
+
+    fn directory(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = dir.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        dir
+    }
+
+    #[test]
+    fn only_a_module_with_a_handler_is_of_this_kind() {
+        let is_found = |files: &[(&str, &str)]| detect(directory(files).path(), None).unwrap().is_some();
+        let hono = ("src/index.ts", "import { Hono } from 'hono'\nexport default app");
+        assert!(is_found(&[hono]));
+        assert!(is_found(&[("package.json", r#"{"main": "./lib/a.js"}"#), ("lib/a.js", HANDLER)]));
+        assert!(is_found(&[("wrangler.toml", "main = 'dist/a.js'")]));
+        assert!(!is_found(&[("src/index.js", "export default function add() {}")]));
+        assert!(!is_found(&[("index.js", "fetch(url); app.listen(80); export default app")]));
+        assert!(!is_found(&[("index.js", HANDLER), ("index.html", "")]));
+        assert!(!is_found(&[hono, ("package.json", r#"{"scripts": {"build": "jco -o app.wasm"}}"#)]));
+        let bun = ("package.json", r#"{"devDependencies": {"@types/bun": "1"}}"#);
+        assert!(is_found(&[hono, bun]) && !is_found(&[hono, bun, ("Dockerfile", "")]));
+    }
+
+    #[test]
+    fn a_wrangler_file_gives_the_defaults_of_naru_toml() {
+        let wrangler = r#"{
+            "name": "my_shop", "main": "src/index.js", // A comment.
+            "vars": { "A": "text", "B": { "n": 1 }, "C": "replaced" },
+            "d1_databases": [{ "binding": "DB", "database_id": "1", "migrations_dir": "sql" }],
+            "queues": { "consumers": [{ "queue": "mail", "max_retries": 1, "max_batch_size": 5 }] },
+            "triggers": { "crons": ["0 3 * * 2"] },
+            "observability": { "enabled": true },
+        }"#;
+        let dir =
+            directory(&[("wrangler.jsonc", wrangler), ("naru.toml", "env.C = 'own'"), ("sql/1_a.sql", "")]);
+        let project = Project::detect(dir.path()).unwrap().unwrap();
+        let file = json!(project.file().unwrap());
+        assert_eq!(project.name(), "my-shop");
+        assert_eq!(file["env"], json!({ "A": "text", "B": r#"{"n":1}"#, "C": "own" }));
+        assert_eq!(file["migrations"], "sql");
+        assert_eq!(
+            (&file["queues"][0]["name"], &file["queues"][0]["maxAttempts"]),
+            (&json!("mail"), &json!(2))
+        );
+        assert_eq!(file["schedules"][0]["cron"], "0 3 * * 1");
+        let keys = "observability, queues.consumers.max_batch_size";
+        assert_eq!(
+            project.warnings(),
+            [format!("these keys of wrangler.jsonc have no effect in Naru: {keys}")]
+        );
+    }
+
+    #[test]
+    fn a_setting_that_cannot_work_is_refused_by_name() {
+        for (wrangler, file, expected) in [
+            ("durable_objects.bindings = [{ name = 'ROOM' }]", "", "the binding ROOM of `durable_objects`"),
+            ("ai.binding = 'AI'", "", "the binding AI of `ai`"),
+            ("invented = [{ binding = 'NEW' }]", "", "the binding NEW of `invented`"),
+            ("d1_databases = [{ binding = 'A' }, { binding = 'B' }]", "", "A and B"),
+            ("kv_namespaces = [{ id = '1' }]", "", "`kv_namespaces`: missing field `binding`"),
+            ("queues.producers = [{ binding = 'Q', queue = 'mail' }]", "", "the queue mail has no consumer"),
+            ("queues.consumers = [{ queue = 'mail' }]", "queues = [{ name = 'a' }]", "add the queue mail"),
+            ("triggers.crons = ['* * * * *']", "schedules = []", "`triggers.crons`"),
+            ("triggers.crons = ['0 0 L * *']", "", "\"0 0 L * *\""),
+            ("assets = { directory = 'a', not_found_handling = 'b' }", "", "not_found_handling"),
+        ] {
+            let wrangler = format!("main = 'a.js'\n{wrangler}");
+            let dir = directory(&[("wrangler.toml", wrangler.as_str()), ("naru.toml", file)]);
+            let error = format!("{:#}", Project::detect(dir.path()).err().unwrap());
+            assert!(error.contains(expected) && error.contains("wrangler.toml"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_wrangler_file_with_only_assets_is_a_static_site() {
+        let wrangler = "build.command = 'mkdir -p dist'\n\
+                        assets = { directory = './dist', not_found_handling = '404-page' }";
+        let dir = directory(&[("wrangler.toml", wrangler)]);
+        let root = dir.path().canonicalize().unwrap();
+        let (kind, dist) = (detect(&root, None).unwrap().unwrap(), root.join("dist"));
+        let assets =
+            Assets { dir: dist.clone(), fallback: Some(Fallback::NotFoundPage), is_handler_first: false };
+        let parts = ImageParts { assets: Some(assets), ..ImageParts::default() };
+        assert!(kind.built().await.unwrap_err().to_string().contains("./dist does not exist"));
+        assert_eq!(kind.build().await.unwrap(), Built::Parts(parts));
+        assert_eq!(kind.outputs(), [dist]);
+    }
+}

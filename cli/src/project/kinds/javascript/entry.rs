@@ -1,0 +1,45 @@
+//! Finds the module with the handler, in a project that does not name it.
+//!
+//! Libraries, scripts for browsers and Node.js servers have default exports, too. They must be left to other kinds.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+const STEMS: [&str; 6] = ["src/index", "src/worker", "index", "worker", "src/app", "src/server"];
+const EXTENSIONS: [&str; 6] = ["ts", "tsx", "mts", "js", "jsx", "mjs"];
+/// Texts by which a module opens a port itself.
+const LISTENERS: [&str; 5] = [".listen(", "createServer(", "@hono/node-server", "Bun.serve", "Deno.serve"];
+/// Routers that have a method `fetch`.
+const ROUTERS: [&str; 2] = ["hono", "itty-router"];
+/// Frameworks that need Node.js.
+const NODE_FRAMEWORKS: [&str; 5] = ["@nestjs/core", "express", "fastify", "koa", "next"];
+/// Packages for a runtime whose own APIs the project may use. Its Dockerfile is then the safer way.
+const OTHER_RUNTIMES: [&str; 3] = ["@hono/node-server", "@types/bun", "bun-types"];
+
+/// The entry, relative to `dir`. Beside an `index.html`, scripts are taken to be for browsers, unless the project `has_settings`.
+pub fn find(dir: &Path, package: &Value, has_settings: bool) -> Option<PathBuf> {
+    let depends_on_any = |names: &[&str]| {
+        let lists = [&package["dependencies"], &package["devDependencies"]];
+        names.iter().any(|name| lists.iter().any(|list| list.get(name).is_some()))
+    };
+    if depends_on_any(&NODE_FRAMEWORKS)
+        || (depends_on_any(&OTHER_RUNTIMES) && dir.join("Dockerfile").is_file())
+        || (!has_settings && dir.join("index.html").is_file())
+    {
+        return None;
+    }
+    let has_router = depends_on_any(&ROUTERS);
+    let usual = STEMS.iter().flat_map(|stem| EXTENSIONS.map(|extension| format!("{stem}.{extension}")));
+    let named = ["module", "main"].into_iter().filter_map(|key| package[key].as_str().map(String::from));
+    // The source comes first, since `main` may be the stale result of a build. The first file that exists decides.
+    let (path, text) = usual.chain(named).find_map(|path| {
+        let text = std::fs::read_to_string(dir.join(&path)).ok()?;
+        Some((path, text))
+    })?;
+    let has_any = |texts: &[&str]| texts.iter().any(|part| text.contains(part));
+    let is_handler = has_any(&["export default", " as default", "export { default }"])
+        && (has_router || has_any(&ROUTERS) || has_any(&["fetch", "scheduled(", "queue("]))
+        && !has_any(&LISTENERS);
+    is_handler.then(|| path.into())
+}

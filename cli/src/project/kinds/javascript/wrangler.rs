@@ -1,0 +1,355 @@
+//! Reads `wrangler.json`, `wrangler.jsonc` or `wrangler.toml`: <https://developers.cloudflare.com/workers/wrangler/configuration/>
+//!
+//! Each key is followed, refused because the code would fail without it, or named in a warning.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
+use toml::Table;
+
+use super::cron;
+use crate::{
+    program::{Assets, Fallback},
+    project::manifest::read_toml,
+};
+
+/// In wrangler's order of precedence.
+const FILE_NAMES: [&str; 3] = ["wrangler.json", "wrangler.jsonc", "wrangler.toml"];
+/// The time that Cloudflare gives a handler of a queue or a schedule.
+const HANDLER_TIMEOUT: &str = "15m";
+const DEFAULT_RETRIES: u16 = 3;
+/// The most attempts of a Queue. Cloudflare permits one more.
+const MAX_ATTEMPTS: i64 = 100;
+/// The keys that only concern Cloudflare's own resources and tools.
+const IDENTIFYING_KEYS: &str = "$schema account_id compatibility_date compatibility_flags id preview_id database_id \
+                                database_name preview_database_id preview_bucket_name remote watch_dir";
+/// The keys of the unsupported bindings that have no field `binding`.
+const OTHER_BINDINGS: &str =
+    "containers data_blobs durable_objects logfwdr ratelimits send_email site text_blobs unsafe wasm_modules";
+
+/// The keys of a table that Naru does not read.
+type Rest = Map<String, Value>;
+
+/// The settings of a wrangler file. Paths are relative to the project.
+#[derive(Default)]
+pub struct Wrangler {
+    pub path: PathBuf,
+    pub name: Option<String>,
+    pub main: Option<PathBuf>,
+    pub build: Option<BuildCommand>,
+    /// Flags for esbuild.
+    pub bundle_arguments: Vec<String>,
+    pub vars: BTreeMap<String, Value>,
+    pub assets: Option<Assets>,
+    pub assets_binding: Option<String>,
+    /// The patterns of `run_worker_first`, if that is a list.
+    pub worker_first: Vec<String>,
+    pub kv_namespaces: Vec<Resource>,
+    pub d1_databases: Vec<Resource>,
+    pub r2_buckets: Vec<Resource>,
+    pub producers: Vec<Producer>,
+    pub consumers: Vec<Consumer>,
+    pub crons: Vec<Cron>,
+    migrations: Option<String>,
+    ignored_keys: BTreeSet<String>,
+}
+
+pub struct BuildCommand {
+    pub command: String,
+    pub cwd: PathBuf,
+}
+
+/// A KV namespace, a D1 database or an R2 bucket.
+#[derive(Deserialize)]
+pub struct Resource {
+    pub binding: String,
+    pub bucket_name: Option<String>,
+    migrations_dir: Option<String>,
+    #[serde(flatten)]
+    rest: Rest,
+}
+
+#[derive(Deserialize)]
+pub struct Producer {
+    pub binding: String,
+    pub queue: String,
+    /// In seconds.
+    pub delivery_delay: Option<u32>,
+    #[serde(flatten)]
+    rest: Rest,
+}
+
+#[derive(Deserialize)]
+pub struct Consumer {
+    pub queue: String,
+    /// In seconds.
+    pub retry_delay: Option<u32>,
+    max_retries: Option<u16>,
+    max_concurrency: Option<u16>,
+    #[serde(flatten)]
+    rest: Rest,
+}
+
+pub struct Cron {
+    /// The name of its schedule.
+    pub name: String,
+    /// As the file has it, since handlers compare it.
+    pub expression: String,
+    converted: String,
+}
+
+impl Wrangler {
+    /// The file in `dir`, if there is one.
+    pub fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let Some(path) = FILE_NAMES.iter().map(|name| dir.join(name)).find(|path| path.is_file()) else {
+            return Ok(None);
+        };
+        let keys = read_keys(&path)?;
+        let mut wrangler = Self { path: path.clone(), ..Self::default() };
+        wrangler.take_all(dir, keys).with_context(|| format!("cannot use {}", path.display()))?;
+        Ok(Some(wrangler))
+    }
+
+    /// Its settings as the keys of `naru.toml`. Never empty, so that a key which leaves the file leaves the application.
+    pub fn settings(&self) -> Table {
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), String::from);
+        let env: Table = self.vars.iter().map(|(name, value)| (name.clone(), text(value).into())).collect();
+        let mut settings = table([("env", env.into())]);
+        if let Some(dir) = &self.migrations {
+            settings.insert("migrations".into(), dir.as_str().into());
+        }
+        let queues: Vec<_> = self.consumers.iter().map(Consumer::settings).collect();
+        let schedules: Vec<_> = self.crons.iter().map(Cron::settings).collect();
+        for (key, list) in [("queues", queues), ("schedules", schedules)] {
+            if !list.is_empty() {
+                settings.insert(key.into(), list.into());
+            }
+        }
+        settings
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        if self.ignored_keys.is_empty() {
+            return Vec::new();
+        }
+        let name = self.path.file_name().unwrap_or_default().display();
+        let keys: Vec<_> = self.ignored_keys.iter().map(String::as_str).collect();
+        vec![format!("these keys of {name} have no effect in Naru: {}", keys.join(", "))]
+    }
+
+    fn take_all(&mut self, dir: &Path, mut keys: Rest) -> anyhow::Result<()> {
+        self.name = take(&mut keys, "name")?;
+        self.vars = take(&mut keys, "vars")?;
+        self.take_build(&mut keys)?;
+        self.take_stores(dir, &mut keys)?;
+        self.take_queues(take(&mut keys, "queues")?)?;
+        self.take_triggers(take(&mut keys, "triggers")?)?;
+        if let Some(assets) = take(&mut keys, "assets")? {
+            self.take_assets(assets)?;
+        }
+        // `env` has the settings of other environments, which are not deployed.
+        keys.iter()
+            .filter(|(key, _)| *key != "env")
+            .try_for_each(|(key, value)| refuse_binding(key, value))?;
+        self.ignored_keys.extend(ignored("", &keys));
+        Ok(())
+    }
+
+    fn take_build(&mut self, keys: &mut Rest) -> anyhow::Result<()> {
+        self.main = take(keys, "main")?;
+        let mut build: Rest = take(keys, "build")?;
+        let (command, cwd): (Option<String>, PathBuf) =
+            (take(&mut build, "command")?, take(&mut build, "cwd")?);
+        ensure!(
+            self.main.as_ref().is_none_or(|main| main.extension() != Some("py".as_ref()))
+                && command.as_ref().is_none_or(|command| !command.contains("worker-build")),
+            "Naru runs Workers in JavaScript and TypeScript only: port the handler to a project of `naru new`"
+        );
+        self.build = command.map(|command| BuildCommand { command, cwd });
+        self.ignored_keys.extend(ignored("build.", &build));
+        for key in ["alias", "define"] {
+            let entries: BTreeMap<String, String> = take(keys, key)?;
+            self.bundle_arguments
+                .extend(entries.iter().map(|(name, value)| format!("--{key}:{name}={value}")));
+        }
+        let tsconfig: Option<String> = take(keys, "tsconfig")?;
+        self.bundle_arguments.extend(tsconfig.map(|path| format!("--tsconfig={path}")));
+        Ok(())
+    }
+
+    fn take_stores(&mut self, dir: &Path, keys: &mut Rest) -> anyhow::Result<()> {
+        for (key, resources) in [
+            ("kv_namespaces", &mut self.kv_namespaces),
+            ("d1_databases", &mut self.d1_databases),
+            ("r2_buckets", &mut self.r2_buckets),
+        ] {
+            *resources = take(keys, key)?;
+            for resource in &*resources {
+                self.ignored_keys.extend(ignored(&format!("{key}."), &resource.rest));
+            }
+        }
+        if let [first, second, ..] = &self.d1_databases[..] {
+            bail!(
+                "Naru gives a project one D1 database, and this has {} and {}: keep all tables in one",
+                first.binding,
+                second.binding
+            );
+        }
+        let Some(database) = self.d1_databases.first() else { return Ok(()) };
+        let migrations = database.migrations_dir.as_deref().unwrap_or("migrations");
+        let mut entries = std::fs::read_dir(dir.join(migrations)).into_iter().flatten().flatten();
+        if entries.any(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
+            self.migrations = Some(migrations.into());
+        } else if database.migrations_dir.is_some() {
+            self.ignored_keys.insert(format!("d1_databases.migrations_dir ({migrations} has no files)"));
+        }
+        Ok(())
+    }
+
+    fn take_queues(&mut self, mut keys: Rest) -> anyhow::Result<()> {
+        self.producers = take(&mut keys, "producers")?;
+        self.consumers = take(&mut keys, "consumers")?;
+        self.ignored_keys.extend(ignored("queues.", &keys));
+        for producer in &self.producers {
+            self.ignored_keys.extend(ignored("queues.producers.", &producer.rest));
+        }
+        for Consumer { queue, rest, .. } in &self.consumers {
+            ensure!(
+                rest.get("type").is_none_or(|kind| kind == "worker"),
+                "Naru does not support the `type` of the consumer of {queue}: remove it, and export a handler `queue`"
+            );
+            self.ignored_keys.extend(ignored("queues.consumers.", rest));
+        }
+        Ok(())
+    }
+
+    fn take_triggers(&mut self, mut keys: Rest) -> anyhow::Result<()> {
+        for (index, expression) in take::<Vec<String>>(&mut keys, "crons")?.into_iter().enumerate() {
+            let converted = cron::convert(&expression)
+                .map_err(|reason| anyhow!("the cron trigger {expression:?}: {reason}"))?;
+            self.crons.push(Cron { name: format!("cron-{}", index + 1), expression, converted });
+        }
+        self.ignored_keys.extend(ignored("triggers.", &keys));
+        Ok(())
+    }
+
+    fn take_assets(&mut self, mut keys: Rest) -> anyhow::Result<()> {
+        let dir: Option<PathBuf> = take(&mut keys, "directory")?;
+        let dir = dir.context(
+            "`assets` has no `directory`: name the one with the static files, such as dist/client",
+        )?;
+        self.assets_binding = take(&mut keys, "binding")?;
+        let fallback = match take::<Option<String>>(&mut keys, "not_found_handling")?.as_deref() {
+            None | Some("none") => None,
+            Some("single-page-application") => Some(Fallback::SinglePageApplication),
+            Some("404-page") if self.main.is_none() => Some(Fallback::NotFoundPage),
+            Some("404-page") => {
+                self.ignored_keys
+                    .insert("assets.not_found_handling (the handler gets these requests)".into());
+                None
+            }
+            Some(_) => bail!("`not_found_handling` must be single-page-application, 404-page or none"),
+        };
+        let is_handler_first = if keys.get("run_worker_first").is_some_and(Value::is_array) {
+            self.worker_first = take(&mut keys, "run_worker_first")?;
+            !self.worker_first.is_empty()
+        } else {
+            take(&mut keys, "run_worker_first")?
+        };
+        ensure!(
+            !is_handler_first || self.main.is_some(),
+            "`run_worker_first` needs `main`: add that, or remove it"
+        );
+        self.assets = Some(Assets { dir, fallback, is_handler_first });
+        self.ignored_keys.extend(ignored("assets.", &keys));
+        Ok(())
+    }
+}
+
+impl Consumer {
+    fn settings(&self) -> Table {
+        let attempts = i64::from(self.max_retries.unwrap_or(DEFAULT_RETRIES)) + 1;
+        let mut settings = table([
+            ("name", self.queue.as_str().into()),
+            ("max-attempts", attempts.min(MAX_ATTEMPTS).into()),
+            ("timeout", HANDLER_TIMEOUT.into()),
+        ]);
+        if let Some(count) = self.max_concurrency {
+            settings.insert("max-concurrency".into(), i64::from(count).into());
+        }
+        settings
+    }
+}
+
+impl Cron {
+    fn settings(&self) -> Table {
+        table([
+            ("name", self.name.as_str().into()),
+            ("cron", self.converted.as_str().into()),
+            ("timeout", HANDLER_TIMEOUT.into()),
+        ])
+    }
+}
+
+fn table<const N: usize>(entries: [(&str, toml::Value); N]) -> Table {
+    entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+fn read_keys(path: &Path) -> anyhow::Result<Rest> {
+    if path.extension() == Some("toml".as_ref()) {
+        return Ok(serde_json::from_value(serde_json::to_value(read_toml(path)?)?)?);
+    }
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    jsonc_parser::parse_to_serde_value(
+        text.trim_start_matches('\u{feff}'),
+        &jsonc_parser::ParseOptions::default(),
+    )
+    .map_err(|error| anyhow!("{}, line {}: {}", path.display(), error.line_display(), error.kind()))
+}
+
+/// Removes a key, and returns its value, or the default if it is absent.
+fn take<T: DeserializeOwned + Default>(keys: &mut Rest, key: &str) -> anyhow::Result<T> {
+    match keys.remove(key) {
+        None | Some(Value::Null) => Ok(T::default()),
+        Some(value) => serde_json::from_value(value).map_err(|error| anyhow!("`{key}`: {error}")),
+    }
+}
+
+/// The keys of `rest` that the user may expect to have an effect, each after `prefix`.
+fn ignored(prefix: &str, rest: &Rest) -> Vec<String> {
+    let keys = rest.iter().filter(|(key, value)| !is_listed(IDENTIFYING_KEYS, key) && !is_empty(value));
+    keys.map(|(key, _)| format!("{prefix}{key}")).collect()
+}
+
+/// Fails if `value` declares a binding. Cloudflare adds kinds often, so most are recognized by their field `binding`.
+fn refuse_binding(key: &str, value: &Value) -> anyhow::Result<()> {
+    let first = value.get("bindings").unwrap_or(value);
+    let first = first.get(0).unwrap_or(first);
+    if is_empty(value) || (first.get("binding").is_none() && !is_listed(OTHER_BINDINGS, key)) {
+        return Ok(());
+    }
+    let name = first["binding"].as_str().or(first["name"].as_str());
+    let subject = name.map_or_else(|| format!("`{key}`"), |name| format!("the binding {name} of `{key}`"));
+    bail!(
+        "Naru does not support {subject}, but only variables, assets, KV, D1, R2 and queues: remove it, or run the \
+         project as a Linux container, with a Dockerfile"
+    )
+}
+
+fn is_listed(list: &str, key: &str) -> bool {
+    list.split(' ').any(|listed| listed == key)
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Array(items) => items.is_empty(),
+        Value::Object(table) => table.values().all(is_empty),
+        _ => false,
+    }
+}

@@ -23,7 +23,8 @@ struct Template {
     gitignore: &'static str,
     /// The file to read first.
     source: &'static str,
-    build: &'static str,
+    /// The commands that build it without Naru, if there are any.
+    build: Option<&'static str>,
     test: &'static str,
 }
 
@@ -41,31 +42,26 @@ fn template(language: Language) -> Template {
             files: files!("rust": ["Cargo.toml", "src/lib.rs"]),
             gitignore: "/target\n",
             source: "src/lib.rs",
-            build: "cargo build --release --target wasm32-wasip2",
+            build: Some("cargo build --release --target wasm32-wasip2"),
             test: "cargo test",
         },
         Language::Js => Template {
             language: "JavaScript",
-            files: files!(
-                "javascript": ["package.json", "src/index.js", "src/app.js", "test/app.test.js"],
-                ".": ["wit/world.wit", "wit/deps/keyvalue.wit"]
-            ),
-            gitignore: "/app.wasm\n/node_modules\n/wit/deps/wasi-*\n",
-            source: "src/app.js",
-            build: "npm install && npm run build",
+            files: files!("javascript": ["package.json", "src/index.js", "test/index.test.js"], ".": ["naru.d.ts"]),
+            gitignore: "/node_modules\n",
+            source: "src/index.js",
+            build: None,
             test: "npm test",
         },
         Language::Ts => Template {
             language: "TypeScript",
             files: files!(
-                "typescript": [
-                    "package.json", "tsconfig.json", "src/index.ts", "src/app.ts", "src/wasi.d.ts", "test/app.test.ts"
-                ],
-                ".": ["wit/world.wit", "wit/deps/keyvalue.wit"]
+                "typescript": ["package.json", "tsconfig.json", "src/index.ts", "test/index.test.ts"],
+                ".": ["naru.d.ts"]
             ),
-            gitignore: "/app.wasm\n/build\n/node_modules\n/wit/deps/wasi-*\n",
-            source: "src/app.ts",
-            build: "npm install && npm run build",
+            gitignore: "/build\n/node_modules\n",
+            source: "src/index.ts",
+            build: None,
             test: "npm install && npm test",
         },
         Language::Python => Template {
@@ -73,9 +69,11 @@ fn template(language: Language) -> Template {
             files: files!("python": ["pyproject.toml", "requirements.txt", "app.py", "service.py", "test_service.py", "wit/world.wit"]),
             gitignore: "/.venv\n/app.wasm\n__pycache__\n",
             source: "service.py",
-            build: "python3 -m venv .venv && . .venv/bin/activate && pip install -r requirements.txt\n\
+            build: Some(
+                "python3 -m venv .venv && . .venv/bin/activate && pip install -r requirements.txt\n\
                     componentize-py --wit-path wit --world spin:up/http-trigger@4.1.0 \\\n  \
                     componentize app --intersect-world app:service/service --output app.wasm",
+            ),
             test: "python3 -m unittest",
         },
     }
@@ -104,10 +102,12 @@ fn create(dir: &Path, template: &Template) -> anyhow::Result<()> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let valid = service_name(&name);
     ensure!(name == valid, "\"{name}\" cannot be the name of a service: use one like {valid}");
+    let build =
+        template.build.map(|commands| format!(" Without Naru, this builds it:\n\n```sh\n{commands}\n```"));
     let readme = README
         .replace("{language}", template.language)
         .replace("{source}", template.source)
-        .replace("{build}", template.build)
+        .replace("{build}", &build.unwrap_or_default())
         .replace("{test}", template.test);
     let write = || -> io::Result<()> {
         let parent = dir.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));

@@ -1,14 +1,19 @@
-// Connects the service to its host: HTTP requests, and the key-value store.
+// An HTTP service that counts its visits. `env` has the variables, the secrets and the stores.
+/// <reference path="../naru.d.ts" />
 
-import { increment } from "wasi:keyvalue/atomics@0.2.0-draft2";
-import { open } from "wasi:keyvalue/store@0.2.0-draft2";
-
-import { respond } from "./app.js";
-
-// An increment is atomic, so concurrent visits are not lost.
-const countVisit = () => increment(open("default"), "visits", BigInt(1));
-
-addEventListener("fetch", (event) => {
-  console.log(`${event.request.method} ${new URL(event.request.url).pathname}`);
-  event.respondWith(respond(event.request, countVisit));
-});
+/** @type {ExportedHandler<DefaultBindings & { GREETING?: string }>} */
+export default {
+  async fetch(request, env) {
+    const { pathname } = new URL(request.url);
+    console.log(`${request.method} ${pathname}`);
+    if (pathname !== "/") {
+      return new Response("Not found\n", { status: 404 });
+    }
+    // Two visits at the same moment may count as one. For an exact number, use the database `env.DB`.
+    const visits = Number(await env.KV.get("visits")) + 1;
+    await env.KV.put("visits", String(visits));
+    // Try `naru dev --env GREETING=Hi`.
+    const greeting = env.GREETING ?? "Hello from my-service";
+    return new Response(`${greeting}! This is visit ${visits}.\n`);
+  },
+};

@@ -4,5 +4,5 @@ export function respond(request, countVisit) {
   if (new URL(request.url).pathname !== "/") {
     return new Response("Not found\n", { status: 404 });
   }
-  return new Response(`Hello from my-service! This is visit ${countVisit()}.\n`);
+  return new Response(`Hello from new-js! This is visit ${countVisit()}.\n`);
 }

@@ -12,6 +12,7 @@ mod deploy;
 mod dev;
 mod documentation;
 mod interpreters;
+mod javascript_projects;
 mod key_value;
 mod legacy;
 mod project_file;

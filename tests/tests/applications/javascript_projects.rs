@@ -1,0 +1,86 @@
+//! JavaScript and TypeScript with `export default`: the projects in `tests/projects`, and the adapter that binds them.
+
+use std::process::Command;
+
+use naru_tests::{
+    checkout, eventually, finish,
+    javascript::{JavaScriptProject, Site},
+};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+#[test]
+fn the_adapter_passes_its_unit_tests() {
+    naru_test_needs::programs(&["node"]);
+    finish(Command::new("node").arg("--test").current_dir(checkout("cli/interpreters/workers"))).ok();
+}
+
+async fn eventually_responds(site: &Site, path: &str, expected: &str) {
+    eventually(&format!("{path} is {expected}"), async || {
+        let body = site.get(path).await;
+        if body == expected { Ok(()) } else { Err(body) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions() {
+    let project = JavaScriptProject::start("hono");
+    let unsupported = r#""ai": { "binding": "MODELS" }, "main""#;
+    project.edit("wrangler.jsonc", r#""main""#, unsupported);
+    assert!(project.naru(&["deploy"]).refused().contains("the binding MODELS of `ai`"));
+    project.edit("wrangler.jsonc", unsupported, r#""main""#);
+
+    let shop = project.deploy(&["--secret", "API_KEY=hunter2"]);
+    assert_eq!(shop.get("/settings").await, "version one: EUR 3 hunter2");
+    let bundle = std::fs::read_to_string(project.dir.join(".naru/build/app/bundle.js")).unwrap();
+    assert!(!bundle.contains("hunter2") && !bundle.contains("\"EUR\""));
+    assert_eq!([shop.get("/terms.txt").await, shop.get("/terms").await], ["No refunds.\n"; 2]);
+    assert_eq!(shop.get("/kv").await, "안녕 user:kim admin true");
+    assert_eq!(shop.get("/d1").await, "true 1 1 tea");
+
+    // The adapter reads an object in pieces of 1 MiB.
+    let content = "0123456".repeat(200_000);
+    assert_eq!(shop.get("/files/a.txt").await, "none");
+    let upload = shop.request(Method::PUT, "/files/a.txt").header("content-type", "text/plain");
+    assert_eq!(upload.body(content.clone()).send().await.unwrap().status(), 201);
+    assert_eq!(shop.get("/files").await, "a.txt 1400000 text/plain kim");
+
+    // The handler accepts a message only in its second attempt.
+    assert_eq!(shop.get("/signup").await, "welcome");
+    eventually_responds(&shop, "/kv/mail", "mail to kim").await;
+    project.naru(&["queue", "send", "cron-1"]).ok();
+    eventually_responds(&shop, "/kv/tick", "0 0 29 2 *").await;
+
+    project.edit("src/index.ts", "version one", "version two");
+    project.edit("wrangler.jsonc", r#""CURRENCY": "EUR", "#, "");
+    project.write("migrations/0002_cake.sql", "INSERT INTO orders (item) VALUES ('cake')");
+    let shop = project.deploy(&[]);
+    eventually_responds(&shop, "/settings", "version two: undefined 3 hunter2").await;
+    assert_eq!(shop.get("/d1").await, "true 1 3 tea,cake,tea");
+    assert_eq!(shop.get("/kv/user:kim").await, "안녕");
+    let is_kept = shop.get("/files/a.txt").await == content;
+    assert!(is_kept, "the object has changed");
+}
+
+/// The result of a JSON-RPC request, which arrives as a server-sent event.
+async fn call(site: &Site, method: &str, params: Value) -> Value {
+    let request = site.request(Method::POST, "/mcp").header("accept", "application/json, text/event-stream");
+    let message = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
+    let events = request.json(&message).send().await.unwrap().text().await.unwrap();
+    let data = events.lines().find_map(|line| line.strip_prefix("data: "));
+    let response: Value = serde_json::from_str(data.unwrap_or_else(|| panic!("no event: {events}"))).unwrap();
+    assert!(response["error"].is_null(), "{response}");
+    response["result"].clone()
+}
+
+#[tokio::test]
+async fn a_stateless_mcp_server_needs_no_settings() {
+    let project = JavaScriptProject::start("mcp");
+    let server = project.deploy(&[]);
+    let client = json!({ "name": "test", "version": "1" });
+    let params = json!({ "protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": client });
+    assert_eq!(call(&server, "initialize", params).await["serverInfo"]["name"], "notes");
+    let params = json!({ "name": "remember", "arguments": { "note": "tea" } });
+    assert_eq!(call(&server, "tools/call", params).await["content"][0]["text"], "remembered tea");
+}

@@ -77,7 +77,8 @@ pub async fn write(
         anyhow::anyhow!(
             "{error:#}, and install missing packages; code that needs Node.js can run with a Dockerfile"
         )
-    })
+    })?;
+    interpreter.finish_bundle(&file(dir)).await
 }
 
 fn write_adapter(dir: &Path, config: &AdapterConfig) -> std::io::Result<()> {

@@ -15,8 +15,13 @@ const { outputFiles } = await build({
   mainFields: ["module", "main"],
   // The engine keeps the source of each function in memory.
   minifyWhitespace: true,
+  // node-inspect-extracted copies the members of this object, which the engine lacks.
+  banner: { js: "globalThis.Atomics = {};" },
+  footer: { js: "delete globalThis.Atomics;" },
   external: ["wasi:*", "fermyon:*", "naru:*"],
   alias: {
+    // The tables of Chinese, Japanese and Korean encodings are large. Without them, those encodings throw.
+    "@exodus/bytes/encoding.js": "@exodus/bytes/encoding-lite.js",
     "abort-controller": "./src/web/events.js",
     "node:async_hooks": "unenv/node/async_hooks",
     "node:events": "unenv/node/events",

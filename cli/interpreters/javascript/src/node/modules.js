@@ -1,5 +1,6 @@
 // The `node:` modules. They are in the snapshot, and a bundle only has stubs that look them up (see build.mjs).
 
+import { process } from "./process.js"; // First, because it defines globals.
 import { format, formatWithOptions, inspect, stripVTControlCharacters } from "node-inspect-extracted";
 import path from "path-browserify";
 import stream from "readable-stream/lib/ours/browser.js";
@@ -17,7 +18,6 @@ import { AsyncLocalStorage } from "./async-hooks.js";
 import * as buffer from "./buffer.js";
 import { withCallback } from "./callback.js";
 import * as crypto from "./crypto.js";
-import { process } from "./process.js";
 import { zlib } from "./zlib.js";
 
 const hasTag = (pattern) => (value) => pattern.test(Object.prototype.toString.call(value));
@@ -82,5 +82,5 @@ const PARTIAL = {
   zlib,
 };
 
-Object.assign(globalThis, { Buffer: buffer.Buffer, global: globalThis, process });
+globalThis.Buffer = buffer.Buffer;
 globalThis[Symbol.for("naru.node")] = (name) => (WHOLE[name] ??= partialModule(`node:${name}`, PARTIAL[name]));

@@ -34,3 +34,6 @@ for (const method of ["exit", "kill", "chdir", "memoryUsage", "cpuUsage"]) {
     throw unsupported(`process.${method}`);
   };
 }
+
+// Packages read these while they load.
+Object.assign(globalThis, { global: globalThis, process });

@@ -2,7 +2,7 @@
 //
 // Packages use both classes while they load, so this module defines the globals itself, and is imported first.
 
-import { TextDecoder as FullDecoder } from "@exodus/bytes/encoding.js";
+import { TextDecoder as FullDecoder } from "@exodus/bytes/encoding-lite.js";
 import { decodeValidUtf8, encodeUtf8, view } from "../bytes.js";
 
 export class TextEncoder {

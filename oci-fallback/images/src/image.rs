@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use crate::{manifest::LinuxConfig, record::StoreDirs};
+use crate::{manifest::{ASSETS_LABEL, LinuxConfig}, record::StoreDirs};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageKind {
@@ -23,7 +23,7 @@ pub enum WasmLayout {
     SpinArtifact,
     /// A root file system with `/spin.toml`. The image's file is its config.
     SpinSources,
-    /// A root file system in which each container must name its program. The image's file is its config.
+    /// A root file system in which each container must name its program, or a static site. The image's file is its config.
     Files,
 }
 
@@ -84,6 +84,18 @@ pub struct Image {
     pub user: Option<String>,
     /// The `VOLUME`s: paths in the container that the image wants volumes for.
     pub volumes: Vec<String>,
+    /// The labels whose names begin with `dev.naru.`. Their values are not checked.
+    pub naru_labels: BTreeMap<String, String>,
+}
+
+impl Image {
+    /// Whether the image has static files, and names no program.
+    pub fn is_static_site(&self) -> bool {
+        matches!(self.kind, ImageKind::Wasm { layout: WasmLayout::Files, .. })
+            && self.naru_labels.contains_key(ASSETS_LABEL)
+            && self.entrypoint.is_empty()
+            && self.cmd.is_empty()
+    }
 }
 
 #[derive(Debug, Clone, Default)]

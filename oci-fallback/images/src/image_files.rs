@@ -2,6 +2,8 @@
 //!
 //! An image's archives are extracted once, into files that are named by their digests. Directories for guests are made from
 //! those. Owners, modes and times are dropped, and so are devices and FIFOs.
+//!
+//! Images with a common layer share their equal files by hard links, so a new version takes space only for its changes.
 
 use std::{
     fs::{self, File},
@@ -9,6 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -22,6 +25,8 @@ const TREE: &str = "tree.json";
 const MAX_BYTES: u64 = 2 << 30;
 /// The space that each file takes at least, in bytes.
 const BLOCK: u64 = 4096;
+/// The most images in which an equal file is looked for.
+const MAX_RELATIVES: usize = 4;
 
 /// The files of one image, which stay on disk while this exists. All methods block.
 pub struct ImageFiles {
@@ -59,9 +64,14 @@ impl ImageFiles {
         extracted.ok_or_else(|| invalid(format!("it has no file with the digest {digest:.80}")))
     }
 
-    /// A directory that all containers of the image share, and must not write to. The first call makes it from `tree`.
-    pub fn shared_dir(&self, tree: impl FnOnce() -> io::Result<FileTree>) -> io::Result<PathBuf> {
-        let dir = self.dir.join("shared");
+    /// A directory that all containers of the image share, and must not write to. The first call with this `name` makes it from
+    /// `tree`.
+    pub fn shared_dir(
+        &self,
+        name: &'static str,
+        tree: impl FnOnce() -> io::Result<FileTree>,
+    ) -> io::Result<PathBuf> {
+        let dir = self.dir.join(name);
         self.store.make_dir_once(&dir, |dir| self.write(tree()?.entries(), dir, false))?;
         Ok(dir)
     }
@@ -99,12 +109,15 @@ impl ImageFiles {
 
     fn extract(&self, archives: &[&Descriptor], dir: &Path) -> io::Result<()> {
         let (mut root, mut budget) = (FileTree::default(), self.budget(dir));
+        let images = self.store.images_with_any(archives).into_iter();
+        let dirs = images.map(|image| self.store.dirs().files(&image));
+        let relatives: Vec<_> = dirs.filter(|dir| dir.exists()).take(MAX_RELATIVES).collect();
         for layer in archives {
             root.apply_archive(
                 self.store.dirs().open(&layer.digest)?,
                 budget.limits,
                 |size| budget.take(size.max(BLOCK)),
-                |mut content| store_by_digest(&mut content, dir),
+                |mut content| store_by_digest(&mut content, dir, &relatives),
             )?;
         }
         fs::write(dir.join(TREE), serde_json::to_vec(&root)?)
@@ -139,7 +152,8 @@ pub(crate) fn extracted_digests(dir: &Path) -> impl Iterator<Item = String> + us
     entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| is_digest(name))
 }
 
-fn store_by_digest(content: &mut impl Read, dir: &Path) -> io::Result<String> {
+/// Stores a file in `dir`, as a link if one of the directories `relatives` has it.
+fn store_by_digest(content: &mut impl Read, dir: &Path, relatives: &[PathBuf]) -> io::Result<String> {
     let unnamed = dir.join("unnamed");
     let (mut file, mut hash) = (File::create(&unnamed)?, Sha256::new());
     copy(content, |bytes| {
@@ -147,8 +161,32 @@ fn store_by_digest(content: &mut impl Read, dir: &Path) -> io::Result<String> {
         file.write_all(bytes)
     })?;
     let digest = format!("sha256:{}", hex::encode(hash.finalize()));
-    fs::rename(unnamed, dir.join(&digest))?;
+    let named = dir.join(&digest);
+    // A damaged file would otherwise come back with each new extraction.
+    let link =
+        |known: PathBuf| has_digest(&known, &digest).unwrap_or(false) && fs::hard_link(known, &named).is_ok();
+    if named.exists() || relatives.iter().map(|relative| relative.join(&digest)).any(link) {
+        fs::remove_file(unnamed)?;
+    } else {
+        fs::rename(unnamed, named)?;
+    }
     Ok(digest)
+}
+
+/// Whether the file exists, can be read from its disk, and has this digest.
+pub(crate) fn has_digest(path: &Path, digest: &str) -> io::Result<bool> {
+    let mut hash = Sha256::new();
+    let read = File::open(path).and_then(|mut file| {
+        copy(&mut file, |bytes| {
+            hash.update(bytes);
+            Ok(())
+        })
+    });
+    match read {
+        Ok(()) => Ok(format!("sha256:{}", hex::encode(hash.finalize())) == digest),
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::IO)) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// The target of the link at `path`, relative to its directory. WASI does not follow absolute links.

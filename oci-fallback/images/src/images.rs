@@ -23,7 +23,7 @@ use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_par
 use crate::{
     Image, ImageKind, PendingFile, Progress, PullAuth, PullError, Settings, archive,
     image_files::extracted_digests,
-    manifest::Layer,
+    manifest::{Descriptor, Layer},
     pending_file::VerifiedFile,
     pull, push,
     record::{Record, StoreDirs},
@@ -321,6 +321,16 @@ impl ImageStore {
             |record: &Record| record.content().find(|(has, _)| *has == digest).map(|(_, size)| size);
         let index = self.index();
         index.sound_records().filter(|record| size_in(record).is_some()).find(is_shared).and_then(size_in)
+    }
+
+    /// The digests of the images that have one of these layers, the newest first.
+    pub(crate) fn images_with_any(&self, layers: &[&Descriptor]) -> Vec<String> {
+        let wanted: HashSet<_> = layers.iter().map(|layer| layer.digest.as_str()).collect();
+        let index = self.index();
+        let has_any = |record: &&Record| record.content().any(|(digest, _)| wanted.contains(digest));
+        let mut records: Vec<_> = index.sound_records().filter(has_any).collect();
+        records.sort_by_key(|record| std::cmp::Reverse(record.sequence));
+        records.into_iter().map(|record| record.digest.clone()).collect()
     }
 
     /// Removes the leftovers of failed pulls.

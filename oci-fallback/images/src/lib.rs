@@ -45,6 +45,7 @@ pub use file_tree::{FileEntry, FileTree};
 pub use image::{Image, ImageKind, LinuxImage, PullAuth, PullError, WasmLayout};
 pub use image_files::ImageFiles;
 pub use images::{ImageStore, Lease};
+pub use manifest::ASSETS_LABEL;
 pub use pending_file::PendingFile;
 pub use program::{ProgramFile, ProgramSearch};
 pub use record::content_digest;

@@ -33,6 +33,10 @@ pub(crate) const WASM_LAYERS: [&str; 3] = [
 pub(crate) const SPIN_APPLICATION: &str = "application/vnd.fermyon.spin.application.v1+config";
 /// The layer with files of a Spin application.
 pub const SPIN_BUNDLE: &str = "application/vnd.wasm.content.bundle.v1.tar+gzip";
+/// The prefix of the labels that say how a Wasm image is served.
+const LABEL_PREFIX: &str = "dev.naru.";
+/// The label with the directory of a Wasm image's static files.
+pub const ASSETS_LABEL: &str = "dev.naru.assets";
 /// The maximum number of layers in an overlayfs mount.
 const MAX_LAYERS: usize = 500;
 
@@ -212,6 +216,7 @@ pub(crate) struct RunConfig {
     pub working_dir: Option<String>,
     pub user: Option<String>,
     pub volumes: Vec<String>,
+    pub naru_labels: BTreeMap<String, String>,
 }
 
 /// The fields that only Linux images have.
@@ -373,11 +378,16 @@ impl ContainerConfig {
             working_dir: self.working_dir.filter(|dir| !dir.is_empty()),
             user: self.user.filter(|user| !user.is_empty()),
             volumes: self.volumes.keys().cloned().collect(),
+            naru_labels: self.labels.into_iter().filter(|(name, _)| name.starts_with(LABEL_PREFIX)).collect(),
         }
     }
 }
 
 impl RunConfig {
+    pub(crate) fn has_assets(&self) -> bool {
+        self.naru_labels.contains_key(ASSETS_LABEL)
+    }
+
     /// The search for the image's own program. `None` if it has neither an entrypoint nor a cmd.
     pub(crate) fn program(&self) -> Option<ProgramSearch<'_>> {
         Some(ProgramSearch {

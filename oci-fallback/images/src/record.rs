@@ -81,6 +81,7 @@ impl Record {
             user: self.run.user.clone(),
             // Records of earlier versions have the volumes only in the Linux config.
             volumes: self.linux.as_ref().map_or(&self.run.volumes, |linux| &linux.volumes).clone(),
+            naru_labels: self.run.naru_labels.clone(),
         }
     }
 

@@ -45,7 +45,7 @@ impl Survey {
     pub(crate) fn overrides_platform(&self, run: &RunConfig) -> bool {
         match run.program() {
             Some(_) => self.program.is_some(),
-            None => self.layout == WasmLayout::SpinSources,
+            None => self.layout == WasmLayout::SpinSources || run.has_assets(),
         }
     }
 }
@@ -57,7 +57,9 @@ impl Archives<'_> {
         let root =
             self.merge(|number, file| Ok(if is_wasm(file)? { number.to_string() } else { String::new() }))?;
         let search = run.program();
-        let program = search.map_or_else(|| root.only_module(), |search| search.find(&root));
+        // The only `.wasm` file of a static site is for browsers.
+        let unnamed = || root.only_module().filter(|_| !run.has_assets());
+        let program = search.map_or_else(unnamed, |search| search.find(&root));
         let program = program.filter(|program| !program.content.is_empty());
         let names_module = search.is_some_and(|search| program.is_some() || search.word.ends_with(".wasm"));
         if root.get(SPIN_MANIFEST).is_some() && !names_module {
@@ -125,7 +127,7 @@ impl Archives<'_> {
 /// It ignores opaque directories, and so may see files that are hidden. It misses no visible one.
 pub(crate) fn may_be_wasm(layers: &[PathBuf], run: &RunConfig) -> bool {
     let entry_at = |path: &str| layers.iter().rev().find_map(|layer| unpacked_entry(layer, path));
-    let Some(search) = run.program() else { return entry_at(SPIN_MANIFEST).is_some() };
+    let Some(search) = run.program() else { return run.has_assets() || entry_at(SPIN_MANIFEST).is_some() };
     let mut files = search.candidates().filter_map(|path| resolve(&path, entry_at));
     files.any(|file| File::open(file.content).and_then(|mut file| is_wasm(&mut file)).unwrap_or(false))
 }

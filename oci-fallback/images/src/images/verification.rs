@@ -3,20 +3,13 @@
 //! A damaged blob is deleted, and its images lose their names, so that the next pull or import fetches it again. Damaged
 //! extracted files are extracted again. Not here: the unpacked layers of Linux images, which have no digest.
 
-use std::{
-    fs::{self, File},
-    io,
-    path::Path,
-};
-
-use rustix::io::Errno;
-use sha2::{Digest as _, Sha256};
+use std::fs;
 
 use super::{
-    ImageStore, copy,
+    ImageStore,
     removal::{remove_file, save_or_remove},
 };
-use crate::{Image, PullError, image_files::extracted_digests};
+use crate::{Image, PullError, image_files::{extracted_digests, has_digest}};
 
 impl ImageStore {
     /// Verifies an image's content, once per process. Blocks.
@@ -77,21 +70,5 @@ impl ImageStore {
             remove_file(&dirs.blob(blob))?;
             owners.iter().try_for_each(|image| save_or_remove(dirs, index, image))
         })
-    }
-}
-
-/// Whether the file exists, can be read from its disk, and has this digest.
-fn has_digest(path: &Path, digest: &str) -> io::Result<bool> {
-    let mut hash = Sha256::new();
-    let read = File::open(path).and_then(|mut file| {
-        copy(&mut file, |bytes| {
-            hash.update(bytes);
-            Ok(())
-        })
-    });
-    match read {
-        Ok(()) => Ok(format!("sha256:{}", hex::encode(hash.finalize())) == digest),
-        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::IO)) => Ok(false),
-        Err(error) => Err(error),
     }
 }

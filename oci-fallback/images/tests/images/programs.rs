@@ -1,5 +1,7 @@
 //! Which images are WebAssembly, and which file is their own program.
 
+use std::{fs, os::unix::fs::MetadataExt as _};
+
 use naru_oci_fallback::{ImageKind, ImageStore, Settings, WasmLayout};
 use serde_json::{Value, json};
 
@@ -86,4 +88,33 @@ fn an_image_for_linux_is_webassembly_only_by_its_own_command_line_or_spin_manife
             assert!(found.contains(expected), "{platform} {config}: {found}");
         }
     }
+}
+
+#[test]
+fn the_only_wasm_file_of_a_static_site_is_not_its_program() {
+    let labels = json!({"dev.naru.assets": "/site"});
+    let site = [file("site/index.html", b"hello"), file("site/app.wasm", WASM)];
+    for platform in ["wasip2/wasm", "", "linux/s390x"] {
+        assert_eq!(import(platform, json!({"Labels": labels}), &[&site]), "Files", "{platform}");
+    }
+    let named = json!({"Labels": labels, "Cmd": ["/site/app.wasm"]});
+    assert_eq!(import("wasip2/wasm", named, &[&site]), "ProgramWithFiles");
+}
+
+#[test]
+fn a_new_version_shares_the_intact_files_of_an_earlier_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store(&dir.path().join("store"));
+    let library_of = |version: &str| {
+        let layers = [tar_of(&[file("library", b"large")]), tar_of(&[file("app", version.as_bytes())])];
+        let layout = dir.path().join(version);
+        write_layout_with(&layout, &layers, br#"{"os": "wasip2", "architecture": "wasm"}"#);
+        let image = store.import_archive(&layout, Some(version)).unwrap().remove(0);
+        store.files(&image).unwrap().content(&digest(b"large")).unwrap()
+    };
+    let (first, second) = (library_of("first"), library_of("second"));
+    assert_eq!(first.metadata().unwrap().ino(), second.metadata().unwrap().ino());
+
+    fs::write(first, "wrong").unwrap();
+    assert_eq!(fs::read(library_of("third")).unwrap(), b"large");
 }

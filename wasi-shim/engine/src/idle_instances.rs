@@ -20,21 +20,22 @@ const MAX_INSTANCES: usize = 64;
 /// is fastest on the thread where it last ran.
 pub struct IdleInstances {
     lists: Vec<Mutex<Vec<(Lease, Instant)>>>,
+    /// Whether the instance that was used last never expires.
+    keeps_latest: bool,
     has_cleaner: AtomicBool,
     is_closed: AtomicBool,
 }
 
-impl Default for IdleInstances {
-    fn default() -> Self {
+impl IdleInstances {
+    pub fn new(keeps_latest: bool) -> Self {
         Self {
             lists: std::iter::repeat_with(Mutex::default).take(event_loops::count()).collect(),
+            keeps_latest,
             has_cleaner: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
         }
     }
-}
 
-impl IdleInstances {
     /// Takes an idle instance, preferably one that last ran on this thread.
     pub fn take(&self) -> Option<Lease> {
         let (before, from) = self.lists.split_at_checked(event_loops::own())?;
@@ -77,9 +78,11 @@ impl IdleInstances {
 async fn remove_expired(idle: Arc<IdleInstances>) {
     loop {
         tokio::time::sleep(MAX_IDLE / 2).await;
+        let last_uses = idle.lists.iter().filter_map(|list| list.lock().last().map(|(_, since)| *since));
+        let kept = last_uses.max().filter(|_| idle.keeps_latest);
+        let is_fresh = |since: Instant| since.elapsed() < MAX_IDLE || Some(since) == kept;
         for list in &idle.lists {
-            list.lock()
-                .retain(|(lease, since)| since.elapsed() < MAX_IDLE && !lease.tier.share.is_contended());
+            list.lock().retain(|(lease, since)| is_fresh(*since) && !lease.tier.share.is_contended());
         }
         if idle.is_empty() {
             idle.has_cleaner.store(false, SeqCst);

@@ -46,7 +46,7 @@ impl InstanceSource {
             Reuse::ByVersion if kind == ModuleKind::Http03 => DEFAULT_MAX_REQUESTS,
             Reuse::ByVersion | Reuse::Never => 1,
         };
-        let idle = (max_calls > 1).then(Arc::<IdleInstances>::default);
+        let idle = (max_calls > 1).then(|| Arc::new(IdleInstances::new(reuse == Reuse::UNLIMITED)));
         if let Some(idle) = idle.as_ref().map(Arc::downgrade) {
             environment.context.queue.add_idle(move || idle.upgrade().iter().for_each(|idle| idle.clear()));
         }

@@ -32,6 +32,11 @@ pub enum Reuse {
     Instances { max_requests: u32 },
 }
 
+impl Reuse {
+    /// For guests that are slow to start, such as interpreters. One instance stays even without requests.
+    pub const UNLIMITED: Self = Self::Instances { max_requests: u32::MAX };
+}
+
 /// The code that replaces a module's while its container runs (see `tiers`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum NextTier {

@@ -235,14 +235,14 @@ impl Engine {
     ///
     /// # Errors
     /// The file cannot be read, or this runtime cannot run it.
-    pub async fn prepare(&self, path: &Path, digest: &str) -> Result<(), LoadError> {
+    pub async fn prepare(&self, path: &Path, digest: &str, reuse: Reuse) -> Result<(), LoadError> {
         // One file at a time, so that this takes little from the compilations that containers wait for.
         let _turn = self.0.preparing.lock().await;
         let is_in_use = self.lock_modules().keys().any(|key| key.digest == digest);
         if !is_in_use {
-            let module = self.load(path, digest, Reuse::Never, BACKGROUND).await?;
+            let module = self.load(path, digest, reuse, BACKGROUND).await?;
             if module.engine.kind() == EngineKind::Baseline {
-                self.load_for(path, self.key(digest, Reuse::Never, module.code.origin), BACKGROUND).await?;
+                self.load_for(path, self.key(digest, reuse, module.code.origin), BACKGROUND).await?;
             }
         }
         Ok(())

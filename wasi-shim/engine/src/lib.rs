@@ -31,7 +31,7 @@ pub use compile::{
 pub use demand::FileDemand;
 pub use engine::{Engine, EngineSettings};
 pub use instance::{
-    Application, BackendCall, Backpressure, CapabilityStates, Connection, ConnectionAccount,
+    Application, AssetSource, BackendCall, Backpressure, CapabilityStates, Connection, ConnectionAccount,
     ContainerContext, CountedConnection, Egress, Environment, FileOwner, Guest, HostDir, HttpBody,
     InstanceRequests, Limits, LogStream, LogWriter, Mount, NetworkError, NetworkNamespace, OpenDir,
     OpenMount, OutOfCpuTime, PipeReader, PipeWriter, PodHost, PodNetwork, Program, Protocol, RequestEvent,

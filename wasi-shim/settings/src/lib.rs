@@ -4,6 +4,7 @@
 //! capabilities read it.
 
 mod allowed_hosts;
+mod assets;
 mod secret;
 mod triggers;
 mod variables;
@@ -16,6 +17,7 @@ use std::{
 };
 
 pub use allowed_hosts::{AllowedHosts, InvalidHost};
+pub use assets::{ASSET_INDEX, AssetFallback, AssetFile, AssetIndex, AssetSettings};
 pub use secret::Secret;
 use serde::{Deserialize, Serialize};
 pub use triggers::{CronTrigger, HttpTarget, HttpTrigger, MessageTrigger, StaticResponse, Triggers};
@@ -47,6 +49,8 @@ pub struct ContainerSettings {
     /// The container runs no guest, and copies the databases and blobs of its directories to this owner in the data store.
     pub copy_data_to: Option<String>,
     pub requests: RequestLimits,
+    /// The static files that the host serves. With them, a container needs no component.
+    pub assets: Option<AssetSettings>,
     /// The bytes that the node keeps of the application's manifest. They count towards the container's memory.
     pub manifest_bytes: u64,
     /// The tokens with which a gateway may name a request's client, one for each port. Empty for a plain component.

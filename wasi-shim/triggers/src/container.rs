@@ -1,4 +1,4 @@
-//! One container. It runs one command, or calls its components for each request or message.
+//! One container. It runs one command, or calls its components for each request or message. A static site has no component.
 //!
 //! How a container exits:
 //! - By itself: a command returns, exits or traps. A command that exceeds its memory limit exits as
@@ -30,7 +30,7 @@ use tokio::{
 
 use crate::{
     command,
-    http::{Caller, Client, HttpServer, listen},
+    http::{Assets, Caller, Client, HttpServer, listen},
     lifecycle::{ExitStatus, Lifecycle},
     message::{self, Subscribe},
 };
@@ -112,7 +112,9 @@ impl Container {
     /// A user-facing message, for example that a mount cannot be opened.
     pub async fn start(engine: &Engine, spec: ContainerSpec, subscribe: Subscribe) -> Result<Self, String> {
         let ContainerSpec { name, components, triggers, settings, host, limits, network, log, .. } = spec;
-        let entry_points = entry_points(&components, triggers.as_ref())?;
+        let is_static_site = components.is_empty() && settings.assets.is_some();
+        let entry_points =
+            if is_static_site { Vec::new() } else { entry_points(&components, triggers.as_ref())? };
         let accounts = engine.accounts(&spec.namespace, limits);
         let context = ContainerContext::new(name, spec.namespace, settings, network, host, log, accounts);
         // Stops the tasks of capabilities if the start fails.
@@ -120,11 +122,13 @@ impl Container {
         warn_of_missing_imports(&context, &components);
         let (stdin, input) = spec.stdin.then(Stdin::new).unzip();
         let is_log_shared = !entry_points.iter().any(|(_, kind)| kind.is_command());
-        let environments = {
+        let (assets, environments) = {
             let (engine, context, streams) =
                 (engine.clone(), context.clone(), Streams { stdin, output: None, is_log_shared });
-            let configured =
-                tokio::task::spawn_blocking(move || environments(&engine, &context, components, &streams));
+            let configured = tokio::task::spawn_blocking(move || {
+                let assets = Assets::open(&context, !is_static_site)?;
+                environments(&engine, &context, components, &streams).map(|configured| (assets, configured))
+            });
             configured.await.unwrap_or_else(|panic| Err(panic.to_string()))?
         };
         let sources = entry_points.iter().map(|(component, kind)| {
@@ -137,7 +141,7 @@ impl Container {
             Some(triggers) => triggers.serves_http(),
             None => lifecycle.command().is_none(),
         };
-        let server = is_http.then(|| HttpServer::new(&lifecycle, triggers.as_ref())).transpose()?;
+        let server = is_http.then(|| HttpServer::new(&lifecycle, triggers.as_ref(), assets)).transpose()?;
         let container = Self::new(lifecycle.clone(), server, input);
         if lifecycle.command().is_some_and(|source| !command::start(&lifecycle, source)) {
             return Err("the node has no capacity for another wasm instance".into());

@@ -1,5 +1,5 @@
 //! Outgoing wasi:http requests, 0.2 and 0.3. They are sent by the pod's network, or go to a component of the same
-//! application, or to a queue.
+//! application, to a queue, or to the container's static files.
 
 mod host_memory;
 mod queues; // `queue.naru.internal`.
@@ -44,6 +44,8 @@ const MAX_URL_PART: usize = 256;
 const SELF: &str = "self.alt";
 /// The suffix of the host names of an application's components.
 const SIBLING_SUFFIX: &str = ".spin.internal";
+/// The host name of the container's static files.
+const ASSETS_HOST: &str = "assets.naru.internal";
 
 /// The types of wasi:http, and its client.
 pub struct OutgoingHttp;
@@ -201,8 +203,17 @@ async fn route(
     depth: u8,
     mut request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NetworkError> {
-    if request.uri().host().is_some_and(|host| host.trim_end_matches('.').eq_ignore_ascii_case(queues::HOST))
-    {
+    let host = request.uri().host().unwrap_or_default().trim_end_matches('.');
+    if host.eq_ignore_ascii_case(ASSETS_HOST) {
+        // The files are the guest's own, so no list of allowed hosts applies.
+        let assets = environment.assets.get().and_then(Weak::upgrade);
+        let assets = assets.ok_or_else(|| {
+            NetworkError::NoSuchName(format!("{ASSETS_HOST}, because the image has no static files"))
+        })?;
+        let (head, _) = request.into_parts();
+        return Ok(assets.fetch(head).await);
+    }
+    if host.eq_ignore_ascii_case(queues::HOST) {
         environment.egress.check_uri(request.uri())?;
         // Boxed, so that all other requests stay small.
         return Box::pin(environment.container_state::<OutgoingHttp>().handle(environment, request)).await;

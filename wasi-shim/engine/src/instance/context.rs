@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use http::{Request, Response};
+use http::{Request, Response, request::Parts};
 use naru_records::{Recording, SpanId};
 use naru_wasm_settings::ContainerSettings;
 use parking_lot::Mutex;
@@ -50,6 +50,8 @@ pub struct ContainerContext {
     pub killed: CancellationToken,
     /// Set if the components can call each other.
     pub application: OnceLock<Weak<dyn Application>>,
+    /// Set if the container has static files.
+    pub assets: OnceLock<Weak<dyn AssetSource>>,
     pub(crate) pool_shares: PoolShares,
     /// Set by the first file operation, which most containers never have.
     file_threads: OnceLock<Arc<FileThreads>>,
@@ -68,6 +70,13 @@ pub trait Application: Send + Sync {
         depth: u8,
         request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError>;
+}
+
+/// The static files of a container, for its own guests.
+#[async_trait::async_trait]
+pub trait AssetSource: Send + Sync {
+    /// Responds with a file or the fallback. The body is never compressed.
+    async fn fetch(self: Arc<Self>, request: Parts) -> Response<HttpBody>;
 }
 
 impl ContainerContext {
@@ -99,6 +108,7 @@ impl ContainerContext {
             open_files,
             killed: CancellationToken::new(),
             application: OnceLock::new(),
+            assets: OnceLock::new(),
             pool_shares: PoolShares::default(),
             file_threads: OnceLock::new(),
             logged: Mutex::default(),

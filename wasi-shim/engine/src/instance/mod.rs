@@ -26,7 +26,7 @@ mod request_scope;
 
 pub use cluster_stores::{data_service, store_access};
 pub use connection_account::{ConnectionAccount, CountedConnection};
-pub use context::{Application, ContainerContext, Limits};
+pub use context::{Application, AssetSource, ContainerContext, Limits};
 pub use egress::{Connection, Egress};
 pub use environment::{CapabilityStates, Environment, FileOwner, Program, Streams, WeighHandle};
 pub use failure::{OutOfCpuTime, Termination, failure_of};

@@ -3,6 +3,7 @@
 //! A WASI 0.2 guest is polled by its connection. A WASI 0.3 instance, and any guest that another guest calls, has a task of
 //! its own.
 
+mod assets; // Static files.
 mod client; // Sources of requests.
 mod connections; // Closes connections in good order.
 mod cron; // Spin's cron trigger, as a handler of deliveries.
@@ -17,5 +18,6 @@ mod router; // Spin's routes and headers.
 mod server;
 mod shared; // WASI 0.3 instances, which can serve several requests at once.
 
+pub use assets::Assets;
 pub use client::{Caller, Client};
 pub use server::HttpServer;

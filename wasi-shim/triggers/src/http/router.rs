@@ -11,7 +11,7 @@ use naru_wasm_engine::ModuleKind;
 use naru_wasm_settings::{HttpTarget, StaticResponse, Triggers};
 use routefinder::{RouteSpec, Segment};
 
-use super::{client::Caller, exchange::authority};
+use super::{assets::Resolution, client::Caller, exchange::authority};
 
 /// The prefix of the paths that the host serves itself.
 const WELL_KNOWN: &str = "/.well-known/spin/";
@@ -29,6 +29,7 @@ pub struct Router {
 pub enum Target {
     /// An index into the container's sources.
     Component(usize),
+    Asset(Resolution),
     Response(Box<Response<Bytes>>),
     Refused(StatusCode, &'static str),
 }

@@ -9,6 +9,8 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use naru_connections::BodyWith;
 use naru_records::{DELIVERY_TOKEN, is_reserved_path, take_client_header};
 use naru_wasm_engine::{
     Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEvent,
@@ -16,6 +18,7 @@ use naru_wasm_engine::{
 use naru_wasm_settings::Triggers;
 
 use super::{
+    assets::Assets,
     client::{Caller, Client, Clients, InFlight},
     connections::Connections,
     exchange::{full, has_authority},
@@ -33,6 +36,7 @@ pub struct HttpServer {
     pub connections: Connections,
     /// `None` for a plain component, which gets every request as it is.
     router: Option<Router>,
+    assets: Option<Arc<Assets>>,
     /// One entry for each of the container's sources; `Some` for those of WASI 0.3.
     shared: Vec<Option<SharedInstances>>,
 }
@@ -40,7 +44,7 @@ pub struct HttpServer {
 impl HttpServer {
     /// # Errors
     /// A user-facing message about an invalid route.
-    pub fn new(container: &Arc<Lifecycle>, triggers: Option<&Triggers>) -> Result<Arc<Self>, String> {
+    pub fn new(container: &Arc<Lifecycle>, triggers: Option<&Triggers>, assets: Option<Arc<Assets>>) -> Result<Arc<Self>, String> {
         let source_of = |id: &str, has_kind: fn(ModuleKind) -> bool| {
             container.source_of(id, has_kind).expect("each trigger has a source")
         };
@@ -54,6 +58,7 @@ impl HttpServer {
             requests: AtomicU64::new(0),
             connections: Connections::new(&container.stopping),
             router: triggers.map(|triggers| Router::new(triggers, source_of)).transpose()?,
+            assets,
             shared: shared.collect(),
         });
         if triggers.is_some() {
@@ -76,13 +81,15 @@ impl HttpServer {
         let has_host = has_authority(&request);
         let tokens = &self.container.context.settings.gateway_tokens;
         let named = take_client_header(request.headers_mut(), tokens);
-        let target = match &self.router {
+        let asset = self.assets.as_ref().and_then(|assets| assets.resolve(&request));
+        let target = match (asset, &self.router) {
             _ if !has_host => Target::Refused(StatusCode::BAD_REQUEST, "the request names no host"),
-            Some(router) => {
+            (Some(resolution), _) => Target::Asset(resolution),
+            (None, Some(router)) => {
                 let origin = Origin::new(&client.caller, named, request.headers());
                 router.route(&mut request, origin)
             }
-            None => Target::Component(0),
+            (None, None) => Target::Component(0),
         };
         self.serve_with(client, target, request).await
     }
@@ -105,6 +112,12 @@ impl HttpServer {
         let (counter, record) = (in_flight.counter, in_flight.record.clone());
         let report = RequestReport::new(client.clone(), &request, record.as_ref());
         let response = match target {
+            Target::Asset(resolution) => {
+                let assets = self.assets.as_ref().expect("they have resolved the request");
+                let (head, _) = request.into_parts();
+                let response = assets.respond(resolution, &head, true).await;
+                response.map(|body| BodyWith::new(body, in_flight).boxed_unsync())
+            }
             Target::Response(response) => {
                 drop(in_flight);
                 response.map(full)

@@ -99,6 +99,16 @@ impl DataUse {
                 crons: Vec::new(),
             });
         }
+        if image.is_static_site() {
+            return Ok(Self::Wasm {
+                sqlite: false,
+                blobs: false,
+                is_spin: false,
+                volumes: Vec::new(),
+                trigger: Trigger::Http,
+                crons: Vec::new(),
+            });
+        }
         anyhow::ensure!(*layout != WasmLayout::Files, "its entrypoint is not one of its WebAssembly files");
         let files = local.files(image)?;
         let locked = naru_runtime::locked_application(&files, file, *layout)?;

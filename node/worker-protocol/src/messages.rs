@@ -118,8 +118,8 @@ pub enum ToWorker {
 /// The reply to each is a `Result<T, String>`.
 #[derive(Serialize, Deserialize)]
 pub enum Command {
-    /// With descriptors, in this order: standard input, if there is one; the directories of SQLite and of blobs, if
-    /// their paths are not empty; each component's code, and its mounts; the listeners.
+    /// With descriptors, in this order: standard input, if there is one; the directories of SQLite, of blobs and of
+    /// assets, if their paths are not empty; each component's code, and its mounts; the listeners.
     Start(Box<Start>),
     /// Makes the container exit with 0, unless it is in use. `T` is `bool`: whether it has.
     Unload,

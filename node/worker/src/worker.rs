@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io,
     os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
+    path::PathBuf,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -18,7 +19,7 @@ use naru_wasi_shim::{
     Caller, ComponentSpec, Container, ContainerSpec, Descriptors, Engine, EngineSettings, ExecError, HostDir,
     MachineCode, Mount, Program,
 };
-use naru_wasm_settings::{BlobStore, DataDir};
+use naru_wasm_settings::BlobStore;
 use naru_worker_protocol::{
     Command, Component, ContainerId, ExecRefusal, Sender, Start, ToWorker, Usage, WireError, WorkerSettings,
     bridge, encode, stream,
@@ -242,15 +243,18 @@ impl WorkerState {
             (self.outbox.clone(), self.containers.clone(), self.modules.clone());
         let pod = RemotePod::new(id, &start, outbox, log, containers, modules, self.is_unconfined);
         let mut data_dirs = Vec::new();
-        let mut adopt = |dir: &mut DataDir| {
-            if let Some(passed) = dir.path.file_name().and_then(|_| descriptors.next()) {
-                dir.path = format!("/proc/self/fd/{}", passed.as_raw_fd()).into();
+        let mut adopt = |path: &mut PathBuf| {
+            if let Some(passed) = path.file_name().and_then(|_| descriptors.next()) {
+                *path = format!("/proc/self/fd/{}", passed.as_raw_fd()).into();
                 data_dirs.push(passed);
             }
         };
-        adopt(&mut start.settings.sqlite.dir);
+        adopt(&mut start.settings.sqlite.dir.path);
         if let BlobStore::Directory(dir) = &mut start.settings.blob_store {
-            adopt(dir);
+            adopt(&mut dir.path);
+        }
+        if let Some(assets) = &mut start.settings.assets {
+            adopt(&mut assets.dir);
         }
         let mut components = Vec::new();
         for component in start.components {

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use crate::{manifest::{ASSETS_LABEL, LinuxConfig}, record::StoreDirs};
+use crate::{
+    manifest::{ASSETS_LABEL, LinuxConfig},
+    record::StoreDirs,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageKind {

@@ -81,6 +81,7 @@ impl BackendMounts {
         let mut settings = ContainerSettings {
             allowed_hosts: options.allowed_outbound_hosts,
             requests: options.requests,
+            assets: None,
             manifest_bytes: 0,
             gateway_tokens: Default::default(),
             key_value_stores: stores.map(|(label, name)| (label, KeyValueStore::Cluster { name })).collect(),

@@ -19,6 +19,8 @@ pub(super) fn send(request: CreateRequest<'_>, loaded: &Loaded, trust: &Trust, h
         } else if loaded.application.is_some() {
             "the components of a Spin application have only the files that its manifest names; add the files there, \
              or pass values as variables"
+        } else if loaded.components.is_empty() {
+            "a static site has no guest, and serves only the files of its image"
         } else if !has_file_system {
             "the component does not import wasi:filesystem"
         } else {

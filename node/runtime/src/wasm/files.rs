@@ -4,7 +4,7 @@
 //! Programs expect to be able to write to `/tmp` and to their working directory. In Kubernetes they can, and the files
 //! last as long as the container runs. So a command gets a directory at `/`, with the other mounts over it.
 //! So does a service whose image has files. They are copied there, or linked if the root directory is read-only.
-//! Unlike an overlay, a copy needs no root.
+//! Unlike an overlay, a copy needs no root. See `shared_dirs` for the directories that are mounted instead.
 //!
 //! WASI only opens directories. So a mounted file is hard-linked into a directory that the guest has:
 //! - a directory with all read-only files of the same parent, which is mounted in the parent's place;
@@ -12,16 +12,16 @@
 //!   could be replaced, and later writes would miss the volume.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Component, Path, PathBuf},
 };
 
 use naru_files::guest_files;
-use naru_oci_fallback::{FileEntry, FileTree, ImageFiles};
+use naru_oci_fallback::{FileEntry, ImageFiles};
 use naru_wasi_shim::{HostDir, Mount};
 
-use super::{image_mounts, mount_points};
+use super::{image_mounts, mount_points, shared_dirs};
 use crate::mounts::{Mounted, Source};
 
 /// The directory with all of a container's own files, removed on drop.
@@ -42,6 +42,8 @@ pub struct Root<'a> {
     pub image: Option<(&'a ImageFiles, &'a str)>,
     /// The image's `VOLUME`s, which are writable even if the rest is not.
     pub volumes: &'a [String],
+    /// With `Some`, directories of the image are shared and read-only, unless they have one of these paths.
+    pub share_except: Option<&'a [PathBuf]>,
 }
 
 impl ContainerFiles {
@@ -103,17 +105,10 @@ impl ContainerFiles {
             mounts.push(Mount { file: Some(name), ..mount(dir, &file.container_path, file.read_only) });
         }
         // Only now, because the image may have links, which the steps above would follow.
-        if let Some(Root { image: Some((image, program)), read_only, volumes, .. }) = root {
-            // A write through a hard link would change the image.
-            let is_writable = !read_only || !volumes.is_empty();
-            let program = FileEntry::File((*program).to_owned());
-            let write = |tree: FileTree| {
-                image.write(tree.entries().filter(|(_, entry)| **entry != program), &root_dir, is_writable)
-            };
-            image
-                .root()
-                .and_then(write)
+        if let Some(root) = root {
+            let shared = Self::add_image(&root_dir, root, &mounts)
                 .map_err(|error| format!("cannot give the container its image's files: {error}"))?;
+            mounts.extend(shared);
         }
         mount_points::create(&mounts, &self.dir);
         if root.is_some_and(|root| root.image.is_some()) {
@@ -123,6 +118,28 @@ impl ContainerFiles {
             image_mounts::add_volumes(&mut mounts, &root_dir, root.volumes);
         }
         Ok(mounts)
+    }
+
+    /// Writes the image's files to the root directory. Returns the mounts for those that it leaves out.
+    fn add_image(dir: &Path, root: &Root<'_>, mounts: &[Mount]) -> io::Result<Vec<Mount>> {
+        let Some((image, program)) = root.image else { return Ok(Vec::new()) };
+        let tree = image.root()?;
+        let shared = root.share_except.map_or_else(BTreeSet::new, |excepted| {
+            let own = root.working_dir.into_iter().chain(root.volumes.iter().map(String::as_str));
+            let mounted = mounts.iter().map(|mount| mount.guest_path.as_str());
+            let excepted = excepted.iter().filter_map(|path| path.to_str());
+            shared_dirs::choose(&tree, own.chain(mounted).chain(excepted).map(normalized))
+        });
+        let program = FileEntry::File(program.to_owned());
+        let is_shared = |path: &str| path.split_once('/').is_some_and(|(top, _)| shared.contains(top));
+        let entries = tree.entries().filter(|(path, entry)| **entry != program && !is_shared(path));
+        // A write through a hard link would change the image.
+        image.write(entries, dir, !root.read_only || !root.volumes.is_empty())?;
+        if shared.is_empty() {
+            return Ok(Vec::new());
+        }
+        let whole = image.shared_dir("root", || image.root())?;
+        Ok(shared.iter().map(|name| mount(whole.join(name), &format!("/{name}"), true)).collect())
     }
 
     fn make_root(dir: &Path, root: &Root<'_>) -> io::Result<()> {
@@ -237,6 +254,7 @@ mod tests {
             working_dir: Some("/srv/app"),
             files: &[mounted("f", "/etc/hosts", false)],
             volumes: &[],
+            share_except: None,
         };
         let wanted = vec![
             mounted("", "tmp/..//./data/", false),
@@ -282,6 +300,7 @@ mod tests {
                 working_dir: None,
                 files: &[],
                 volumes: &[],
+                share_except: None,
             });
             let mounts = ContainerFiles::new(dir.path().join("own")).arrange(wanted, root.as_ref()).unwrap();
             assert_eq!(guest_paths(&mounts), expected);
@@ -302,6 +321,7 @@ mod tests {
             working_dir: Some("/srv/../../../outside"),
             files: &[],
             volumes: &[],
+            share_except: None,
         };
         let error = ContainerFiles::new(dir.path().join("own")).arrange(vec![], Some(&root)).unwrap_err();
         assert!(error.starts_with("cannot make the container's root directory"), "{error}");

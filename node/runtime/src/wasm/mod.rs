@@ -1,5 +1,6 @@
 //! WebAssembly containers: prepares them from CRI requests, and has worker processes run them.
 
+mod assets; // The static files of an image.
 mod backends; // Settings of stores and databases.
 mod blocking;
 mod deleted_files; // Disk space that only descriptors hold.
@@ -7,6 +8,7 @@ mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
 mod files; // A container's own files on disk.
 mod image_mounts; // Mounts for an image's links and `VOLUME`s.
+mod labels; // The labels `dev.naru.*` of an image.
 mod listeners; // The sockets on which services listen.
 mod local_containers; // Containers that requests reach without TCP.
 mod log; // Log files in CRI's format.
@@ -22,6 +24,7 @@ mod recording; // Log lines, imports and traces, for the node's telemetry.
 pub mod resolver; // The names that guests look up.
 mod reuse; // Components whose instances serve one request.
 mod session; // Attaches to a container.
+mod shared_dirs; // The directories of an image that are not copied.
 mod source; // The source address of connections.
 pub mod spin; // Spin applications.
 pub mod worker; // Processes for trust groups.
@@ -44,18 +47,19 @@ use blocking::blocking;
 use files::{ContainerFiles, Root};
 use http::{Request, Response};
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources, PodSandboxConfig};
+use labels::ImageLabels;
 use local_containers::{LocalContainer as _, LocalContainers};
 use log::LogFile;
 use naru_files::{DiskUsage, deleted_files::DeletedFile};
 use naru_model::{pod::SPIN_HANDLERS, telemetry::ComponentImports};
 use naru_network::{Network, gateway_token};
-use naru_oci_fallback::{Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
+use naru_oci_fallback::{ASSETS_LABEL, Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
 use naru_protocol::{WASM_OPTIONS, WasmOptions};
 use naru_records::Arrival;
 use naru_shares::Pool;
 use naru_telemetry::ContainerRecorder;
 use naru_wasi_shim::{ComponentSpec, Engine, HttpBody, Limits, Module, NetworkError, Program, Reuse};
-use naru_wasm_settings::{ContainerSettings, HttpTarget, HttpTrigger, Triggers};
+use naru_wasm_settings::{AssetSettings, ContainerSettings, HttpTarget, HttpTrigger, Triggers};
 use on_demand::{OnDemandContainer, Placement};
 use outgoing::{Outgoing, Proxies, Trust};
 use parking_lot::Mutex;
@@ -70,7 +74,7 @@ use worker::{PreparedComponent, PreparedContainer, TrustGroup, Workers};
 use super::{
     backend::{
         Backend, CheckpointRequest, CreateRequest, CreatedContainer, ExecRequest, ExitReason, ExitStatus,
-        RunningContainer, Session, Usage, image_name,
+        RunningContainer, Session, Usage, command_line, image_name,
     },
     error::PodError,
     key_value::KeyValueBroker,
@@ -198,6 +202,16 @@ impl Wasm {
             image_files = Some(Arc::new(blocking(move || images.files(&image)).await.map_err(failed)?));
         }
         let files = ContainerFiles::new(self.dir.join(id));
+        if image.is_static_site() && command_line(image, config).is_empty() {
+            return Ok(Ok(Loaded {
+                application: None,
+                manifest_bytes: 0,
+                components: Vec::new(),
+                triggers: None,
+                files,
+                image_files,
+            }));
+        }
         let is_spin = matches!(layout, WasmLayout::SpinArtifact | WasmLayout::SpinSources);
         let Some(of_spin) = image_files.clone().filter(|_| is_spin) else {
             let ChosenProgram { file, digest, args } =
@@ -251,7 +265,7 @@ impl Wasm {
     }
 }
 
-/// The components of a container.
+/// The components of a container. A static site has none.
 struct Loaded {
     /// The name of a Spin application.
     application: Option<String>,
@@ -266,8 +280,24 @@ impl Loaded {
     fn is_http(&self) -> bool {
         match &self.triggers {
             Some(triggers) => triggers.serves_http(),
-            None => self.components.iter().any(|component| component.module.kind().is_http()),
+            None => self.components.first().is_none_or(|only| only.module.kind().is_http()),
         }
+    }
+
+    /// Prepares the static files that the image's labels name.
+    async fn assets(&self, labels: ImageLabels) -> Result<Option<AssetSettings>, String> {
+        let Some(labels) = labels.assets else { return Ok(None) };
+        let has_module = !self.components.is_empty();
+        let reason = if self.application.is_some() {
+            "a Spin application serves its files with a component"
+        } else if !self.is_http() {
+            "its module is not a wasi:http component"
+        } else if let Some(files) = self.image_files.clone() {
+            return blocking(move || assets::prepare(&files, &labels, has_module)).await.map(Some);
+        } else {
+            "it has no files beside its module"
+        };
+        Err(format!("it has the label {ASSETS_LABEL}, but {reason}; remove the label"))
     }
 
     /// The idle timeout that takes effect, or the reason why the container never idles.
@@ -323,10 +353,14 @@ impl Loaded {
         let has_root = has_own_files || has_volumes && module.has_file_system();
         let read_only = read_only || !has_own_files;
         let volumes = image.volumes.clone();
+        // Other images keep the meaning that they have on Linux, where every directory is writable.
+        let shares_dirs = !image.naru_labels.is_empty();
         blocking(move || {
             let image = image_files.as_deref().map(|files| (files, module.digest()));
             let working_dir = program.working_dir.as_deref();
-            let root = Root { read_only, working_dir, files: &hosts, image, volumes: &volumes };
+            let certificates = Trust::locations(&program.env);
+            let share_except = shares_dirs.then_some(certificates.as_slice());
+            let root = Root { read_only, working_dir, files: &hosts, image, volumes: &volumes, share_except };
             program.mounts = files.arrange(mounts, has_root.then_some(&root))?;
             let components = vec![ComponentSpec { module, program }];
             Ok::<_, String>(Self {
@@ -367,8 +401,10 @@ impl Backend for Wasm {
         verify(image, &self.images).await?;
         let container = config.metadata.as_ref().map(|metadata| metadata.name.as_str()).unwrap_or_default();
         let options = options(config, &sandbox.config, container).map_err(PodError::Invalid)?;
+        let unusable = |message: String| PodError::Load { image: name_of(config), message };
+        let labels = ImageLabels::parse(&image.naru_labels).map_err(unusable)?;
         let reuse = match options.max_requests_per_instance {
-            None => Reuse::ByVersion,
+            None => labels.reuse,
             Some(0 | 1) => Reuse::Never,
             Some(max_requests) => Reuse::Instances { max_requests },
         };
@@ -376,6 +412,7 @@ impl Backend for Wasm {
             Ok(loaded) => loaded,
             Err(missing) => return Ok(Box::new(missing)),
         };
+        let assets = loaded.assets(labels).await.map_err(unusable)?;
         let http_ports = if loaded.is_http() && options.copy_data_to.is_none() {
             let is_spin =
                 loaded.application.is_some() || SPIN_HANDLERS.contains(&sandbox.runtime_handler.as_str());
@@ -409,7 +446,7 @@ impl Backend for Wasm {
             let _turn = turn;
             let settings = backend_mounts.settings(options, application.as_deref(), &own_dir, &*events);
             settings.map(|settings| {
-                (ContainerSettings { manifest_bytes, gateway_tokens, ..settings }, backend_mounts)
+                (ContainerSettings { assets, manifest_bytes, gateway_tokens, ..settings }, backend_mounts)
             })
         });
         let (settings, backend_mounts) = read.await.map_err(PodError::Invalid)?;
@@ -481,8 +518,9 @@ impl Backend for Wasm {
         else {
             return;
         };
-        if verify(image, &self.images).await.is_ok()
-            && let Err(error) = self.engine.prepare(file, &image.content_digest).await
+        if let Ok(labels) = ImageLabels::parse(&image.naru_labels)
+            && verify(image, &self.images).await.is_ok()
+            && let Err(error) = self.engine.prepare(file, &image.content_digest, labels.reuse).await
         {
             tracing::debug!(digest = image.digest, %error, "this image cannot be compiled");
         }

@@ -69,7 +69,9 @@ pub fn read(
         )));
     }
     let has_files = application.components.iter().any(|component| component.files.is_some());
-    let dir = has_files.then(|| files.shared_dir(|| files_by_component(reader, &description))).transpose()?;
+    let dir = has_files
+        .then(|| files.shared_dir("shared", || files_by_component(reader, &description)))
+        .transpose()?;
     let mut components = Vec::new();
     for component in application.components {
         let mount = component.files.zip(dir.as_ref()).map(|(index, dir)| Mount {

@@ -9,7 +9,10 @@ use super::{
     ImageStore,
     removal::{remove_file, save_or_remove},
 };
-use crate::{Image, PullError, image_files::{extracted_digests, has_digest}};
+use crate::{
+    Image, PullError,
+    image_files::{extracted_digests, has_digest},
+};
 
 impl ImageStore {
     /// Verifies an image's content, once per process. Blocks.

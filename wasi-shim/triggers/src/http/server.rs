@@ -44,7 +44,11 @@ pub struct HttpServer {
 impl HttpServer {
     /// # Errors
     /// A user-facing message about an invalid route.
-    pub fn new(container: &Arc<Lifecycle>, triggers: Option<&Triggers>, assets: Option<Arc<Assets>>) -> Result<Arc<Self>, String> {
+    pub fn new(
+        container: &Arc<Lifecycle>,
+        triggers: Option<&Triggers>,
+        assets: Option<Arc<Assets>>,
+    ) -> Result<Arc<Self>, String> {
         let source_of = |id: &str, has_kind: fn(ModuleKind) -> bool| {
             container.source_of(id, has_kind).expect("each trigger has a source")
         };

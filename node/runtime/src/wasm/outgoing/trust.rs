@@ -51,19 +51,10 @@ impl Trust {
     /// # Errors
     /// A user-facing message.
     pub fn new(env: &[(String, String)], mounts: &[cri::Mount], root: PathBuf) -> Result<Self, String> {
-        let value = |name: &str| {
-            env.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value)
-        };
-        let absolute = |path: &str| Path::new("/").join(path);
-        let dirs = |list: &String| {
-            list.split(':').filter(|dir| !dir.is_empty()).take(MAX_DIRS).map(absolute).collect()
-        };
-        let file = value("SSL_CERT_FILE").map(|file| absolute(file));
-        let mut files = CaFiles { file, dirs: value("SSL_CERT_DIR").map(dirs), mounts: Vec::new() };
-        let paths: Vec<_> = files.dirs().into_iter().chain(files.file.as_deref()).collect();
+        let (mut files, paths) = (CaFiles::named_in(env), Self::locations(env));
         let overlaps = |mount: &&cri::Mount| {
             let mount = Path::new(&mount.container_path);
-            paths.iter().any(|path| path.starts_with(mount) || mount.parent() == Some(*path))
+            paths.iter().any(|path| path.starts_with(mount) || mount.parent() == Some(path.as_path()))
         };
         let root = Mounted {
             container_path: "/".into(),
@@ -74,6 +65,12 @@ impl Trust {
         let mounted = mounts.iter().filter(overlaps).map(Mounted::resolve);
         files.mounts = std::iter::once(Ok(root)).chain(mounted).collect::<Result<_, _>>()?;
         Ok(Self { files: Arc::new(files), settings: OnceCell::new() })
+    }
+
+    /// The absolute paths in a container with this environment from which certificates are read.
+    pub fn locations(env: &[(String, String)]) -> Vec<PathBuf> {
+        let files = CaFiles::named_in(env);
+        files.dirs().into_iter().chain(files.file.as_deref()).map(Path::to_owned).collect()
     }
 
     /// Whether certificates may be read from this mount.
@@ -102,6 +99,19 @@ pub fn only(ca_certs: &[Vec<u8>]) -> ClientConfig {
 }
 
 impl CaFiles {
+    /// The locations that an environment names, without any mount.
+    fn named_in(env: &[(String, String)]) -> Self {
+        let value = |name: &str| {
+            env.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value)
+        };
+        let absolute = |path: &str| Path::new("/").join(path);
+        let dirs = |list: &String| {
+            list.split(':').filter(|dir| !dir.is_empty()).take(MAX_DIRS).map(absolute).collect()
+        };
+        let file = value("SSL_CERT_FILE").map(|file| absolute(file));
+        Self { file, dirs: value("SSL_CERT_DIR").map(dirs), mounts: Vec::new() }
+    }
+
     fn dirs(&self) -> Vec<&Path> {
         match &self.dirs {
             Some(dirs) => dirs.iter().map(PathBuf::as_path).collect(),

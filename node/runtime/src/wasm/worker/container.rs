@@ -167,7 +167,9 @@ impl RemoteContainer {
         let failed = |error: io::Error| format!("cannot pass the container to its worker process: {error}");
         let of_component =
             |of: &PreparedComponent| of.program.mounts.iter().filter(|mount| !is_token(mount)).count();
-        let mounts = mounts::reserve(&spec.namespace, spec.components.iter().map(of_component).sum())?;
+        let of_components: usize = spec.components.iter().map(of_component).sum();
+        let mounts =
+            mounts::reserve(&spec.namespace, of_components + usize::from(spec.settings.assets.is_some()))?;
         let (described, link) = (spec.clone(), worker.0.clone());
         let (start, files) = blocking(move || describe(described).map_err(failed)).await?;
         let (stdin, its_stdin) = spec.stdin.then(socket_pair).transpose().map_err(failed)?.unzip();
@@ -725,6 +727,10 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
     pass(&mut settings.sqlite.dir, uses_sqlite && settings.sqlite.owner.is_none())?;
     if let BlobStore::Directory(dir) = &mut settings.blob_store {
         pass(dir, is_copied || imports().any(|name| naru_wasi_shim::is_blobstore(name)))?;
+    }
+    if let Some(assets) = &mut settings.assets {
+        descriptors.push(mounts::open(&assets.dir, true)?);
+        assets.dir = "passed".into();
     }
     let mut components = Vec::new();
     for PreparedComponent { code, program } in &*spec.components {

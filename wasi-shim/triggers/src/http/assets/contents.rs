@@ -44,7 +44,8 @@ const ENCODER_BYTES: u64 = 512 << 10;
 const COMPRESSION_WAIT: Duration = Duration::from_secs(1);
 /// How long a response waits for memory for its next chunk, and how often it checks.
 const MEMORY_WAIT: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(50));
-const NO_MEMORY: &str = "the container's memory limit leaves nothing to send static files; responses are cut off";
+const NO_MEMORY: &str =
+    "the container's memory limit leaves nothing to send static files; responses are cut off";
 const UNREADABLE: &str = "a static file of the image cannot be read; its response is cut off";
 
 /// The hash of a file, and whether its compressed form is meant.
@@ -170,7 +171,11 @@ impl Contents {
         StreamBody::new(chunks).boxed_unsync()
     }
 
-    async fn read_chunk(self: &Arc<Self>, file: &AssetFile, range: Range<u64>) -> Result<Bytes, NetworkError> {
+    async fn read_chunk(
+        self: &Arc<Self>,
+        file: &AssetFile,
+        range: Range<u64>,
+    ) -> Result<Bytes, NetworkError> {
         let failed = |text: &'static str| {
             self.context.log_once(text);
             NetworkError::Other(text.into())
@@ -189,7 +194,12 @@ impl Contents {
         Err(failed(NO_MEMORY))
     }
 
-    async fn read(self: &Arc<Self>, file: &AssetFile, range: Range<u64>, memory: HeldMemory) -> io::Result<Bytes> {
+    async fn read(
+        self: &Arc<Self>,
+        file: &AssetFile,
+        range: Range<u64>,
+        memory: HeldMemory,
+    ) -> io::Result<Bytes> {
         let (this, hash, threads) = (self.clone(), file.hash.clone(), self.context.file_threads());
         let read = threads.handle().spawn_blocking(move || {
             let content = this.read_now(&hash, range);

@@ -34,12 +34,17 @@ impl FileType {
     }
 
     pub fn cache_control(self) -> HeaderValue {
-        HeaderValue::from_static(if self.is_fingerprinted { "max-age=31536000, immutable" } else { "no-cache" })
+        HeaderValue::from_static(if self.is_fingerprinted {
+            "max-age=31536000, immutable"
+        } else {
+            "no-cache"
+        })
     }
 
     pub fn is_compressible(self) -> bool {
         let endings = ["json", "/xml", "+xml", "javascript", "/wasm", "/ttf", "/font-sfnt", "/x-icon"];
-        self.media_type.starts_with("text/") || endings.into_iter().any(|ending| self.media_type.ends_with(ending))
+        self.media_type.starts_with("text/")
+            || endings.into_iter().any(|ending| self.media_type.ends_with(ending))
     }
 }
 
@@ -85,7 +90,9 @@ mod tests {
     #[test]
     fn only_a_clear_fingerprint_makes_a_file_immutable() {
         let is_immutable = |path: &str| FileType::of(path).cache_control() != "no-cache";
-        for path in ["/assets/index-BxK3_a9Z.js", "/assets/a-C-x9Qw1e.png", "/js/main.3f2a9c1b.js", "/_astro/a.css"] {
+        for path in
+            ["/assets/index-BxK3_a9Z.js", "/assets/a-C-x9Qw1e.png", "/js/main.3f2a9c1b.js", "/_astro/a.css"]
+        {
             assert!(is_immutable(path), "{path}");
         }
         for path in [

@@ -43,16 +43,23 @@ impl Assets {
     pub fn open(context: &Arc<ContainerContext>, has_handler: bool) -> Result<Option<Arc<Self>>, String> {
         let Some(settings) = &context.settings.assets else { return Ok(None) };
         let assets = Self::read(context, settings, has_handler);
-        let assets = Arc::new(assets.map_err(|error| format!("cannot load the image's static files: {error}"))?);
+        let assets =
+            Arc::new(assets.map_err(|error| format!("cannot load the image's static files: {error}"))?);
         context.assets.get_or_init(|| Arc::<Self>::downgrade(&assets));
         Ok(Some(assets))
     }
 
-    fn read(context: &Arc<ContainerContext>, settings: &AssetSettings, has_handler: bool) -> io::Result<Self> {
+    fn read(
+        context: &Arc<ContainerContext>,
+        settings: &AssetSettings,
+        has_handler: bool,
+    ) -> io::Result<Self> {
         let path = settings.dir.join(ASSET_INDEX);
         let bytes = path.metadata()?.len() * INDEX_WEIGHT;
         let memory = context.memory.hold(bytes).ok_or_else(|| {
-            io::Error::other(format!("their names need {bytes} bytes of memory; raise the container's memory limit"))
+            io::Error::other(format!(
+                "their names need {bytes} bytes of memory; raise the container's memory limit"
+            ))
         })?;
         Ok(Self {
             site: Site { index: serde_json::from_slice(&fs::read(path)?)?, fallback: settings.fallback },
@@ -73,9 +80,16 @@ impl Assets {
         }
     }
 
-    pub async fn respond(&self, resolution: Resolution, request: &Parts, may_compress: bool) -> Response<HttpBody> {
+    pub async fn respond(
+        &self,
+        resolution: Resolution,
+        request: &Parts,
+        may_compress: bool,
+    ) -> Response<HttpBody> {
         let mut response = match resolution {
-            Resolution::File(file, file_type) => self.respond_with(file, file_type, request, may_compress).await,
+            Resolution::File(file, file_type) => {
+                self.respond_with(file, file_type, request, may_compress).await
+            }
             Resolution::NotFoundPage(file) => {
                 let response = self.whole(file, false, request).await;
                 described(with_status(response, StatusCode::NOT_FOUND), FileType::HTML)
@@ -107,7 +121,8 @@ impl Assets {
     ) -> Response<HttpBody> {
         let varies = may_compress && file_type.is_compressible();
         let allows_gzip = varies && accepts_gzip(&request.headers);
-        let mut response = match preconditions::select(&request.method, &request.headers, &file, allows_gzip) {
+        let mut response = match preconditions::select(&request.method, &request.headers, &file, allows_gzip)
+        {
             Selection::PreconditionFailed => return plain(StatusCode::PRECONDITION_FAILED),
             Selection::RangeNotSatisfiable => {
                 let mut response = plain(StatusCode::RANGE_NOT_SATISFIABLE);

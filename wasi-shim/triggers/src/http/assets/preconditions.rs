@@ -13,7 +13,9 @@ pub enum Selection {
     Whole,
     /// Bytes of the file as it is, never of its compressed form. Not empty.
     Range(Range<u64>),
-    NotModified { is_gzip: bool },
+    NotModified {
+        is_gzip: bool,
+    },
     PreconditionFailed,
     RangeNotSatisfiable,
 }
@@ -34,7 +36,9 @@ pub fn select(method: &Method, headers: &HeaderMap, file: &AssetFile, allows_gzi
             (allows_gzip && etag(file, true) == tag).then_some(true)
         }
     };
-    if headers.contains_key(header::IF_MATCH) && items(headers, header::IF_MATCH).all(|tag| form_of(tag).is_none()) {
+    if headers.contains_key(header::IF_MATCH)
+        && items(headers, header::IF_MATCH).all(|tag| form_of(tag).is_none())
+    {
         return Selection::PreconditionFailed;
     }
     // Proxies that change the encoding make tags weak.
@@ -71,7 +75,10 @@ mod tests {
     use super::*;
 
     fn headers(fields: &[(&'static str, &'static str)]) -> HeaderMap {
-        fields.iter().map(|&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
+        fields
+            .iter()
+            .map(|&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .collect()
     }
 
     /// Selects from a file of ten bytes with the hash `ab`.
@@ -106,7 +113,9 @@ mod tests {
 
     #[test]
     fn gzip_needs_a_weight_above_zero() {
-        for (codings, expected) in [("br, GZIP", true), ("gzip; q=0.5", true), ("gzip;q=0.0", false), ("br", false)] {
+        for (codings, expected) in
+            [("br, GZIP", true), ("gzip; q=0.5", true), ("gzip;q=0.0", false), ("br", false)]
+        {
             assert_eq!(accepts_gzip(&headers(&[("accept-encoding", codings)])), expected, "{codings}");
         }
     }

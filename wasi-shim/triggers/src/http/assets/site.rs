@@ -39,7 +39,12 @@ impl Site {
     }
 
     /// Resolves a request that would otherwise go to a handler. Only a browser's navigation gets the fallback.
-    pub fn resolve_before_handler(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Resolution> {
+    pub fn resolve_before_handler(
+        &self,
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> Option<Resolution> {
         if !is_read(method) {
             return None;
         }
@@ -84,7 +89,8 @@ impl Site {
         }
         let path = decoded(uri).unwrap_or(Cow::Borrowed("/"));
         let ends: Vec<_> = path.match_indices('/').map(|(end, _)| end).take(MAX_DEPTH).collect();
-        let page = ends.into_iter().rev().find_map(|end| self.index.get(&format!("{}/404.html", &path[..end])))?;
+        let page =
+            ends.into_iter().rev().find_map(|end| self.index.get(&format!("{}/404.html", &path[..end])))?;
         Some(Resolution::NotFoundPage(page.clone()))
     }
 }
@@ -109,13 +115,17 @@ mod tests {
 
     /// The hash of each file is its path.
     fn site(fallback: Option<AssetFallback>) -> Site {
-        let paths = ["/index.html", "/404.html", "/about.html", "/a b.txt", "/docs/index.html", "/docs/404.html"];
+        let paths =
+            ["/index.html", "/404.html", "/about.html", "/a b.txt", "/docs/index.html", "/docs/404.html"];
         let index = paths.map(|path| (path.to_owned(), AssetFile { hash: path.into(), size: 1 })).into();
         Site { index, fallback }
     }
 
     fn headers(fields: &[(&'static str, &'static str)]) -> HeaderMap {
-        fields.iter().map(|&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
+        fields
+            .iter()
+            .map(|&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .collect()
     }
 
     fn text(resolution: Resolution) -> String {
@@ -177,7 +187,8 @@ mod tests {
             (single_page, Method::GET, "/api", &NAVIGATION[..], Some("/index.html")),
             (Some(AssetFallback::NotFoundPage), Method::GET, "/api", &NAVIGATION[..], None),
         ] {
-            let found = site(fallback).resolve_before_handler(&method, &path.parse().unwrap(), &headers(fields));
+            let found =
+                site(fallback).resolve_before_handler(&method, &path.parse().unwrap(), &headers(fields));
             assert_eq!(found.map(text).as_deref(), expected, "{method} {path} {fields:?}");
         }
     }

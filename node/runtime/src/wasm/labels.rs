@@ -1,0 +1,92 @@
+//! The labels `dev.naru.*` of a WebAssembly image, as docs/reference/image-labels.md defines them.
+
+use std::collections::BTreeMap;
+
+use naru_oci_fallback::ASSETS_LABEL;
+use naru_wasi_shim::Reuse;
+use naru_wasm_settings::AssetFallback;
+
+pub const FALLBACK: &str = "dev.naru.assets.fallback";
+pub const HANDLER_FIRST: &str = "dev.naru.assets.handler-first";
+const REUSE_INSTANCES: &str = "dev.naru.reuse-instances";
+
+#[derive(Debug, PartialEq)]
+pub struct ImageLabels {
+    pub assets: Option<AssetLabels>,
+    /// Applies unless the pod says otherwise.
+    pub reuse: Reuse,
+}
+
+#[derive(Debug, PartialEq)]
+pub struct AssetLabels {
+    /// An absolute path in the image.
+    pub dir: String,
+    pub fallback: Option<AssetFallback>,
+    pub is_handler_first: bool,
+}
+
+impl ImageLabels {
+    /// # Errors
+    /// A user-facing message. An unknown label is an error, too: the image would otherwise be served in another way than its
+    /// author meant.
+    pub fn parse(labels: &BTreeMap<String, String>) -> Result<Self, String> {
+        let (mut dir, mut fallback, mut is_handler_first, mut reuses) = (None, None, false, false);
+        for (name, value) in labels {
+            let invalid =
+                |expected: &str| format!("its label {name} is \"{value:.200}\", and must be {expected}");
+            let flag = || value.parse::<bool>().map_err(|_| invalid("true or false"));
+            match (name.as_str(), value.as_str()) {
+                (ASSETS_LABEL, path) if path.starts_with('/') => dir = Some(value.clone()),
+                (ASSETS_LABEL, _) => return Err(invalid("an absolute path, such as /srv/assets")),
+                (FALLBACK, "single-page-application") => {
+                    fallback = Some(AssetFallback::SinglePageApplication)
+                }
+                (FALLBACK, "404-page") => fallback = Some(AssetFallback::NotFoundPage),
+                (FALLBACK, _) => return Err(invalid("single-page-application or 404-page")),
+                (HANDLER_FIRST, _) => is_handler_first = flag()?,
+                (REUSE_INSTANCES, _) => reuses = flag()?,
+                _ => {
+                    return Err(format!("its label {name:.200} is unknown; correct it, or upgrade the node"));
+                }
+            }
+        }
+        if dir.is_none() && (fallback.is_some() || is_handler_first) {
+            let name = if is_handler_first { HANDLER_FIRST } else { FALLBACK };
+            return Err(format!("its label {name} has no effect without the label {ASSETS_LABEL}"));
+        }
+        Ok(Self {
+            assets: dir.map(|dir| AssetLabels { dir, fallback, is_handler_first }),
+            reuse: if reuses { Reuse::UNLIMITED } else { Reuse::ByVersion },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(labels: &[(&str, &str)]) -> Result<ImageLabels, String> {
+        ImageLabels::parse(&labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    #[test]
+    fn a_wrong_label_is_named_with_what_it_must_be() {
+        for (name, value, expected) in [
+            (ASSETS_LABEL, "dist", "dev.naru.assets is \"dist\", and must be an absolute path"),
+            (FALLBACK, "spa", "must be single-page-application or 404-page"),
+            (FALLBACK, "404-page", "fallback has no effect without the label dev.naru.assets"),
+            (HANDLER_FIRST, "true", "handler-first has no effect without"),
+            (REUSE_INSTANCES, "yes", "must be true or false"),
+            ("dev.naru.asset", "/srv", "dev.naru.asset is unknown"),
+        ] {
+            let error = parse(&[(name, value)]).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn false_is_the_default() {
+        let labels = parse(&[(HANDLER_FIRST, "false"), (REUSE_INSTANCES, "false")]);
+        assert_eq!(labels, Ok(ImageLabels { assets: None, reuse: Reuse::ByVersion }));
+    }
+}

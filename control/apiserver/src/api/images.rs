@@ -8,10 +8,23 @@
 //!
 //! `PUT /naru/v1/namespaces/NAMESPACE/images` is the same upload for the images of one namespace. It is authorized as
 //! `create` on the resource `images` of the group `images.naru.dev`.
+//!
+//! So is `/naru/v1/namespaces/NAMESPACE/layered-images?name=NAME`, for an archive that lacks some of its layers. A layer is
+//! given as `DIGEST:SIZE`, and each parameter may be repeated:
+//!
+//! - `GET …&layer=LAYER` returns those of the layers that the namespace does not have.
+//! - `PUT …&id=DIGEST&kept=LAYER&sent=LAYER` takes the content of the sent layers, followed by the archive. The status is
+//!   409 if the namespace does not have a kept one.
+//!
+//! `GET /naru/v1/blobs/ARCHIVE?layer=DIGEST` returns such an archive with these layers added.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
-use futures::StreamExt;
+use bytes::Bytes;
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use k8s_openapi::jiff::Timestamp;
 use naru_access::auth::Attributes;
@@ -24,11 +37,13 @@ use super::{
     body::{self, Body},
     exchange::Exchange,
     form,
+    query::Query,
     responses::{json_response, success},
 };
-use crate::images::LibraryError;
+use crate::images::{ImageLibrary, Layer, LibraryError, MAX_LAYERS, UploadedLayers};
 
 const PIECE_BYTES: usize = 256 << 10;
+const TAR_BLOCK_BYTES: u64 = 512;
 /// Longest wait for a change, after which the node polls again.
 const TIMEOUT: Duration = Duration::from_mins(4);
 const FEW_COPIES: &str = "most members of the control plane have not copied this image yet, so it may be lost with this \
@@ -59,43 +74,86 @@ pub async fn handle(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> 
         (&Method::GET, "images/missing") => {
             Ok(json_response(StatusCode::OK, form::to_bytes(&library.names_without_content())))
         }
-        (&Method::PUT, "images") => import(exchange).await,
+        (&Method::PUT, "images") => import(exchange, UploadedLayers::default()).await,
         (&Method::DELETE, "images") => {
             library.remove(name).await.map_err(explain)?;
             Ok(json_response(StatusCode::OK, success(json!({ "name": name, "kind": "images" }))))
         }
         (&Method::GET, blob) if blob.starts_with("blobs/") => {
-            let digest = blob.trim_start_matches("blobs/");
-            let not_found = || ApiError::NotFound { resource: "blobs".into(), name: digest.into() };
-            library.verify(digest).await;
+            let layers: Vec<_> = exchange.query.all("layer").collect();
             // Members query each other without waiting, as all might lack the blob.
-            let found = match exchange.query.text("wait") {
-                "false" => library.blob(digest),
-                _ => library.blob_when_copied(digest).await,
-            };
-            let path = found.ok_or_else(not_found)?;
-            let failed = |error: std::io::Error| ApiError::Internal(format!("cannot read {digest}: {error}"));
-            let file = tokio::fs::File::open(path).await.map_err(failed)?;
-            let length = file.metadata().await.map_err(failed)?.len();
-            // If reading fails, the body ends before its announced length, which the client notices.
-            let pieces = ReaderStream::with_capacity(file, PIECE_BYTES)
-                .take_while(|piece| std::future::ready(piece.is_ok()))
-                .filter_map(|piece| std::future::ready(piece.ok()));
-            let mut response = json_response(StatusCode::OK, Body::stream(pieces));
-            let headers = response.headers_mut();
-            headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-            headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
-            Ok(response)
+            let waits = exchange.query.text("wait") != "false";
+            download(library, blob.trim_start_matches("blobs/"), &layers, waits).await
         }
         (_, "images") => Err(ApiError::MethodNotAllowed),
         _ => Err(ApiError::NoSuchPath),
     }
 }
 
+/// Responds with the blob `digest`, preceded by a tar entry for each of `layers`.
+async fn download(
+    library: &ImageLibrary,
+    digest: &str,
+    layers: &[&str],
+    waits: bool,
+) -> Result<Response<Body>, ApiError> {
+    if layers.len() > MAX_LAYERS {
+        return Err(ApiError::BadRequest(format!("an archive lacks at most {MAX_LAYERS} layers")));
+    }
+    let (mut parts, mut length) = (Vec::new(), 0_u64);
+    for layer in layers {
+        let (content, size) = open_blob(library, layer, waits).await?;
+        let mut entry = tar::Header::new_gnu();
+        entry
+            .set_path(format!("blobs/{}", layer.replace(':', "/")))
+            .expect("the path of a stored blob is short");
+        entry.set_size(size);
+        entry.set_mode(0o644);
+        entry.set_cksum();
+        let padded = size.next_multiple_of(TAR_BLOCK_BYTES);
+        parts.extend([once(entry.as_bytes().to_vec()), content, once(vec![0; (padded - size) as usize])]);
+        length += TAR_BLOCK_BYTES + padded;
+    }
+    let (content, size) = open_blob(library, digest, waits).await?;
+    parts.push(content);
+    // If reading fails, the body ends before its announced length, which the client notices.
+    let pieces = stream::iter(parts)
+        .flatten()
+        .take_while(|piece| std::future::ready(piece.is_ok()))
+        .filter_map(|piece| std::future::ready(piece.ok().filter(|piece| !piece.is_empty())));
+    let mut response = json_response(StatusCode::OK, Body::stream(pieces));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length + size));
+    Ok(response)
+}
+
+/// The content of a blob, and its size in bytes.
+async fn open_blob(
+    library: &ImageLibrary,
+    digest: &str,
+    waits: bool,
+) -> Result<(BoxStream<'static, io::Result<Bytes>>, u64), ApiError> {
+    library.verify(digest).await;
+    let found = if waits { library.blob_when_copied(digest).await } else { library.blob(digest) };
+    let path = found.ok_or_else(|| ApiError::NotFound { resource: "blobs".into(), name: digest.into() })?;
+    let failed = |error: io::Error| ApiError::Internal(format!("cannot read {digest}: {error}"));
+    let file = tokio::fs::File::open(path).await.map_err(failed)?;
+    let size = file.metadata().await.map_err(failed)?.len();
+    Ok((ReaderStream::with_capacity(file, PIECE_BYTES).boxed(), size))
+}
+
+fn once(bytes: Vec<u8>) -> BoxStream<'static, io::Result<Bytes>> {
+    stream::iter([Ok(Bytes::from(bytes))]).boxed()
+}
+
 /// Handles a request that is not authorized yet. `path` is what follows `/naru/v1/namespaces/`.
 pub async fn handle_namespaced(exchange: Exchange<'_>, path: &str) -> Result<Response<Body>, ApiError> {
-    let Some((namespace, "images")) = path.split_once('/') else { return Err(ApiError::NoSuchPath) };
-    if exchange.parts.method != Method::PUT {
+    let Some((namespace, endpoint @ ("images" | "layered-images"))) = path.split_once('/') else {
+        return Err(ApiError::NoSuchPath);
+    };
+    let is_query = endpoint == "layered-images" && exchange.parts.method == Method::GET;
+    if exchange.parts.method != Method::PUT && !is_query {
         return Err(ApiError::MethodNotAllowed);
     }
     let (group, resource) = ("images.naru.dev", "images");
@@ -104,20 +162,38 @@ pub async fn handle_namespaced(exchange: Exchange<'_>, path: &str) -> Result<Res
     let user = exchange.user.clone();
     exchange.seats.take(exchange.state, &user, &attributes, (1, exchange.parts.uri.path())).await?;
     exchange.authorize(&user, &attributes).await?;
-    // A slow upload must not hold a seat. The library limits the uploads of each namespace.
-    exchange.seats.release();
-    if image_name::namespace(exchange.query.text("name")) != Some(namespace) {
+    let name = exchange.query.text("name");
+    if image_name::namespace(name) != Some(namespace) {
         let expected = image_name::namespaced(namespace, "NAME", "DIGEST");
         return Err(ApiError::BadRequest(format!("the image's name must have the form {expected}")));
     }
-    import(exchange).await
+    if is_query {
+        let layers = layers(&exchange.query, "layer")?;
+        let missing = exchange.state.images.missing_layers(name, &layers, Timestamp::now()).await;
+        return Ok(json_response(StatusCode::OK, form::to_bytes(&missing.map_err(explain)?)));
+    }
+    // A slow upload must not hold a seat. The library limits the uploads of each namespace.
+    exchange.seats.release();
+    let layers =
+        UploadedLayers { kept: layers(&exchange.query, "kept")?, sent: layers(&exchange.query, "sent")? };
+    import(exchange, layers).await
 }
 
-async fn import(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
+/// The values of the parameter `name`, each of the form `DIGEST:SIZE`.
+fn layers(query: &Query<'_>, name: &str) -> Result<Vec<Layer>, ApiError> {
+    let parse = |text: &str| {
+        let (digest, size) = text.rsplit_once(':')?;
+        Some(Layer { digest: digest.into(), size: size.parse().ok()? })
+    };
+    let layers: Option<_> = query.all(name).map(parse).collect();
+    layers.ok_or_else(|| ApiError::BadRequest(format!("`{name}` must have the form DIGEST:SIZE")))
+}
+
+async fn import(exchange: Exchange<'_>, layers: UploadedLayers) -> Result<Response<Body>, ApiError> {
     let (library, name) = (&exchange.state.images, exchange.query.text("name"));
     let body = body::pieces(exchange.body);
     let id = Some(exchange.query.text("id")).filter(|id| !id.is_empty());
-    let image = library.import(name, id, body, Timestamp::now()).await.map_err(explain)?;
+    let image = library.import_layered(name, id, &layers, body, Timestamp::now()).await.map_err(explain)?;
     let mut response = json!(image);
     if !library.wait_for_copies(&image).await {
         response["warning"] = FEW_COPIES.into();
@@ -131,8 +207,12 @@ fn explain(error: LibraryError) -> ApiError {
         LibraryError::InvalidName { .. }
         | LibraryError::OtherDigest { .. }
         | LibraryError::InvalidId(_)
+        | LibraryError::InvalidLayers(_)
         | LibraryError::NotWasm
         | LibraryError::Interrupted(_) => ApiError::BadRequest(error.to_string()),
+        LibraryError::UnknownLayer(ref digest) => {
+            ApiError::Conflict { resource: "layers".into(), name: digest.clone(), message: error.to_string() }
+        }
         LibraryError::TooLarge { limit } => ApiError::TooLarge { limit: limit as usize },
         LibraryError::NoNamespace(_) | LibraryError::NamespaceFull { .. } => {
             ApiError::Forbidden(error.to_string())

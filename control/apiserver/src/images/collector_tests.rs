@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
+use crate::images::{Layer, UploadedLayers};
 
 /// The namespaces `shop` and `bank`. The images of `shop` may have 20 bytes.
 struct Fixture {
@@ -48,6 +49,33 @@ impl Fixture {
         Ok(self.collector.library.import(&name, None, body, now).await?.name)
     }
 
+    /// Uploads an archive whose content is `name`, with layers that are given by their content.
+    async fn upload_layered(
+        &self,
+        (namespace, name): (&str, &str),
+        kept: &[&str],
+        sent: &[&str],
+        minute: i64,
+    ) -> Result<LibraryImage, LibraryError> {
+        let (id, body) = (layer(name).digest, sent.concat() + name);
+        let chunks: Vec<Result<_, String>> =
+            body.as_bytes().chunks(3).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
+        let layers = UploadedLayers {
+            kept: kept.iter().copied().map(layer).collect(),
+            sent: sent.iter().copied().map(layer).collect(),
+        };
+        let (name, now) = (image_name::namespaced(namespace, name, &id), Timestamp::from_second(60 * minute));
+        self.collector
+            .library
+            .import_layered(&name, Some(&id), &layers, stream::iter(chunks), now.unwrap())
+            .await
+    }
+
+    async fn is_missing(&self, namespace: &str, layer: Layer) -> bool {
+        let (name, layers) = (image_name::namespaced(namespace, "z", &layer.digest), [layer]);
+        self.collector.library.missing_layers(&name, &layers, Timestamp::UNIX_EPOCH).await.unwrap() == layers
+    }
+
     async fn collect_after(&mut self, minutes: u64) {
         self.now += Duration::from_mins(minutes);
         self.collector.remove_orphans().await.unwrap();
@@ -61,6 +89,63 @@ impl Fixture {
             images.iter().map(|image| image_name::ImageName::split(&image.name).path).collect();
         (paths.join(" "), self.dir.path().join("blobs/sha256").read_dir().unwrap().count())
     }
+}
+
+fn layer(content: &str) -> Layer {
+    Layer { digest: format!("sha256:{}", hex::encode(Sha256::digest(content))), size: content.len() as u64 }
+}
+
+#[tokio::test]
+async fn a_layer_is_stored_and_counted_once_and_stays_while_an_image_lists_it() {
+    let mut fixture = Fixture::new().await;
+    let base = "fourteen bytes";
+    fixture.upload_layered(("shop", "a"), &[], &[base, "1"], 0).await.unwrap();
+    let second = fixture.upload_layered(("shop", "b"), &[base], &["22"], 0).await.unwrap();
+    assert_eq!((second.size, fixture.content()), (17, ("shop/a shop/b".into(), 5)));
+    assert_eq!(fixture.collector.library.freeze().await.1.files.len(), 5);
+    let full = fixture.upload_layered(("shop", "c"), &[base], &["33"], 0).await;
+    assert!(matches!(full, Err(LibraryError::NamespaceFull { .. })), "{full:?}");
+
+    fixture.refer("pods", "shop", &second.name).await;
+    fixture.collect_after(0).await;
+    fixture.collect_after(10).await;
+    assert_eq!(fixture.content(), ("shop/b".into(), 3));
+
+    // The only image that lists the layer is evicted for the next one.
+    fixture.write("pods", "shop", "web", None).await;
+    fixture.upload_layered(("shop", "c"), &[base], &["55555"], 5).await.unwrap();
+    assert_eq!(fixture.content(), ("shop/c".into(), 3));
+
+    // A lost layer is copied from another member, or uploaded again.
+    let library = &fixture.collector.library;
+    assert!(library.missing().is_empty());
+    std::fs::remove_file(library.blob(&layer(base).digest).unwrap()).unwrap();
+    assert_eq!((library.missing(), library.names_without_content().len()), ([layer(base).digest].into(), 1));
+    assert!(fixture.is_missing("shop", layer(base)).await);
+}
+
+#[tokio::test]
+async fn a_digest_gives_no_layer_of_another_namespace() {
+    let fixture = Fixture::new().await;
+    fixture.upload_layered(("bank", "a"), &[], &["secret"], 0).await.unwrap();
+    assert!(!fixture.is_missing("bank", layer("secret")).await);
+    assert!(fixture.is_missing("shop", layer("secret")).await);
+    // A smaller size would evade the limit.
+    assert!(fixture.is_missing("bank", Layer { size: 1, ..layer("secret") }).await);
+    let stolen = fixture.upload_layered(("shop", "b"), &["secret"], &[], 0).await;
+    assert!(matches!(stolen, Err(LibraryError::UnknownLayer(_))), "{stolen:?}");
+
+    let (id, layers) = (layer("b").digest, UploadedLayers { kept: Vec::new(), sent: vec![layer("secret")] });
+    let name = image_name::namespaced("shop", "b", &id);
+    let body = stream::iter([Ok::<_, String>(Bytes::from_static(b"forgedb"))]);
+    let library = &fixture.collector.library;
+    let forged = library.import_layered(&name, Some(&id), &layers, body, Timestamp::UNIX_EPOCH).await;
+    assert!(matches!(forged, Err(LibraryError::InvalidLayers(_))), "{forged:?}");
+
+    // The namespace is deleted and created again, before the collector has run.
+    fixture.write("namespaces", "", "bank", Some(json!({"metadata": {"uid": "3"}}))).await;
+    assert!(fixture.is_missing("bank", layer("secret")).await);
+    assert_eq!(fixture.content(), ("bank/a".into(), 2));
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! An image's entry in the replicated store.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::jiff::Timestamp;
 use naru_model::image_name;
 use naru_store::{Change, Draft, Entry, Key, Op, Precondition, Scope, Snapshot};
@@ -17,7 +19,10 @@ pub struct LibraryImage {
     /// `sha256:…` of the archive with the container image. `None` for WebAssembly files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
-    /// In bytes.
+    /// The layers that the archive lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub layers: Vec<Layer>,
+    /// In bytes, with the layers.
     pub size: u64,
     pub created: Timestamp,
     /// The uid of the namespace that the image belongs to. A new namespace of the same name does not inherit it.
@@ -25,10 +30,19 @@ pub struct LibraryImage {
     pub namespace_uid: Option<String>,
 }
 
+/// A layer that is a blob of its own.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Layer {
+    pub digest: String,
+    /// In bytes.
+    pub size: u64,
+}
+
 impl LibraryImage {
-    /// The digest of the image's blob.
-    pub(super) fn blob(&self) -> &str {
-        self.archive.as_ref().unwrap_or(&self.digest)
+    /// The digests of the image's blobs.
+    pub(super) fn blobs(&self) -> Vec<String> {
+        let layers = self.layers.iter().map(|layer| &layer.digest);
+        layers.chain([self.archive.as_ref().unwrap_or(&self.digest)]).cloned().collect()
     }
 }
 
@@ -49,4 +63,15 @@ pub fn images(view: &Snapshot) -> impl Iterator<Item = LibraryImage> {
 
 pub fn image(entry: &Entry) -> Option<LibraryImage> {
     serde_json::from_slice(&entry.json).ok()
+}
+
+/// The digests of the blobs of all images.
+pub fn named_blobs(view: &Snapshot) -> BTreeSet<String> {
+    images(view).flat_map(|image| image.blobs()).collect()
+}
+
+pub fn is_digest(text: &str) -> bool {
+    text.strip_prefix("sha256:").is_some_and(|hex| {
+        hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
+    })
 }

@@ -19,6 +19,11 @@ pub enum LibraryError {
     NotWasm,
     #[error("image id \"{0}\" is invalid: it must be sha256: and 64 hexadecimal digits")]
     InvalidId(String),
+    #[error("the image's layers are invalid: {0}")]
+    InvalidLayers(String),
+    /// The namespace never had this layer, or has lost it since the client's query.
+    #[error("the namespace does not have this layer: upload the image again")]
+    UnknownLayer(String),
     #[error("the image is larger than {limit} bytes")]
     TooLarge { limit: u64 },
     #[error("the namespace \"{0}\" does not exist or is being deleted: create it, or choose another")]

@@ -20,8 +20,9 @@ use naru_store::{Change, MemberStatus, Op, Precondition, Revision, Scope, Snapsh
 use serde::Serialize;
 
 use super::{
-    entry::{IMAGES, LibraryImage, image, images, key, put},
+    entry::{IMAGES, Layer, LibraryImage, image, images, is_digest, key, named_blobs, put},
     error::LibraryError,
+    layers::{self, Sections, UploadedLayers},
     namespaced::{self, UploadSlots},
     upload::{Upload, UploadLimits},
     verification::Verifier,
@@ -125,10 +126,15 @@ impl ImageLibrary {
         let Some(copies) = &self.copies else { return true };
         let (least, most) = MAJORITY_TIMEOUT;
         let timeout = most.min(least + Duration::from_secs(image.size / COPY_SPEED));
-        tokio::time::timeout(timeout, copies.reach_majority(image.blob())).await.is_ok()
+        let copying = async {
+            for digest in image.blobs() {
+                copies.reach_majority(&digest).await;
+            }
+        };
+        tokio::time::timeout(timeout, copying).await.is_ok()
     }
 
-    /// The name of an image whose blob exists only on the member `leaving`.
+    /// The name of an image with a blob that exists only on the member `leaving`.
     pub async fn only_at(&self, leaving: &str) -> Option<String> {
         let others = self.copies.as_ref()?.others();
         let (other_leaving, staying): (Vec<_>, Vec<_>) =
@@ -137,15 +143,21 @@ impl ImageLibrary {
         let is_this_one = is_listed && other_leaving.is_empty();
         // An error can be ignored: without a leader, no member is removed.
         let _ = self.store.read_index().await;
+        let mut checked = BTreeSet::new();
         for image in self.list().items? {
-            let is_here = self.blob(image.blob()).is_some();
-            let is_at_risk = if is_this_one {
-                is_here
-            } else {
-                !is_here && self.is_at_any(&other_leaving, image.blob()).await
-            };
-            if is_at_risk && !self.is_at_any(&staying, image.blob()).await {
-                return Some(image.name);
+            for digest in image.blobs() {
+                if !checked.insert(digest.clone()) {
+                    continue;
+                }
+                let is_here = self.blob(&digest).is_some();
+                let is_at_risk = if is_this_one {
+                    is_here
+                } else {
+                    !is_here && self.is_at_any(&other_leaving, &digest).await
+                };
+                if is_at_risk && !self.is_at_any(&staying, &digest).await {
+                    return Some(image.name);
+                }
             }
         }
         None
@@ -167,7 +179,9 @@ impl ImageLibrary {
     /// The names of the images whose blobs this member lacks.
     pub fn names_without_content(&self) -> Vec<String> {
         let view = self.store.snapshot();
-        images(&view).filter(|image| self.blob(image.blob()).is_none()).map(|image| image.name).collect()
+        let lacks_blob =
+            |image: &LibraryImage| image.blobs().iter().any(|digest| self.blob(digest).is_none());
+        images(&view).filter(lacks_blob).map(|image| image.name).collect()
     }
 
     /// All images.
@@ -204,6 +218,21 @@ impl ImageLibrary {
         body: impl Stream<Item = Result<Bytes, E>> + Unpin,
         now: Timestamp,
     ) -> Result<LibraryImage, LibraryError> {
+        self.import_layered(name, id, &UploadedLayers::default(), body, now).await
+    }
+
+    /// As [`Self::import`], for an archive that lacks `layers`. Only an image of a namespace can have any.
+    ///
+    /// # Errors
+    /// [`LibraryError::UnknownLayer`] if a kept layer is among the [`Self::missing_layers`].
+    pub async fn import_layered<E: std::fmt::Display>(
+        &self,
+        name: &str,
+        id: Option<&str>,
+        layers: &UploadedLayers,
+        body: impl Stream<Item = Result<Bytes, E>> + Unpin,
+        now: Timestamp,
+    ) -> Result<LibraryImage, LibraryError> {
         check_name(name)?;
         if let Some(id) = id.filter(|id| !is_digest(id)) {
             return Err(LibraryError::InvalidId(id.into()));
@@ -217,7 +246,24 @@ impl ImageLibrary {
             None if id.is_some() => (UploadLimits::ARCHIVE, None),
             None => (UploadLimits::WASM, None),
         };
-        let upload = self.receive(body, limits).await?;
+        let all_layers = [layers.kept.as_slice(), layers.sent.as_slice()].concat();
+        let layer_bytes = layers::checked_size(&all_layers)?;
+        if !all_layers.is_empty() {
+            // The namespace's limit also bounds the temporary files.
+            self.missing_layers(name, &all_layers, now).await?;
+        }
+        let (mut body, mut uploads) = (Sections::new(body), Vec::new());
+        for layer in &layers.sent {
+            let upload = self.receive(body.section(layer.size), limits.with_max_bytes(layer.size)).await?;
+            if upload.digest != layer.digest || upload.size != layer.size {
+                return Err(LibraryError::InvalidLayers(format!(
+                    "the content of {} is another",
+                    layer.digest
+                )));
+            }
+            uploads.push(upload);
+        }
+        let upload = self.receive(body.section(u64::MAX), limits).await?;
         if id.is_none() && !upload.is_wasm {
             return Err(LibraryError::NotWasm);
         }
@@ -225,36 +271,99 @@ impl ImageLibrary {
         if !image_name::fits_digest(name, &digest) {
             return Err(LibraryError::OtherDigest { name: name.into(), digest });
         }
-        let (archive, size) = (id.map(|_| upload.digest.clone()), upload.size);
-        let mut image =
-            LibraryImage { name: name.into(), digest, archive, size, created: now, namespace_uid: None };
+        let image = LibraryImage {
+            name: name.into(),
+            digest,
+            archive: id.map(|_| upload.digest.clone()),
+            layers: all_layers,
+            size: upload.size + layer_bytes,
+            created: now,
+            namespace_uid: None,
+        };
+        uploads.push(upload);
+        self.add(image, uploads, &layers.kept).await
+    }
+
+    /// Those of `layers` that an upload of the image `name` has to send. Other namespaces have no effect on the result.
+    ///
+    /// # Errors
+    /// [`LibraryError::NamespaceFull`] if the layers alone would exceed the namespace's limit.
+    pub async fn missing_layers(
+        &self,
+        name: &str,
+        layers: &[Layer],
+        now: Timestamp,
+    ) -> Result<Vec<Layer>, LibraryError> {
+        let Some(namespace) = namespaced::owner(name)? else {
+            return Err(LibraryError::InvalidLayers("only an image of a namespace has any".into()));
+        };
+        let planned = LibraryImage {
+            name: name.into(),
+            digest: String::new(),
+            archive: None,
+            layers: layers.to_vec(),
+            size: layers::checked_size(layers)?,
+            created: now,
+            namespace_uid: None,
+        };
+        let view = self.latest().await?;
+        namespaced::evictions(&view, namespace, &planned)?;
+        self.missing_in(&view, namespace, layers)
+    }
+
+    /// A layer whose blob this member lacks counts as missing: that may have been the only copy.
+    fn missing_in(
+        &self,
+        view: &Snapshot,
+        namespace: &str,
+        layers: &[Layer],
+    ) -> Result<Vec<Layer>, LibraryError> {
+        let own = namespaced::layers(view, namespace)?;
+        let is_missing = |layer: &&Layer| !own.contains(*layer) || self.blob(&layer.digest).is_none();
+        Ok(layers.iter().filter(is_missing).cloned().collect())
+    }
+
+    /// Moves the received blobs into place, and writes the image's entry.
+    async fn add(
+        &self,
+        mut image: LibraryImage,
+        uploads: Vec<Upload>,
+        kept: &[Layer],
+    ) -> Result<LibraryImage, LibraryError> {
         let _turn = self.turn.lock().await;
-        if let Some(namespace) = namespace {
+        let mut replaced = Vec::new();
+        if let Some(namespace) = image_name::namespace(&image.name) {
             let view = self.latest().await?;
             image.namespace_uid = Some(namespaced::uid(&view, namespace)?);
-            self.remove_unchanged(namespaced::evictions(&view, namespace, &image)?).await?;
+            if let Some(layer) = self.missing_in(&view, namespace, kept)?.pop() {
+                return Err(LibraryError::UnknownLayer(layer.digest));
+            }
+            let evicted = namespaced::evictions(&view, namespace, &image)?;
+            self.remove_unchanged(&evicted).await?;
+            // Their blobs stay until the new entry exists, since it may list some of them.
+            replaced.extend(evicted.iter().flat_map(|(image, _)| image.blobs()));
         }
-        self.store_blob(upload)?;
-        let before = self.find(name);
+        for upload in uploads {
+            self.store_blob(upload)?;
+        }
+        replaced.extend(self.find(&image.name).iter().flat_map(LibraryImage::blobs));
         if let Err(error) = self.store.transact(vec![put(&image)]).await {
             if !matches!(error, StoreError::OutcomeUnknown) {
-                self.remove_unless_named(image.blob());
+                self.remove_unless_named(&image.blobs());
             }
             return Err(error.into());
         }
-        if let Some(before) = before {
-            self.remove_unless_named(before.blob());
-        }
+        self.remove_unless_named(&replaced);
         Ok(image)
     }
 
-    /// Removes an image name, and its blob if no other name refers to it.
+    /// Removes an image name, and those of its blobs that no other name refers to.
     pub async fn remove(&self, name: &str) -> Result<(), LibraryError> {
         let _turn = self.turn.lock().await;
         let image = self.find(name).ok_or_else(|| LibraryError::NotFound(name.into()))?;
         let remove = Op { key: key(name), precondition: Precondition::Any, change: Change::Delete };
         self.store.transact(vec![remove]).await?;
-        self.remove_unless_named(image.blob());
+        self.remove_unless_named(&image.blobs());
         Ok(())
     }
 
@@ -277,7 +386,7 @@ impl ImageLibrary {
         // The lock keeps images from being removed between taking the snapshot and freezing the files.
         let _turn = self.turn.lock().await;
         let view = self.store.snapshot();
-        let blobs: BTreeSet<_> = images(&view).map(|image| self.blob_path(image.blob())).collect();
+        let blobs = named_blobs(&view);
         let with_size = |path: PathBuf| match path.metadata() {
             Ok(metadata) => Some((path, metadata.len())),
             Err(error) => {
@@ -285,7 +394,7 @@ impl ImageLibrary {
                 None
             }
         };
-        let files = blobs.into_iter().filter_map(with_size).collect();
+        let files = blobs.iter().map(|digest| self.blob_path(digest)).filter_map(with_size).collect();
         (view, FrozenImages { files, _frozen: self.frozen.clone() })
     }
 
@@ -312,8 +421,8 @@ impl ImageLibrary {
     }
 
     async fn verify_all(&self) {
-        let blobs: BTreeSet<_> =
-            images(&self.store.snapshot()).filter_map(|image| self.blob(image.blob())).collect();
+        let blobs: Vec<_> =
+            named_blobs(&self.store.snapshot()).iter().filter_map(|digest| self.blob(digest)).collect();
         for path in blobs {
             self.verifier.verify(path).await;
         }
@@ -327,7 +436,7 @@ impl ImageLibrary {
     /// The digests of the blobs that this member lacks.
     pub fn missing(&self) -> BTreeSet<String> {
         let view = self.store.snapshot();
-        images(&view).map(|image| image.blob().to_owned()).filter(|blob| self.blob(blob).is_none()).collect()
+        named_blobs(&view).into_iter().filter(|blob| self.blob(blob).is_none()).collect()
     }
 
     /// Waits for a change of the images, the loss of a damaged blob, or `timeout`.
@@ -383,17 +492,19 @@ impl ImageLibrary {
         Ok(self.store.snapshot())
     }
 
-    /// As [`Self::remove_unchanged`], when no import is in its last step.
+    /// As [`Self::remove_unchanged`], with the blobs, when no import is in its last step.
     pub(super) async fn collect(&self, images: Vec<(LibraryImage, Revision)>) -> Result<(), LibraryError> {
         let _turn = self.turn.lock().await;
-        self.remove_unchanged(images).await
+        if !images.is_empty() {
+            self.remove_unchanged(&images).await?;
+            self.remove_unnamed_blobs();
+        }
+        Ok(())
     }
 
-    /// Removes images, except those that were imported again after the given revision. Call it with `turn` held.
-    async fn remove_unchanged(&self, images: Vec<(LibraryImage, Revision)>) -> Result<(), LibraryError> {
-        if images.is_empty() {
-            return Ok(());
-        }
+    /// Removes the entries of images, except those that were imported again after the given revision. Call it with
+    /// `turn` held.
+    async fn remove_unchanged(&self, images: &[(LibraryImage, Revision)]) -> Result<(), LibraryError> {
         let remove = |(image, revision): &(LibraryImage, Revision)| {
             let op = Op {
                 key: key(&image.name),
@@ -408,7 +519,6 @@ impl ImageLibrary {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.remove_unnamed_blobs();
         Ok(())
     }
 
@@ -455,9 +565,13 @@ impl ImageLibrary {
         Arc::strong_count(&self.frozen) > 1
     }
 
-    /// Removes a blob unless a name points at it.
-    fn remove_unless_named(&self, digest: &str) {
-        if !self.is_frozen() && !images(&self.store.snapshot()).any(|image| image.blob() == digest) {
+    /// Removes those of these blobs that no image needs.
+    fn remove_unless_named(&self, digests: &[String]) {
+        if digests.is_empty() || self.is_frozen() {
+            return;
+        }
+        let named = named_blobs(&self.store.snapshot());
+        for digest in digests.iter().filter(|digest| !named.contains(*digest)) {
             let _ = std::fs::remove_file(self.blob_path(digest)); // Retried by `tidy`.
         }
     }
@@ -469,7 +583,7 @@ impl ImageLibrary {
             return;
         }
         let named: BTreeSet<_> =
-            images(&self.store.snapshot()).map(|image| self.blob_path(image.blob())).collect();
+            named_blobs(&self.store.snapshot()).iter().map(|digest| self.blob_path(digest)).collect();
         for blob in std::fs::read_dir(self.blobs_dir()).into_iter().flatten().flatten() {
             if !named.contains(&blob.path()) {
                 let _ = std::fs::remove_file(blob.path());
@@ -514,12 +628,6 @@ fn read_index(text: &[u8]) -> (Vec<LibraryImage>, bool) {
         serde_json::from_slice(&piece[start..]).ok()
     };
     (text.split_inclusive(|byte| *byte == b'}').filter_map(entry).collect(), false)
-}
-
-fn is_digest(text: &str) -> bool {
-    text.strip_prefix("sha256:").is_some_and(|hex| {
-        hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
-    })
 }
 
 fn check_name(name: &str) -> Result<(), LibraryError> {

@@ -205,6 +205,7 @@ fn write_index(library: &Library, images: &[(&str, &str)]) -> String {
             name: (*name).into(),
             digest,
             archive: None,
+            layers: Vec::new(),
             size: text.len() as u64,
             created,
             namespace_uid: None,

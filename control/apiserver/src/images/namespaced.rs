@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    entry::{self, IMAGES, LibraryImage},
+    entry::{self, IMAGES, Layer, LibraryImage},
     error::LibraryError,
 };
 
@@ -87,6 +87,13 @@ pub fn images(view: &Snapshot, namespace: Option<&str>) -> Vec<(LibraryImage, Re
     entries.filter_map(|entry| Some((entry::image(&entry)?, entry.revision))).collect()
 }
 
+/// The layers that a namespace has uploaded, and that one of its images still lists.
+pub fn layers(view: &Snapshot, namespace: &str) -> Result<HashSet<Layer>, LibraryError> {
+    let uid = Some(uid(view, namespace)?);
+    let own = images(view, Some(namespace)).into_iter().filter(|(image, _)| image.namespace_uid == uid);
+    Ok(own.flat_map(|(image, _)| image.layers).collect())
+}
+
 /// Those of a namespace's `images` that none of its objects names. Events do not count.
 pub fn unused(
     view: &Snapshot,
@@ -119,29 +126,66 @@ pub fn evictions(
     let mut others = images(view, Some(namespace));
     others.retain(|(image, _)| image.name != new.name);
     let max_bytes = max_bytes(view, namespace);
-    let exceeded = |count: usize, bytes: u64| {
-        if bytes as i64 > max_bytes.value() {
+    let exceeded = |usage: &Usage| {
+        if usage.bytes as i64 > max_bytes.value() {
             Some(format!("{max_bytes} (its annotation {BYTES_ANNOTATION} changes that)"))
         } else {
-            (count > MAX_IMAGES).then(|| format!("the limit of {MAX_IMAGES} images"))
+            (usage.images > MAX_IMAGES).then(|| format!("the limit of {MAX_IMAGES} images"))
         }
     };
-    let (mut count, mut bytes) =
-        (others.len() + 1, others.iter().map(|(image, _)| image.size).sum::<u64>() + new.size);
-    if exceeded(count, bytes).is_none() {
+    let mut usage = Usage::default();
+    for image in others.iter().map(|(image, _)| image).chain([new]) {
+        usage.add(image);
+    }
+    if exceeded(&usage).is_none() {
         return Ok(Vec::new());
     }
     others.retain(|(image, _)| new.created.duration_since(image.created) >= NEW);
     others.sort_by_key(|(_, revision)| *revision);
     let (mut candidates, mut evicted) = (unused(view, namespace, &others).into_iter(), Vec::new());
-    while let Some(limit) = exceeded(count, bytes) {
+    while let Some(limit) = exceeded(&usage) {
         let oldest = candidates
             .next()
             .ok_or_else(|| LibraryError::NamespaceFull { namespace: namespace.into(), limit })?;
-        (count, bytes) = (count - 1, bytes - oldest.0.size);
+        usage.remove(&oldest.0);
         evicted.push(oldest);
     }
     Ok(evicted)
+}
+
+/// The number and size of a namespace's images. A layer counts once, however many of them list it.
+#[derive(Default)]
+struct Usage {
+    images: usize,
+    bytes: u64,
+    /// The number of images that list each layer.
+    references: HashMap<Layer, usize>,
+}
+
+impl Usage {
+    fn add(&mut self, image: &LibraryImage) {
+        self.images += 1;
+        self.bytes += image.size;
+        for layer in &image.layers {
+            let references = self.references.entry(layer.clone()).or_default();
+            *references += 1;
+            if *references > 1 {
+                self.bytes -= layer.size;
+            }
+        }
+    }
+
+    fn remove(&mut self, image: &LibraryImage) {
+        for layer in &image.layers {
+            let references = self.references.get_mut(layer).expect("the image was added");
+            *references -= 1;
+            if *references > 0 {
+                self.bytes += layer.size;
+            }
+        }
+        self.images -= 1;
+        self.bytes -= image.size;
+    }
 }
 
 fn max_bytes(view: &Snapshot, namespace: &str) -> Quantity {

@@ -24,6 +24,10 @@ impl UploadLimits {
     pub const ARCHIVE: Self = Self { max_bytes: 16 << 30, reserve_bytes: 0 };
     /// The cluster's store is on the same disk, and tenants must not be able to stop it.
     pub const NAMESPACED: Self = Self { max_bytes: 512 << 20, reserve_bytes: 512 << 20 };
+
+    pub fn with_max_bytes(self, max_bytes: u64) -> Self {
+        Self { max_bytes, ..self }
+    }
 }
 
 /// A synced file. Unless it was moved, it is removed on drop, also when its request is cancelled.

@@ -127,7 +127,9 @@ impl LocalImages {
         progress.begin(image.size);
         let receiving = async {
             let digest = image.archive.as_ref().unwrap_or(&image.digest);
-            let request = Request::get(format!("/naru/v1/blobs/{digest}")).body(Vec::new())?;
+            let layers: Vec<_> = image.layers.iter().map(|layer| format!("layer={}", layer.digest)).collect();
+            let request =
+                Request::get(format!("/naru/v1/blobs/{digest}?{}", layers.join("&"))).body(Vec::new())?;
             let mut content = Box::pin(cluster.client.request_stream(request).await?);
             let mut pending = self.images.receive()?;
             let mut piece = vec![0; PIECE];
@@ -140,8 +142,9 @@ impl LocalImages {
                     }
                 }
             }
-            let (name, digest) = (image.name.clone(), digest.clone());
-            anyhow::Ok(spawn_blocking(move || pending.finish(&name, Some(&digest))).await??)
+            // An archive with added layers has no known digest. Its name has that of the image.
+            let (name, digest) = (image.name.clone(), layers.is_empty().then(|| digest.clone()));
+            anyhow::Ok(spawn_blocking(move || pending.finish(&name, digest.as_deref())).await??)
         };
         let received = shown(&format!("downloading {}", image.name), &progress, receiving).await;
         received.with_context(|| format!("cannot fetch image {}", image.name))

@@ -32,12 +32,22 @@ pub struct StoredImage {
     /// The digest of the archive with a container image. `None` for WebAssembly files.
     #[serde(skip_serializing_if = "Option::is_none")]
     archive: Option<String>,
+    /// The layers that the archive lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    layers: Vec<StoredLayer>,
     size: u64,
     #[serde(default)]
     created: Option<String>,
     /// Only in the response to an import.
     #[serde(skip_serializing)]
     pub warning: Option<String>,
+}
+
+/// A layer that the cluster keeps as a blob of its own.
+#[derive(Debug, Clone, Deserialize, serde::Serialize)]
+pub struct StoredLayer {
+    pub digest: String,
+    size: u64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -199,7 +209,7 @@ pub enum ImageContent {
     Linux { volumes: Vec<String> },
     /// A WebAssembly image with its files.
     Whole(LocalImages, Box<Image>),
-    /// WebAssembly that a command has uploaded to a namespace. Its users cannot download it.
+    /// An image that a command has uploaded to a namespace, usually WebAssembly. Its users cannot download it.
     OfNamespace,
 }
 

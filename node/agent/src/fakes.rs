@@ -33,7 +33,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use crate::{
-    cluster::{Cluster, ClusterError, ClusterImage, ClusterResult, ImageListing},
+    cluster::{Cluster, ClusterError, ClusterImage, ClusterLayer, ClusterResult, ImageListing},
     identity::PodIdentity,
     runtime::{Runtime, RuntimeError, RuntimeResult},
 };
@@ -85,20 +85,33 @@ impl FakeCluster {
 
     /// Imports an image and returns the new revision.
     pub fn offer_image(&self, name: &str, digest: &str) -> u64 {
-        self.offer(name, digest, None)
+        self.offer(name, digest, None, &[])
     }
 
     /// Imports a container image.
     pub fn offer_archive(&self, name: &str, digest: &str, archive: &str) -> u64 {
-        self.offer(name, digest, Some(archive.into()))
+        self.offer(name, digest, Some(archive.into()), &[])
     }
 
-    fn offer(&self, name: &str, digest: &str, archive: Option<String>) -> u64 {
+    /// Imports an image whose archive lacks these layers.
+    pub fn offer_layered(&self, name: &str, digest: &str, layers: &[&str]) -> u64 {
+        self.offer(name, digest, Some(digest.into()), layers)
+    }
+
+    fn offer(&self, name: &str, digest: &str, archive: Option<String>, layers: &[&str]) -> u64 {
+        let layers = layers.iter().map(|layer| ClusterLayer { digest: (*layer).into() }).collect();
         self.images.send_modify(|(count, images)| {
             *count += 1;
             images.retain(|image| image.name != name);
             let created = jiff::Timestamp::now().to_string();
-            images.push(ClusterImage { name: name.into(), digest: digest.into(), archive, size: 4, created });
+            images.push(ClusterImage {
+                name: name.into(),
+                digest: digest.into(),
+                archive,
+                layers,
+                size: 4,
+                created,
+            });
         });
         self.revision()
     }
@@ -346,8 +359,13 @@ impl Cluster for FakeCluster {
         Ok(Some(ImageListing { revision: count + 1, items: (count + 1 > since).then_some(items) }))
     }
 
-    async fn image_blob(&self, _: &str) -> ClusterResult<BoxStream<'static, Result<Bytes, String>>> {
-        Ok(futures::stream::iter([Ok(Bytes::from_static(b"\0asm"))]).boxed())
+    /// A chunk for each layer, and one for the blob.
+    async fn image_blob(
+        &self,
+        _: &str,
+        layers: &[String],
+    ) -> ClusterResult<BoxStream<'static, Result<Bytes, String>>> {
+        Ok(futures::stream::iter(vec![Ok(Bytes::from_static(b"\0asm")); layers.len() + 1]).boxed())
     }
 }
 
@@ -356,6 +374,8 @@ impl Cluster for FakeCluster {
 pub struct FakeRuntime {
     /// While this is true, no container is created.
     pub compiling: tokio::sync::watch::Sender<bool>,
+    /// As a runtime of an earlier release does.
+    pub ignores_stored_layers: AtomicBool,
     state: Mutex<RuntimeState>,
     clock: AtomicI64,
 }
@@ -742,9 +762,13 @@ impl Runtime for FakeRuntime {
         &self,
         name: &str,
         digest: &str,
+        stored_layers: Vec<String>,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String> {
         self.call(format!("import {name} of {} chunks", content.count().await));
+        if !stored_layers.is_empty() && self.ignores_stored_layers.load(Ordering::Relaxed) {
+            return Err(RuntimeError::new(tonic::Code::InvalidArgument, "a layer is missing"));
+        }
         self.add_image(name, digest);
         Ok(digest.into())
     }

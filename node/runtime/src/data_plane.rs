@@ -301,6 +301,7 @@ impl DataPlaneService {
             return Err(Status::invalid_argument("the first message must name the image"));
         }
         let mut pending = self.pods.images.receive().map_err(PodError::Image)?;
+        pending.use_stored_layers(std::mem::take(&mut first.stored_layers));
         write(&mut pending, &std::mem::take(&mut first.chunk))?;
         while let Some(message) = chunks.next().await {
             write(&mut pending, &message?.chunk)?;

@@ -48,10 +48,21 @@ pub fn is_archive(path: &Path) -> io::Result<bool> {
 }
 
 /// Imports all images of an OCI layout or archive. If there is only one and `name` is given, it gets that name
-/// verbatim.
-pub(crate) fn import(store: &ImageStore, path: &Path, name: Option<&str>) -> Result<Vec<Image>, PullError> {
+/// verbatim. The archive may lack `stored_layers`, if another image of the namespace in `name` has them.
+pub(crate) fn import(
+    store: &ImageStore,
+    path: &Path,
+    name: Option<&str>,
+    stored_layers: &[String],
+) -> Result<Vec<Image>, PullError> {
     let shown = name.map_or_else(|| path.display().to_string(), str::to_owned);
     let mut import = Import { store, path, shown, files: None, sizes: HashMap::new(), leases: Vec::new() };
+    if let Some(namespace) = name.and_then(naru_image_name::namespace) {
+        import.leases.push(store.lease_all(stored_layers.to_vec()));
+        let with_size =
+            |digest: &String| Some((digest.clone(), store.namespace_content_size(digest, namespace)?));
+        import.sizes.extend(stored_layers.iter().filter_map(with_size));
+    }
     if !path.is_dir() {
         import.read_archive()?;
     }
@@ -80,7 +91,7 @@ struct Import<'a> {
     shown: String,
     /// The files of an archive, by path. `None` for a directory, whose files are read on demand.
     files: Option<HashMap<String, Blob>>,
-    /// The size in bytes of each file that was taken from the archive, by digest.
+    /// The size in bytes of each file that was taken from the archive, or that it may lack, by digest.
     sizes: HashMap<String, u64>,
     leases: Vec<Lease>,
 }
@@ -89,6 +100,16 @@ struct Import<'a> {
 struct ArchivedImage {
     names: Vec<String>,
     manifest: Vec<u8>,
+}
+
+/// An entry in the `manifest.json` of `docker save`, with paths in the archive.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct SavedImage {
+    pub config: String,
+    repo_tags: Option<Vec<String>>,
+    #[serde(default)]
+    pub layers: Vec<String>,
 }
 
 impl Import<'_> {
@@ -201,15 +222,7 @@ impl Import<'_> {
 
     /// Finds the images of `docker save`, and makes the manifests that they don't have.
     fn docker(&mut self, list: &[u8]) -> Result<Vec<ArchivedImage>, PullError> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "PascalCase")]
-        struct Saved {
-            config: String,
-            repo_tags: Option<Vec<String>>,
-            #[serde(default)]
-            layers: Vec<String>,
-        }
-        let list: Vec<Saved> =
+        let list: Vec<SavedImage> =
             serde_json::from_slice(list).map_err(|error| self.invalid(&format!("manifest.json: {error}")))?;
         let mut found = Vec::new();
         for saved in list {
@@ -221,17 +234,11 @@ impl Import<'_> {
                 let is_gzip = self.store.dirs().open(&blob.digest)?.read_exact(&mut head).is_ok()
                     && head == [0x1f, 0x8b];
                 let kind = if is_gzip { format!("{OCI_LAYER}+gzip") } else { OCI_LAYER.to_owned() };
-                layers.push(json!({"mediaType": kind, "digest": blob.digest, "size": blob.size}));
+                layers.push((kind, blob));
             }
-            let manifest = json!({
-                "schemaVersion": 2,
-                "mediaType": OCI_MANIFEST,
-                "config": {"mediaType": IMAGE_CONFIGS[0], "digest": config.digest, "size": config.size},
-                "layers": layers,
-            });
             found.push(ArchivedImage {
                 names: saved.repo_tags.unwrap_or_default(),
-                manifest: manifest.to_string().into_bytes(),
+                manifest: saved_manifest(&config, &layers),
             });
         }
         Ok(found)
@@ -294,6 +301,17 @@ impl Import<'_> {
     fn invalid(&self, reason: &str) -> PullError {
         PullError::Invalid { image: self.shown.clone(), reason: reason.to_owned() }
     }
+}
+
+/// The manifest for an image of `docker save`. Each layer comes with its media type.
+pub(crate) fn saved_manifest(config: &Blob, layers: &[(String, Blob)]) -> Vec<u8> {
+    let describe =
+        |kind: &str, blob: &Blob| json!({"mediaType": kind, "digest": blob.digest, "size": blob.size});
+    let layers: Vec<_> = layers.iter().map(|(kind, blob)| describe(kind, blob)).collect();
+    let config = describe(IMAGE_CONFIGS[0], config);
+    json!({"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": config, "layers": layers})
+        .to_string()
+        .into_bytes()
 }
 
 /// Stores a file under its digest, staged like a download until its image is complete.

@@ -177,7 +177,7 @@ impl ImageStore {
     /// the names that the archive gives them; `name` replaces that of a single image.
     pub fn import_archive(&self, path: &Path, name: Option<&str>) -> Result<Vec<Image>, PullError> {
         let name = name.map(|name| Ok::<_, PullError>(parse(name)?.whole())).transpose()?;
-        archive::import(self, path, name.as_deref())
+        archive::import(self, path, name.as_deref(), &[])
     }
 
     /// Exports an image as an archive for other container tools: an OCI layout, plus the metadata that `docker load`
@@ -331,6 +331,16 @@ impl ImageStore {
         let mut records: Vec<_> = index.sound_records().filter(has_any).collect();
         records.sort_by_key(|record| std::cmp::Reverse(record.sequence));
         records.into_iter().map(|record| record.digest.clone()).collect()
+    }
+
+    /// As [`Self::content_size`], but only for the files of this namespace's images.
+    pub(crate) fn namespace_content_size(&self, digest: &str, namespace: &str) -> Option<u64> {
+        let is_own = |record: &&Record| {
+            record.names.iter().any(|name| naru_image_name::namespace(name) == Some(namespace))
+        };
+        let index = self.index();
+        let mut content = index.sound_records().filter(is_own).flat_map(Record::content);
+        content.find(|(has, _)| *has == digest).map(|(_, size)| size)
     }
 
     /// Removes the leftovers of failed pulls.

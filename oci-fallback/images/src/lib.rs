@@ -23,6 +23,7 @@ mod file_tree; // The paths of a Wasm image.
 pub mod fuzzing;
 mod hosts; // Mirrors and private certificate authorities.
 mod image; // The images and errors that the store returns.
+mod image_archive; // The parts of an archive, for uploads.
 mod image_files; // The files of a Wasm image.
 mod images; // The image store: names, digests, atomic imports.
 mod manifest; // Interpretation of OCI manifests.
@@ -43,6 +44,7 @@ mod volume; // An image as one read-only directory.
 pub use archive::is_archive;
 pub use file_tree::{FileEntry, FileTree};
 pub use image::{Image, ImageKind, LinuxImage, PullAuth, PullError, WasmLayout};
+pub use image_archive::{ArchivedBlob, ImageArchive, host_architecture};
 pub use image_files::ImageFiles;
 pub use images::{ImageStore, Lease};
 pub use manifest::ASSETS_LABEL;

@@ -29,13 +29,28 @@ pub struct PendingFile {
     hash: Sha256,
     head: Vec<u8>,
     size: u64,
+    stored_layers: Vec<String>,
 }
 
 impl PendingFile {
     pub(crate) fn new(store: ImageStore, dirs: Arc<StoreDirs>) -> io::Result<Self> {
         let path = dirs.temporary();
         let file = File::create_new(&path)?;
-        Ok(Self { store, dirs, path, file, hash: Sha256::new(), head: Vec::new(), size: 0 })
+        Ok(Self {
+            store,
+            dirs,
+            path,
+            file,
+            hash: Sha256::new(),
+            head: Vec::new(),
+            size: 0,
+            stored_layers: Vec::new(),
+        })
+    }
+
+    /// Lets the archive of a namespace's image lack these layers, if another image of that namespace has them.
+    pub fn use_stored_layers(&mut self, digests: Vec<String>) {
+        self.stored_layers = digests;
     }
 
     pub fn size(&self) -> u64 {
@@ -64,7 +79,7 @@ impl PendingFile {
     pub fn finish(mut self, name: &str, expected: Option<&str>) -> Result<Image, PullError> {
         if self.head != MAGIC && archive::is_archive(&self.path)? {
             self.check_digest(name, expected)?;
-            return Ok(archive::import(&self.store, &self.path, Some(name))?.remove(0));
+            return Ok(archive::import(&self.store, &self.path, Some(name), &self.stored_layers)?.remove(0));
         }
         let verified = self.verify(name, expected)?;
         let (digest, size) = (verified.digest.clone(), verified.size);

@@ -207,8 +207,13 @@ impl Cluster for KubeClient {
         }
     }
 
-    async fn image_blob(&self, digest: &str) -> ClusterResult<BoxStream<'static, Result<Bytes, String>>> {
-        let response = check(self.get_raw(format!("/naru/v1/blobs/{digest}")).await?).await?;
+    async fn image_blob(
+        &self,
+        digest: &str,
+        layers: &[String],
+    ) -> ClusterResult<BoxStream<'static, Result<Bytes, String>>> {
+        let query = layers.iter().map(|layer| format!("layer={layer}")).collect::<Vec<_>>().join("&");
+        let response = check(self.get_raw(format!("/naru/v1/blobs/{digest}?{query}")).await?).await?;
         let body = response.into_body();
         Ok(body.into_data_stream().map_err(|error| with_sources(&error)).boxed())
     }

@@ -68,11 +68,20 @@ pub struct ClusterImage {
     /// The digest of the archive with the image. `None` for WebAssembly files.
     #[serde(default)]
     pub archive: Option<String>,
+    /// The layers that the archive lacks.
+    #[serde(default)]
+    pub layers: Vec<ClusterLayer>,
     #[serde(default)]
     pub size: u64,
     /// The import time. Importing the same file again counts as a new image.
     #[serde(default)]
     pub created: String,
+}
+
+/// A layer that the cluster's store keeps as a blob of its own.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct ClusterLayer {
+    pub digest: String,
 }
 
 /// The contents of the cluster's image store at one revision of the API.
@@ -139,7 +148,12 @@ pub trait Cluster: Send + Sync + 'static {
     /// Lists the cluster's image store. `since` is the last revision that the caller saw (0 for none). With `waits`,
     /// long-polls until the images change, or for some minutes. `None` if the cluster has no image store.
     async fn images(&self, since: u64, waits: bool) -> ClusterResult<Option<ImageListing>>;
-    async fn image_blob(&self, digest: &str) -> ClusterResult<BoxStream<'static, Result<Bytes, String>>>;
+    /// Downloads a WebAssembly file, or an archive to which the server adds `layers`.
+    async fn image_blob(
+        &self,
+        digest: &str,
+        layers: &[String],
+    ) -> ClusterResult<BoxStream<'static, Result<Bytes, String>>>;
 }
 
 impl From<kube::Error> for ClusterError {

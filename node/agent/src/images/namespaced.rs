@@ -1,5 +1,7 @@
 //! Keeps the images of a namespace from the pods of others, and removes the node's copies once the cluster has none.
 
+use std::collections::HashSet;
+
 use k8s_cri::v1 as cri;
 use naru_model::image_name;
 
@@ -35,6 +37,24 @@ pub fn may_use_copy(image: &str, found: &cri::Image) -> bool {
     let is_id = found.id.strip_suffix(image).is_some_and(|rest| matches!(rest, "" | "sha256:"));
     let mut names = found.repo_tags.iter().chain(&found.repo_digests);
     !is_id || names.any(|name| image_name::namespace(name).is_none())
+}
+
+/// Those layers of `image` that have come to this node with other images of its namespace. The layers of other
+/// namespaces do not count: a quicker start would reveal them.
+pub async fn stored_layers(
+    runtime: &dyn Runtime,
+    images: &ClusterImages,
+    image: &ClusterImage,
+) -> Vec<String> {
+    if image.layers.is_empty() {
+        return Vec::new();
+    }
+    let copies = runtime.list_images().await.unwrap_or_default();
+    let names = copies.iter().flat_map(|copy| &copy.repo_digests);
+    let own = names.filter(|name| image_name::namespace(name) == image_name::namespace(&image.name));
+    let layers = own.filter_map(|name| images.newest(name)).flat_map(|copy| copy.layers);
+    let stored: HashSet<_> = layers.map(|layer| layer.digest).collect();
+    image.layers.iter().map(|layer| layer.digest.clone()).filter(|digest| stored.contains(digest)).collect()
 }
 
 /// Removes the images of namespaces that the cluster's store no longer has. Each upload has a name of its own, so they

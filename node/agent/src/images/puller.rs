@@ -384,9 +384,35 @@ impl ImagePuller {
     }
 
     async fn import(&self, image: &str, known: &ClusterImage) -> Result<String, String> {
+        let stored = namespaced::stored_layers(&*self.runtime, &self.images, known).await;
+        if !stored.is_empty() {
+            match self.import_without(image, known, stored).await {
+                Ok(image_ref) => return Ok(image_ref),
+                // The runtime may have removed a layer meanwhile, or be of an earlier release.
+                Err(error) => tracing::debug!(error, image, "cannot use stored layers; downloading all"),
+            }
+        }
+        self.import_without(image, known, Vec::new()).await
+    }
+
+    /// Passes an image from the cluster's store to the runtime, except for the `stored` layers.
+    async fn import_without(
+        &self,
+        image: &str,
+        known: &ClusterImage,
+        stored: Vec<String>,
+    ) -> Result<String, String> {
         let blob = known.archive.as_ref().unwrap_or(&known.digest);
-        let content = self.cluster.image_blob(blob).await.map_err(|error| error.to_string())?;
-        self.runtime.import_image(image, blob, content).await.map_err(|error| error.message)
+        let missing: Vec<_> = known
+            .layers
+            .iter()
+            .map(|layer| layer.digest.clone())
+            .filter(|digest| !stored.contains(digest))
+            .collect();
+        let content = self.cluster.image_blob(blob, &missing).await.map_err(|error| error.to_string())?;
+        // An archive with added layers has no known digest. The image's name has that of its manifest, which covers all.
+        let digest = if missing.is_empty() { blob.as_str() } else { "" };
+        self.runtime.import_image(image, digest, stored, content).await.map_err(|error| error.message)
     }
 
     /// Pulls with each set of credentials in turn, or anonymously if there are none. Returns the image's reference and

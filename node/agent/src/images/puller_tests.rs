@@ -81,6 +81,31 @@ async fn a_container_image_comes_as_an_archive() {
 }
 
 #[tokio::test]
+async fn a_node_downloads_the_layers_that_the_namespace_has_not_brought_to_it() {
+    let fixture = fixture();
+    let offer = |path: &str, layers: &[&str]| {
+        let digest = format!("sha256:{}", "a".repeat(64));
+        let name = format!("naru.internal/{path}@{digest}");
+        fixture.cluster.offer_layered(&name, &digest, layers);
+        name
+    };
+    // The fake sends a chunk for each layer, and one for the archive.
+    let imports =
+        |name: &str, layers: usize| fixture.runtime.count(&format!("import {name} of {} chunks", layers + 1));
+    fixture.runtime.add_image(&offer("bank/web", &["base"]), "sha256:00");
+    for (path, downloaded) in [("shop/one", 2), ("shop/two", 1)] {
+        let name = offer(path, &["base", path]);
+        fixture.ensure(&name, "IfNotPresent").await.unwrap();
+        assert_eq!(imports(&name, downloaded), 1, "{:?}", fixture.runtime.calls());
+    }
+
+    fixture.runtime.ignores_stored_layers.store(true, std::sync::atomic::Ordering::Relaxed);
+    let name = offer("shop/three", &["base", "three"]);
+    fixture.ensure(&name, "IfNotPresent").await.unwrap();
+    assert_eq!((imports(&name, 1), imports(&name, 2)), (1, 1));
+}
+
+#[tokio::test]
 async fn an_imported_image_is_used_with_every_pull_policy() {
     let fixture = fixture();
     fixture.runtime.add_image("hello", "sha256:00");

@@ -297,11 +297,16 @@ impl Runtime for GrpcRuntime {
         &self,
         name: &str,
         digest: &str,
+        stored_layers: Vec<String>,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String> {
         let failure = Arc::new(parking_lot::Mutex::new(None));
-        let head =
-            dataplane::ImportImageRequest { name: name.into(), digest: digest.into(), chunk: Vec::new() };
+        let head = dataplane::ImportImageRequest {
+            name: name.into(),
+            digest: digest.into(),
+            chunk: Vec::new(),
+            stored_layers,
+        };
         let body = import_chunks(content, failure.clone());
         let messages = futures::stream::once(async move { head }).chain(body);
         let result = self.data_plane.clone().import_image(messages).await;
@@ -400,7 +405,7 @@ async fn open_updates(
 }
 
 /// Splits the image content into chunks. A failed download ends the stream early and leaves its error in `failure`. The
-/// digest then does not match, so the runtime keeps nothing.
+/// content then does not match its digests, so the runtime keeps nothing.
 fn import_chunks(
     content: BoxStream<'static, Result<Bytes, String>>,
     failure: Arc<parking_lot::Mutex<Option<String>>>,

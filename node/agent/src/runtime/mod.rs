@@ -117,10 +117,12 @@ pub trait Runtime: Send + Sync + 'static {
     async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>) -> RuntimeResult<String>;
     /// Removes a name, and the image with its last one. Running containers keep its content.
     async fn remove_image(&self, image: &str) -> RuntimeResult<()>;
+    /// `digest` is that of `content`, or empty. An archive may lack the `stored_layers`.
     async fn import_image(
         &self,
         name: &str,
         digest: &str,
+        stored_layers: Vec<String>,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String>;
 

@@ -87,7 +87,8 @@ impl Node {
     }
 
     pub async fn try_import(&self, name: &str, wasm: &[u8], digest: &str) -> Result<String, Status> {
-        let head = ImportImageRequest { name: name.to_owned(), digest: digest.to_owned(), chunk: Vec::new() };
+        let head =
+            ImportImageRequest { name: name.to_owned(), digest: digest.to_owned(), ..Default::default() };
         let chunks = wasm
             .chunks(1000)
             .map(|chunk| ImportImageRequest { chunk: chunk.to_vec(), ..ImportImageRequest::default() });

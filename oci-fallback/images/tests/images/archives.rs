@@ -1,8 +1,8 @@
 //! OCI layouts and `docker save` archives, checked against skopeo.
 
-use std::fs;
+use std::{fs, io::Cursor};
 
-use naru_oci_fallback::{Image, ImageStore, Settings};
+use naru_oci_fallback::{ArchivedBlob, Image, ImageArchive, ImageStore, PullError, Settings};
 use serde_json::json;
 
 use crate::support::*;
@@ -166,4 +166,52 @@ fn an_archive_that_comes_in_pieces_gets_the_name_as_it_is() {
     assert_eq!(other.list().len(), 1);
     let error = receive("web", &digest(b"another")).unwrap_err();
     assert!(error.to_string().contains("instead of"), "{error}");
+}
+
+/// Imports an archive as a node does.
+fn receive(
+    store: &ImageStore,
+    name: &str,
+    archive: &[u8],
+    stored: &[ArchivedBlob],
+) -> Result<Image, PullError> {
+    let mut pending = store.receive().unwrap();
+    pending.use_stored_layers(stored.iter().map(|layer| layer.digest.clone()).collect());
+    pending.write(archive).unwrap();
+    pending.finish(name, None)
+}
+
+#[test]
+fn an_archive_may_lack_only_the_layers_of_its_own_namespace() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = Settings { keeps_layers_packed: true, ..Settings::default() };
+    let store = ImageStore::open_with(&dir.path().join("store"), settings).unwrap();
+    write_layout(&dir.path().join("layout"), &layers());
+    let mut oci = tar::Builder::new(Vec::new());
+    oci.append_dir_all(".", dir.path().join("layout")).unwrap();
+    // Before version 25, Docker wrote no manifest, and a link for a repeated layer.
+    let [lower, upper] = layers();
+    let saved = json!([{"Config": "c.json", "Layers": ["1/layer.tar", "2/layer.tar", "3/layer.tar"]}]);
+    let docker = tar_of(&[
+        symlink("1/layer.tar", "../3/layer.tar"),
+        file("2/layer.tar", &upper),
+        file("3/layer.tar", &lower),
+        file("c.json", &linux_config(&[lower.clone(), upper.clone(), lower.clone()], json!({"Cmd": ["sh"]}))),
+        file("manifest.json", saved.to_string().as_bytes()),
+    ]);
+
+    for whole in [oci.into_inner().unwrap(), docker] {
+        let image = ImageArchive::read(Cursor::new(&whole)).unwrap();
+        assert_eq!(image.layers.len(), 2);
+        let (name, base) =
+            (|path: &str| format!("naru.internal/{path}@{}", image.digest), &image.layers[..1]);
+        let rest = image.pack_without(base, Cursor::new(&whole)).unwrap();
+        receive(&store, &name("bank/one"), &whole, &[]).unwrap();
+        // A new namespace of the same name is not told of the layers.
+        for (path, stored) in [("thief/two", base), ("bank/two", &[])] {
+            let error = receive(&store, &name(path), &rest, stored).unwrap_err();
+            assert!(error.to_string().contains("is missing"), "{error}");
+        }
+        assert_eq!(receive(&store, &name("bank/two"), &rest, base).unwrap().digest, image.digest);
+    }
 }

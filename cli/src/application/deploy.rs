@@ -61,7 +61,7 @@ pub async fn deploy(args: DeployArgs) -> anyhow::Result<()> {
 /// `None` for a dry run.
 async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
     // Everything that can be checked without a build comes first.
-    let source = open(args)?;
+    let mut source = open(args)?;
     let inputs = Inputs::of_deployment(&source, args)?;
     if let Some(name) = &args.name {
         application_name("default", name)?;
@@ -73,6 +73,9 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         }
         Err(error) => return Err(error),
     };
+    if let Some(cluster) = &cluster {
+        source.fit_to_nodes(cluster).await;
+    }
     // The build may write files that Git does not ignore.
     let commit = match source.project() {
         Some(project) => project.commit().await,

@@ -41,7 +41,10 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         "{name} is not known to be a wasi:http service, so it cannot idle in place: give --replicas to keep it running"
     );
     match target.data_use {
-        DataUse::Linux { .. } => {
+        DataUse::Linux { ports, .. } => {
+            if exposure != Exposure::None {
+                take_exposed_port(merged, ports);
+            }
             let stores = merged.spec.version.key_value_stores.keys().map(|label| format!("stores.{label}"));
             let stores: Vec<_> = stores.collect();
             let keys = ["limits.request-timeout", "migrations", "runtime-config"].into_iter();
@@ -74,6 +77,22 @@ fn fit_static_site(merged: &mut Merged, name: &str) -> anyhow::Result<()> {
     ];
     let keys: Vec<_> = keys.into_iter().chain(entries.iter().map(String::as_str)).collect();
     merged.exclude(&keys, &format!("{name} is a static site, which runs no code"))
+}
+
+/// Takes the port from the image's `EXPOSE`, unless the user has chosen one. It is recorded like a key of `naru.toml`, so
+/// that the next image can change it.
+fn take_exposed_port(merged: &mut Merged, ports: &[u16]) {
+    let is_from_flag = merged.spec.version.port.is_some() && !merged.file_keys.contains("port");
+    let Some(port) = ports.first().filter(|_| !is_from_flag && !merged.given.contains_key("port")) else {
+        return;
+    };
+    merged.spec.version.port = Some(i32::from(*port));
+    merged.file_keys.insert("port".into());
+    if ports.len() > 1 {
+        merged
+            .notes
+            .push(format!("the image exposes several ports, and {port} is used: --port chooses another"));
+    }
 }
 
 /// A program that cannot be read is taken to be like the `previous` one.

@@ -7,8 +7,10 @@ use std::{
 
 use anyhow::Context as _;
 
+use super::architecture;
 use crate::{
     args::ProgramArgs,
+    cluster::Cluster,
     program::Program,
     project::{Built, Project, file::FILE_NAME},
 };
@@ -35,6 +37,15 @@ impl Source {
         self.project.as_ref()
     }
 
+    /// Has a Linux image built for the cluster's nodes, instead of this host.
+    pub async fn fit_to_nodes(&mut self, cluster: &Cluster) {
+        if let Some(project) = self.project.as_mut().filter(|project| project.is_linux())
+            && let Some(architecture) = architecture::of_nodes(cluster).await
+        {
+            project.set_architecture(architecture);
+        }
+    }
+
     /// Reads the program. With `build`, builds a project first, and says so on stderr. Dropping the future stops the build.
     /// The files that `flags` name are never published as assets.
     pub async fn load(&self, build: bool, flags: &ProgramArgs) -> anyhow::Result<Program> {
@@ -58,7 +69,7 @@ impl Source {
         let load = move || match built {
             Built::File(path) => Program::load(path.to_str().context("the project's path is not UTF-8")?),
             Built::Parts(parts) => Program::of_parts(&parts, &name, &private),
-            Built::Archive(_) => anyhow::bail!("this kind of project cannot be packed"),
+            Built::Archive(path) => Program::of_archive(&path, &name),
         };
         tokio::task::spawn_blocking(load).await?
     }

@@ -137,7 +137,7 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
     // The patch may give a directory a volume of the user's own.
     let patched = patched_mounts(&merged.spec.version);
     let has_own_volume = !patched.is_empty();
-    if let DataUse::Wasm { volumes, .. } | DataUse::Linux { volumes } = target.data_use {
+    if let DataUse::Wasm { volumes, .. } | DataUse::Linux { volumes, .. } = target.data_use {
         let is_needed = |path: &&String| {
             !patched.iter().chain(&[WASM_PATH]).any(|mount| Path::new(path).starts_with(mount))
         };

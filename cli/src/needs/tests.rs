@@ -99,7 +99,10 @@ fn service() -> Fixture {
 }
 
 fn linux(volumes: &[&str]) -> Fixture {
-    Fixture::new(DataUse::Linux { volumes: volumes.iter().map(ToString::to_string).collect() })
+    Fixture::new(DataUse::Linux {
+        volumes: volumes.iter().map(ToString::to_string).collect(),
+        ports: Vec::new(),
+    })
 }
 
 #[test]
@@ -357,11 +360,24 @@ fn a_static_site_is_a_stateless_service_without_the_settings_of_a_handler() {
 }
 
 #[test]
+fn the_port_follows_the_image_until_the_user_chooses_one() {
+    let mut web = linux(&[]);
+    let mut port = |ports: &[u16], file: Option<&str>, flags: &str| {
+        web.data_use = DataUse::Linux { volumes: Vec::new(), ports: ports.to_vec() };
+        web.deploy(file, flags).unwrap()["port"].as_u64()
+    };
+    assert_eq!(port(&[80, 443], None, ""), Some(80));
+    assert_eq!(port(&[3000], None, ""), Some(3000));
+    assert_eq!(port(&[3000], Some("port = 81"), ""), Some(81));
+    assert_eq!(port(&[3000], Some(""), ""), Some(3000));
+    assert_eq!(port(&[3000], None, "--port 82"), Some(82));
+    assert_eq!(port(&[3000], None, ""), Some(82));
+    assert_eq!(port(&[3000], None, "--unset port"), Some(3000));
+    assert_eq!(port(&[3000], None, "--expose none"), None);
+}
+
+#[test]
 fn a_directory_is_never_an_image() {
-    let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("Dockerfile"), "").unwrap();
-    let error = Source::open(dir.path().to_str().unwrap()).err().unwrap().to_string();
-    assert!(error.contains("has only a Dockerfile"), "{error}");
     // Tests run in the package's directory.
     assert!(Source::open("templates").err().unwrap().to_string().contains("has no project"));
 }

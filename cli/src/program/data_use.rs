@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path};
 
 use anyhow::anyhow;
-use naru_oci_fallback::{Image, ImageKind, WasmLayout};
+use naru_oci_fallback::{Image, ImageArchive, ImageKind, WasmLayout};
 use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_sqlite};
 use naru_wasm_spin::CronTrigger;
 
@@ -30,8 +30,9 @@ pub enum DataUse {
     },
     /// A WebAssembly image whose files this process cannot read.
     WasmImage,
-    /// A Linux image, with the absolute paths of its `VOLUME`s.
-    Linux { volumes: Vec<String> },
+    /// A Linux image, with the absolute paths of its `VOLUME`s. Its exposed TCP ports, the lowest first, are known only
+    /// if it was just built.
+    Linux { volumes: Vec<String>, ports: Vec<u16> },
     /// An image that this process cannot read.
     Unknown { reason: String },
 }
@@ -74,7 +75,9 @@ impl DataUse {
     /// Reads the image from the cluster's store, or from its registry.
     pub async fn of_image(cluster: Option<&Cluster>, name: &str) -> Self {
         let found = match image::content(cluster, name).await {
-            Ok(ImageContent::Linux { volumes }) => Ok(Self::Linux { volumes: absolute(&volumes) }),
+            Ok(ImageContent::Linux { volumes }) => {
+                Ok(Self::Linux { volumes: absolute(&volumes), ports: Vec::new() })
+            }
             Ok(ImageContent::OfNamespace) => Ok(Self::WasmImage),
             Ok(ImageContent::Whole(local, image)) => {
                 let reading = tokio::task::spawn_blocking(move || Self::of_wasm_image(&local, &image));
@@ -83,6 +86,12 @@ impl DataUse {
             Err(error) => Err(error),
         };
         found.unwrap_or_else(|error| Self::Unknown { reason: output::sentence(&error) })
+    }
+
+    pub(super) fn of_archive(image: &ImageArchive) -> Self {
+        let ports = image.exposed_ports.iter().filter_map(|port| port.trim_end_matches("/tcp").parse().ok());
+        let ports: BTreeSet<u16> = ports.filter(|port| *port != 0).collect();
+        Self::Linux { volumes: absolute(&image.volumes), ports: ports.into_iter().collect() }
     }
 
     fn of_wasm_image(local: &LocalImages, image: &Image) -> anyhow::Result<Self> {

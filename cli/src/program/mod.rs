@@ -12,33 +12,25 @@ mod parts;
 mod spin; // Packs the directory of a Spin application.
 #[cfg(test)]
 mod tests;
+mod upload;
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::{fs::File, io::Read as _, path::Path, sync::Arc};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 pub use data_use::{DataUse, Trigger};
 use data_use::{imports_blobs, imports_sqlite};
-use futures::{StreamExt as _, stream};
-use http::Request;
-use http_body::Frame;
-use http_body_util::{BodyExt as _, StreamBody};
 use naru_model::image_name::{self, ImageName};
-use naru_oci_fallback::{Progress, content_digest};
+use naru_oci_fallback::content_digest;
 use naru_wasi_shim::Inspection;
 use naru_wasm_spin::CronTrigger;
 pub use parts::{Assets, Fallback, FileLayer, ImageParts};
+use upload::{SplitArchive, Upload};
 
-use crate::{
-    cluster::Cluster,
-    image::StoredImage,
-    progress::{human_size, shown},
-};
+use crate::{cluster::Cluster, progress::human_size};
 
 /// The most bytes of a program's files. They are held in memory.
 const MAX_BYTES: u64 = 512 << 20;
-/// The chunk size for uploads, in bytes.
-const CHUNK_BYTES: usize = 256 << 10;
 /// The longest name. Kubernetes allows 63 characters, and commands add suffixes.
 const MAX_NAME: usize = 40;
 
@@ -58,6 +50,8 @@ pub struct Program {
 enum Content {
     /// A WebAssembly file, or an archive with the image `digest`.
     Local { digest: String, bytes: Bytes, is_archive: bool, is_spin: bool },
+    /// A Linux image that was built.
+    Linux(Arc<SplitArchive>),
     /// The name of an image in the cluster or in a registry.
     Image(String),
 }
@@ -73,11 +67,6 @@ impl Program {
         }
         // A directory is never an image's name: `web` would otherwise run a stranger's image.
         if path.is_dir() {
-            ensure!(
-                !path.join("Dockerfile").exists(),
-                "the directory {text} has only a Dockerfile, which Naru does not build: build and push its image, and give \
-                 that by its name and tag, or as `image` in naru.toml"
-            );
             bail!(
                 "the directory {text} has no project: add a Dockerfile or an index.html, create a project with `naru new NAME`, \
                  or give a .wasm file, or an image's name with its tag"
@@ -97,6 +86,14 @@ impl Program {
     pub fn of_image(text: &str) -> anyhow::Result<Self> {
         let image = ImageName::parse(text).map_err(|reason| anyhow!("{reason}"))?;
         let (name, content) = (service_name(image.base_name()), Content::Image(text.to_owned()));
+        Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None, crons: Vec::new() })
+    }
+
+    /// The Linux image in an OCI or Docker archive, which stays open. `name` must be valid for a Service. Blocks.
+    pub fn of_archive(path: &Path, name: &str) -> anyhow::Result<Self> {
+        let archive = File::open(path).map_err(anyhow::Error::from).and_then(SplitArchive::of_file);
+        let archive = archive.with_context(|| format!("cannot use the image of {name}"))?;
+        let (name, content) = (name.to_owned(), Content::Linux(Arc::new(archive)));
         Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None, crons: Vec::new() })
     }
 
@@ -133,6 +130,7 @@ impl Program {
     pub async fn data_use(&self, cluster: Option<&Cluster>) -> DataUse {
         match &self.content {
             Content::Image(name) => DataUse::of_image(cluster, name).await,
+            Content::Linux(archive) => DataUse::of_archive(&archive.image),
             Content::Local { is_spin, .. } => DataUse::Wasm {
                 sqlite: self.uses_sqlite,
                 blobs: self.uses_blobs,
@@ -153,6 +151,7 @@ impl Program {
     pub fn reference(&self, namespace: &str) -> String {
         match &self.content {
             Content::Local { digest, .. } => image_name::namespaced(namespace, &self.name, digest),
+            Content::Linux(archive) => image_name::namespaced(namespace, &self.name, &archive.image.digest),
             Content::Image(name) => name.clone(),
         }
     }
@@ -161,28 +160,18 @@ impl Program {
     /// namespace names the image soon, the cluster removes it again.
     pub async fn upload(&self, cluster: &Cluster, namespace: &str) -> anyhow::Result<String> {
         let reference = self.reference(namespace);
-        let Content::Local { digest, bytes, is_archive, .. } = &self.content else { return Ok(reference) };
-        let query = form_urlencoded::Serializer::new(String::new())
-            .append_pair("name", &reference)
-            .extend_pairs(is_archive.then_some(("id", digest)))
-            .finish();
-        let progress = Progress::default();
-        let body = || {
-            progress.begin(bytes.len() as u64);
-            let chunks: Vec<_> = bytes.chunks(CHUNK_BYTES).map(|chunk| bytes.slice_ref(chunk)).collect();
-            let sent = progress.clone();
-            let frames = stream::iter(chunks).map(move |chunk| {
-                sent.add(chunk.len() as u64);
-                std::io::Result::Ok(Frame::data(chunk))
-            });
-            StreamBody::new(frames).boxed_unsync()
+        let upload = Upload { cluster, namespace, reference: &reference, name: &self.name };
+        let stored = match &self.content {
+            Content::Image(name) => return Ok(name.clone()),
+            Content::Local { bytes, is_archive: false, .. } => upload.whole(None, bytes).await,
+            // Nodes of earlier releases run Spin applications, but cannot fetch layers.
+            Content::Local { digest, bytes, is_spin: true, .. } => {
+                upload.whole(Some(digest.as_str()), bytes).await
+            }
+            Content::Local { bytes, .. } => upload.by_layers(&SplitArchive::of_bytes(bytes)?).await,
+            Content::Linux(archive) => upload.by_layers(archive).await,
         };
-        let request = Request::put(format!("/naru/v1/namespaces/{namespace}/images?{query}"))
-            .header("content-type", if *is_archive { "application/x-tar" } else { "application/wasm" })
-            .body(())
-            .with_context(|| format!("\"{namespace}\" is not the name of a namespace"))?;
-        let stored = shown(&format!("uploading {}", self.name), &progress, cluster.send(request, body)).await;
-        let stored: StoredImage = stored.with_context(|| format!("cannot upload {}", self.name))?;
+        let stored = stored.with_context(|| format!("cannot upload {}", self.name))?;
         if let Some(warning) = stored.warning {
             eprintln!("naru: {}: {warning}", self.name);
         }

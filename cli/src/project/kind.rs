@@ -47,6 +47,9 @@ pub trait Kind: Send + Sync {
         false
     }
 
+    /// Chooses the processor that a Linux image is built for.
+    fn set_architecture(&mut self, _architecture: String) {}
+
     /// Whether its manifest is Spin's.
     fn is_spin(&self) -> bool {
         false

@@ -169,6 +169,16 @@ impl Project {
         self.kind.manifest()
     }
 
+    /// Whether it is built to a Linux image.
+    pub fn is_linux(&self) -> bool {
+        self.kind.is_linux()
+    }
+
+    /// Chooses the processor that a Linux image is built for, such as `arm64`. The default is this host's.
+    pub fn set_architecture(&mut self, architecture: String) {
+        self.kind.set_architecture(architecture);
+    }
+
     /// Fails for a project that only `naru deploy` builds and runs. The error names `command`.
     pub fn check_runs_locally(&self, command: &str) -> anyhow::Result<()> {
         ensure!(

@@ -36,6 +36,8 @@ fn the_manifest_decides_the_kind_and_the_name() {
     check(&[("notes.txt", "")], None);
     check(&[INDEX, ("package.json", "{}")], Some(("index.html", "my-dir")));
     check(&[INDEX, VITE], Some(("package.json", "my-dir")));
+    check(&[INDEX, VITE, ("Dockerfile", "")], Some(("Dockerfile", "my-dir")));
+    check(&[("go.mod", ""), ("Containerfile", "")], Some(("Containerfile", "my-dir")));
     check(&[cargo, ("naru.toml", "name = 'shop'")], Some(("Cargo.toml", "shop")));
     check(&[cargo, ("naru.toml", "image = 'web:v1'")], Some(("naru.toml", "my-dir")));
     check(&[("naru.toml", "build.command = 'make'")], Some(("naru.toml", "my-dir")));

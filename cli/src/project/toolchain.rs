@@ -70,13 +70,13 @@ pub async fn query(dir: &Path, program: &str, args: &[&str]) -> Option<String> {
     String::from_utf8(output.ok().filter(|output| output.status.success())?.stdout).ok()
 }
 
-fn is_installed(program: &str) -> bool {
+pub fn is_installed(program: &str) -> bool {
     std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
         .any(|dir| dir.join(program).is_file())
 }
 
 /// How this host installs a package, which has these names in Debian and in Fedora.
-fn installation(debian: &str, fedora: &str) -> String {
+pub fn installation(debian: &str, fedora: &str) -> String {
     if is_installed("dnf") {
         format!("with `sudo dnf install {fedora}`")
     } else if is_installed("apt") {

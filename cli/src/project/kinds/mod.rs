@@ -2,6 +2,7 @@
 
 mod cargo;
 mod custom; // Only `naru.toml` describes it.
+mod dockerfile;
 mod javascript; // A module with `export default { fetch }`.
 mod npm; // A package whose build writes a component or a site.
 mod pyproject; // A Python project with its own command that builds a component.
@@ -31,6 +32,7 @@ const DETECTORS: &[Detector] = &[
     npm::detect_wasm,
     pyproject::detect,
     // Projects that are not written for WebAssembly.
+    dockerfile::detect,
     cargo::detect,
     npm::detect,
     site::detect_named,

@@ -208,7 +208,7 @@ fn an_archive_may_lack_only_the_layers_of_its_own_namespace() {
         let rest = image.pack_without(base, Cursor::new(&whole)).unwrap();
         receive(&store, &name("bank/one"), &whole, &[]).unwrap();
         // A new namespace of the same name is not told of the layers.
-        for (path, stored) in [("thief/two", base), ("bank/two", &[])] {
+        for (path, stored) in [("thief/two", base), ("bank/two", &base[..0])] {
             let error = receive(&store, &name(path), &rest, stored).unwrap_err();
             assert!(error.to_string().contains("is missing"), "{error}");
         }

@@ -1,6 +1,76 @@
-//! `naru deploy` of Linux images that have data.
+//! `naru deploy` of Linux images that have data, and of a Dockerfile.
 
-use naru_tests::linux::{LinuxCluster, image};
+use std::{fs, os::unix::fs::MetadataExt as _};
+
+use naru_tests::{
+    eventually, finish,
+    linux::{LinuxCluster, image, run},
+    naru_command,
+};
+
+const DOCKERFILE: &str = r#"FROM scratch
+COPY busybox /bin/busybox
+COPY index.html /www/
+EXPOSE 8123
+VOLUME /data
+CMD ["/bin/busybox", "sh", "-c", "trap exit TERM; /bin/busybox httpd -f -p 8123 -h /www & wait"]
+"#;
+
+#[tokio::test]
+async fn a_dockerfile_is_built_and_its_second_version_shares_the_base_layer() {
+    let linux = LinuxCluster::start().await;
+    let (cluster, dir) = (&linux.cluster, linux.build_context());
+    let (home, kubectl) = (cluster.temp_dir(), cluster.kubectl());
+    fs::write(dir.join("Dockerfile"), DOCKERFILE).unwrap();
+    fs::copy(run("sh", &["-c", "command -v busybox"]).trim(), dir.join("busybox")).unwrap();
+    // Unlike overlay, this driver leaves no mount behind.
+    let storage = format!(
+        "[storage]\ndriver = 'vfs'\ngraphroot = '{0}/vfs'\nrunroot = '{0}/vfs-run'\n",
+        home.display()
+    );
+    fs::write(home.join("storage.conf"), storage).unwrap();
+    let deploy = || {
+        let mut command = naru_command();
+        command.args(["deploy", "--name", "web"]).current_dir(&dir).env("KUBECONFIG", cluster.kubeconfig());
+        command
+            .env("HOME", home)
+            .env("XDG_CACHE_HOME", home.join("cache"))
+            .env("DOCKER_HOST", "unix:///missing");
+        command.env("CONTAINERS_STORAGE_CONF", home.join("storage.conf")).env("BUILDAH_ISOLATION", "chroot");
+        command
+    };
+    let error = finish(deploy().env("PATH", "/missing")).refused();
+    assert!(error.contains("needs docker, podman or buildah: install buildah"), "{error}");
+
+    let mut stored = Vec::new();
+    for (kept, text) in ["one", "two"].into_iter().enumerate() {
+        fs::write(dir.join("index.html"), text).unwrap();
+        let output = finish(&mut deploy());
+        let notes = output.stderr.clone();
+        let url = reqwest::Url::parse(output.ok().trim()).unwrap();
+        assert!(notes.contains(&format!("the namespace has {kept} of 1 large layers")), "{notes}");
+        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+        let client = client.resolve(url.host_str().unwrap(), ([127, 0, 0, 1], 0).into()).build().unwrap();
+        eventually("the new version responds", async || {
+            let response = client.get(url.clone()).send().await.map_err(|error| error.to_string())?;
+            let body = response.text().await.map_err(|error| error.to_string())?;
+            if body == text { Ok(()) } else { Err(body) }
+        })
+        .await;
+        // An upload of the layer would replace its file.
+        let blobs = fs::read_dir(cluster.data_dir().join("server/images/blobs/sha256")).unwrap();
+        let files = blobs.map(|blob| blob.unwrap().metadata().unwrap());
+        stored.push(files.filter(|file| file.len() > 100_000).map(|file| file.ino()).collect::<Vec<_>>());
+    }
+    assert!(stored[0].len() == 1 && stored[0] == stored[1], "{stored:?}");
+    assert_eq!(kubectl.field("application/web", ".spec.storage.paths[0]"), "/data");
+    assert_eq!(fs::read_dir(home.join("cache/naru/builds")).unwrap().count(), 0);
+
+    // An administrator gets the image with its layer.
+    let (name, saved) = (kubectl.field("application/web", ".spec.image"), home.join("saved.tar"));
+    cluster.naru(&["image", "save", &name, saved.to_str().unwrap()]).ok();
+    assert!(saved.metadata().unwrap().len() > 100_000);
+}
 
 #[tokio::test]
 async fn the_claim_keeps_an_images_volume_for_one_pod_at_a_time() {

@@ -19,6 +19,7 @@ mod project_file;
 mod queues;
 mod replicated_sqlite;
 mod requests;
+mod sites;
 mod spin;
 mod team;
 mod tenants;

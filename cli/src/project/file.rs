@@ -127,7 +127,7 @@ pub struct Build {
     /// A shell command that builds the program, in place of the usual build of the project's language. `--no-build` skips it.
     pub command: Option<String>,
     /// The `.wasm` file or the Spin manifest to run. The default is the project's `spin.toml`, the file that cargo writes, or
-    /// else `app.wasm`.
+    /// else `app.wasm`. Static files are named by `assets`.
     pub output: Option<String>,
     /// Glob patterns of the files whose change makes `naru dev` build again.
     #[serde(deserialize_with = "patterns")]

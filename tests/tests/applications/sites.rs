@@ -30,9 +30,13 @@ async fn a_directory_of_html_is_deployed_and_then_gets_a_handler_behind_it() {
     cluster.restore_modules();
     let dir = cluster.temp_dir().join("site");
     let deploy = |flags: &[&str]| cluster.naru(&[&["deploy", dir.to_str().unwrap()], flags].concat());
-    let private = [(".env", "KEY=1"), ("naru.toml", "name = 'blog'"), ("package.json", "{}"), ("migrations/1.sql", "")];
+    let private =
+        [(".env", "KEY=1"), ("naru.toml", "name = 'blog'"), ("package.json", "{}"), ("migrations/1.sql", "")];
     write(&dir, &private);
-    write(&dir, &[("index.html", "home"), ("404.html", "lost"), ("public/a.txt", "a"), (".well-known/b.txt", "b")]);
+    write(
+        &dir,
+        &[("index.html", "home"), ("404.html", "lost"), ("public/a.txt", "a"), (".well-known/b.txt", "b")],
+    );
     // A module for the browser is a file like any other.
     fs::copy(sample("hello"), dir.join("hello.wasm")).unwrap();
     std::os::unix::fs::symlink(cluster.kubeconfig(), dir.join("link")).unwrap();
@@ -58,7 +62,8 @@ async fn a_vite_project_is_developed_and_deployed() {
     needs_tools(&["vite/.version"]);
     let cluster = Cluster::start();
     let dir = cluster.temp_dir().join("shop");
-    let page = |title: &str| format!(r#"<title>{title}</title><script type="module" src="/src/main.js"></script>"#);
+    let page =
+        |title: &str| format!(r#"<title>{title}</title><script type="module" src="/src/main.js"></script>"#);
     write(
         &dir,
         &[
@@ -68,7 +73,8 @@ async fn a_vite_project_is_developed_and_deployed() {
             ("public/robots.txt", "robots"),
         ],
     );
-    let path = format!("{}:{}", tool("vite").join("node_modules/.bin").display(), std::env::var("PATH").unwrap());
+    let path =
+        format!("{}:{}", tool("vite").join("node_modules/.bin").display(), std::env::var("PATH").unwrap());
     let mut command = naru_command();
     command.args(["dev", "--port", "0"]).current_dir(&dir).env("KUBECONFIG", cluster.kubeconfig());
     let mut dev = Foreground::start(command.env("PATH", path).env("npm_config_offline", "true"));
@@ -81,7 +87,10 @@ async fn a_vite_project_is_developed_and_deployed() {
     assert_eq!(dev.stop(), Some(0));
     // No .gitignore names dist, whose changes must start no build all the same.
     let output = dev.output();
-    assert!(output.matches("naru: building shop").count() == 2 && !output.contains("naru: warning"), "{output}");
+    assert!(
+        output.matches("naru: building shop").count() == 2 && !output.contains("naru: warning"),
+        "{output}"
+    );
 
     let url = cluster.naru(&["deploy", dir.to_str().unwrap(), "--no-build"]).ok();
     let page = get(&url, "/cart/7").await;

@@ -62,8 +62,8 @@ mod tests {
         let values: [&[u8]; 4] = [b"", b"value", MARKER.as_bytes(), &with_header];
         for value in values {
             for metadata in [None, Some(""), Some("=é")] {
-                let parts = split(join(metadata, value).into_owned());
-                assert_eq!(parts, (metadata.map(str::to_owned), value.to_vec()));
+                let stored = join(metadata, value).into_owned();
+                assert_eq!(split(stored), (metadata.map(str::to_owned), value.to_vec()));
             }
         }
     }

@@ -114,7 +114,7 @@ impl DataUse {
                 blobs: false,
                 is_spin: false,
                 volumes: Vec::new(),
-                trigger: Trigger::Http,
+                trigger: Trigger::StaticSite,
                 crons: Vec::new(),
             });
         }

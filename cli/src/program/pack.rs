@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::{bail, ensure};
-use naru_oci_fallback::content_digest;
+use naru_oci_fallback::{ASSETS_LABEL, content_digest};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tar::EntryType;
@@ -133,7 +133,7 @@ fn archive(parts: &ImageParts, module: Option<&[u8]>, layers: &[Layer]) -> anyho
 fn config(parts: &ImageParts, diff_ids: &[String]) -> Value {
     let mut labels = BTreeMap::new();
     if let Some(assets) = &parts.assets {
-        labels.insert("dev.naru.assets", ASSETS_DIR);
+        labels.insert(ASSETS_LABEL, ASSETS_DIR);
         labels.extend(assets.fallback.map(|fallback| ("dev.naru.assets.fallback", fallback.name())));
         labels.extend(assets.is_handler_first.then_some(("dev.naru.assets.handler-first", "true")));
     }

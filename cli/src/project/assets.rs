@@ -60,6 +60,12 @@ pub fn apply(built: Built, dir: &Path, settings: Option<&AssetSettings>) -> anyh
     }
     if let Some(assets) = &parts.assets {
         check_link(dir, &assets.dir)?;
+        if parts.module.is_some() && assets.dir.canonicalize().is_ok_and(|real| dir.starts_with(real)) {
+            eprintln!(
+                "naru: warning: the assets contain the project, so its source code is public: move them to a directory of \
+                 their own"
+            );
+        }
     }
     Ok(Built::Parts(parts))
 }

@@ -1,0 +1,44 @@
+"""The exports of the interpreter. Its snapshot has this module, and all that it imports."""
+
+import gc
+import traceback
+
+from componentize_py_types import Err
+from wit_world.imports import wasi_http_types_0_2_6 as http_types
+
+from naru_python import application, build_steps, preload, spin_sdk_alias
+from naru_python.exchange import Request, Response
+
+
+class IncomingHandler:
+    def handle(self, incoming, outparam):
+        response = Response(outparam, is_head=isinstance(incoming.method(), http_types.Method_Head))
+        request = None
+        try:
+            request = Request(incoming)
+            application.server().handle(request, response)
+        except BaseException as error:  # Also SystemExit: an uncaught exception would be a trap.
+            traceback.print_exc()
+            reason = http_types.ErrorCode_InternalError(f"{type(error).__name__}; the log has its traceback")
+            response.fail(Err(reason))
+        finally:
+            response.close()
+            if request:
+                request.close()
+            incoming.__exit__(None, None, None)
+
+
+class WitWorld:
+    def compile_sources(self, dir, keeps_sources):
+        return build_steps.compile_sources(dir, keeps_sources)
+
+    def check_import(self):
+        return build_steps.check_import()
+
+
+spin_sdk_alias.install()
+preload.import_modules()
+preload.export_standard_library()
+# A collection would write to every object of the snapshot, so that each instance gets a copy of their pages.
+gc.collect()
+gc.freeze()

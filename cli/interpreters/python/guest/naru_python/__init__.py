@@ -1,0 +1,1 @@
+"""A WSGI and ASGI server on `wasi:http`, which loads its application from the image's files."""

@@ -1,0 +1,45 @@
+"""Loads the application, at an instance's first request. Only then are the container's variables and files there."""
+
+import functools
+import importlib
+import inspect
+import os
+import random
+import sys
+
+from . import gaps
+from .asgi import AsgiServer
+from .wsgi import WsgiServer
+
+# The directories of the image. The snapshot's packages know the first from componentize-py.
+LIBRARY_DIR, PACKAGES_DIR, APPLICATION_DIR = "/python", "/packages", "/app"
+
+# The variable with `module:name` or `module:factory()`.
+ENTRY_VARIABLE = "NARU_PYTHON_APPLICATION"
+
+
+@functools.cache
+def prepare():
+    """Replaces all that the snapshot remembers of its build."""
+    sys.path[:] = [APPLICATION_DIR, LIBRARY_DIR, PACKAGES_DIR]
+    sys.path_importer_cache.clear()
+    sys.dont_write_bytecode = True
+    # Otherwise all instances would share one sequence.
+    random.seed()
+    gaps.install()
+
+
+def load():
+    prepare()
+    os.chdir(APPLICATION_DIR)
+    module, _, name = os.environ[ENTRY_VARIABLE].partition(":")
+    found = getattr(importlib.import_module(module), name.removesuffix("()"))
+    return found() if name.endswith("()") else found
+
+
+@functools.cache
+def server():
+    """The server of the application. After an error, the next request tries again."""
+    application = load()
+    is_asgi = any(map(inspect.iscoroutinefunction, [application, type(application).__call__]))
+    return AsgiServer(application) if is_asgi else WsgiServer(application)

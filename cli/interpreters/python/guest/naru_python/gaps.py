@@ -1,0 +1,109 @@
+"""Replaces the features that WASI lacks, or makes them fail with a message that names the next step."""
+
+import asyncio
+import contextvars
+import functools
+import hashlib
+import importlib.machinery
+import os
+import sys
+import threading
+
+from wit_world.imports import wasi_filesystem_preopens_0_2_6 as preopens
+
+from . import outgoing
+from .event_loop import EventLoop
+from .streams import drop
+
+DOCKERFILE = "deploy the project with a Dockerfile"
+
+MISSING_MODULES = {
+    "_ssl": f"Naru's Python has no ssl: send HTTPS requests with urllib.request, or {DOCKERFILE}",
+    "_ctypes": f"Naru's Python has no ctypes: {DOCKERFILE}",
+    "_multiprocessing": f"Naru's Python cannot start processes: {DOCKERFILE}",
+}
+
+
+class NoThreadsError(RuntimeError):
+    pass
+
+
+def install():
+    # componentize-py's own loop, for WASI 0.3, marks itself as running when it is imported.
+    asyncio.events._set_running_loop(None)
+    asyncio.set_event_loop(None)
+    asyncio.new_event_loop = asyncio.events.new_event_loop = EventLoop
+    threading.Thread.start = _refuse_thread
+    hashlib.__getattr__ = _missing_hash
+    outgoing.install()
+    sys.meta_path.insert(0, _Finder())
+
+
+def _refuse_thread(thread):
+    raise NoThreadsError(f"Naru's Python has no threads: use a queue or a schedule, or {DOCKERFILE}")
+
+
+def _missing_hash(name):
+    hint = f", since Naru's Python has no OpenSSL: {DOCKERFILE}" if name in ("pbkdf2_hmac", "scrypt") else ""
+    raise AttributeError(f"module 'hashlib' has no attribute {name!r}{hint}")
+
+
+def _run_inline(to_thread):
+    """Starlette runs synchronous endpoints, and reads files, through `anyio.to_thread`."""
+    import anyio.lowlevel
+
+    async def run_sync(function, *arguments, **options):
+        await anyio.lowlevel.checkpoint()
+        return contextvars.copy_context().run(function, *arguments)
+
+    to_thread.run_sync = run_sync
+
+
+def _warn_of_database_files(sqlite3):
+    connect = sqlite3.connect
+
+    @functools.wraps(connect)
+    def connect_and_warn(database, *arguments, **options):
+        name = os.fsdecode(database)
+        if name and ":memory:" not in name and not any(mode in name for mode in ("mode=memory", "mode=ro")):
+            _warn_unless_in_volume(os.path.abspath(name.removeprefix("file:").partition("?")[0]))
+        return connect(database, *arguments, **options)
+
+    sqlite3.connect = sqlite3.dbapi2.connect = connect_and_warn
+
+
+@functools.cache
+def _warn_unless_in_volume(path):
+    mounts = preopens.get_directories()
+    drop(*(descriptor for descriptor, _ in mounts))
+    if not any(mount != "/" and path.startswith(mount.rstrip("/") + "/") for _, mount in mounts):
+        print(
+            f"naru: warning: changes to {path} are lost when this container stops or idles, and other replicas do not see "
+            "them: use Naru's SQLite, or a directory of --storage-path",
+            file=sys.stderr,
+        )
+
+
+PATCHES = {"anyio.to_thread": _run_inline, "sqlite3": _warn_of_database_files}
+
+
+class _Finder:
+    """Explains missing modules, and applies `PATCHES` after an import."""
+
+    def find_spec(self, name, path, target=None):
+        if name in MISSING_MODULES:
+            raise ModuleNotFoundError(MISSING_MODULES[name], name=name)
+        if name.startswith("spin_sdk."):
+            message = f"Naru's Python has no {name}: use the synchronous interfaces in spin_sdk.wit.imports"
+            raise ModuleNotFoundError(message, name=name)
+        spec = name in PATCHES and importlib.machinery.PathFinder.find_spec(name, path)
+        if not spec:
+            return None
+        execute = spec.loader.exec_module
+
+        def execute_and_patch(module):
+            execute(module)
+            PATCHES[name](module)
+
+        spec.loader.exec_module = execute_and_patch
+        return spec

@@ -1,0 +1,59 @@
+"""Builds the interpreter, in the directory of its sources: `python.wasm`, and its standard library in `library`."""
+
+import importlib.util
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+TOOLS = ROOT / "tools"
+
+
+def install_tools():
+    pip = [sys.executable, "-m", "pip"]
+    if importlib.util.find_spec("pip") is None:  # Debian's Python has pip only in virtual environments.
+        subprocess.run([sys.executable, "-m", "venv", ROOT / "venv"], check=True)
+        pip[0] = ROOT / "venv/bin/python"
+    options = ["--quiet", "--disable-pip-version-check", "--no-warn-conflicts", "--no-user", "--no-deps", "--no-compile"]
+    options += ["--only-binary=:all:", "--target", TOOLS, "--requirement", ROOT / "requirements.txt"]
+    subprocess.run([*pip, "install", *options], check=True, env=pip_environment())
+
+
+def pip_environment():
+    return {**os.environ, "PIP_ROOT_USER_ACTION": "ignore", "PIP_REQUIRE_VIRTUALENV": "0"}
+
+
+def componentize():
+    # Only the WIT files of Spin's SDK are used. As a package, it would add its own world.
+    wit = ROOT / "wit"
+    shutil.copytree(TOOLS / "spin_sdk/wit/deps", wit / "deps")
+    shutil.copy(ROOT / "world.wit", wit)
+    # componentize-py adds the packages of this virtual environment, in place of the host's.
+    (ROOT / "empty/lib/site-packages").mkdir(parents=True)
+    arguments = ["--quiet", "--wit-path", wit, "--world", "naru:python/interpreter", "--full-names"]
+    arguments += ["--export-interface-name", "wasi:http/incoming-handler@0.2.6=incoming-handler"]
+    arguments += ["componentize", "naru_exports", "--python-path", "guest", "--output", "python.wasm"]
+    environment = {**os.environ, "PYTHONPATH": str(TOOLS), "VIRTUAL_ENV": str(ROOT / "empty")}
+    command = [sys.executable, "-c", "import componentize_py; componentize_py.script()", *arguments]
+    subprocess.run(command, check=True, cwd=ROOT, env=environment)
+    (ROOT / "guest/library").rename(ROOT / "library")
+
+
+def compile_library():
+    sys.path.insert(0, str(TOOLS))
+    from sandbox import Sandbox
+
+    errors = Sandbox(ROOT).compile_sources(ROOT / "library", "/python", keeps_sources=False)
+    if errors:
+        sys.exit("\n".join(errors))
+
+
+if __name__ == "__main__":
+    try:
+        install_tools()
+        componentize()
+        compile_library()
+    except subprocess.CalledProcessError as error:
+        sys.exit(error.returncode)

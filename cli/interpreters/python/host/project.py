@@ -1,0 +1,93 @@
+"""Finishes the build of the project in the current directory: `project.py BUILD_DIR MODULE:NAME`.
+
+BUILD_DIR has a copy of the project in `app`. It gets `packages`, and bytecode in both; or the file `refusal`.
+"""
+
+import json
+import os
+import re
+import shutil
+import sys
+import tempfile
+import threading
+from pathlib import Path
+
+from interpreter import ROOT, TOOLS
+
+sys.path.insert(0, str(TOOLS))
+
+import wasmtime
+
+from packages import Refusal, Requirements
+from sandbox import ClusterNeeded, Sandbox
+
+# An application may wait for ever for a server that the build cannot reach.
+IMPORT_TIMEOUT_SECONDS = 30
+
+
+def warn(message):
+    print(f"naru: warning: {message}", file=sys.stderr)
+
+
+def update_packages(sandbox, target):
+    requirements, record = Requirements(), target.with_suffix(".json")
+    inputs = json.dumps([ROOT.name, vars(requirements)])
+    if target.is_dir() and record.is_file() and record.read_text() == inputs:
+        return
+    record.unlink(missing_ok=True)
+    shutil.rmtree(target, ignore_errors=True)
+    target.mkdir()
+    requirements.install(target)
+    # Packages have files with errors that are never imported, such as templates.
+    sandbox.compile_sources(target, "/packages")
+    record.write_text(inputs)
+
+
+def compile_application(sandbox, dir):
+    if errors := sandbox.compile_sources(dir, "/app"):
+        raise Refusal(errors[0])
+    for file in sorted(dir.rglob("*.py")):
+        if file.is_file() and re.search(rb"(import|from) sqlite3|backends\.sqlite3|sqlite:///(?!:memory:)", file.read_bytes()):
+            warn(
+                f"{file.relative_to(dir)} uses sqlite3, whose files are lost when the container stops or idles: use Naru's "
+                "SQLite, or a directory of --storage-path"
+            )
+            return
+
+
+def check_import(sandbox, build_dir, entry):
+    """Imports the application once, so that a missing module does not first show in production."""
+    timer = threading.Timer(IMPORT_TIMEOUT_SECONDS, give_up_import)
+    timer.start()
+    try:
+        with tempfile.TemporaryDirectory() as temporary:
+            dirs = {"/app": build_dir / "app", "/packages": build_dir / "packages", "/tmp": temporary}
+            problem = sandbox.call("check-import", dirs=dirs, variables=[("NARU_PYTHON_APPLICATION", entry)])
+    except (ClusterNeeded, wasmtime.WasmtimeError, wasmtime.Trap):
+        return  # It may behave otherwise in a cluster.
+    finally:
+        timer.cancel()
+    if problem and getattr(problem, "is-certain"):
+        raise Refusal(problem.message)
+    if problem:
+        warn(f"without its variables, the application cannot be imported: {problem.message}")
+
+
+def give_up_import():
+    warn(f"the application was not imported after {IMPORT_TIMEOUT_SECONDS} s: a new instance may take as long")
+    os._exit(0)  # The guest cannot be interrupted while it sleeps.
+
+
+def main(build_dir, entry):
+    sandbox = Sandbox(ROOT)
+    try:
+        update_packages(sandbox, build_dir / "packages")
+        compile_application(sandbox, build_dir / "app")
+        check_import(sandbox, build_dir, entry)
+    except Refusal as refusal:
+        (build_dir / "refusal").write_text(str(refusal), encoding="utf-8")
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), sys.argv[2])

@@ -66,15 +66,11 @@ fn template(language: Language) -> Template {
         },
         Language::Python => Template {
             language: "Python",
-            files: files!("python": ["pyproject.toml", "requirements.txt", "app.py", "service.py", "test_service.py", "wit/world.wit"]),
-            gitignore: "/.venv\n/app.wasm\n__pycache__\n",
-            source: "service.py",
-            build: Some(
-                "python3 -m venv .venv && . .venv/bin/activate && pip install -r requirements.txt\n\
-                    componentize-py --wit-path wit --world spin:up/http-trigger@4.1.0 \\\n  \
-                    componentize app --intersect-world app:service/service --output app.wasm",
-            ),
-            test: "python3 -m unittest",
+            files: files!("python": ["pyproject.toml", "app.py", "visits.py", "test_app.py"]),
+            gitignore: "/.venv\n__pycache__\n",
+            source: "app.py",
+            build: None,
+            test: "python3 -m venv .venv && .venv/bin/pip install flask && .venv/bin/python -m unittest",
         },
     }
 }

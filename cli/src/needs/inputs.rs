@@ -35,6 +35,8 @@ pub struct Inputs {
     pub(super) migrations: BTreeMap<String, String>,
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
+    /// See [`crate::project::Project::build_time_variables`].
+    pub(super) build_time_variables: Option<BTreeMap<String, String>>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -107,6 +109,7 @@ impl Inputs {
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),
+            build_time_variables: project.and_then(|project| project.build_time_variables()),
             warnings,
         })
     }

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use naru_application::{Application, ApplicationSpec, names::ApplicationName};
+use naru_application::{Application, ApplicationSpec, names::{ApplicationName, RUNTIME_CONFIG_KEY}};
 use naru_oci_fallback::content_digest;
 use serde_json::json;
 
@@ -103,6 +103,7 @@ impl Needs {
         name_migrations(&mut merged, inputs, target)?;
         storage::fit(&mut merged, target)?;
         check_hidden_variables(&mut merged, inputs, target)?;
+        check_build_time_variables(&mut merged, inputs, target)?;
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
         Ok(Self {
             uses_data_store: storage::uses_data_store(
@@ -171,6 +172,23 @@ fn check_hidden_variables(merged: &mut Merged, inputs: &Inputs, target: &Target<
             }
             (false, _) => merged.warn(format!("the secret {name} hides the variable of that name")),
         }
+    }
+    Ok(())
+}
+
+/// A snapshot of the application keeps the values that its modules got during the build, such as the default for a secret.
+fn check_build_time_variables(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+    const REMEDY: &str = "read variables in the handler, or make it a WSGI or ASGI application without [tool.naru] build";
+    let Some(places) = &inputs.build_time_variables else { return Ok(()) };
+    let kept = target.existing.into_iter().flat_map(|existing| &existing.secret_names);
+    let kept = kept.filter(|name| *name != RUNTIME_CONFIG_KEY && !merged.removed_secrets.contains(*name));
+    let names: BTreeSet<_> = merged.spec.version.env.keys().chain(inputs.secrets.keys()).chain(kept).cloned().collect();
+    if let Some((name, place)) = places.iter().find(|(name, _)| names.contains(*name)) {
+        bail!("{name} would have no effect, since {place} reads it during the build: {REMEDY}");
+    }
+    if !names.is_empty() {
+        let names = names.into_iter().collect::<Vec<_>>().join(", ");
+        merged.warn(format!("code that runs during an import does not see {names}, since the build runs it: {REMEDY}"));
     }
     Ok(())
 }

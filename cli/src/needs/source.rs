@@ -63,6 +63,9 @@ impl Source {
                 None => project.built().await?,
             },
         };
+        if let Some(project) = &self.project {
+            project.withhold(flags.files())?;
+        }
         let name = self.project.as_ref().map(Project::name).unwrap_or_default();
         let mut private = self.project.as_ref().map(Project::private_paths).unwrap_or_default();
         private.extend(flags.files().cloned());

@@ -1,7 +1,7 @@
 use std::fs;
 
 use clap::Parser as _;
-use naru_application::names::{FILE_KEYS, RUNTIME_CONFIG_KEY};
+use naru_application::names::FILE_KEYS;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -374,6 +374,23 @@ fn the_port_follows_the_image_until_the_user_chooses_one() {
     assert_eq!(port(&[3000], None, ""), Some(82));
     assert_eq!(port(&[3000], None, "--unset port"), Some(3000));
     assert_eq!(port(&[3000], None, "--expose none"), None);
+}
+
+#[test]
+fn a_snapshot_of_python_cannot_get_a_variable_that_its_build_has_read() {
+    let mut web = service();
+    web.write("pyproject.toml", "tool.naru.build = 'componentize-py componentize app'");
+    web.write("app.py", "KEY = os.environ.get('KEY', 'dev')");
+    web.check(None, "", json!({}));
+    assert!(!web.notes.contains("import"), "{}", web.notes);
+    for (file, flags) in [(None, "--secret KEY=1"), (None, "--env KEY=1"), (Some("env.KEY = '1'"), "")] {
+        web.check_refused(file, flags, "KEY would have no effect, since app.py, line 1 reads it");
+    }
+    web.check(None, "--secret OTHER=1", json!({}));
+    web.check_note("during an import does not see OTHER");
+    web.write("app.py", "os.getenv('OTHER')");
+    web.check_refused(None, "", "OTHER would have no effect");
+    web.check(None, "--unset OTHER", json!({}));
 }
 
 #[test]

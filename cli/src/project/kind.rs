@@ -1,6 +1,9 @@
 //! The interface of a kind of project, and the result of its build.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use async_trait::async_trait;
 use toml::Table;
@@ -69,6 +72,16 @@ pub trait Kind: Send + Sync {
     /// Whether the build takes care of a directory `public`. Otherwise the user is warned unless it is the assets.
     fn takes_public_dir(&self) -> bool {
         false
+    }
+
+    /// Removes a file with variables or secrets from the result of the build, if that has copied it.
+    fn withhold(&self, _file: &Path) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    /// For a build that runs the project's modules: the variables that they are known to read then, each with its place.
+    fn build_time_variables(&self) -> Option<BTreeMap<String, String>> {
+        None
     }
 
     /// A sentence for each of its settings that has no effect in Naru.

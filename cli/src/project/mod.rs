@@ -22,7 +22,10 @@ mod spin;
 mod tests;
 mod toolchain;
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, anyhow, ensure};
 use tokio::sync::OnceCell;
@@ -162,6 +165,17 @@ impl Project {
     /// The files and directories that must not be published as assets.
     pub fn private_paths(&self) -> Vec<PathBuf> {
         assets::private_paths(&self.dir, self.file())
+    }
+
+    /// Keeps `files` and the runtime configuration out of an image that has a copy of the project.
+    pub fn withhold<'a>(&self, files: impl Iterator<Item = &'a PathBuf>) -> anyhow::Result<()> {
+        let config = self.file().and_then(|file| file.runtime_config.as_ref()).map(|path| self.dir.join(path));
+        files.cloned().chain(config).try_for_each(|file| self.kind.withhold(&file))
+    }
+
+    /// See [`Kind::build_time_variables`].
+    pub fn build_time_variables(&self) -> Option<BTreeMap<String, String>> {
+        self.kind.build_time_variables()
     }
 
     /// The file by which its kind was recognized.

@@ -1,23 +1,19 @@
-"""Connects the service to its host: HTTP requests, and the key-value store."""
+"""An HTTP service that counts its visits."""
 
-from urllib.parse import urlsplit
+import os
 
-from spin_sdk import http
-from spin_sdk.wit.imports import wasi_keyvalue_atomics_0_2_0_draft2 as atomics
-from spin_sdk.wit.imports import wasi_keyvalue_store_0_2_0_draft2 as store
+from flask import Flask, request
 
-from service import respond
+import visits
 
+# Set it with `naru dev --env SERVICE_NAME=shop`, or under [env] in naru.toml.
+NAME = os.environ.get("SERVICE_NAME", "my-service")
 
-def count_visit() -> int:
-    """Adds one visit. An increment is atomic, so concurrent visits are not lost."""
-    with store.open("default") as bucket:
-        return atomics.increment(bucket, "visits", 1)
+app = Flask(__name__)
 
 
-class HttpHandler(http.Handler):
-    async def handle_request(self, request: http.Request) -> http.Response:
-        path = urlsplit(request.uri).path
-        print(request.method, path, flush=True)
-        status, text = respond(path, count_visit)
-        return http.Response(status, {"content-type": "text/plain; charset=utf-8"}, text.encode())
+@app.get("/")
+def index():
+    print(request.method, request.path)
+    text = f"Hello from {NAME}! This is visit {visits.count()}.\n"
+    return text, {"Content-Type": "text/plain; charset=utf-8"}

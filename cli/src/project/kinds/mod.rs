@@ -6,6 +6,7 @@ mod dockerfile;
 mod javascript; // A module with `export default { fetch }`.
 mod npm; // A package whose build writes a component or a site.
 mod pyproject; // A Python project with its own command that builds a component.
+mod python; // A WSGI or ASGI application.
 mod site; // Static files.
 pub mod spin;
 mod unsupported; // Refuses the projects that need a Dockerfile.
@@ -34,6 +35,7 @@ const DETECTORS: &[Detector] = &[
     // Projects that are not written for WebAssembly.
     dockerfile::detect,
     cargo::detect,
+    python::detect,
     npm::detect,
     site::detect_named,
     unsupported::detect,

@@ -1,6 +1,11 @@
 //! A Python project whose `pyproject.toml` has the command that builds its component.
 
-use std::path::{Path, PathBuf};
+mod variables;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, bail};
 use async_trait::async_trait;
@@ -74,6 +79,11 @@ impl Kind for Pyproject {
 
     async fn built(&self) -> anyhow::Result<Built> {
         output::require(self.output.clone()).map(Built::File)
+    }
+
+    fn build_time_variables(&self) -> Option<BTreeMap<String, String>> {
+        let command = text_at(&read_toml(&self.manifest).ok()?, &COMMAND_KEY)?;
+        Some(variables::read_at_import(&self.dir, &command))
     }
 
     fn is_replaced_by_command(&self) -> bool {

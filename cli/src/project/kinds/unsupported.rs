@@ -21,9 +21,10 @@ const MANIFESTS: [(&str, &str); 13] = [
     ("Package.swift", "Swift"),
     ("Program.cs", "C#"),
     ("deno.json", "Deno"),
-    ("pyproject.toml", "Python"),
-    ("requirements.txt", "Python"),
+    ("pyproject.toml", OTHER_PYTHON),
+    ("requirements.txt", OTHER_PYTHON),
 ];
+const OTHER_PYTHON: &str = "Python, without `app` or `create_app` in app.py, main.py, wsgi.py or asgi.py";
 
 pub fn detect(dir: &Path, _: Option<&ProjectFile>) -> Detected {
     let Some(found) = find(dir) else { return Ok(None) };

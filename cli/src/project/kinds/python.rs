@@ -1,0 +1,205 @@
+//! A WSGI or ASGI application, which is shipped as files beside the interpreter of `cli/interpreters/python`.
+//!
+//! The interpreter's own scripts install the packages and write bytecode, since they know its version of Python.
+
+mod entry; // Finds the application object.
+mod sources; // Copies the project's files.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context as _;
+use async_trait::async_trait;
+use tokio::process::Command;
+
+use super::{Detected, unsupported::refusal};
+use crate::{
+    program::{FileLayer, ImageParts},
+    project::{
+        file::ProjectFile,
+        interpreter,
+        kind::{Built, Kind},
+        manifest::{read_toml, text_at},
+        output, process,
+        toolchain::Toolchain,
+    },
+};
+
+/// The files that may list a project's packages. The first that exists is used.
+const MANIFESTS: [&str; 2] = ["requirements.txt", "pyproject.toml"];
+/// The variable from which the interpreter reads `module:name`.
+const ENTRY_VARIABLE: &str = "NARU_PYTHON_APPLICATION";
+/// The file with the directory of the interpreter that the bytecode is for. It is written last.
+const INTERPRETER_RECORD: &str = "interpreter";
+/// The file in which `host/project.py` explains why the project cannot run.
+const REFUSAL_RECORD: &str = "refusal";
+
+macro_rules! embed {
+    ($($path:literal),* $(,)?) => {
+        &[$(($path, include_str!(concat!("../../../interpreters/python/", $path)))),*]
+    };
+}
+
+const INTERPRETER_SOURCES: &[(&str, &str)] = embed![
+    "guest/naru_exports.py",
+    "guest/naru_python/__init__.py",
+    "guest/naru_python/application.py",
+    "guest/naru_python/asgi.py",
+    "guest/naru_python/build_steps.py",
+    "guest/naru_python/event_loop.py",
+    "guest/naru_python/exchange.py",
+    "guest/naru_python/gaps.py",
+    "guest/naru_python/outgoing.py",
+    "guest/naru_python/preload.py",
+    "guest/naru_python/spin_sdk_alias.py",
+    "guest/naru_python/streams.py",
+    "guest/naru_python/wsgi.py",
+    "host/interpreter.py",
+    "host/packages.py",
+    "host/project.py",
+    "host/sandbox.py",
+    "host/target_pip.py",
+    "requirements.txt",
+    "world.wit",
+];
+
+struct Python {
+    dir: PathBuf,
+    manifest: PathBuf,
+    /// `module:name`, or `module:factory()`.
+    entry: String,
+}
+
+pub fn detect(dir: &Path, _: Option<&ProjectFile>) -> Detected {
+    let Some(entry) = entry::find(dir) else { return Ok(None) };
+    // Other native packages are found when they are installed. This one is too common to wait for that.
+    if entry.imports_fastapi {
+        return Err(refusal(
+            "FastAPI needs the package pydantic_core, whose native code cannot run as WebAssembly",
+        ));
+    }
+    let manifest = MANIFESTS.iter().map(|name| dir.join(name)).find(|path| path.is_file());
+    Ok(Some(Box::new(Python {
+        dir: dir.to_owned(),
+        manifest: manifest.unwrap_or(entry.file),
+        entry: entry.reference,
+    })))
+}
+
+impl Python {
+    fn build_dir(&self) -> PathBuf {
+        output::build_dir(&self.dir).join("python")
+    }
+
+    /// Replaces the last build's copy of the project, and removes its records.
+    async fn copy_sources(&self) -> anyhow::Result<()> {
+        output::create_build_dir(&self.dir)?;
+        let (dir, build_dir) = (self.dir.clone(), self.build_dir());
+        for record in [INTERPRETER_RECORD, REFUSAL_RECORD] {
+            let _ = fs::remove_file(build_dir.join(record));
+        }
+        let copying = tokio::task::spawn_blocking(move || sources::copy(&dir, &build_dir.join("app")));
+        for warning in copying.await?? {
+            eprintln!("naru: warning: {warning}");
+        }
+        Ok(())
+    }
+}
+
+/// A script of the interpreter in `dir`. The user's `PYTHONPATH` must not replace its tools.
+fn script(dir: &Path, name: &str) -> Command {
+    let mut command = Command::new("python3");
+    command.arg("-E").arg(dir.join("host").join(name));
+    command
+}
+
+#[async_trait(?Send)]
+impl Kind for Python {
+    fn manifest(&self) -> &Path {
+        &self.manifest
+    }
+
+    fn declared_name(&self) -> anyhow::Result<Option<String>> {
+        let file = self.dir.join("pyproject.toml");
+        Ok(if file.is_file() { text_at(&read_toml(&file)?, &["project", "name"]) } else { None })
+    }
+
+    fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
+        Ok(vec![Toolchain::Python])
+    }
+
+    async fn build(&self) -> anyhow::Result<Built> {
+        let build = async |dir: &Path| process::run("interpreter.py", &mut script(dir, "interpreter.py")).await;
+        let interpreter = interpreter::cached("python", INTERPRETER_SOURCES, build).await?;
+        self.copy_sources().await?;
+        let build_dir = self.build_dir();
+        let mut command = script(&interpreter, "project.py");
+        command.arg(&build_dir).arg(&self.entry).current_dir(&self.dir);
+        let outcome = process::run("project.py", &mut command).await;
+        if let Ok(reason) = fs::read_to_string(build_dir.join(REFUSAL_RECORD)) {
+            anyhow::bail!(reason);
+        }
+        outcome?;
+        let record = build_dir.join(INTERPRETER_RECORD);
+        fs::write(&record, interpreter.to_str().context("the cache's path is not UTF-8")?)
+            .with_context(|| format!("cannot write {}", record.display()))?;
+        self.built().await
+    }
+
+    async fn built(&self) -> anyhow::Result<Built> {
+        let build_dir = self.build_dir();
+        let record = output::require(build_dir.join(INTERPRETER_RECORD))?;
+        let text = fs::read_to_string(&record).with_context(|| format!("cannot read {}", record.display()))?;
+        let interpreter = PathBuf::from(text);
+        let layer = |source: PathBuf, target: &str| {
+            output::require(source).map(|source| FileLayer { source, target: target.into() })
+        };
+        Ok(Built::Parts(ImageParts {
+            layers: vec![
+                layer(interpreter.join("library"), "/python")?,
+                layer(build_dir.join("packages"), "/packages")?,
+                layer(build_dir.join("app"), "/app")?,
+            ],
+            module: Some(output::require(interpreter.join("python.wasm"))?),
+            env: vec![(ENTRY_VARIABLE.into(), self.entry.clone())],
+            reuses_instances: true,
+            ..ImageParts::default()
+        }))
+    }
+
+    fn withhold(&self, file: &Path) -> anyhow::Result<()> {
+        let Ok(file) = file.canonicalize() else { return Ok(()) };
+        let Ok(relative) = file.strip_prefix(&self.dir) else { return Ok(()) };
+        let copy = self.build_dir().join("app").join(relative);
+        if copy.is_file() {
+            fs::remove_file(&copy).with_context(|| format!("cannot remove {}", copy.display()))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_source_of_the_interpreter_is_embedded() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("interpreters/python");
+        let files = walkdir::WalkDir::new(&root).sort_by_file_name().into_iter().map(Result::unwrap);
+        let files: Vec<_> = files
+            .filter(|entry| entry.file_type().is_file() && !entry.path().to_string_lossy().ends_with(".pyc"))
+            .map(|entry| entry.path().strip_prefix(&root).unwrap().display().to_string())
+            .collect();
+        assert_eq!(files, INTERPRETER_SOURCES.iter().map(|(path, _)| *path).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn fastapi_is_refused_without_a_build() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("main.py"), "from fastapi import FastAPI\napp = FastAPI()").unwrap();
+        let error = detect(dir.path(), None).err().unwrap().to_string();
+        assert!(error.contains("pydantic_core") && error.contains("add a Dockerfile"), "{error}");
+    }
+}

@@ -1,0 +1,109 @@
+//! Finds a project's WSGI or ASGI application by reading its sources. Nothing is run.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// The modules that may have the application, in the order in which they decide.
+const MODULES: [&str; 4] = ["wsgi", "asgi", "app", "main"];
+const NAMES: [&str; 2] = ["app", "application"];
+/// A function without required arguments that returns the application.
+const FACTORY: &str = "create_app";
+/// Their modules may make an application, but not the project's.
+const OTHER_DIRS: [&str; 6] = ["docs", "example", "examples", "scripts", "test", "tests"];
+
+pub struct Entry {
+    pub file: PathBuf,
+    /// `module:name`, or `module:factory()`.
+    pub reference: String,
+    pub imports_fastapi: bool,
+}
+
+/// Looks in `dir`, and then in its packages: Django has `NAME/wsgi.py`, and Flask's tutorial `NAME/__init__.py`.
+pub fn find(dir: &Path) -> Option<Entry> {
+    let mut candidates: Vec<_> = MODULES.iter().map(|name| ((*name).to_owned(), format!("{name}.py"))).collect();
+    for package in packages(dir) {
+        for name in MODULES {
+            candidates.push((format!("{package}.{name}"), format!("{package}/{name}.py")));
+        }
+        candidates.push((package.clone(), format!("{package}/__init__.py")));
+    }
+    candidates.into_iter().find_map(|(module, path)| {
+        let file = dir.join(path);
+        let source = fs::read_to_string(&file).ok()?;
+        let imports_fastapi = source.lines().any(|line| {
+            matches!(words(line)[..], ["from" | "import", "fastapi", ..]) && line.starts_with(['f', 'i'])
+        });
+        Some(Entry { reference: format!("{module}:{}", expression(&source)?), file, imports_fastapi })
+    })
+}
+
+/// The names of the packages in `dir`, sorted.
+fn packages(dir: &Path) -> Vec<String> {
+    let entries = dir.read_dir().into_iter().flatten().flatten();
+    let mut names: Vec<_> = entries
+        .filter(|entry| entry.path().join("__init__.py").is_file())
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| name.chars().all(is_in_identifier) && !OTHER_DIRS.contains(&name.as_str()))
+        .collect();
+    names.sort();
+    names
+}
+
+/// The expression for the application of a module.
+fn expression(source: &str) -> Option<String> {
+    let is_defined = |name: &str| source.lines().any(|line| defines(line, name));
+    let name = NAMES.into_iter().find(|name| is_defined(name)).map(String::from);
+    name.or_else(|| is_defined(FACTORY).then(|| format!("{FACTORY}()")))
+}
+
+/// Whether `line` is a statement at the top level that binds `name`.
+fn defines(line: &str, name: &str) -> bool {
+    if line.starts_with(char::is_whitespace) {
+        return false;
+    }
+    let code = line.split('#').next().unwrap_or_default();
+    match words(code)[..] {
+        ["def", defined, ..] | ["async", "def", defined, ..] => defined == name,
+        ["from", ..] => code.split_once(" import ").is_some_and(|(_, imported)| {
+            imported.split(',').any(|item| words(item).last() == Some(&name))
+        }),
+        _ => code.strip_prefix(name).is_some_and(|rest| rest.trim_start().starts_with(['=', ':'])),
+    }
+}
+
+fn words(code: &str) -> Vec<&str> {
+    code.split(|character| !is_in_identifier(character)).filter(|word| !word.is_empty()).collect()
+}
+
+fn is_in_identifier(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_layouts_have_an_entry() {
+        let check = |files: &[(&str, &str)], expected: Option<&str>| {
+            let dir = tempfile::tempdir().unwrap();
+            for (path, text) in files {
+                fs::create_dir_all(dir.path().join(path).parent().unwrap()).unwrap();
+                fs::write(dir.path().join(path), text).unwrap();
+            }
+            assert_eq!(find(dir.path()).map(|entry| entry.reference).as_deref(), expected, "{files:?}");
+        };
+        let factory = "def create_app(config=None):\n    app = Flask(__name__)\n    return app";
+        check(&[("app.py", "app = Flask(__name__)")], Some("app:app"));
+        check(&[("main.py", "app: Starlette = Starlette()")], Some("main:app"));
+        check(&[("asgi.py", "async def application(scope, receive, send): ...")], Some("asgi:application"));
+        check(&[("app.py", factory)], Some("app:create_app()"));
+        check(&[("app.py", factory), ("wsgi.py", "from shop import web as app")], Some("wsgi:app"));
+        check(&[("flaskr/__init__.py", factory)], Some("flaskr:create_app()"));
+        check(&[("a/__init__.py", ""), ("a/wsgi.py", "application = get()")], Some("a.wsgi:application"));
+        check(&[("tests/__init__.py", factory)], None);
+        check(&[("main.py", "from app import run\n# app = 1\napps = []\napp.run()")], None);
+    }
+}

@@ -1,0 +1,106 @@
+//! Copies the files of a project that belong in its image: all, apart from those that may have secrets or are for this host.
+
+use std::{fs, path::Path};
+
+use anyhow::Context as _;
+use walkdir::WalkDir;
+
+use crate::project::file::FILE_NAME;
+
+/// The names that are left out at any depth, as are hidden ones.
+const SKIPPED: [&str; 4] = [FILE_NAME, "__pycache__", "node_modules", "runtime-config.toml"];
+/// Flask's directory for the secrets and the database of one installation.
+const INSTANCE_DIR: &str = "instance";
+
+/// Replaces `target` with a copy of the project in the canonical `dir`. Returns a warning for each omission that may surprise.
+pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
+    if target.exists() {
+        fs::remove_dir_all(target).with_context(|| format!("cannot remove {}", target.display()))?;
+    }
+    let mut warnings = Vec::new();
+    let instance_dir = dir.join(INSTANCE_DIR);
+    if is_skipped(dir, &instance_dir) && instance_dir.read_dir().is_ok_and(|mut files| files.next().is_some()) {
+        warnings.push(format!(
+            "{INSTANCE_DIR}/ is not deployed, since it may have secrets: give settings with --env and --secret"
+        ));
+    }
+    let mut entries = WalkDir::new(dir).follow_links(true).sort_by_file_name().into_iter();
+    while let Some(entry) = entries.next() {
+        // A broken link, such as an editor's lock, is an error of the walk.
+        let is_ignored = |error: &walkdir::Error| {
+            error.path().is_some_and(|path| path.is_symlink() || is_skipped(dir, path))
+        };
+        let entry = match entry {
+            Err(error) if is_ignored(&error) => continue,
+            entry => entry.with_context(|| format!("cannot read the files of {}", dir.display()))?,
+        };
+        let (path, relative) = (entry.path(), entry.path().strip_prefix(dir)?);
+        let mut is_wanted = entry.depth() == 0 || !is_skipped(dir, path);
+        if is_wanted && entry.path_is_symlink() && !leads_to_wanted_file(dir, path) {
+            warnings.push(format!(
+                "the link {} is not deployed, since its target is not: replace it with a copy",
+                relative.display()
+            ));
+            is_wanted = false;
+        }
+        let (copy, file_type) = (target.join(relative), entry.file_type());
+        let copied = match (is_wanted, file_type.is_dir()) {
+            (true, true) => fs::create_dir_all(&copy),
+            (true, false) if file_type.is_file() => fs::copy(path, &copy).map(drop),
+            (false, true) => {
+                entries.skip_current_dir();
+                Ok(())
+            }
+            (_, false) => Ok(()),
+        };
+        copied.with_context(|| format!("cannot copy {} to {}", path.display(), copy.display()))?;
+    }
+    Ok(warnings)
+}
+
+fn leads_to_wanted_file(dir: &Path, link: &Path) -> bool {
+    link.canonicalize().is_ok_and(|real| {
+        real.starts_with(dir) && !real.ancestors().take_while(|path| *path != dir).any(|path| is_skipped(dir, path))
+    })
+}
+
+fn is_skipped(dir: &Path, path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with('.')
+        || name.ends_with(".env")
+        || SKIPPED.contains(&name.as_ref())
+        || path.join("pyvenv.cfg").exists()
+        || (path == dir.join(INSTANCE_DIR) && !path.join("__init__.py").exists())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn secrets_and_the_files_of_this_host_are_left_out_also_behind_links() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().canonicalize().unwrap().join("shop");
+        let files = "app.py templates/a.html .env .git/config web/.env prod.env naru.toml venv/pyvenv.cfg \
+                     __pycache__/app.pyc instance/config.py ../outside .naru/app/old.py";
+        for name in files.split(' ') {
+            fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
+            fs::write(dir.join(name), "").unwrap();
+        }
+        let links = [("pages", "templates"), ("key", ".env"), ("out", "../outside"), ("git", ".git"), ("gone", "x")];
+        for (link, target) in links {
+            symlink(target, dir.join(link)).unwrap();
+        }
+        let target = dir.join(".naru/app");
+        let warnings = copy(&dir, &target).unwrap();
+        let copied = WalkDir::new(&target).sort_by_file_name().into_iter().map(Result::unwrap);
+        let copied: Vec<_> = copied
+            .filter(|entry| !entry.file_type().is_dir())
+            .map(|entry| entry.path().strip_prefix(&target).unwrap().display().to_string())
+            .collect();
+        assert_eq!(copied, ["app.py", "pages/a.html", "templates/a.html"]);
+        assert_eq!(warnings.len(), 4, "{warnings:?}");
+    }
+}

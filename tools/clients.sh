@@ -16,6 +16,19 @@ if [ "$(cat "$out/python/.version" 2>/dev/null)" != "$python $operators" ]; then
   echo "$python $operators" >"$out/python/.version"
 fi
 
+# Wheels for the Python projects of the tests, and the tools that build their interpreter: the tests install without a network.
+interpreter=$(dirname "$0")/../cli/interpreters/python/requirements.txt
+wheels='flask==3.1.3 starlette==1.11.2 pydantic==2.14.4'
+if [ "$(cat "$out/wheels/.version" 2>/dev/null)" != "$wheels $(cat "$interpreter")" ]; then
+  echo "fetching $wheels"
+  rm -rf "$out/wheels"
+  download=(python3 -m pip download --quiet --disable-pip-version-check --only-binary=:all: --dest "$out/wheels")
+  "${download[@]}" --no-deps --requirement "$interpreter"
+  # shellcheck disable=SC2086
+  "${download[@]}" --python-version 3.14 --platform manylinux2014_x86_64 $wheels
+  echo "$wheels $(cat "$interpreter")" >"$out/wheels/.version"
+fi
+
 npm_packages() { # directory, PACKAGE@VERSION...
   local dir=$out/$1
   shift

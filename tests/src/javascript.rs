@@ -87,7 +87,7 @@ pub struct Site {
 
 impl Site {
     /// Like browsers and curl, the client takes `*.localhost` for this host.
-    fn at(url: &str) -> Self {
+    pub fn at(url: &str) -> Self {
         let url: reqwest::Url = url.trim().parse().expect("a URL");
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(2 * DEADLINE);
         let client = client.resolve(url.host_str().expect("a host"), ([127, 0, 0, 1], 0).into());

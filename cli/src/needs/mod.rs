@@ -19,7 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use naru_application::{Application, ApplicationSpec, names::{ApplicationName, RUNTIME_CONFIG_KEY}};
+use naru_application::{
+    Application, ApplicationSpec,
+    names::{ApplicationName, RUNTIME_CONFIG_KEY},
+};
 use naru_oci_fallback::content_digest;
 use serde_json::json;
 
@@ -177,18 +180,26 @@ fn check_hidden_variables(merged: &mut Merged, inputs: &Inputs, target: &Target<
 }
 
 /// A snapshot of the application keeps the values that its modules got during the build, such as the default for a secret.
-fn check_build_time_variables(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
-    const REMEDY: &str = "read variables in the handler, or make it a WSGI or ASGI application without [tool.naru] build";
+fn check_build_time_variables(
+    merged: &mut Merged,
+    inputs: &Inputs,
+    target: &Target<'_>,
+) -> anyhow::Result<()> {
+    const REMEDY: &str =
+        "read variables in the handler, or make it a WSGI or ASGI application without [tool.naru] build";
     let Some(places) = &inputs.build_time_variables else { return Ok(()) };
     let kept = target.existing.into_iter().flat_map(|existing| &existing.secret_names);
     let kept = kept.filter(|name| *name != RUNTIME_CONFIG_KEY && !merged.removed_secrets.contains(*name));
-    let names: BTreeSet<_> = merged.spec.version.env.keys().chain(inputs.secrets.keys()).chain(kept).cloned().collect();
+    let names: BTreeSet<_> =
+        merged.spec.version.env.keys().chain(inputs.secrets.keys()).chain(kept).cloned().collect();
     if let Some((name, place)) = places.iter().find(|(name, _)| names.contains(*name)) {
         bail!("{name} would have no effect, since {place} reads it during the build: {REMEDY}");
     }
     if !names.is_empty() {
         let names = names.into_iter().collect::<Vec<_>>().join(", ");
-        merged.warn(format!("code that runs during an import does not see {names}, since the build runs it: {REMEDY}"));
+        merged.warn(format!(
+            "code that runs during an import does not see {names}, since the build runs it: {REMEDY}"
+        ));
     }
     Ok(())
 }

@@ -169,7 +169,8 @@ impl Project {
 
     /// Keeps `files` and the runtime configuration out of an image that has a copy of the project.
     pub fn withhold<'a>(&self, files: impl Iterator<Item = &'a PathBuf>) -> anyhow::Result<()> {
-        let config = self.file().and_then(|file| file.runtime_config.as_ref()).map(|path| self.dir.join(path));
+        let config =
+            self.file().and_then(|file| file.runtime_config.as_ref()).map(|path| self.dir.join(path));
         files.cloned().chain(config).try_for_each(|file| self.kind.withhold(&file))
     }
 

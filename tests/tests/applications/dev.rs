@@ -290,12 +290,7 @@ async fn the_rust_template_builds_and_runs() {
     develop(template, rust_template::lock_versions).await;
 }
 
-/// These take minutes and download their tools. The gate leaves out tests whose names end in `_in_soak`.
-async fn develop_in_soak(language: &str, source: &str, test: &str, program: &str) {
-    naru_test_needs::programs(&[program]);
-    develop(Template { language, source, test, variables: Vec::new() }, |_| ()).await;
-}
-
+// The following tests take minutes, and download their tools. The gate leaves out tests whose names end in `_in_soak`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_javascript_template_builds_and_runs_in_soak() {
     develop_with_npm("js", "src/index.js", |_| ()).await;
@@ -325,5 +320,9 @@ async fn develop_with_npm(language: &str, source: &str, prepare: impl FnOnce(&Pa
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_python_template_builds_and_runs_in_soak() {
-    develop_in_soak("python", "service.py", "python3 -m unittest", "python3").await;
+    naru_test_needs::programs(&["python3"]);
+    let (name, cache) = javascript::cache_home();
+    let variables = vec![(name.into(), cache.display().to_string())];
+    let test = "python3 -m venv .venv && .venv/bin/pip install flask && .venv/bin/python -m unittest";
+    develop(Template { language: "python", source: "app.py", test, variables }, |_| ()).await;
 }

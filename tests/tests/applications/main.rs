@@ -16,6 +16,7 @@ mod javascript_projects;
 mod key_value;
 mod legacy;
 mod project_file;
+mod python_projects;
 mod queues;
 mod replicated_sqlite;
 mod requests;

@@ -131,7 +131,8 @@ impl Kind for Python {
     }
 
     async fn build(&self) -> anyhow::Result<Built> {
-        let build = async |dir: &Path| process::run("interpreter.py", &mut script(dir, "interpreter.py")).await;
+        let build =
+            async |dir: &Path| process::run("interpreter.py", &mut script(dir, "interpreter.py")).await;
         let interpreter = interpreter::cached("python", INTERPRETER_SOURCES, build).await?;
         self.copy_sources().await?;
         let build_dir = self.build_dir();
@@ -151,7 +152,8 @@ impl Kind for Python {
     async fn built(&self) -> anyhow::Result<Built> {
         let build_dir = self.build_dir();
         let record = output::require(build_dir.join(INTERPRETER_RECORD))?;
-        let text = fs::read_to_string(&record).with_context(|| format!("cannot read {}", record.display()))?;
+        let text =
+            fs::read_to_string(&record).with_context(|| format!("cannot read {}", record.display()))?;
         let interpreter = PathBuf::from(text);
         let layer = |source: PathBuf, target: &str| {
             output::require(source).map(|source| FileLayer { source, target: target.into() })

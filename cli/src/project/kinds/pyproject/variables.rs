@@ -48,7 +48,8 @@ fn reads_outside_functions(source: &str) -> Vec<(usize, &str)> {
         let code = line.trim_start();
         let indentation = line.len() - code.len();
         // A signature of several lines ends with a parenthesis at the indentation of its `def`.
-        if code.is_empty() || code.starts_with(['#', ')']) || skipped.is_some_and(|outer| indentation > outer) {
+        if code.is_empty() || code.starts_with(['#', ')']) || skipped.is_some_and(|outer| indentation > outer)
+        {
             continue;
         }
         let skips_body = ["def ", "async def ", "if __name__ =="].iter().any(|start| code.starts_with(start));
@@ -75,7 +76,8 @@ mod tests {
         let settings = "class Config:\n  KEY = os.environ.get('KEY', 'dev')\n\
                         def late(\n  a,\n):\n\n  return os.getenv('LATE')\n\
                         URL = os.environ[\"URL\"]\n# os.getenv('COMMENT')";
-        let files = [("app.py", "import settings"), ("settings.py", settings), ("seed.py", "os.getenv('SEED')")];
+        let files =
+            [("app.py", "import settings"), ("settings.py", settings), ("seed.py", "os.getenv('SEED')")];
         for (name, text) in files {
             fs::write(dir.path().join(name), text).unwrap();
         }

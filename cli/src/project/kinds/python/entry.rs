@@ -22,7 +22,8 @@ pub struct Entry {
 
 /// Looks in `dir`, and then in its packages: Django has `NAME/wsgi.py`, and Flask's tutorial `NAME/__init__.py`.
 pub fn find(dir: &Path) -> Option<Entry> {
-    let mut candidates: Vec<_> = MODULES.iter().map(|name| ((*name).to_owned(), format!("{name}.py"))).collect();
+    let mut candidates: Vec<_> =
+        MODULES.iter().map(|name| ((*name).to_owned(), format!("{name}.py"))).collect();
     for package in packages(dir) {
         for name in MODULES {
             candidates.push((format!("{package}.{name}"), format!("{package}/{name}.py")));
@@ -66,9 +67,9 @@ fn defines(line: &str, name: &str) -> bool {
     let code = line.split('#').next().unwrap_or_default();
     match words(code)[..] {
         ["def", defined, ..] | ["async", "def", defined, ..] => defined == name,
-        ["from", ..] => code.split_once(" import ").is_some_and(|(_, imported)| {
-            imported.split(',').any(|item| words(item).last() == Some(&name))
-        }),
+        ["from", ..] => code
+            .split_once(" import ")
+            .is_some_and(|(_, imported)| imported.split(',').any(|item| words(item).last() == Some(&name))),
         _ => code.strip_prefix(name).is_some_and(|rest| rest.trim_start().starts_with(['=', ':'])),
     }
 }

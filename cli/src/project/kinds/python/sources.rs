@@ -19,7 +19,8 @@ pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
     }
     let mut warnings = Vec::new();
     let instance_dir = dir.join(INSTANCE_DIR);
-    if is_skipped(dir, &instance_dir) && instance_dir.read_dir().is_ok_and(|mut files| files.next().is_some()) {
+    if is_skipped(dir, &instance_dir) && instance_dir.read_dir().is_ok_and(|mut files| files.next().is_some())
+    {
         warnings.push(format!(
             "{INSTANCE_DIR}/ is not deployed, since it may have secrets: give settings with --env and --secret"
         ));
@@ -60,7 +61,8 @@ pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
 
 fn leads_to_wanted_file(dir: &Path, link: &Path) -> bool {
     link.canonicalize().is_ok_and(|real| {
-        real.starts_with(dir) && !real.ancestors().take_while(|path| *path != dir).any(|path| is_skipped(dir, path))
+        real.starts_with(dir)
+            && !real.ancestors().take_while(|path| *path != dir).any(|path| is_skipped(dir, path))
     })
 }
 
@@ -89,7 +91,8 @@ mod tests {
             fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
             fs::write(dir.join(name), "").unwrap();
         }
-        let links = [("pages", "templates"), ("key", ".env"), ("out", "../outside"), ("git", ".git"), ("gone", "x")];
+        let links =
+            [("pages", "templates"), ("key", ".env"), ("out", "../outside"), ("git", ".git"), ("gone", "x")];
         for (link, target) in links {
             symlink(target, dir.join(link)).unwrap();
         }

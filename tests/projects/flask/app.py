@@ -1,0 +1,46 @@
+import os
+import urllib.request
+
+from flask import Flask, Response, make_response, render_template, request, session, url_for
+from spin_sdk.wit.imports import fermyon_spin_sqlite_2_0_0 as sqlite
+
+app = Flask(__name__)
+app.secret_key = os.environ["SECRET_KEY"]
+
+
+@app.get("/")
+def index():
+    session["visits"] = session.get("visits", 0) + 1
+    response = make_response(render_template("index.html", name="<kim>", visits=session["visits"]))
+    response.set_cookie("theme", "dark")
+    return response
+
+
+@app.get("/settings")
+def settings():
+    import statistics  # It is not in the interpreter's snapshot.
+
+    return {
+        "key": app.secret_key,
+        "mean": statistics.mean([1, 3]),
+        "url": url_for("index", _external=True),
+        "files": sorted(os.listdir()),
+    }
+
+
+@app.post("/echo")
+def echo():
+    data = request.get_data()
+    return Response(data[start : start + 50_000] for start in range(0, len(data), 50_000))
+
+
+@app.get("/sql")
+def sql():
+    with sqlite.Connection.open("default") as connection:
+        return str(connection.execute("SELECT 1 + ?", [sqlite.Value_Integer(2)]).rows[0].values[0].value)
+
+
+@app.get("/fetch")
+def fetch():
+    with urllib.request.urlopen(request.args["url"], timeout=30) as response:
+        return response.read()

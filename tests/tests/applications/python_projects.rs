@@ -1,0 +1,119 @@
+//! WSGI and ASGI applications: the projects in `tests/projects`, and the template.
+
+use std::{fs, io, path::PathBuf};
+
+use naru_tests::{
+    Cluster, CommandOutput, checkout, finish,
+    javascript::{Site, cache_home, copy_into},
+    naru_command, needs_tools, tool,
+};
+use reqwest::{Body, Method, Response};
+use serde_json::{Value, json};
+
+/// A project's directory, and the cluster to which it is deployed.
+struct PythonProject {
+    cluster: Cluster,
+    dir: PathBuf,
+}
+
+impl PythonProject {
+    /// Copies `tests/projects/NAME`. Without that, the project is the one of `naru new`.
+    fn start(name: &str) -> Self {
+        naru_test_needs::programs(&["python3"]);
+        needs_tools(&["wheels"]);
+        let cluster = Cluster::start();
+        cluster.restore_modules();
+        let (source, dir) = (checkout("tests/projects").join(name), cluster.temp_dir().join(name));
+        if source.exists() {
+            fs::create_dir(&dir).unwrap();
+            copy_into(&source, &dir);
+        } else {
+            cluster.naru(&["new", dir.to_str().unwrap(), "--language", "python"]).ok();
+        }
+        Self { cluster, dir }
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        fs::write(self.dir.join(path), text).unwrap();
+    }
+
+    fn deploy(&self, flags: &[&str]) -> CommandOutput {
+        let mut command = naru_command();
+        // A debug build compiles the interpreter slowly.
+        command.args(["deploy", "--timeout", "8m"]).args(flags).current_dir(&self.dir).envs([cache_home()]);
+        command.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", tool("wheels"));
+        finish(command.env("KUBECONFIG", self.cluster.kubeconfig()))
+    }
+}
+
+/// The cookies that a response sets, as `NAME=VALUE`.
+fn cookies(response: &Response) -> Vec<String> {
+    let headers = response.headers().get_all("set-cookie").iter();
+    headers.map(|header| header.to_str().unwrap().split(';').next().unwrap().to_owned()).collect()
+}
+
+/// The body is chunked, and larger than the host's buffers.
+async fn check_echo(site: &Site) {
+    let chunks = ["a", "b", "c"].map(|letter| letter.repeat(700_000));
+    let body = Body::wrap_stream(futures::stream::iter(chunks.clone().map(Ok::<_, io::Error>)));
+    let response = site.request(Method::POST, "/echo").body(body).send().await.unwrap();
+    let is_same = response.text().await.unwrap() == chunks.concat();
+    assert!(is_same);
+}
+
+#[tokio::test]
+async fn flask_has_its_templates_a_session_and_a_secret_that_is_read_at_import() {
+    let project = PythonProject::start("flask");
+    project.write(".env", "SECRET_KEY=dev");
+    project.write("settings.txt", "OTHER=1");
+    let site =
+        Site::at(&project.deploy(&["--secret", "SECRET_KEY=hunter2", "--env-file", "settings.txt"]).ok());
+
+    let first = site.request(Method::GET, "/").send().await.unwrap();
+    let cookies = cookies(&first);
+    assert_eq!(cookies.len(), 2, "{cookies:?}");
+    assert_eq!(first.text().await.unwrap(), "<p>&lt;kim&gt;: 1</p>");
+    let second = site.request(Method::GET, "/").header("cookie", cookies.join("; ")).send().await.unwrap();
+    assert_eq!(second.text().await.unwrap(), "<p>&lt;kim&gt;: 2</p>");
+
+    let settings: Value = serde_json::from_str(&site.get("/settings").await).unwrap();
+    let files = ["__pycache__", "app.py", "requirements.txt", "static", "templates"];
+    assert_eq!(settings, json!({ "key": "hunter2", "mean": 2, "url": site.url.as_str(), "files": files }));
+    assert_eq!(site.get("/static/site.css").await, "p { color: red }\n");
+    assert_eq!(site.get("/sql").await, "3");
+    assert_eq!(site.get("/fetch?url=http://localhost/sql").await, "3");
+    check_echo(&site).await;
+}
+
+#[tokio::test]
+async fn starlette_has_its_lifespan_streams_and_synchronous_endpoints() {
+    let project = PythonProject::start("starlette");
+    let site = Site::at(&project.deploy(&["--env", "GREETING=hi"]).ok());
+
+    let index = site.request(Method::GET, "/").send().await.unwrap();
+    assert_eq!(cookies(&index), ["a=1", "b=2"]);
+    assert_eq!(index.text().await.unwrap(), format!("hi at {}", site.url));
+    assert_eq!(site.get("/count").await, "012");
+    assert_eq!(site.get("/static/site.css").await, "p { color: red }\n");
+    assert!(site.get("/thread").await.contains("has no threads"));
+    check_echo(&site).await;
+}
+
+#[tokio::test]
+async fn the_template_reads_a_variable_and_is_refused_with_native_code_or_a_missing_module() {
+    let project = PythonProject::start("shop");
+    project.write("requirements.txt", "flask\npydantic");
+    let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains("pydantic_core has native code") && refusal.contains("Dockerfile"), "{refusal}");
+    fs::remove_file(project.dir.join("requirements.txt")).unwrap();
+
+    let visits = fs::read_to_string(project.dir.join("visits.py")).unwrap();
+    project.write("visits.py", "import ssl");
+    let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains("visits.py, line 1: Naru's Python has no ssl"), "{refusal}");
+    assert_eq!(project.cluster.kubectl().run(&["get", "applications", "-o", "name"]).ok(), "");
+    project.write("visits.py", &visits);
+
+    let site = Site::at(&project.deploy(&["--env", "SERVICE_NAME=the shop"]).ok());
+    assert_eq!(site.get("/").await, "Hello from the shop! This is visit 1.\n");
+}

@@ -42,7 +42,7 @@ export class KVNamespace {
 
   async put(key, value, options) {
     checkOptions("KV put", options, ["expiration", "expirationTtl", "metadata"]);
-    const metadata = options?.metadata == null ? undefined : JSON.stringify(options.metadata);
+    const metadata = options?.metadata == null ? null : JSON.stringify(options.metadata);
     const attributes = { expiresAt: expiryOf(options ?? {}), metadata };
     const isScalar = typeof value === "number" || typeof value === "boolean";
     const entry = {
@@ -61,7 +61,7 @@ export class KVNamespace {
     const { prefix, cursor, limit } = options ?? {};
     const count = pageLimit("KV list", limit);
     const page = callHost("KV list", () =>
-      host().keyValue.listKeys(this.#store, String(prefix ?? ""), cursor || undefined, count),
+      host().keyValue.listKeys(this.#store, String(prefix ?? ""), cursor || null, count),
     );
     const keys = page.keys.map(({ name, attributes }) => ({
       name,
@@ -96,9 +96,9 @@ function metadataOf(attributes) {
   return JSON.parse(attributes?.metadata ?? "null");
 }
 
-/** In seconds since 1970, or `undefined`. */
+/** In seconds since 1970, or `null`. */
 function expiryOf({ expiration, expirationTtl }) {
-  if (expiration == null && expirationTtl == null) return undefined;
+  if (expiration == null && expirationTtl == null) return null;
   const now = Date.now() / 1000;
   const time = expirationTtl == null ? Number(expiration) : now + Number(expirationTtl);
   if (!(time > now && time <= Number.MAX_SAFE_INTEGER)) {

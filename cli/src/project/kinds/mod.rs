@@ -10,6 +10,7 @@ mod python; // A WSGI or ASGI application.
 mod site; // Static files.
 pub mod spin;
 mod unsupported; // Refuses the projects that need a Dockerfile.
+mod wash; // wasmCloud.
 
 use std::path::Path;
 
@@ -25,6 +26,7 @@ type Detector = fn(&Path, Option<&ProjectFile>) -> Detected;
 const DETECTORS: &[Detector] = &[
     custom::detect_image,
     spin::detect,
+    wash::detect,
     // A build that naru.toml describes.
     detect_described,
     // WebAssembly, by the project's own files.

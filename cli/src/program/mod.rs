@@ -4,6 +4,7 @@
 //! removes that image when nothing names it, so no command has to. Not here: building (`project`).
 
 mod assets; // Selects the static files that are published.
+mod compose; // The dependencies of Spin's components.
 mod data_use;
 mod download; // Components that a Spin manifest names by URL.
 mod layer;

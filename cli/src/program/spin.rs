@@ -2,16 +2,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use naru_oci_fallback::{SpinArchive, content_digest};
-use naru_wasm_spin::{Manifest, Source};
+use naru_wasm_spin::{Dependency, Manifest, Source};
 use walkdir::WalkDir;
 
 use super::{
-    Content, MAX_BYTES, Program, Trigger, check, download, imports_blobs, read, read_file, service_name,
+    Content, MAX_BYTES, Program, Trigger, check, compose::compose, download, imports_blobs, read, read_file,
+    service_name,
 };
 use crate::output;
 
@@ -25,7 +26,7 @@ pub fn load(manifest: &Path) -> anyhow::Result<Program> {
 }
 
 fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
-    let manifest = Manifest::parse(manifest).map_err(|error| anyhow!(error))?;
+    let manifest = Manifest::parse_local(manifest).map_err(|error| anyhow!(error))?;
     let candidates = candidates(dir, &manifest)?;
     // Each path stands for its file's digest at first, so that only the files which a pattern selects are read.
     let paths = candidates.iter().map(|path| (path.as_str(), path.as_str())).collect();
@@ -35,8 +36,9 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
         remaining: MAX_BYTES,
         has_blobstore_import: false,
     };
-    let locked = manifest
-        .lock(&paths, |source| blobs.add_component(dir, source).map_err(|error| output::sentence(&error)));
+    let locked = manifest.lock(&paths, |source, dependencies| {
+        blobs.add_component(dir, source, dependencies).map_err(|error| output::sentence(&error))
+    });
     let mut locked = locked.map_err(|error| anyhow!(error))?;
     for file in locked.file_digests_mut() {
         *file = blobs.add_file(&dir.join(&*file))?;
@@ -57,7 +59,7 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
     })
 }
 
-/// The files in `dir` that the manifest's patterns may select, by their relative paths.
+/// The files that the manifest's patterns may select, by their paths from `dir`.
 fn candidates(dir: &Path, manifest: &Manifest) -> anyhow::Result<BTreeSet<String>> {
     let (mut paths, mut entries) = (BTreeSet::new(), 0);
     for (root, depth) in manifest.file_roots() {
@@ -101,7 +103,7 @@ struct Blobs {
 }
 
 impl Blobs {
-    fn add_component(&mut self, dir: &Path, source: Source<'_>) -> anyhow::Result<String> {
+    fn read_source(&self, dir: &Path, source: Source<'_>) -> anyhow::Result<(PathBuf, Vec<u8>)> {
         let path = match source {
             Source::Path(path) => dir.join(path),
             Source::Url { url, digest } => {
@@ -111,6 +113,32 @@ impl Blobs {
         };
         ensure!(path.exists(), "{} does not exist: build it first, as `spin build` does", path.display());
         let wasm = read(&path, self.remaining)?;
+        Ok((path, wasm))
+    }
+
+    fn add_component(
+        &mut self,
+        dir: &Path,
+        source: Source<'_>,
+        dependencies: &[Dependency<'_>],
+    ) -> anyhow::Result<String> {
+        let (path, mut wasm) = self.read_source(dir, source)?;
+        if !dependencies.is_empty() {
+            let mut files = Vec::new();
+            for dependency in dependencies {
+                let name = dependency.name;
+                ensure!(
+                    !matches!(dependency.source, Source::Package),
+                    "its dependency {name} is in a registry: download it, as `wkg get` does, and name the file as its `path`"
+                );
+                files.push((dependency, self.read_source(dir, dependency.source)?.1));
+            }
+            wasm = compose(wasm, files)?;
+            ensure!(
+                wasm.len() as u64 <= self.remaining,
+                "with its dependencies, the application is too large"
+            );
+        }
         let digest = content_digest(&wasm);
         if !self.components.contains_key(&digest) {
             self.has_blobstore_import |= imports_blobs(&check(&path, &wasm)?);

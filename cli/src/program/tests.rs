@@ -92,6 +92,17 @@ fn a_node_finds_exactly_the_selected_files_of_a_spin_application() {
 }
 
 #[test]
+fn a_spin_application_has_the_files_that_it_names_beside_its_directory() {
+    let dir = spin_dir("source = '../target/web.wasm'\nfiles = [{ source = '../www', destination = '/' }]");
+    fs::create_dir(dir.path().join("www")).unwrap();
+    let reference = |content: &str| {
+        fs::write(dir.path().join("www/index.html"), content).unwrap();
+        load(&dir, "app").unwrap().reference("shop")
+    };
+    assert_ne!(reference("one"), reference("other"));
+}
+
+#[test]
 fn the_digest_of_a_spin_application_changes_only_with_its_content() {
     let component = "source = '../target/web.wasm'\nfiles = ['assets/*']";
     let (one, other) = (spin_dir(component), spin_dir(component));
@@ -121,6 +132,7 @@ fn bad_input_is_explained() {
         ("source = 'top.txt'", "not a WebAssembly file"),
         ("source = '../target/web.wasm'\nfiles = ['dist/**/*']", "name dist, which does not exist"),
         ("source = '../target/web.wasm'\nfiles = ['../*']", "leaves its directory"),
+        ("source = '../target/web.wasm'\ndependencies.auth = '1.0'", "auth is in a registry"),
     ] {
         let error = load(&spin_dir(component), "app").err().unwrap();
         assert!(error.contains(expected), "{error}");

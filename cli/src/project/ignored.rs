@@ -22,6 +22,7 @@ const APPLICATION_KEYS: &str = "name version description authors trigger tool";
 const VARIABLE_KEYS: &str = "default required secret description";
 const TRIGGER_KEYS: &str = "id component route base executor static_response address channel dependencies";
 const COMPONENT_KEYS: &str = "id trigger source description environment files exclude_files variables config dependencies \
+                              dependencies_inherit_configuration \
                               allowed_outbound_hosts allowed_http_hosts key_value_stores sqlite_databases databases build tool";
 const BUILD_KEYS: &str = "command workdir watch";
 

@@ -7,9 +7,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::{
+    dependency::Dependency,
     locked::{
         Content, LockedApplication, LockedComponent, MAX_COMPONENTS, Metadata, Rights, Trigger, Variable,
     },
+    source::Source,
     toml_file,
 };
 
@@ -27,19 +29,8 @@ const MAX_PATTERN: usize = 1024;
 pub struct Manifest {
     locked: LockedApplication,
     components: Vec<ManifestComponent>,
-}
-
-/// Where the wasm file of a component is.
-#[derive(Debug, Clone, Copy)]
-pub enum Source<'a> {
-    /// Relative to the manifest's directory.
-    Path(&'a str),
-    Url {
-        url: &'a str,
-        digest: &'a str,
-    },
-    /// In a registry of components.
-    Package,
+    /// Whether it is in a project's directory, and not in an image.
+    is_local: bool,
 }
 
 #[derive(Deserialize)]
@@ -82,6 +73,7 @@ struct ManifestComponent {
     #[serde(alias = "config")]
     variables: BTreeMap<String, String>,
     dependencies: BTreeMap<String, Value>,
+    dependencies_inherit_configuration: Option<bool>,
     #[serde(flatten)]
     rights: Rights,
 }
@@ -96,6 +88,7 @@ enum Files {
 /// Finds the files that a manifest names.
 struct Locker<'a> {
     digests: &'a BTreeMap<&'a str, &'a str>,
+    is_local: bool,
     comparisons: usize,
     files: usize,
 }
@@ -105,7 +98,7 @@ impl LockedApplication {
     pub fn from_manifest(text: &str, digests: &BTreeMap<&str, &str>) -> Result<Self, String> {
         let known: BTreeSet<&str> = digests.values().copied().collect();
         // Nodes download nothing but images.
-        Manifest::parse(text)?.lock(digests, |source| match source {
+        Manifest::parse(text)?.lock(digests, |source, _| match source {
             Source::Path(path) => match digests.get(normalized(path)?.as_str()) {
                 Some(digest) => Ok((*digest).to_owned()),
                 None => Err(format!("its source {path} is not in the image")),
@@ -120,6 +113,12 @@ impl LockedApplication {
 }
 
 impl Manifest {
+    /// As [`Manifest::parse`], for a project's directory: the `source` of files may be outside of it, and [`Manifest::lock`]
+    /// has dependencies composed.
+    pub fn parse_local(text: &str) -> Result<Self, String> {
+        Ok(Self { is_local: true, ..Self::parse(text)? })
+    }
+
     pub fn parse(text: &str) -> Result<Self, String> {
         let version = toml_file::parse::<Version>(NAME, text)?.spin_manifest_version;
         let (locked, mut components) = match version {
@@ -133,14 +132,14 @@ impl Manifest {
         };
         // One more than the limit makes the check fail.
         components.truncate(MAX_COMPONENTS + 1);
-        Ok(Self { locked, components })
+        Ok(Self { locked, components, is_local: false })
     }
 
-    /// Where the files of the components can be: paths in the manifest's directory, each with the most levels below it.
+    /// Where the files of the components can be: paths from the manifest's directory, each with the most levels below it.
     /// Paths that are invalid are left to [`Manifest::lock`].
     pub fn file_roots(&self) -> BTreeSet<(String, usize)> {
         let root = |files: &Files| match files {
-            Files::Placement { source, .. } => Some((normalized(source).ok()?, usize::MAX)),
+            Files::Placement { source, .. } => Some((source_path(source, self.is_local).ok()?, usize::MAX)),
             Files::Pattern(text) => {
                 let text = normalized(text).ok()?;
                 let names: Vec<_> = text.split('/').collect();
@@ -153,32 +152,48 @@ impl Manifest {
     }
 
     /// Names all content by digest. `digests` has the files of the manifest's directory, by paths such as `assets/a.txt`.
-    /// `source` returns the digest of a component's wasm file.
+    /// `source` returns the digest of a component's wasm file, composed with these dependencies.
     pub fn lock(
         mut self,
         digests: &BTreeMap<&str, &str>,
-        mut source: impl FnMut(Source<'_>) -> Result<String, String>,
+        mut source: impl FnMut(Source<'_>, &[Dependency<'_>]) -> Result<String, String>,
     ) -> Result<LockedApplication, String> {
-        let mut locker = Locker { digests, comparisons: 0, files: 0 };
-        for component in self.components {
-            let id = component.id.clone();
-            let locked =
-                source(Source::of(&component.source)).and_then(|digest| locker.lock(component, digest));
+        let mut locker = Locker { digests, is_local: self.is_local, comparisons: 0, files: 0 };
+        let libraries = self.take_libraries();
+        for mut component in self.components {
+            let (id, inherits_all) = (component.id.clone(), component.dependencies_inherit_configuration);
+            // Those of an image stay, so that the check refuses them.
+            let entries =
+                if self.is_local { std::mem::take(&mut component.dependencies) } else { BTreeMap::new() };
+            let dependencies: Result<Vec<_>, _> = entries
+                .iter()
+                .map(|(name, entry)| Dependency::parse(name, entry, inherits_all, &libraries))
+                .collect();
+            let locked = dependencies
+                .and_then(|dependencies| source(Source::of(&component.source), &dependencies))
+                .and_then(|digest| locker.lock(component, digest));
             self.locked
                 .components
                 .push(locked.map_err(|error| format!("{NAME}, component \"{id}\": {error}"))?);
         }
         self.locked.checked()
     }
-}
 
-impl<'a> Source<'a> {
-    fn of(source: &'a Value) -> Self {
-        match (source.as_str(), source["digest"].as_str()) {
-            (Some(path), _) => Self::Path(path),
-            (None, Some(digest)) => Self::Url { url: source["url"].as_str().unwrap_or_default(), digest },
-            (None, None) => Self::Package,
-        }
+    /// The sources of the components that others depend on, by id. Removes those without a trigger, which have nothing to run.
+    fn take_libraries(&mut self) -> BTreeMap<String, Value> {
+        let entries = self.components.iter().flat_map(|component| component.dependencies.values());
+        let named: BTreeSet<_> = entries.filter_map(|entry| entry["component"].as_str()).collect();
+        let libraries: BTreeMap<_, _> = self
+            .components
+            .iter()
+            .filter(|component| named.contains(component.id.as_str()) && component.dependencies.is_empty())
+            .map(|component| (component.id.clone(), component.source.clone()))
+            .collect();
+        let triggers = &self.locked.triggers;
+        let has_trigger = |id: &str| triggers.iter().any(|trigger| trigger.trigger_config["component"] == id);
+        self.components
+            .retain(|component| !libraries.contains_key(&component.id) || has_trigger(&component.id));
+        libraries
     }
 }
 
@@ -257,15 +272,20 @@ impl Locker<'_> {
             return Err(format!("it has more than {MAX_PATTERNS} file patterns"));
         }
         let excluded =
-            component.exclude_files.iter().map(|text| pattern(text, ".")).collect::<Result<Vec<_>, _>>()?;
+            component.exclude_files.iter().map(|text| pattern(&source_path(text, self.is_local)?, "."));
+        let excluded = excluded.collect::<Result<Vec<_>, _>>()?;
 
         let mut found = Vec::new();
         for files in &component.files {
             self.count_comparisons(1 + excluded.len())?;
             let (source, destination, glob) = match files {
-                Files::Pattern(text) => (normalized(text)?, normalized(text)?, Some(pattern(text, "[^/]")?)),
+                Files::Pattern(text) => {
+                    let text = normalized(text)?;
+                    let glob = pattern(&text, "[^/]")?;
+                    (text.clone(), text, Some(glob))
+                }
                 Files::Placement { source, destination } => {
-                    (normalized(source)?, normalized(destination)?, None)
+                    (source_path(source, self.is_local)?, normalized(destination)?, None)
                 }
             };
             for (path, digest) in self.digests {
@@ -273,6 +293,8 @@ impl Locker<'_> {
                     .strip_prefix(&source)
                     .filter(|rest| source.is_empty() || rest.is_empty() || rest.starts_with('/'));
                 let in_guest = match below {
+                    // Another entry's source has led to this file, which is outside of this entry's.
+                    _ if leaves_dir(below.unwrap_or(path)) => continue,
                     Some(rest) => normalized(&format!("{destination}/{rest}"))?,
                     None if glob.as_ref().is_some_and(|glob| glob.is_match(path)) => (*path).to_owned(),
                     None => continue,
@@ -296,9 +318,9 @@ impl Locker<'_> {
     }
 }
 
-/// Compiles a glob pattern, in which wildcards match the characters `any`. Unlike backtracking, this matches in linear time.
+/// Compiles a normalized glob pattern, in which wildcards match the characters `any`. Unlike backtracking, this matches in linear time.
 fn pattern(text: &str, any: &str) -> Result<Regex, String> {
-    let mut regex = regex::escape(&normalized(text)?);
+    let mut regex = regex::escape(text);
     let sequence = format!("{any}*");
     let syntax = [
         (r"\*\*/", "(.*/)?"),
@@ -318,11 +340,20 @@ fn pattern(text: &str, any: &str) -> Result<Regex, String> {
 
 /// A path without `.` and without slashes at its ends.
 fn normalized(path: &str) -> Result<String, String> {
+    source_path(path, false)
+}
+
+/// As [`normalized`], but the path may have `..` if the manifest `is_local`.
+fn source_path(path: &str, is_local: bool) -> Result<String, String> {
     let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
-    if path.len() > MAX_PATTERN || names.contains(&"..") {
+    if path.len() > MAX_PATTERN || (!is_local && leaves_dir(path)) {
         return Err(format!("the path {path:.200} leaves its directory, or is too long"));
     }
     Ok(names.join("/"))
+}
+
+fn leaves_dir(path: &str) -> bool {
+    path.split('/').any(|name| name == "..")
 }
 
 #[cfg(test)]
@@ -357,6 +388,33 @@ mod tests {
     }
 
     #[test]
+    fn files_outside_of_a_local_project_reach_only_the_entry_that_names_them() {
+        let text = "spin_manifest_version = 2\napplication.name = 'shop'\n\
+                    component.a = { files = [{ source = '../www', destination = '/' }], exclude_files = ['../www/key'] }\n\
+                    component.b.files = ['**/*', { source = '.', destination = '/own' }]";
+        let files = ["../www/index.html", "../www/key", "b.txt"].map(|path| (path, path));
+        let manifest = Manifest::parse_local(text).unwrap();
+        let locked = manifest.lock(&files.into(), |_, _| Ok(String::new())).unwrap();
+        let found: Vec<_> =
+            locked.files().map(Result::unwrap).map(|(index, path, _)| (index, path)).collect();
+        assert_eq!(found, [(0, "index.html"), (1, "b.txt"), (1, "own/b.txt")]);
+    }
+
+    #[test]
+    fn a_component_that_is_only_a_dependency_is_not_run() {
+        let text = "spin_manifest_version = 2\napplication.name = 'shop'\ncomponent.tax.source = 'tax.wasm'\n\
+                    component.web = { source = 'web.wasm', dependencies.rates.component = 'tax' }";
+        let locked = Manifest::parse_local(text).unwrap().lock(&BTreeMap::new(), |source, dependencies| {
+            Ok(format!("{source:?} with {:?}", dependencies[0].source))
+        });
+        let locked = locked.unwrap();
+        assert_eq!(
+            locked.component_digests().collect::<Vec<_>>(),
+            [r#"Path("web.wasm") with Path("tax.wasm")"#]
+        );
+    }
+
+    #[test]
     fn a_manifest_of_version_1_reaches_databases_and_its_http_hosts() {
         let text = "spin_version = '1'\nname = 'old'\ntrigger = { type = 'http', base = '/v1' }\n\
                     [[component]]\nid = 'a'\nsource = 'a.wasm'\nallowed_http_hosts = ['a.example']\ntrigger.route = '/...'";
@@ -373,6 +431,7 @@ mod tests {
         resolve("allowed_outbound_hosts = ['{{ host }}']").unwrap();
         for (component, expected) in [
             ("files = ['../x']", "leaves its directory"),
+            ("files = [{ source = '../x', destination = '/' }]", "leaves its directory"),
             ("files = ['/assets/../..']", "leaves its directory"),
             ("files = [{ source = 'assets', destination = '/assets/../..' }]", "leaves its directory"),
             ("variables.a = '{{ other }}'", "undeclared variable \"other\""),

@@ -39,7 +39,7 @@ impl ImageLabels {
                 (ASSETS_LABEL, path) if path.starts_with('/') => dir = Some(value.clone()),
                 (ASSETS_LABEL, _) => return Err(invalid("an absolute path, such as /srv/assets")),
                 (FALLBACK, "single-page-application") => {
-                    fallback = Some(AssetFallback::SinglePageApplication)
+                    fallback = Some(AssetFallback::SinglePageApplication);
                 }
                 (FALLBACK, "404-page") => fallback = Some(AssetFallback::NotFoundPage),
                 (FALLBACK, _) => return Err(invalid("single-page-application or 404-page")),

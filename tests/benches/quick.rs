@@ -21,6 +21,7 @@ const ROUNDS: usize = 5;
 const ROUND_SECONDS: u64 = 2;
 const WARM_UP_SECONDS: u64 = 1;
 const BODY_BYTES: usize = 100_000;
+const PAGE_BYTES: usize = 4000;
 const CLUSTERS: usize = 3;
 const PODS: usize = 1000;
 
@@ -96,6 +97,14 @@ impl Application {
     }
 }
 
+/// Deploys a directory whose `index.html` is `page`. Returns its hostname.
+fn deploy_site(cluster: &Cluster, page: &str) -> String {
+    let dir = cluster.temp_dir().join("site");
+    std::fs::create_dir(&dir).and_then(|()| std::fs::write(dir.join("index.html"), page)).expect("a site");
+    let printed = cluster.naru(&["deploy", &dir.to_string_lossy(), "--name", "site"]).ok();
+    reqwest::Url::parse(printed.trim()).expect("a URL").host_str().expect("a host").to_owned()
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let started = Instant::now();
@@ -113,6 +122,10 @@ async fn requests(table: &mut Table) {
     let p2 = Application::deploy(&cluster, "p2", &sample("hello"));
     let p3 = Application::deploy(&cluster, "p3", &sample("hello-p3"));
     let echo = Application::deploy(&cluster, "echo", &guest("service02"));
+
+    let page = format!("{:PAGE_BYTES$}", "Hello from a file");
+    let (site, files) = (deploy_site(&cluster, &page), Peer::nginx_site(&page));
+    let files_proxy = Peer::nginx_proxy(files.address, None);
 
     let names = vec![p2.host.clone(), echo.host.clone()];
     let identity = rcgen::generate_simple_self_signed(names).expect("a certificate");
@@ -152,6 +165,10 @@ async fn requests(table: &mut Table) {
         Target::new(format!("http://{}/", p2.gateway), Some("native.localhost"), &naru),
         Target::new(native_proxy.url(), None, &[native_proxy.pid()]),
     ];
+    let to_file = [
+        Target::new(format!("http://{}/", p2.gateway), Some(&site), &naru),
+        Target::new(files_proxy.url(), None, &[files_proxy.pid(), files.pid()]),
+    ];
     for (what, goal, targets) in [
         ("WASI 0.2 through a Service, beside `wasmtime serve`", "≥ 3.5 ×", through_service(&p2)),
         ("WASI 0.3, the same", "≥ 1.3 ×", through_service(&p3)),
@@ -161,6 +178,7 @@ async fn requests(table: &mut Table) {
         ("WASI 0.2 echoes a body of 100 kB, the same peers", "", with_body(at_url(&echo))),
         ("the same over HTTPS", "", with_body(through_proxy(&echo, "https", secure, &echo_tls))),
         ("a Gateway to a native server, beside nginx", "≥ 0.9 ×", to_native),
+        ("a static file of 4 kB at the URL of `naru deploy`, beside nginx behind nginx", "≥ 0.8 ×", to_file),
     ] {
         table.row(&compare(&cluster, what, goal, targets).await);
     }

@@ -43,6 +43,11 @@ impl Image {
         self
     }
 
+    pub fn label(mut self, name: &str, value: &str) -> Self {
+        self.config["config"]["Labels"][name] = value.into();
+        self
+    }
+
     /// Writes the image as an OCI archive into `dir`.
     pub fn write_archive(&self, dir: &Path) -> PathBuf {
         let (config, manifest) = self.manifest();

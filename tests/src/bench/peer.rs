@@ -42,6 +42,14 @@ impl Peer {
         })
     }
 
+    /// An nginx that serves `page` from a file, at `/`.
+    pub fn nginx_site(page: &str) -> Self {
+        Self::nginx(|dir, address| {
+            fs::write(dir.join("index.html"), page).expect("the temp dir is writable");
+            format!("server {{ listen {address}; root {}; }}", dir.display())
+        })
+    }
+
     /// An nginx as a reverse proxy, which keeps its connections to `backend`. With an `identity`, it serves HTTPS.
     pub fn nginx_proxy(backend: SocketAddr, identity: Option<&rcgen::CertifiedKey<rcgen::KeyPair>>) -> Self {
         Self::nginx(|dir, address| {

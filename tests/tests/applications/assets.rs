@@ -38,14 +38,16 @@ async fn a_site_without_a_module_is_served_through_a_gateway_and_idles() {
         ("private", b"secret"),
     ];
     let fixture = Fixture::start(&[]).await;
-    fixture.import("site:v1", &Image::scratch(&files, &[]).label(ASSETS, "/site").label(FALLBACK, "404-page"));
+    fixture
+        .import("site:v1", &Image::scratch(&files, &[]).label(ASSETS, "/site").label(FALLBACK, "404-page"));
     fixture.import("wrong:v1", &Image::scratch(&files[..1], &[]).label(ASSETS, "/dist"));
     fixture.create(Pod::new("wrong", "wrong:v1")).await;
     let container = json!({
         "resources": {"limits": {"memory": "4Mi"}},
         "readinessProbe": {"httpGet": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 60},
     });
-    let pod = fixture.run(Pod::new("site", "site:v1").annotation("idle-timeout", "1s").container(container)).await;
+    let pod =
+        fixture.run(Pod::new("site", "site:v1").annotation("idle-timeout", "1s").container(container)).await;
     fixture.route("site");
     let site = fixture.through_gateway("site", Ipv4Addr::LOCALHOST.into()).await;
     site.eventually("", "home").await;
@@ -96,7 +98,11 @@ async fn a_site_without_a_module_is_served_through_a_gateway_and_idles() {
 
     eventually("the wrong label is reported", async || {
         let status = api.get("/api/v1/namespaces/default/pods/wrong").await.json()["status"].to_string();
-        if status.contains("dev.naru.assets names /dist, which is not a directory") { Ok(()) } else { Err(status) }
+        if status.contains("dev.naru.assets names /dist, which is not a directory") {
+            Ok(())
+        } else {
+            Err(status)
+        }
     })
     .await;
 }
@@ -133,7 +139,10 @@ async fn a_component_gets_the_requests_that_name_no_file_and_cannot_change_the_f
     assert_eq!(browser.path("/about").call("").await, "about");
     assert_eq!(browser.path("/users/7").call("").await, "/users/7");
     assert_eq!(browser.header("sec-fetch-mode", "navigate").path("/users/7").call("").await, "home");
-    eventually("an instance is reused", async || Some(behind.call("requests").await).filter(|count| count != "1").ok_or("new")).await;
+    eventually("an instance is reused", async || {
+        Some(behind.call("requests").await).filter(|count| count != "1").ok_or("new")
+    })
+    .await;
 
     let first = Pod::new("first", "first:v1").annotation("max-requests-per-instance", "1");
     let first = fixture.run(first).await;

@@ -32,6 +32,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "src/crypto/symmetric.js",
     "src/http.js",
     "src/main.js",
+    "src/node/assert.js",
     "src/node/async-hooks.js",
     "src/node/buffer.js",
     "src/node/callback.js",

@@ -61,7 +61,7 @@ function readFile(path) {
     if (!mount) throw new Error("no directory contains it");
     const file = mount.dir.openAt({ symlinkFollow: true }, path.slice(mount.prefix.length), {}, { read: true });
     const chunks = [];
-    for (let offset = 0n; ; ) {
+    for (let offset = 0n; ;) {
       const [chunk, isEnd] = file.read(READ_BYTES, offset);
       chunks.push(chunk);
       if (isEnd) return concat(chunks);

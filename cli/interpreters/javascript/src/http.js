@@ -155,7 +155,7 @@ export class OutgoingBody {
   }
 
   async #write(bytes) {
-    for (let offset = 0; offset < bytes.length; ) {
+    for (let offset = 0; offset < bytes.length;) {
       let count;
       try {
         count = await hostCall(this.#stream.writable.write(bytes.subarray(offset, offset + CHUNK_BYTES)));

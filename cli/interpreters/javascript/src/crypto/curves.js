@@ -119,7 +119,8 @@ function deriveBits({ peer }, { material: { curve, secret } }, length) {
 export const curveAlgorithms = [
   {
     ...curveKeys("ECDSA", SIGNING),
-    sign: ({ hash }, { material: { curve, secret } }, data) => curve.math.sign(hashOf(hash)(data), secret, ECDSA_OPTIONS),
+    sign: ({ hash }, { material: { curve, secret } }, data) =>
+      curve.math.sign(hashOf(hash)(data), secret, ECDSA_OPTIONS),
     verify: ({ hash }, { material: { curve, point } }, signature, data) =>
       signature.length === point.length - 1 && curve.math.verify(signature, hashOf(hash)(data), point, ECDSA_OPTIONS),
   },

@@ -2,7 +2,16 @@
 
 import { invert } from "@noble/curves/abstract/modular.js";
 import { bitLen, bytesToNumberBE, numberToVarBytesBE } from "@noble/curves/utils.js";
-import { IFCPrimes, OAEP, PKCS1_SHA1, PKCS1_SHA256, PKCS1_SHA384, PKCS1_SHA512, PSS, mgf1 } from "micro-rsa-dsa-dh/rsa.js";
+import {
+  IFCPrimes,
+  OAEP,
+  PKCS1_SHA1,
+  PKCS1_SHA256,
+  PKCS1_SHA384,
+  PKCS1_SHA512,
+  PSS,
+  mgf1,
+} from "micro-rsa-dsa-dh/rsa.js";
 import { decodeBase64Url, encodeBase64Url, view } from "../bytes.js";
 import { hashMember, hashOf, requireKeyType, unsupportedFormat } from "./common.js";
 import * as der from "./der.js";

@@ -10,3 +10,14 @@ export const withCallback =
       (error) => queueMicrotask(() => callback(error)),
     );
   };
+
+export function promisify(original) {
+  function promisified(...args) {
+    return new Promise((resolve, reject) => {
+      original.call(this, ...args, (error, result) => (error ? reject(error) : resolve(result)));
+    });
+  }
+  return original[promisify.custom] ?? promisified;
+}
+
+promisify.custom = Symbol.for("nodejs.util.promisify.custom");

@@ -5,18 +5,18 @@ import { format, formatWithOptions, inspect, stripVTControlCharacters } from "no
 import path from "path-browserify";
 import stream from "readable-stream/lib/ours/browser.js";
 import { StringDecoder } from "string_decoder";
-import assert from "unenv/node/assert";
 import EventEmitter from "unenv/node/events";
 import querystring from "unenv/node/querystring";
 import url from "unenv/node/url";
-import { inherits, promisify } from "unenv/node/util";
+import { inherits } from "unenv/node/util";
 import * as webStreams from "web-streams-polyfill";
 import { timerFunctions } from "../timers.js";
 import { partialModule } from "../unsupported.js";
 import * as transforms from "../web/transforms.js";
+import { assert, strict } from "./assert.js";
 import { AsyncLocalStorage } from "./async-hooks.js";
 import * as buffer from "./buffer.js";
-import { withCallback } from "./callback.js";
+import { promisify, withCallback } from "./callback.js";
 import * as crypto from "./crypto.js";
 import { zlib } from "./zlib.js";
 
@@ -51,11 +51,11 @@ function sleep(delay, value, { signal } = {}) {
   });
 }
 
-timerFunctions.setTimeout[Symbol.for("nodejs.util.promisify.custom")] = sleep;
+timerFunctions.setTimeout[promisify.custom] = sleep;
 
 const WHOLE = {
   assert,
-  "assert/strict": assert.strict,
+  "assert/strict": strict,
   console,
   events: EventEmitter,
   process,

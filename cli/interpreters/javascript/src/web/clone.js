@@ -5,5 +5,9 @@ import { unsupported } from "../unsupported.js";
 
 export function structuredClone(value, options) {
   if (options?.transfer?.length > 0) throw unsupported("the option transfer of structuredClone");
-  return deserialize(serialize(value));
+  try {
+    return deserialize(serialize(value));
+  } catch (error) {
+    throw new DOMException(error.message, "DataCloneError");
+  }
 }

@@ -59,11 +59,13 @@ function send(method, url, headers, source, signal) {
   const isEmptyUpload = source === null && (method === "POST" || method === "PUT");
   const fields = toFields(headers, source instanceof Uint8Array ? source.length : isEmptyUpload ? 0 : undefined);
   const body = new OutgoingBody(source);
-  const [outgoing, transmission] = types.Request.new(fields, body.contents, body.trailers, null);
+  const [outgoing, transmission] = types.Request.new(fields, body.contents, body.trailers, undefined);
   transmission.drop();
   return new Promise((resolve, reject) => {
     body.send().catch(reject);
-    outgoing.setMethod(STANDARD_METHODS.includes(method) ? { tag: method.toLowerCase() } : { tag: "other", val: method });
+    outgoing.setMethod(
+      STANDARD_METHODS.includes(method) ? { tag: method.toLowerCase() } : { tag: "other", val: method },
+    );
     outgoing.setScheme({ tag: url.protocol === "https:" ? "HTTPS" : "HTTP" });
     outgoing.setAuthority(url.host);
     outgoing.setPathWithQuery(url.pathname + url.search);

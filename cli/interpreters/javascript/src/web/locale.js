@@ -72,7 +72,9 @@ function sortKey(text) {
     const lower = character.toLowerCase();
     const [base, accent] = [BASE_ORDER.indexOf(lower), ACCENT_ORDER.indexOf(lower)];
     if (base < 0 && accent < 0) {
-      throw unsupported(`String.prototype.localeCompare for U+${character.codePointAt(0).toString(16).padStart(4, "0")}`);
+      throw unsupported(
+        `String.prototype.localeCompare for U+${character.codePointAt(0).toString(16).padStart(4, "0")}`,
+      );
     }
     if (base >= 0) bases += String.fromCharCode(base + 1);
     accents += String.fromCharCode(accent + 2);

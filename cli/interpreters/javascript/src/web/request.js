@@ -51,7 +51,8 @@ export class Request extends Body {
     if (init?.integrity) throw unsupported("the option integrity of Request");
     const body = init?.body ?? null;
     if (body === null && !(original && hasBody(original))) return;
-    if (this.#method === "GET" || this.#method === "HEAD") throw new TypeError(`a ${method} request cannot have a body`);
+    if (this.#method === "GET" || this.#method === "HEAD")
+      throw new TypeError(`a ${method} request cannot have a body`);
     if (body === null) setSource(this, takeBody(original));
     else initBody(this, body);
   }

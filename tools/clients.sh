@@ -41,5 +41,5 @@ npm_packages() { # directory, PACKAGE@VERSION...
 }
 npm_packages javascript @kubernetes/client-node@$javascript
 npm_packages playwright playwright-core@$playwright
-npm_packages applications hono@4.13.28 @modelcontextprotocol/sdk@1.32.3 zod@4.6.7
+npm_packages applications hono@4.13.28 jose@6.3.1 @modelcontextprotocol/sdk@1.32.3 zod@4.6.7
 npm_packages vite vite@8.4.6

@@ -10,7 +10,7 @@ use crate::{
     Cluster, CommandOutput, DEADLINE, checkout, finish, kubectl::tools_dir, naru_command, needs_tools, tool,
 };
 
-/// The packages that projects may import: Hono, and the SDK of the Model Context Protocol with Zod.
+/// The packages that projects may import: Hono, jose, and the SDK of the Model Context Protocol with Zod.
 const PACKAGES: &str = "applications/node_modules";
 
 /// The variable by which all tests share one build of each interpreter.

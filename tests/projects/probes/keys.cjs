@@ -23,4 +23,6 @@ async function describe([name, algorithm]) {
   return [name, key];
 }
 
-Promise.all(Object.entries(algorithms).map(describe)).then((keys) => console.log(JSON.stringify(Object.fromEntries(keys))));
+Promise.all(Object.entries(algorithms).map(describe)).then((keys) =>
+  console.log(JSON.stringify(Object.fromEntries(keys))),
+);

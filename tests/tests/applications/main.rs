@@ -13,6 +13,7 @@ mod deploy;
 mod dev;
 mod documentation;
 mod interpreters;
+mod javascript_interpreter;
 mod javascript_projects;
 mod key_value;
 mod legacy;

@@ -16,8 +16,18 @@ async function* ticks() {
 const routes = {
   "": () => Response.json(Object.keys(probes)),
   load: () => Response.json(atLoad),
-  echo: (request) => new Response(request.body, { headers: [["set-cookie", "a=1"], ["set-cookie", "b=2"], ["x-url", request.url]] }),
-  events: () => new Response(ReadableStream.from(ticks()), { headers: { "content-type": "text/event-stream", connection: "keep-alive" } }),
+  echo: (request) =>
+    new Response(request.body, {
+      headers: [
+        ["set-cookie", "a=1"],
+        ["set-cookie", "b=2"],
+        ["x-url", request.url],
+      ],
+    }),
+  events: () =>
+    new Response(ReadableStream.from(ticks()), {
+      headers: { "content-type": "text/event-stream", connection: "keep-alive" },
+    }),
   later(_, context) {
     context.waitUntil(sleep(50).then(() => console.log("finished later")));
     return new Response("accepted");

@@ -21,7 +21,8 @@ const hex = (buffer) => Buffer.from(buffer).toString("hex");
 const text = (stream) => new Response(stream).text();
 const stream = (content) => new Response(content).body;
 const secretKey = (algorithm, usage) => subtle.importKey("raw", bytes, algorithm, usage === "sign", [usage]);
-const derive = async (params) => hex(await subtle.deriveBits({ hash, salt: bytes, ...params }, await secretKey(params.name, "deriveBits"), 64));
+const derive = async (params) =>
+  hex(await subtle.deriveBits({ hash, salt: bytes, ...params }, await secretKey(params.name, "deriveBits"), 64));
 const upstream = (path) => fetch(new URL(path, process.env.UPSTREAM));
 
 function equal(actual, expected) {
@@ -51,19 +52,31 @@ export const probes = {
 
   "crypto.digest": async () => equal(hex(await subtle.digest(hash, bytes)).slice(0, 16), "4bb06f8e4e3a7715"),
   "crypto.uuid": () => equal(/^\w{8}-\w{4}-4\w{3}-[89ab]\w{3}-\w{12}$/.test(crypto.randomUUID()), true),
-  "crypto.hmac": async () => equal(hex(await subtle.sign("HMAC", await secretKey({ name: "HMAC", hash }, "sign"), bytes)).slice(0, 16), "c2be96d8f3f797a4"),
+  "crypto.hmac": async () =>
+    equal(
+      hex(await subtle.sign("HMAC", await secretKey({ name: "HMAC", hash }, "sign"), bytes)).slice(0, 16),
+      "c2be96d8f3f797a4",
+    ),
   "crypto.rs256": () => checkSignatures(keys.rs256),
   "crypto.ps256": () => checkSignatures(keys.ps256),
   "crypto.es256": () => checkSignatures(keys.es256),
   "crypto.ed25519": () => checkSignatures(keys.ed25519),
   "crypto.aesgcm": async () => {
     const params = { name: "AES-GCM", iv: bytes.slice(0, 12) };
-    equal(hex(await subtle.encrypt(params, await secretKey("AES-GCM", "encrypt"), bytes)).slice(64), "3f9122b660699c1518ae786d20f4211e");
+    equal(
+      hex(await subtle.encrypt(params, await secretKey("AES-GCM", "encrypt"), bytes)).slice(64),
+      "3f9122b660699c1518ae786d20f4211e",
+    );
   },
   "crypto.pbkdf2": async () => equal(await derive({ name: "PBKDF2", iterations: 10 }), "7c07ec676977209c"),
   "crypto.hkdf": async () => equal(await derive({ name: "HKDF", info: bytes }), "36aadec8b4656c8b"),
-  "crypto.generateKey": async () => equal((await subtle.generateKey(keys.es256.algorithm, true, ["sign"])).privateKey.type, "private"),
-  "crypto.exportKey": async () => equal((await subtle.exportKey("jwk", await secretKey({ name: "HMAC", hash }, "sign"))).k, Buffer.from(bytes).toString("base64url")),
+  "crypto.generateKey": async () =>
+    equal((await subtle.generateKey(keys.es256.algorithm, true, ["sign"])).privateKey.type, "private"),
+  "crypto.exportKey": async () =>
+    equal(
+      (await subtle.exportKey("jwk", await secretKey({ name: "HMAC", hash }, "sign"))).k,
+      Buffer.from(bytes).toString("base64url"),
+    ),
   "crypto.timingSafeEqual": () => equal(subtle.timingSafeEqual(bytes, new Uint8Array(32)), false),
   "crypto.honojwt": async () => equal((await verify(await sign({ a: 1 }, "k"), "k", "HS256")).a, 1),
   "crypto.jose": async () => {
@@ -91,20 +104,39 @@ export const probes = {
   "web.transform": async () => equal(await text(stream("a").pipeThrough(new TransformStream())), "a"),
   "web.streamIterate": async () => equal(String(await Array.fromAsync(stream("a"))), "97"),
   "web.tee": async () => equal(await text(stream("a").tee()[1]), "a"),
-  "web.TextDecoderStream": async () => equal(String(await Array.fromAsync(stream("é").pipeThrough(new TextDecoderStream()))), "é"),
-  "web.gzip": async () => equal(await text(stream("a").pipeThrough(new CompressionStream("gzip")).pipeThrough(new DecompressionStream("gzip"))), "a"),
+  "web.TextDecoderStream": async () =>
+    equal(String(await Array.fromAsync(stream("é").pipeThrough(new TextDecoderStream()))), "é"),
+  "web.gzip": async () =>
+    equal(
+      await text(stream("a").pipeThrough(new CompressionStream("gzip")).pipeThrough(new DecompressionStream("gzip"))),
+      "a",
+    ),
   "web.responseClone": async () => equal(await new Response("a").clone().text(), "a"),
-  "web.requestClone": async () => equal(await new Request("http://a/", { method: "POST", body: "a" }).clone().text(), "a"),
+  "web.requestClone": async () =>
+    equal(await new Request("http://a/", { method: "POST", body: "a" }).clone().text(), "a"),
   "web.bytes": async () => equal(String(await new Response("a").bytes()), "97"),
   "web.formData": async () => {
     const form = new FormData();
     form.set("a", new File(["x"], "n"));
     equal(await (await new Response(form).formData()).get("a").text(), "x");
   },
-  "web.getSetCookie": () => equal(new Headers([["set-cookie", "a=1"], ["set-cookie", "b=1"]]).getSetCookie().length, 2),
+  "web.getSetCookie": () =>
+    equal(
+      new Headers([
+        ["set-cookie", "a=1"],
+        ["set-cookie", "b=1"],
+      ]).getSetCookie().length,
+      2,
+    ),
   "web.abort": () => new Promise((resolve) => (AbortSignal.timeout(1).onabort = resolve)),
   "web.signal": (request) => equal(request.signal.aborted, false),
-  "web.structuredClone": () => equal(structuredClone(new Map([[1, new Date(2)]])).get(1).getTime(), 2),
+  "web.structuredClone": () =>
+    equal(
+      structuredClone(new Map([[1, new Date(2)]]))
+        .get(1)
+        .getTime(),
+      2,
+    ),
   "web.URLPattern": () => equal(new URLPattern({ pathname: "/:a" }).exec("http://a/b").pathname.groups.a, "b"),
   "web.canParse": () => equal(URL.canParse("a"), false),
   "web.navigator": () => equal(typeof navigator.userAgent, "string"),

@@ -70,7 +70,8 @@ async fn at_load(site: &Site) -> Value {
 #[tokio::test]
 async fn each_probe_passes_or_names_the_missing_api() {
     let project = JavaScriptProject::start("probes");
-    project.write("src/keys.json", &finish(Command::new("node").arg("keys.cjs").current_dir(&project.dir)).ok());
+    project
+        .write("src/keys.json", &finish(Command::new("node").arg("keys.cjs").current_dir(&project.dir)).ok());
     // The probes of `fetch` call their own application.
     let site = project.deploy(&["--env", "GREETING=hi", "--env", "UPSTREAM=http://probes"]);
 
@@ -82,7 +83,8 @@ async fn each_probe_passes_or_names_the_missing_api() {
         if pair[0] == pair[1] { Ok(()) } else { Err(format!("{pair:?}")) }
     })
     .await;
-    let before_crash = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap();
+    let before_crash =
+        u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap();
     eventually("a crash has replaced the instance", async || {
         assert_eq!(status(&site, RECURSION).await, 500);
         let next = at_load(&site).await;

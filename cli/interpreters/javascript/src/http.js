@@ -6,6 +6,7 @@ import { currentTask, hostCall } from "./tasks.js";
 import { headerValues, trustedHeaders } from "./web/headers.js";
 
 const { Future, Stream } = globalThis.wit;
+const { runGc } = globalThis.__cqjs;
 const OK = { tag: "ok", val: null };
 const CHUNK_BYTES = 64 * 1024;
 
@@ -46,12 +47,36 @@ function complete(writable, result) {
   return hostCall(writable.write(result)).then(drop, drop);
 }
 
+/** The number of abandoned bodies that may hold their connections until a garbage collection. */
+const MAX_ABANDONED = 16;
+
+let openBodies = 0;
+let collectionThreshold = MAX_ABANDONED;
+
+function release(ends) {
+  if (ends.length === 0) return;
+  for (const end of ends.splice(0)) end.drop();
+  collectionThreshold = Math.min(collectionThreshold, --openBodies + MAX_ABANDONED);
+}
+
+// The engine does not drop the streams of a body that the application has read in part, and then forgotten.
+const abandoned = new FinalizationRegistry(release);
+
+function releaseWhenAbandoned(body, ends) {
+  abandoned.register(body, ends);
+  if (++openBodies <= collectionThreshold) return;
+  collectionThreshold = openBodies + MAX_ABANDONED;
+  runGc();
+}
+
 /** Reads the body of a request or response of the host. It has the methods of a stream's reader. */
 export class IncomingBody {
   #type;
   #message;
   #stream;
   #trailers;
+  /** Both of the above, until they are dropped. */
+  #ends;
   /** The read in flight, and its task. */
   #pending;
   #isClosed = false;
@@ -81,13 +106,15 @@ export class IncomingBody {
     this.#isClosed = true;
     this.#error = error;
     if (!this.#stream) this.#message[Symbol.dispose]();
-    else if (!this.#pending) this.#release();
+    else if (!this.#pending) release(this.#ends);
     else if (this.#pending.task === currentTask()) this.#pending.source.cancelRead();
   }
 
   #open() {
     const outcome = Future(Future.RESULT_VOID_ERROR_CODE);
-    [this.#stream, this.#trailers] = this.#type.consumeBody(this.#message, outcome.readable);
+    this.#ends = this.#type.consumeBody(this.#message, outcome.readable);
+    [this.#stream, this.#trailers] = this.#ends;
+    releaseWhenAbandoned(this, this.#ends);
     complete(outcome.writable, OK);
   }
 
@@ -100,7 +127,7 @@ export class IncomingBody {
       return {};
     } finally {
       this.#pending = undefined;
-      if (this.#isClosed) this.#release();
+      if (this.#isClosed) release(this.#ends);
     }
   }
 
@@ -108,11 +135,6 @@ export class IncomingBody {
   async #finish() {
     const { tag, val } = await this.#await(this.#trailers.read(), this.#trailers);
     this.cancel(tag === "err" ? networkError("cannot read the body", val) : undefined);
-  }
-
-  #release() {
-    this.#stream.drop();
-    this.#trailers.drop();
   }
 }
 

@@ -86,7 +86,8 @@ function toResponse(head, body, method, signal) {
     body.cancel();
     return fetchedResponse(head, null);
   }
-  signal.addEventListener("abort", () => body.cancel(signal.reason));
+  // A listener that referred to its signal would keep the connection of an unread body until a garbage collection.
+  signal.addEventListener("abort", (event) => body.cancel(event.target.reason));
   const response = fetchedResponse(head, body);
   const format = COMPRESSIONS.get(head.headers.get("content-encoding")?.toLowerCase());
   if (!format) return response;

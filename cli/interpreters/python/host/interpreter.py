@@ -16,7 +16,14 @@ def install_tools():
     if importlib.util.find_spec("pip") is None:  # Debian's Python has pip only in virtual environments.
         subprocess.run([sys.executable, "-m", "venv", ROOT / "venv"], check=True)
         pip[0] = ROOT / "venv/bin/python"
-    options = ["--quiet", "--disable-pip-version-check", "--no-warn-conflicts", "--no-user", "--no-deps", "--no-compile"]
+    options = [
+        "--quiet",
+        "--disable-pip-version-check",
+        "--no-warn-conflicts",
+        "--no-user",
+        "--no-deps",
+        "--no-compile",
+    ]
     options += ["--only-binary=:all:", "--target", TOOLS, "--requirement", ROOT / "requirements.txt"]
     subprocess.run([*pip, "install", *options], check=True, env=pip_environment())
 
@@ -39,6 +46,8 @@ def componentize():
     command = [sys.executable, "-c", "import componentize_py; componentize_py.script()", *arguments]
     subprocess.run(command, check=True, cwd=ROOT, env=environment)
     (ROOT / "guest/library").rename(ROOT / "library")
+    for unused in ("venv", "wit", "tools/componentize_py", "tools/spin_sdk"):
+        shutil.rmtree(ROOT / unused, ignore_errors=True)
 
 
 def compile_library():
@@ -51,6 +60,8 @@ def compile_library():
 
 
 if __name__ == "__main__":
+    if sys.version_info < (3, 10):
+        sys.exit("naru: python3 is older than 3.10: install a newer one")
     try:
         install_tools()
         componentize()

@@ -21,7 +21,7 @@ UNUSED = "coverage debugpy gevent greenlet httptools uvloop watchfiles"
 DOCKERFILE = "add a Dockerfile, and `naru deploy` builds that and runs it as a Linux container"
 
 
-class Refusal(Exception):
+class BuildError(Exception):
     """The project cannot run. The message is one sentence with a next step."""
 
 
@@ -37,7 +37,9 @@ class Requirements:
             self.lines = manifest.get("project", {}).get("dependencies", [])
             self.constraints = _locked_versions()
             if not self.lines and set(manifest.get("tool", {}).get("poetry", {}).get("dependencies", ())) - {"python"}:
-                raise Refusal("[tool.poetry.dependencies] is not read: list the packages under [project], or in requirements.txt")
+                raise BuildError(
+                    "[tool.poetry.dependencies] is not read: list the packages under [project], or in requirements.txt"
+                )
 
     def install(self, target):
         """Fills the empty directory `target`."""
@@ -50,7 +52,7 @@ class Requirements:
         command = [sys.executable, "-E", Path(__file__).with_name("target_pip.py"), "install", "--target", target]
         command += ["--no-compile", "--no-user", "--no-warn-conflicts", "--constraint", constraints, *listed]
         if subprocess.run(command, env=pip_environment()).returncode:
-            raise Refusal(
+            raise BuildError(
                 f"pip cannot install the packages of {self.origin} as wheels for Python 3.14: choose versions that have one, "
                 f"or {DOCKERFILE}"
             )
@@ -73,7 +75,7 @@ def _read_toml(name):
     try:
         return tomli.loads(Path(name).read_text(encoding="utf-8"))
     except ValueError as error:
-        raise Refusal(f"{name} is not TOML: {error}") from None
+        raise BuildError(f"{name} is not TOML: {error}") from None
 
 
 def _locked_versions():
@@ -102,7 +104,7 @@ def _remove_unusable_files(target):
         record.write_text("".join(f"{path},,\n" for path in paths if not path.startswith("..") and "," not in path))
     if needy:
         subject = f"the package {needy[0]} has" if len(needy) == 1 else f"the packages {', '.join(needy)} have"
-        raise Refusal(f"{subject} native code, which cannot run as WebAssembly: {DOCKERFILE}")
+        raise BuildError(f"{subject} native code, which cannot run as WebAssembly: {DOCKERFILE}")
     for path in [*target.glob("bin"), *target.rglob(".*")]:
         shutil.rmtree(path) if path.is_dir() else path.unlink(missing_ok=True)
 

@@ -8,7 +8,6 @@ import os
 import re
 import shutil
 import sys
-import tempfile
 import threading
 from pathlib import Path
 
@@ -18,7 +17,7 @@ sys.path.insert(0, str(TOOLS))
 
 import wasmtime
 
-from packages import Refusal, Requirements
+from packages import BuildError, Requirements
 from sandbox import ClusterNeeded, Sandbox
 
 # An application may wait for ever for a server that the build cannot reach.
@@ -45,9 +44,11 @@ def update_packages(sandbox, target):
 
 def compile_application(sandbox, dir):
     if errors := sandbox.compile_sources(dir, "/app"):
-        raise Refusal(errors[0])
+        raise BuildError(errors[0])
     for file in sorted(dir.rglob("*.py")):
-        if file.is_file() and re.search(rb"(import|from) sqlite3|backends\.sqlite3|sqlite:///(?!:memory:)", file.read_bytes()):
+        if file.is_file() and re.search(
+            rb"(import|from) sqlite3|backends\.sqlite3|sqlite:///(?!:memory:)", file.read_bytes()
+        ):
             warn(
                 f"{file.relative_to(dir)} uses sqlite3, whose files are lost when the container stops or idles: use Naru's "
                 "SQLite, or a directory of --storage-path"
@@ -60,15 +61,14 @@ def check_import(sandbox, build_dir, entry):
     timer = threading.Timer(IMPORT_TIMEOUT_SECONDS, give_up_import)
     timer.start()
     try:
-        with tempfile.TemporaryDirectory() as temporary:
-            dirs = {"/app": build_dir / "app", "/packages": build_dir / "packages", "/tmp": temporary}
-            problem = sandbox.call("check-import", dirs=dirs, variables=[("NARU_PYTHON_APPLICATION", entry)])
+        dirs = {"/app": build_dir / "app", "/packages": build_dir / "packages"}
+        problem = sandbox.call("check-import", dirs=dirs, variables=[("NARU_PYTHON_APPLICATION", entry)])
     except (ClusterNeeded, wasmtime.WasmtimeError, wasmtime.Trap):
         return  # It may behave otherwise in a cluster.
     finally:
         timer.cancel()
     if problem and getattr(problem, "is-certain"):
-        raise Refusal(problem.message)
+        raise BuildError(problem.message)
     if problem:
         warn(f"without its variables, the application cannot be imported: {problem.message}")
 
@@ -84,8 +84,8 @@ def main(build_dir, entry):
         update_packages(sandbox, build_dir / "packages")
         compile_application(sandbox, build_dir / "app")
         check_import(sandbox, build_dir, entry)
-    except Refusal as refusal:
-        (build_dir / "refusal").write_text(str(refusal), encoding="utf-8")
+    except BuildError as error:
+        (build_dir / "refusal").write_text(str(error), encoding="utf-8")
         sys.exit(1)
 
 

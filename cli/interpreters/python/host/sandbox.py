@@ -1,6 +1,7 @@
 """Runs the interpreter on this host, without network, variables or other files than those that it is given."""
 
 import os
+import tempfile
 
 import wasmtime
 from wasmtime.component import Component, FuncType, Linker, ResourceType
@@ -41,9 +42,17 @@ class Sandbox:
         resources = []
         with self._linker.root() as root:
             for interface, imported in self._component.type.imports(self._engine).items():
-                items = {name: item.ty for name, item in imported.ty.exports(self._engine).items()} if ":" in interface else {}
+                items = (
+                    {name: item.ty for name, item in imported.ty.exports(self._engine).items()}
+                    if ":" in interface
+                    else {}
+                )
                 # An interface also lists the resources that it uses from others.
-                own = {name: item for name, item in items.items() if isinstance(item, ResourceType) and item not in resources}
+                own = {
+                    name: item
+                    for name, item in items.items()
+                    if isinstance(item, ResourceType) and item not in resources
+                }
                 resources += own.values()
                 if interface.startswith(WASI_PACKAGES) or not items:
                     continue
@@ -62,10 +71,13 @@ class Sandbox:
         """Calls an export of a new instance. `dirs` maps the guest's directories to the host's."""
         config = wasmtime.WasiConfig()
         config.env = list(variables)
-        if "/python" not in dirs:
-            config.preopen_dir(str(self._library_dir), "/python", False)
-        for guest_dir, dir in dirs.items():
-            config.preopen_dir(str(dir), guest_dir, is_writable)
-        store = wasmtime.Store(self._engine)
-        store.set_wasi(config)
-        return self._linker.instantiate(store, self._component).get_func(store, function)(store, *arguments)
+        with tempfile.TemporaryDirectory() as root:
+            os.mkdir(os.path.join(root, "tmp"))
+            config.preopen_dir(root, "/", True)
+            for guest_dir, dir in {"/python": self._library_dir, **dirs}.items():
+                config.preopen_dir(str(dir), guest_dir, is_writable and guest_dir in dirs)
+            if is_writable:  # Only our own code runs, so any output is about a failure.
+                config.inherit_stderr()
+            store = wasmtime.Store(self._engine)
+            store.set_wasi(config)
+            return self._linker.instantiate(store, self._component).get_func(store, function)(store, *arguments)

@@ -3,9 +3,11 @@
 import functools
 import importlib
 import inspect
+import logging
 import os
 import random
 import sys
+import time
 
 from . import gaps
 from .asgi import AsgiServer
@@ -26,6 +28,7 @@ def prepare():
     sys.dont_write_bytecode = True
     # Otherwise all instances would share one sequence.
     random.seed()
+    logging._startTime = time.time_ns()
     gaps.install()
 
 

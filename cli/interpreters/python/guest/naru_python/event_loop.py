@@ -29,7 +29,9 @@ class EventLoop(asyncio.BaseEventLoop):
         futures, pollables = list(self._waiters), list(self._waiters.values())
         if timeout is None:
             if not futures:
-                raise RuntimeError("all tasks wait for each other, or for another request, which this instance cannot get")
+                raise RuntimeError(
+                    "all tasks wait for each other, or for another request, which this instance cannot get"
+                )
             return [futures[index] for index in poll.poll(pollables)]
         if timeout <= 0:
             return [future for future, pollable in self._waiters.items() if pollable.ready()]

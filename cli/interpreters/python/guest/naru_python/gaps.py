@@ -1,6 +1,7 @@
 """Replaces the features that WASI lacks, or makes them fail with a message that names the next step."""
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import hashlib
@@ -8,6 +9,7 @@ import importlib.machinery
 import os
 import sys
 import threading
+from types import ModuleType
 
 from wit_world.imports import wasi_filesystem_preopens_0_2_6 as preopens
 
@@ -59,6 +61,32 @@ def _run_inline(to_thread):
     to_thread.run_sync = run_sync
 
 
+class _MissingSsl(Exception):
+    """Stands for each class, function and exception of `ssl`."""
+
+    def __init__(self, *arguments, **options):
+        raise NotImplementedError(MISSING_MODULES["_ssl"])
+
+
+class _SslPlaceholder(ModuleType):
+    def __getattr__(self, name):
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return _MissingSsl
+
+
+@contextlib.contextmanager
+def _placeholder_for_ssl():
+    """AnyIO imports `ssl` even if it never uses it. Other packages need the error, to choose a fallback."""
+    placeholder = _SslPlaceholder("ssl")
+    sys.modules.setdefault("ssl", placeholder)
+    try:
+        yield
+    finally:
+        if sys.modules.get("ssl") is placeholder:
+            del sys.modules["ssl"]
+
+
 def _warn_of_database_files(sqlite3):
     connect = sqlite3.connect
 
@@ -95,15 +123,18 @@ class _Finder:
             raise ModuleNotFoundError(MISSING_MODULES[name], name=name)
         if name.startswith("spin_sdk."):
             message = f"Naru's Python has no {name}: use the synchronous interfaces in spin_sdk.wit.imports"
-            raise ModuleNotFoundError(message, name=name)
-        spec = name in PATCHES and importlib.machinery.PathFinder.find_spec(name, path)
+            raise ImportError(message, name=name)
+        is_anyio = name.partition(".")[0] == "anyio"
+        spec = (is_anyio or name in PATCHES) and importlib.machinery.PathFinder.find_spec(name, path)
         if not spec:
             return None
         execute = spec.loader.exec_module
 
         def execute_and_patch(module):
-            execute(module)
-            PATCHES[name](module)
+            with _placeholder_for_ssl() if is_anyio else contextlib.nullcontext():
+                execute(module)
+            if name in PATCHES:
+                PATCHES[name](module)
 
         spec.loader.exec_module = execute_and_patch
         return spec

@@ -25,7 +25,7 @@ class Handler(urllib.request.AbstractHTTPHandler):
                     raise result
                 return _read(result.value, request.full_url)
         except Err as error:
-            raise urllib.error.URLError(repr(error.value).removeprefix("ErrorCode_")) from None
+            raise urllib.error.URLError(repr(error.value).removeprefix("ErrorCode_").removesuffix("()")) from None
 
     https_open = http_open
     http_request = https_request = urllib.request.AbstractHTTPHandler.do_request_
@@ -39,7 +39,10 @@ def install():
 
 def _send(request):
     url = urlsplit(request.full_url)
-    headers = [(name, value if isinstance(value, bytes) else str(value).encode("latin-1")) for name, value in request.header_items()]
+    headers = [
+        (name, value if isinstance(value, bytes) else str(value).encode("latin-1"))
+        for name, value in request.header_items()
+    ]
     outgoing = http_types.OutgoingRequest(fields(headers))
     outgoing.set_method(http_types.Method_Other(request.get_method()))
     outgoing.set_scheme(http_types.Scheme_Https() if url.scheme == "https" else http_types.Scheme_Http())
@@ -47,7 +50,11 @@ def _send(request):
     outgoing.set_path_with_query((url.path or "/") + (f"?{url.query}" if url.query else ""))
     options = http_types.RequestOptions()
     if isinstance(request.timeout, int | float):
-        for set_timeout in (options.set_connect_timeout, options.set_first_byte_timeout, options.set_between_bytes_timeout):
+        for set_timeout in (
+            options.set_connect_timeout,
+            options.set_first_byte_timeout,
+            options.set_between_bytes_timeout,
+        ):
             set_timeout(int(request.timeout * 1e9))
     body = BodyWriter(outgoing)
     try:

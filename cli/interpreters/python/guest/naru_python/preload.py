@@ -18,7 +18,9 @@ MODULES = """
 """.split()
 
 # These need a terminal, a display or a compiler.
-UNUSABLE = "__pycache__ _pyrepl config-3.* curses ensurepip idlelib pydoc_data site-packages tkinter turtle* venv".split()
+UNUSABLE = (
+    "__pycache__ _pyrepl config-3.* curses ensurepip idlelib pydoc_data site-packages tkinter turtle* venv".split()
+)
 
 
 def import_modules():

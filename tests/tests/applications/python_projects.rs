@@ -81,7 +81,7 @@ async fn flask_has_its_templates_a_session_and_a_secret_that_is_read_at_import()
     assert_eq!(settings, json!({ "key": "hunter2", "mean": 2, "url": site.url.as_str(), "files": files }));
     assert_eq!(site.get("/static/site.css").await, "p { color: red }\n");
     assert_eq!(site.get("/sql").await, "3");
-    assert_eq!(site.get("/fetch?url=http://localhost/sql").await, "3");
+    assert_eq!(site.get("/fetch?url=http://flask/sql").await, "3");
     check_echo(&site).await;
 }
 

@@ -50,7 +50,7 @@ def compile_application(sandbox, dir):
             rb"(import|from) sqlite3|backends\.sqlite3|sqlite:///(?!:memory:)", file.read_bytes()
         ):
             warn(
-                f"{file.relative_to(dir)} uses sqlite3, whose files are lost when the container stops or idles: use Naru's "
+                f"{file.relative_to(dir)} uses sqlite3, whose files are lost when the container is replaced: use Naru's "
                 "SQLite, or a directory of --storage-path"
             )
             return

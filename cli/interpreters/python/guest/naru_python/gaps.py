@@ -106,7 +106,7 @@ def _warn_unless_in_volume(path):
     drop(*(descriptor for descriptor, _ in mounts))
     if not any(mount != "/" and path.startswith(mount.rstrip("/") + "/") for _, mount in mounts):
         print(
-            f"naru: warning: changes to {path} are lost when this container stops or idles, and other replicas do not see "
+            f"naru: warning: changes to {path} are lost when this container is replaced, and other replicas do not see "
             "them: use Naru's SQLite, or a directory of --storage-path",
             file=sys.stderr,
         )

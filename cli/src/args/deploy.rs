@@ -51,7 +51,7 @@ pub struct DeployArgs {
     /// Delete the pods of an idle WebAssembly service, too. Its next request then needs the control plane.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub scale_to_zero: Option<bool>,
-    /// The port on which a Linux container or a WebAssembly command listens [default: 8080].
+    /// The port on which a Linux container or a WebAssembly command listens [default: a Dockerfile's EXPOSE, or 8080].
     #[arg(long, value_parser = value_parser!(u16).range(1..))]
     pub port: Option<u16>,
     /// A path that must respond with success before a pod gets requests, such as /healthz.

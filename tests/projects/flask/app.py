@@ -6,6 +6,7 @@ from spin_sdk.wit.imports import fermyon_spin_sqlite_2_0_0 as sqlite
 
 app = Flask(__name__)
 app.secret_key = os.environ["SECRET_KEY"]
+os.makedirs(app.instance_path, exist_ok=True)
 
 
 @app.get("/")

@@ -77,7 +77,7 @@ async fn flask_has_its_templates_a_session_and_a_secret_that_is_read_at_import()
     assert_eq!(second.text().await.unwrap(), "<p>&lt;kim&gt;: 2</p>");
 
     let settings: Value = serde_json::from_str(&site.get("/settings").await).unwrap();
-    let files = ["__pycache__", "app.py", "requirements.txt", "static", "templates"];
+    let files = ["__pycache__", "app.py", "instance", "requirements.txt", "static", "templates"];
     assert_eq!(settings, json!({ "key": "hunter2", "mean": 2, "url": site.url.as_str(), "files": files }));
     assert_eq!(site.get("/static/site.css").await, "p { color: red }\n");
     assert_eq!(site.get("/sql").await, "3");

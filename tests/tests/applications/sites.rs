@@ -53,7 +53,8 @@ async fn a_directory_of_html_is_deployed_and_then_gets_a_handler_behind_it() {
     write(&dir, &[("naru.toml", "name = 'blog'\nassets = 'public'\nbuild.output = 'hello.wasm'")]);
     let url = deploy(&["--no-build", "--env", "GREETING=handler"]).ok();
     assert_eq!(get(&url, "/a.txt").await, "200 a");
-    assert_eq!(get(&url, "/index.html").await, "200 handler");
+    assert_eq!(get(&url, "/").await, "200 handler");
+    assert_eq!(get(&url, "/index.html").await, "404 nothing at /index.html");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

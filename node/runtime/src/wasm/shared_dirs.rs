@@ -9,7 +9,7 @@ use naru_oci_fallback::{FileEntry, FileTree};
 /// The most shared directories of a container. Each is a mount, which adds to the cost of an instance and of waking.
 const MAX_SHARED: usize = 8;
 /// The directories in which the runtime puts files, or programs expect to write.
-const ALWAYS_OWN: [&str; 3] = ["etc", "tmp", "var"];
+const ALWAYS_OWN: [&str; 4] = ["app", "etc", "tmp", "var"];
 
 /// The names of the shared directories. None has one of the normalized paths `own`, which are written to or mounted over.
 pub(super) fn choose(tree: &FileTree, own: impl Iterator<Item = String>) -> BTreeSet<&str> {
@@ -37,12 +37,20 @@ mod tests {
     #[test]
     fn a_directory_is_shared_unless_it_is_written_to_or_has_a_link() {
         let mut tree = FileTree::default();
-        for path in ["app/main.py", "etc/motd", "file", "lib/a/b.py", "opt/tool", "srv/assets/index.html"] {
+        for path in [
+            "app/main.py",
+            "home/main.py",
+            "etc/motd",
+            "file",
+            "lib/a/b.py",
+            "opt/tool",
+            "srv/assets/index.html",
+        ] {
             tree.insert(path, FileEntry::File(String::new())).unwrap();
         }
         tree.insert("empty", FileEntry::Dir).unwrap();
         tree.insert("opt/link", FileEntry::Symlink("/file".into())).unwrap();
-        let own = || ["/", "/app/data", "/library"].map(str::to_owned).into_iter();
+        let own = || ["/", "/home/data", "/library"].map(str::to_owned).into_iter();
         assert_eq!(choose(&tree, own()), BTreeSet::from(["lib", "srv"]));
 
         for number in 0..100 {

@@ -23,7 +23,7 @@ impl Gitignore {
 
     /// As [`Gitignore::read`], for a file of another name.
     pub fn read_file(dir: &Path, name: &str) -> Self {
-        Self::parse(dir, &std::fs::read_to_string(dir.join(name)).unwrap_or_default())
+        Self::parse(dir, &String::from_utf8_lossy(&std::fs::read(dir.join(name)).unwrap_or_default()))
     }
 
     /// The rules that apply to `root` from its repository and the directories above it, the weakest first. None if they
@@ -49,6 +49,7 @@ impl Gitignore {
     }
 
     fn parse(dir: &Path, text: &str) -> Self {
+        let text = text.trim_start_matches('\u{feff}');
         let lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#'));
         Self { dir: dir.to_owned(), rules: lines.filter_map(IgnoreRule::parse).collect() }
     }
@@ -74,6 +75,7 @@ impl IgnoreRule {
         let text = line.strip_prefix('!').unwrap_or(line).trim_end_matches('/');
         // A backslash escapes a first `#` or `!`.
         let text = text.strip_prefix('\\').unwrap_or(text).replace("[^", "[!");
+        let text = text.split('/').map(single_stars).collect::<Vec<_>>().join("/");
         // A pattern without a slash applies at any depth.
         let pattern =
             if text.contains('/') { text.trim_start_matches('/').to_owned() } else { format!("**/{text}") };
@@ -83,6 +85,13 @@ impl IgnoreRule {
             is_for_directories: line.ends_with('/'),
         })
     }
+}
+
+/// In Git, several stars are special only as a whole name. `glob` refuses them elsewhere.
+fn single_stars(name: &str) -> String {
+    let mut characters: Vec<_> = name.chars().collect();
+    characters.dedup_by(|next, previous| name != "**" && *next == '*' && *previous == '*');
+    characters.into_iter().collect()
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use crate::gitignore::Gitignore;
 const IGNORE_FILE: &str = ".assetsignore";
 /// Names that are private at any depth, as are hidden ones.
 const PRIVATE_NAMES: [&str; 4] = ["naru.toml", "runtime-config.toml", "node_modules", "_worker.js"];
+/// The usual endings of the names of files with secrets or private keys.
+const SECRET_ENDINGS: [&str; 6] = [".env", ".key", "key.pem", "id_ecdsa", "id_ed25519", "id_rsa"];
 /// Rules for other hosts.
 const RULE_FILES: [&str; 2] = ["_headers", "_redirects"];
 
@@ -26,6 +28,10 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
     }
     // A directory of migrations may also contain the assets.
     private.retain(|path| path.starts_with(&root));
+    let ignore_file = root.join(IGNORE_FILE);
+    if ignore_file.exists() {
+        std::fs::read(&ignore_file).with_context(|| format!("cannot read {}", ignore_file.display()))?;
+    }
     let ignored = [Gitignore::read_file(&root, IGNORE_FILE)];
     let is_public = |path: &Path| {
         let is_private = |path: &Path| {
@@ -62,6 +68,7 @@ fn is_private_name(name: &str) -> bool {
     (name.starts_with('.') && name != ".well-known")
         || name.ends_with(['~', '#'])
         || PRIVATE_NAMES.contains(&name)
+        || SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending))
 }
 
 #[cfg(test)]
@@ -82,7 +89,10 @@ mod tests {
             ".well-known/.key",
             "docs/naru.toml",
             "drafts/a.html",
+            "id_rsa",
             "index.html~",
+            "prod.env",
+            "secrets.txt",
             "node_modules/a/index.js",
             "prod.toml",
             "sql/1.sql",
@@ -91,7 +101,7 @@ mod tests {
             fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
             fs::write(dir.join(name), "").unwrap();
         }
-        fs::write(dir.join(IGNORE_FILE), "drafts/").unwrap();
+        fs::write(dir.join(IGNORE_FILE), b"\xef\xbb\xbfdrafts/\n# caf\xe9\nsecret**").unwrap();
         let targets = ["../outside.txt", "..", ".", ".env", ".git", "drafts/a.html", "sql/1.sql", "missing"];
         for (number, target) in targets.iter().enumerate() {
             symlink(target, dir.join(format!("link{number}"))).unwrap();

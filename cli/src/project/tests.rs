@@ -127,6 +127,8 @@ async fn a_refusal_names_its_cause_and_a_next_step() {
         (vec![package(r#"{"dependencies": {"next": "16"}}"#)], "Next.js", "add a Dockerfile"),
         (vec![package(r#"{"scripts": {"start": "node a.js"}}"#)], "needs Node.js", "add a Dockerfile"),
         (vec![package("{}")], "no script \"build\"", "add a Dockerfile"),
+        (vec![INDEX, ("config.php", "")], "publish config.php", "as `assets`"),
+        (vec![INDEX, ("app.js", "server.listen(80)")], "publish app.js", "as `assets`"),
         (vec![VITE], "index.html in dist", "`assets` in naru.toml"),
         (vec![("spin.toml", ""), file("assets = 'web'")], "Spin application cannot have `assets`", "remove"),
         (vec![file("build.output = 'web'")], "is a directory", "as `assets`"),

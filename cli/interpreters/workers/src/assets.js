@@ -32,11 +32,17 @@ export function routeAssets(patterns, handle) {
   const excluded = patterns
     .filter((pattern) => pattern.startsWith("!"))
     .map((pattern) => toRegExp(pattern.slice(1)));
+  // The host also serves `/a.html` as `/a`, and `/a/index.html` as `/a/`.
+  const isIncluded = (path) => {
+    const stem = path.replace(/\/$/, "");
+    const spellings = [path, `${stem}.html`, `${stem}/index.html`];
+    return included.some((expression) => spellings.some((spelling) => expression.test(spelling)));
+  };
   return async (request, context) => {
     const path = normalize(new URL(request.url).pathname);
     const matches = (expression) => expression.test(path);
     if (path !== undefined && excluded.some(matches)) return assets.fetch(request);
-    if (path === undefined || included.some(matches) || !["GET", "HEAD"].includes(request.method)) {
+    if (path === undefined || isIncluded(path) || !["GET", "HEAD"].includes(request.method)) {
       return handle(request, context);
     }
     const response = await assets.fetch(request);

@@ -89,10 +89,10 @@ test("no spelling of a path passes the patterns of run_worker_first", async (t) 
     "fetch",
     async (url) => new Response("file", { status: url.endsWith("absent") ? 404 : 200 }),
   );
-  const config = { ...CONFIG, workerFirst: ["/admin/*", "!/admin/logo.png"] };
+  const config = { ...CONFIG, workerFirst: ["/admin/*", "/report.html", "!/admin/logo.png"] };
   const handle = createHandler({ fetch: () => new Response("handler") }, {}, config);
   const text = async (path) => (await handle(new Request(`http://shop${path}`), {})).text();
-  for (const path of ["/admin/a", "/%61dmin/a", "//admin/a", "/x%2F..%2Fadmin/a", "/absent"]) {
+  for (const path of ["/admin/a", "/%61dmin/a", "//admin/a", "/x%2F..%2Fadmin/a", "/report", "/absent"]) {
     assert.equal(await text(path), "handler", path);
   }
   assert.deepEqual([await text("/a.css"), await text("/admin/logo.png")], ["file", "file"]);

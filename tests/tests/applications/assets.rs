@@ -26,7 +26,7 @@ fn header<'a>(response: &'a Response, name: &str) -> &'a str {
 async fn a_site_without_a_module_is_served_through_a_gateway_and_idles() {
     let script = "console.log('hello');\n".repeat(1000);
     // More than the pod's memory, with a period that is no divisor of a chunk.
-    let video = Vec::from_iter(0..251_u8).repeat(20_000);
+    let video = (0..251_u8).collect::<Vec<_>>().repeat(20_000);
     let files: [(&str, &[u8]); 8] = [
         ("site/index.html", b"home"),
         ("site/404.html", b"missing"),

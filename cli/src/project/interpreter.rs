@@ -19,6 +19,14 @@ const DIGEST_DIGITS: usize = 16;
 /// The lock is polled, because a thread that waits for it could not be cancelled.
 const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The files for [`cached`]: each path with its content. The directory ends in `/`, and is relative to the calling file.
+macro_rules! embed {
+    ($dir:literal: $($path:literal),* $(,)?) => {
+        &[$(($path, include_str!(concat!($dir, $path)))),*]
+    };
+}
+pub(crate) use embed;
+
 /// The directory in the user's cache in which `build` has succeeded on `files`, which are relative paths with their content.
 ///
 /// `build` runs in the directory's final place, so its results may contain that path. Other processes wait for it.

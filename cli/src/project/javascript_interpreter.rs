@@ -8,14 +8,8 @@ use tokio::process::Command;
 use super::{interpreter, process};
 use crate::program::FileLayer;
 
-/// Each path with the content of its file.
-macro_rules! sources {
-    ($($path:literal),*) => {
-        &[$(($path, include_str!(concat!("../../interpreters/javascript/", $path)))),*]
-    };
-}
-
-const SOURCES: &[(&str, &str)] = sources![
+const SOURCES: &[(&str, &str)] = interpreter::embed![
+    "../../interpreters/javascript/":
     "build.mjs",
     "finish.mjs",
     "node-modules.txt",

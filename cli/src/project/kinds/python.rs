@@ -36,13 +36,8 @@ const INTERPRETER_RECORD: &str = "interpreter";
 /// The file in which `host/project.py` explains why the project cannot run.
 const REFUSAL_RECORD: &str = "refusal";
 
-macro_rules! embed {
-    ($($path:literal),* $(,)?) => {
-        &[$(($path, include_str!(concat!("../../../interpreters/python/", $path)))),*]
-    };
-}
-
-const INTERPRETER_SOURCES: &[(&str, &str)] = embed![
+const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
+    "../../../interpreters/python/":
     "guest/naru_exports.py",
     "guest/naru_python/__init__.py",
     "guest/naru_python/application.py",

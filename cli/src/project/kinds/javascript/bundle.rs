@@ -9,16 +9,10 @@ use anyhow::Context as _;
 use tokio::process::Command;
 
 use super::{bindings::AdapterConfig, wrangler::Wrangler};
-use crate::project::{javascript_interpreter::Interpreter, output, process};
+use crate::project::{interpreter::embed, javascript_interpreter::Interpreter, output, process};
 
-/// Each name with the content of its file.
-macro_rules! sources {
-    ($($name:literal),*) => {
-        &[$(($name, include_str!(concat!("../../../../interpreters/workers/src/", $name)))),*]
-    };
-}
-
-const ADAPTER: &[(&str, &str)] = sources![
+const ADAPTER: &[(&str, &str)] = embed![
+    "../../../../interpreters/workers/src/":
     "assets.js",
     "blobs.js",
     "d1.js",

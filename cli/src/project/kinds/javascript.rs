@@ -82,6 +82,18 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     })))
 }
 
+/// Beside a wrangler file, the command of `naru.toml` prepares the entry or the assets, unless it names a component.
+pub fn detect_with_command(dir: &Path, file: Option<&ProjectFile>) -> Detected {
+    let names_component = file.is_some_and(|file| {
+        file.build.output.is_some()
+            || file.build.command.as_ref().is_some_and(|command| command.contains(output::DEFAULT_NAME))
+    });
+    if names_component || npm::builds_wasm(dir) || Wrangler::read(dir)?.is_none() {
+        return Ok(None);
+    }
+    detect(dir, file)
+}
+
 #[async_trait(?Send)]
 impl Kind for JavaScript {
     fn manifest(&self) -> &Path {
@@ -284,6 +296,20 @@ mod tests {
             let dir = directory(&[("wrangler.toml", wrangler.as_str()), ("naru.toml", file)]);
             let error = format!("{:#}", Project::detect(dir.path()).err().unwrap());
             assert!(error.contains(expected) && error.contains("wrangler.toml"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_command_beside_a_wrangler_file_builds_a_component_only_if_it_names_one() {
+        for (file, manifest) in [
+            ("build.command = 'npm run generate'", "wrangler.toml"),
+            ("build.command = 'jco componentize -o app.wasm'", "package.json"),
+            ("build = { command = 'make', output = 'a.wasm' }", "package.json"),
+        ] {
+            let dir =
+                directory(&[("wrangler.toml", "main = 'a.js'"), ("package.json", "{}"), ("naru.toml", file)]);
+            let project = Project::detect(dir.path()).unwrap().unwrap();
+            assert!(project.manifest().ends_with(manifest), "{file}");
         }
     }
 

@@ -72,6 +72,12 @@ fn detect_described(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     if !file.is_some_and(ProjectFile::describes_build) {
         return Ok(None);
     }
-    let detectors: [Detector; 4] = [cargo::detect, npm::detect_any, pyproject::detect_any, custom::detect];
+    let detectors: [Detector; 5] = [
+        cargo::detect,
+        javascript::detect_with_command,
+        npm::detect_any,
+        pyproject::detect_any,
+        custom::detect,
+    ];
     detectors.iter().find_map(|detector| detector(dir, file).transpose()).transpose()
 }

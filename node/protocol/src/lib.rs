@@ -35,6 +35,9 @@ pub const WORKER_LOST: &str = "WorkerLost";
 /// The `reason` in the CRI status of a running container that is unloaded until its next request.
 pub const IDLE: &str = "Idle";
 
+/// The `reason` in the CRI status of a running container whose application has not loaded yet. It is not ready.
+pub const INITIALIZING: &str = "Initializing";
+
 /// A gRPC metadata key. It marks the error for a Linux container on a node that cannot run any.
 pub const LINUX_UNAVAILABLE: &str = "naru-linux-unavailable";
 

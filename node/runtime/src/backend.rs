@@ -171,6 +171,16 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
         false
     }
 
+    /// Whether the container's application has yet to load. It stays true if that fails.
+    fn is_initializing(&self) -> bool {
+        false
+    }
+
+    /// Completes when [`Self::is_initializing`] has become false, and never if it was so from the start.
+    async fn wait_until_initialized(&self) {
+        std::future::pending::<()>().await;
+    }
+
     fn is_idle(&self) -> bool {
         false
     }

@@ -226,6 +226,8 @@ impl Container {
 
     pub(super) fn status(&self) -> cri::ContainerStatus {
         let state = self.state();
+        // Read between the two, so that a container that fails to initialize never seems to have succeeded.
+        let is_initializing = self.running().is_some_and(|running| running.is_initializing());
         let (started_at, exited) = self.history();
         let mut status = cri::ContainerStatus {
             id: self.id.clone(),
@@ -246,7 +248,9 @@ impl Container {
             image_id: self.image_id.clone(),
             ..cri::ContainerStatus::default()
         };
-        if self.running().is_some_and(|running| running.is_idle()) {
+        if is_initializing {
+            naru_protocol::INITIALIZING.clone_into(&mut status.reason);
+        } else if self.running().is_some_and(|running| running.is_idle()) {
             naru_protocol::IDLE.clone_into(&mut status.reason);
         }
         if let Some(exited) = exited {

@@ -678,6 +678,13 @@ impl Pods {
         }
     }
 
+    /// Announces a container as started again when it is initialized.
+    async fn report_initialization(&self, container: &Container, running: &dyn RunningContainer) -> Infallible {
+        running.wait_until_initialized().await;
+        self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
+        std::future::pending().await
+    }
+
     /// Records the traffic of a running container, and its exit when it happens.
     fn watch(self: Arc<Self>, container: Arc<Container>, running: Arc<dyn RunningContainer>) {
         if let Some(address) = container.sandbox.own_address {
@@ -686,6 +693,7 @@ impl Pods {
         tokio::spawn(async move {
             let status = tokio::select! {
                 status = running.wait() => status,
+                never = self.report_initialization(&container, &*running) => match never {},
                 never = self.report_idleness(&container, &*running) => match never {},
             };
             drop(running);

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
-use naru_protocol::{IDLE, WASM_OPTIONS, WasmOptions};
+use naru_protocol::{IDLE, INITIALIZING, WASM_OPTIONS, WasmOptions};
 
 use super::resize::Size;
 use crate::identity::{ANNOTATION_HASH, ANNOTATION_RESTART_COUNT};
@@ -146,6 +146,11 @@ impl ContainerRecord {
 
     pub fn is_running(&self) -> bool {
         self.state == RunState::Running
+    }
+
+    /// Whether the container runs, and the runtime does not wait for its application to load.
+    pub fn is_initialized(&self) -> bool {
+        self.is_running() && self.reason != INITIALIZING
     }
 
     /// Whether the runtime has unloaded the container until its next request.

@@ -487,9 +487,9 @@ pub fn first_unfit<'a>(pod: &'a PodView, observed: &ObservedPod, memory: &Memory
     pod.init_containers().iter().chain(pod.containers()).find(is_unfit)
 }
 
-/// Whether the container is running and has passed its startup probe, if it has one.
+/// Whether the container is running and initialized, and has passed its startup probe, if it has one.
 pub fn is_started(container: &Container, record: &ContainerRecord, memory: &Memory) -> bool {
-    record.is_running()
+    record.is_initialized()
         && (container.startup_probe.is_none()
             || memory.probes.get(&record.id).is_some_and(|probes| probes.startup == Some(true)))
 }

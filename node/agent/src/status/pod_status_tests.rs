@@ -230,6 +230,15 @@ fn a_restarted_container_has_restart_count_and_last_state() {
 }
 
 #[test]
+fn a_container_that_initializes_runs_and_is_not_ready() {
+    let mut fixture = fixture(json!({})).running("web");
+    fixture.records[0].reason = naru_protocol::INITIALIZING.into();
+    let container = fixture.json()["containerStatuses"][0].clone();
+    assert!(container["state"]["running"].is_object());
+    assert_eq!(container["ready"], false);
+}
+
+#[test]
 fn a_failed_image_pull_keeps_the_pod_pending() {
     let fixture = fixture(json!({})).waiting("web", "ErrImagePull", "no such image");
     let state = fixture.json()["containerStatuses"][0]["state"].clone();

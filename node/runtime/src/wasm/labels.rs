@@ -8,6 +8,7 @@ use naru_wasm_settings::AssetFallback;
 
 pub const FALLBACK: &str = "dev.naru.assets.fallback";
 pub const HANDLER_FIRST: &str = "dev.naru.assets.handler-first";
+pub const INITIALIZE: &str = "dev.naru.initialize";
 const REUSE_INSTANCES: &str = "dev.naru.reuse-instances";
 
 #[derive(Debug, PartialEq)]
@@ -15,6 +16,8 @@ pub struct ImageLabels {
     pub assets: Option<AssetLabels>,
     /// Applies unless the pod says otherwise.
     pub reuse: Reuse,
+    /// Whether the service must load its application before it is ready.
+    pub initializes: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -31,6 +34,7 @@ impl ImageLabels {
     /// author meant.
     pub fn parse(labels: &BTreeMap<String, String>) -> Result<Self, String> {
         let (mut dir, mut fallback, mut is_handler_first, mut reuses) = (None, None, false, false);
+        let mut initializes = false;
         for (name, value) in labels {
             let invalid =
                 |expected: &str| format!("its label {name} is \"{value:.200}\", and must be {expected}");
@@ -44,6 +48,7 @@ impl ImageLabels {
                 (FALLBACK, "404-page") => fallback = Some(AssetFallback::NotFoundPage),
                 (FALLBACK, _) => return Err(invalid("single-page-application or 404-page")),
                 (HANDLER_FIRST, _) => is_handler_first = flag()?,
+                (INITIALIZE, _) => initializes = flag()?,
                 (REUSE_INSTANCES, _) => reuses = flag()?,
                 _ => {
                     return Err(format!("its label {name:.200} is unknown; correct it, or upgrade the node"));
@@ -57,6 +62,7 @@ impl ImageLabels {
         Ok(Self {
             assets: dir.map(|dir| AssetLabels { dir, fallback, is_handler_first }),
             reuse: if reuses { Reuse::UNLIMITED } else { Reuse::ByVersion },
+            initializes,
         })
     }
 }
@@ -86,7 +92,7 @@ mod tests {
 
     #[test]
     fn false_is_the_default() {
-        let labels = parse(&[(HANDLER_FIRST, "false"), (REUSE_INSTANCES, "false")]);
-        assert_eq!(labels, Ok(ImageLabels { assets: None, reuse: Reuse::ByVersion }));
+        let labels = parse(&[(HANDLER_FIRST, "false"), (REUSE_INSTANCES, "false"), (INITIALIZE, "false")]);
+        assert_eq!(labels, Ok(ImageLabels { assets: None, reuse: Reuse::ByVersion, initializes: false }));
     }
 }

@@ -8,6 +8,7 @@ mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
 mod files; // A container's own files on disk.
 mod image_mounts; // Mounts for an image's links and `VOLUME`s.
+mod initialization; // Loads a service's application before it is ready.
 mod labels; // The labels `dev.naru.*` of an image.
 mod listeners; // The sockets on which services listen.
 mod local_containers; // Containers that requests reach without TCP.
@@ -46,8 +47,9 @@ use backends::BackendMounts;
 use blocking::blocking;
 use files::{ContainerFiles, Root};
 use http::{Request, Response};
+use initialization::OnFailure;
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources, PodSandboxConfig};
-use labels::ImageLabels;
+use labels::{INITIALIZE, ImageLabels};
 use local_containers::{LocalContainer as _, LocalContainers};
 use log::LogFile;
 use naru_files::{DiskUsage, deleted_files::DeletedFile};
@@ -412,6 +414,12 @@ impl Backend for Wasm {
             Ok(loaded) => loaded,
             Err(missing) => return Ok(Box::new(missing)),
         };
+        if labels.initializes && (loaded.components.is_empty() || !loaded.is_http()) {
+            return Err(unusable(format!("it has the label {INITIALIZE}, but no wasi:http component; remove the label")));
+        }
+        let attempt = config.metadata.as_ref().map_or(0, |metadata| metadata.attempt);
+        let initialization =
+            (labels.initializes && options.copy_data_to.is_none()).then_some(OnFailure::of_attempt(attempt));
         let assets = loaded.assets(labels).await.map_err(unusable)?;
         let http_ports = if loaded.is_http() && options.copy_data_to.is_none() {
             let is_spin =
@@ -490,7 +498,7 @@ impl Backend for Wasm {
         };
         let (workers, engine) = (Arc::clone(&self.workers), self.engine.clone());
         Ok(Box::new(CreatedWasm {
-            placement: Placement { workers, group, engine, idle_timeout },
+            placement: Placement { workers, group, engine, idle_timeout, initialization },
             modules,
             local_containers: Arc::clone(&self.local_containers),
             spec,
@@ -655,6 +663,14 @@ impl RunningContainer for RunningWasm {
 
     fn unload_early(&self) -> bool {
         self.container.unload_early()
+    }
+
+    fn is_initializing(&self) -> bool {
+        self.container.is_initializing()
+    }
+
+    async fn wait_until_initialized(&self) {
+        self.container.wait_until_initialized().await;
     }
 
     fn is_idle(&self) -> bool {

@@ -40,6 +40,7 @@ use tokio::{
 use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
+    initialization::{self, OnFailure},
     listeners::Listeners,
     local_containers::LocalContainer,
     outgoing::Outgoing,
@@ -72,6 +73,8 @@ pub struct Placement {
     pub engine: Engine,
     /// The container's idle timeout, or the reason why it never idles.
     pub idle_timeout: Result<Duration, &'static str>,
+    /// `None` if the container needs no initialization.
+    pub initialization: Option<OnFailure>,
 }
 
 pub struct OnDemandContainer {
@@ -89,6 +92,8 @@ pub struct OnDemandContainer {
     users: TaskTracker,
     /// Notified by each new [`Waiting`].
     wanted: Notify,
+    /// Set when an initialization has succeeded.
+    initialized: SetOnce<()>,
     may_idle: AtomicBool,
     memory_is_short: Notify,
     /// Set by the first stop, to the time for which the container still wakes up.
@@ -148,6 +153,7 @@ impl OnDemandContainer {
             residence: watch::Sender::new(Residence { phase: Phase::Idle, earlier: Stats::default() }),
             users,
             wanted: Notify::new(),
+            initialized: SetOnce::new(),
             may_idle: AtomicBool::new(false),
             memory_is_short: Notify::new(),
             stopping: SetOnce::new(),
@@ -169,6 +175,9 @@ impl OnDemandContainer {
         mut modules: Vec<Arc<Module>>,
         _demands: Vec<FileDemand>,
     ) {
+        if let Err(status) = Box::pin(self.initialize(&container)).await {
+            return self.exit(status);
+        }
         let mut last_request = Instant::now();
         let status = loop {
             if let Some(status) = self.serve(container, &mut last_request).await {
@@ -186,8 +195,34 @@ impl OnDemandContainer {
                 }
             };
         };
+        self.exit(status);
+    }
+
+    fn exit(&self, status: ExitStatus) {
         self.close_listeners();
         self.set_phase(Phase::Exited(status));
+    }
+
+    /// # Errors
+    /// The status with which the container has exited instead.
+    async fn initialize(&self, container: &RemoteContainer) -> Result<(), ExitStatus> {
+        let Some(on_failure) = self.placement.initialization else { return Ok(()) };
+        tokio::select! {
+            biased;
+            _ = self.stopping.wait() => return Err(container.wait().await),
+            outcome = initialization::run(container, on_failure) => outcome?,
+        }
+        let _ = self.initialized.set(());
+        Ok(())
+    }
+
+    pub fn is_initializing(&self) -> bool {
+        self.placement.initialization.is_some() && !self.initialized.initialized()
+    }
+
+    /// Never completes for a container that needs no initialization.
+    pub async fn wait_until_initialized(&self) {
+        self.initialized.wait().await;
     }
 
     /// Returns the status if the container has exited, and `None` if it has been unloaded.

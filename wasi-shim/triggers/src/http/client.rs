@@ -43,7 +43,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Whether the runtime delivers a message of a Queue.
+    /// Whether the runtime delivers a message of a Queue, or initializes the container.
     pub(super) fn is_delivery(&self) -> bool {
         self.arrival.delivery_timeout.is_some()
     }
@@ -209,8 +209,11 @@ impl Drop for Client {
 
 impl InFlight {
     pub fn new(client: Arc<Client>, request: &Request<HttpBody>) -> Self {
-        let counter = if client.caller.observer.is_some() || client.caller.is_delivery() {
+        let counter = if client.caller.observer.is_some() {
             RequestCounter::Service
+        } else if client.caller.is_delivery() {
+            // The runtime initializes a container with a probe. A message cannot have the header of one.
+            if is_probe(request) { RequestCounter::Probe } else { RequestCounter::Service }
         } else if client.caller.depth > 0 {
             RequestCounter::Nested
         } else if is_probe(request) {

@@ -17,7 +17,7 @@ impl Worker {
         let is_terminating = self.memory.termination.is_some();
         let mut wanted = Vec::new();
         for (container, role) in self.pod.all_containers().filter(|(_, role)| *role != Role::Init) {
-            let Some(record) = self.observed.latest(&container.name).filter(|record| record.is_running())
+            let Some(record) = self.observed.latest(&container.name).filter(|record| record.is_initialized())
             else {
                 continue;
             };

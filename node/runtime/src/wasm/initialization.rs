@@ -1,0 +1,99 @@
+//! Lets a service load its application before its pod becomes ready, if its image has the label `dev.naru.initialize`.
+//!
+//! The container runs meanwhile, so its start holds up no other pod, and its log and tunnels work. Its CRI status has the reason
+//! [`naru_protocol::INITIALIZING`]. A container that wakes is not initialized again: its pod is ready, and a request waits.
+
+use std::time::Duration;
+
+use http::{Request, StatusCode, header};
+use naru_records::Arrival;
+use naru_tasks::BackoffSchedule;
+use naru_wasi_shim::{ExitReason, ExitStatus, HttpBody};
+
+use super::worker::RemoteContainer;
+
+/// Clients cannot reach a path below `/.naru`.
+const PATH: &str = "/.naru/initialize";
+/// With this header, the worker neither counts nor records the request.
+const USER_AGENT: &str = "kube-probe/naru";
+const TIMEOUT: Duration = Duration::from_mins(1);
+const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(1), Duration::from_secs(15));
+/// The time for the guest's last output after a failure.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// The reaction to a failed initialization.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnFailure {
+    /// For a container's first run. The exit makes a rollout fail at once, with the end of the log.
+    Exit,
+    /// For later runs. The cause may be an outage of something else, and the back-off of restarts would outlast that by minutes.
+    Retry,
+}
+
+impl OnFailure {
+    /// `attempt` is the number of the container's earlier runs.
+    pub fn of_attempt(attempt: u32) -> Self {
+        if attempt == 0 { Self::Exit } else { Self::Retry }
+    }
+
+    /// `status` is `None` if there was no response.
+    fn exits_after(self, status: Option<StatusCode>) -> bool {
+        // The worker responds with 503 while it has no capacity for an instance, which says nothing about the application.
+        self == Self::Exit && status != Some(StatusCode::SERVICE_UNAVAILABLE)
+    }
+}
+
+/// Returns when the service has responded with success.
+///
+/// # Errors
+/// The status with which the container has exited instead.
+pub async fn run(container: &RemoteContainer, on_failure: OnFailure) -> Result<(), ExitStatus> {
+    let mut failures: u32 = 0;
+    loop {
+        let arrival = Arrival { delivery_timeout: Some(TIMEOUT), ..Arrival::default() };
+        let response = container.handle_request(None, None, arrival, request()).await;
+        let (status, message) = match response.map(|response| response.status()) {
+            Ok(status) if status.is_success() => return Ok(()),
+            // The guest or its worker has logged the reason.
+            Ok(status) if status.is_server_error() => (Some(status), String::new()),
+            Ok(status) => (Some(status), format!("POST {PATH} has got the status {status}")),
+            Err(error) => (None, format!("POST {PATH} has failed: {error}")),
+        };
+        if on_failure.exits_after(status) {
+            return Err(exit(container, message).await);
+        }
+        failures = failures.saturating_add(1);
+        if let Ok(status) = tokio::time::timeout(BACKOFF.after_failures(failures), container.wait()).await {
+            return Err(status);
+        }
+    }
+}
+
+fn request() -> Request<HttpBody> {
+    let head = Request::post(PATH).header(header::HOST, "localhost").header(header::USER_AGENT, USER_AGENT);
+    head.body(HttpBody::default()).expect("its parts are constants")
+}
+
+async fn exit(container: &RemoteContainer, message: String) -> ExitStatus {
+    container.stop(GRACE).await;
+    let status = container.wait().await;
+    match status.reason {
+        ExitReason::OomKilled | ExitReason::WorkerLost => status,
+        ExitReason::Completed | ExitReason::Error => {
+            ExitStatus { code: 1, reason: ExitReason::Error, message, ..status }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_first_run_exits_and_not_for_a_lack_of_capacity() {
+        let exits = |attempt, status| OnFailure::of_attempt(attempt).exits_after(status);
+        assert!(exits(0, Some(StatusCode::INTERNAL_SERVER_ERROR)) && exits(0, None));
+        assert!(!exits(0, Some(StatusCode::SERVICE_UNAVAILABLE)));
+        assert!(!exits(1, Some(StatusCode::INTERNAL_SERVER_ERROR)) && !exits(1, None));
+    }
+}

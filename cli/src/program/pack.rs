@@ -137,7 +137,9 @@ fn config(parts: &ImageParts, diff_ids: &[String]) -> Value {
         labels.extend(assets.fallback.map(|fallback| ("dev.naru.assets.fallback", fallback.name())));
         labels.extend(assets.is_handler_first.then_some(("dev.naru.assets.handler-first", "true")));
     }
-    labels.extend(parts.reuses_instances.then_some(("dev.naru.reuse-instances", "true")));
+    if parts.is_interpreted {
+        labels.extend([("dev.naru.initialize", "true"), ("dev.naru.reuse-instances", "true")]);
+    }
     let env: Vec<_> = parts.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let mut config = json!({ "Env": env, "Labels": labels });
     if let Some(dir) = &parts.working_dir {

@@ -12,8 +12,9 @@ pub struct ImageParts {
     pub assets: Option<Assets>,
     pub env: Vec<(String, String)>,
     pub working_dir: Option<String>,
-    /// Whether an instance may handle many requests.
-    pub reuses_instances: bool,
+    /// Whether the module is one of Naru's interpreters. It loads the application before a pod is ready, and an instance of it
+    /// handles many requests.
+    pub is_interpreted: bool,
 }
 
 /// A prepared directory, which is taken whole.

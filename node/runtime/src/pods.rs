@@ -679,7 +679,11 @@ impl Pods {
     }
 
     /// Announces a container as started again when it is initialized.
-    async fn report_initialization(&self, container: &Container, running: &dyn RunningContainer) -> Infallible {
+    async fn report_initialization(
+        &self,
+        container: &Container,
+        running: &dyn RunningContainer,
+    ) -> Infallible {
         running.wait_until_initialized().await;
         self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
         std::future::pending().await

@@ -61,6 +61,12 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
     assert_eq!(shop.get("/kv/user:kim").await, "안녕");
     let is_kept = shop.get("/files/a.txt").await == content;
     assert!(is_kept, "the object has changed");
+
+    // A module that throws while it loads replaces nothing.
+    project.edit("src/index.ts", "const app =", "JSON.parse(env.MISSING);\nconst app =");
+    let refusal = project.naru(&["deploy"]).refused();
+    assert!(refusal.contains("(Error): the application did not load: SyntaxError"), "{refusal}");
+    assert_eq!(shop.get("/settings").await, "version two: undefined 3 hunter2");
 }
 
 /// The result of a JSON-RPC request, which arrives as a server-sent event.

@@ -83,6 +83,11 @@ async fn flask_has_its_templates_a_session_and_a_secret_that_is_read_at_import()
     assert_eq!(site.get("/sql").await, "3");
     assert_eq!(site.get("/fetch?url=http://flask/sql").await, "3");
     check_echo(&site).await;
+
+    // The import fails without the secret, so the pods that have it stay.
+    let refusal = project.cluster.naru(&["secret", "rm", "SECRET_KEY", "--app", "flask"]).refused();
+    assert!(refusal.contains("(Error): KeyError: 'SECRET_KEY'"), "{refusal}");
+    assert!(site.get("/settings").await.contains("hunter2"));
 }
 
 #[tokio::test]

@@ -7,9 +7,12 @@ import { IncomingBody, OutgoingBody, fromFields, toFields } from "./http.js";
 import { beginTask, keepTask } from "./tasks.js";
 import { beginRequest, endRequest } from "./timers.js";
 import { takeBody } from "./web/body.js";
-import { reportError } from "./web/console.js";
+import { console, reportError } from "./web/console.js";
 import { abortRequest, incomingRequest } from "./web/request.js";
 import { Response } from "./web/response.js";
+
+/** The host requests this path before the container becomes ready, and refuses it to clients. */
+const INITIALIZE_PATH = "/.naru/initialize";
 
 let loading;
 let application;
@@ -25,12 +28,18 @@ export async function handle(incoming) {
     loading ??= loadApplication();
     beginRequest();
     application ??= await loading;
-    request = toRequest(incoming);
+    const path = incoming.getPathWithQuery() ?? "/";
+    if (path === INITIALIZE_PATH) return toOutgoing(new Response(null, { status: 204 }), request, waitUntil);
+    request = toRequest(incoming, path);
     return toOutgoing(await application(request, { waitUntil }), request, waitUntil);
   } catch (error) {
     reportError(error);
-    // A failure may be temporary, as when a module fetches something while it loads.
-    if (!application) loading = undefined;
+    if (!application) {
+      // A failed rollout quotes the last line of the log.
+      console.error("the application did not load:", error instanceof Error ? `${error}`.split("\n")[0] : error);
+      // A failure may be temporary, as when a module fetches something while it loads.
+      loading = undefined;
+    }
     return toOutgoing(new Response("Internal Server Error\n", { status: 500 }), request, waitUntil);
   } finally {
     wake();
@@ -43,14 +52,14 @@ async function finish(pending) {
   endRequest();
 }
 
-function toRequest(incoming) {
+function toRequest(incoming, path) {
   const { tag, val } = incoming.getMethod();
   const method = val ?? tag.toUpperCase();
   const fields = incoming.getHeaders();
   const [forwarded] = fields.get("x-forwarded-proto");
   const scheme = forwarded && decodeLatin1(forwarded) === "https" ? "https" : "http";
   const host = incoming.getAuthority() ?? "localhost";
-  const url = `${scheme}://${host}${incoming.getPathWithQuery() ?? "/"}`;
+  const url = `${scheme}://${host}${path}`;
   const readHeaders = () => {
     const headers = fromFields(fields);
     headers.set("host", host);

@@ -9,6 +9,9 @@ from wit_world.imports import wasi_http_types_0_2_6 as http_types
 from naru_python import application, build_steps, preload, spin_sdk_alias
 from naru_python.exchange import Request, Response
 
+# The host requests this path before the container becomes ready, and refuses it to clients.
+INITIALIZE_PATH = "/.naru/initialize"
+
 
 class IncomingHandler:
     def handle(self, incoming, outparam):
@@ -16,7 +19,10 @@ class IncomingHandler:
         request = None
         try:
             request = Request(incoming)
-            application.server().handle(request, response)
+            if request.raw_path == INITIALIZE_PATH:
+                _initialize(response)
+            else:
+                application.server().handle(request, response)
         except BaseException as error:  # Also SystemExit: an uncaught exception would be a trap.
             traceback.print_exc()
             reason = http_types.ErrorCode_InternalError(f"{type(error).__name__}; the log has its traceback")
@@ -26,6 +32,18 @@ class IncomingHandler:
             if request:
                 request.close()
             incoming.__exit__(None, None, None)
+
+
+def _initialize(response):
+    try:
+        application.server()
+    except BaseException:
+        # A failed rollout quotes the last line of the log. After `response.fail`, that would be the host's.
+        traceback.print_exc()
+        response.start(500, [])
+    else:
+        response.start(204, [])
+    response.finish()
 
 
 class WitWorld:

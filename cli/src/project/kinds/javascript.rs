@@ -135,7 +135,7 @@ impl Kind for JavaScript {
             let application = FileLayer { source: bundle::layer_dir(&self.dir), target: "/app".into() };
             parts.module = Some(interpreter.module);
             parts.layers = interpreter.files.into_iter().chain([application]).collect();
-            parts.reuses_instances = true;
+            parts.is_interpreted = true;
         }
         Ok(Built::Parts(parts))
     }

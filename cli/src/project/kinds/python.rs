@@ -161,7 +161,7 @@ impl Kind for Python {
             ],
             module: Some(output::require(interpreter.join("python.wasm"))?),
             env: vec![(ENTRY_VARIABLE.into(), self.entry.clone())],
-            reuses_instances: true,
+            is_interpreted: true,
             ..ImageParts::default()
         }))
     }

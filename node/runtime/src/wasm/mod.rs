@@ -415,7 +415,9 @@ impl Backend for Wasm {
             Err(missing) => return Ok(Box::new(missing)),
         };
         if labels.initializes && (loaded.components.is_empty() || !loaded.is_http()) {
-            return Err(unusable(format!("it has the label {INITIALIZE}, but no wasi:http component; remove the label")));
+            return Err(unusable(format!(
+                "it has the label {INITIALIZE}, but no wasi:http component; remove the label"
+            )));
         }
         let attempt = config.metadata.as_ref().map_or(0, |metadata| metadata.attempt);
         let initialization =

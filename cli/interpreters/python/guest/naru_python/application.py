@@ -1,4 +1,4 @@
-"""Loads the application, at an instance's first request. Only then are the container's variables and files there."""
+"""Loads the application, at an instance's first call. Only then are the container's variables and files there."""
 
 import functools
 import importlib

@@ -4,7 +4,7 @@
 // transaction of another.
 
 import { bytesOf, callHost, checkOptions, drop, host, unsupported } from "./host.js";
-import { splitStatements } from "./sql.js";
+import { controlsTransaction, splitStatements } from "./sql.js";
 
 const COUNTERS = "SELECT total_changes(), last_insert_rowid()";
 const QUERY = /^\s*SELECT\b/i;
@@ -38,6 +38,7 @@ export class D1Database {
   async exec(sql) {
     const started = Date.now();
     const statements = String(sql).split("\n").flatMap(splitStatements);
+    statements.forEach(refuseTransaction);
     withConnection(this.#label, (connection) => {
       connection.transaction("IMMEDIATE", () =>
         statements.forEach((statement) => connection.execute(statement)),
@@ -130,7 +131,9 @@ class Connection {
   /** As `execute`, for any number of statements. The parameters and the result are those of the last. */
   table({ sql, parameters }) {
     const statements = sql.includes(";") ? splitStatements(sql) : [sql];
-    this.#hasWritten ||= !statements.every((statement) => QUERY.test(statement));
+    const others = statements.filter((statement) => !QUERY.test(statement));
+    others.forEach(refuseTransaction);
+    this.#hasWritten ||= others.length > 0;
     const last = statements.pop() ?? "";
     const run = () => {
       for (const statement of statements) this.execute(statement);
@@ -175,6 +178,13 @@ class Connection {
     } catch {
       // Some errors end the transaction themselves.
     }
+  }
+}
+
+/** A `BEGIN` would end with its call, and protect none of the later ones. A `COMMIT` would split a batch. */
+function refuseTransaction(statement) {
+  if (controlsTransaction(statement)) {
+    throw new Error("D1_ERROR: SQL cannot begin or end a transaction or a savepoint: use batch");
   }
 }
 

@@ -83,6 +83,17 @@ test("a batch of D1 is one transaction, with the changes of each statement", asy
   assert.equal((await db.exec("INSERT 1\n\nINSERT 2; INSERT 3;")).count, 3);
 });
 
+test("D1 refuses transactions in SQL, which would not be atomic", async () => {
+  const log = [];
+  const db = database(log);
+  for (const sql of ["begin", "/* a */ SAVEPOINT a", "INSERT 1; END"]) {
+    await assert.rejects(db.prepare(sql).run(), /use batch/);
+    await assert.rejects(db.exec(sql), /use batch/);
+  }
+  await assert.rejects(db.batch([db.prepare("INSERT 1"), db.prepare("COMMIT")]), /use batch/);
+  assert.equal(log.join(), "BEGIN IMMEDIATE,INSERT 1,ROLLBACK");
+});
+
 test("R2 keeps an object with its metadata", async () => {
   const r2 = bucket();
   assert.equal(await r2.get("a"), null);

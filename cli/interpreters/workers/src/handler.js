@@ -4,12 +4,19 @@ import { routeAssets } from "./assets.js";
 import { unsupported } from "./host.js";
 import { consume } from "./queue.js";
 
-/** The context of the latest call of a handler. */
+/** Has the context of the running handler, if the application imports `waitUntil`. */
+let contexts;
+/** Stands in where `contexts` has none, as in some callbacks of streams. */
 let latestContext;
 
-export function waitUntil(promise) {
-  if (!latestContext) throw new Error("waitUntil can be called only while a handler runs");
-  latestContext.waitUntil(promise);
+/** The `waitUntil` of `cloudflare:workers`. `storage` tells the calls apart that share an instance. */
+export function createWaitUntil(storage) {
+  contexts = storage;
+  return (promise) => {
+    const context = storage.getStore() ?? latestContext;
+    if (!context) throw new Error("waitUntil can be called only while a handler runs");
+    context.waitUntil(promise);
+  };
 }
 
 /** The function for the interpreter's `serve`. `config` is the `AdapterConfig` of the command line. */
@@ -20,7 +27,9 @@ export function createHandler(exported, env, config) {
   const call = (name, event, waitUntil) => {
     if (!has(name)) throw new TypeError(`the application's default export has no method ${name}`);
     const context = (latestContext = { waitUntil, passThroughOnException, props: {} });
-    return isClass ? new exported(context, env)[name](event) : exported[name](event, env, context);
+    const run = () =>
+      isClass ? new exported(context, env)[name](event) : exported[name](event, env, context);
+    return contexts ? contexts.run(context, run) : run();
   };
 
   /** A delivery is confirmed only when the work of `waitUntil` has succeeded, too. */

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 
 import { createEnv } from "../src/env.js";
-import { createHandler } from "../src/handler.js";
+import { createHandler, createWaitUntil } from "../src/handler.js";
 
 const CONFIG = {
   hasWranglerFile: false,
@@ -71,6 +72,18 @@ test("the handler's calls decide whether a message is delivered again", async (t
       String(queue),
     );
   }
+});
+
+test("the imported waitUntil fails its own message, although another has arrived since", async (t) => {
+  t.mock.method(console, "error", () => {});
+  const waitUntil = createWaitUntil(new AsyncLocalStorage());
+  let other;
+  const queue = async () => {
+    await new Promise((resume) => (other = deliver({ queue: resume }, "/.naru/queues/mail")));
+    waitUntil(Promise.resolve().then(fail));
+  };
+  const first = await deliver({ queue }, "/.naru/queues/mail");
+  assert.deepEqual([first.status, (await other).status], [500, 204]);
 });
 
 test("a tick calls scheduled, or else fetch", async () => {

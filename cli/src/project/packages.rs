@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use tokio::process::Command;
 
-use super::process;
+use super::{manifest::read_json, process};
 
 /// The name of the copy.
 const INSTALLED: &str = ".naru-installed";
+/// The lock files of other package managers than npm.
+const OTHER_LOCKS: [(&str, &str); 4] =
+    [("pnpm-lock.yaml", "pnpm"), ("yarn.lock", "yarn"), ("bun.lock", "bun"), ("bun.lockb", "bun")];
 
 /// Installs the packages, and runs the script `build`.
 pub async fn build_with_npm(dir: &Path) -> anyhow::Result<()> {
@@ -21,11 +24,9 @@ pub async fn build_with_npm(dir: &Path) -> anyhow::Result<()> {
 
 pub async fn install_with_npm(dir: &Path) -> anyhow::Result<()> {
     // Other package managers have their own layout, which npm would destroy.
-    let others =
-        [("pnpm-lock.yaml", "pnpm"), ("yarn.lock", "yarn"), ("bun.lock", "bun"), ("bun.lockb", "bun")];
-    if let Some((lock, manager)) = others.iter().find(|(lock, _)| dir.join(lock).exists()) {
+    if let Some((root, lock, manager)) = other_manager(dir) {
         ensure!(
-            dir.join("node_modules").is_dir() || dir.join(".pnp.cjs").is_file(),
+            root.join("node_modules").is_dir() || root.join(".pnp.cjs").is_file(),
             "the project has a {lock}, and its packages are missing: run `{manager} install`"
         );
         return Ok(());
@@ -37,6 +38,23 @@ pub async fn install_with_npm(dir: &Path) -> anyhow::Result<()> {
         process::run("npm install", npm.args(["install", "--no-fund", "--no-audit"]).current_dir(dir)).await
     })
     .await
+}
+
+/// The directory and the name of a lock file that is not npm's, and its package manager. A monorepo has it at its top.
+fn other_manager(dir: &Path) -> Option<(&Path, &'static str, &'static str)> {
+    let is_workspace = |root: &Path| {
+        root.join("pnpm-workspace.yaml").is_file()
+            || read_json(&root.join("package.json")).is_ok_and(|package| package.get("workspaces").is_some())
+    };
+    for root in dir.ancestors().filter(|root| *root == dir || is_workspace(root)) {
+        if let Some((lock, manager)) = OTHER_LOCKS.into_iter().find(|(lock, _)| root.join(lock).exists()) {
+            return Some((root, lock, manager));
+        }
+        if root.join("package-lock.json").exists() {
+            break;
+        }
+    }
+    None
 }
 
 /// Returns the directory of the virtual environment.
@@ -81,6 +99,19 @@ async fn when_changed(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_package_of_a_monorepo_is_left_to_the_manager_of_that() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("apps/shop");
+        std::fs::create_dir_all(&dir).unwrap();
+        for (added, expected) in
+            [("pnpm-lock.yaml", None), ("pnpm-workspace.yaml", Some("pnpm")), ("apps/shop/package-lock.json", None)]
+        {
+            std::fs::write(root.path().join(added), "").unwrap();
+            assert_eq!(other_manager(&dir).map(|(_, _, manager)| manager), expected, "{added}");
+        }
+    }
 
     #[tokio::test]
     async fn packages_are_installed_again_after_a_change_or_a_failure() {

@@ -49,6 +49,10 @@ impl Source {
     /// Reads the program. With `build`, builds a project first, and says so on stderr. Dropping the future stops the build.
     /// The files that `flags` name are never published as assets.
     pub async fn load(&self, build: bool, flags: &ProgramArgs) -> anyhow::Result<Program> {
+        let _lock = match &self.project {
+            Some(project) => project.lock_build().await,
+            None => None,
+        };
         let built = match &self.project {
             None => Built::File(PathBuf::from(&self.text)),
             Some(project) => match project.file().and_then(|file| file.image.as_deref()) {

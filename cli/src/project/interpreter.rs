@@ -1,23 +1,21 @@
 //! Builds an interpreter from sources that are embedded in this binary, once for all of a user's projects.
 
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{self, File},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use anyhow::Context as _;
 use naru_oci_fallback::content_digest;
 use serde_json::json;
 
+use super::output;
 use crate::user_cache;
 
 /// The file that marks a finished build. A directory without it is built again.
 const COMPLETE: &str = ".complete";
 /// The hexadecimal digits of the sources' digest in a directory's name.
 const DIGEST_DIGITS: usize = 16;
-/// The lock is polled, because a thread that waits for it could not be cancelled.
-const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The files for [`cached`]: each path with its content. The directory ends in `/`, and is relative to the calling file.
 macro_rules! embed {
@@ -53,7 +51,8 @@ async fn cached_in(
     }
     let unwritable = || format!("cannot write {}: set XDG_CACHE_HOME to another directory", dir.display());
     fs::create_dir_all(cache).with_context(unwritable)?;
-    let _lock = lock(&cache.join(format!("{stem}.lock")), name).await.with_context(unwritable)?;
+    let file = File::create(cache.join(format!("{stem}.lock"))).with_context(unwritable)?;
+    let _lock = output::lock(file, &format!("the {name} interpreter")).await.with_context(unwritable)?;
     if !marker.exists() {
         eprintln!("naru: building the {name} interpreter, once for all projects");
         write_sources(&dir, files).with_context(unwritable)?;
@@ -61,22 +60,6 @@ async fn cached_in(
         fs::write(marker, "").with_context(unwritable)?;
     }
     Ok(dir)
-}
-
-async fn lock(path: &Path, name: &str) -> std::io::Result<File> {
-    let file = File::create(path)?;
-    let mut has_waited = false;
-    loop {
-        match file.try_lock() {
-            Ok(()) => return Ok(file),
-            Err(TryLockError::Error(error)) => return Err(error),
-            Err(TryLockError::WouldBlock) => {}
-        }
-        if !std::mem::replace(&mut has_waited, true) {
-            eprintln!("naru: waiting for another process, which builds the {name} interpreter");
-        }
-        tokio::time::sleep(LOCK_INTERVAL).await;
-    }
 }
 
 fn write_sources(dir: &Path, files: &[(&str, &str)]) -> std::io::Result<()> {

@@ -24,6 +24,7 @@ mod toolchain;
 
 use std::{
     collections::BTreeMap,
+    fs::File,
     path::{Path, PathBuf},
 };
 
@@ -240,6 +241,12 @@ impl Project {
             Ok(())
         };
         self.has_tools.get_or_try_init(check).await.copied()
+    }
+
+    /// Keeps other commands from rewriting `.naru/build` until the result is dropped. Without that, a save under `naru dev`
+    /// would change the files that `naru deploy` is packing. `None` if there is no such directory, or it cannot be locked.
+    pub async fn lock_build(&self) -> Option<File> {
+        output::lock(File::open(output::build_dir(&self.dir)).ok()?, &self.name).await.ok()
     }
 
     /// Builds the project. Dropping the future stops the tools.

@@ -1,8 +1,10 @@
 //! The places where builds leave their results.
 
 use std::{
-    fmt, fs,
+    fmt,
+    fs::{self, File, TryLockError},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::Context as _;
@@ -11,6 +13,8 @@ use super::file::{FILE_NAME, ProjectFile};
 
 /// The file that a build command writes, unless `naru.toml` names another.
 pub const DEFAULT_NAME: &str = "app.wasm";
+/// A lock is polled, because a thread that waits for it could not be cancelled.
+const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The result of a build does not exist.
 #[derive(Debug)]
@@ -58,4 +62,20 @@ pub fn create_build_dir(dir: &Path) -> anyhow::Result<PathBuf> {
         fs::create_dir_all(&build_dir).and_then(|()| fs::write(build_dir.join(".gitignore"), "*\n"));
     created.with_context(|| format!("cannot write {}", build_dir.display()))?;
     Ok(build_dir)
+}
+
+/// Locks `file` until it is closed. Says once on stderr that it waits for another process, which builds `subject`.
+pub async fn lock(file: File, subject: &str) -> std::io::Result<File> {
+    let mut has_waited = false;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::Error(error)) => return Err(error),
+            Err(TryLockError::WouldBlock) => {}
+        }
+        if !std::mem::replace(&mut has_waited, true) {
+            eprintln!("naru: waiting for another process, which builds {subject}");
+        }
+        tokio::time::sleep(LOCK_INTERVAL).await;
+    }
 }

@@ -146,3 +146,15 @@ async fn a_site_behind_a_link_that_leaves_the_project_is_refused() {
     std::os::unix::fs::symlink(parent.path(), project.dir.join("dist")).unwrap();
     assert!(project.built().await.unwrap_err().to_string().contains("a link that leaves the project"));
 }
+
+#[tokio::test]
+async fn one_command_at_a_time_uses_the_build_directory() {
+    use futures::FutureExt as _;
+
+    let (_parent, found) = project(&[INDEX, (".naru/build/.gitignore", "*")]);
+    let site = found.unwrap().unwrap();
+    let held = site.lock_build().await.unwrap();
+    assert!(site.lock_build().now_or_never().is_none());
+    drop(held);
+    assert!(site.lock_build().await.is_some());
+}

@@ -105,9 +105,11 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("apps/shop");
         std::fs::create_dir_all(&dir).unwrap();
-        for (added, expected) in
-            [("pnpm-lock.yaml", None), ("pnpm-workspace.yaml", Some("pnpm")), ("apps/shop/package-lock.json", None)]
-        {
+        for (added, expected) in [
+            ("pnpm-lock.yaml", None),
+            ("pnpm-workspace.yaml", Some("pnpm")),
+            ("apps/shop/package-lock.json", None),
+        ] {
             std::fs::write(root.path().join(added), "").unwrap();
             assert_eq!(other_manager(&dir).map(|(_, _, manager)| manager), expected, "{added}");
         }

@@ -1,4 +1,5 @@
 import os
+import sys
 import urllib.request
 
 from flask import Flask, Response, make_response, render_template, request, session, url_for
@@ -7,6 +8,7 @@ from spin_sdk.wit.imports import fermyon_spin_sqlite_2_0_0 as sqlite
 app = Flask(__name__)
 app.secret_key = os.environ["SECRET_KEY"]
 os.makedirs(app.instance_path, exist_ok=True)
+app.config["PROGRAM"] = sys.argv[0]
 
 
 @app.get("/")

@@ -26,6 +26,8 @@ def prepare():
     sys.path[:] = [APPLICATION_DIR, LIBRARY_DIR, PACKAGES_DIR]
     sys.path_importer_cache.clear()
     sys.dont_write_bytecode = True
+    # It is empty here, and many packages read its first item while they are imported.
+    sys.argv[:] = sys.argv or ["naru"]
     # Otherwise all instances would share one sequence.
     random.seed()
     logging._startTime = time.time_ns()

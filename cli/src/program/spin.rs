@@ -30,6 +30,7 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
     let candidates = candidates(dir, &manifest)?;
     // Each path stands for its file's digest at first, so that only the files which a pattern selects are read.
     let paths = candidates.iter().map(|path| (path.as_str(), path.as_str())).collect();
+    let named = named_paths(dir, &manifest)?;
     let mut blobs = Blobs {
         components: BTreeMap::new(),
         files: BTreeMap::new(),
@@ -41,7 +42,16 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
     });
     let mut locked = locked.map_err(|error| anyhow!(error))?;
     for file in locked.file_digests_mut() {
-        *file = blobs.add_file(&dir.join(&*file))?;
+        let path = dir.join(&*file);
+        let real = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
+        // A link in somebody else's project could lead to the user's keys, and the manifest would not show it.
+        ensure!(
+            named.iter().any(|root| real.starts_with(root)),
+            "a symbolic link leads from {file} to {}, which its `files` do not name: remove the link, list it in \
+             `exclude_files`, or make its target a `source` of `files`",
+            real.display()
+        );
+        *file = blobs.add_file(&real)?;
     }
     let archive = SpinArchive::pack(&locked.to_json(), &blobs.components, &blobs.files)?;
     Ok(Program {
@@ -91,6 +101,23 @@ fn candidates(dir: &Path, manifest: &Manifest) -> anyhow::Result<BTreeSet<String
         }
     }
     Ok(paths)
+}
+
+/// The absolute paths that the manifest's `files` name, as they read: no link below `dir` or beside it is followed.
+fn named_paths(dir: &Path, manifest: &Manifest) -> anyhow::Result<Vec<PathBuf>> {
+    let dir = dir.canonicalize()?;
+    let resolve = |root: &str| {
+        let mut path = dir.clone();
+        for name in root.split('/') {
+            if name == ".." {
+                path.pop();
+            } else {
+                path.push(name);
+            }
+        }
+        path
+    };
+    Ok(manifest.file_roots().iter().map(|(root, _)| resolve(root)).collect())
 }
 
 /// The content of an application, by digest.

@@ -103,6 +103,31 @@ fn a_spin_application_has_the_files_that_it_names_beside_its_directory() {
 }
 
 #[test]
+fn a_link_among_the_files_of_a_spin_application_must_lead_to_a_path_that_they_name() {
+    let beside = "files = ['assets', { source = '../target', destination = '/t' }]";
+    for (link, target, files, is_packed) in [
+        ("assets/link", "../.env", "files = ['assets/*']", false),
+        ("assets/link", "../../target", "files = ['assets/**/*']", false),
+        ("link", "../target", "files = [{ source = 'link', destination = '/' }]", false),
+        ("link", "../target", "files = [{ source = 'link/../target', destination = '/' }]", false),
+        ("link.txt", "../target/web.wasm", "files = ['*.txt']", false),
+        ("link", "../target/web.wasm", "files = ['*.txt']", true),
+        ("assets/link", "b", "files = ['assets']", true),
+        ("assets/link", "../.env", "files = ['assets']\nexclude_files = ['assets/link']", true),
+        ("assets/link", "../../target", beside, true),
+    ] {
+        let dir = spin_dir(&format!("source = '../target/web.wasm'\n{files}"));
+        std::os::unix::fs::symlink(target, dir.path().join("app").join(link)).unwrap();
+        match load(&dir, "app") {
+            Ok(_) => assert!(is_packed, "{link} in {files}"),
+            Err(error) => {
+                assert!(!is_packed && error.contains(&format!("link leads from {link}")), "{error}")
+            }
+        }
+    }
+}
+
+#[test]
 fn the_digest_of_a_spin_application_changes_only_with_its_content() {
     let component = "source = '../target/web.wasm'\nfiles = ['assets/*']";
     let (one, other) = (spin_dir(component), spin_dir(component));

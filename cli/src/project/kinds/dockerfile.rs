@@ -100,6 +100,9 @@ impl Dockerfile {
         if builder != Builder::Docker {
             // Without this, buildah has no cache, and makes one layer of all steps.
             command.arg("--layers");
+        } else if has_load_flag(&self.dir).await {
+            // Otherwise a builder such as that of BUILDX_BUILDER keeps the image, and `docker save` finds the previous one.
+            command.arg("--load");
         }
         // The flag makes podman and buildah query registries for images that they have.
         let is_foreign = self.architecture != host_architecture();
@@ -179,6 +182,11 @@ impl Builder {
 async fn has_docker_daemon(dir: &Path) -> bool {
     let version = tokio::time::timeout(DAEMON_TIMEOUT, query(dir, "docker", &["version"])).await;
     version.is_ok_and(|version| version.is_some())
+}
+
+/// Whether `docker build` is Buildx. The legacy builder refuses `--load`.
+async fn has_load_flag(dir: &Path) -> bool {
+    query(dir, "docker", &["build", "--help"]).await.is_some_and(|help| help.contains("--load"))
 }
 
 #[cfg(test)]

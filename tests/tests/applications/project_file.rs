@@ -4,6 +4,19 @@ use std::{fs, path::PathBuf};
 
 use naru_tests::{Cluster, CommandOutput, DEADLINE, guest, sample};
 
+/// A component that leaves all requests to its dependency. Its patch version of WASI is older than that of any guest.
+const DELEGATING: &str = r#"(component
+    (import "wasi:http/types@0.2.0" (instance $types
+        (export "incoming-request" (type (sub resource)))
+        (export "response-outparam" (type (sub resource)))))
+    (alias export $types "incoming-request" (type $request))
+    (alias export $types "response-outparam" (type $response))
+    (import "shop:pages/handler" (instance $pages
+        (export "incoming-request" (type $in (eq $request)))
+        (export "response-outparam" (type $out (eq $response)))
+        (export "handle" (func (param "request" (own $in)) (param "response-out" (own $out))))))
+    (export "wasi:http/incoming-handler@0.2.0" (instance $pages)))"#;
+
 /// A cluster, and a project's directory.
 struct Fixture {
     cluster: Cluster,
@@ -98,6 +111,34 @@ async fn a_spin_application_gets_its_variables_and_named_stores() {
     assert_eq!(call(&deployed.ok(), script).await, "hi\nt\nok\nok");
     assert_eq!(shop.cluster.naru(&["kv", "get", "a", "--store", "shop.cache"]).ok(), "own");
     assert_eq!(shop.cluster.naru(&["kv", "get", "a", "--store", "shared"]).ok(), "common");
+}
+
+#[tokio::test]
+async fn a_wasmcloud_project_is_built_and_a_spin_dependency_gets_only_what_it_inherits() {
+    let shop = Fixture::start();
+    fs::create_dir_all(shop.dir.join("pages/.wash")).unwrap();
+    let build = format!(
+        "build: {{command: 'cp \"$GUEST\" out.wasm', env: {{GUEST: '{}'}}, component_path: out.wasm}}",
+        guest("spin5").display()
+    );
+    shop.write("pages/.wash/config.yaml", &build);
+    assert_eq!(call(&shop.deploy("pages", &["--env", "A=wash"]).ok(), "env | A").await, "wash");
+
+    fs::write(shop.dir.join("web.wasm"), wat::parse_str(DELEGATING).unwrap()).unwrap();
+    let manifest = "
+        spin_manifest_version = 2
+        application.name = 'shop'
+        trigger.http = [{ route = '/...', component = 'web' }]
+        [component.web]
+        source = 'web.wasm'
+        environment.A = 'private'
+        variables.colour = 'green'
+        [component.web.dependencies.'shop:pages']
+        path = 'pages/out.wasm'
+        export = 'wasi:http/incoming-handler@0.2.0'
+        inherit_configuration = ['variables']";
+    shop.write("spin.toml", manifest);
+    assert_eq!(call(&shop.deploy(".", &[]).ok(), "variable | colour\nenv | A").await, "green\nnone");
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ mod capabilities; // The interfaces behind each key of `inherit_configuration`.
 mod stub;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use anyhow::{Context as _, anyhow, ensure};
 use naru_wasm_spin::{Dependency, Inheritance};
@@ -23,21 +24,27 @@ use wit_component::ComponentEncoder;
 pub fn compose(wasm: Vec<u8>, dependencies: Vec<(&Dependency<'_>, Vec<u8>)>) -> anyhow::Result<Vec<u8>> {
     let wasm = naru_wasm_legacy::convert(&wasm).map_err(|error| anyhow!(error))?.unwrap_or(wasm);
     let mut composition = Composition::new(wasm)?;
+    let mut known_imports = composition.imports(|_| true);
     for (dependency, wasm) in dependencies {
-        let added = add(&mut composition, dependency, wasm);
+        let added = add(&mut composition, &mut known_imports, dependency, wasm);
         added.with_context(|| format!("cannot use its dependency {}", dependency.name))?;
     }
     composition.encode()
 }
 
-fn add(composition: &mut Composition, dependency: &Dependency<'_>, wasm: Vec<u8>) -> anyhow::Result<()> {
+fn add(
+    composition: &mut Composition,
+    known_imports: &mut Vec<String>,
+    dependency: &Dependency<'_>,
+    wasm: Vec<u8>,
+) -> anyhow::Result<()> {
     let imports = composition.imports(|import| dependency.satisfies(import));
     ensure!(
         !imports.is_empty(),
         "the component imports nothing of that name: correct the name, or remove it"
     );
     let wasm = isolate(library_component(wasm)?, &dependency.inherits)?;
-    composition.plug(wasm, &imports, dependency.export)
+    composition.plug(versions::align(&wasm, known_imports)?, &imports, dependency.export)
 }
 
 /// Cargo builds a library for `wasm32-wasip1` to a core module.

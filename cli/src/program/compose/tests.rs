@@ -43,6 +43,22 @@ fn only_the_inherited_capabilities_of_a_dependency_reach_the_host() {
 }
 
 #[test]
+fn a_dependency_imports_the_patch_versions_of_wasi_that_are_already_imported() {
+    for (own, expected) in [
+        ("wasi:io/poll@0.2.12 wasi:io/error@0.2.12", "wasi:io/poll@0.2.6 wasi:io/error@0.2.12"),
+        ("wasi:io/poll@0.2.0 wasi:io/poll@0.2.6", "wasi:io/poll@0.2.0 wasi:io/poll@0.2.6"),
+        ("wasi:io/poll@0.3.0 wasi:io/poll@0.2.0-rc", "wasi:io/poll@0.3.0 wasi:io/poll@0.2.0-rc"),
+        ("shop:tax/rates@1.0.1", "shop:tax/rates@1.0.1"),
+    ] {
+        let imports: Vec<_> = own.split(' ').map(|name| format!(r#"(import "{name}" (instance))"#)).collect();
+        let wasm = wat::parse_str(format!("(component {})", imports.concat())).unwrap();
+        let mut known = vec!["wasi:io/poll@0.2.6".to_owned(), "shop:tax/rates@1.0.0".to_owned()];
+        let aligned = Composition::new(versions::align(&wasm, &mut known).unwrap()).unwrap();
+        assert_eq!(aligned.imports(|_| true).join(" "), expected);
+    }
+}
+
+#[test]
 fn a_dependency_that_does_not_fit_is_named() {
     for (name, export, expected) in [
         ("shop:taxi", None, "dependency shop:taxi: the component imports nothing of that name"),

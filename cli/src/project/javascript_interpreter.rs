@@ -75,7 +75,7 @@ pub struct Interpreter {
     pub module: PathBuf,
     /// The files that an image needs beside the module and the bundle.
     pub files: Option<FileLayer>,
-    /// The directory of the build, whose `node_modules` has esbuild.
+    /// The directory of the build, which has the program `esbuild`.
     pub dir: PathBuf,
 }
 

@@ -57,7 +57,7 @@ pub async fn write(
 ) -> anyhow::Result<()> {
     let adapter = output::create_build_dir(dir)?.join("adapter");
     write_adapter(&adapter, config).with_context(|| format!("cannot write {}", adapter.display()))?;
-    let mut esbuild = Command::new(interpreter.dir.join("node_modules/.bin/esbuild"));
+    let mut esbuild = Command::new(interpreter.dir.join("esbuild"));
     esbuild
         .current_dir(dir)
         .args(interpreter.bundle_arguments())

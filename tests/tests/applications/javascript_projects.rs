@@ -36,6 +36,9 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
     let bundle = std::fs::read_to_string(project.dir.join(".naru/build/app/bundle.js")).unwrap();
     assert!(!bundle.contains("hunter2") && !bundle.contains("\"EUR\""));
     assert_eq!([shop.get("/terms.txt").await, shop.get("/terms").await], ["No refunds.\n"; 2]);
+    let forged = shop.request(Method::GET, "/client").header("cf-connecting-ip", "192.0.2.1");
+    let client = forged.header("x-real-ip", "192.0.2.2").send().await.unwrap().text().await.unwrap();
+    assert!(client.starts_with("127."), "{client}");
     assert_eq!(shop.get("/kv").await, "안녕 user:kim admin true");
     assert_eq!(shop.get("/d1").await, "true 1 1 tea");
 

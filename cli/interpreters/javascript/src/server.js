@@ -63,6 +63,10 @@ function toRequest(incoming, path) {
   const readHeaders = () => {
     const headers = fromFields(fields);
     headers.set("host", host);
+    // Workers and Hono read this header. A gateway replaces a client's `x-real-ip`, but passes this one on.
+    const client = headers.get("x-real-ip");
+    if (client === null) headers.delete("cf-connecting-ip");
+    else headers.set("cf-connecting-ip", client);
     return headers;
   };
   const body = method === "GET" || method === "HEAD" ? null : new IncomingBody(types.Request, incoming);

@@ -2,6 +2,7 @@
 
 import { env } from "cloudflare:workers";
 import { Hono } from "hono";
+import { getConnInfo } from "hono/cloudflare-workers";
 
 // These are read while the module loads.
 const settings = `version one: ${env.CURRENCY} ${env.LIMITS.items} ${process.env.API_KEY}`;
@@ -9,6 +10,7 @@ const settings = `version one: ${env.CURRENCY} ${env.LIMITS.items} ${process.env
 const app = new Hono();
 
 app.get("/settings", (c) => c.text(settings));
+app.get("/client", (c) => c.text(getConnInfo(c).remote.address ?? "none"));
 app.get("/terms", (c) => c.env.ASSETS.fetch(new URL("/terms.txt", c.req.url)));
 
 app.get("/kv", async (c) => {

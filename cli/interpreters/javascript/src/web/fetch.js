@@ -28,6 +28,8 @@ export async function fetch(input, init) {
   let url = new URL(request.url);
   let source = takeBody(request);
   if (!headers.has("accept")) headers.set("accept", "*/*");
+  // Cloudflare refuses requests with this header, which each incoming request has.
+  headers.delete("cf-connecting-ip");
   // A proxy passes on the header of its client, which may name encodings that cannot be unpacked here.
   if (/\b(?:br|zstd)\b/.test(headers.get("accept-encoding"))) headers.set("accept-encoding", "gzip");
   for (let redirects = 0; ; redirects++) {

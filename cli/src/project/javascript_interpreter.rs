@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use tokio::process::Command;
 
 use super::{interpreter, process};
@@ -24,6 +23,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/crypto/rsa.js",
     "src/crypto/subtle.js",
     "src/crypto/symmetric.js",
+    "src/files.js",
     "src/http.js",
     "src/main.js",
     "src/node/assert.js",
@@ -35,6 +35,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/node/process.js",
     "src/node/zlib.js",
     "src/server.js",
+    "src/stack-trace.js",
     "src/tasks.js",
     "src/timers.js",
     "src/unsupported.js",
@@ -100,6 +101,8 @@ impl Interpreter {
             "--format=esm",
             "--target=es2024",
             "--platform=browser",
+            "--sourcemap=inline",
+            "--sources-content=false",
             "--supported:import-meta=false",
             "--define:import.meta.url=\"file:///app/bundle.js\"",
         ];
@@ -110,14 +113,12 @@ impl Interpreter {
         flags.into_iter().map(String::from).chain(aliases).collect()
     }
 
-    /// Rewrites a bundle of esbuild in place if it uses `AsyncLocalStorage`, which makes its `await` slower.
-    pub async fn finish_bundle(&self, bundle: &Path) -> anyhow::Result<()> {
-        let text = std::fs::read(bundle).with_context(|| format!("cannot read {}", bundle.display()))?;
-        if !String::from_utf8_lossy(&text).contains("AsyncLocalStorage") {
-            return Ok(());
-        }
-        process::run("node finish.mjs", Command::new("node").arg(self.dir.join("finish.mjs")).arg(bundle))
-            .await
+    /// Moves the source map of a bundle of esbuild to a table of lines beside it, with paths relative to `project_dir`.
+    /// Also rewrites the bundle if it uses `AsyncLocalStorage`.
+    pub async fn finish_bundle(&self, project_dir: &Path, bundle: &Path) -> anyhow::Result<()> {
+        let mut node = Command::new("node");
+        node.arg(self.dir.join("finish.mjs")).arg(bundle).current_dir(project_dir);
+        process::run("node finish.mjs", &mut node).await
     }
 }
 

@@ -100,7 +100,8 @@ async fn each_probe_passes_or_names_the_missing_api() {
     assert_eq!(status(&site, "/throw").await, 500);
     eventually("the log has the late work, and the exception with its stack", async || {
         let log = project.naru(&["logs"]).ok();
-        let lines = ["finished later", "node:fs.readFileSync is not supported", "at readSettings"];
+        let lines =
+            ["finished later", "node:fs.readFileSync is not supported", "at readSettings (src/index.js:36)"];
         if lines.iter().all(|line| log.contains(line)) { Ok(()) } else { Err(log) }
     })
     .await;

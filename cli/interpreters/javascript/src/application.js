@@ -6,15 +6,13 @@ import blobstore from "wasi:blobstore/blobstore@0.2.0-draft";
 import container from "wasi:blobstore/container@0.2.0-draft";
 import types from "wasi:blobstore/types@0.2.0-draft";
 import environment from "wasi:cli/environment@0.2.12";
-import preopens from "wasi:filesystem/preopens@0.2.12";
-import { concat } from "./bytes.js";
 import { discardPool } from "./crypto/random.js";
+import { readFile } from "./files.js";
 import { process } from "./node/process.js";
 import { startClock } from "./timers.js";
 import { decodeUtf8 } from "./web/encoding.js";
 
 const BUNDLE = "/app/bundle.js";
-const READ_BYTES = 1n << 20n;
 
 // The engine gives `null` for an option without a value. Bundles expect `undefined`, as in jco's bindings.
 const withAttributes = (item) => {
@@ -51,23 +49,4 @@ export async function loadApplication() {
   await (0, eval)(`(async function () { "use strict"; ${source}\n})`)();
   if (typeof handler !== "function") throw new TypeError(`${BUNDLE} has registered no handler`);
   return handler;
-}
-
-function readFile(path) {
-  const mounts = preopens.getDirectories().map(([dir, name]) => ({ dir, prefix: name.replace(/\/?$/, "/") }));
-  mounts.sort((a, b) => b.prefix.length - a.prefix.length);
-  const mount = mounts.find(({ prefix }) => path.startsWith(prefix));
-  try {
-    if (!mount) throw new Error("no directory contains it");
-    const file = mount.dir.openAt({ symlinkFollow: true }, path.slice(mount.prefix.length), {}, { read: true });
-    const chunks = [];
-    for (let offset = 0n; ;) {
-      const [chunk, isEnd] = file.read(READ_BYTES, offset);
-      chunks.push(chunk);
-      if (isEnd) return concat(chunks);
-      offset += BigInt(chunk.length);
-    }
-  } catch (error) {
-    throw new Error(`cannot read ${path}: ${error.message}`);
-  }
 }

@@ -4,6 +4,7 @@ import { format, inspect } from "node-inspect-extracted";
 import stderr from "wasi:cli/stderr@0.2.12";
 import stdout from "wasi:cli/stdout@0.2.12";
 import { encodeUtf8 } from "../bytes.js";
+import { withSourceLines } from "../stack-trace.js";
 
 /** The limit of `blocking-write-and-flush`. */
 const MAX_WRITE_BYTES = 4096;
@@ -27,7 +28,7 @@ export const writeError = writer(() => stderr.getStderr());
 function describe(value) {
   if (!(value instanceof Error)) return value;
   const cause = value.cause instanceof Error && value.cause !== value ? `\ncaused by ${value.cause}` : "";
-  return `${value}\n${value.stack ?? ""}`.trimEnd() + cause;
+  return `${value}\n${withSourceLines(value.stack ?? "")}`.trimEnd() + cause;
 }
 
 const line = (values) => `${format(...values.map(describe))}\n`;
@@ -51,7 +52,7 @@ export const console = {
   warn: error,
   error,
   dir: (value, options) => log(inspect(value, options)),
-  trace: (...values) => error(`Trace: ${line(values)}${new Error().stack}`),
+  trace: (...values) => error(`Trace: ${line(values)}${withSourceLines(new Error().stack)}`),
   assert: (condition, ...values) => void (condition || error("Assertion failed:", ...values)),
   count: (label = "default") => log(`${label}: ${counts.set(label, (counts.get(label) ?? 0) + 1).get(label)}`),
   countReset: (label = "default") => void counts.delete(label),

@@ -72,7 +72,7 @@ pub async fn write(
             "{error:#}, and install missing packages; code that needs Node.js can run with a Dockerfile"
         )
     })?;
-    interpreter.finish_bundle(&file(dir)).await
+    interpreter.finish_bundle(dir, &file(dir)).await
 }
 
 fn write_adapter(dir: &Path, config: &AdapterConfig) -> std::io::Result<()> {

@@ -34,10 +34,12 @@ const DEFAULT_INSTANCES: u32 = 12_000;
 /// The smallest pool that is tried. If the kernel refuses even that, instances are allocated on demand.
 const MIN_INSTANCES: u32 = 32;
 
-/// The stack limit for wasm code in bytes, as in other runtimes. Host functions run on the same stack, and get its
-/// other half.
+/// The stack limit for wasm code in bytes, as in other runtimes.
 const WASM_STACK: usize = 512 << 10;
-const STACK: usize = 1 << 20;
+/// The same in the engines for WASI 0.3, whose pools are small. The JavaScript interpreter sets its own limit to fit this.
+const CONCURRENT_WASM_STACK: usize = 1 << 20;
+/// The further bytes of a stack for host functions.
+const HOST_STACK: usize = 512 << 10;
 
 /// Memories and tables per slot of the pool. A component consists of several core instances (its module, adapters,
 /// shims), usually with one memory. Those with more take several slots.
@@ -196,12 +198,13 @@ fn on_demand(kind: EngineKind) -> Config {
 }
 
 fn config(kind: EngineKind) -> Config {
+    let wasm_stack = if kind.is_concurrent() { CONCURRENT_WASM_STACK } else { WASM_STACK };
     let mut config = Config::new();
     config
         .memory_init_cow(true)
         .epoch_interruption(true)
-        .max_wasm_stack(WASM_STACK)
-        .async_stack_size(STACK)
+        .max_wasm_stack(wasm_stack)
+        .async_stack_size(wasm_stack + HOST_STACK)
         .wasm_backtrace_details(WasmBacktraceDetails::Enable)
         .wasm_component_model(true)
         .concurrency_support(kind.is_concurrent())

@@ -4,6 +4,7 @@
 import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { componentize } from "componentize-qjs";
 import { build } from "esbuild";
+import { limitStack } from "./stack-limit.mjs";
 
 const { outputFiles } = await build({
   entryPoints: ["src/main.js"],
@@ -32,6 +33,7 @@ const { outputFiles } = await build({
 });
 
 const { component } = await componentize({ witPath: "wit", jsSource: outputFiles[0].text });
+limitStack(component);
 writeFileSync("interpreter.wasm", component);
 
 for (const name of readFileSync("node-modules.txt", "utf8").trim().split("\n")) {

@@ -55,6 +55,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/web/response.js",
     "src/web/transforms.js",
     "src/web/url.js",
+    "stack-limit.mjs",
     "wit/deps/blobstore.wit",
     "wit/deps/cli.wit",
     "wit/deps/clocks.wit",

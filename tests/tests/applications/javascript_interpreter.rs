@@ -14,16 +14,14 @@ use reqwest::Method;
 use serde_json::Value;
 
 /// The probes that fail, each with the name that its error must have. docs/reference/javascript-apis.md lists them.
-const MISSING: [(&str, &str); 5] = [
+const MISSING: [(&str, &str); 6] = [
     ("intl.date", "Intl is not defined"),
     ("intl.timeZone", "toLocaleTimeString with the option timeZone is not supported"),
     ("web.HTMLRewriter", "HTMLRewriter is not defined"),
     ("web.WebAssembly", "WebAssembly is not defined"),
     ("web.WebSocketPair", "WebSocketPair is not defined"),
+    ("web.recursion1000", "RangeError: Maximum call stack size exceeded"),
 ];
-
-/// The probe that exhausts the stack, which no `catch` can handle.
-const RECURSION: &str = "web.recursion1000";
 
 async fn status(site: &Site, path: &str) -> reqwest::StatusCode {
     site.request(Method::GET, path).send().await.unwrap().status()
@@ -33,7 +31,7 @@ async fn check_probes(site: &Site) {
     let names: Vec<String> = serde_json::from_str(&site.get("/").await).unwrap();
     assert_eq!(names.len(), 55);
     let mut errors = BTreeMap::new();
-    for name in names.iter().filter(|name| *name != RECURSION) {
+    for name in &names {
         let result = site.get(name).await;
         if result != "ok" {
             errors.insert(name.as_str(), result);
@@ -86,7 +84,7 @@ async fn each_probe_passes_or_names_the_missing_api() {
     let before_crash =
         u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap();
     eventually("a crash has replaced the instance", async || {
-        assert_eq!(status(&site, RECURSION).await, 500);
+        assert_eq!(status(&site, "/crash").await, 500);
         let next = at_load(&site).await;
         let is_fresh = next["time"].as_u64().unwrap() >= before_crash && next["random"] != first["random"];
         if is_fresh { Ok(()) } else { Err(next.to_string()) }

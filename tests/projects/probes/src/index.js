@@ -35,6 +35,8 @@ const routes = {
   throw: function readSettings() {
     return new Response(readFileSync("settings"));
   },
+  // The parser exhausts the native stack before the engine's own limit.
+  crash: () => Response.json(JSON.parse("[".repeat(100_000))),
   "upstream/plain": () => new Response("ok"),
   "upstream/gzip": () => new Response(gzipSync("ok"), { headers: { "content-encoding": "gzip" } }),
   "upstream/redirect": () => new Response(null, { status: 302, headers: { location: "plain" } }),

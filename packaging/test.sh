@@ -130,7 +130,6 @@ test_deb() {
   rm -r deb
 }
 
-# Not podman: Debian's package puts a network into /etc/cni/net.d, which the nodes of other tests would use.
 test_image() {
   [ -e /etc/debian_version ] && is_root && hash buildah skopeo runc 2>/dev/null ||
     { skip 'root, buildah, skopeo and runc on Debian or Ubuntu'; return; }

@@ -12,6 +12,8 @@ use crate::CniError;
 
 /// The extensions of configuration files.
 const ENDINGS: [&str; 3] = ["conflist", "conf", "json"];
+/// The start of the name of each bridge that Podman configures, as a JSON string.
+const PODMAN_BRIDGE: &str = "\"cni-podman";
 /// The first CNI version whose results have a list of addresses.
 const OLDEST: Version = Version(0, 3, 0);
 const NEWEST: Version = Version(1, 1, 0);
@@ -47,7 +49,7 @@ pub struct NetworkConfig {
 }
 
 impl NetworkConfig {
-    /// The first configuration in `dir`, in file name order. `None` if there is none.
+    /// The first configuration in `dir`, in file name order, apart from Podman's. `None` if there is none.
     pub(crate) fn find(dir: &Path) -> Result<Option<Self>, CniError> {
         let entries = match fs::read_dir(dir) {
             Ok(entries) => entries,
@@ -58,7 +60,8 @@ impl NetworkConfig {
             let ending = path.extension().and_then(|ending| ending.to_str());
             ending.is_some_and(|ending| ENDINGS.contains(&ending))
         };
-        let first = entries.flatten().map(|entry| entry.path()).filter(is_config).min();
+        let configs = entries.flatten().map(|entry| entry.path()).filter(is_config);
+        let first = configs.filter(|path| !is_podman_network(path)).min();
         let Some(path) = first else { return Ok(None) };
         let parsed = match fs::read(&path) {
             Ok(text) => {
@@ -125,6 +128,12 @@ pub(crate) fn has_capability(plugin: &Map<String, Value>, name: &str) -> bool {
     plugin.get("capabilities").and_then(|all| all.get(name)).is_some_and(|value| *value == true)
 }
 
+/// Podman's package installs a network with the same addresses on every host. Pods of different nodes would share an address,
+/// and get each other's requests.
+fn is_podman_network(path: &Path) -> bool {
+    fs::read_to_string(path).is_ok_and(|text| text.contains(PODMAN_BRIDGE))
+}
+
 fn is_name(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphanumeric())
         && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter))
@@ -147,6 +156,11 @@ mod tests {
         let write = |file: &str, text: &str| fs::write(dir.path().join(file), text).unwrap();
         assert_eq!(NetworkConfig::find(&dir.path().join("missing")).unwrap(), None);
         write("00-notes.txt", "no configuration");
+        assert_eq!(name(), None);
+        write(
+            "01-podman.conflist",
+            r#"{"cniVersion": "0.4.0", "name": "podman", "plugins": [{"type": "bridge", "bridge": "cni-podman0"}]}"#,
+        );
         assert_eq!(name(), None);
         write("20-single.conf", r#"{"cniVersion": "0.4.0", "name": "single", "type": "ptp"}"#);
         assert_eq!(name().as_deref(), Some("single"));

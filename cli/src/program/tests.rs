@@ -121,7 +121,7 @@ fn a_link_among_the_files_of_a_spin_application_must_lead_to_a_path_that_they_na
         match load(&dir, "app") {
             Ok(_) => assert!(is_packed, "{link} in {files}"),
             Err(error) => {
-                assert!(!is_packed && error.contains(&format!("link leads from {link}")), "{error}")
+                assert!(!is_packed && error.contains(&format!("link leads from {link}")), "{error}");
             }
         }
     }

@@ -134,7 +134,7 @@ torture: setup-system build samples guests ## applications under each fault; the
 fuzz: setup-fuzz ## fuzzes each parser for a minute, or FUZZ_SECONDS; choose some with FUZZ_TARGETS
 	@tools/fuzz.sh $(or $(FUZZ_SECONDS),60) $(FUZZ_TARGETS)
 
-bench: setup-bench samples guests tools ## benchmarks beside their peers; rewrites the tables of docs/performance.md
+bench: setup-bench samples guests tools ## benchmarks beside their peers; rewrites the tables of docs/reference/performance.md
 	tools/bench.sh
 
 # A binary that is built already is taken with NARU=path. The benchmark only starts other programs, so it needs no optimisation.

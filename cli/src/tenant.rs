@@ -1,4 +1,4 @@
-//! `naru tenant create`: a namespace for strangers, as docs/tenants.md describes.
+//! `naru tenant create`: a namespace for strangers, as docs/concepts/tenants.md describes.
 //!
 //! The command can be repeated: it creates the objects that are missing, and leaves those that an administrator has edited.
 

@@ -1,4 +1,4 @@
-# Scrapes a Naru cluster from one of its hosts. It needs the files kubeconfig, token and ca.crt beside it: see docs/monitoring.md.
+# Scrapes a Naru cluster from one of its hosts. It needs the files kubeconfig, token and ca.crt beside it: see docs/reference/monitoring.md.
 # The labels job, metrics_path and node are those of kube-prometheus, so that its build of kubernetes-mixin works.
 global:
   scrape_interval: 30s

@@ -11,7 +11,7 @@ const HEADER: &str = "\
 
 <!-- Generated from cli/src/args. To update it: NARU_UPDATE_DOCS=1 make test -->
 
-All commands and their flags, as `naru COMMAND --help` prints them. [Configuration](../configuration.md) explains the settings file, the
+All commands and their flags, as `naru COMMAND --help` prints them. [Configuration](configuration.md) explains the settings file, the
 files that flags name, and environment variables. All commands take `-v` for debug messages, and `-vv` for more.";
 
 fn page() -> String {

@@ -12,7 +12,7 @@ const HEAD: &str = "\
 
 # naru.toml
 
-Every key is optional, and any other key is an error. Paths are relative to the file. [The guide](../project-file.md) has examples.
+Every key is optional, and any other key is an error. Paths are relative to the file. [The guide](../guides/project-file.md) has examples.
 
 | key | type | meaning |
 | --- | --- | --- |

@@ -306,7 +306,7 @@ impl Reader<'_> {
     /// Whether the open list or map ends here. If so, skips its end.
     fn is_at_end(&mut self) -> bool {
         // Not `self.next += usize::from(is_end)`: Rust 1.95 loses that addition when it optimises for speed. See
-        // docs/decisions/release-build.md.
+        // docs/concepts/decisions/release-build.md.
         if matches!(self.parts[self.next], (Part::End, _)) {
             self.next += 1;
             return true;

@@ -1,4 +1,4 @@
-//! Encrypts a snapshot as a stream. docs/backups.md specifies the format.
+//! Encrypts a snapshot as a stream. docs/reference/backups.md specifies the format.
 //!
 //! It is the STREAM construction (Hoang, Reyhanitabar, Rogaway and Vizár, 2015) with ChaCha20-Poly1305, as in age. Each
 //! snapshot has a key of its own, so nonces can be counters.
@@ -269,7 +269,7 @@ mod tests {
         }
     }
 
-    /// Another implementation has made these bytes from the description in docs/backups.md.
+    /// Another implementation has made these bytes from the description in docs/reference/backups.md.
     #[test]
     fn the_format_is_the_documented_one() {
         let encrypted = hex::decode(

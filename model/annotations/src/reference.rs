@@ -22,7 +22,7 @@ In a workload, the annotations of a Pod belong in `spec.template.metadata.annota
 `spec.podTemplatePatch.metadata.annotations`. With the suffix `.CONTAINER`, one under `wasm.naru.dev` applies to that container alone.
 They are read when a container starts. An unknown option or container stops the start with an event.
 
-Ingresses may have some annotations of ingress-nginx, too: see [Gateways](../gateways.md#ingress).
+Ingresses may have some annotations of ingress-nginx, too: see [Gateways](gateways.md#ingress).
 
 | name | place | value | meaning |
 | --- | --- | --- | --- |

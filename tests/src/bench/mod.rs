@@ -87,13 +87,13 @@ impl fmt::Display for Table {
     }
 }
 
-/// Prints a section's table and puts it into `docs/performance.md`, between the marks of that section.
+/// Prints a section's table and puts it into `docs/reference/performance.md`, between the marks of that section.
 pub fn report(section: &str, command: &str, table: &Table) {
     let text = format!("`{command}`\n\n{}", table.text);
     println!("\n{text}");
-    let page = crate::checkout("docs/performance.md");
+    let page = crate::checkout("docs/reference/performance.md");
     let old = std::fs::read_to_string(&page).unwrap_or_else(|_| "# Performance\n".into());
-    std::fs::write(&page, replaced(&old, section, &text)).expect("docs/performance.md can be written");
+    std::fs::write(&page, replaced(&old, section, &text)).expect("docs/reference/performance.md can be written");
 }
 
 /// `page` with the text between a section's marks replaced; a new section goes to the end.

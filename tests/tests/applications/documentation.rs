@@ -33,7 +33,7 @@ async fn the_tutorial_works() {
     }
     // The reader's network has no registry. Cargo then takes the newest versions that it has downloaded.
     reader.run("export CARGO_NET_OFFLINE=true", &[]).await;
-    let tutorial = page("docs/tutorial.md");
+    let tutorial = page("docs/tutorial/two-services.md");
     let (until_the_trace, rest) = tutorial.split_once("## 5.").unwrap();
     reader.follow(until_the_trace).await;
 

@@ -1,4 +1,4 @@
-//! A real Prometheus, set up as `docs/monitoring.md` says, with the rules and the dashboard that are shipped.
+//! A real Prometheus, set up as `docs/reference/monitoring.md` says, with the rules and the dashboard that are shipped.
 
 use std::{collections::BTreeSet, fs, os::unix::fs::symlink, path::Path, process::Command};
 
@@ -50,7 +50,7 @@ impl Prometheus {
 
 /// Runs the commands of the recipe in `dir`, except for the last one, which starts Prometheus.
 fn follow_recipe(cluster: &Cluster, dir: &Path) {
-    let page = read("docs/monitoring.md");
+    let page = read("docs/reference/monitoring.md");
     let block = page.split("```console\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let mut commands: Vec<_> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     assert_eq!(commands.pop(), Some("prometheus --config.file prometheus.yml"));

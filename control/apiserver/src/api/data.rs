@@ -1,7 +1,7 @@
 //! The data store over HTTP: `/apis/data.naru.dev/v1/namespaces/NAMESPACE/KIND[/NAME/requests|messages]`.
 //!
 //! The paths have the form of resources, so that RBAC and audit policies can name them. The name of a database is that of its
-//! owner. Data never reaches the audit log. docs/data-store.md lists the requests.
+//! owner. Data never reaches the audit log. docs/reference/data-store.md lists the requests.
 //!
 //! With `?encoding=postcard`, which `requests` implies, the body is a [`Request`] of the pods' protocol, and the response has
 //! the status 200 and a reply of that protocol. So the client gets the exact error, and decides about repetitions.

@@ -1,4 +1,4 @@
-//! SQLite databases, as chains of versions of opaque pages. `docs/decisions/sqlite-pages.md` has the layout and the reasons.
+//! SQLite databases, as chains of versions of opaque pages. `docs/concepts/decisions/sqlite-pages.md` has the layout and the reasons.
 //!
 //! `changes`, `reads` and `collection` are pure: they take a view and the time, and return a response or a batch. This file and
 //! `upkeep` are their shell.

@@ -7,7 +7,7 @@
 //!
 //! # Why the log is not in redb
 //!
-//! Both ways were measured (`cargo bench -p naru-store --bench raft_log`, results in docs/decisions/raft-log.md).
+//! Both ways were measured (`cargo bench -p naru-store --bench raft_log`, results in docs/concepts/decisions/raft-log.md).
 //! A log file costs one write and one `fdatasync` per batch. redb also flushes once, but copies all pages
 //! from the root to the leaf for each batch, and again when the log is purged. Both are equally fast on a
 //! disk with slow flushes. On a fast disk, log files take 3 to 30 times as many batches and less CPU. So the
@@ -22,7 +22,7 @@
 //!   may trust a lease instead, because a write that builds on old data fails by its precondition.
 //! - A member that loses contact with the leader queries the others, and exits if it is no longer a member (`standing`).
 //! - The key-value store and the data store are further groups on the same members (`secondary`, `data`).
-//! - The store gets streams to the other members, and knows neither TLS nor certificates (docs/decisions/members.md).
+//! - The store gets streams to the other members, and knows neither TLS nor certificates (docs/concepts/decisions/members.md).
 
 mod checkpoint;
 mod codec;

@@ -2,7 +2,7 @@
 //!
 //! Many requests share a socket, so that one system call moves all that are ready. A busy container gets a socket for each
 //! event loop of its worker: a lane. Heads arrive as they were sent, without the rules of any version of HTTP.
-//! docs/decisions/bridge.md says why this is not HTTP/1.1 or HTTP/2.
+//! docs/concepts/decisions/bridge.md says why this is not HTTP/1.1 or HTTP/2.
 
 pub(crate) mod channel; // Frames and flow control on one socket.
 mod client;

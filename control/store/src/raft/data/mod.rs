@@ -1,4 +1,4 @@
-//! The data store's Raft group, whose state machine is a redb file (docs/decisions/data-store.md).
+//! The data store's Raft group, whose state machine is a redb file (docs/concepts/decisions/data-store.md).
 //!
 //! Entries are applied without fsync, since the log has them. A sync follows within a second or a few megabytes.
 //! **Invariants:** the file records its position in the transaction that changes its rows; the log is purged only up to the last

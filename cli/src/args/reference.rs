@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory as _};
 
-use super::Cli;
+use super::{Cli, groups::groups};
 
 const HEADER: &str = "\
 # Commands
@@ -21,10 +21,12 @@ fn page() -> String {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
         format!("| [`naru {0}`](#naru-{0}) | {1} |", command.get_name(), cell(&about))
     };
-    let rows: Vec<_> = subcommands(&cli).map(row).collect();
-    let mut blocks =
-        vec![HEADER.to_owned(), format!("| command | what it does |\n| --- | --- |\n{}", rows.join("\n"))];
-    for command in subcommands(&cli) {
+    let mut blocks = vec![HEADER.to_owned()];
+    for (heading, commands) in groups(&cli) {
+        let rows: Vec<_> = commands.into_iter().map(row).collect();
+        blocks.push(format!("| {heading} | |\n| --- | --- |\n{}", rows.join("\n")));
+    }
+    for command in groups(&cli).flat_map(|(_, commands)| commands) {
         describe(command, "naru", &mut blocks);
     }
     blocks.join("\n\n") + "\n"

@@ -44,7 +44,7 @@ pub struct Settings {
 
 /// Parses this process's command line together with its settings file. Exits if either is invalid.
 pub fn parse() -> (Cli, Settings) {
-    match Cli::try_parse() {
+    match args::parse_command_line() {
         Ok(cli) if !matches!(cli.command, Command::Up(_) | Command::Server(_) | Command::Node(_)) => {
             return (cli, Settings::default());
         }

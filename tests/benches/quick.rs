@@ -11,8 +11,8 @@ use std::{
 
 use naru_tests::{
     Cluster, DEADLINE, REQUEST_TIMEOUT,
-    bench::{Peer, Rollout, Samples, Table, Target, cpu_seconds, idle_mib, report},
-    eventually, external_service, guest,
+    bench::{Peer, Rollout, Samples, Table, Target, cpu_seconds, idle_mib, ratio_chart, report},
+    checkout, eventually, external_service, guest,
     https::tls_secret,
     sample,
 };
@@ -112,6 +112,8 @@ async fn main() {
     requests(&mut table).await;
     footprint(&mut table).await;
     report("quick", "make bench-quick", &table);
+    std::fs::write(checkout("docs/ratios.svg"), ratio_chart(&table.to_string()))
+        .expect("the chart can be written");
     eprintln!("measured in {} s", started.elapsed().as_secs());
 }
 
@@ -171,14 +173,22 @@ async fn requests(table: &mut Table) {
     ];
     for (what, goal, targets) in [
         ("WASI 0.2 through a Service, beside `wasmtime serve`", "≥ 3.5 ×", through_service(&p2)),
-        ("WASI 0.3, the same", "≥ 1.3 ×", through_service(&p3)),
+        ("WASI 0.3 through a Service, beside `wasmtime serve`", "≥ 1.3 ×", through_service(&p3)),
         ("WASI 0.2 at the URL of `naru deploy`, beside nginx and `wasmtime serve`", "≥ 2.5 ×", at_url(&p2)),
-        ("WASI 0.3, the same", "≥ 1.2 ×", at_url(&p3)),
-        ("WASI 0.2 over HTTPS, the same peers", "", through_proxy(&p2, "https", secure, &p2_tls)),
-        ("WASI 0.2 echoes a body of 100 kB, the same peers", "", with_body(at_url(&echo))),
-        ("the same over HTTPS", "", with_body(through_proxy(&echo, "https", secure, &echo_tls))),
+        ("WASI 0.3 at the URL of `naru deploy`, beside nginx and `wasmtime serve`", "≥ 1.2 ×", at_url(&p3)),
+        (
+            "WASI 0.2 over HTTPS, beside nginx and `wasmtime serve`",
+            "",
+            through_proxy(&p2, "https", secure, &p2_tls),
+        ),
+        ("WASI 0.2 echoes 100 kB, beside nginx and `wasmtime serve`", "", with_body(at_url(&echo))),
+        (
+            "WASI 0.2 echoes 100 kB over HTTPS, beside nginx and `wasmtime serve`",
+            "",
+            with_body(through_proxy(&echo, "https", secure, &echo_tls)),
+        ),
         ("a Gateway to a native server, beside nginx", "≥ 0.9 ×", to_native),
-        ("a static file of 4 kB at the URL of `naru deploy`, beside nginx behind nginx", "≥ 0.8 ×", to_file),
+        ("a static file of 4 kB, beside nginx behind nginx", "≥ 0.8 ×", to_file),
     ] {
         table.row(&compare(&cluster, what, goal, targets).await);
     }
@@ -265,5 +275,5 @@ async fn footprint(table: &mut Table) {
     let memory = format!("{:.0} MiB", memory.median());
     table.row(&["an idle cluster's memory: Pss of all processes", &memory, "", "", "≤ 80 MiB", "", ""]);
     let (time, cpu) = (format!("{:.2} s", seconds.median()), format!("{:.2} ms a pod", cpu_millis.median()));
-    table.row(&["1,000 pods are Ready", &time, "", "", "half the CPU time of `2083b3f7`", &cpu, ""]);
+    table.row(&["1,000 pods are Ready", &time, "", "", "", &cpu, ""]);
 }

@@ -1,9 +1,11 @@
 //! Helpers for benchmarks: load, peers, the resource usage of processes, tables, and the page that contains the tables.
 
+mod chart;
 mod load;
 mod peer;
 mod rollout;
 
+pub use chart::ratio_chart;
 pub use load::{LoadFigures, Target, wrk, wrk_script};
 pub use peer::Peer;
 pub use rollout::Rollout;
@@ -93,7 +95,8 @@ pub fn report(section: &str, command: &str, table: &Table) {
     println!("\n{text}");
     let page = crate::checkout("docs/reference/performance.md");
     let old = std::fs::read_to_string(&page).unwrap_or_else(|_| "# Performance\n".into());
-    std::fs::write(&page, replaced(&old, section, &text)).expect("docs/reference/performance.md can be written");
+    std::fs::write(&page, replaced(&old, section, &text))
+        .expect("docs/reference/performance.md can be written");
 }
 
 /// `page` with the text between a section's marks replaced; a new section goes to the end.

@@ -312,7 +312,7 @@ impl Member {
 }
 
 fn cluster_settings(block: Block) -> anyhow::Result<ClusterSettings> {
-    let service_cidr = block.service_range().to_string().parse().map_err(anyhow::Error::msg)?;
+    let service_cidr = block.service_range().to_string().parse()?;
     let has_ipv6 = naru_host_network::ipv6(block.range().network()).is_some();
     Ok(ClusterSettings { service_cidr, has_ipv6, ..ClusterSettings::default() })
 }

@@ -81,7 +81,7 @@ pub enum ApiError {
     /// The server's deadline for writes passed.
     #[error("Timeout: request did not complete within requested timeout - context deadline exceeded")]
     WriteOutOfTime,
-    /// A server bug or a disk failure. The cause is logged; the client is told that the error is internal.
+    /// A server bug or a disk failure. The cause is logged; the client learns only that the error is internal.
     #[error("Internal error occurred: {0}")]
     Internal(String),
 }

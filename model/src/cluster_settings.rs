@@ -10,6 +10,11 @@ use crate::validation::network::parse_cidr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr(Ipv4Net);
 
+/// The text is no valid [`Cidr`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not an IPv4 range such as 10.96.0.0/16")]
+pub struct ParseCidrError(String);
+
 impl Cidr {
     /// The address at `offset` from the start of the range.
     pub fn nth(&self, offset: u32) -> Ipv4Addr {
@@ -32,11 +37,11 @@ impl fmt::Display for Cidr {
 }
 
 impl FromStr for Cidr {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseCidrError;
+    fn from_str(text: &str) -> Result<Self, ParseCidrError> {
         match parse_cidr(text) {
             Some(IpNet::V4(range)) if (8..=30).contains(&range.prefix_len()) => Ok(Self(range.trunc())),
-            _ => Err(format!("{text:?} is not an IPv4 range such as 10.96.0.0/16")),
+            _ => Err(ParseCidrError(text.to_owned())),
         }
     }
 }

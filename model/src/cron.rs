@@ -2,6 +2,8 @@
 //!
 //! Syntax, ranges and error texts are those of `ParseStandard` in github.com/robfig/cron/v3. Not here: when a
 //! schedule is due next.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/#schedule-syntax>
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Durations as `kubectl` and the API write them.
+//!
+//! Specification: <https://pkg.go.dev/time#ParseDuration>
 
 use std::time::Duration;
 

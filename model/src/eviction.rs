@@ -1,4 +1,6 @@
 //! The memory and disk space that a node keeps free.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/#eviction-thresholds>
 
 use std::{fmt, str::FromStr};
 
@@ -24,6 +26,15 @@ pub enum Threshold {
     Bytes(u64),
 }
 
+/// The part of a text that is no threshold.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseThresholdError {
+    #[error("{0:?} is neither {MEMORY}<AMOUNT nor {DISK}<AMOUNT")]
+    Entry(String),
+    #[error("{0:?} is neither a percentage nor a quantity such as 2Gi")]
+    Amount(String),
+}
+
 impl Default for EvictionThresholds {
     fn default() -> Self {
         Self { memory: Threshold::Bytes(100 << 20), disk: Threshold::Percent(10.0) }
@@ -37,15 +48,15 @@ impl fmt::Display for EvictionThresholds {
 }
 
 impl FromStr for EvictionThresholds {
-    type Err = String;
+    type Err = ParseThresholdError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ParseThresholdError> {
         let mut thresholds = Self::default();
         for entry in text.split(',') {
             match entry.trim().split_once('<') {
                 Some((MEMORY, amount)) => thresholds.memory = amount.parse()?,
                 Some((DISK, amount)) => thresholds.disk = amount.parse()?,
-                _ => return Err(format!("{entry:?} is neither {MEMORY}<AMOUNT nor {DISK}<AMOUNT")),
+                _ => return Err(ParseThresholdError::Entry(entry.to_owned())),
             }
         }
         Ok(thresholds)
@@ -72,9 +83,9 @@ impl fmt::Display for Threshold {
 }
 
 impl FromStr for Threshold {
-    type Err = String;
+    type Err = ParseThresholdError;
 
-    fn from_str(amount: &str) -> Result<Self, String> {
+    fn from_str(amount: &str) -> Result<Self, ParseThresholdError> {
         let threshold = match amount.strip_suffix('%') {
             Some(percent) => {
                 percent.parse().ok().filter(|percent| (0.0..=100.0).contains(percent)).map(Self::Percent)
@@ -84,7 +95,7 @@ impl FromStr for Threshold {
                 bytes.and_then(|bytes| u64::try_from(bytes).ok()).map(Self::Bytes)
             }
         };
-        threshold.ok_or_else(|| format!("{amount:?} is neither a percentage nor a quantity such as 2Gi"))
+        threshold.ok_or_else(|| ParseThresholdError::Amount(amount.to_owned()))
     }
 }
 

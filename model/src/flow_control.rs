@@ -1,6 +1,8 @@
 //! Creates the FlowSchemas and priority levels that every cluster has. The mandatory ones give every request
 //! a level. The suggested ones keep nodes, controllers and users from slowing each other down. All values are
 //! Kubernetes'.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/cluster-administration/flow-control/#defaults>
 
 use k8s_openapi::{
     api::flowcontrol::v1::{

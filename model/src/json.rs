@@ -27,8 +27,8 @@ pub use writer::to_vec;
 /// The maximum nesting depth of lists and maps, as in serde_json.
 const MAX_DEPTH: usize = 127;
 /// The maximum number of unknown fields reported per object. There may be hundreds of thousands, each with a long path.
-const MAX_TOLD: usize = 1000;
-/// A path counts once more towards [`MAX_TOLD`] for each this many bytes. The key of a map in it can have megabytes.
+const MAX_REPORTED: usize = 1000;
+/// A path counts once more towards [`MAX_REPORTED`] for each this many bytes. The key of a map in it can have megabytes.
 const LONG_PATH: usize = 1024;
 /// The maximum memory for the items of all lists in an object from a client, in bytes. The three bytes `{},` are a
 /// container or a volume of two kilobytes.
@@ -100,7 +100,7 @@ struct Reader<'de, 'u> {
     /// The path to the current value, with one segment per enclosing list or map.
     steps: Vec<Step<'de>>,
     unknown: &'u mut dyn FnMut(String),
-    told: usize,
+    reported: usize,
     /// The bytes that further items of lists may take in memory.
     item_bytes: usize,
 }
@@ -123,7 +123,9 @@ enum Begin<'de> {
 impl<'de, 'u> Reader<'de, 'u> {
     fn new(json: &'de [u8], unknown: &'u mut dyn FnMut(String)) -> Result<Self, DecodeError> {
         match std::str::from_utf8(json) {
-            Ok(text) => Ok(Self { text, at: 0, steps: Vec::new(), unknown, told: 0, item_bytes: usize::MAX }),
+            Ok(text) => {
+                Ok(Self { text, at: 0, steps: Vec::new(), unknown, reported: 0, item_bytes: usize::MAX })
+            }
             Err(error) => Err(serde_json::from_slice::<Value>(json)
                 .map_or_else(DecodeError::from, |_| DecodeError::custom(error))),
         }
@@ -431,9 +433,9 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         self.peek();
         self.take::<IgnoredAny>()?;
-        if self.told < MAX_TOLD {
+        if self.reported < MAX_REPORTED {
             let path = self.path();
-            self.told += 1 + path.len() / LONG_PATH;
+            self.reported += 1 + path.len() / LONG_PATH;
             (self.unknown)(path);
         }
         visitor.visit_unit()
@@ -653,12 +655,12 @@ mod tests {
     fn the_number_of_reported_unknown_fields_is_limited() {
         let json = format!("{{\"{}\": 0}}", vec!["x"; 5000].join("\": 0, \""));
         let (map, unknown) = read::<ConfigMap>(&json);
-        assert_eq!((map, unknown.len()), (Ok(ConfigMap::default()), MAX_TOLD));
+        assert_eq!((map, unknown.len()), (Ok(ConfigMap::default()), MAX_REPORTED));
     }
 
     #[test]
     fn fewer_unknown_fields_are_reported_below_a_long_key() {
-        let json = format!(r#"{{"{}":{{"a":0,"b":0,"c":0}}}}"#, "x".repeat(MAX_TOLD / 2 * LONG_PATH));
+        let json = format!(r#"{{"{}":{{"a":0,"b":0,"c":0}}}}"#, "x".repeat(MAX_REPORTED / 2 * LONG_PATH));
         let (maps, unknown) = read::<BTreeMap<String, ConfigMap>>(&json);
         assert_eq!((maps.is_ok(), unknown.len()), (true, 2));
     }

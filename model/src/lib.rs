@@ -46,8 +46,8 @@ pub mod validation;
 pub mod version;
 
 pub use api_error::ApiError;
-pub use cluster_settings::{Cidr, ClusterSettings};
-pub use eviction::{EvictionThresholds, Threshold};
+pub use cluster_settings::{Cidr, ClusterSettings, ParseCidrError};
+pub use eviction::{EvictionThresholds, ParseThresholdError, Threshold};
 pub use naru_image_name as image_name;
 pub use object::Object;
 pub use pod_brief::PodBrief;

@@ -1,4 +1,6 @@
 //! Evaluates a pod's `nodeSelector` and required node affinity.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/>
 
 use std::collections::BTreeMap;
 

@@ -57,14 +57,14 @@ mod tests {
     #[test]
     fn some_resizes_need_a_node_feature() {
         let sized = |pod: &str, once: &str, beside: &str, main: &str| {
-            let of = |cpu: &str| json!({"requests": {"cpu": cpu}});
+            let requests = |cpu: &str| json!({"requests": {"cpu": cpu}});
             spec(json!({
-                "resources": of(pod),
+                "resources": requests(pod),
                 "initContainers": [
-                    {"name": "once", "resources": of(once)},
-                    {"name": "beside", "restartPolicy": "Always", "resources": of(beside)},
+                    {"name": "once", "resources": requests(once)},
+                    {"name": "beside", "restartPolicy": "Always", "resources": requests(beside)},
                 ],
-                "containers": [{"name": "main", "resources": of(main)}],
+                "containers": [{"name": "main", "resources": requests(main)}],
             }))
         };
         let old = sized("9", "1", "1", "1");

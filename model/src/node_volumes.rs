@@ -1,6 +1,6 @@
 //! Volumes that a node's agent provisions: directories on that node.
 //!
-//! The agent may read and change the PersistentVolumes of its own node only, so both it and the API server have to tell which
+//! The agent may read and change the PersistentVolumes of its own node only, so both it and the API server have to know which
 //! ones these are.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

@@ -302,7 +302,9 @@ const RESIZE_PENDING: &str = "PodResizePending";
 /// Whether the node has yet to carry out a resize of the pod, or has refused it.
 pub fn is_resizing(pod: &Pod) -> bool {
     let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|of| matches!(of.type_.as_str(), RESIZE_PENDING | "PodResizeInProgress"))
+    conditions
+        .into_iter()
+        .any(|condition| matches!(condition.type_.as_str(), RESIZE_PENDING | "PodResizeInProgress"))
 }
 
 /// The sum of the limits that are set, computed as in [`requests`].
@@ -314,25 +316,25 @@ fn totals<'a>(
     spec: &'a PodSpec,
     side: impl Fn(&'a ResourceRequirements) -> Option<&'a BTreeMap<String, ApiQuantity>>,
 ) -> Resources {
-    let of = |resources: &'a Option<ResourceRequirements>| resources.as_ref().and_then(&side);
+    let amounts = |resources: &'a Option<ResourceRequirements>| resources.as_ref().and_then(&side);
     let mut total = Resources::new();
     for container in &spec.containers {
-        add(&mut total, of(&container.resources));
+        add(&mut total, amounts(&container.resources));
     }
     let (mut sidecars, mut greatest_init) = (Resources::new(), Resources::new());
     for container in spec.init_containers.iter().flatten() {
         if is_sidecar(container) {
-            add(&mut total, of(&container.resources));
-            add(&mut sidecars, of(&container.resources));
+            add(&mut total, amounts(&container.resources));
+            add(&mut sidecars, amounts(&container.resources));
             raise(&mut greatest_init, &sidecars);
         } else {
             let mut at_once = sidecars.clone();
-            add(&mut at_once, of(&container.resources));
+            add(&mut at_once, amounts(&container.resources));
             raise(&mut greatest_init, &at_once);
         }
     }
     raise(&mut total, &greatest_init);
-    for (name, quantity) in of(&spec.resources).into_iter().flatten() {
+    for (name, quantity) in amounts(&spec.resources).into_iter().flatten() {
         if is_pod_level(name) {
             total.insert(name.clone(), parse(quantity));
         }

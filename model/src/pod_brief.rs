@@ -9,7 +9,7 @@ use k8s_openapi::{
 };
 use serde::{Deserialize, de::IgnoredAny};
 
-use crate::{condition, pod as of, rfc3339::whole_seconds};
+use crate::{condition, pod, rfc3339::whole_seconds};
 
 /// A pod summary: the fields that controllers read from all pods of a ReplicaSet or Service whenever one pod changes.
 /// It takes about 190 bytes and is quick to decode; a whole pod takes about 15 kB.
@@ -29,7 +29,7 @@ pub struct PodBrief {
     /// Restarts of all its containers together.
     pub restarts: i32,
     /// When the pod's last container exited, if all have exited. Init containers are not counted.
-    pub ended: Option<Timestamp>,
+    pub finished: Option<Timestamp>,
     /// As [`is_ready`](crate::pod::is_ready).
     pub is_ready: bool,
     /// The transition time of its Ready condition.
@@ -95,7 +95,7 @@ impl PodBrief {
 /// `None` for other kinds.
 pub fn of_object(object: &dyn Any) -> Option<Arc<dyn Any + Send + Sync>> {
     let mut brief = PodBrief::from(object.downcast_ref::<Pod>()?);
-    brief.ended = brief.ended.and_then(whole_seconds);
+    brief.finished = brief.finished.and_then(whole_seconds);
     brief.ready_changed = brief.ready_changed.and_then(whole_seconds);
     Some(Arc::new(brief))
 }
@@ -107,7 +107,7 @@ impl From<&Pod> for PodBrief {
         let spec = pod.spec.as_ref();
         let containers = spec.map(|spec| &spec.containers).into_iter().flatten();
         let sidecars = spec.and_then(|spec| spec.init_containers.as_ref()).into_iter().flatten();
-        let ports = containers.chain(sidecars.filter(|container| of::is_sidecar(container)));
+        let ports = containers.chain(sidecars.filter(|container| pod::is_sidecar(container)));
         let status = pod.status.as_ref();
         let ends = status.and_then(|status| status.container_statuses.as_ref()).into_iter().flatten();
         let ends = ends.map(|container| container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
@@ -118,15 +118,15 @@ impl From<&Pod> for PodBrief {
         let pod_ips = status.and_then(|status| status.pod_ips.as_ref()).into_iter().flatten();
         let text = |text: Option<&String>| text.map(String::as_str).unwrap_or_default().into();
         Self {
-            node_name: of::node_name(pod).map(Into::into),
-            has_other_scheduler: of::has_other_scheduler(pod),
-            is_terminal: of::is_terminal(pod),
-            has_succeeded: of::phase(pod) == "Succeeded",
+            node_name: pod::node_name(pod).map(Into::into),
+            has_other_scheduler: pod::has_other_scheduler(pod),
+            is_terminal: pod::is_terminal(pod),
+            has_succeeded: pod::phase(pod) == "Succeeded",
             restarts: restarted.map(|container| container.restart_count).fold(0, i32::saturating_add),
-            ended: last(ends.map(|end| Some(end?.0))),
-            is_ready: of::is_ready(pod),
+            finished: last(ends.map(|end| Some(end?.0))),
+            is_ready: pod::is_ready(pod),
             ready_changed: ready.and_then(|ready| ready.last_transition_time.as_ref()).map(|time| time.0),
-            is_resizing: of::is_resizing(pod),
+            is_resizing: pod::is_resizing(pod),
             is_disruption_target: condition::is_true(conditions, DISRUPTION_TARGET),
             addresses: addresses(
                 pod_ips.map(|ip| ip.ip.as_str().into()),
@@ -137,7 +137,7 @@ impl From<&Pod> for PodBrief {
                 text(spec.and_then(|spec| spec.subdomain.as_ref())),
             ),
             ports: shared(ports.flat_map(named_ports).collect()),
-            claims: of::claims(pod).map(|claim| claim.name.into()).collect(),
+            claims: pod::claims(pod).map(|claim| claim.name.into()).collect(),
         }
     }
 }
@@ -338,7 +338,7 @@ impl From<Wire> for PodBrief {
         let volumes = spec.volumes.into_iter().flatten();
         Self {
             node_name: spec.node_name.filter(|name| !name.is_empty()),
-            has_other_scheduler: of::is_other_scheduler(spec.scheduler_name.as_deref()),
+            has_other_scheduler: pod::is_other_scheduler(spec.scheduler_name.as_deref()),
             is_terminal: matches!(status.phase, Some(Phase::Succeeded | Phase::Failed)),
             has_succeeded: matches!(status.phase, Some(Phase::Succeeded)),
             restarts: first
@@ -346,7 +346,7 @@ impl From<Wire> for PodBrief {
                 .chain(&containers)
                 .map(|container| container.restart_count)
                 .fold(0, i32::saturating_add),
-            ended: last(containers.iter().map(ContainerOutcome::ended)),
+            finished: last(containers.iter().map(ContainerOutcome::finished)),
             is_ready: is_true(ready),
             ready_changed: ready.and_then(|ready| ready.last_transition_time.as_ref()).map(|time| time.0),
             is_resizing: find(ConditionKind::PodResizePending)
@@ -367,12 +367,12 @@ impl From<Wire> for PodBrief {
 impl Volume {
     fn claim(self, pod: &str) -> Option<Box<str>> {
         let named = self.persistent_volume_claim.map(|claim| claim.claim_name);
-        named.or_else(|| self.ephemeral.map(|_| of::ephemeral_claim(pod, &self.name).into()))
+        named.or_else(|| self.ephemeral.map(|_| pod::ephemeral_claim(pod, &self.name).into()))
     }
 }
 
 impl ContainerOutcome {
-    fn ended(&self) -> Option<Timestamp> {
+    fn finished(&self) -> Option<Timestamp> {
         self.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(|time| time.0)
     }
 }
@@ -405,7 +405,7 @@ mod tests {
     fn a_brief_read_from_json_equals_that_of_the_decoded_pod() {
         let condition =
             |kind: &str, status: &str| json!({ "type": kind, "status": status, "message": "a \"b\"" });
-        let ended = |restarts: i32, time: &str| {
+        let finished = |restarts: i32, time: &str| {
             let terminated = json!({ "exitCode": 1, "finishedAt": format!("2026-01-02T{time}Z") });
             json!({ "name": "a", "restartCount": restarts, "ready": false, "image": "", "imageID": "",
                 "state": { "terminated": terminated } })
@@ -430,9 +430,9 @@ mod tests {
             json!({ "status": { "conditions": [condition("DisruptionTarget", "Unknown"), condition("PodResizePending", "True")] } }),
             json!({ "status": { "conditions": [condition("PodResizeInProgress", "False")] } }),
             json!({ "status": { "podIP": "10.1.0.7" } }),
-            json!({ "status": { "phase": "Failed", "containerStatuses": [ended(1, "03:04:05"), ended(2, "03:04:09")] } }),
-            json!({ "status": { "initContainerStatuses": [ended(1, "03:04:05")], "containerStatuses": [
-                ended(0, "03:04:09"),
+            json!({ "status": { "phase": "Failed", "containerStatuses": [finished(1, "03:04:05"), finished(2, "03:04:09")] } }),
+            json!({ "status": { "initContainerStatuses": [finished(1, "03:04:05")], "containerStatuses": [
+                finished(0, "03:04:09"),
                 { "name": "b", "restartCount": 4, "ready": true, "image": "", "imageID": "", "state": { "running": {} } },
             ] } }),
             json!({ "status": { "podIP": "10.1.0.7", "podIPs": [{ "ip": "10.1.0.7" }, { "ip": "fd00::7" }] } }),
@@ -460,16 +460,16 @@ mod tests {
     #[test]
     fn a_pod_has_terminated_when_all_its_containers_have() {
         let container = |state: Value| json!({ "name": "a", "restartCount": 2, "state": state });
-        let ended = |time: &str| container(json!({ "terminated": { "exitCode": 0, "finishedAt": time } }));
+        let finished = |time: &str| container(json!({ "terminated": { "exitCode": 0, "finishedAt": time } }));
         let (early, late) = ("2026-01-02T03:04:05Z", "2026-01-02T03:04:15Z");
         let brief = |containers: Value| {
             let pod = json!({ "status": { "phase": "Succeeded", "containerStatuses": containers } });
             serde_json::from_value::<PodBrief>(pod).expect("a brief")
         };
-        let done = brief(json!([ended(late), ended(early)]));
-        assert_eq!((done.has_succeeded, done.restarts, done.ended), (true, 4, late.parse().ok()));
-        assert_eq!(brief(json!([ended(early), container(json!({ "running": {} }))])).ended, None);
-        assert_eq!(brief(json!([])).ended, None);
+        let done = brief(json!([finished(late), finished(early)]));
+        assert_eq!((done.has_succeeded, done.restarts, done.finished), (true, 4, late.parse().ok()));
+        assert_eq!(brief(json!([finished(early), container(json!({ "running": {} }))])).finished, None);
+        assert_eq!(brief(json!([])).finished, None);
     }
 
     #[test]

@@ -3,6 +3,8 @@
 //! A quantity is stored in nano-units (1e-9) as an `i128`, which is exact for everything that Kubernetes can
 //! express up to about 1.7e29. Larger values are capped, and fractions of a nano-unit are rounded away from
 //! zero, as in Kubernetes.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/kubernetes-api/common-definitions/quantity/>
 
 use std::{
     cmp::Ordering,
@@ -248,7 +250,7 @@ fn scale(number: &str, base: u32, exponent: i64) -> i128 {
     for (index, digit) in whole.bytes().chain(fraction.bytes()).enumerate() {
         let digit = i128::from(digit - b'0');
         match mantissa.checked_mul(10).and_then(|value| value.checked_add(digit)) {
-            Some(value) if !lost_room(value, base, exponent) => {
+            Some(value) if !overflows_with_suffix(value, base, exponent) => {
                 mantissa = value;
                 tens = tens.saturating_sub(i64::from(index >= whole.len()));
             }
@@ -279,7 +281,7 @@ fn scale(number: &str, base: u32, exponent: i64) -> i128 {
 }
 
 /// Whether the mantissa would overflow when multiplied by its binary suffix.
-fn lost_room(mantissa: i128, base: u32, exponent: i64) -> bool {
+fn overflows_with_suffix(mantissa: i128, base: u32, exponent: i64) -> bool {
     base == 2 && mantissa > i128::MAX >> exponent
 }
 

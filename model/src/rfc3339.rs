@@ -1,4 +1,6 @@
 //! Parses times with the rules and error messages of Go, which Kubernetes returns to clients.
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc3339>
 
 use k8s_openapi::jiff::{
     SignedDuration, Timestamp,

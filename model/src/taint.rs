@@ -1,4 +1,6 @@
 //! Matches tolerations with taints.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/scheduling-eviction/taint-and-toleration/>
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use naru_files::durable::{self, Flush};
 use naru_oci_fallback::content_digest;
 
@@ -49,7 +49,7 @@ pub fn cached(url: &str, digest: &str, limit: u64, cache: &Path) -> anyhow::Resu
 }
 
 async fn get(url: &str, limit: u64) -> anyhow::Result<Vec<u8>> {
-    let tls = naru_trust::client_tls_with_native(&[]).map_err(|error| anyhow!(error))?.with_no_client_auth();
+    let tls = naru_trust::client_tls_with_native(&[])?.with_no_client_auth();
     let client = naru_http_client::reqwest_builder(tls).connect_timeout(TIMEOUT).read_timeout(TIMEOUT);
     let mut response = client.build()?.get(url).send().await?.error_for_status()?;
     let mut content = Vec::new();

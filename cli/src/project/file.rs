@@ -294,7 +294,7 @@ macro_rules! checked {
 }
 
 checked! {
-    name: one(|text| ApplicationName::new("default", text).map(|application| application.name)) -> String;
+    name: one(|text| ApplicationName::new("default", text).map(|application| application.name).map_err(|error| error.to_string())) -> String;
     image: one(|text| Program::of_image(text).map(|_| text.to_owned()).map_err(|error| error.to_string())) -> String;
     object_name: one(checks::object_name) -> String;
     url_path: one(checks::url_path) -> String;
@@ -302,7 +302,7 @@ checked! {
     cores: one(checks::cores) -> String;
     timeout: one(checks::timeout) -> String;
     idle_timeout: one(checks::idle_timeout) -> String;
-    time_zone: one(|text| check_schedule("* * * * *", Some(text)).map(|()| text.to_owned())) -> String;
+    time_zone: one(|text| check_schedule("* * * * *", Some(text)).map(|()| text.to_owned()).map_err(|error| error.to_string())) -> String;
     fallback: one(check_fallback) -> String;
     hosts: each(checks::host) -> Vec<String>;
     directories: each(container_dir) -> Vec<String>;
@@ -348,7 +348,8 @@ fn label<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
 }
 
 fn cron<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
-    one(input, |text| check_schedule(text, None).map(|()| text.to_owned())).map(Option::unwrap_or_default)
+    one(input, |text| check_schedule(text, None).map(|()| text.to_owned()).map_err(|error| error.to_string()))
+        .map(Option::unwrap_or_default)
 }
 
 fn variables<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {

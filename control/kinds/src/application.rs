@@ -195,15 +195,19 @@ fn template_path() -> Path {
 
 /// The template as the controller's Deployment would have it, apart from what depends on other objects.
 fn template(application: &Application) -> Result<PodTemplateSpec, String> {
-    let (name, spec) =
-        (ApplicationName::new(application.namespace(), application.name())?, &application.spec);
+    let (name, spec) = (
+        ApplicationName::new(application.namespace(), application.name())
+            .map_err(|error| error.to_string())?,
+        &application.spec,
+    );
     let mut template = naru_application::pod_template(
         &name,
         spec,
         &spec.version,
         Track::Stable,
         &TemplateContext::default(),
-    )?;
+    )
+    .map_err(|error| error.to_string())?;
     podspec::default_template(&mut template);
     Ok(template)
 }

@@ -540,7 +540,7 @@ mod tests {
         let decoded = Draft::from_value(&serde_json::to_value(&pod).unwrap()).unwrap();
         assert!(at_hand.brief.is_some() && decoded.brief.is_none());
         assert_eq!(brief(&at_hand), brief(&decoded));
-        assert!(brief(&decoded).ready_changed.is_some() && brief(&decoded).ended.is_some());
+        assert!(brief(&decoded).ready_changed.is_some() && brief(&decoded).finished.is_some());
     }
 
     #[test]

@@ -34,7 +34,9 @@ impl ValueType {
     /// Checks a value of the setting `name`. The message never has the credentials in a URL.
     pub(crate) fn check(self, name: &str, text: &str) -> Result<(), String> {
         match self {
-            Self::WasmOption(_) => WasmOptions::check(name.trim_start_matches(PREFIX), text),
+            Self::WasmOption(_) => {
+                WasmOptions::check(name.trim_start_matches(PREFIX), text).map_err(|error| error.to_string())
+            }
             Self::OneOf(values) if !values.contains(&text) => Err(format!("can only be {}", self.describe())),
             Self::Text(description, is_valid) if !is_valid(text) => Err(format!("must be {description}")),
             Self::OneOf(_) | Self::Text(..) => Ok(()),

@@ -19,6 +19,15 @@ pub struct CronTimes {
     pub zone: TimeZone,
 }
 
+/// Why a schedule is invalid. No message has the schedule's name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ScheduleError {
+    #[error("{0}")]
+    Expression(String),
+    #[error("unknown time zone \"{0:.64}\": use a name such as Europe/Berlin")]
+    UnknownTimeZone(String),
+}
+
 impl CronTimes {
     /// A schedule that fires at the start of its minutes. `None` if the time zone is unknown; the default is UTC.
     pub fn new(schedule: Schedule, time_zone: Option<&str>) -> Option<Self> {
@@ -27,35 +36,30 @@ impl CronTimes {
     }
 
     /// Parses the schedule of a Queue: that of a CronJob, or six fields of which the first is the second.
-    ///
-    /// # Errors
-    /// The reason, without the schedule's name.
-    pub fn parse(cron: &str, time_zone: Option<&str>) -> Result<Self, String> {
+    pub fn parse(cron: &str, time_zone: Option<&str>) -> Result<Self, ScheduleError> {
         if cron.contains("TZ") {
-            return Err("the time zone is a setting of its own, and not a part of the expression".into());
+            let reason = "the time zone is a setting of its own, and not a part of the expression";
+            return Err(ScheduleError::Expression(reason.into()));
         }
-        let parse = |text: &str| Schedule::parse(text).map_err(|error| error.to_string());
+        let parse =
+            |text: &str| Schedule::parse(text).map_err(|error| ScheduleError::Expression(error.to_string()));
         let (second, schedule) = match cron.split_whitespace().collect::<Vec<_>>().as_slice() {
             [first, ..] if first.starts_with('@') => ("0", parse(cron)?),
             [_, _, _, _, _] => ("0", parse(cron)?),
             [second, rest @ ..] if rest.len() == 5 => (*second, parse(&rest.join(" "))?),
             other => {
                 let count = other.len();
-                return Err(format!(
+                return Err(ScheduleError::Expression(format!(
                     "expected 5 fields, such as \"0 3 * * *\", or 6 with seconds first; found {count}"
-                ));
+                )));
             }
         };
         // Seconds have the range of minutes.
         let Schedule::Fields(Fields { minute: seconds, .. }) = parse(&format!("{second} * * * *"))? else {
-            return Err(format!("invalid seconds: {second}"));
+            return Err(ScheduleError::Expression(format!("invalid seconds: {second}")));
         };
-        let times = Self::new(schedule, time_zone).ok_or_else(|| {
-            format!(
-                "unknown time zone \"{:.64}\": use a name such as Europe/Berlin",
-                time_zone.unwrap_or_default()
-            )
-        })?;
+        let times = Self::new(schedule, time_zone)
+            .ok_or_else(|| ScheduleError::UnknownTimeZone(time_zone.unwrap_or_default().into()))?;
         Ok(Self { seconds, ..times })
     }
 
@@ -141,12 +145,12 @@ fn has(field: Field, value: i8) -> bool {
 
 /// If both the day of the month and the day of the week are restricted, one match is enough.
 fn is_day(fields: &Fields, local: &Zoned) -> bool {
-    let of_month = has(fields.day_of_month, local.day());
-    let of_week = has(fields.day_of_week, local.weekday().to_sunday_zero_offset());
+    let is_day_of_month = has(fields.day_of_month, local.day());
+    let is_day_of_week = has(fields.day_of_week, local.weekday().to_sunday_zero_offset());
     if fields.day_of_month.is_star || fields.day_of_week.is_star {
-        of_month && of_week
+        is_day_of_month && is_day_of_week
     } else {
-        of_month || of_week
+        is_day_of_month || is_day_of_week
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tells a pod that has failed from one that is still starting.
+//! Distinguishes a pod that has failed from one that is still starting.
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 

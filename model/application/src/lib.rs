@@ -27,7 +27,7 @@ mod template;
 mod validation;
 
 pub use adoption::{adopted_spec, adopted_version};
-pub use cron_times::CronTimes;
+pub use cron_times::{CronTimes, ScheduleError};
 pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
 pub use failure::{failure_log, is_failure};
 pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
@@ -36,6 +36,7 @@ pub use scaling::{keep_awake, scales_to_zero};
 pub use spec::{Application, ApplicationSpec, Canary, Exposure, Limits, ProgramKind, Storage, Tls, Version};
 pub use status::{ApplicationStatus, DataMove, MoveState, VersionRecord, VersionState, conditions};
 pub use template::{
-    DATA_STORE_ANNOTATIONS, TemplateContext, has_data_store, pod_template, remove_data_store,
+    DATA_STORE_ANNOTATIONS, TemplateContext, TemplatePatchError, has_data_store, pod_template,
+    remove_data_store,
 };
 pub use validation::validate;

@@ -33,6 +33,21 @@ pub struct ApplicationName {
     pub name: String,
 }
 
+/// Why no application can have a name. No message has the name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ApplicationNameError {
+    #[error(
+        "a name begins with a letter, and has up to {MAX_NAME_LENGTH} lower-case letters, digits and inner '-'"
+    )]
+    Malformed,
+    #[error("names that end in {CANARY_SUFFIX} are for canaries")]
+    Canary,
+    #[error("the key-value store of this name belongs to the whole namespace")]
+    DefaultStore,
+    #[error("the key-value stores below this name are temporary")]
+    TemporaryStores,
+}
+
 /// One of the two versions that can serve an application's requests. Each has a Deployment and a Service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Track {
@@ -51,22 +66,18 @@ impl Track {
 }
 
 impl ApplicationName {
-    /// # Errors
-    /// If no application can have this name. The message says why, without the name.
-    pub fn new(namespace: &str, name: &str) -> Result<Self, String> {
+    pub fn new(namespace: &str, name: &str) -> Result<Self, ApplicationNameError> {
         if !dns1035_label(name).is_empty() || name.len() > MAX_NAME_LENGTH {
-            return Err(format!(
-                "a name begins with a letter, and has up to {MAX_NAME_LENGTH} lower-case letters, digits and inner '-'"
-            ));
+            return Err(ApplicationNameError::Malformed);
         }
         if name.ends_with(CANARY_SUFFIX) {
-            return Err(format!("names that end in {CANARY_SUFFIX} are for canaries"));
+            return Err(ApplicationNameError::Canary);
         }
         if name == "default" {
-            return Err("the key-value store of this name belongs to the whole namespace".into());
+            return Err(ApplicationNameError::DefaultStore);
         }
         if name == "naru-owned" {
-            return Err("the key-value stores below this name are temporary".into());
+            return Err(ApplicationNameError::TemporaryStores);
         }
         Ok(Self { namespace: namespace.into(), name: name.into() })
     }

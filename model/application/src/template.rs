@@ -49,18 +49,25 @@ pub struct TemplateContext {
     pub is_restricted: bool,
 }
 
+/// Why a version's patch yields no pod template. No message names the patch's field.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TemplatePatchError {
+    #[error("{0}")]
+    DoesNotApply(String),
+    #[error("its result is no pod template: {0}")]
+    NoTemplate(String),
+    #[error("it removes the container {CONTAINER}")]
+    RemovesContainer,
+}
+
 /// The template of the track's pods for `version`, without the API's defaults. The version in `spec` is not used.
-///
-/// # Errors
-/// If the version's patch does not apply, or its result is no pod template with the container `main`. The message does
-/// not name the field.
 pub fn pod_template(
     name: &ApplicationName,
     spec: &ApplicationSpec,
     version: &Version,
     track: Track,
     context: &TemplateContext,
-) -> Result<PodTemplateSpec, String> {
+) -> Result<PodTemplateSpec, TemplatePatchError> {
     let mut template = unpatched(name, spec, version);
     if let Some(patch) = &version.pod_template_patch {
         template = patched(&template, &patch.0)?;
@@ -74,7 +81,7 @@ pub fn pod_template(
     let pod = template.spec.get_or_insert_default();
     // A merge puts new items first, but kubectl chooses the first container, and variables refer to earlier ones.
     pod.containers.sort_by_key(|container| container.name != CONTAINER);
-    let container = main_container_mut(pod).ok_or_else(|| format!("it removes the container {CONTAINER}"))?;
+    let container = main_container_mut(pod).ok_or(TemplatePatchError::RemovesContainer)?;
     if let Some(variables) = &mut container.env {
         variables.sort_by_key(|variable| !version.env.contains_key(&variable.name));
     }
@@ -208,11 +215,11 @@ fn probe(version: &Version) -> Option<Probe> {
     Some(typed(probe))
 }
 
-fn patched(template: &PodTemplateSpec, patch: &Value) -> Result<PodTemplateSpec, String> {
+fn patched(template: &PodTemplateSpec, patch: &Value) -> Result<PodTemplateSpec, TemplatePatchError> {
     let mut document = json!(template);
     apply_strategic(&mut document, patch, &merge_keys::type_name("", "v1", "PodTemplateSpec"))
-        .map_err(|error| error.to_string())?;
-    serde_json::from_value(document).map_err(|error| format!("its result is no pod template: {error}"))
+        .map_err(|error| TemplatePatchError::DoesNotApply(error.to_string()))?;
+    serde_json::from_value(document).map_err(|error| TemplatePatchError::NoTemplate(error.to_string()))
 }
 
 /// Makes the containers that have no security context meet the Pod Security Standard `restricted`.
@@ -241,7 +248,7 @@ fn canonical(quantity: &Quantity) -> Quantity {
 mod tests {
     use super::*;
 
-    fn render(spec: Value, context: &TemplateContext) -> Result<Value, String> {
+    fn render(spec: Value, context: &TemplateContext) -> Result<Value, TemplatePatchError> {
         let (web, spec) = (ApplicationName::new("shop", "web").unwrap(), typed::<ApplicationSpec>(spec));
         pod_template(&web, &spec, &spec.version, Track::Canary, context).map(|template| json!(template))
     }
@@ -298,7 +305,7 @@ mod tests {
 
         let removal = json!({ "spec": { "containers": [{ "name": "main", "$patch": "delete" }] } });
         let error = render(json!({ "podTemplatePatch": removal }), &context).unwrap_err();
-        assert_eq!(error, "it removes the container main");
+        assert_eq!(error.to_string(), "it removes the container main");
     }
 
     #[test]

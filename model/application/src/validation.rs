@@ -14,7 +14,7 @@ use naru_model::{
     quantity::Quantity,
     validation::{FieldErrors, Path, names},
 };
-use naru_wasm_options::{WasmOptions, store_name};
+use naru_wasm_options::{WasmOptions, check_store_name};
 use serde_json::Value;
 
 use crate::{
@@ -36,7 +36,7 @@ const RESERVED_DIR: &str = "/.naru";
 /// Adds all that is wrong with the application's name and spec to `errors`. No message has the value of a variable.
 pub fn validate(application: &Application, errors: &mut FieldErrors) {
     if let Err(reason) = ApplicationName::new(application.namespace(), application.name()) {
-        errors.invalid(&Path::new("metadata").child("name"), application.name(), &reason);
+        errors.invalid(&Path::new("metadata").child("name"), application.name(), &reason.to_string());
     }
     let (spec, path) = (&application.spec, Path::new("spec"));
     version(&spec.version, &path, errors);
@@ -85,8 +85,8 @@ fn version(version: &Version, path: &Path, errors: &mut FieldErrors) {
         errors.problems(&path.child("migrations"), name, names::dns1123_subdomain(name));
     }
     for (label, store) in &version.key_value_stores {
-        if let Err(reason) = store_name(label).and_then(|_| store_name(store)) {
-            errors.invalid_whole(&path.child("keyValueStores").key(label), &reason);
+        if let Err(reason) = check_store_name(label).and_then(|()| check_store_name(store)) {
+            errors.invalid_whole(&path.child("keyValueStores").key(label), &reason.to_string());
         }
     }
     if let Some(patch) = &version.pod_template_patch {
@@ -132,7 +132,7 @@ fn duration(text: Option<&str>, option: &str, path: &Path, errors: &mut FieldErr
     if text.trim() != text {
         errors.invalid(path, text, "must not begin or end with a space");
     } else if let Err(reason) = WasmOptions::check(option, text) {
-        errors.invalid_whole(path, &reason);
+        errors.invalid_whole(path, &reason.to_string());
     }
 }
 

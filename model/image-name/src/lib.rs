@@ -3,6 +3,8 @@
 //! Paths and tags are as in the OCI Distribution Specification, "Pulling manifests". `oci_spec::Reference` parses the same
 //! with a regular expression, which takes 60 ms to build and 8 MB to keep. This is a crate of its own because the image
 //! store must not depend on Kubernetes.
+//!
+//! Specification: <https://github.com/opencontainers/distribution-spec/blob/v1.1.1/spec.md#pulling-manifests>
 
 use std::borrow::Cow;
 

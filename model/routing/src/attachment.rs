@@ -137,7 +137,7 @@ fn attach_one(
     let mut parents = Vec::new();
     for reference in route.parents {
         let Some(parent) = parent(reference, &key.namespace) else { continue };
-        let Some(own) = listeners.of_parent(&parent) else { continue };
+        let Some(own) = listeners.parent_listeners(&parent) else { continue };
         parents.push((reference, find(&route, reference, own, listeners, cluster)));
     }
     let selected = parents.iter().filter_map(|(_, found)| found.as_ref().ok()).flatten();
@@ -215,7 +215,7 @@ fn admit(route: &AnyRoute<'_>, hosts: usize, budgets: &mut Budgets) -> Option<Pr
         return route.unsupported.clone();
     }
     let matches: Vec<&Match> = route.rules.iter().flat_map(|rule| &rule.matches).collect();
-    let weight: usize = matches.iter().copied().map(|of| budget::weight(of, 0)).sum();
+    let weight: usize = matches.iter().copied().map(|matcher| budget::weight(matcher, 0)).sum();
     let patterns: Vec<&str> = matches.iter().copied().flat_map(Match::patterns).collect();
     let bytes: usize = if hosts == 0 { 0 } else { route.rules.iter().map(budget::rule_bytes).sum() };
     // The rules for streams have no matches.
@@ -228,7 +228,7 @@ fn admit(route: &AnyRoute<'_>, hosts: usize, budgets: &mut Budgets) -> Option<Pr
 fn find(
     route: &AnyRoute<'_>,
     reference: &ParentReference,
-    of_parent: &[usize],
+    parent_listeners: &[usize],
     listeners: &Listeners<'_>,
     cluster: &dyn Cluster,
 ) -> Result<Vec<(usize, Vec<String>)>, Problem> {
@@ -237,7 +237,7 @@ fn find(
         reference.section_name.as_ref().is_none_or(|name| *name == spec.name)
             && reference.port.is_none_or(|port| port == spec.port)
     };
-    let named: Vec<usize> = of_parent.iter().copied().filter(is_named).collect();
+    let named: Vec<usize> = parent_listeners.iter().copied().filter(is_named).collect();
     if named.is_empty() {
         return Err(Problem::new("NoMatchingParent", "the parent has no listener of this name and port"));
     }

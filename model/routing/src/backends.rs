@@ -84,7 +84,7 @@ impl<'a> Backends<'a> {
         // These routes could not notice a loop, in which one connection would take all file descriptors.
         let manager = service.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY.0));
         if matches!(from.kind, "TCPRoute" | "TLSRoute" | "UDPRoute")
-            && manager.is_some_and(|of| of == MANAGED_BY.1)
+            && manager.is_some_and(|label| label == MANAGED_BY.1)
         {
             let message = format!(
                 "the Service {key} is that of a gateway, which cannot be the backend of a {}",
@@ -132,8 +132,8 @@ impl<'a> Backends<'a> {
         let names = &validation.subject_alt_names;
         Ok(Some(BackendTls {
             hostname: validation.hostname.clone(),
-            alternative_names: names.iter().filter_map(|of| of.hostname.clone()).collect(),
-            uris: names.iter().filter_map(|of| of.uri.clone()).collect(),
+            alternative_names: names.iter().filter_map(|alternative| alternative.hostname.clone()).collect(),
+            uris: names.iter().filter_map(|alternative| alternative.uri.clone()).collect(),
             ca_certs,
             is_unchecked: false,
         }))
@@ -151,12 +151,12 @@ impl<'a> Backends<'a> {
             };
         }
         let mut all = Vec::new();
-        for of in &validation.ca_certificate_refs {
-            if !of.group.is_empty() || of.kind != "ConfigMap" {
-                let message = format!("certificate authorities cannot be of kind {}", of.kind);
+        for reference in &validation.ca_certificate_refs {
+            if !reference.group.is_empty() || reference.kind != "ConfigMap" {
+                let message = format!("certificate authorities cannot be of kind {}", reference.kind);
                 return Err(Problem::new("InvalidKind", message));
             }
-            let key = ObjectKey::new(&policy.metadata.namespace, &of.name);
+            let key = ObjectKey::new(&policy.metadata.namespace, &reference.name);
             let found = self.config_map(&key).ok_or_else(|| {
                 Problem::new(
                     "InvalidCACertificateRef",
@@ -182,7 +182,7 @@ impl<'a> Backends<'a> {
                 Problem::new("Conflicted", format!("the policy {other} is for the same Service, and older"))
             });
             let invalid =
-                unresolved.as_ref().map(|of| Problem::new("NoValidCACertificate", of.message.clone()));
+                unresolved.as_ref().map(|cause| Problem::new("NoValidCACertificate", cause.message.clone()));
             (&**policy, (rival.or(invalid), unresolved))
         })
     }
@@ -212,5 +212,5 @@ pub(super) fn check_type(key: &ObjectKey, service: &Service) -> Result<(), Probl
 }
 
 pub(super) fn port_of(service: &Service, port: GatewayPort) -> Option<&ServicePort> {
-    service.spec.as_ref()?.ports.as_ref()?.iter().find(|of| port.matches(of))
+    service.spec.as_ref()?.ports.as_ref()?.iter().find(|declared| port.matches(declared))
 }

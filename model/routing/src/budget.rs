@@ -99,10 +99,14 @@ impl Usage {
 }
 
 /// How often a match counts towards [`MAX_MATCHES`], for one host. `copied_bytes` are stored along with it.
-pub(super) fn weight(of: &Match, copied_bytes: usize) -> usize {
+pub(super) fn weight(matcher: &Match, copied_bytes: usize) -> usize {
     let (PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Regex { pattern: path, .. }) =
-        &of.path;
-    let values = of.headers.iter().chain(&of.query).map(|of| ITEM_OVERHEAD + of.name.len() + of.value.len());
+        &matcher.path;
+    let values = matcher
+        .headers
+        .iter()
+        .chain(&matcher.query)
+        .map(|matcher| ITEM_OVERHEAD + matcher.name.len() + matcher.value.len());
     1 + (path.len() + values.sum::<usize>() + copied_bytes) / BYTES_PER_MATCH
 }
 

@@ -44,11 +44,11 @@ pub(super) fn routes(objects: &Objects) -> impl Iterator<Item = (&'static str, &
     let http = objects
         .http_routes
         .iter()
-        .map(|of| ("HTTPRoute", &of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
+        .map(|route| ("HTTPRoute", &route.metadata, &route.spec.parent_refs, &route.spec.hostnames));
     let grpc = objects
         .grpc_routes
         .iter()
-        .map(|of| ("GRPCRoute", &of.metadata, &of.spec.parent_refs, &of.spec.hostnames));
+        .map(|route| ("GRPCRoute", &route.metadata, &route.spec.parent_refs, &route.spec.hostnames));
     http.chain(grpc).filter_map(|(kind, route, parents, hostnames)| {
         is_parent(parents, &route.namespace).then_some((kind, route, hostnames.as_slice()))
     })
@@ -56,7 +56,9 @@ pub(super) fn routes(objects: &Objects) -> impl Iterator<Item = (&'static str, &
 
 /// Whether the Gateway is among the parents of a route of `namespace`.
 pub fn is_parent(parents: &[ParentReference], namespace: &str) -> bool {
-    parents.iter().any(|of| matches!(parent(of, namespace), Some(("Gateway", key)) if is_key(&key)))
+    parents
+        .iter()
+        .any(|reference| matches!(parent(reference, namespace), Some(("Gateway", key)) if is_key(&key)))
 }
 
 /// The port of the Gateway's HTTP listener.
@@ -68,7 +70,7 @@ pub fn port(gateway: &Gateway) -> Option<u16> {
 pub fn entrance_ports(gateway: Option<&Gateway>) -> Vec<(u16, &'static str)> {
     let listeners = gateway.into_iter().flat_map(|gateway| &gateway.spec.listeners);
     // A Gateway that is deleted comes back on the preferred port.
-    let of_gateway = listeners.map(|listener| listener.port).chain([PREFERRED_PORT]);
-    let of_ingresses = INGRESS_PORTS.into_iter().map(|port| (port, "the Ingresses"));
-    of_ingresses.chain(of_gateway.map(|port| (port, "the default Gateway"))).collect()
+    let gateway_ports = listeners.map(|listener| listener.port).chain([PREFERRED_PORT]);
+    let ingress_ports = INGRESS_PORTS.into_iter().map(|port| (port, "the Ingresses"));
+    ingress_ports.chain(gateway_ports.map(|port| (port, "the default Gateway"))).collect()
 }

@@ -80,7 +80,7 @@ pub fn is_local(host: &str) -> bool {
     host.ends_with(".localhost")
 }
 
-/// The URL of a host of the default Gateway's routes. `None` until that Gateway is ready enough to tell.
+/// The URL of a host of the default Gateway's routes. `None` until that Gateway is ready enough for the URL to be known.
 ///
 /// A cluster without root has loopback addresses, and cannot have the ports 80 and 443. Its URLs have the Gateway's own port,
 /// which redirects to HTTPS on a node port.

@@ -27,7 +27,7 @@ const MAX_CHECKED: usize = 100_000;
 
 /// A cache of sizes and errors by the hash of their expression, as all routes are checked after every change, and
 /// compiling is slow. It affects no result. Locked for a look-up.
-static CHECKED: LazyLock<Mutex<HashMap<u64, Result<usize, String>>>> = LazyLock::new(Mutex::default);
+static CHECKED: LazyLock<Mutex<HashMap<u64, Result<usize, ExpressionError>>>> = LazyLock::new(Mutex::default);
 
 /// A compiled regular expression from the routing table.
 #[derive(Debug)]
@@ -36,17 +36,31 @@ pub struct Expression {
     size: usize,
 }
 
+/// Why a regular expression cannot be used. No message has the expression.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ExpressionError {
+    #[error("it is longer than {MAX_LENGTH} bytes")]
+    TooLong,
+    #[error("it compiles to more than {} KiB", MAX_SIZE >> 10)]
+    TooLarge,
+    /// It has a syntax error, or needs Unicode.
+    #[error("{0}")]
+    Invalid(String),
+}
+
 impl Expression {
-    /// # Errors
-    /// The expression is invalid, too large, or needs Unicode.
-    pub fn new(pattern: &str) -> Result<Self, String> {
+    pub fn new(pattern: &str) -> Result<Self, ExpressionError> {
         if pattern.len() > MAX_LENGTH {
-            return Err(format!("it is longer than {MAX_LENGTH} bytes"));
+            return Err(ExpressionError::TooLong);
         }
-        let syntax = ast::parse::Parser::new().parse(pattern).map_err(|error| error.kind().to_string())?;
-        ast::visit(&syntax, UnicodeFlagCheck)?;
+        let syntax = ast::parse::Parser::new()
+            .parse(pattern)
+            .map_err(|error| ExpressionError::Invalid(error.kind().to_string()))?;
+        ast::visit(&syntax, UnicodeFlagCheck).map_err(ExpressionError::Invalid)?;
         let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
-        let translated = translator.translate(pattern, &syntax).map_err(|error| error.kind().to_string())?;
+        let translated = translator
+            .translate(pattern, &syntax)
+            .map_err(|error| ExpressionError::Invalid(error.kind().to_string()))?;
         // The other engines have large tables or caches of their own.
         let config = Regex::config()
             .utf8_empty(false)
@@ -58,10 +72,8 @@ impl Expression {
             .dfa(false);
         match Regex::builder().configure(config).build_from_hir(&translated) {
             Ok(regex) => Ok(Self { size: regex.memory_usage(), regex }),
-            Err(error) if error.size_limit().is_some() => {
-                Err(format!("it compiles to more than {} KiB", MAX_SIZE >> 10))
-            }
-            Err(error) => Err(error.to_string()),
+            Err(error) if error.size_limit().is_some() => Err(ExpressionError::TooLarge),
+            Err(error) => Err(ExpressionError::Invalid(error.to_string())),
         }
     }
 
@@ -98,7 +110,8 @@ impl Match {
             PathMatch::Regex { pattern, .. } => Some(pattern),
             PathMatch::Exact(_) | PathMatch::Prefix(_) => None,
         };
-        let values = self.headers.iter().chain(&self.query).filter(|of| of.is_regex).map(|of| &of.value);
+        let values =
+            self.headers.iter().chain(&self.query).filter(|field| field.is_regex).map(|field| &field.value);
         path.into_iter().chain(values).map(String::as_str)
     }
 }
@@ -128,8 +141,8 @@ impl ast::Visitor for UnicodeFlagCheck {
 }
 
 /// The error for the first regular expression in a match that does not compile.
-pub(super) fn problem(of: &Match) -> Option<Problem> {
-    of.patterns().find_map(|pattern| {
+pub(super) fn problem(matcher: &Match) -> Option<Problem> {
+    matcher.patterns().find_map(|pattern| {
         let error = check(pattern).err()?;
         let message = format!("the regular expression {pattern:.200} cannot be used: {error}");
         Some(Problem::new("UnsupportedValue", message))
@@ -141,7 +154,7 @@ pub(super) fn cost(pattern: &str) -> usize {
     check(pattern).unwrap_or(MAX_SIZE)
 }
 
-fn check(pattern: &str) -> Result<usize, String> {
+fn check(pattern: &str) -> Result<usize, ExpressionError> {
     let checked = || CHECKED.lock();
     let hash = checked().hasher().hash_one(pattern);
     if let Some(known) = checked().get(&hash) {
@@ -167,7 +180,11 @@ mod tests {
         assert!(word.is_match(&format!("/0{}", "a".repeat(18))));
         assert!(!word.is_match(&format!("/0{}", "é".repeat(18))));
         for pattern in [r"\pL", r"(?u)\w", r"(?iu:\w)"] {
-            assert_eq!(Expression::new(pattern).unwrap_err(), "Unicode not allowed here", "{pattern}");
+            assert_eq!(
+                Expression::new(pattern).unwrap_err().to_string(),
+                "Unicode not allowed here",
+                "{pattern}"
+            );
         }
     }
 

@@ -92,7 +92,7 @@ impl<'b> RuleBuilder<'b> {
     }
 
     fn backends(&mut self, references: &[BackendReference]) -> Vec<Backend> {
-        references.iter().map(|of| self.backend(of)).collect()
+        references.iter().map(|reference| self.backend(reference)).collect()
     }
 
     fn backend(&mut self, reference: &BackendReference) -> Backend {
@@ -107,23 +107,28 @@ impl<'b> RuleBuilder<'b> {
 
     fn filter(&mut self, filter: &HttpFilter) -> Option<Filter> {
         let made = match filter.r#type.as_str() {
-            "RequestHeaderModifier" => {
-                filter.request_header_modifier.as_ref().map(|of| Filter::RequestHeaders(header_changes(of)))
+            "RequestHeaderModifier" => filter
+                .request_header_modifier
+                .as_ref()
+                .map(|modifier| Filter::RequestHeaders(header_changes(modifier))),
+            "ResponseHeaderModifier" => filter
+                .response_header_modifier
+                .as_ref()
+                .map(|modifier| Filter::ResponseHeaders(header_changes(modifier))),
+            "RequestRedirect" => {
+                filter.request_redirect.as_ref().map(|spec| Filter::Redirect(redirect(spec)))
             }
-            "ResponseHeaderModifier" => {
-                filter.response_header_modifier.as_ref().map(|of| Filter::ResponseHeaders(header_changes(of)))
-            }
-            "RequestRedirect" => filter.request_redirect.as_ref().map(|of| Filter::Redirect(redirect(of))),
-            "URLRewrite" => filter.url_rewrite.as_ref().map(|of| Filter::Rewrite {
-                hostname: of.hostname.clone(),
-                path: of.path.as_ref().map(path_change),
+            "URLRewrite" => filter.url_rewrite.as_ref().map(|rewrite| Filter::Rewrite {
+                hostname: rewrite.hostname.clone(),
+                path: rewrite.path.as_ref().map(path_change),
             }),
-            "RequestMirror" => filter.request_mirror.clone().map(|of| {
-                let share = of.fraction.map(|of| (of.numerator, of.denominator.unwrap_or(100)));
-                let (numerator, denominator) = share.unwrap_or((of.percent.unwrap_or(100), 100));
-                Filter::Mirror { backend: self.backend(&of.backend_ref), numerator, denominator }
+            "RequestMirror" => filter.request_mirror.clone().map(|mirror| {
+                let share =
+                    mirror.fraction.map(|fraction| (fraction.numerator, fraction.denominator.unwrap_or(100)));
+                let (numerator, denominator) = share.unwrap_or((mirror.percent.unwrap_or(100), 100));
+                Filter::Mirror { backend: self.backend(&mirror.backend_ref), numerator, denominator }
             }),
-            "CORS" => filter.cors.as_ref().map(|of| Filter::Cors(cors(of))),
+            "CORS" => filter.cors.as_ref().map(|spec| Filter::Cors(cors(spec))),
             "ExtensionRef" => {
                 self.lacks_filter = true;
                 self.unresolved.get_or_insert(Problem::new(
@@ -171,8 +176,8 @@ fn header_problem(changes: &HeaderChanges) -> Option<String> {
     Some(format!("the value of the header {name} has control characters"))
 }
 
-fn http_match(of: &HttpMatch) -> Match {
-    let path = of.path.clone().unwrap_or_default();
+fn http_match(spec: &HttpMatch) -> Match {
+    let path = spec.path.clone().unwrap_or_default();
     let value = path.value.unwrap_or_else(|| "/".to_owned());
     let path = match path.r#type.as_deref() {
         Some("Exact") => PathMatch::Exact(value),
@@ -183,21 +188,22 @@ fn http_match(of: &HttpMatch) -> Match {
     };
     Match {
         path,
-        method: of.method.clone(),
-        headers: of.headers.iter().map(value_match).collect(),
-        query: of.query_params.iter().map(value_match).collect(),
+        method: spec.method.clone(),
+        headers: spec.headers.iter().map(value_match).collect(),
+        query: spec.query_params.iter().map(value_match).collect(),
     }
 }
 
-fn grpc_match(of: &GrpcMatch) -> Match {
-    let method = of.method.clone().unwrap_or_default();
+fn grpc_match(spec: &GrpcMatch) -> Match {
+    let method = spec.method.clone().unwrap_or_default();
     let part = |part: Option<String>| part.filter(|part| !part.is_empty());
     let any = || "[^/]+".to_owned();
     let path = match (method.r#type.as_deref(), part(method.service), part(method.method)) {
         (_, None, None) => PathMatch::Prefix("/".to_owned()),
         (Some("RegularExpression"), service, method) => {
-            let of_method = method.as_ref().map_or(0, |method| 1 + method.len());
-            let length = service.as_ref().map_or(ANY_SERVICE_LENGTH, |service| 1 + service.len() + of_method);
+            let method_length = method.as_ref().map_or(0, |method| 1 + method.len());
+            let length =
+                service.as_ref().map_or(ANY_SERVICE_LENGTH, |service| 1 + service.len() + method_length);
             let (service, method) = (service.unwrap_or_else(any), method.unwrap_or_else(any));
             PathMatch::Regex { pattern: format!("^/(?:{service})/(?:{method})$"), length }
         }
@@ -207,7 +213,7 @@ fn grpc_match(of: &GrpcMatch) -> Match {
             PathMatch::Regex { pattern: format!("^/[^/]+/{}$", escaped(&method)), length: ANY_SERVICE_LENGTH }
         }
     };
-    Match { path, method: None, headers: of.headers.iter().map(value_match).collect(), query: Vec::new() }
+    Match { path, method: None, headers: spec.headers.iter().map(value_match).collect(), query: Vec::new() }
 }
 
 /// Escapes a gRPC name for a regular expression. Only dots need it: the API otherwise allows just letters, digits and
@@ -216,54 +222,54 @@ fn escaped(name: &str) -> String {
     name.replace('.', "\\.")
 }
 
-fn value_match(of: &NamedMatch) -> ValueMatch {
-    let is_regex = of.r#type.as_deref() == Some("RegularExpression");
-    let value = if is_regex { format!("^(?:{})$", of.value) } else { of.value.clone() };
-    ValueMatch { name: of.name.clone(), value, is_regex }
+fn value_match(named: &NamedMatch) -> ValueMatch {
+    let is_regex = named.r#type.as_deref() == Some("RegularExpression");
+    let value = if is_regex { format!("^(?:{})$", named.value) } else { named.value.clone() };
+    ValueMatch { name: named.name.clone(), value, is_regex }
 }
 
-fn header_changes(of: &HeaderModifier) -> HeaderChanges {
+fn header_changes(modifier: &HeaderModifier) -> HeaderChanges {
     let pairs = |list: &[super::objects::HeaderSpec]| {
-        list.iter().map(|of| (of.name.to_ascii_lowercase(), of.value.clone())).collect()
+        list.iter().map(|header| (header.name.to_ascii_lowercase(), header.value.clone())).collect()
     };
-    let remove = of.remove.iter().map(|name| name.to_ascii_lowercase()).collect();
-    HeaderChanges { set: pairs(&of.set), add: pairs(&of.add), remove }
+    let remove = modifier.remove.iter().map(|name| name.to_ascii_lowercase()).collect();
+    HeaderChanges { set: pairs(&modifier.set), add: pairs(&modifier.add), remove }
 }
 
-fn redirect(of: &RedirectSpec) -> Redirect {
+fn redirect(spec: &RedirectSpec) -> Redirect {
     Redirect {
-        scheme: of.scheme.clone(),
-        hostname: of.hostname.clone(),
-        path: of.path.as_ref().map(path_change),
-        port: of.port,
-        status: of.status_code.unwrap_or(302),
+        scheme: spec.scheme.clone(),
+        hostname: spec.hostname.clone(),
+        path: spec.path.as_ref().map(path_change),
+        port: spec.port,
+        status: spec.status_code.unwrap_or(302),
     }
 }
 
-fn path_change(of: &PathModifier) -> PathChange {
-    match of.r#type.as_str() {
-        "ReplaceFullPath" => PathChange::Full(of.replace_full_path.clone().unwrap_or_default()),
-        _ => PathChange::Prefix(of.replace_prefix_match.clone().unwrap_or_default()),
+fn path_change(modifier: &PathModifier) -> PathChange {
+    match modifier.r#type.as_str() {
+        "ReplaceFullPath" => PathChange::Full(modifier.replace_full_path.clone().unwrap_or_default()),
+        _ => PathChange::Prefix(modifier.replace_prefix_match.clone().unwrap_or_default()),
     }
 }
 
-fn cors(of: &CorsSpec) -> Cors {
+fn cors(spec: &CorsSpec) -> Cors {
     Cors {
-        origins: of.allow_origins.clone(),
-        methods: of.allow_methods.clone(),
-        headers: of.allow_headers.clone(),
-        exposed_headers: of.expose_headers.clone(),
-        allows_credentials: of.allow_credentials.unwrap_or(false),
-        max_age_seconds: of.max_age.unwrap_or(5),
+        origins: spec.allow_origins.clone(),
+        methods: spec.allow_methods.clone(),
+        headers: spec.allow_headers.clone(),
+        exposed_headers: spec.expose_headers.clone(),
+        allows_credentials: spec.allow_credentials.unwrap_or(false),
+        max_age_seconds: spec.max_age.unwrap_or(5),
     }
 }
 
-fn retry(of: &HttpRetry) -> Retry {
+fn retry(spec: &HttpRetry) -> Retry {
     Retry {
-        codes: if of.codes.is_empty() { RETRIED_CODES.to_vec() } else { of.codes.clone() },
+        codes: if spec.codes.is_empty() { RETRIED_CODES.to_vec() } else { spec.codes.clone() },
         // The API sets no maximum.
-        attempts: u32::try_from(of.attempts.unwrap_or(1)).unwrap_or(u32::MAX),
-        backoff_millis: of.backoff.as_deref().and_then(millis).unwrap_or(BACKOFF_MILLIS),
+        attempts: u32::try_from(spec.attempts.unwrap_or(1)).unwrap_or(u32::MAX),
+        backoff_millis: spec.backoff.as_deref().and_then(millis).unwrap_or(BACKOFF_MILLIS),
     }
 }
 

@@ -17,15 +17,16 @@ impl Gateway {
     /// The client certificate validation for a port. A per-port entry overrides the default, even if it is empty.
     pub(super) fn validation(&self, port: u16) -> Option<&FrontendValidation> {
         let frontend = self.spec.tls.frontend.as_ref()?;
-        let of_port = frontend.per_port.iter().find(|of| of.port == port);
-        of_port.map_or(&frontend.default, |of| &of.tls).validation.as_ref()
+        let port_tls = frontend.per_port.iter().find(|entry| entry.port == port);
+        port_tls.map_or(&frontend.default, |entry| &entry.tls).validation.as_ref()
     }
 
     /// The client certificate validation settings of all ports.
     pub(super) fn validations(&self) -> impl Iterator<Item = &FrontendValidation> {
         let frontend = self.spec.tls.frontend.iter();
-        let settings = frontend.flat_map(|of| of.per_port.iter().map(|of| &of.tls).chain([&of.default]));
-        settings.filter_map(|of| of.validation.as_ref())
+        let settings =
+            frontend.flat_map(|tls| tls.per_port.iter().map(|entry| &entry.tls).chain([&tls.default]));
+        settings.filter_map(|tls| tls.validation.as_ref())
     }
 
     pub(super) fn client_certificate_ref(&self) -> Option<&ObjectReference> {
@@ -88,7 +89,7 @@ fn ca_certs_in(key: &ObjectKey, max_bytes: usize, cluster: &dyn Cluster) -> Resu
     if found.len() > max_bytes {
         return Err(invalid(&format!("the CA certificates of a port may have {} KiB", MAX_CA_BYTES >> 10)));
     }
-    read_ca_certs(&found).map_err(|why| invalid(&why))?;
+    read_ca_certs(&found).map_err(|why| invalid(&why.to_string()))?;
     Ok(found)
 }
 
@@ -98,7 +99,9 @@ pub(super) fn backend_certificate(
     grants: &Grants<'_>,
     cluster: &dyn Cluster,
 ) -> Result<Option<ObjectKey>, Problem> {
-    let find = |of| find_certificate(gateway.referrer(), of, "InvalidClientCertificateRef", grants, cluster);
+    let find = |reference| {
+        find_certificate(gateway.referrer(), reference, "InvalidClientCertificateRef", grants, cluster)
+    };
     gateway.client_certificate_ref().map(find).transpose()
 }
 

@@ -14,17 +14,17 @@ pub fn is_wildcard(hostname: &str) -> bool {
 }
 
 /// The intersection of a route's hostnames with a listener's. A route without hostnames inherits the listener's.
-pub(super) fn common(of_route: &[String], of_listener: &str) -> Vec<String> {
-    if of_route.is_empty() {
-        return vec![of_listener.to_owned()];
+pub(super) fn common(route_hostnames: &[String], listener_hostname: &str) -> Vec<String> {
+    if route_hostnames.is_empty() {
+        return vec![listener_hostname.to_owned()];
     }
     let narrower = |hostname: &String| {
         let hostname = hostname.to_ascii_lowercase();
-        if covers(of_listener, &hostname) {
+        if covers(listener_hostname, &hostname) {
             Some(hostname)
         } else {
-            covers(&hostname, of_listener).then(|| of_listener.to_owned())
+            covers(&hostname, listener_hostname).then(|| listener_hostname.to_owned())
         }
     };
-    of_route.iter().filter_map(narrower).collect()
+    route_hostnames.iter().filter_map(narrower).collect()
 }

@@ -1,6 +1,8 @@
 //! Ingresses, as routes of two listeners that all of them share: port 80, and port 443 with their certificates.
 //!
 //! Some annotations of ingress-nginx mean what they mean there, so that Ingresses can move here as they are.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/services-networking/ingress/>
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,9 +113,9 @@ pub(super) fn route(
     if let Ok(Some(service)) = &service {
         let certificates = admitted.iter().flat_map(Annotated::certificates);
         let certificates = certificates
-            .filter(|of| {
-                !owners.is_foreign(&of.hostname, &of.secret.namespace)
-                    && cluster.certificate_problem(&of.secret).is_none()
+            .filter(|certificate| {
+                !owners.is_foreign(&certificate.hostname, &certificate.secret.namespace)
+                    && cluster.certificate_problem(&certificate.secret).is_none()
             })
             .collect();
         let options = options(objects);
@@ -148,7 +150,8 @@ pub(super) fn route(
         });
     }
     let unassigned = service.err();
-    let canaries = admitted.iter().filter(|of| of.is("canary")).flat_map(Annotated::canaries).collect();
+    let canaries =
+        admitted.iter().filter(|ingress| ingress.is("canary")).flat_map(Annotated::canaries).collect();
     for ingress in &admitted {
         let problems =
             unassigned.iter().cloned().chain(ingress.problems()).chain(ingress.conflicts(owners)).collect();
@@ -162,7 +165,9 @@ pub(super) fn route(
 /// The Ingresses of our classes, in the order in which their claims count.
 fn oldest_first(objects: &Objects) -> Vec<&Ingress> {
     let mut own: Vec<_> = own(objects).collect();
-    own.sort_by_key(|of| (&of.metadata.creation_timestamp, &of.metadata.namespace, &of.metadata.name));
+    own.sort_by_key(|ingress| {
+        (&ingress.metadata.creation_timestamp, &ingress.metadata.namespace, &ingress.metadata.name)
+    });
     own
 }
 
@@ -253,8 +258,8 @@ impl Annotated<'_> {
         let key = self.key();
         let names = |host: &str| 2 * (key.namespace.len() + key.name.len() + host.len());
         let weight: usize =
-            matches.iter().map(|(host, of)| budget::weight(of, copied_bytes + names(host))).sum();
-        let patterns: Vec<&str> = matches.iter().flat_map(|(_, of)| of.patterns()).collect();
+            matches.iter().map(|(host, matcher)| budget::weight(matcher, copied_bytes + names(host))).sum();
+        let patterns: Vec<&str> = matches.iter().flat_map(|(_, matcher)| matcher.patterns()).collect();
         budgets.charge(self.namespace(), weight + self.certificates_weight(), &patterns)
     }
 
@@ -283,7 +288,7 @@ impl Annotated<'_> {
             .map(|why| Problem::new("InvalidCertificateRef", why))
             .chain(
                 CertificateSource::of_ingress(self.ingress)
-                    .and_then(|of| of.problem(self.namespace(), self.cluster)),
+                    .and_then(|source| source.problem(self.namespace(), self.cluster)),
             )
             .chain(ports)
             .chain(self.invalid_values())
@@ -297,12 +302,14 @@ impl Annotated<'_> {
         let default = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
         let hosts: BTreeSet<_> = self.paths().map(|(host, _)| host).chain(default.map(|_| "")).collect();
         let rules = hosts.into_iter().filter_map(|host| owners.conflict(host, namespace));
-        let certificates =
-            self.certificates().into_iter().filter(|of| owners.is_foreign(&of.hostname, namespace));
-        let certificates = certificates.map(|of| {
+        let certificates = self
+            .certificates()
+            .into_iter()
+            .filter(|certificate| owners.is_foreign(&certificate.hostname, namespace));
+        let certificates = certificates.map(|certificate| {
             let message = format!(
                 "the certificate for {} has no effect: the host belongs to another namespace",
-                of.hostname
+                certificate.hostname
             );
             Problem::new("HostnameConflict", message)
         });
@@ -452,8 +459,8 @@ impl Annotated<'_> {
     /// A backend whose Service or port is missing has port 0, on which nothing listens.
     fn backend(&self, backend: &IngressBackend) -> Backend {
         let protocol = self.annotation("backend-protocol").unwrap_or_default().to_ascii_uppercase();
-        let service = backend.service.as_ref().map(|of| {
-            let key = ObjectKey::new(self.namespace(), &of.name);
+        let service = backend.service.as_ref().map(|reference| {
+            let key = ObjectKey::new(self.namespace(), &reference.name);
             let tls = matches!(protocol.as_str(), "HTTPS" | "GRPCS").then(|| BackendTls {
                 hostname: format!("{}.{}.svc", key.name, key.namespace),
                 alternative_names: Vec::new(),
@@ -462,18 +469,18 @@ impl Annotated<'_> {
                 is_unchecked: true,
             });
             let is_http2 = matches!(protocol.as_str(), "GRPC" | "GRPCS");
-            BackendService { key, port: self.port(of).unwrap_or(0), is_http2, tls }
+            BackendService { key, port: self.port(reference).unwrap_or(0), is_http2, tls }
         });
         Backend { weight: WHOLE, service, filters: Vec::new() }
     }
 
     /// The port of a Service, by its number or name.
-    fn port(&self, of: &IngressServiceBackend) -> Result<u16, Problem> {
-        let key = ObjectKey::new(self.namespace(), &of.name);
+    fn port(&self, reference: &IngressServiceBackend) -> Result<u16, Problem> {
+        let key = ObjectKey::new(self.namespace(), &reference.name);
         let problem = |what: &str| Problem::new("BackendNotFound", format!("the Service {key} {what}"));
         let indexed = self.services.get(&key).ok_or_else(|| problem("does not exist"))?;
         check_type(&key, &indexed.service)?;
-        let wanted = of.port.clone().unwrap_or_default();
+        let wanted = reference.port.clone().unwrap_or_default();
         let found = match wanted.number {
             Some(number) => indexed.with_number(number).first().copied(),
             None => wanted.name.and_then(|name| indexed.with_name(&name)),

@@ -1,10 +1,14 @@
 //! Routing of external requests: the Gateway API and Ingress, as pure functions.
 //!
 //! [`route`] takes the objects as they are and returns both the [`Table`] by which gateways forward requests, and the
-//! [`Statuses`] that tell users about it. The control plane writes the statuses, nodes use the table.
+//! [`Statuses`] that report it to users. The control plane writes the statuses, nodes use the table.
 //!
 //! **Invariant:** status and behaviour can't differ, as the same call decides both.
 //! Not here: the choice of a route for one request, and connections (`node/gateway`).
+//!
+//! Specifications:
+//! - <https://gateway-api.sigs.k8s.io/reference/spec/>
+//! - <https://kubernetes.io/docs/concepts/services-networking/ingress/>
 
 mod attachment; // Attaches routes to listeners.
 mod backends; // The Services behind routes.
@@ -31,8 +35,8 @@ mod table; // The routing table for nodes.
 mod tests;
 
 pub use budget::Budgets;
-pub use certificate::{read_ca_certs, read_certificate};
-pub use expressions::Expression;
+pub use certificate::{ReadCertificateError, read_ca_certs, read_certificate};
+pub use expressions::{Expression, ExpressionError};
 pub use host_owners::{
     ClaimChange, ClaimSource, Domains, EXCLUSIVE_HOSTS, HostError, OWNED_HOSTS, RecordChanges,
     claiming_http_routes, record_changes,
@@ -161,8 +165,11 @@ pub fn route(objects: &Objects, cluster: &dyn Cluster) -> Routing {
     ingress::route(objects, cluster, &owners, is_shared, &mut routing);
     entrance::mark_listeners(&settings, is_shared, &mut routing.table);
     entrance::add_certificates(&settings, objects, &owners, &mut routing.table);
-    let of_default = listeners.all.iter().filter(|listener| default_gateway::is_key(&listener.gateway));
-    for name in of_default.map(|listener| listener.part.as_str()).chain([ingress::HTTP, ingress::HTTPS]) {
+    let default_listeners =
+        listeners.all.iter().filter(|listener| default_gateway::is_key(&listener.gateway));
+    for name in
+        default_listeners.map(|listener| listener.part.as_str()).chain([ingress::HTTP, ingress::HTTPS])
+    {
         if let Some(Part::Listener(listener)) = routing.table.parts.get_mut(name) {
             owners.protect(listener);
         }

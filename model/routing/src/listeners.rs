@@ -69,18 +69,24 @@ impl<'a> Listeners<'a> {
         let mut sets: Vec<_> = objects.listener_sets.iter().collect();
         sets.sort_by_cached_key(|set| (set.metadata.creation_timestamp.clone(), set.key()));
         for set in sets {
-            let Some(("Gateway", of)) = parent(&set.spec.parent_ref, &set.metadata.namespace) else {
+            let Some(("Gateway", gateway_key)) = parent(&set.spec.parent_ref, &set.metadata.namespace) else {
                 continue;
             };
-            let Some(&(gateway, _)) = listeners.gateways.iter().find(|(_, key)| *key == of) else { continue };
+            let Some(&(gateway, _)) = listeners.gateways.iter().find(|(_, key)| *key == gateway_key) else {
+                continue;
+            };
             let allowed =
                 gateway.spec.allowed_listeners.as_ref().and_then(|allowed| allowed.namespaces.as_ref());
-            let is_allowed = selects(allowed, "None", &of.namespace, &set.metadata.namespace, cluster);
+            let is_allowed =
+                selects(allowed, "None", &gateway_key.namespace, &set.metadata.namespace, cluster);
             let problem = if is_allowed {
-                let message = format!("the Gateway {of} is not accepted");
+                let message = format!("the Gateway {gateway_key} is not accepted");
                 unsupported(gateway).map(|_| Problem::new("ParentNotAccepted", message))
             } else {
-                Some(Problem::new("NotAllowed", format!("the Gateway {of} does not allow this ListenerSet")))
+                Some(Problem::new(
+                    "NotAllowed",
+                    format!("the Gateway {gateway_key} does not allow this ListenerSet"),
+                ))
             };
             let (key, namespace) = (set.key(), set.metadata.namespace.as_str());
             if problem.is_none() {
@@ -90,7 +96,7 @@ impl<'a> Listeners<'a> {
                 });
                 listeners.add("ListenerSet", &key, entries.collect());
             }
-            listeners.sets.push((set, of, problem));
+            listeners.sets.push((set, gateway_key, problem));
         }
         listeners
     }
@@ -103,7 +109,7 @@ impl<'a> Listeners<'a> {
             let (before, rest) = new.split_at(index);
             let (own, after) = rest.split_first().expect("the index is below the length");
             let rivals = before.iter().chain(after.iter().filter(|_| is_gateway));
-            let earlier = self.all.iter().filter(|of| of.gateway == own.gateway);
+            let earlier = self.all.iter().filter(|other| other.gateway == own.gateway);
             let mut rivals = earlier.chain(rivals).filter(|rival| is_gateway || rival.conflict.is_none());
             let found = rivals.find_map(|rival| conflict(own, rival));
             new[index].conflict = found;
@@ -125,12 +131,12 @@ impl<'a> Listeners<'a> {
             let service_key = service_of(gateway);
             let found = gateway_service(cluster, &service_key);
             let service = found.as_ref().ok().and_then(Option::as_deref);
-            let of_gateway = || self.all.iter().filter(|listener| listener.gateway == *key);
+            let gateway_listeners = || self.all.iter().filter(|listener| listener.gateway == *key);
             // Listeners that cannot be used now keep their ports. Otherwise the Service would be deleted while the only
             // certificate is replaced, and come back with another address.
-            let ports: BTreeSet<_> = of_gateway().filter_map(CheckedListener::port).collect();
+            let ports: BTreeSet<_> = gateway_listeners().filter_map(CheckedListener::port).collect();
             let certificate = gateway_tls::backend_certificate(gateway, grants, cluster);
-            for listener in of_gateway().filter(|listener| listener.is_usable()) {
+            for listener in gateway_listeners().filter(|listener| listener.is_usable()) {
                 let node_port = service.and_then(|service| node_port(service, listener.port()?));
                 if let Some(node_port) = node_port {
                     let part = listener.to_part(node_port, options, certificate.clone().ok().flatten());
@@ -179,15 +185,17 @@ impl<'a> Listeners<'a> {
             ];
         }
         let unresolved = unresolved.or_else(|| {
-            let listener = self.listed_by(&parent).into_iter().find(|of| of.unresolved.is_some())?;
+            let listener =
+                self.listed_by(&parent).into_iter().find(|listener| listener.unresolved.is_some())?;
             let message = format!("the listener {} has an invalid reference", listener.spec.name);
             Some(Problem::new("ListenersNotResolved", message))
         });
         status.conditions.push(unless("ResolvedRefs", unresolved.as_ref(), generation));
         status.conditions.extend(gateway_tls::insecure_condition(gateway));
-        let sets = self.sets.iter().filter(|(_, of, _)| *of == parent.1);
-        let attached = sets
-            .filter(|(set, ..)| self.listed_by(&("ListenerSet", set.key())).iter().any(|of| of.is_usable()));
+        let sets = self.sets.iter().filter(|(_, gateway_key, _)| *gateway_key == parent.1);
+        let attached = sets.filter(|(set, ..)| {
+            self.listed_by(&("ListenerSet", set.key())).iter().any(|listener| listener.is_usable())
+        });
         status.attached_listener_sets = Some(attached.count() as u32);
         status
     }
@@ -199,8 +207,11 @@ impl<'a> Listeners<'a> {
         unassigned: Option<&Problem>,
     ) -> GatewayStatus {
         let own = self.listed_by(parent);
-        let invalid: Vec<_> =
-            own.iter().filter(|of| !of.is_usable()).map(|of| of.spec.name.as_str()).collect();
+        let invalid: Vec<_> = own
+            .iter()
+            .filter(|listener| !listener.is_usable())
+            .map(|listener| listener.spec.name.as_str())
+            .collect();
         let problem = (!invalid.is_empty()).then(|| {
             Problem::new(
                 "ListenersNotValid",
@@ -278,16 +289,17 @@ impl CheckedListener<'_> {
 
     /// The warning condition if another TLS listener on the same port has overlapping hostnames.
     fn overlap(&self, generation: i64, all: &[Self]) -> Option<Condition> {
-        let has_tls = |of: &Self| of.conflict.is_none() && of.protocol.is_some_and(Protocol::has_tls);
+        let has_tls =
+            |other: &Self| other.conflict.is_none() && other.protocol.is_some_and(Protocol::has_tls);
         if !has_tls(self) {
             return None;
         }
-        let other = all.iter().find(|of| {
-            (of.spec.port == self.spec.port
-                && of.gateway == self.gateway
-                && of.part != self.part
-                && has_tls(of))
-                && (covers(&of.hostname, &self.hostname) || covers(&self.hostname, &of.hostname))
+        let other = all.iter().find(|other| {
+            (other.spec.port == self.spec.port
+                && other.gateway == self.gateway
+                && other.part != self.part
+                && has_tls(other))
+                && (covers(&other.hostname, &self.hostname) || covers(&self.hostname, &other.hostname))
         })?;
         let message =
             format!("the listener {} has the same port, and some of the hostnames", other.spec.name);
@@ -358,13 +370,16 @@ fn check_listener<'a>(
     };
     let wanted = spec.allowed_routes.as_ref().map(|allowed| allowed.kinds.as_slice()).unwrap_or_default();
     if !wanted.is_empty() {
-        let is = |of: &RouteKind, kind: &str| {
-            of.kind == kind && of.group.as_deref().is_none_or(|group| group == GATEWAY_GROUP)
+        let is = |route_kind: &RouteKind, kind: &str| {
+            route_kind.kind == kind && route_kind.group.as_deref().is_none_or(|group| group == GATEWAY_GROUP)
         };
-        listener.kinds.retain(|kind| wanted.iter().any(|of| is(of, kind)));
-        let unknown = wanted.iter().find(|of| !supported.iter().any(|kind| is(of, kind)));
-        listener.unresolved = unknown.map(|of| {
-            Problem::new("InvalidRouteKinds", format!("routes of kind {} do not fit this listener", of.kind))
+        listener.kinds.retain(|kind| wanted.iter().any(|route_kind| is(route_kind, kind)));
+        let unknown = wanted.iter().find(|route_kind| !supported.iter().any(|kind| is(route_kind, kind)));
+        listener.unresolved = unknown.map(|route_kind| {
+            Problem::new(
+                "InvalidRouteKinds",
+                format!("routes of kind {} do not fit this listener", route_kind.kind),
+            )
         });
     }
     if listener.needs_certificate() {
@@ -390,8 +405,8 @@ impl CheckedListener<'_> {
         let mut problem = references
             .is_empty()
             .then(|| Problem::new("InvalidCertificateRef", "the listener names no certificate"));
-        for of in references {
-            match find_certificate(from, of, "InvalidCertificateRef", grants, cluster) {
+        for reference in references {
+            match find_certificate(from, reference, "InvalidCertificateRef", grants, cluster) {
                 Ok(secret) => self.certificates.push(Certificate { hostname: self.hostname.clone(), secret }),
                 Err(found) => problem = Some(found),
             }
@@ -418,7 +433,7 @@ fn conflict(own: &CheckedListener<'_>, rival: &CheckedListener<'_>) -> Option<Pr
         return None;
     }
     let name = &rival.spec.name;
-    // TLS connections are told apart by their server name (SNI).
+    // TLS connections are distinguished by their server name (SNI).
     if protocol != other && !(protocol.has_tls() && other.has_tls()) {
         let message = format!("the listener {name} has another protocol on the same port");
         return Some(Problem::new("ProtocolConflict", message));
@@ -452,7 +467,9 @@ fn selects(
 fn address_problem(gateway: &Gateway, key: &ObjectKey, service: Option<&Service>) -> Option<Problem> {
     let assigned = service.map(addresses).unwrap_or_default();
     let is_assigned = |wanted: &str| {
-        wanted.parse::<IpAddr>().is_ok_and(|wanted| assigned.iter().any(|of| of.value.parse() == Ok(wanted)))
+        wanted
+            .parse::<IpAddr>()
+            .is_ok_and(|wanted| assigned.iter().any(|address| address.value.parse() == Ok(wanted)))
     };
     if service.is_some()
         && let Some(missing) = gateway.wanted_addresses().find(|wanted| !is_assigned(wanted))
@@ -469,8 +486,9 @@ fn address_problem(gateway: &Gateway, key: &ObjectKey, service: Option<&Service>
 /// Settings of a Gateway that are not supported. Such a Gateway serves nothing.
 fn unsupported(gateway: &Gateway) -> Option<Problem> {
     let infrastructure = gateway.spec.infrastructure.as_ref();
-    if let Some(of) = infrastructure.and_then(|of| of.parameters_ref.as_ref()) {
-        let message = format!("parameters of kind {} are not supported", of.kind);
+    if let Some(parameters) = infrastructure.and_then(|infrastructure| infrastructure.parameters_ref.as_ref())
+    {
+        let message = format!("parameters of kind {} are not supported", parameters.kind);
         return Some(Problem::new("InvalidParameters", message));
     }
     let mut kinds = gateway.spec.addresses.iter().filter_map(|address| address.r#type.as_deref());

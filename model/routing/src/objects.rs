@@ -1,4 +1,6 @@
 //! The kinds of the Gateway API, `gateway.networking.k8s.io`: the fields that decide about routes.
+//!
+//! Specification: <https://gateway-api.sigs.k8s.io/reference/spec/>
 
 use std::{collections::BTreeMap, fmt};
 
@@ -64,15 +66,20 @@ impl BackendTlsPolicy {
     /// The ConfigMaps with the CA certificates.
     pub(super) fn config_maps(&self) -> impl Iterator<Item = ObjectKey> {
         let references = self.spec.validation.ca_certificate_refs.iter();
-        let config_maps = references.filter(|of| of.group.is_empty() && of.kind == "ConfigMap");
-        config_maps.map(|of| ObjectKey::new(&self.metadata.namespace, &of.name))
+        let config_maps =
+            references.filter(|reference| reference.group.is_empty() && reference.kind == "ConfigMap");
+        config_maps.map(|reference| ObjectKey::new(&self.metadata.namespace, &reference.name))
     }
 }
 
 impl Gateway {
     /// The addresses that the Gateway requests. Its Service can only have the first one.
     pub fn wanted_addresses(&self) -> impl Iterator<Item = &str> {
-        self.spec.addresses.iter().filter_map(|of| of.value.as_deref()).filter(|value| !value.is_empty())
+        self.spec
+            .addresses
+            .iter()
+            .filter_map(|address| address.value.as_deref())
+            .filter(|value| !value.is_empty())
     }
 }
 

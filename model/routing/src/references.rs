@@ -20,14 +20,15 @@ pub(super) struct Referrer<'a> {
 }
 
 /// The kind and key of a route's parent, if it is a Gateway API object.
-pub(super) fn parent(of: &ParentReference, namespace: &str) -> Option<(&'static str, ObjectKey)> {
-    let is_ours = of.group.as_deref().is_none_or(|group| group == GATEWAY_GROUP);
-    let kind = match of.kind.as_deref() {
+pub(super) fn parent(reference: &ParentReference, namespace: &str) -> Option<(&'static str, ObjectKey)> {
+    let is_ours = reference.group.as_deref().is_none_or(|group| group == GATEWAY_GROUP);
+    let kind = match reference.kind.as_deref() {
         None | Some("Gateway") => "Gateway",
         Some("ListenerSet") => "ListenerSet",
         Some(_) => return None,
     };
-    is_ours.then(|| (kind, ObjectKey::new(of.namespace.as_deref().unwrap_or(namespace), &of.name)))
+    is_ours
+        .then(|| (kind, ObjectKey::new(reference.namespace.as_deref().unwrap_or(namespace), &reference.name)))
 }
 
 /// Resolves a certificate reference to its Secret. `invalid` is the condition reason for a reference that is permitted
@@ -60,13 +61,13 @@ pub(super) fn own_gateways(objects: &Objects) -> impl Iterator<Item = &Arc<Gatew
 
 /// The ConfigMaps with the CA certificates that gateways need to verify backends and clients.
 pub fn ca_config_maps(objects: &Objects) -> BTreeSet<ObjectKey> {
-    let of_backends = objects.backend_tls_policies.iter().flat_map(|policy| policy.config_maps());
+    let backend_cas = objects.backend_tls_policies.iter().flat_map(|policy| policy.config_maps());
     let grants = &Grants::new(objects);
-    let of_clients = own_gateways(objects).flat_map(|gateway| {
+    let client_cas = own_gateways(objects).flat_map(|gateway| {
         let references = gateway.validations().flat_map(|validation| &validation.ca_certificate_refs);
-        references.filter_map(|of| gateway_tls::config_map(gateway, of, grants).ok())
+        references.filter_map(|reference| gateway_tls::config_map(gateway, reference, grants).ok())
     });
-    of_backends.chain(of_clients).collect()
+    backend_cas.chain(client_cas).collect()
 }
 
 /// Whether a Gateway, ListenerSet, Ingress or route that Naru serves has a permitted certificate reference to the Secret.
@@ -77,7 +78,8 @@ pub fn is_certificate(objects: &Objects, secret: &ObjectKey) -> bool {
     };
     let is_named = |kind, namespace: &str, listeners: &[ListenerSpec]| {
         let tls = listeners.iter().filter_map(|listener| listener.tls.as_ref());
-        tls.flat_map(|tls| &tls.certificate_refs).any(|of| is_meant(Referrer { kind, namespace }, of))
+        tls.flat_map(|tls| &tls.certificate_refs)
+            .any(|reference| is_meant(Referrer { kind, namespace }, reference))
     };
     let has_gateway = |set: &ListenerSet| {
         let parent = parent(&set.spec.parent_ref, &set.metadata.namespace);
@@ -85,7 +87,9 @@ pub fn is_certificate(objects: &Objects, secret: &ObjectKey) -> bool {
     };
     let is_of_gateway = |gateway: &Arc<Gateway>| {
         is_named("Gateway", &gateway.metadata.namespace, &gateway.spec.listeners)
-            || gateway.client_certificate_ref().is_some_and(|of| is_meant(gateway.referrer(), of))
+            || gateway
+                .client_certificate_ref()
+                .is_some_and(|reference| is_meant(gateway.referrer(), reference))
     };
     own_gateways(objects).any(is_of_gateway)
         || objects

@@ -110,8 +110,8 @@ pub(super) fn unless(kind: &str, problem: Option<&Problem>, generation: i64) -> 
 }
 
 pub(super) fn of_class(class: &GatewayClass) -> Vec<Condition> {
-    let problem = class.spec.parameters_ref.as_ref().map(|of| {
-        Problem::new("InvalidParameters", format!("parameters of kind {} are not supported", of.kind))
+    let problem = class.spec.parameters_ref.as_ref().map(|parameters| {
+        Problem::new("InvalidParameters", format!("parameters of kind {} are not supported", parameters.kind))
     });
     vec![unless("Accepted", problem.as_ref(), class.metadata.generation)]
 }
@@ -120,17 +120,18 @@ pub(super) fn of_class(class: &GatewayClass) -> Vec<Condition> {
 /// changes. Other types are kept, except for Naru's warning conditions, which exist only while true.
 pub fn merge_conditions(old: &[Condition], new: Vec<Condition>, now: &str) -> Vec<Condition> {
     let mut merged = old.to_vec();
-    merged.retain(|of| {
-        let is_warning = [INSECURE_VALIDATION, OVERLAPPING_TLS].contains(&of.r#type.as_str());
-        !is_warning || new.iter().any(|new| new.r#type == of.r#type)
+    merged.retain(|existing| {
+        let is_warning = [INSECURE_VALIDATION, OVERLAPPING_TLS].contains(&existing.r#type.as_str());
+        !is_warning || new.iter().any(|new| new.r#type == existing.r#type)
     });
     for mut condition in new {
-        match merged.iter_mut().find(|of| of.r#type == condition.r#type) {
-            Some(of) => {
-                let is_same = of.status == condition.status && !of.last_transition_time.is_empty();
-                let time = if is_same { of.last_transition_time.as_str() } else { now };
+        match merged.iter_mut().find(|existing| existing.r#type == condition.r#type) {
+            Some(existing) => {
+                let is_same =
+                    existing.status == condition.status && !existing.last_transition_time.is_empty();
+                let time = if is_same { existing.last_transition_time.as_str() } else { now };
                 time.clone_into(&mut condition.last_transition_time);
-                *of = condition;
+                *existing = condition;
             }
             None => {
                 now.clone_into(&mut condition.last_transition_time);

@@ -37,7 +37,9 @@ impl Table {
             Part::Route(route) => (&route.certificates, None),
         });
         certificates
-            .flat_map(|(served, for_backends)| served.iter().map(|of| &of.secret).chain(for_backends))
+            .flat_map(|(served, for_backends)| {
+                served.iter().map(|certificate| &certificate.secret).chain(for_backends)
+            })
             .collect()
     }
 }
@@ -154,7 +156,7 @@ impl HostRules {
         }
         let Some(owner) = owner else { return !self.is_foreign(host, None, namespace) };
         let mut lists = owner.share_lists.iter().filter_map(|index| self.share_lists.get(*index));
-        owner.namespaces.as_ref().is_none_or(|all| all.iter().any(|of| of == namespace))
+        owner.namespaces.as_ref().is_none_or(|all| all.iter().any(|allowed| allowed == namespace))
             || lists.any(|list| list.contains(namespace))
     }
 
@@ -162,9 +164,11 @@ impl HostRules {
     pub fn is_foreign(&self, host: &str, owner: Option<&HostOwner>, namespace: &str) -> bool {
         match owner {
             Some(owner) => {
-                owner.namespaces.iter().flatten().chain(&owner.sharing_owner).any(|of| of != namespace)
+                owner.namespaces.iter().flatten().chain(&owner.sharing_owner).any(|other| other != namespace)
             }
-            None => self.has_spelled_owners && self.domains.owner(host).is_some_and(|of| of != namespace),
+            None => {
+                self.has_spelled_owners && self.domains.owner(host).is_some_and(|owner| owner != namespace)
+            }
         }
     }
 }

@@ -65,7 +65,7 @@ fn gateway() -> Objects {
 }
 
 fn reason<'a>(conditions: &'a [Condition], kind: &str) -> (&'a str, &'a str) {
-    let found = conditions.iter().find(|of| of.r#type == kind).expect("the condition is there");
+    let found = conditions.iter().find(|condition| condition.r#type == kind).expect("the condition is there");
     (&found.status, &found.reason)
 }
 
@@ -134,11 +134,11 @@ fn the_default_gateway_enforces_owners_and_its_routes_say_so() {
     let mut cluster = known();
     cluster.0.extend([service(NAMESPACE, SERVICE, 8800, 30088)]);
     let routing = route(&objects, &cluster);
-    for (name, _, expected, is_told) in cases {
+    for (name, _, expected, is_named) in cases {
         let conditions =
             &routing.statuses.routes[&("httproutes", ObjectKey::new("bank", name))][0].conditions;
         assert_eq!(reason(conditions, "Accepted"), expected);
-        assert_eq!(conditions[0].message.contains("it belongs to the namespace shop"), is_told, "{name}");
+        assert_eq!(conditions[0].message.contains("it belongs to the namespace shop"), is_named, "{name}");
     }
     for (name, is_admitted) in [("Gateway/kube-system/default/http", false), ("Gateway/shop/web/http", true)]
     {
@@ -221,17 +221,17 @@ fn missing_services_and_certificates_of_an_ingress_are_reported() {
 
 #[test]
 fn a_route_with_an_unusable_expression_is_not_accepted() {
-    let with = |of: Value| json!({ "rules": [{ "matches": [of] }] });
+    let with = |matcher: Value| json!({ "rules": [{ "matches": [matcher] }] });
     let regex = |value: &str| json!({ "type": "RegularExpression", "name": "a", "value": value });
     check("shop", with(json!({ "path": regex("/v[0-9]+") })), "Accepted", "ResolvedRefs");
-    for of in [
+    for matcher in [
         json!({ "path": regex("/v[0-9") }),
         json!({ "headers": [regex("(?!beta)")] }),
         json!({ "queryParams": [regex("(a{1000}){1000}")] }),
     ] {
         // The second check is served from the cache.
-        check("shop", with(of.clone()), "UnsupportedValue", "ResolvedRefs");
-        check("shop", with(of), "UnsupportedValue", "ResolvedRefs");
+        check("shop", with(matcher.clone()), "UnsupportedValue", "ResolvedRefs");
+        check("shop", with(matcher), "UnsupportedValue", "ResolvedRefs");
     }
 }
 

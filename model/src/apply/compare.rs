@@ -132,7 +132,7 @@ impl ObjectType {
             let one = |items: &[(Element, &'_ Tree<'_>)]| items.len() == 1;
             let mut below = Comparison::default();
             let is_repeated = (some.len() > 1, others.len() > 1);
-            // Items with the same key cannot be told apart, so they are owned together.
+            // Items with the same key cannot be distinguished, so they are owned together.
             match is_repeated {
                 (false, false) => {
                     let (before, after) = (some.first(), others.first());

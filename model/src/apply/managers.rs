@@ -309,7 +309,9 @@ impl ManagedFields {
                 let Some(((kind, before), (_, after))) = seen(&before).zip(seen(after)) else { return false };
                 let Comparison { added, modified, removed } =
                     kind.compare(&Tree::from(&before), &Tree::from(&after));
-                [added, modified, removed].iter().any(|of| !of.intersection(&entry.fields_v1).is_empty())
+                [added, modified, removed]
+                    .iter()
+                    .any(|changed| !changed.intersection(&entry.fields_v1).is_empty())
             })
         };
         let mut after = kind.prune(before.clone(), &last.fields_v1, &owned);

@@ -6,6 +6,8 @@
 //! apply and [`ManagedFields::update`] for every other write.
 //!
 //! Pure: the caller passes the time in. Not here: authorization, and which fields a kind ignores.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/using-api/server-side-apply/>
 
 mod compare; // Differences between two objects.
 mod crd; // Schemas of custom resources.

@@ -275,9 +275,9 @@ impl Schema {
                 map.fields.sort_unstable_by(|left, right| left.name.cmp(&right.name));
             }
         }
-        for Later { place, of, what } in later {
-            let made = match (what, schema.node(of).clone()) {
-                (What::ListBy(keys), _) => schema.add_list(of, &keys),
+        for Later { place, base, what } in later {
+            let made = match (what, schema.node(base).clone()) {
+                (What::ListBy(keys), _) => schema.add_list(base, &keys),
                 (What::Struct { is_atomic }, Node::Map(map)) => {
                     schema.add(Node::Map(MapNode { is_atomic, ..map }))
                 }
@@ -328,9 +328,9 @@ impl Schema {
         self.add(node)
     }
 
-    fn defer(&mut self, of: TypeId, what: What, later: &mut Vec<Later>) -> TypeId {
+    fn defer(&mut self, base: TypeId, what: What, later: &mut Vec<Later>) -> TypeId {
         let place = self.add(Node::Deduced);
-        later.push(Later { place, of, what });
+        later.push(Later { place, base, what });
         place
     }
 }
@@ -338,7 +338,7 @@ impl Schema {
 /// A type that can only be built once all named types have been parsed.
 struct Later {
     place: TypeId,
-    of: TypeId,
+    base: TypeId,
     what: What,
 }
 
@@ -354,16 +354,16 @@ enum What {
 mod tests {
     use super::*;
 
-    fn at(of: &ObjectType, path: &[&str]) -> Node {
-        let mut id = of.root;
+    fn at(object_type: &ObjectType, path: &[&str]) -> Node {
+        let mut id = object_type.root;
         for name in path {
-            id = match of.node(id) {
+            id = match object_type.node(id) {
                 Node::Map(map) => map.kind_of(name).unwrap_or_else(|| panic!("no field {name}")),
                 Node::List(list) => list.element,
                 other => panic!("{name} of {other:?}"),
             };
         }
-        of.node(id).clone()
+        object_type.node(id).clone()
     }
 
     #[test]
@@ -394,24 +394,24 @@ mod tests {
 
     #[test]
     fn openapi_extensions_describe_list_types_and_map_keys() {
-        let of = |type_name: &str, field: &str| -> Vec<_> {
+        let list_keys = |type_name: &str, field: &str| -> Vec<_> {
             let found = extensions(type_name).into_iter().filter(|extension| extension.field == field);
             found.map(|extension| (extension.name, extension.value)).collect()
         };
         assert_eq!(
-            of("io.k8s.api.core.v1.ServiceSpec", "ports"),
+            list_keys("io.k8s.api.core.v1.ServiceSpec", "ports"),
             [
                 ("x-kubernetes-list-map-keys", serde_json::json!(["port", "protocol"])),
                 ("x-kubernetes-list-type", "map".into()),
             ]
         );
         assert_eq!(
-            of("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta", "finalizers"),
+            list_keys("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta", "finalizers"),
             [("x-kubernetes-list-type", "set".into())]
         );
         let atomic = [("x-kubernetes-map-type", Value::from("atomic"))];
-        assert_eq!(of("io.k8s.api.core.v1.PodSpec", "nodeSelector"), atomic);
-        assert_eq!(of("io.k8s.api.core.v1.ObjectReference", ""), atomic);
+        assert_eq!(list_keys("io.k8s.api.core.v1.PodSpec", "nodeSelector"), atomic);
+        assert_eq!(list_keys("io.k8s.api.core.v1.ObjectReference", ""), atomic);
     }
 
     #[test]

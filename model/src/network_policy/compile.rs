@@ -134,7 +134,7 @@ impl<'a> Cluster<'a> {
 
     fn pods_in(self, namespace: &str) -> impl Iterator<Item = &'a Pod> {
         let from_there = self.pods.range((namespace.to_owned(), String::new())..);
-        from_there.take_while(move |((of, _), _)| of == namespace).map(|(_, pod)| pod)
+        from_there.take_while(move |((pod_namespace, _), _)| pod_namespace == namespace).map(|(_, pod)| pod)
     }
 
     /// The pods that these peers select; all if there are no peers.

@@ -7,6 +7,8 @@
 //! **Invariant:** WebAssembly and Linux containers get the same decisions, as both come from one table. Not here:
 //! connections that always pass because they begin or end at the pod's own node, and reply packets of allowed
 //! connections.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/services-networking/network-policies/>
 
 mod addresses; // Sets of addresses.
 mod budget; // The limits of a namespace.

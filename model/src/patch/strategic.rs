@@ -6,6 +6,8 @@
 //! and the others keep their places between them where possible, as in Kubernetes.
 //!
 //! Items are looked up in hash maps, since lists may have hundreds of thousands of them.
+//!
+//! Specification: <https://github.com/kubernetes/community/blob/master/contributors/devel/sig-api-machinery/strategic-merge-patch.md>
 
 use std::collections::{HashMap, HashSet};
 

@@ -188,7 +188,7 @@ impl Operator {
         self.relates(value, values, |value| values.iter().any(|listed| listed == value))
     }
 
-    /// As `holds`, with a function that tells whether a value is in `values`.
+    /// As `holds`, with a function that returns whether a value is in `values`.
     fn relates(self, value: Option<&str>, values: &[String], is_listed: impl Fn(&str) -> bool) -> bool {
         let compares = |check: fn(i64, i64) -> bool| {
             let label = value.and_then(|value| value.parse().ok());

@@ -4,6 +4,10 @@
 //! (`metav1.LabelSelector`). Both are parsed into a [`Selector`]. Field selectors
 //! (`status.phase=Running,spec.nodeName!=`) are parsed into a [`FieldSelector`]. Matching does not allocate
 //! memory.
+//!
+//! Specifications:
+//! - <https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors>
+//! - <https://kubernetes.io/docs/concepts/overview/working-with-objects/field-selectors/>
 
 mod field;
 mod label;

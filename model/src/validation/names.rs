@@ -1,4 +1,6 @@
 //! Rules for names and other short strings. Each returns the problems it found, in Kubernetes' words.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/overview/working-with-objects/names/>
 
 use super::FieldErrors;
 use super::Path;

@@ -44,15 +44,20 @@ pub struct WasmOptions {
     pub idle_timeout: Option<Duration>,
 }
 
+/// An option or its value is invalid. The message is for the user who wrote it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct OptionError(String);
+
 impl WasmOptions {
     /// Reads the pod's annotations `wasm.naru.dev/OPTION`. With the suffix `.CONTAINER`, one applies to that container alone.
     ///
     /// # Errors
-    /// A user-facing message. An unknown option is an error, too: a misspelt limit would otherwise not apply.
+    /// An unknown option is an error, too: a misspelt limit would otherwise not apply.
     pub fn from_annotations<'a>(
         annotations: impl IntoIterator<Item = (&'a String, &'a String)>,
         container: &str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, OptionError> {
         let mut ours: Vec<_> = annotations
             .into_iter()
             .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value)))
@@ -65,7 +70,7 @@ impl WasmOptions {
             if target == container {
                 options
                     .set(option, value.trim())
-                    .map_err(|error| format!("annotation {PREFIX}{name}: {error}"))?;
+                    .map_err(|error| OptionError(format!("annotation {PREFIX}{name}: {error}")))?;
             }
         }
         Ok(options)
@@ -74,23 +79,25 @@ impl WasmOptions {
     /// Checks that the suffix of each annotation names a container of the pod.
     ///
     /// # Errors
-    /// A user-facing message. A limit with a misspelt suffix would otherwise not apply.
+    /// If one does not: a limit with a misspelt suffix would not apply.
     pub fn check_suffixes<'a>(
         names: impl IntoIterator<Item = &'a String>,
         is_container: impl Fn(&str) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), OptionError> {
         let mut suffixed = names.into_iter().filter_map(|name| name.strip_prefix(PREFIX)?.split_once('.'));
         suffixed.find(|(_, container)| !is_container(container)).map_or(Ok(()), |(option, container)| {
-            Err(format!("annotation {PREFIX}{option}.{container}: the pod has no container \"{container}\""))
+            Err(OptionError(format!(
+                "annotation {PREFIX}{option}.{container}: the pod has no container \"{container}\""
+            )))
         })
     }
 
     /// Checks the value of the annotation `wasm.naru.dev/OPTION`.
     ///
     /// # Errors
-    /// A user-facing message, without the annotation's name.
-    pub fn check(option: &str, text: &str) -> Result<(), String> {
-        Self::default().set(option, text.trim())
+    /// The message lacks the annotation's name.
+    pub fn check(option: &str, text: &str) -> Result<(), OptionError> {
+        Self::default().set(option, text.trim()).map_err(OptionError)
     }
 
     fn set(&mut self, option: &str, text: &str) -> Result<(), String> {
@@ -173,10 +180,11 @@ fn owner_name(name: &str) -> Result<String, String> {
 }
 
 /// Checks the name of a key-value store.
-///
-/// # Errors
-/// A user-facing message.
-pub fn store_name(name: &str) -> Result<String, String> {
+pub fn check_store_name(name: &str) -> Result<(), OptionError> {
+    store_name(name).map(drop).map_err(OptionError)
+}
+
+fn store_name(name: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if (1..=MAX_STORE_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(name.to_owned());
@@ -212,7 +220,10 @@ mod tests {
             assert_eq!(check(name), Ok(()));
         }
         assert!(
-            check("wasm.naru.dev/allowed-outbound-hosts.wbe").unwrap_err().ends_with("no container \"wbe\"")
+            check("wasm.naru.dev/allowed-outbound-hosts.wbe")
+                .unwrap_err()
+                .to_string()
+                .ends_with("no container \"wbe\"")
         );
     }
 
@@ -232,7 +243,10 @@ mod tests {
             "request-timeout",
         ] {
             for value in ["0", "-1", "-1s", "much"] {
-                assert!(parse(option, value).unwrap_err().contains("above zero"), "{option}: {value}");
+                assert!(
+                    parse(option, value).unwrap_err().to_string().contains("above zero"),
+                    "{option}: {value}"
+                );
             }
         }
     }
@@ -267,7 +281,7 @@ mod tests {
         };
         assert_eq!(parse("1m30s"), Ok(Some(Duration::from_secs(90))));
         for value in ["0", "999ms", "-1s", "60"] {
-            assert!(parse(value).unwrap_err().contains("at least 1s"), "{value}");
+            assert!(parse(value).unwrap_err().to_string().contains("at least 1s"), "{value}");
         }
     }
 
@@ -278,10 +292,10 @@ mod tests {
                 (format!("wasm.naru.dev/max-requests-per-instance{suffix}"), value.to_owned())
             });
         let annotations = HashMap::from(annotations);
-        let of = |container| WasmOptions::from_annotations(&annotations, container);
-        assert_eq!(of("web").unwrap().max_requests_per_instance, Some(1));
-        assert_eq!(of("side").unwrap().max_requests_per_instance, Some(100));
-        assert!(of("typo").unwrap_err().contains("it is none of"));
-        assert!(of("odd").unwrap_err().contains("\"many\" is not a number"));
+        let options = |container| WasmOptions::from_annotations(&annotations, container);
+        assert_eq!(options("web").unwrap().max_requests_per_instance, Some(1));
+        assert_eq!(options("side").unwrap().max_requests_per_instance, Some(100));
+        assert!(options("typo").unwrap_err().to_string().contains("it is none of"));
+        assert!(options("odd").unwrap_err().to_string().contains("\"many\" is not a number"));
     }
 }

@@ -72,7 +72,9 @@ struct Expected {
 
 impl Expected {
     fn new(of: &BackendTls) -> Result<Self, String> {
-        let roots = of.ca_certs.as_ref().map_or_else(host_roots, |bundle| read_ca_certs(&bundle.to_pem()))?;
+        let roots = of.ca_certs.as_ref().map_or_else(host_roots, |bundle| {
+            read_ca_certs(&bundle.to_pem()).map_err(|error| error.to_string())
+        })?;
         let has_others = !of.alternative_names.is_empty() || !of.uris.is_empty();
         let hostnames = if has_others { of.alternative_names.clone() } else { vec![of.hostname.clone()] };
         Ok(Self { roots, hostnames, uris: of.uris.clone() })

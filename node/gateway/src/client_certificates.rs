@@ -28,7 +28,7 @@ pub struct Validator {
 
 impl Validator {
     pub fn new(of: &ClientValidation) -> Result<Self, String> {
-        let roots = read_ca_certs(&of.ca_certs)?;
+        let roots = read_ca_certs(&of.ca_certs).map_err(|error| error.to_string())?;
         let hints: usize = roots.roots.iter().map(|root| root.subject.len()).sum();
         let provider = Arc::new(naru_trust::crypto_provider());
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);

@@ -103,7 +103,7 @@ impl Gateways {
         match same.map_or_else(|| read().map(|identity| (Arc::new(certificate.clone()), identity)), Ok) {
             Ok(identity) => _ = identities.insert(key, identity),
             Err(error) => {
-                tracing::warn!(secret = %key, error, "a certificate cannot be used");
+                tracing::warn!(secret = %key, %error, "a certificate cannot be used");
                 identities.remove(&key);
             }
         }

@@ -85,7 +85,7 @@ fn self_signed_certificate() -> Result<Arc<CertifiedKey>, String> {
         Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
     };
     let (chain, key) = make().map_err(|error| error.to_string())?;
-    read_certificate(chain.as_bytes(), key.as_bytes())
+    read_certificate(chain.as_bytes(), key.as_bytes()).map_err(|error| error.to_string())
 }
 
 pub fn builder() -> ConfigBuilder<ServerConfig, WantsVerifier> {

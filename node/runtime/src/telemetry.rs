@@ -61,7 +61,10 @@ impl Transport for HostTransport {
         let connect = async || {
             // Reading the host's CAs takes milliseconds.
             let tls = tokio::task::spawn_blocking(|| naru_trust::client_tls_with_native(&[])).await;
-            let tls = tls.map_err(|error| error.to_string())??.with_no_client_auth();
+            let tls = tls
+                .map_err(|error| error.to_string())?
+                .map_err(|error| error.to_string())?
+                .with_no_client_auth();
             let tcp = naru_http_client::tcp_connector(Some(CONNECT_TIMEOUT));
             let https =
                 HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_all_versions();

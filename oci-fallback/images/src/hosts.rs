@@ -193,7 +193,7 @@ impl Entry {
         } else {
             let ca_certs = read_all(config_dir, self.ca.all())?;
             naru_trust::client_tls_with_native(&ca_certs)
-                .map_err(|error| about(config_dir, self.ca.all(), &error))?
+                .map_err(|error| about(config_dir, self.ca.all(), &error.to_string()))?
         };
         let mut config = match self.client.all() {
             [] => builder.with_no_client_auth(),

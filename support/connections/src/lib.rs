@@ -59,7 +59,7 @@ pub struct Connection {
     /// The number of requests whose responses are not fully sent.
     active: AtomicU32,
     requests: AtomicU32,
-    /// The time at which the last request ended, in milliseconds since `began`.
+    /// The time at which the last request finished, in milliseconds since `began`.
     last: AtomicU64,
     /// Notified when the connection is evicted in favour of a new one.
     evicted: Notify,

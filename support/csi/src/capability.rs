@@ -29,15 +29,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn access_modes_are_told_as_far_as_the_driver_knows_them() {
+    fn access_modes_are_passed_as_far_as_the_driver_knows_them() {
         for (mode, plain, precise) in [
             ("ReadWriteOnce", Mode::SingleNodeWriter, Mode::SingleNodeMultiWriter),
             ("ReadWriteOncePod", Mode::SingleNodeWriter, Mode::SingleNodeSingleWriter),
             ("ReadOnlyMany", Mode::MultiNodeReaderOnly, Mode::MultiNodeReaderOnly),
             ("ReadWriteMany", Mode::MultiNodeMultiWriter, Mode::MultiNodeMultiWriter),
         ] {
-            let told = [false, true].map(|knows| capability(mode, None, knows).access_mode.unwrap().mode());
-            assert_eq!(told, [plain, precise], "{mode}");
+            let modes = [false, true].map(|knows| capability(mode, None, knows).access_mode.unwrap().mode());
+            assert_eq!(modes, [plain, precise], "{mode}");
         }
     }
 }

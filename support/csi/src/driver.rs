@@ -88,7 +88,7 @@ async fn controller(client: &Client) -> Result<Option<BTreeSet<ControllerRpc>>, 
     let plugin = client.call(&v1::GetPluginCapabilitiesRequest {}, DEADLINE).await?.capabilities;
     let is_controller = |capability: &v1::PluginCapability| {
         use v1::plugin_capability::{Type, service};
-        matches!(&capability.r#type, Some(Type::Service(of)) if of.r#type() == service::Type::ControllerService)
+        matches!(&capability.r#type, Some(Type::Service(plugin)) if plugin.r#type() == service::Type::ControllerService)
     };
     if !plugin.iter().any(is_controller) {
         return Ok(None);

@@ -5,6 +5,8 @@
 //!
 //! **Invariant:** a driver's responses are validated before use, and its messages are truncated to fit an event.
 //! **Deliberately absent:** Kubernetes objects, and decisions about volumes.
+//!
+//! Specification: <https://github.com/container-storage-interface/spec/blob/master/spec.md>
 
 mod call; // One request with its deadline, and its failure.
 mod capability; // How a volume may be used.

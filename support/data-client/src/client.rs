@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use naru_keyvalue_client::{
-    Access,
+    Access, AccessError,
     shared::{Attempts, Call, FailoverClient},
 };
 use tokio::time::sleep;
@@ -23,7 +23,7 @@ impl Client {
     /// Creates a client without connecting. `access` is called for each new connection.
     pub fn new<F>(access: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
-        F: Future<Output = Result<Access, String>> + Send + 'static,
+        F: Future<Output = Result<Access, AccessError>> + Send + 'static,
     {
         Self(Arc::new(FailoverClient::new(access)))
     }

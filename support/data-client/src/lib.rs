@@ -23,7 +23,7 @@ pub mod wire;
 
 pub use client::{Client, call_with_repetition};
 pub use error::Error;
-pub use naru_keyvalue_client::Access;
+pub use naru_keyvalue_client::{Access, AccessError};
 pub use record::Record;
 pub use replay::Replay;
 pub use request::{DataService, MAX_MESSAGE_BYTES, Request, Response};

@@ -8,7 +8,7 @@ use crate::{
     error::Error,
     operation::{KeyPage, Operation, Request, Response},
     protocol::KeyValueProtocol,
-    shared::{Access, Call, FailoverClient},
+    shared::{Access, AccessError, Call, FailoverClient},
     wire,
 };
 
@@ -35,7 +35,7 @@ impl Client {
     /// Creates a client without connecting. `access` is called for each new connection.
     pub fn new<F>(access: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
-        F: Future<Output = Result<Access, String>> + Send + 'static,
+        F: Future<Output = Result<Access, AccessError>> + Send + 'static,
     {
         Self(Arc::new(FailoverClient::new(access)))
     }

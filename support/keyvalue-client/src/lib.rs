@@ -24,7 +24,7 @@ pub use operation::{
     MAX_VALUE_BYTES, Operation, Request, Response, check_store_name,
 };
 pub use protocol::KeyValueProtocol;
-pub use shared::Access;
+pub use shared::{Access, AccessError};
 
 /// The ALPN name of the protocol, which is served on the API's port.
 pub const PROTOCOL: &[u8] = b"naru-keyvalue/1";

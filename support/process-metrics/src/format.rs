@@ -1,4 +1,8 @@
 //! The text formats of a page of metrics.
+//!
+//! Specifications:
+//! - <https://prometheus.io/docs/instrumenting/exposition_formats/>
+//! - <https://prometheus.io/docs/specs/om/open_metrics_spec/>
 
 use prometheus_client::{
     encoding::text::{encode_eof, encode_registry},

@@ -87,6 +87,7 @@ impl Drop for MultipartUpload {
     fn drop(&mut self) {
         if let Some(id) = self.id.take() {
             let (bucket, key) = (self.bucket.clone(), self.key.clone());
+            // Nothing outlives a drop that could own this task. The bucket's timeouts bound it.
             self.runtime.spawn(async move { bucket.abort_multipart(&key, &id).await });
         }
     }

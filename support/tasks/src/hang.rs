@@ -1,4 +1,4 @@
-//! Tells a process that hangs from one that is only slow.
+//! Distinguishes a process that hangs from one that is only slow.
 //!
 //! The wall clock cannot: a busy host, a swapping host and a suspended laptop all delay a response. So time is counted in the
 //! observer's own ticks, and each tick is judged by the state of the process in `/proc` (see `proc_pid_stat(5)`):

@@ -10,7 +10,7 @@
 mod test_panics; // Panics on request, for tests.
 
 mod backoff;
-mod hang; // Tells a process that hangs from a slow one.
+mod hang; // Distinguishes a process that hangs from a slow one.
 mod staggered; // Fail-over between servers.
 mod ticks; // Timeouts that outlast a pause of the host.
 
@@ -110,8 +110,8 @@ impl Supervisor {
         let (own, task) = (self.clone(), task.into());
         self.0.tasks.spawn(async move {
             let work = AssertUnwindSafe(run_with_test_panics(&task, work)).catch_unwind();
-            let Some(ended) = own.0.shutdown.run_until_cancelled(work).await else { return };
-            let reason = ended.unwrap_or_else(|panic| text_of(&*panic));
+            let Some(outcome) = own.0.shutdown.run_until_cancelled(work).await else { return };
+            let reason = outcome.unwrap_or_else(|panic| text_of(&*panic));
             own.count(&task);
             tracing::error!(task, reason, "a task failed that cannot be started again");
             own.0.fatal.send_if_modified(|fatal| {

@@ -1,4 +1,6 @@
 //! Fail-over between servers that does not give up on a slow one, as in RFC 8305 (Happy Eyeballs).
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc8305>
 
 use std::time::Duration;
 

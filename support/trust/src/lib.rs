@@ -19,19 +19,20 @@ use rustls::{
 pub use verifiers::{KeyProof, ServerTrust, any_client_verifier, server_verifier, signature_algorithms};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+/// The problem with the first CA certificate that cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TrustError(String);
+
 /// A TLS client configuration that trusts the CAs in `pem`, or the host's CAs if `pem` is empty.
-///
-/// # Errors
-/// The problem with the first certificate that cannot be used.
-pub fn client_tls(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
+pub fn client_tls(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TrustError> {
     trusting(ca_certs(pem)?, pem)
 }
 
 /// A TLS client configuration that trusts both the given CAs and the host's.
-///
-/// # Errors
-/// The problem with the first certificate that cannot be used.
-pub fn client_tls_with_native(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
+pub fn client_tls_with_native(
+    pem: &[u8],
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TrustError> {
     let mut roots = ca_certs(pem)?;
     if !pem.is_empty() {
         roots.add_parsable_certificates(native().iter().cloned());
@@ -62,7 +63,7 @@ pub fn tls_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
 fn trusting(
     roots: RootCertStore,
     pem: &[u8],
-) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TrustError> {
     let builder = tls_builder();
     if pem.is_empty() {
         return Ok(builder.with_root_certificates(roots));
@@ -70,7 +71,7 @@ fn trusting(
     let issued =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), builder.crypto_provider().clone())
             .build()
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| TrustError(error.to_string()))?;
     let given = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect();
     Ok(builder.dangerous().with_custom_certificate_verifier(server_verifier(GivenOrIssued { issued, given })))
 }
@@ -138,21 +139,18 @@ fn verify_given(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: Un
 }
 
 /// The CAs in `pem`, or the host's if it is empty.
-///
-/// # Errors
-/// The problem with the first certificate that cannot be used.
-fn ca_certs(pem: &[u8]) -> Result<RootCertStore, String> {
+fn ca_certs(pem: &[u8]) -> Result<RootCertStore, TrustError> {
     let mut roots = RootCertStore::empty();
     if pem.is_empty() {
         roots.add_parsable_certificates(native().iter().cloned());
         return Ok(roots);
     }
     for certificate in CertificateDer::pem_slice_iter(pem) {
-        let certificate = certificate.map_err(|error| format!("it is not PEM: {error}"))?;
-        roots.add(certificate).map_err(|error| format!("it holds no certificate: {error}"))?;
+        let certificate = certificate.map_err(|error| TrustError(format!("it is not PEM: {error}")))?;
+        roots.add(certificate).map_err(|error| TrustError(format!("it holds no certificate: {error}")))?;
     }
     if roots.is_empty() {
-        return Err("unable to parse bytes as PEM block".into());
+        return Err(TrustError("unable to parse bytes as PEM block".into()));
     }
     Ok(roots)
 }
@@ -176,7 +174,7 @@ mod tests {
         let broken = "-----BEGIN CERTIFICATE-----\n%\n-----END CERTIFICATE-----\n";
         assert!(ca_certs(broken.as_bytes()).is_err());
         let nothing = ca_certs(b"hello").map(|roots| roots.len());
-        assert_eq!(nothing, Err("unable to parse bytes as PEM block".into()));
+        assert_eq!(nothing, Err(TrustError("unable to parse bytes as PEM block".into())));
         assert_eq!(ca_certs(&[]).map(|roots| roots.len()).ok(), Some(native_len()));
     }
 
@@ -194,7 +192,7 @@ mod tests {
         const IN_2026: u64 = 1_780_000_000;
         let (ours, other) = (self_signed_ca(), self_signed_ca());
         let verify = |shown: &rcgen::Certificate, name: &'static str, seconds: u64| {
-            let roots = Arc::new(ca_certs(ours.pem().as_bytes()).expect("authorities"));
+            let roots = Arc::new(ca_certs(ours.pem().as_bytes()).expect("CA certificates"));
             let provider = Arc::new(crypto_provider());
             let issued =
                 WebPkiServerVerifier::builder_with_provider(roots, provider).build().expect("usable");

@@ -28,7 +28,7 @@ pub struct Transport {
 
 impl Transport {
     pub fn new() -> Result<Self, String> {
-        let tls = naru_trust::client_tls(&[])?.with_no_client_auth();
+        let tls = naru_trust::client_tls(&[]).map_err(|error| error.to_string())?.with_no_client_auth();
         let builder = || {
             let builder = naru_http_client::reqwest_builder(tls.clone());
             builder.connect_timeout(CONNECT_TIMEOUT).redirect(reqwest::redirect::Policy::none())

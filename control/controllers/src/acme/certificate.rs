@@ -70,7 +70,8 @@ impl Certificate {
 /// # Errors
 /// The reason why it must not be served.
 pub fn check_issued(chain: &str, private_key: &str, host: &str, now: Timestamp) -> Result<(), String> {
-    naru_routing::read_certificate(chain.as_bytes(), private_key.as_bytes())?;
+    naru_routing::read_certificate(chain.as_bytes(), private_key.as_bytes())
+        .map_err(|error| error.to_string())?;
     match Certificate::parse(chain.as_bytes()) {
         None => Err("it is not an X.509 certificate".into()),
         Some(certificate) if !certificate.covers(host) => Err("it is for another name".into()),

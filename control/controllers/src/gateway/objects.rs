@@ -73,7 +73,9 @@ impl<'de> Deserialize<'de> for Checked {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let data = Secret::deserialize(deserializer)?.data.unwrap_or_default();
         let problem = match (data.get("tls.crt"), data.get("tls.key")) {
-            (Some(chain), Some(key)) => read_certificate(&chain.0, &key.0).err(),
+            (Some(chain), Some(key)) => {
+                read_certificate(&chain.0, &key.0).err().map(|error| error.to_string())
+            }
             _ => Some("it has no tls.crt and tls.key".to_owned()),
         };
         Ok(Self { problem })

@@ -99,7 +99,7 @@ impl JobPod {
             meta.deletion_timestamp?.checked_sub(SignedDuration::from_secs(grace)).ok()
         };
         let unready = brief.ready_changed.filter(|_| !brief.is_ready);
-        brief.ended.or(unready).or_else(told_to_end).or(meta.creation_timestamp)
+        brief.finished.or(unready).or_else(told_to_end).or(meta.creation_timestamp)
     }
 
     /// Removes the pod's finalizer, because its result is in the job's status.

@@ -6,7 +6,7 @@ use k8s_openapi::{apimachinery::pkg::util::intstr::IntOrString, jiff::Timestamp}
 use naru_model::validation::{FieldErrors, Path, names};
 
 use super::object::{Queue, QueueSpec, Schedule, Target, parse_timeout};
-use crate::CronTimes;
+use crate::{CronTimes, ScheduleError};
 
 pub const MAX_SCHEDULES: usize = 16;
 const MAX_CONCURRENCY: i64 = 256;
@@ -49,17 +49,16 @@ pub fn validate_spec(spec: &QueueSpec, path: &Path, errors: &mut FieldErrors) {
 }
 
 /// Checks a schedule's expression and time zone.
-///
-/// # Errors
-/// The reason, without the schedule's name.
-pub fn check_schedule(cron: &str, time_zone: Option<&str>) -> Result<(), String> {
+pub fn check_schedule(cron: &str, time_zone: Option<&str>) -> Result<(), ScheduleError> {
     if cron.len() > MAX_CRON_BYTES {
-        return Err(format!("the expression may have at most {MAX_CRON_BYTES} bytes"));
+        return Err(ScheduleError::Expression(format!(
+            "the expression may have at most {MAX_CRON_BYTES} bytes"
+        )));
     }
     // The search covers five years, so its start does not matter.
     match CronTimes::parse(cron, time_zone)?.after(Timestamp::UNIX_EPOCH) {
         Some(_) => Ok(()),
-        None => Err("the expression matches no time".into()),
+        None => Err(ScheduleError::Expression("the expression matches no time".into())),
     }
 }
 
@@ -101,9 +100,9 @@ fn schedules(schedules: &[Schedule], path: &Path, errors: &mut FieldErrors) {
             errors.problems(&path.child("name"), name, names::dns1123_label(name));
         }
         if let Err(reason) = check_schedule(&schedule.cron, None) {
-            errors.invalid(&path.child("cron"), format!("{:.100}", schedule.cron), &reason);
+            errors.invalid(&path.child("cron"), format!("{:.100}", schedule.cron), &reason.to_string());
         } else if let Err(reason) = check_schedule(&schedule.cron, schedule.time_zone.as_deref()) {
-            errors.invalid_whole(&path.child("timeZone"), &reason);
+            errors.invalid_whole(&path.child("timeZone"), &reason.to_string());
         }
         if schedule.body.as_ref().is_some_and(|body| body.len() > MAX_BODY_BYTES) {
             errors.too_long(&path.child("body"), MAX_BODY_BYTES);
@@ -162,7 +161,7 @@ mod tests {
             (", * * * * *", "matches no time"),
             ("TZ=UTC 0 3 * * *", "a setting of its own"),
         ] {
-            let reason = check_schedule(cron, None).unwrap_err();
+            let reason = check_schedule(cron, None).unwrap_err().to_string();
             assert!(reason.contains(expected), "{cron}: {reason}");
         }
         assert_eq!(check_schedule("0 0 29 2 *", Some("Asia/Tokyo")), Ok(()));

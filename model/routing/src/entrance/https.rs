@@ -144,18 +144,18 @@ fn is_certifiable(host: &str) -> bool {
 }
 
 fn requests(objects: &Objects) -> impl Iterator<Item = HttpsRequest<'_>> {
-    let of_routes = default_gateway::routes(objects).filter_map(|(kind, route, hosts)| {
+    let route_requests = default_gateway::routes(objects).filter_map(|(kind, route, hosts)| {
         let (namespace, name) = (route.namespace.as_str(), route.name.as_str());
         let source = CertificateSource::new(&route.annotations)?;
         Some(hosts.iter().map(move |host| HttpsRequest { kind, namespace, name, host, source }))
     });
-    let of_ingresses = ingress::own(objects).filter_map(|ingress| {
+    let ingress_requests = ingress::own(objects).filter_map(|ingress| {
         let (namespace, name) = (ingress.namespace(), ingress.name());
         let source = CertificateSource::of_ingress(ingress)?;
         let hosts = hosts_without_certificate(ingress).into_iter();
         Some(hosts.map(move |host| HttpsRequest { kind: "Ingress", namespace, name, host, source }))
     });
-    of_routes.flatten().chain(of_ingresses.flatten())
+    route_requests.flatten().chain(ingress_requests.flatten())
 }
 
 /// The hosts that have paths, and for which `spec.tls` names no Secret.

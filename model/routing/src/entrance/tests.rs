@@ -78,7 +78,7 @@ fn a_domain_an_account_or_a_certificate_puts_routes_on_the_ports_of_the_ingresse
     ] {
         let routing = route(&objects(&settings, tls, &["shop.org"]), &OpenCluster);
         let shared = routing.table.parts.values().filter(|part| {
-            matches!(part, Part::Listener(of) if of.entrance.as_ref().is_some_and(|rules| rules.has_default_routes))
+            matches!(part, Part::Listener(listener) if listener.entrance.as_ref().is_some_and(|rules| rules.has_default_routes))
         });
         assert_eq!(shared.count(), expected, "{settings} {tls}");
         assert_eq!(routing.statuses.services.len(), if expected == 0 { 1 } else { 2 });

@@ -91,7 +91,7 @@ impl<'a> ClaimChange<'a> {
         changed.retain(|claimant| claimant.key() != self.new.key());
         changed.push(self.new.clone());
         let after = HostOwners::recorded(stored, self.domains.clone()).with_claims(&changed, true);
-        if after.over_budget.iter().any(|(of, ..)| *of == namespace) {
+        if after.over_budget.iter().any(|(exceeding, ..)| *exceeding == namespace) {
             return Err(HostError::OverBudget);
         }
         if let Some(host) = self.routed_by_another(&before, stored) {
@@ -117,9 +117,9 @@ impl<'a> ClaimChange<'a> {
                 && !before.claims.contains_key(host)
                 && before.owner(host) != Some(namespace)
         };
-        let of_ingresses =
-            ingress::own(stored).flat_map(|of| rule_hosts(of).map(move |host| (of.namespace(), host)));
-        let mut routed = of_ingresses.chain(default_gateway::hostnames(stored));
+        let ingress_hosts = ingress::own(stored)
+            .flat_map(|ingress| rule_hosts(ingress).map(move |host| (ingress.namespace(), host)));
+        let mut routed = ingress_hosts.chain(default_gateway::hostnames(stored));
         let found = routed.find(|&(other, host)| {
             other != namespace
                 && self.domains.owner(host).is_none()

@@ -42,19 +42,19 @@ pub(super) struct Claimant<'a> {
 impl<'a> ClaimSource<'a> {
     pub(super) fn namespace(self) -> &'a str {
         match self {
-            Self::Ingress(of) => of.namespace(),
-            Self::HttpRoute(of) => &of.metadata.namespace,
-            Self::GrpcRoute(of) => &of.metadata.namespace,
+            Self::Ingress(ingress) => ingress.namespace(),
+            Self::HttpRoute(route) => &route.metadata.namespace,
+            Self::GrpcRoute(route) => &route.metadata.namespace,
         }
     }
 
     /// The hosts for which the object has rules or certificates at the entrance, claimed or not. "" stands for all hosts.
     pub(super) fn used_hosts(self, classes: &[Arc<IngressClass>]) -> BTreeSet<&'a str> {
         let (parents, hostnames) = match self {
-            Self::Ingress(of) if is_served(of, classes) => return used_by_ingress(of),
+            Self::Ingress(ingress) if is_served(ingress, classes) => return used_by_ingress(ingress),
             Self::Ingress(_) => return BTreeSet::new(),
-            Self::HttpRoute(of) => (&of.spec.parent_refs, &of.spec.hostnames),
-            Self::GrpcRoute(of) => (&of.spec.parent_refs, &of.spec.hostnames),
+            Self::HttpRoute(route) => (&route.spec.parent_refs, &route.spec.hostnames),
+            Self::GrpcRoute(route) => (&route.spec.parent_refs, &route.spec.hostnames),
         };
         if !default_gateway::is_parent(parents, self.namespace()) {
             return BTreeSet::new();
@@ -68,20 +68,22 @@ impl<'a> Claimant<'a> {
     pub fn new(classes: &[Arc<IngressClass>], domains: &Domains, source: ClaimSource<'a>) -> Option<Self> {
         let rules_claim = do_rules_claim(classes);
         match source {
-            ClaimSource::Ingress(of) => is_served(of, classes).then(|| Self::of_ingress(of, rules_claim)),
-            ClaimSource::HttpRoute(of) => Self::of_route(
+            ClaimSource::Ingress(ingress) => {
+                is_served(ingress, classes).then(|| Self::of_ingress(ingress, rules_claim))
+            }
+            ClaimSource::HttpRoute(route) => Self::of_route(
                 "HTTPRoute",
-                &of.metadata,
-                &of.spec.parent_refs,
-                &of.spec.hostnames,
+                &route.metadata,
+                &route.spec.parent_refs,
+                &route.spec.hostnames,
                 rules_claim,
                 domains,
             ),
-            ClaimSource::GrpcRoute(of) => Self::of_route(
+            ClaimSource::GrpcRoute(route) => Self::of_route(
                 "GRPCRoute",
-                &of.metadata,
-                &of.spec.parent_refs,
-                &of.spec.hostnames,
+                &route.metadata,
+                &route.spec.parent_refs,
+                &route.spec.hostnames,
                 rules_claim,
                 domains,
             ),
@@ -90,9 +92,9 @@ impl<'a> Claimant<'a> {
 
     /// The claims of all objects, in no particular order.
     pub fn all(objects: &'a Objects, domains: &Domains) -> Vec<Self> {
-        let ingresses = objects.ingresses.iter().map(|of| ClaimSource::Ingress(of));
-        let http = objects.http_routes.iter().map(|of| ClaimSource::HttpRoute(of));
-        let grpc = objects.grpc_routes.iter().map(|of| ClaimSource::GrpcRoute(of));
+        let ingresses = objects.ingresses.iter().map(|ingress| ClaimSource::Ingress(ingress));
+        let http = objects.http_routes.iter().map(|route| ClaimSource::HttpRoute(route));
+        let grpc = objects.grpc_routes.iter().map(|route| ClaimSource::GrpcRoute(route));
         let sources = ingresses.chain(http).chain(grpc);
         sources.filter_map(|source| Self::new(&objects.ingress_classes, domains, source)).collect()
     }
@@ -113,8 +115,8 @@ impl<'a> Claimant<'a> {
         let rules_claim = rules_claim
             || CertificateSource::of_ingress(ingress).is_some()
             || tls.clone().any(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty));
-        let of_certificates = tls.flat_map(|tls| tls.hosts.iter().flatten()).map(String::as_str);
-        let hosts = of_certificates.chain(rule_hosts(ingress).filter(|_| rules_claim));
+        let certificate_hosts = tls.flat_map(|tls| tls.hosts.iter().flatten()).map(String::as_str);
+        let hosts = certificate_hosts.chain(rule_hosts(ingress).filter(|_| rules_claim));
         let share_list = ingress.metadata.annotations.as_ref().and_then(|all| all.get(SHARED_WITH));
         Self {
             namespace: ingress.namespace(),

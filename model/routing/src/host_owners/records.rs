@@ -59,10 +59,13 @@ pub fn record_changes(objects: &Objects, now: Timestamp) -> RecordChanges {
     let unrecorded =
         owners.claims.iter().filter(|(host, claim)| claim.record.is_none() && !is_wildcard(host));
     let waiting: BTreeSet<String> = unrecorded
-        .filter(|(host, claim)| owners.wildcard_claim(host).is_some_and(|of| of.namespace != claim.namespace))
+        .filter(|(host, claim)| {
+            owners.wildcard_claim(host).is_some_and(|wildcard| wildcard.namespace != claim.namespace)
+        })
         .filter_map(|(host, _)| wildcard_of(host))
         .collect();
-    let deleting = objects.namespaces.iter().filter(|of| of.metadata.deletion_timestamp.is_some());
+    let deleting =
+        objects.namespaces.iter().filter(|namespace| namespace.metadata.deletion_timestamp.is_some());
     let deleting: BTreeSet<&str> = deleting.map(|namespace| namespace.name()).collect();
     let new_expiry = Timestamp::from_second(now.as_second() + RETENTION.as_secs()).unwrap_or(now);
 

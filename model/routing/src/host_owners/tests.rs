@@ -56,7 +56,7 @@ fn admitted(objects: &Objects, host: &str) -> String {
 fn record(objects: &mut Objects, second: i64) -> Vec<String> {
     let changes = record_changes(objects, Timestamp::from_second(second).unwrap());
     let apply = |(name, record): (String, Option<String>)| {
-        let namespace = objects.namespaces.iter_mut().find(|of| of.name() == name).unwrap();
+        let namespace = objects.namespaces.iter_mut().find(|candidate| candidate.name() == name).unwrap();
         let text = format!("{name}:{}", record.as_deref().unwrap_or_default());
         Arc::make_mut(namespace).metadata.annotations =
             record.map(|record| [(OWNED_HOSTS.to_owned(), record)].into());
@@ -66,13 +66,21 @@ fn record(objects: &mut Objects, second: i64) -> Vec<String> {
 }
 
 fn write(stored: &Objects, new: &Ingress) -> Result<(), HostError> {
-    let old = stored.ingresses.iter().find(|of| of.name() == new.name()).map(|of| ClaimSource::Ingress(of));
+    let old = stored
+        .ingresses
+        .iter()
+        .find(|ingress| ingress.name() == new.name())
+        .map(|ingress| ClaimSource::Ingress(ingress));
     check(stored, old, ClaimSource::Ingress(new))
 }
 
 fn write_route(stored: &Objects, new: Value) -> Result<(), HostError> {
     let new: Arc<HttpRoute> = typed(new);
-    let old = stored.http_routes.iter().find(|of| of.key() == new.key()).map(|of| ClaimSource::HttpRoute(of));
+    let old = stored
+        .http_routes
+        .iter()
+        .find(|route| route.key() == new.key())
+        .map(|route| ClaimSource::HttpRoute(route));
     check(stored, old, ClaimSource::HttpRoute(&new))
 }
 
@@ -156,8 +164,8 @@ fn the_oldest_certificate_that_covers_a_host_decides_before_and_after_it_is_reco
 
 #[test]
 fn only_the_owner_shares_a_host() {
-    for (of_owner, expected) in [("", "a"), ("x, b", "ab"), ("*", "abc")] {
-        let all = objects(false, &[("a", tls("shop.test"), of_owner), ("b", tls("shop.test"), "c")]);
+    for (owner_shares, expected) in [("", "a"), ("x, b", "ab"), ("*", "abc")] {
+        let all = objects(false, &[("a", tls("shop.test"), owner_shares), ("b", tls("shop.test"), "c")]);
         assert_eq!(admitted(&all, "shop.test"), expected);
     }
     let all =
@@ -313,7 +321,7 @@ fn admitted_at_gateway(objects: &Objects, host: &str) -> String {
     });
     let mut listener: Listener = serde_json::from_value(listener).unwrap();
     HostOwners::new(objects).protect(&mut listener);
-    let entry = |name: &str| listener.host_owners.iter().find(|of| of.hostname == name);
+    let entry = |name: &str| listener.host_owners.iter().find(|owner| owner.hostname == name);
     let entry = entry(host).or_else(|| entry(&wildcard_of(host)?));
     let found: String = ["a", "b", "c"]
         .into_iter()

@@ -62,9 +62,9 @@ fn the_newest_route_over_the_budget_is_not_accepted() {
         let hostnames: Vec<_> = (0..100).map(|number| format!("{name}{number}.example.com")).collect();
         let rules = vec![json!({}); MAX_MATCHES / 100];
         let spec = json!({ "parentRefs": [{ "name": "web" }], "hostnames": hostnames, "rules": rules });
-        let mut of: Arc<HttpRoute> = object("shop", name, spec);
-        created.clone_into(&mut Arc::make_mut(&mut of).metadata.creation_timestamp);
-        of
+        let mut route: Arc<HttpRoute> = object("shop", name, spec);
+        created.clone_into(&mut Arc::make_mut(&mut route).metadata.creation_timestamp);
+        route
     };
     let with = |http_routes: Vec<Arc<HttpRoute>>| route(&Objects { http_routes, ..gateway() }, &known());
     let (new, old) = (http_route("new", "2026"), http_route("old", "2025"));

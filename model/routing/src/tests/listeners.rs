@@ -61,9 +61,11 @@ fn listeners_with_tls_and_common_hostnames_have_a_warning_while_that_lasts() {
         let listeners = [("a", "a.shop.org"), ("b", "a.bank.org"), ("c", "*.shop.org")];
         let listeners = listeners.map(|(name, hostname)| listener(name, protocol, hostname));
         let routing = route(&gateway_with(json!({ "listeners": listeners })), &known());
-        status(&routing).listeners.iter().map(|of| of.conditions.clone()).collect::<Vec<_>>()
+        status(&routing).listeners.iter().map(|listener| listener.conditions.clone()).collect::<Vec<_>>()
     };
-    let warns = |conditions: &Vec<Condition>| conditions.iter().any(|of| of.r#type == "OverlappingTLSConfig");
+    let warns = |conditions: &Vec<Condition>| {
+        conditions.iter().any(|condition| condition.r#type == "OverlappingTLSConfig")
+    };
     let (secure, plain) = (conditions("HTTPS"), conditions("HTTP"));
     assert_eq!(secure.iter().map(warns).collect::<Vec<_>>(), [true, false, true]);
     assert!(!warns(&merge_conditions(&secure[0], plain[0].clone(), "1")));
@@ -200,7 +202,8 @@ fn the_oldest_ingress_keeps_the_certificate_of_its_host() {
     let (namespace, name) = INGRESS_SERVICE;
     let routing = route(&objects, &FakeCluster([service(namespace, name, 443, 30443)].into()));
     let Part::Listener(listener) = &routing.table.parts["Ingress/https"] else { panic!("a listener") };
-    let secrets: Vec<_> = listener.certificates.iter().map(|of| of.secret.to_string()).collect();
+    let secrets: Vec<_> =
+        listener.certificates.iter().map(|certificate| certificate.secret.to_string()).collect();
     assert_eq!(secrets, ["shop/old", "shop/new"]);
     assert_eq!(routing.statuses.ingresses[&ObjectKey::new("bank", "new")][0].reason, "HostnameConflict");
 }

@@ -216,8 +216,10 @@ impl ContainerInput<'_> {
         let of_pod = self.pod.pod().metadata.annotations.iter().flatten();
         WasmOptions::check_suffixes(of_pod.clone().map(|(name, _)| name), |name| {
             self.pod.container(name).is_some()
-        })?;
-        let options = WasmOptions::from_annotations(of_pod, &container.name)?;
+        })
+        .map_err(|error| error.to_string())?;
+        let options =
+            WasmOptions::from_annotations(of_pod, &container.name).map_err(|error| error.to_string())?;
         if options != WasmOptions::default() {
             annotations.insert(WASM_OPTIONS.into(), json!(options).to_string());
         }

@@ -865,7 +865,9 @@ pub(crate) fn options(
         Some(json) => {
             serde_json::from_str(json).map_err(|error| format!("annotation {WASM_OPTIONS}: {error}"))
         }
-        None => WasmOptions::from_annotations(&sandbox.annotations, container),
+        None => {
+            WasmOptions::from_annotations(&sandbox.annotations, container).map_err(|error| error.to_string())
+        }
     }
 }
 

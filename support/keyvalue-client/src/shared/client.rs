@@ -46,9 +46,14 @@ pub struct Access {
     pub token: String,
 }
 
+/// Why a pod's [`Access`] is not available now. The call that needed it fails as unavailable, with this message.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct AccessError(pub String);
+
 /// A client with one connection at a time.
 pub struct FailoverClient<P: Protocol> {
-    access: Box<dyn Fn() -> BoxFuture<'static, Result<Access, String>> + Send + Sync>,
+    access: Box<dyn Fn() -> BoxFuture<'static, Result<Access, AccessError>> + Send + Sync>,
     connection: Mutex<Option<Connection<P>>>,
     /// The server of the last connection, which is tried last. Locked while connecting, so that concurrent calls share the
     /// connection.
@@ -61,7 +66,7 @@ impl<P: Protocol> FailoverClient<P> {
     /// Creates a client without connecting. `access` is called for each new connection.
     pub fn new<F>(access: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
-        F: Future<Output = Result<Access, String>> + Send + 'static,
+        F: Future<Output = Result<Access, AccessError>> + Send + 'static,
     {
         Self {
             access: Box::new(move || access().boxed()),
@@ -130,7 +135,7 @@ impl<P: Protocol> FailoverClient<P> {
             return Ok(connection);
         }
         let Access { mut servers, ca_certificates, token } =
-            (self.access)().await.map_err(P::Error::unavailable)?;
+            (self.access)().await.map_err(|AccessError(reason)| P::Error::unavailable(reason))?;
         let has_several = servers.len() > 1;
         self.has_several_servers.store(has_several, Relaxed);
         let next = servers.iter().position(|server| *server == *last_server).map_or(0, |last| last + 1);

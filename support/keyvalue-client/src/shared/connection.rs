@@ -79,6 +79,7 @@ impl<P: Protocol> Connection<P> {
         let (_, response) = read_response::<P>(&mut stream).await?;
         Ok(response.map(|_| {
             let (sender, queue) = mpsc::unbounded_channel();
+            // The handles own the task through its queue. Aborting it would lose the responses in flight.
             tokio::spawn(run::<P>(stream, queue, ping_timeout));
             Self(sender)
         }))

@@ -7,7 +7,7 @@ mod protocol;
 mod window; // The bound on requests in flight.
 
 pub use attempts::{Attempts, Call};
-pub use client::{Access, FAILOVER_TIMEOUT, FailoverClient};
+pub use client::{Access, AccessError, FAILOVER_TIMEOUT, FailoverClient};
 pub use connection::{Connection, RESPONSE_TIMEOUT};
 pub use protocol::{ErrorKind, Protocol, Reply, ServiceError};
 pub use window::Window;

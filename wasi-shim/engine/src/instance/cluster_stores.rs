@@ -1,8 +1,8 @@
-//! The way from a pod to the cluster's key-value store and data store, which accept the same credentials.
+//! A pod's access to the cluster's key-value store and data store, which accept the same credentials.
 
 use std::sync::Arc;
 
-use naru_data_client::{Access, Client, DataService};
+use naru_data_client::{Access, AccessError, Client, DataService};
 use naru_wasm_settings::KeyValueAccess;
 
 use super::network::PodHost;
@@ -12,8 +12,9 @@ pub fn data_service(host: Arc<dyn PodHost>) -> Arc<dyn DataService> {
     Arc::new(Client::new(move || store_access(host.clone())))
 }
 
-/// The pod's current credentials, or a message.
-pub async fn store_access(host: Arc<dyn PodHost>) -> Result<Access, String> {
-    let KeyValueAccess { servers, ca_certificates, token } = host.key_value_access().await?;
+/// The pod's current credentials.
+pub async fn store_access(host: Arc<dyn PodHost>) -> Result<Access, AccessError> {
+    let KeyValueAccess { servers, ca_certificates, token } =
+        host.key_value_access().await.map_err(AccessError)?;
     Ok(Access { servers, ca_certificates, token: token.expose().to_owned() })
 }

@@ -20,7 +20,7 @@ pub fn convert(expression: &str) -> Result<String, String> {
     }
     let weekdays = weekdays.split(',').map(convert_weekdays).collect::<Result<Vec<_>, _>>()?.join(",");
     let cron = format!("{minute} {hour} {day} {month} {weekdays}");
-    check_schedule(&cron, None)?;
+    check_schedule(&cron, None).map_err(|error| error.to_string())?;
     Ok(cron)
 }
 

@@ -126,19 +126,23 @@ impl CaFiles {
 
     fn settings(&self) -> Result<ClientConfig, String> {
         /// Shared, because the host's CAs take 100 KB.
-        static OF_HOST: std::sync::OnceLock<Result<ClientConfig, String>> = std::sync::OnceLock::new();
+        static OF_HOST: std::sync::OnceLock<Result<ClientConfig, naru_trust::TrustError>> =
+            std::sync::OnceLock::new();
         let pem = self.read()?;
+        let invalid = |reason: &dyn std::fmt::Display| format!("the container's CA certificates: {reason}");
         let settings = match (pem.is_empty(), self.trusts_host()) {
             (true, true) => {
                 OF_HOST.get_or_init(|| Ok(naru_trust::client_tls(&[])?.with_no_client_auth())).clone()
             }
-            (true, false) => Err(format!("there are none in SSL_CERT_DIR or {DEFAULT_DIR}")),
+            (true, false) => {
+                return Err(invalid(&format!("there are none in SSL_CERT_DIR or {DEFAULT_DIR}")));
+            }
             (false, true) => {
                 naru_trust::client_tls_with_native(pem.as_bytes()).map(|tls| tls.with_no_client_auth())
             }
             (false, false) => naru_trust::client_tls(pem.as_bytes()).map(|tls| tls.with_no_client_auth()),
         };
-        let mut settings = settings.map_err(|error| format!("the container's CA certificates: {error}"))?;
+        let mut settings = settings.map_err(|error| invalid(&error))?;
         settings.resumption = Resumption::in_memory_sessions(MAX_SESSIONS);
         Ok(settings)
     }

@@ -42,7 +42,8 @@ pub use stream::Pieces;
 
 /// The version of the format. Increase it when earlier builds could no longer read what this one writes.
 const FORMAT: u32 = 4;
-/// The versions of snapshots that lack the later features, which earlier builds can restore.
+/// The versions of snapshots that lack the later features, which earlier builds can restore. Attributes of values and layers of
+/// images came with the same release.
 const FORMAT_WITHOUT_ATTRIBUTES: u32 = 3;
 const FORMAT_WITHOUT_DATA: u32 = 2;
 const FORMAT_WITHOUT_VALUES: u32 = 1;

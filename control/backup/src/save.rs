@@ -63,6 +63,8 @@ pub struct ClusterState {
     pub data: Option<DataView>,
     /// The files of the images that the objects name, with their sizes in bytes.
     pub images: Vec<(PathBuf, u64)>,
+    /// Whether some of those files are layers. An earlier build would restore them, and then delete them as unused.
+    pub has_layers: bool,
     /// Prevents those files from being deleted until they are written to the snapshot.
     pub images_guard: Box<dyn Send>,
 }
@@ -101,7 +103,7 @@ impl Backup {
             .range(&Scope::all(naru_store::VALUES), None)
             .any(|entry| entry.attributes() != ValueAttributes::default());
         let format = match (namespaces.len(), values.size()) {
-            _ if has_attributes => FORMAT,
+            _ if has_attributes || state.has_layers => FORMAT,
             (0, 0) => FORMAT_WITHOUT_VALUES,
             (0, _) => FORMAT_WITHOUT_DATA,
             _ => FORMAT_WITHOUT_ATTRIBUTES,

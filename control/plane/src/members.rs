@@ -31,7 +31,8 @@ pub(super) const KEY_VALUE_MEMBER_PROTOCOL: &[u8] = b"naru-keyvalue-member/1";
 pub(super) const DATA_MEMBER_PROTOCOL: &[u8] = b"naru-data-member/1";
 /// The ALPN name under which a member forwards requests to the leader of the data store.
 pub(super) const DATA_FORWARDING_PROTOCOL: &[u8] = b"naru-data-forwarding/1";
-/// An ALPN name without messages. By accepting it, a member shows that it knows the expiry and metadata of keys.
+/// An ALPN name without messages. By accepting it, a member shows that it knows the expiry and metadata of keys, and
+/// the layers of images.
 pub(super) const KEY_VALUE_ATTRIBUTES_PROTOCOL: &[u8] = b"naru-keyvalue-attributes/1";
 /// The protocols that only members may speak.
 pub(super) const MEMBER_PROTOCOLS: [&[u8]; 5] = [

@@ -15,6 +15,7 @@
 //! - `GET …&layer=LAYER` returns those of the layers that the namespace does not have.
 //! - `PUT …&id=DIGEST&kept=LAYER&sent=LAYER` takes the content of the sent layers, followed by the archive. The status is
 //!   409 if the namespace does not have a kept one.
+//! - Both respond with 404 until all members are upgraded to a release with layers.
 //!
 //! `GET /naru/v1/blobs/ARCHIVE?layer=DIGEST` returns such an archive with these layers added.
 
@@ -166,6 +167,10 @@ pub async fn handle_namespaced(exchange: Exchange<'_>, path: &str) -> Result<Res
     if image_name::namespace(name) != Some(namespace) {
         let expected = image_name::namespaced(namespace, "NAME", "DIGEST");
         return Err(ApiError::BadRequest(format!("the image's name must have the form {expected}")));
+    }
+    // Clients then send the whole archive, as they do to a server of an earlier release.
+    if endpoint == "layered-images" && !exchange.state.images.takes_layers().await {
+        return Err(ApiError::NoSuchPath);
     }
     if is_query {
         let layers = layers(&exchange.query, "layer")?;

@@ -60,7 +60,8 @@ impl ServerState {
             values,
             data,
             images: frozen.files.clone(),
-            images_guard: Box::new(frozen),
+            has_layers: frozen.has_layers,
+images_guard: Box::new(frozen),
         };
         Backup::collect(&self.backup, state, created).map_err(ApiError::Internal)
     }
@@ -125,7 +126,8 @@ mod tests {
             values: Snapshot::default(),
             data: None,
             images: vec![(image, size)],
-            images_guard: Box::new(()),
+            has_layers: false,
+images_guard: Box::new(()),
         };
         let sources = BackupSources { root: dir.path().into(), ..BackupSources::default() };
         let pieces = Backup::collect(&sources, state, Timestamp::UNIX_EPOCH).unwrap().into_pieces(None);

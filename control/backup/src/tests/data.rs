@@ -119,7 +119,8 @@ async fn snapshot(file: &std::path::Path) -> SnapshotSource {
         values: values.snapshot(),
         data: Some(data.view().unwrap()),
         images: Vec::new(),
-        images_guard: Box::new(()),
+        has_layers: false,
+images_guard: Box::new(()),
     };
     let backup = Backup::collect(&BackupSources::default(), state, Timestamp::UNIX_EPOCH).unwrap();
     fill(&data, "old-uid", records("shop", "too late", 5)).await;

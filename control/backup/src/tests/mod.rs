@@ -58,7 +58,8 @@ impl Saved {
             values: Snapshot::default(),
             data: None,
             images: vec![(root.join(IMAGE), 11)],
-            images_guard: Box::new(()),
+            has_layers: false,
+images_guard: Box::new(()),
         };
         let sources =
             BackupSources { root, paths: vec!["network", "missing", "server/pki"], encryption: None };
@@ -95,6 +96,21 @@ async fn a_snapshot_brings_back_objects_keys_and_images_and_names_the_claims() {
     let store = Store::open(&dir.join("server/store")).await.unwrap();
     let secrets: Vec<_> = store.snapshot().range(&Scope::all("secrets"), None).collect();
     assert_eq!((&*secrets[0].meta.uid, secrets[0].revision.0), ("u", 1));
+}
+
+#[test]
+fn a_snapshot_with_layers_has_a_format_that_earlier_builds_refuse() {
+    let state = ClusterState {
+        objects: Snapshot::default(),
+        values: Snapshot::default(),
+        data: None,
+        images: Vec::new(),
+        has_layers: true,
+        images_guard: Box::new(()),
+    };
+    let mut bytes = Vec::new();
+    Backup::collect(&BackupSources::default(), state, Timestamp::UNIX_EPOCH).unwrap().write(&mut bytes).unwrap();
+    assert!(String::from_utf8_lossy(&bytes[..1024]).contains("\"format\": 4"));
 }
 
 #[tokio::test]

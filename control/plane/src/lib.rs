@@ -45,7 +45,7 @@ use naru_apiserver::{
 };
 pub use naru_backup::{BackupSources, finish_restore};
 use naru_controllers::ControllerSettings;
-use naru_data::{Data, DataSettings, QueueMetrics};
+use naru_data::{Data, DataSettings, QueueMetrics, ReleaseFence};
 use naru_files::durable::{self, Flush};
 use naru_keyvalue::{KeyValue, UpgradeCheck};
 use naru_kinds::CustomResources;
@@ -189,10 +189,12 @@ impl ControlPlane {
             .map_err(|source| StartError::DataDir { path: data_dir.clone(), source })?;
         // Opening the store takes its lock, so that a second process fails before it changes anything.
         let transport = Arc::new(MemberTransport::default());
+        let data_transport = Arc::new(ProtocolTransport(transport.clone(), DATA_MEMBER_PROTOCOL));
+        let fence = Arc::new(ReleaseFence::new(transport.clone(), data_transport));
         let has_others = has_others(data_dir);
-        let member = MemberSettings { name: settings.name.clone(), transport: transport.clone(), has_others };
+        let member = MemberSettings { name: settings.name.clone(), transport: fence.clone(), has_others };
         let store = Store::open_member(&data_dir.join("store"), encryptor, member).await?;
-        match Self::start_on(store.clone(), &settings, audit, transport).await {
+        match Self::start_on(store.clone(), &settings, audit, transport, fence).await {
             Ok(plane) => Ok(plane),
             Err(error) => {
                 store.close().await;
@@ -206,6 +208,7 @@ impl ControlPlane {
         settings: &PlaneSettings,
         audit: Option<Audit>,
         transport: Arc<MemberTransport>,
+        fence: Arc<ReleaseFence>,
     ) -> Result<Self, StartError> {
         // The store flushes its files, but not the name of its directory.
         durable::flush_dir(&settings.data_dir)
@@ -235,6 +238,7 @@ impl ControlPlane {
         let data_settings = DataSettings {
             replication: speaking(DATA_MEMBER_PROTOCOL),
             forwarding: speaking(DATA_FORWARDING_PROTOCOL),
+            fence,
             max_bytes: settings.max_data_bytes,
             dir: settings.data_store_dir.clone(),
         };

@@ -17,6 +17,7 @@ use super::{
     group::{DataGroup, older_member, start},
     orphans,
     received::{Received, response_bytes},
+    releases::ReleaseFence,
     router::{Leadership, Origin, Router},
     upkeep,
 };
@@ -33,6 +34,8 @@ pub struct DataSettings {
     pub replication: Arc<dyn Transport>,
     /// Leads to [`crate::DataServer::for_members`] of the other members.
     pub forwarding: Arc<dyn Transport>,
+    /// The transport of the cluster's store.
+    pub fence: Arc<ReleaseFence>,
     /// The limit for all namespaces together.
     pub max_bytes: u64,
     /// The store's directory, if it is not in that of the cluster's store.
@@ -60,9 +63,14 @@ pub struct Admission {
 impl Data {
     /// `objects` is the cluster's store. Opens nothing.
     pub fn new(objects: Store, settings: DataSettings) -> Self {
-        let DataSettings { replication, forwarding, max_bytes, dir } = settings;
+        let DataSettings { replication, forwarding, fence, max_bytes, dir } = settings;
+        let group = Arc::new(Group::new(objects, DataGroup { transport: replication, fence, dir }));
+        // This member may lead the cluster's store before it opens the data store.
+        if group.is_used() {
+            group.kind.fence.close();
+        }
         Self {
-            group: Arc::new(Group::new(objects, DataGroup { transport: replication, dir })),
+            group,
             router: Arc::new(Router::new(forwarding)),
             budgets: Arc::default(),
             api_budgets: Arc::default(),

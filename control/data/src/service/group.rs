@@ -7,11 +7,12 @@ use naru_data_client::Error;
 use naru_keyvalue::shared::{Group, GroupKind};
 use naru_store::{DataStore, InitialVoters, Store, StoreError, Transport};
 
-use super::releases;
+use super::releases::{self, ReleaseFence};
 use crate::rows;
 
 pub struct DataGroup {
     pub transport: Arc<dyn Transport>,
+    pub fence: Arc<ReleaseFence>,
     pub dir: Option<PathBuf>,
 }
 
@@ -28,6 +29,7 @@ impl GroupKind for DataGroup {
         objects: &'a Store,
         voters: InitialVoters,
     ) -> BoxFuture<'a, Result<DataStore, StoreError>> {
+        self.fence.close();
         Box::pin(objects.open_data(voters, self.transport.clone(), self.dir.clone()))
     }
 

@@ -20,4 +20,5 @@ mod tests;
 mod upkeep; // Collection, and the start for Queues.
 
 pub use data::{Admission, Data, DataSettings};
+pub use releases::ReleaseFence;
 pub use server::DataServer;

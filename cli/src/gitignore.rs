@@ -1,8 +1,14 @@
 //! Git's ignore rules: <https://git-scm.com/docs/gitignore>. The user's own file, `core.excludesFile`, is not read.
 
-use std::path::{Path, PathBuf};
+use std::{
+ collections::HashSet,
+ path::{Path, PathBuf}};
 
 use glob::{MatchOptions, Pattern};
+use walkdir::{DirEntry, WalkDir};
+
+/// The most paths that a warning names.
+const MAX_NAMED: usize = 5;
 
 pub struct Gitignore {
     dir: PathBuf,
@@ -60,6 +66,54 @@ impl Gitignore {
         let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
         let mut rules = self.rules.iter().rev().filter(|rule| is_dir || !rule.is_for_directories);
         rules.find(|rule| rule.pattern.matches_path_with(path, options)).map(|rule| !rule.is_negated)
+    }
+}
+
+/// The files and directories of a project that Git ignores. They often have credentials.
+pub struct IgnoredFiles {
+    /// Canonical, and without the content of ignored directories.
+    pub paths: HashSet<PathBuf>,
+    /// Names them, and says how to deploy them.
+    pub warning: Option<String>,
+}
+
+impl IgnoredFiles {
+    /// Searches the canonical `root`, apart from the paths for which `is_skipped`. The rules in its file `overrides` take
+    /// precedence over Git's, and the paths that those ignore cause no warning.
+    pub fn find(root: &Path, overrides: &str, is_skipped: impl Fn(&Path) -> bool) -> Self {
+        let own = Gitignore::read_file(root, overrides);
+        // Those of the directories that lead to the current entry.
+        let mut rules = Gitignore::above(root);
+        let above = rules.len();
+        let (mut paths, mut names) = (HashSet::new(), Vec::new());
+        let is_kept = |entry: &DirEntry| {
+            let (path, is_dir) = (entry.path(), entry.file_type().is_dir());
+            rules.truncate(above + entry.depth());
+            if entry.depth() > 0 {
+                if is_skipped(path) {
+                    return false;
+                }
+                let own_rule = own.ignores(path, is_dir);
+                if own_rule.unwrap_or_else(|| Gitignore::any_ignores(&rules, path, is_dir)) {
+                    let relative = path.strip_prefix(root).unwrap_or(path);
+                    names.extend(own_rule.is_none().then(|| relative.display().to_string()));
+                    paths.insert(path.to_owned());
+                    return false;
+                }
+            }
+            rules.extend(is_dir.then(|| Gitignore::read(path)));
+            true
+        };
+        WalkDir::new(root).sort_by_file_name().into_iter().filter_entry(is_kept).for_each(drop);
+        let warning = names.first().map(|first| {
+            let more = if names.len() > MAX_NAMED { " and more" } else { "" };
+            format!(
+                "files that Git ignores are not deployed: {}{more}; to deploy one, add a line such as `!/{first}` to \
+                 {overrides}",
+                names[..names.len().min(MAX_NAMED)].join(", ")
+            )
+        });
+        Self { paths, warning }
     }
 }
 

@@ -1,11 +1,13 @@
 //! Selects the static files that are published. Everybody can read them, and the project may be somebody else's.
 
-use std::path::{Path, PathBuf};
+use std::{
+ collections::HashSet,
+ path::{Path, PathBuf}};
 
 use anyhow::{Context as _, ensure};
 
 use super::{Assets, Fallback, layer::Listing};
-use crate::gitignore::Gitignore;
+use crate::gitignore::{Gitignore, IgnoredFiles};
 
 /// Further files to leave out, in Git's syntax. It is also read by Cloudflare's tools.
 const IGNORE_FILE: &str = ".assetsignore";
@@ -16,7 +18,8 @@ const SECRET_ENDINGS: [&str; 6] = [".env", ".key", "key.pem", "id_ecdsa", "id_ed
 /// Rules for other hosts.
 const RULE_FILES: [&str; 2] = ["_headers", "_redirects"];
 
-/// The files of `assets`, without the files and directories `private`. Warns on stderr of links and rules that are left out.
+/// The files of `assets`, without the files and directories `private`. Warns on stderr of links, rules and
+/// ignored files that are left out.
 pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
     let dir = assets.dir.display();
     ensure!(assets.dir.is_dir(), "the assets {dir} are not a directory: build them, or correct the path");
@@ -41,7 +44,16 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
         !private.iter().any(|other| path.starts_with(other))
             && !path.ancestors().take_while(|path| *path != root).any(is_private)
     };
-    let listing = Listing::read(&root, is_public)?;
+    let mut untracked = HashSet::new();
+    if assets.contains_project {
+        let found = IgnoredFiles::find(&root, IGNORE_FILE, |path| !is_public(path));
+        if let Some(warning) = found.warning {
+            eprintln!("naru: warning: {warning}");
+        }
+        untracked = found.paths;
+    }
+    let listing =
+        Listing::read(&root, |path| is_public(path) && !path.ancestors().any(|path| untracked.contains(path)))?;
     for link in &listing.outward_links {
         eprintln!("naru: warning: the link {} leaves the assets, so it is not served", link.display());
     }
@@ -108,9 +120,37 @@ mod tests {
         }
         symlink("docs", dir.join("latest")).unwrap();
 
-        let assets = Assets { dir: dir.clone(), fallback: None, is_handler_first: false };
+        let assets = Assets { dir: dir.clone(), fallback: None, is_handler_first: false, contains_project: false };
         let listing = list(&assets, &[dir.join("sql"), dir.join("prod.toml")]).unwrap();
         let expected: Vec<_> = public.into_iter().chain(["latest/a.html"]).map(Path::new).collect();
         assert_eq!(listing.files().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn files_that_git_ignores_are_private_beside_the_project_but_not_in_the_output_of_its_build() {
+        let project = tempfile::tempdir().unwrap();
+        for (name, text) in [
+            (".git/HEAD", ""),
+            (".gitignore", "credentials.json\n/dist\n*.js"),
+            (IGNORE_FILE, "!/bundle.js"),
+            ("bundle.js", ""),
+            ("credentials.json", ""),
+            ("dist/a.js", ""),
+            ("docs/.gitignore", "notes.txt"),
+            ("docs/notes.txt", ""),
+            ("notes.txt", ""),
+        ] {
+            let path = project.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        symlink("dist/a.js", project.path().join("link")).unwrap();
+        let files = |dir: PathBuf, contains_project| {
+            let assets = Assets { dir, fallback: None, is_handler_first: false, contains_project };
+            let listing = list(&assets, &[]).unwrap();
+            listing.files().map(|path| path.display().to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(files(project.path().to_owned(), true), ["bundle.js", "notes.txt"]);
+        assert_eq!(files(project.path().join("dist"), false), ["a.js"]);
     }
 }

@@ -321,7 +321,7 @@ mod tests {
         let root = dir.path().canonicalize().unwrap();
         let (kind, dist) = (detect(&root, None).unwrap().unwrap(), root.join("dist"));
         let assets =
-            Assets { dir: dist.clone(), fallback: Some(Fallback::NotFoundPage), is_handler_first: false };
+            Assets { dir: dist.clone(), fallback: Some(Fallback::NotFoundPage), is_handler_first: false, contains_project: false };
         let parts = ImageParts { assets: Some(assets), ..ImageParts::default() };
         assert!(kind.built().await.unwrap_err().to_string().contains("./dist does not exist"));
         assert_eq!(kind.build().await.unwrap(), Built::Parts(parts));

@@ -5,10 +5,12 @@ use std::{fs, path::Path};
 use anyhow::Context as _;
 use walkdir::WalkDir;
 
-use crate::project::file::FILE_NAME;
+use crate::{gitignore::IgnoredFiles, project::file::FILE_NAME};
 
 /// The names that are left out at any depth, as are hidden ones.
 const SKIPPED: [&str; 4] = [FILE_NAME, "__pycache__", "node_modules", "runtime-config.toml"];
+/// Rules in Git's syntax that take precedence over Git's own.
+const IGNORE_FILE: &str = ".naruignore";
 /// Flask's directory for the secrets and the database of one installation.
 const INSTANCE_DIR: &str = "instance";
 
@@ -25,23 +27,29 @@ pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
             "{INSTANCE_DIR}/ is not deployed, since it may have secrets: give settings with --env and --secret"
         ));
     }
+    let ignored = IgnoredFiles::find(dir, IGNORE_FILE, |path| is_skipped(dir, path));
+    warnings.extend(ignored.warning);
+    let is_left_out = |path: &Path| is_skipped(dir, path) || ignored.paths.contains(path);
     let mut entries = WalkDir::new(dir).follow_links(true).sort_by_file_name().into_iter();
     while let Some(entry) = entries.next() {
         // A broken link, such as an editor's lock, is an error of the walk.
         let is_ignored = |error: &walkdir::Error| {
-            error.path().is_some_and(|path| path.is_symlink() || is_skipped(dir, path))
+            error.path().is_some_and(|path| path.is_symlink() || is_left_out(path))
         };
         let entry = match entry {
             Err(error) if is_ignored(&error) => continue,
             entry => entry.with_context(|| format!("cannot read the files of {}", dir.display()))?,
         };
         let (path, relative) = (entry.path(), entry.path().strip_prefix(dir)?);
-        let mut is_wanted = entry.depth() == 0 || !is_skipped(dir, path);
-        if is_wanted && entry.path_is_symlink() && !leads_to_wanted_file(dir, path) {
-            warnings.push(format!(
-                "the link {} is not deployed, since its target is not: replace it with a copy",
-                relative.display()
-            ));
+        let mut is_wanted = entry.depth() == 0 || !is_left_out(path);
+        // A parent may be a link, too.
+        if is_wanted && !leads_to_wanted_file(dir, path, is_left_out) {
+            if entry.path_is_symlink() {
+                warnings.push(format!(
+                    "the link {} is not deployed, since its target is not: replace it with a copy",
+                    relative.display()
+                ));
+            }
             is_wanted = false;
         }
         let (copy, file_type) = (target.join(relative), entry.file_type());
@@ -59,10 +67,9 @@ pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
     Ok(warnings)
 }
 
-fn leads_to_wanted_file(dir: &Path, link: &Path) -> bool {
-    link.canonicalize().is_ok_and(|real| {
-        real.starts_with(dir)
-            && !real.ancestors().take_while(|path| *path != dir).any(|path| is_skipped(dir, path))
+fn leads_to_wanted_file(dir: &Path, path: &Path, is_left_out: impl Fn(&Path) -> bool) -> bool {
+    path.canonicalize().is_ok_and(|real| {
+        real == path || (real.starts_with(dir) && !real.ancestors().take_while(|path| *path != dir).any(is_left_out))
     })
 }
 
@@ -86,11 +93,14 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().canonicalize().unwrap().join("shop");
         let files = "app.py templates/a.html .env .git/config web/.env prod.env naru.toml venv/pyvenv.cfg \
-                     __pycache__/app.pyc instance/config.py ../outside .naru/app/old.py";
+                     __pycache__/app.pyc instance/config.py ../outside .naru/app/old.py credentials.json \
+                     templates/local.json de.mo notes.txt";
         for name in files.split(' ') {
             fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
             fs::write(dir.join(name), "").unwrap();
         }
+        fs::write(dir.join(".gitignore"), "credentials.json\n/templates/local.json\n*.mo\n.env").unwrap();
+        fs::write(dir.join(IGNORE_FILE), "!*.mo\nnotes.txt").unwrap();
         let links =
             [("pages", "templates"), ("key", ".env"), ("out", "../outside"), ("git", ".git"), ("gone", "x")];
         for (link, target) in links {
@@ -103,7 +113,8 @@ mod tests {
             .filter(|entry| !entry.file_type().is_dir())
             .map(|entry| entry.path().strip_prefix(&target).unwrap().display().to_string())
             .collect();
-        assert_eq!(copied, ["app.py", "pages/a.html", "templates/a.html"]);
-        assert_eq!(warnings.len(), 4, "{warnings:?}");
+        assert_eq!(copied, ["app.py", "de.mo", "pages/a.html", "templates/a.html"]);
+        assert_eq!(warnings.len(), 5, "{warnings:?}");
+        assert!(warnings[1].contains("deployed: credentials.json, templates/local.json; to"), "{warnings:?}");
     }
 }

@@ -1,8 +1,9 @@
 //! Git's ignore rules: <https://git-scm.com/docs/gitignore>. The user's own file, `core.excludesFile`, is not read.
 
 use std::{
- collections::HashSet,
- path::{Path, PathBuf}};
+    collections::HashSet,
+    path::{Path, PathBuf},
+};
 
 use glob::{MatchOptions, Pattern};
 use walkdir::{DirEntry, WalkDir};

@@ -30,8 +30,6 @@ use watched::Watched;
 
 /// The time for a command to listen. Then the old version is removed all the same, since it may not be a server.
 const LISTEN_DEADLINE: Duration = Duration::from_secs(1);
-/// The secrets for development, beside a wrangler file.
-const LOCAL_SECRETS: &str = ".dev.vars";
 
 pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     let input = Input::open(&args.dir)?;
@@ -50,12 +48,9 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
         .await
 }
 
-/// Adds the entries of [`LOCAL_SECRETS`] to the secrets, apart from those that a flag names.
+/// Adds the entries of [`Project::local_secrets`] to the secrets, apart from those that a flag names.
 fn add_local_secrets(project: &Project, flags: &mut ProgramArgs) -> anyhow::Result<()> {
-    let path = project.dir().join(LOCAL_SECRETS);
-    if project.manifest().file_stem() != Some("wrangler".as_ref()) || !path.is_file() {
-        return Ok(());
-    }
+    let Some(path) = project.local_secrets().filter(|path| path.is_file()) else { return Ok(()) };
     let variables = flags.environment.variables()?;
     let secrets = dotenv::read(&path)?.into_iter().filter(|(name, _)| !variables.contains_key(name));
     // Of two secrets with one name, the later counts.

@@ -1,8 +1,9 @@
 //! Selects the static files that are published. Everybody can read them, and the project may be somebody else's.
 
 use std::{
- collections::HashSet,
- path::{Path, PathBuf}};
+    collections::HashSet,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, ensure};
 
@@ -52,8 +53,9 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
         }
         untracked = found.paths;
     }
-    let listing =
-        Listing::read(&root, |path| is_public(path) && !path.ancestors().any(|path| untracked.contains(path)))?;
+    let listing = Listing::read(&root, |path| {
+        is_public(path) && !path.ancestors().any(|path| untracked.contains(path))
+    })?;
     for link in &listing.outward_links {
         eprintln!("naru: warning: the link {} leaves the assets, so it is not served", link.display());
     }
@@ -120,7 +122,8 @@ mod tests {
         }
         symlink("docs", dir.join("latest")).unwrap();
 
-        let assets = Assets { dir: dir.clone(), fallback: None, is_handler_first: false, contains_project: false };
+        let assets =
+            Assets { dir: dir.clone(), fallback: None, is_handler_first: false, contains_project: false };
         let listing = list(&assets, &[dir.join("sql"), dir.join("prod.toml")]).unwrap();
         let expected: Vec<_> = public.into_iter().chain(["latest/a.html"]).map(Path::new).collect();
         assert_eq!(listing.files().collect::<Vec<_>>(), expected);

@@ -211,7 +211,12 @@ fn assets_that_could_have_no_effect_are_refused() {
     ] {
         let parts = ImageParts {
             module: module.map(|name| dir.path().join(name)),
-            assets: Some(Assets { dir: dir.path().join(site), fallback, is_handler_first, contains_project: false }),
+            assets: Some(Assets {
+                dir: dir.path().join(site),
+                fallback,
+                is_handler_first,
+                contains_project: false,
+            }),
             ..ImageParts::default()
         };
         let error = Program::of_parts(&parts, "web", &[]).err().unwrap().to_string();

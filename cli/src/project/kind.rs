@@ -74,6 +74,11 @@ pub trait Kind: Send + Sync {
         false
     }
 
+    /// The file from which `naru dev` reads secrets. It need not exist.
+    fn local_secrets(&self) -> Option<PathBuf> {
+        None
+    }
+
     /// Removes a file with variables or secrets from the result of the build, if that has copied it.
     fn withhold(&self, _file: &Path) -> anyhow::Result<()> {
         Ok(())

@@ -175,6 +175,11 @@ impl Project {
         files.cloned().chain(config).try_for_each(|file| self.kind.withhold(&file))
     }
 
+    /// See [`Kind::local_secrets`].
+    pub fn local_secrets(&self) -> Option<PathBuf> {
+        self.kind.local_secrets()
+    }
+
     /// See [`Kind::build_time_variables`].
     pub fn build_time_variables(&self) -> Option<BTreeMap<String, String>> {
         self.kind.build_time_variables()

@@ -52,7 +52,7 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
     // The handler accepts a message only in its second attempt.
     assert_eq!(shop.get("/signup").await, "welcome");
     eventually_responds(&shop, "/kv/mail", "mail to kim").await;
-    project.naru(&["queue", "send", "cron-1"]).ok();
+    project.naru(&["queue", "send", "cron-9e4bb3f7"]).ok();
     eventually_responds(&shop, "/kv/tick", "0 0 29 2 *").await;
 
     project.edit("src/index.ts", "version one", "version two");

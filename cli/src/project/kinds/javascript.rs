@@ -32,6 +32,8 @@ use bindings::AdapterConfig;
 use wrangler::Wrangler;
 
 const PACKAGE: &str = "package.json";
+/// The secrets for development, beside a wrangler file.
+const LOCAL_SECRETS: &str = ".dev.vars";
 /// The directories to which the usual tools write, beside hidden ones.
 const OUTPUT_DIRS: [&str; 3] = ["build", "dist", "out"];
 
@@ -138,6 +140,10 @@ impl Kind for JavaScript {
             parts.is_interpreted = true;
         }
         Ok(Built::Parts(parts))
+    }
+
+    fn local_secrets(&self) -> Option<PathBuf> {
+        (self.config.has_wrangler_file && self.entry.is_some()).then(|| self.dir.join(LOCAL_SECRETS))
     }
 
     fn takes_public_dir(&self) -> bool {
@@ -264,6 +270,7 @@ mod tests {
         let project = Project::detect(dir.path()).unwrap().unwrap();
         let file = json!(project.file().unwrap());
         assert_eq!(project.name(), "my-shop");
+        assert!(project.local_secrets().unwrap().ends_with(".dev.vars"));
         assert_eq!(file["env"], json!({ "A": "text", "B": r#"{"n":1}"#, "C": "own" }));
         assert_eq!(file["migrations"], "sql");
         assert_eq!(
@@ -271,6 +278,7 @@ mod tests {
             (&json!("mail"), &json!(2))
         );
         assert_eq!(file["schedules"][0]["cron"], "0 3 * * 1");
+        assert_eq!(file["schedules"][0]["name"], "cron-7f052168");
         let keys = "observability, queues.consumers.max_batch_size";
         assert_eq!(
             project.warnings(),
@@ -286,6 +294,11 @@ mod tests {
             ("invented = [{ binding = 'NEW' }]", "", "the binding NEW of `invented`"),
             ("d1_databases = [{ binding = 'A' }, { binding = 'B' }]", "", "A and B"),
             ("kv_namespaces = [{ id = '1' }]", "", "`kv_namespaces`: missing field `binding`"),
+            (
+                "kv_namespaces = [{ binding = 'A', id = '1' }, { binding = 'B', id = '1' }]",
+                "",
+                "A and B have one",
+            ),
             ("queues.producers = [{ binding = 'Q', queue = 'mail' }]", "", "the queue mail has no consumer"),
             ("queues.consumers = [{ queue = 'mail' }]", "queues = [{ name = 'a' }]", "add the queue mail"),
             ("triggers.crons = ['* * * * *']", "schedules = []", "`triggers.crons`"),
@@ -320,11 +333,16 @@ mod tests {
         let dir = directory(&[("wrangler.toml", wrangler)]);
         let root = dir.path().canonicalize().unwrap();
         let (kind, dist) = (detect(&root, None).unwrap().unwrap(), root.join("dist"));
-        let assets =
-            Assets { dir: dist.clone(), fallback: Some(Fallback::NotFoundPage), is_handler_first: false, contains_project: false };
+        let assets = Assets {
+            dir: dist.clone(),
+            fallback: Some(Fallback::NotFoundPage),
+            is_handler_first: false,
+            contains_project: false,
+        };
         let parts = ImageParts { assets: Some(assets), ..ImageParts::default() };
         assert!(kind.built().await.unwrap_err().to_string().contains("./dist does not exist"));
         assert_eq!(kind.build().await.unwrap(), Built::Parts(parts));
         assert_eq!(kind.outputs(), [dist]);
+        assert_eq!(kind.local_secrets(), None);
     }
 }

@@ -61,7 +61,7 @@ impl ServerState {
             data,
             images: frozen.files.clone(),
             has_layers: frozen.has_layers,
-images_guard: Box::new(frozen),
+            images_guard: Box::new(frozen),
         };
         Backup::collect(&self.backup, state, created).map_err(ApiError::Internal)
     }
@@ -127,7 +127,7 @@ mod tests {
             data: None,
             images: vec![(image, size)],
             has_layers: false,
-images_guard: Box::new(()),
+            images_guard: Box::new(()),
         };
         let sources = BackupSources { root: dir.path().into(), ..BackupSources::default() };
         let pieces = Backup::collect(&sources, state, Timestamp::UNIX_EPOCH).unwrap().into_pieces(None);

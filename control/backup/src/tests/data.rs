@@ -120,7 +120,7 @@ async fn snapshot(file: &std::path::Path) -> SnapshotSource {
         data: Some(data.view().unwrap()),
         images: Vec::new(),
         has_layers: false,
-images_guard: Box::new(()),
+        images_guard: Box::new(()),
     };
     let backup = Backup::collect(&BackupSources::default(), state, Timestamp::UNIX_EPOCH).unwrap();
     fill(&data, "old-uid", records("shop", "too late", 5)).await;

@@ -59,7 +59,7 @@ impl Saved {
             data: None,
             images: vec![(root.join(IMAGE), 11)],
             has_layers: false,
-images_guard: Box::new(()),
+            images_guard: Box::new(()),
         };
         let sources =
             BackupSources { root, paths: vec!["network", "missing", "server/pki"], encryption: None };
@@ -109,7 +109,10 @@ fn a_snapshot_with_layers_has_a_format_that_earlier_builds_refuse() {
         images_guard: Box::new(()),
     };
     let mut bytes = Vec::new();
-    Backup::collect(&BackupSources::default(), state, Timestamp::UNIX_EPOCH).unwrap().write(&mut bytes).unwrap();
+    Backup::collect(&BackupSources::default(), state, Timestamp::UNIX_EPOCH)
+        .unwrap()
+        .write(&mut bytes)
+        .unwrap();
     assert!(String::from_utf8_lossy(&bytes[..1024]).contains("\"format\": 4"));
 }
 

@@ -3,6 +3,14 @@
 //! <https://developers.cloudflare.com/workers/configuration/cron-triggers/#supported-cron-expressions>
 
 use naru_application::queue::check_schedule;
+use naru_oci_fallback::content_digest;
+
+/// The name of an expression's schedule. It does not depend on the place in the list, so a waiting tick never reaches the
+/// handler with another expression.
+pub fn schedule_name(expression: &str) -> String {
+    let digest = content_digest(expression.as_bytes());
+    format!("cron-{}", &digest.trim_start_matches("sha256:")[..8])
+}
 
 /// The same times in the notation of a schedule. Cloudflare counts Sunday as 1, and a schedule as 0.
 ///

@@ -193,6 +193,7 @@ impl Wrangler {
                 self.ignored_keys.extend(ignored(&format!("{key}."), &resource.rest));
             }
         }
+        refuse_shared_ids(&self.kv_namespaces)?;
         if let [first, second, ..] = &self.d1_databases[..] {
             bail!(
                 "Naru gives a project one D1 database, and this has {} and {}: keep all tables in one",
@@ -229,10 +230,13 @@ impl Wrangler {
     }
 
     fn take_triggers(&mut self, mut keys: Rest) -> anyhow::Result<()> {
-        for (index, expression) in take::<Vec<String>>(&mut keys, "crons")?.into_iter().enumerate() {
+        for expression in take::<Vec<String>>(&mut keys, "crons")? {
             let converted = cron::convert(&expression)
                 .map_err(|reason| anyhow!("the cron trigger {expression:?}: {reason}"))?;
-            self.crons.push(Cron { name: format!("cron-{}", index + 1), expression, converted });
+            let name = cron::schedule_name(&expression);
+            if self.crons.iter().all(|known| known.name != name) {
+                self.crons.push(Cron { name, expression, converted });
+            }
         }
         self.ignored_keys.extend(ignored("triggers.", &keys));
         Ok(())
@@ -339,6 +343,21 @@ fn refuse_binding(key: &str, value: &Value) -> anyhow::Result<()> {
         "Naru does not support {subject}, but only variables, assets, KV, D1, R2 and queues: remove it, or run the \
          project as a Linux container, with a Dockerfile"
     )
+}
+
+/// Fails if two bindings name one KV namespace. Here each has a store of its own, so neither would see the other's keys.
+fn refuse_shared_ids(stores: &[Resource]) -> anyhow::Result<()> {
+    let mut bindings = BTreeMap::new();
+    for Resource { binding, rest, .. } in stores {
+        let Some(id) = rest.get("id").and_then(Value::as_str).filter(|id| !id.is_empty()) else { continue };
+        if let Some(first) = bindings.insert(id, binding) {
+            bail!(
+                "the KV bindings {first} and {binding} have one `id`, but in Naru each binding is a store of its own: use \
+                 one binding, or give them different ids"
+            );
+        }
+    }
+    Ok(())
 }
 
 fn is_listed(list: &str, key: &str) -> bool {

@@ -33,9 +33,8 @@ pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
     let mut entries = WalkDir::new(dir).follow_links(true).sort_by_file_name().into_iter();
     while let Some(entry) = entries.next() {
         // A broken link, such as an editor's lock, is an error of the walk.
-        let is_ignored = |error: &walkdir::Error| {
-            error.path().is_some_and(|path| path.is_symlink() || is_left_out(path))
-        };
+        let is_ignored =
+            |error: &walkdir::Error| error.path().is_some_and(|path| path.is_symlink() || is_left_out(path));
         let entry = match entry {
             Err(error) if is_ignored(&error) => continue,
             entry => entry.with_context(|| format!("cannot read the files of {}", dir.display()))?,
@@ -69,7 +68,8 @@ pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
 
 fn leads_to_wanted_file(dir: &Path, path: &Path, is_left_out: impl Fn(&Path) -> bool) -> bool {
     path.canonicalize().is_ok_and(|real| {
-        real == path || (real.starts_with(dir) && !real.ancestors().take_while(|path| *path != dir).any(is_left_out))
+        real == path
+            || (real.starts_with(dir) && !real.ancestors().take_while(|path| *path != dir).any(is_left_out))
     })
 }
 

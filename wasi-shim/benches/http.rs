@@ -21,8 +21,8 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Empty, Full};
 use hyper_util::rt::TokioIo;
 use naru_wasi_shim::{
-    ComponentSpec, Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits, LogStream, LogWriter,
-    Module, NetworkError, PodHost, PodNetwork, Program, Protocol, Reuse,
+    AccessError, ComponentSpec, Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits,
+    LogStream, LogWriter, Module, NetworkError, PodHost, PodNetwork, Program, Protocol, Reuse,
 };
 use naru_wasm_settings::{ContainerSettings, KeyValueAccess};
 use tokio::net::{TcpListener, TcpStream};
@@ -54,8 +54,8 @@ struct Silence;
 impl PodHost for Silence {
     fn warn(&self, _: &'static str, _: String) {}
 
-    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
-        Err("there is no cluster".into())
+    async fn key_value_access(&self) -> Result<KeyValueAccess, AccessError> {
+        Err(AccessError("there is no cluster".into()))
     }
 }
 

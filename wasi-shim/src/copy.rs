@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use naru_wasm_databases::DatabaseCopy;
-use naru_wasm_engine::ContainerContext;
+use naru_wasm_engine::{ContainerContext, CopyError};
 use naru_wasm_storage::BlobCopy;
 
-/// Returns a summary that begins with `copied`, or the reason for the failure. After that, the data store does not keep the
+/// Returns a summary that begins with `copied`. After a failure, the data store does not keep the
 /// partial copy, which would use up the quota of the next attempt.
-pub async fn copy_data(context: Arc<ContainerContext>, owner: String) -> Result<String, String> {
+pub async fn copy_data(context: Arc<ContainerContext>, owner: String) -> Result<String, CopyError> {
     let blobs = BlobCopy::begin(&context, &owner).await?;
     let databases = DatabaseCopy::begin(&context, &owner).await?;
     let copied = async {
         let database_count = if let Some(databases) = &databases { databases.run().await? } else { 0 };
         let blob_count = if let Some(blobs) = &blobs { blobs.run().await? } else { 0 };
-        Ok::<_, String>(format!(
+        Ok::<_, CopyError>(format!(
             "copied {} and {}",
             counted(database_count, "SQLite database"),
             counted(blob_count, "blob")

@@ -24,22 +24,22 @@
 mod copy; // From a claim to the data store.
 
 use naru_wasm_capabilities::{Arguments, Config, Files, Logging, OpenTelemetry, OutgoingHttp, Sockets};
-pub use naru_wasm_databases::read_migrations;
+pub use naru_wasm_databases::{MigrationError, read_migrations};
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
 pub use naru_wasm_engine::{
-    Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine, EngineKind,
-    EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits, LoadError,
-    LogStream, LogWriter, MachineCode, ManifestReader, MemoryGuard, MissingImports, Module, ModuleCode,
-    ModuleKind, Mount, NetworkError, NetworkNamespace, NextTier, Origin, PipeReader, PodHost, PodNetwork,
-    Program, Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles, confine_process,
-    event_loops,
+    AccessError, Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine,
+    EngineKind, EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits,
+    LoadError, LogStream, LogWriter, MachineCode, ManifestReader, MemoryGuard, MissingImports, Module,
+    ModuleCode, ModuleKind, Mount, NetworkError, NetworkNamespace, NextTier, Origin, PipeReader, PodHost,
+    PodNetwork, Program, Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles,
+    confine_process, event_loops,
 };
-use naru_wasm_engine::{Capability as _, Converter, Extensions};
+use naru_wasm_engine::{Capability as _, ConvertError, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};
 use naru_wasm_storage::{Blobstore, KeyValue};
 pub use naru_wasm_triggers::{
     AdmittedCaller, Caller, ComponentSpec, Container, ContainerSpec, Exec, ExecError, ExitReason, ExitStatus,
-    Stats,
+    ListenError, SetLimitsError, StartError, Stats,
 };
 
 /// Everything that guests can import.
@@ -61,7 +61,7 @@ fn extensions() -> Extensions {
         .with::<WasiCandidate>()
         .with_converter(Converter {
             is_needed: needs_conversion,
-            convert: |module| convert(module)?.ok_or_else(|| "it needs no conversion".into()),
+            convert: |module| convert(module)?.ok_or_else(|| ConvertError("it needs no conversion".into())),
         })
         .with_manifest_reader(naru_wasm_spin::respond)
 }
@@ -116,10 +116,7 @@ pub fn is_blobstore(import: &str) -> bool {
 }
 
 /// Starts a container.
-///
-/// # Errors
-/// A user-facing message, for example that a mount cannot be opened.
-pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Container, String> {
+pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Container, StartError> {
     if let Some(owner) = spec.settings.copy_data_to.clone() {
         return Ok(Container::start_task(engine, spec, |context| copy::copy_data(context, owner)));
     }

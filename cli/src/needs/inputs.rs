@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use naru_application::names::RUNTIME_CONFIG_KEY;
 use naru_model::validation::names::config_map_key;
 use naru_wasm_spin::RuntimeConfig;
@@ -145,7 +145,7 @@ fn read_secrets(texts: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
 fn read_runtime_config(path: &Path) -> anyhow::Result<String> {
     let context = || format!("cannot use the runtime configuration {}", path.display());
     let text = std::fs::read_to_string(path).with_context(context)?;
-    RuntimeConfig::parse(&text).map_err(|error| anyhow!(error)).with_context(context)?;
+    RuntimeConfig::parse(&text).with_context(context)?;
     Ok(text)
 }
 

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use naru_model::validation::names::config_map_key;
+use naru_wasi_shim::MigrationError;
 use walkdir::WalkDir;
 
 /// The SQL of each migration by its name, as the data of a ConfigMap. Warns on stderr of files that it leaves out.
@@ -26,13 +27,13 @@ pub fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     }
     let read_file = |path: &str| {
         if path.contains('/') || is_sql(path) {
-            fs::read_to_string(dir.join(path)).map_err(|error| format!("cannot read {path}: {error}"))
+            fs::read_to_string(dir.join(path))
+                .map_err(|error| MigrationError(format!("cannot read {path}: {error}")))
         } else {
             Ok(String::new())
         }
     };
-    let migrations =
-        naru_wasi_shim::read_migrations("", &paths, read_file).map_err(|error| anyhow!(error))?;
+    let migrations = naru_wasi_shim::read_migrations("", &paths, read_file)?;
     let mut files = BTreeMap::new();
     for migration in migrations {
         let name = migration.name;

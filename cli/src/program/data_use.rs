@@ -126,7 +126,7 @@ impl DataUse {
             blobs |= imports_blobs(&inspect(&files.content(digest)?)?);
         }
         let trigger = Trigger::new(locked.serves_http(), locked.has_message_trigger());
-        let crons = locked.cron_triggers().map_err(|error| anyhow!(error))?;
+        let crons = locked.cron_triggers()?;
         Ok(Self::Wasm {
             sqlite: locked.uses_sqlite(),
             blobs,

@@ -5,9 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use naru_oci_fallback::{SpinArchive, content_digest};
-use naru_wasm_spin::{Dependency, Manifest, Source};
+use naru_wasm_spin::{Dependency, Manifest, ManifestError, Source};
 use walkdir::WalkDir;
 
 use super::{
@@ -26,7 +26,7 @@ pub fn load(manifest: &Path) -> anyhow::Result<Program> {
 }
 
 fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
-    let manifest = Manifest::parse_local(manifest).map_err(|error| anyhow!(error))?;
+    let manifest = Manifest::parse_local(manifest)?;
     let candidates = candidates(dir, &manifest)?;
     // Each path stands for its file's digest at first, so that only the files which a pattern selects are read.
     let paths = candidates.iter().map(|path| (path.as_str(), path.as_str())).collect();
@@ -38,9 +38,11 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
         has_blobstore_import: false,
     };
     let locked = manifest.lock(&paths, |source, dependencies| {
-        blobs.add_component(dir, source, dependencies).map_err(|error| output::sentence(&error))
+        blobs
+            .add_component(dir, source, dependencies)
+            .map_err(|error| ManifestError(output::sentence(&error)))
     });
-    let mut locked = locked.map_err(|error| anyhow!(error))?;
+    let mut locked = locked?;
     for file in locked.file_digests_mut() {
         let path = dir.join(&*file);
         let real = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
@@ -65,7 +67,7 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
         uses_sqlite: locked.uses_sqlite(),
         uses_blobs: blobs.has_blobstore_import,
         trigger: Some(Trigger::new(locked.serves_http(), locked.has_message_trigger())),
-        crons: locked.cron_triggers().map_err(|error| anyhow!(error))?,
+        crons: locked.cron_triggers()?,
     })
 }
 

@@ -16,9 +16,9 @@ use http::{Request, Response, Uri, uri::Scheme};
 use naru_files::deleted_files::HeldDir;
 use naru_records::{Backend, RecordSink, RequestRecord, Sampler, SpanId, truncated};
 use naru_wasi_shim::{
-    Backpressure, Caller, CodeSource, Container, HttpBody, LoadError, LogStream, LogWriter, MachineCode,
-    Module, NetworkError, NetworkNamespace, NextTier, PodHost, PodNetwork, Protocol, RequestEvent,
-    RequestObserver,
+    AccessError, Backpressure, Caller, CodeSource, Container, HttpBody, LoadError, LogStream, LogWriter,
+    MachineCode, Module, NetworkError, NetworkNamespace, NextTier, PodHost, PodNetwork, Protocol,
+    RequestEvent, RequestObserver,
 };
 use naru_wasm_settings::KeyValueAccess;
 use naru_worker_protocol::{
@@ -257,8 +257,8 @@ impl PodHost for RemotePod {
             .report(Report::Warning { reason: reason.into(), message: truncated(&message, MAX_TEXT).into() });
     }
 
-    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
-        self.call(Query::KeyValueAccess).await.map_err(|error| error.to_string())
+    async fn key_value_access(&self) -> Result<KeyValueAccess, AccessError> {
+        self.call(Query::KeyValueAccess).await.map_err(|error| AccessError(error.to_string()))
     }
 
     fn records(&self) -> Option<&Arc<dyn RecordSink>> {

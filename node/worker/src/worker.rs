@@ -202,7 +202,9 @@ impl WorkerState {
                 Ok(done(()))
             }
             Command::PauseListeners { timeout } => Ok(done(container()?.pause_listeners(timeout).await)),
-            Command::SetLimits(limits) => container()?.set_limits(limits).map(done),
+            Command::SetLimits(limits) => {
+                container()?.set_limits(limits).map(done).map_err(|error| error.to_string())
+            }
             Command::Ping => Ok(done(())),
             Command::Stats => Ok(self.stats()),
             Command::DeletedFiles => {
@@ -274,7 +276,7 @@ impl WorkerState {
             reuse: start.reuse,
             stdin: start.stdin,
         };
-        let container = naru_wasi_shim::start(&self.engine, spec).await?;
+        let container = naru_wasi_shim::start(&self.engine, spec).await.map_err(|error| error.to_string())?;
         listen(&container, descriptors)?;
         let running = Arc::new(Running { container, pod, dirs, is_stopping: AtomicBool::new(false) });
         *self.containers.lock().get_mut(&id).ok_or(EXITED)? = Some(running.clone());
@@ -350,7 +352,10 @@ impl Running {
 }
 
 fn listen(container: &Container, listeners: impl IntoIterator<Item = OwnedFd>) -> Result<(), String> {
-    listeners.into_iter().try_for_each(|listener| container.listen(listener.into()))
+    listeners
+        .into_iter()
+        .try_for_each(|listener| container.listen(listener.into()))
+        .map_err(|error| error.to_string())
 }
 
 fn done(value: impl serde::Serialize) -> Vec<u8> {

@@ -248,7 +248,7 @@ impl ContainersInner {
     }
 
     /// Starts a monitor and waits for its first message, which reports success or failure.
-    pub fn run_monitor(&self, dir: &Path, role: &Role) -> Result<Result<(), String>, Error> {
+    pub(crate) fn run_monitor(&self, dir: &Path, role: &Role) -> Result<Result<(), String>, Error> {
         let what = || format!("start a monitor in {}", dir.display());
         dir::write_json(dir, dir::ROLE, role).tried(what)?;
         let lock = dir::lock(dir)

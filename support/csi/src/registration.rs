@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fmt, fs, io,
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
     time::Duration,
@@ -58,8 +58,8 @@ pub async fn driver(socket: &Path) -> Result<Option<Driver>, CallError> {
 }
 
 /// Reports the outcome of the registration to the driver's registrar.
-pub async fn notify(socket: &Path, outcome: &Result<(), String>) -> Result<(), CallError> {
-    let error = outcome.clone().err().unwrap_or_default();
+pub async fn notify(socket: &Path, outcome: &Result<(), impl fmt::Display + Sync>) -> Result<(), CallError> {
+    let error = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let status = plugin::RegistrationStatus { plugin_registered: outcome.is_ok(), error };
     Client::new(socket)?.call(&status, DEADLINE).await.map(drop)
 }

@@ -7,8 +7,8 @@ use std::{
 };
 
 use naru_wasm_engine::{
-    ContainerContext, Engine, EngineSettings, Extensions, HttpBody, Limits, LogStream, LogWriter,
-    NetworkError, PodHost, PodNetwork, Protocol,
+    AccessError, ContainerContext, Engine, EngineSettings, Extensions, HttpBody, Limits, LogStream,
+    LogWriter, NetworkError, PodHost, PodNetwork, Protocol,
 };
 use naru_wasm_settings::{ContainerSettings, KeyValueAccess};
 use parking_lot::Mutex;
@@ -115,7 +115,7 @@ impl PodHost for FakePod {
         self.events.lock().push(reason);
     }
 
-    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
+    async fn key_value_access(&self) -> Result<KeyValueAccess, AccessError> {
         unreachable!("databases do not use the key-value store")
     }
 }

@@ -24,7 +24,7 @@ mod tiers;
 
 pub use capability::Capability;
 pub use compile::{
-    Converter, EngineKind, Extensions, FileFormat, Inspection, Linkers, LoadError, MachineCode,
+    ConvertError, Converter, EngineKind, Extensions, FileFormat, Inspection, Linkers, LoadError, MachineCode,
     ManifestReader, MissingImports, Module, ModuleCode, ModuleKind, NextTier, Origin, Reuse, SettingsError,
     SpaceRequest, WASI_02, WASI_03, WasmFiles, confine_process, inspect, run_compiler,
 };
@@ -32,11 +32,11 @@ pub use demand::FileDemand;
 pub use engine::{Engine, EngineSettings};
 pub use instance::{
     Application, AssetSource, BackendCall, Backpressure, CapabilityStates, Connection, ConnectionAccount,
-    ContainerContext, CountedConnection, Egress, Environment, FileOwner, Guest, HostDir, HttpBody,
-    InstanceRequests, Limits, LogStream, LogWriter, Mount, NetworkError, NetworkNamespace, OpenDir,
-    OpenMount, OutOfCpuTime, PipeReader, PipeWriter, PodHost, PodNetwork, Program, Protocol, RequestEvent,
-    RequestObserver, RequestScope, Stdin, Streams, Termination, WeighHandle, create_socket,
-    create_socket_and_wait, data_service, failure_of, source_address, store_access,
+    ContainerContext, CopyError, CountedConnection, Egress, Environment, FileOwner, Guest, HostDir, HttpBody,
+    InstanceRequests, Limits, LogStream, LogWriter, Mount, MountError, NetworkError, NetworkNamespace,
+    OpenDir, OpenMount, OutOfCpuTime, PipeReader, PipeWriter, PodHost, PodNetwork, Program, Protocol,
+    RequestEvent, RequestObserver, RequestScope, Stdin, Streams, SubscriptionError, Termination, WeighHandle,
+    create_socket, create_socket_and_wait, data_service, failure_of, source_address, store_access,
 };
 pub use instance_source::InstanceSource;
 pub use lease::Lease;
@@ -44,4 +44,5 @@ pub use limits::{
     Admission, CallDepth, CpuAccount, Descriptors, FileThreads, GuestRun, HeldMemory, MemoryAccount,
     MemoryGuard, MemoryShortage, Metered, NoInstance, OutOfMemory, RequestQueue, Turn, event_loops,
 };
+pub use naru_data_client::AccessError;
 pub use tiers::CodeSource;

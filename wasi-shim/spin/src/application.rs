@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
+    error::ManifestError,
     locked::{LockedApplication, LockedComponent, Rights, Trigger},
     templates::Variables,
 };
@@ -36,16 +37,18 @@ pub struct Component {
 
 impl LockedApplication {
     /// The application for a container with this environment.
-    pub fn resolve(&self, env: &[(String, String)]) -> Result<Application, String> {
+    pub fn resolve(&self, env: &[(String, String)]) -> Result<Application, ManifestError> {
         let variables = Variables::new(&self.variables, env);
         let retained = env.iter().filter(|(name, _)| name == RETAIN).flat_map(|(_, ids)| ids.split(','));
         let retained: Vec<_> = retained.map(str::trim).filter(|id| !id.is_empty()).collect();
         if retained.is_empty() {
-            variables.check_required()?;
+            variables.check_required().map_err(ManifestError)?;
         }
         let mut named = self.triggers.iter().filter_map(Trigger::component).chain(retained.iter().copied());
         if let Some(id) = named.find(|id| self.components.iter().all(|component| component.id != *id)) {
-            return Err(format!("it has no component \"{id}\", which a trigger or {RETAIN} names"));
+            return Err(ManifestError(format!(
+                "it has no component \"{id}\", which a trigger or {RETAIN} names"
+            )));
         }
         let is_retained = |trigger: &&Trigger| {
             retained.is_empty() || trigger.component().is_none_or(|id| retained.contains(&id))
@@ -56,13 +59,15 @@ impl LockedApplication {
             if triggers.iter().any(|trigger| trigger.component() == Some(&component.id)) {
                 let resolved = component.resolve(index, &variables);
                 components
-                    .push(resolved.map_err(|error| format!("component \"{}\": {error}", component.id))?);
+                    .push(resolved.map_err(|error| {
+                        ManifestError(format!("component \"{}\": {error}", component.id))
+                    })?);
             }
         }
         let triggers = match triggers.as_slice() {
-            [] => return Err("its Spin application has no triggers".into()),
+            [] => return Err(ManifestError("its Spin application has no triggers".into())),
             [only] if only.trigger_type == "command" => None,
-            triggers => Some(self.resolve_triggers(triggers, &variables)?),
+            triggers => Some(self.resolve_triggers(triggers, &variables).map_err(ManifestError)?),
         };
         Ok(Application { name: self.metadata.name.clone(), components, triggers })
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use naru_wasm_settings::CronTrigger;
 
-use crate::locked::LockedApplication;
+use crate::{error::ManifestError, locked::LockedApplication};
 
 /// The most bytes of an expression.
 const MAX_EXPRESSION: usize = 200;
@@ -25,19 +25,19 @@ impl LockedApplication {
     ///
     /// # Errors
     /// An expression is invalid, or no schedule has the same times.
-    pub fn cron_triggers(&self) -> Result<Vec<CronTrigger>, String> {
+    pub fn cron_triggers(&self) -> Result<Vec<CronTrigger>, ManifestError> {
         let (mut found, mut names) = (Vec::new(), BTreeSet::new());
         for trigger in self.triggers.iter().filter(|trigger| trigger.trigger_type == "cron") {
             let setting = |name: &str| {
                 trigger.trigger_config[name]
                     .as_str()
-                    .ok_or_else(|| format!("a trigger of type cron has no {name}"))
+                    .ok_or_else(|| ManifestError(format!("a trigger of type cron has no {name}")))
             };
             let (component, expression) = (setting("component")?, setting("cron_expression")?);
             let cron = convert(expression).map_err(|reason| {
-                format!(
+                ManifestError(format!(
                     "the cron_expression \"{expression:.100}\" of component \"{component:.100}\" {reason}"
-                )
+                ))
             })?;
             let label = label(component);
             let (mut name, mut number) = (label.clone(), 1);

@@ -5,13 +5,14 @@
 //! Invariant: a manifest may have taken over that process. Its response costs bounded time and memory, and says nothing
 //! that a manifest could not.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     application::{Application, MAX_SETTING},
+    error::ManifestError,
     locked::{FileContent, LockedApplication, MAX_COMPONENTS, MAX_TRIGGERS},
 };
 
@@ -23,7 +24,6 @@ const MAX_ERROR: usize = 2000;
 const ENTRY_BYTES: usize = 128;
 /// The memory that a router can take for one byte of a route, in bytes.
 const ROUTE_BYTES: usize = 64;
-const MALFORMED: &str = "the process that reads its Spin manifest has sent a malformed response";
 
 /// The unparsed description of an application.
 pub struct Description {
@@ -44,7 +44,7 @@ type EncodedFile = (usize, String, bool, String);
 
 impl Description {
     /// Parses the description in this process. Its time has no useful bound, so this is not for nodes.
-    pub fn parse(&self) -> Result<LockedApplication, String> {
+    pub fn parse(&self) -> Result<LockedApplication, ManifestError> {
         let Some(digests) = &self.digests else { return LockedApplication::from_json(&self.text) };
         let digests = digests.iter().map(|(path, digest)| (path.as_str(), digest.as_str()));
         LockedApplication::from_manifest(&self.text, &digests.collect())
@@ -55,10 +55,9 @@ impl Description {
     pub fn application(
         &self,
         env: Vec<(String, String)>,
-        send: impl FnOnce(&[u8]) -> Result<Vec<u8>, String>,
-    ) -> Result<(Application, u64), String> {
-        let response = send(&self.request(&Query::Application { env }))?;
-        let (application, size) = decode::<Application>(&response)?;
+        send: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>,
+    ) -> Result<(Application, u64), ManifestError> {
+        let (application, size) = decode::<Application>(send(&self.request(&Query::Application { env })))?;
         let routes = || {
             let http = application.triggers.iter().flat_map(|triggers| &triggers.http);
             http.filter_map(|trigger| trigger.route.as_ref()).map(String::len)
@@ -68,7 +67,7 @@ impl Description {
         // A route is joined to the application's base.
         let has_long_route = routes().any(|length| length > 2 * MAX_SETTING + 1);
         if application.components.len() > MAX_COMPONENTS || triggers > MAX_TRIGGERS || has_long_route {
-            return Err(MALFORMED.into());
+            return Err(malformed());
         }
         // The runtime and the worker have a copy each.
         let kept = 2 * size + ROUTE_BYTES * routes().sum::<usize>();
@@ -80,13 +79,13 @@ impl Description {
     /// The request has no environment. So the result depends only on the image, and containers of all namespaces can share it.
     pub fn files(
         &self,
-        send: impl FnOnce(&[u8]) -> Result<Vec<u8>, String>,
-    ) -> Result<Vec<(usize, String, FileContent)>, String> {
-        let (files, _) = decode::<Vec<EncodedFile>>(&send(&self.request(&Query::Files))?)?;
+        send: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>,
+    ) -> Result<Vec<(usize, String, FileContent)>, ManifestError> {
+        let (files, _) = decode::<Vec<EncodedFile>>(send(&self.request(&Query::Files)))?;
         let mut decoded = Vec::new();
         for (index, path, is_inline, content) in files {
             let content = if is_inline {
-                FileContent::Inline(STANDARD_NO_PAD.decode(content).map_err(|_| MALFORMED)?)
+                FileContent::Inline(STANDARD_NO_PAD.decode(content).map_err(|_| malformed())?)
             } else {
                 FileContent::Digest(content)
             };
@@ -112,7 +111,7 @@ pub fn respond(request: &[u8]) -> Vec<u8> {
         Some((Query::Files, description)) => {
             encode(description.parse().and_then(|locked| encoded_files(&locked)))
         }
-        None => encode::<()>(Err("the request to read its Spin manifest is malformed".into())),
+        None => encode::<()>(Err(ManifestError("the request to read its Spin manifest is malformed".into()))),
     }
 }
 
@@ -122,7 +121,7 @@ fn parse_request(request: &[u8]) -> Option<(Query, Description)> {
     Some((query, Description { text: text.to_owned(), digests }))
 }
 
-fn encoded_files(locked: &LockedApplication) -> Result<Vec<EncodedFile>, String> {
+fn encoded_files(locked: &LockedApplication) -> Result<Vec<EncodedFile>, ManifestError> {
     let mut files = Vec::new();
     for file in locked.files() {
         files.push(match file? {
@@ -135,20 +134,25 @@ fn encoded_files(locked: &LockedApplication) -> Result<Vec<EncodedFile>, String>
     Ok(files)
 }
 
-fn encode<T: Serialize>(result: Result<T, String>) -> Vec<u8> {
-    serde_json::to_vec(&result).expect("all keys are strings")
+fn encode<T: Serialize>(result: Result<T, ManifestError>) -> Vec<u8> {
+    serde_json::to_vec(&result.map_err(|error| error.0)).expect("all keys are strings")
 }
 
 /// The value of a response, and the bytes of memory that it takes by estimate.
-fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<(T, usize), String> {
-    let entries = entries(response);
+fn decode<T: DeserializeOwned>(response: io::Result<Vec<u8>>) -> Result<(T, usize), ManifestError> {
+    let response = response.map_err(|error| ManifestError(error.to_string()))?;
+    let entries = entries(&response);
     if entries > MAX_ENTRIES {
-        return Err("its Spin application has too many entries".into());
+        return Err(ManifestError("its Spin application has too many entries".into()));
     }
     // The parser's error could quote a variable.
-    let result: Result<T, String> = serde_json::from_slice(response).map_err(|_| MALFORMED)?;
-    let value = result.map_err(|error| format!("{error:.MAX_ERROR$}"))?;
+    let result: Result<T, String> = serde_json::from_slice(&response).map_err(|_| malformed())?;
+    let value = result.map_err(|error| ManifestError(format!("{error:.MAX_ERROR$}")))?;
     Ok((value, response.len() + ENTRY_BYTES * entries))
+}
+
+fn malformed() -> ManifestError {
+    ManifestError("the process that reads its Spin manifest has sent a malformed response".into())
 }
 
 /// The number of elements and members in a JSON text, where an empty array or object counts as one.
@@ -188,7 +192,7 @@ mod tests {
         Description { text: format!("{locked:#}"), digests: None }
     }
 
-    fn honest(request: &[u8]) -> Result<Vec<u8>, String> {
+    fn honest(request: &[u8]) -> io::Result<Vec<u8>> {
         Ok(respond(request))
     }
 
@@ -230,7 +234,7 @@ mod tests {
             (json!({"Ok": vec![0; MAX_ENTRIES]}), "too many entries"),
             (json!({"Err": "x".repeat(2 * MAX_ERROR)}), "xxx"),
         ] {
-            let error = read(&response).unwrap_err();
+            let error = read(&response).unwrap_err().to_string();
             assert!(
                 error.contains(expected) && error.len() <= MAX_ERROR && !error.contains("hunter2"),
                 "{error}"

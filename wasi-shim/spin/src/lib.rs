@@ -1,11 +1,12 @@
 //! Reads Spin applications: the locked form in images, `spin.toml`, and the runtime configuration.
 //!
-//! Pure: the caller reads the files. Errors are messages for the user, and contain no values of variables.
+//! Pure: the caller reads the files.
 
 mod application;
 mod cron;
 mod dependency;
 mod description;
+mod error;
 mod locked;
 mod manifest;
 mod runtime_config;
@@ -16,6 +17,7 @@ mod toml_file;
 pub use application::{Application, Component};
 pub use dependency::{Dependency, Inheritance};
 pub use description::{Description, respond};
+pub use error::{ManifestError, RuntimeConfigError};
 pub use locked::{FileContent, LockedApplication};
 pub use manifest::Manifest;
 pub use naru_wasm_settings::CronTrigger;

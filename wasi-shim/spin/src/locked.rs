@@ -6,6 +6,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::error::ManifestError;
+
 /// Each component is compiled.
 pub const MAX_COMPONENTS: usize = 200;
 pub const MAX_TRIGGERS: usize = 1000;
@@ -92,14 +94,14 @@ pub enum FileContent {
 }
 
 impl LockedApplication {
-    pub fn from_json(json: &str) -> Result<Self, String> {
+    pub fn from_json(json: &str) -> Result<Self, ManifestError> {
         let count = |wanted: u8| json.bytes().filter(|byte| *byte == wanted).count();
         if count(b'{') + count(b'[') > MAX_COLLECTIONS || count(b',') > 4 * MAX_COLLECTIONS {
-            return Err("its Spin application has too many entries".into());
+            return Err(ManifestError("its Spin application has too many entries".into()));
         }
         let locked: Self = serde_json::from_str(json)
-            .map_err(|error| format!("its Spin application is malformed: {error:.300}"))?;
-        locked.checked()
+            .map_err(|error| ManifestError(format!("its Spin application is malformed: {error:.300}")))?;
+        locked.checked().map_err(ManifestError)
     }
 
     pub fn to_json(&self) -> String {
@@ -136,7 +138,7 @@ impl LockedApplication {
     }
 
     /// The files of all components, each with the index of its component and its path in the guest.
-    pub fn files(&self) -> impl Iterator<Item = Result<(usize, &str, FileContent), String>> {
+    pub fn files(&self) -> impl Iterator<Item = Result<(usize, &str, FileContent), ManifestError>> {
         self.components.iter().enumerate().flat_map(|(index, component)| {
             component.files.iter().map(move |file| {
                 let content = match &file.inline {
@@ -145,8 +147,8 @@ impl LockedApplication {
                     }
                     None => file.digest.clone().map(FileContent::Digest),
                 };
-                let content =
-                    content.ok_or_else(|| format!("the file {} has no valid content", file.path))?;
+                let content = content
+                    .ok_or_else(|| ManifestError(format!("the file {} has no valid content", file.path)))?;
                 Ok((index, file.path.as_str(), content))
             })
         })

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     dependency::Dependency,
+    error::ManifestError,
     locked::{
         Content, LockedApplication, LockedComponent, MAX_COMPONENTS, Metadata, Rights, Trigger, Variable,
     },
@@ -95,19 +96,19 @@ struct Locker<'a> {
 
 impl LockedApplication {
     /// Reads the manifest of an image. `digests` has the image's files, by paths such as `assets/a.txt`.
-    pub fn from_manifest(text: &str, digests: &BTreeMap<&str, &str>) -> Result<Self, String> {
+    pub fn from_manifest(text: &str, digests: &BTreeMap<&str, &str>) -> Result<Self, ManifestError> {
         let known: BTreeSet<&str> = digests.values().copied().collect();
         // Nodes download nothing but images.
         Manifest::parse(text)?.lock(digests, |source, _| match source {
-            Source::Path(path) => match digests.get(normalized(path)?.as_str()) {
+            Source::Path(path) => match digests.get(normalized(path).map_err(ManifestError)?.as_str()) {
                 Some(digest) => Ok((*digest).to_owned()),
-                None => Err(format!("its source {path} is not in the image")),
+                None => Err(ManifestError(format!("its source {path} is not in the image"))),
             },
             Source::Url { digest, .. } if known.contains(digest) => Ok(digest.to_owned()),
-            Source::Url { .. } | Source::Package => {
-                Err("its source is not in the image: add the file at any path, or use `spin registry push`"
-                    .into())
-            }
+            Source::Url { .. } | Source::Package => Err(ManifestError(
+                "its source is not in the image: add the file at any path, or use `spin registry push`"
+                    .into(),
+            )),
         })
     }
 }
@@ -115,19 +116,24 @@ impl LockedApplication {
 impl Manifest {
     /// As [`Manifest::parse`], for a project's directory: the `source` of files may be outside of it, and [`Manifest::lock`]
     /// has dependencies composed.
-    pub fn parse_local(text: &str) -> Result<Self, String> {
+    pub fn parse_local(text: &str) -> Result<Self, ManifestError> {
         Ok(Self { is_local: true, ..Self::parse(text)? })
     }
 
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let version = toml_file::parse::<Version>(NAME, text)?.spin_manifest_version;
+    pub fn parse(text: &str) -> Result<Self, ManifestError> {
+        let version = toml_file::parse::<Version>(NAME, text).map_err(ManifestError)?.spin_manifest_version;
         let (locked, mut components) = match version {
-            _ if version == "1" => toml_file::parse::<Manifest1>(NAME, text)?.into_parts(),
-            _ if version == 2 => toml_file::parse::<Manifest2>(NAME, text)?.into_parts()?,
+            _ if version == "1" => {
+                toml_file::parse::<Manifest1>(NAME, text).map_err(ManifestError)?.into_parts()
+            }
+            _ if version == 2 => toml_file::parse::<Manifest2>(NAME, text)
+                .map_err(ManifestError)?
+                .into_parts()
+                .map_err(ManifestError)?,
             _ => {
-                return Err(format!(
+                return Err(ManifestError(format!(
                     "{NAME} has the spin_manifest_version {version}, and \"1\" and 2 are known"
-                ));
+                )));
             }
         };
         // One more than the limit makes the check fail.
@@ -156,8 +162,8 @@ impl Manifest {
     pub fn lock(
         mut self,
         digests: &BTreeMap<&str, &str>,
-        mut source: impl FnMut(Source<'_>, &[Dependency<'_>]) -> Result<String, String>,
-    ) -> Result<LockedApplication, String> {
+        mut source: impl FnMut(Source<'_>, &[Dependency<'_>]) -> Result<String, ManifestError>,
+    ) -> Result<LockedApplication, ManifestError> {
         let mut locker = Locker { digests, is_local: self.is_local, comparisons: 0, files: 0 };
         let libraries = self.take_libraries();
         for mut component in self.components {
@@ -170,13 +176,14 @@ impl Manifest {
                 .map(|(name, entry)| Dependency::parse(name, entry, inherits_all, &libraries))
                 .collect();
             let locked = dependencies
+                .map_err(ManifestError)
                 .and_then(|dependencies| source(Source::of(&component.source), &dependencies))
-                .and_then(|digest| locker.lock(component, digest));
+                .and_then(|digest| locker.lock(component, digest).map_err(ManifestError));
             self.locked
                 .components
-                .push(locked.map_err(|error| format!("{NAME}, component \"{id}\": {error}"))?);
+                .push(locked.map_err(|error| ManifestError(format!("{NAME}, component \"{id}\": {error}")))?);
         }
-        self.locked.checked()
+        self.locked.checked().map_err(ManifestError)
     }
 
     /// The sources of the components that others depend on, by id. Removes those without a trigger, which have nothing to run.
@@ -360,13 +367,13 @@ fn leaves_dir(path: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn lock(text: &str) -> Result<LockedApplication, String> {
+    fn lock(text: &str) -> Result<LockedApplication, ManifestError> {
         let files = ["a.wasm", "assets/a.txt", "assets/b/c.txt", "assets/b/key", "assets2/x"]
             .map(|path| (path, path));
         LockedApplication::from_manifest(text, &files.into())
     }
 
-    fn with_component(component: &str) -> Result<LockedApplication, String> {
+    fn with_component(component: &str) -> Result<LockedApplication, ManifestError> {
         lock(&format!(
             "spin_manifest_version = 2\napplication.name = 'shop'\nvariables.host.default = ''\n\
              trigger.http = [{{ route = '/...', component = {{ source = './a.wasm', {component} }} }}]"
@@ -439,7 +446,7 @@ mod tests {
             ("dependencies.auth = '1.0'", "auth is not composed"),
             ("files = ", "spin.toml, line 4"),
         ] {
-            let error = resolve(component).unwrap_err();
+            let error = resolve(component).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }
@@ -447,15 +454,16 @@ mod tests {
     #[test]
     fn a_variable_stays_out_of_errors() {
         let locked = with_component("allowed_outbound_hosts = ['{{ host }}']").unwrap();
-        let error = locked.resolve(&[("HOST".into(), "password=hunter2".into())]).unwrap_err();
+        let error = locked.resolve(&[("HOST".into(), "password=hunter2".into())]).unwrap_err().to_string();
         assert!(error.contains("{{ host }}") && !error.contains("hunter2"), "{error}");
     }
 
     #[test]
     fn descriptions_that_take_too_much_memory_are_refused() {
-        let error = with_component(&format!("x = [{}]", "{a.a.a=1},".repeat(20_000))).unwrap_err();
+        let error =
+            with_component(&format!("x = [{}]", "{a.a.a=1},".repeat(20_000))).unwrap_err().to_string();
         assert!(error.contains("spin.toml has more than"), "{error}");
         let json = format!(r#"{{"metadata": {{"trigger": [{}1]}}}}"#, r#"{"a":1},"#.repeat(200_000));
-        assert!(LockedApplication::from_json(&json).unwrap_err().contains("too many entries"));
+        assert!(LockedApplication::from_json(&json).unwrap_err().to_string().contains("too many entries"));
     }
 }

@@ -7,7 +7,7 @@ use naru_wasm_settings::{
 };
 use serde::{Deserialize, de::IgnoredAny};
 
-use crate::toml_file;
+use crate::{error::RuntimeConfigError, toml_file};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -44,13 +44,17 @@ enum BlobConfig {
 }
 
 impl RuntimeConfig {
-    pub fn parse(text: &str) -> Result<Self, String> {
-        toml_file::parse("runtime-config.toml", text)
+    pub fn parse(text: &str) -> Result<Self, RuntimeConfigError> {
+        toml_file::parse("runtime-config.toml", text).map_err(RuntimeConfigError)
     }
 
     /// Adds the backends to `settings`, and returns the keys that have no effect here. Spin's own stores become those of
     /// the cluster: `default_store`, and `default_store.LABEL`.
-    pub fn apply(self, settings: &mut ContainerSettings, default_store: &str) -> Result<Vec<String>, String> {
+    pub fn apply(
+        self,
+        settings: &mut ContainerSettings,
+        default_store: &str,
+    ) -> Result<Vec<String>, RuntimeConfigError> {
         let mut ignored: Vec<_> = self.others.into_keys().collect();
         for (label, config) in self.key_value_store {
             let store = match config {
@@ -64,9 +68,9 @@ impl RuntimeConfig {
         }
         for (label, DatabaseConfig::Spin { path }) in self.sqlite_database {
             if path.is_some() && settings.sqlite.dir.is_temporary {
-                return Err(format!(
+                return Err(RuntimeConfigError(format!(
                     "sqlite_database.{label} has a path, but would be temporary: mount its volume at /.naru/sqlite, with the file as {label}.db"
-                ));
+                )));
             }
             ignored.extend(path.map(|_| format!("sqlite_database.{label}.path")));
             if label != DEFAULT_LABEL {
@@ -87,7 +91,7 @@ mod tests {
     #[test]
     fn errors_have_the_line_and_no_password() {
         for text in ["\nkey_value_store.a = 'redis://:hunter2@a'", "\nurl = 'redis://:hunter2@a"] {
-            let error = RuntimeConfig::parse(text).unwrap_err();
+            let error = RuntimeConfig::parse(text).unwrap_err().to_string();
             assert!(error.contains("line 2") && !error.contains("hunter2"), "{error}");
         }
     }
@@ -111,6 +115,6 @@ mod tests {
             RuntimeConfig::parse("sqlite_database.default = { type = 'spin', path = '/data/a.db' }").unwrap();
         let mut settings = ContainerSettings::default();
         settings.sqlite.dir.is_temporary = true;
-        assert!(config.apply(&mut settings, "shop").unwrap_err().contains("/.naru/sqlite"));
+        assert!(config.apply(&mut settings, "shop").unwrap_err().to_string().contains("/.naru/sqlite"));
     }
 }

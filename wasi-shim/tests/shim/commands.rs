@@ -119,7 +119,7 @@ async fn a_mount_that_does_not_exist_is_an_error_at_the_start() {
     let node = Node::new();
     let mut spec = spec(node.wat(LOOPS).await, Log::default().into());
     spec.components[0].program.mounts = vec![mount("/nowhere/at-all", "/data", false)];
-    let error = naru_wasi_shim::start(&node.engine, spec).await.err().unwrap();
+    let error = naru_wasi_shim::start(&node.engine, spec).await.err().unwrap().to_string();
     assert!(error.starts_with("cannot open /nowhere/at-all for the mount /data: No such file"), "{error}");
 }
 
@@ -152,7 +152,7 @@ async fn dropping_the_last_handle_kills_the_guest() {
     let (container, _) = node.start(module.clone(), |_| {}).await;
     let refused =
         naru_wasi_shim::start(&node.engine, spec(module.clone(), Log::default().into())).await.err().unwrap();
-    assert_eq!(refused, "the node has no capacity for another wasm instance");
+    assert_eq!(refused.to_string(), "the node has no capacity for another wasm instance");
     drop(container);
     within(async {
         while naru_wasi_shim::start(&node.engine, spec(module.clone(), Log::default().into())).await.is_err()

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use naru_wasi_shim::{
-    ComponentSpec, Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits, LogStream, LogWriter,
-    Module, Mount, NetworkError, PodHost, PodNetwork, Program, Protocol, Reuse,
+    AccessError, ComponentSpec, Container, ContainerSpec, Engine, EngineSettings, HttpBody, Limits,
+    LogStream, LogWriter, Module, Mount, NetworkError, PodHost, PodNetwork, Program, Protocol, Reuse,
 };
 use naru_wasm_settings::{ContainerSettings, KeyValueAccess};
 use parking_lot::Mutex;
@@ -142,8 +142,8 @@ impl PodHost for Log {
         self.write(LogStream::Stderr, format!("event {reason}: {message}\n").as_bytes());
     }
 
-    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
-        Err("there is no cluster".into())
+    async fn key_value_access(&self) -> Result<KeyValueAccess, AccessError> {
+        Err(AccessError("there is no cluster".into()))
     }
 }
 

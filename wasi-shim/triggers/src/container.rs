@@ -75,6 +75,32 @@ pub struct Stats {
     pub instances: u64,
 }
 
+/// Why a container cannot start. The messages are for the user.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// A later attempt may succeed.
+    #[error("the node has no capacity for another wasm instance")]
+    NoCapacity,
+    /// Its components, triggers or settings cannot be used: a mount cannot be opened, for example.
+    #[error("{0}")]
+    Configuration(String),
+}
+
+/// Why a container cannot accept connections: its namespace has no file descriptors left, for example.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ListenError(String);
+
+/// A new memory limit is below the container's use. Both are in bytes.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the memory limit cannot be {limit} bytes: the container uses {used}, and WebAssembly memory does not shrink"
+)]
+pub struct SetLimitsError {
+    limit: u64,
+    used: u64,
+}
+
 /// A container, running or exited. Clones share it. It is killed when the last clone is dropped.
 #[derive(Clone)]
 pub struct Container(Arc<Handle>);
@@ -107,14 +133,18 @@ impl Drop for Handle {
 
 impl Container {
     /// Starts a container.
-    ///
-    /// # Errors
-    /// A user-facing message, for example that a mount cannot be opened.
-    pub async fn start(engine: &Engine, spec: ContainerSpec, subscribe: Subscribe) -> Result<Self, String> {
+    pub async fn start(
+        engine: &Engine,
+        spec: ContainerSpec,
+        subscribe: Subscribe,
+    ) -> Result<Self, StartError> {
         let ContainerSpec { name, components, triggers, settings, host, limits, network, log, .. } = spec;
         let is_static_site = components.is_empty() && settings.assets.is_some();
-        let entry_points =
-            if is_static_site { Vec::new() } else { entry_points(&components, triggers.as_ref())? };
+        let entry_points = if is_static_site {
+            Vec::new()
+        } else {
+            entry_points(&components, triggers.as_ref()).map_err(StartError::Configuration)?
+        };
         let accounts = engine.accounts(&spec.namespace, limits);
         let context = ContainerContext::new(name, spec.namespace, settings, network, host, log, accounts);
         // Stops the tasks of capabilities if the start fails.
@@ -129,7 +159,10 @@ impl Container {
                 let assets = Assets::open(&context, !is_static_site)?;
                 environments(&engine, &context, components, &streams).map(|configured| (assets, configured))
             });
-            configured.await.unwrap_or_else(|panic| Err(panic.to_string()))?
+            configured
+                .await
+                .unwrap_or_else(|panic| Err(panic.to_string()))
+                .map_err(StartError::Configuration)?
         };
         let sources = entry_points.iter().map(|(component, kind)| {
             let (module, environment) = environments[*component].clone();
@@ -141,10 +174,11 @@ impl Container {
             Some(triggers) => triggers.serves_http(),
             None => lifecycle.command().is_none(),
         };
-        let server = is_http.then(|| HttpServer::new(&lifecycle, triggers.as_ref(), assets)).transpose()?;
+        let server = is_http.then(|| HttpServer::new(&lifecycle, triggers.as_ref(), assets));
+        let server = server.transpose().map_err(StartError::Configuration)?;
         let container = Self::new(lifecycle.clone(), server, input);
         if lifecycle.command().is_some_and(|source| !command::start(&lifecycle, source)) {
-            return Err("the node has no capacity for another wasm instance".into());
+            return Err(StartError::NoCapacity);
         }
         for trigger in triggers.into_iter().flat_map(|triggers| triggers.messages) {
             lifecycle.tasks.spawn(message::run(lifecycle.clone(), trigger, subscribe));
@@ -166,11 +200,8 @@ impl Container {
     }
 
     /// Accepts connections on a non-blocking `listener`. Only for wasi:http containers.
-    ///
-    /// # Errors
-    /// A user-facing message, for example that the namespace has no file descriptors left.
-    pub fn listen(&self, listener: std::net::TcpListener) -> Result<(), String> {
-        self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, listener))
+    pub fn listen(&self, listener: std::net::TcpListener) -> Result<(), ListenError> {
+        self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, listener).map_err(ListenError))
     }
 
     /// Makes a wasi:http container exit, unless it has a connection, a request or a running guest. Returns whether it has
@@ -320,14 +351,12 @@ impl Container {
     /// Changes the limits of a running container.
     ///
     /// # Errors
-    /// A user-facing message if the container uses more memory than the new limit. Then no limit changes.
-    pub fn set_limits(&self, limits: Limits) -> Result<(), String> {
+    /// If the container uses more memory than the new limit. Then no limit changes.
+    pub fn set_limits(&self, limits: Limits) -> Result<(), SetLimitsError> {
         let container = self.lifecycle();
         let Limits { memory_bytes, cpu_shares, cpu_limit_millis, .. } = limits;
         let memory = memory_bytes.unwrap_or(container.engine.default_memory_limit());
-        container.context.memory.set_limit(memory).map_err(|used| {
-            format!("the memory limit cannot be {memory} bytes: the container uses {used}, and WebAssembly memory does not shrink")
-        })?;
+        container.context.memory.set_limit(memory).map_err(|used| SetLimitsError { limit: memory, used })?;
         container.context.cpu.set_limits(cpu_shares, cpu_limit_millis);
         Ok(())
     }
@@ -408,7 +437,7 @@ fn environments(
             .iter()
             .any(|mount| matches!(mount.dir, naru_wasm_engine::HostDir::At(_)))
         {
-            environment.open_mounts()?;
+            environment.open_mounts().map_err(|error| error.to_string())?;
         }
         Ok((module, environment))
     };

@@ -10,7 +10,9 @@ mod lifecycle;
 mod message;
 mod task;
 
-pub use container::{AdmittedCaller, ComponentSpec, Container, ContainerSpec, Stats};
+pub use container::{
+    AdmittedCaller, ComponentSpec, Container, ContainerSpec, ListenError, SetLimitsError, StartError, Stats,
+};
 pub use exec::{Exec, ExecError};
 pub use http::Caller;
 pub use lifecycle::{ExitReason, ExitStatus};

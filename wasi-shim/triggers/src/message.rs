@@ -8,7 +8,9 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use naru_records::{Failure, Recording};
 use naru_tasks::BackoffSchedule;
-use naru_wasm_engine::{Admission, ContainerContext, Lease, Metered, ModuleKind, RequestEvent, failure_of};
+use naru_wasm_engine::{
+    Admission, ContainerContext, Lease, Metered, ModuleKind, RequestEvent, SubscriptionError, failure_of,
+};
 use naru_wasm_settings::MessageTrigger;
 use tokio::sync::oneshot;
 use wasmtime::component::{ComponentType, Lift};
@@ -17,11 +19,13 @@ use crate::lifecycle::Lifecycle;
 
 const RECONNECT: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(100), Duration::from_secs(5));
 
-/// Subscribes to a channel. Errors are messages for the user.
-pub type Subscribe =
-    for<'a> fn(&'a Arc<ContainerContext>, &'a MessageTrigger) -> BoxFuture<'a, Result<Messages, String>>;
+/// Subscribes to a channel.
+pub type Subscribe = for<'a> fn(
+    &'a Arc<ContainerContext>,
+    &'a MessageTrigger,
+) -> BoxFuture<'a, Result<Messages, SubscriptionError>>;
 
-type Messages = BoxStream<'static, Result<Vec<u8>, String>>;
+type Messages = BoxStream<'static, Result<Vec<u8>, SubscriptionError>>;
 
 #[derive(Debug, Clone, Copy, ComponentType, Lift)]
 #[component(enum)]
@@ -82,9 +86,10 @@ async fn receive(
     source: usize,
     channel: &str,
     mut messages: Messages,
-) -> Result<(), String> {
+) -> Result<(), SubscriptionError> {
     while let Some(message) = container.stopping.run_until_cancelled(messages.next()).await {
-        let message = message.ok_or("the server closed the connection")??;
+        let message =
+            message.ok_or_else(|| SubscriptionError("the server closed the connection".into()))??;
         handle(container.clone(), source, channel, message).await;
     }
     Ok(())

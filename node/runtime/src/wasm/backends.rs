@@ -7,7 +7,7 @@ use std::{fs, path::Path};
 
 use k8s_cri::v1 as cri;
 use naru_protocol::WasmOptions;
-use naru_wasi_shim::{PodHost, is_blobstore, is_key_value, is_sqlite, read_migrations};
+use naru_wasi_shim::{MigrationError, PodHost, is_blobstore, is_key_value, is_sqlite, read_migrations};
 use naru_wasm_settings::{
     BlobStore, ComponentSettings, ContainerSettings, DEFAULT_LABEL, DataDir, Grant, KeyValueStore, Migration,
     SqliteSettings,
@@ -106,7 +106,10 @@ impl BackendMounts {
             match names[..] {
                 // Its bucket would hide the mounted blobs.
                 ["runtime-config.toml"] if settings.copy_data_to.is_some() => {}
-                ["runtime-config.toml"] => config = RuntimeConfig::parse(&read(mount, MAX_TEXT)?)?,
+                ["runtime-config.toml"] => {
+                    config =
+                        RuntimeConfig::parse(&read(mount, MAX_TEXT)?).map_err(|error| error.to_string())?
+                }
                 [_, "sqlite"] => (settings.sqlite.dir, settings.sqlite.owner) = (data_dir(mount)?, None),
                 [_, "blobs"] => settings.blob_store = BlobStore::Directory(data_dir(mount)?),
                 [_, "migrations"] => add_migrations(mount, DEFAULT_LABEL, &mut settings.sqlite.migrations)?,
@@ -119,7 +122,7 @@ impl BackendMounts {
                 }
             }
         }
-        let ignored = config.apply(&mut settings, &default_store)?;
+        let ignored = config.apply(&mut settings, &default_store).map_err(|error| error.to_string())?;
         for (label, name) in options.key_value_labels {
             if matches!(settings.key_value_stores.get(&label), Some(KeyValueStore::Redis { .. })) {
                 return Err(format!(
@@ -211,11 +214,13 @@ fn add_migrations(mount: &Mounted, database: &str, all: &mut Vec<Migration>) -> 
         }
     }
     let mut remaining = MAX_TEXT - all.iter().map(|migration| migration.sql.len() as u64).sum::<u64>();
-    all.extend(read_migrations(database, &paths, |path| {
-        let text = read(&mount.below(path.as_ref()).map_err(failed)?, remaining)?;
+    let migrations = read_migrations(database, &paths, |path| {
+        let file = mount.below(path.as_ref()).map_err(failed).map_err(MigrationError)?;
+        let text = read(&file, remaining).map_err(MigrationError)?;
         remaining -= text.len() as u64;
         Ok(text)
-    })?);
+    });
+    all.extend(migrations.map_err(|error| error.to_string())?);
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use k8s_cri::v1::PodSandboxMetadata;
-use naru_wasi_shim::PodHost;
+use naru_wasi_shim::{AccessError, PodHost};
 use naru_wasm_settings::KeyValueAccess;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
@@ -57,7 +57,7 @@ impl PodHost for ContainerHost {
         }
     }
 
-    async fn key_value_access(&self) -> Result<KeyValueAccess, String> {
-        self.key_value.access(&self.pod, &self.credentials).await
+    async fn key_value_access(&self) -> Result<KeyValueAccess, AccessError> {
+        self.key_value.access(&self.pod, &self.credentials).await.map_err(AccessError)
     }
 }

@@ -164,7 +164,7 @@ impl HasData for Files {
 
 /// `wasi:filesystem/preopens#get-directories`.
 pub fn directories(guest: &mut Guest) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
-    let mounts = guest.environment().open_mounts().map_err(wasmtime::Error::msg)?;
+    let mounts = guest.environment().open_mounts().map_err(wasmtime::Error::new)?;
     guest.state::<Files>().mounts = Some(mounts.clone());
     let table = guest.table();
     let handle =

@@ -275,7 +275,7 @@ fn os_error(error: io::Error) -> Error {
 /// The guest's open directories, by their descriptor numbers.
 fn dirs(guest: &mut Guest) -> CallResult<&mut HashMap<Fd, Dir>> {
     if guest.state::<Files>().mounts.is_none() {
-        let mounts = guest.environment().open_mounts().map_err(wasmtime::Error::msg).map_err(Error::trap)?;
+        let mounts = guest.environment().open_mounts().map_err(wasmtime::Error::new).map_err(Error::trap)?;
         let state = guest.state::<Files>();
         let preopened = mounts.iter().filter(|mount| mount.is_preopened).zip(FIRST_MOUNT..);
         state.numbered.extend(preopened.map(|(mount, number)| (Fd::from(number), mount.dir.clone())));

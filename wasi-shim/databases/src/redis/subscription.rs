@@ -6,7 +6,7 @@ use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
-use naru_wasm_engine::ContainerContext;
+use naru_wasm_engine::{ContainerContext, SubscriptionError};
 use tokio::{io::AsyncBufReadExt as _, time::timeout};
 
 use super::{
@@ -27,18 +27,18 @@ pub async fn subscribe(
     context: &Arc<ContainerContext>,
     url: &str,
     channel: &str,
-) -> Result<BoxStream<'static, Result<Vec<u8>, String>>, String> {
-    let address = RedisAddress::parse(url).map_err(|error| format!("Redis: {error}"))?;
+) -> Result<BoxStream<'static, Result<Vec<u8>, SubscriptionError>>, SubscriptionError> {
+    let address = RedisAddress::parse(url).map_err(|error| SubscriptionError(format!("Redis: {error}")))?;
     let subscribed = with_timeout(async {
         let mut session = RedisSession::connect(context, &context.egress, &address).await?;
         session.exchange(&[RedisCommand::new("SUBSCRIBE").arg(channel)]).await?;
         Ok(session)
     });
-    let session = subscribed.await.map_err(|error| format!("{address}: {error}"))?;
+    let session = subscribed.await.map_err(|error| SubscriptionError(format!("{address}: {error}")))?;
     let messages = stream::try_unfold(session, |mut session| async move {
         match next_message(&mut session).await {
             Ok(message) => Ok(Some((message, session))),
-            Err(error) => Err(format!("{}: {error}", session.address)),
+            Err(error) => Err(SubscriptionError(format!("{}: {error}", session.address))),
         }
     });
     Ok(messages.boxed())

@@ -15,7 +15,7 @@ use naru_data_client::{
     DataService, Error, Request, Response,
     databases::{DatabaseName, DatabaseOperation},
 };
-use naru_wasm_engine::{ContainerContext, data_service};
+use naru_wasm_engine::{ContainerContext, CopyError, data_service};
 use rustix::fs::{Mode, OFlags};
 
 use super::{files::database_path, job, policy};
@@ -41,34 +41,33 @@ pub struct DatabaseCopy {
 
 impl DatabaseCopy {
     /// `None` if the container has no mounted databases.
-    ///
-    /// # Errors
-    /// A user-facing message.
-    pub async fn begin(context: &Arc<ContainerContext>, owner: &str) -> Result<Option<Self>, String> {
+    pub async fn begin(context: &Arc<ContainerContext>, owner: &str) -> Result<Option<Self>, CopyError> {
         let settings = &context.settings.sqlite;
         if settings.owner.is_some() || settings.dir.is_temporary {
             return Ok(None);
         }
         let path = settings.dir.path.clone();
         let listed = run_job(context, move || Ok(list(&path)?)).await;
-        let (dir, labels) = listed.map_err(|error| format!("cannot list the SQLite databases: {error}"))?;
+        let (dir, labels) =
+            listed.map_err(|error| CopyError(format!("cannot list the SQLite databases: {error}")))?;
         let service = data_service(context.host.clone());
         let earlier = match service.call(Request::ListDatabases(Some(owner.into()))).await {
             Ok(Response::Databases(all)) => all.into_iter().map(|database| database.name).collect(),
-            other => return Err(other.err().unwrap_or_else(Error::unexpected_response).to_string()),
+            other => {
+                return Err(CopyError(other.err().unwrap_or_else(Error::unexpected_response).to_string()));
+            }
         };
         let names = labels.into_iter().map(|label| DatabaseName { owner: owner.into(), label }).collect();
         Ok(Some(Self { context: context.clone(), service, dir: Arc::new(dir), names, earlier }))
     }
 
     /// Returns the number of databases that have any content.
-    ///
-    /// # Errors
-    /// A user-facing message.
-    pub async fn run(&self) -> Result<usize, String> {
+    pub async fn run(&self) -> Result<usize, CopyError> {
         let mut count = 0;
         for name in &self.names {
-            let failed = |reason: String| format!("cannot copy the database {:?}: {reason:.500}", name.label);
+            let failed = |reason: String| {
+                CopyError(format!("cannot copy the database {:?}: {reason:.500}", name.label))
+            };
             count += usize::from(self.copy(name).await.map_err(failed)?);
         }
         Ok(count)

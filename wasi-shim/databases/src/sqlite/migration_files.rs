@@ -23,19 +23,21 @@ const DOWN_WORDS: [&str; 4] = ["down", "undo", "rollback", "revert"];
 const UNCLEAR_MARKERS: &str = "down downs downsql downmigration migrationdown migratedown goosedown rollback revert undo \
                                createabovedropbelow";
 
+/// Why a directory of migrations cannot be used. The message is for the user, and names the file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct MigrationError(pub String);
+
 /// The migrations of `database`, in the order in which they are applied. `paths` are all files of the directory and its
 /// subdirectories, relative to it, without hidden ones. `read` returns the text of one.
-///
-/// # Errors
-/// A user-facing message, which names the file.
 pub fn read_migrations(
     database: &str,
     paths: &[String],
-    mut read: impl FnMut(&str) -> Result<String, String>,
-) -> Result<Vec<Migration>, String> {
+    mut read: impl FnMut(&str) -> Result<String, MigrationError>,
+) -> Result<Vec<Migration>, MigrationError> {
     let mut migrations = BTreeMap::new();
     for path in paths {
-        let refused = |reason: &str| format!("cannot use {path} as a migration: {reason}");
+        let refused = |reason: &str| MigrationError(format!("cannot use {path} as a migration: {reason}"));
         let Some(name) = name_of(path).map_err(refused)? else { continue };
         if is_down_file(&name, paths).map_err(refused)? {
             continue;
@@ -47,12 +49,12 @@ pub fn read_migrations(
             return Err(refused(&format!("another one is called {name}, too")));
         }
         if migrations.len() > MAX_MIGRATIONS {
-            return Err(format!("there are more than {MAX_MIGRATIONS} migrations"));
+            return Err(MigrationError(format!("there are more than {MAX_MIGRATIONS} migrations")));
         }
     }
     let migrations: Vec<_> = migrations.into_values().collect();
     if paths.iter().any(|path| path == DRIZZLE_JOURNAL) {
-        check_journal(&read(DRIZZLE_JOURNAL)?, &migrations)?;
+        check_journal(&read(DRIZZLE_JOURNAL)?, &migrations).map_err(MigrationError)?;
     }
     Ok(migrations)
 }
@@ -217,7 +219,7 @@ mod tests {
         let migrations =
             match read(&files.iter().map(|&file| file.split_once('=').unwrap_or((file, ""))).collect()) {
                 Ok(migrations) => migrations,
-                Err(error) => return error,
+                Err(error) => return error.to_string(),
             };
         let flat = migrations.iter().map(|migration| (&*migration.name, &*migration.sql)).collect();
         assert_eq!(read(&flat).unwrap(), migrations);

@@ -22,4 +22,4 @@ mod types;
 
 pub use capability::Sqlite;
 pub use copy::DatabaseCopy;
-pub use migration_files::read_migrations;
+pub use migration_files::{MigrationError, read_migrations};

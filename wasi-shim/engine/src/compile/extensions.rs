@@ -15,13 +15,18 @@ use crate::instance::{CapabilityStates, ContainerContext};
 #[error("{0}")]
 pub struct SettingsError(pub String);
 
+/// Why a core module cannot be turned into a component.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConvertError(pub String);
+
 /// Turns core modules into components.
 #[derive(Debug, Clone, Copy)]
 pub struct Converter {
     /// Whether a module has to be converted. The runtime calls this, so it takes linear time and memory.
     pub is_needed: fn(&[u8]) -> bool,
-    /// Returns the component, or a message. A compiler's process calls this.
-    pub convert: fn(&[u8]) -> Result<Vec<u8>, String>,
+    /// Returns the component. A compiler's process calls this.
+    pub convert: fn(&[u8]) -> Result<Vec<u8>, ConvertError>,
 }
 
 /// Turns a request into a response. The engine knows the format of neither.
@@ -101,6 +106,6 @@ impl Extensions {
     pub(crate) fn convert(&self, module: &[u8]) -> Result<Vec<u8>, LoadError> {
         let converter = self.converter.ok_or(LoadError::NothingToRun("module"))?;
         compile_cost::check(module)?;
-        (converter.convert)(module).map_err(LoadError::Invalid)
+        (converter.convert)(module).map_err(|ConvertError(reason)| LoadError::Invalid(reason))
     }
 }

@@ -33,7 +33,7 @@ pub(crate) use compiler::BACKGROUND;
 pub use compiler::{Compiler, ManifestQueue, ManifestReader, confine_process, run_compiler};
 pub use engine_kind::EngineKind;
 pub(crate) use extensions::Registration;
-pub use extensions::{Converter, Extensions, SettingsError};
+pub use extensions::{ConvertError, Converter, Extensions, SettingsError};
 pub use inspection::{FileFormat, Inspection, inspect};
 pub use linkers::{LinkedCode, Linkers};
 pub use load_error::{LoadError, MissingImports};

@@ -100,7 +100,7 @@ impl Environment {
     }
 
     /// The open mounts. Instances that exist at the same time share them.
-    pub fn open_mounts(&self) -> Result<Arc<[OpenMount]>, String> {
+    pub fn open_mounts(&self) -> Result<Arc<[OpenMount]>, mounts::MountError> {
         let mut shared = self.opened.lock();
         if let Some(opened) = shared.as_ref().and_then(Weak::upgrade) {
             return Ok(opened);

@@ -24,7 +24,7 @@ mod output;
 mod pipe;
 mod request_scope;
 
-pub use cluster_stores::{data_service, store_access};
+pub use cluster_stores::{CopyError, data_service, store_access};
 pub use connection_account::{ConnectionAccount, CountedConnection};
 pub use context::{Application, AssetSource, ContainerContext, Limits};
 pub use egress::{Connection, Egress};
@@ -32,12 +32,12 @@ pub use environment::{CapabilityStates, Environment, FileOwner, Program, Streams
 pub use failure::{OutOfCpuTime, Termination, failure_of};
 pub use guest::Guest;
 pub use instance_requests::InstanceRequests;
-pub use mounts::{HostDir, Mount, OpenDir, OpenMount};
+pub use mounts::{HostDir, Mount, MountError, OpenDir, OpenMount};
 pub use network::{
     HttpBody, NetworkNamespace, PodHost, PodNetwork, Protocol, RequestEvent, RequestObserver, create_socket,
     create_socket_and_wait, source_address,
 };
-pub use network_error::NetworkError;
+pub use network_error::{NetworkError, SubscriptionError};
 pub use output::{Backpressure, LogStream, LogWriter};
 pub use pipe::{PipeReader, PipeWriter, Stdin};
 pub use request_scope::{BackendCall, RequestScope};

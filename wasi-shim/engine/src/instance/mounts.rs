@@ -127,6 +127,11 @@ impl Mount {
     }
 }
 
+/// Why a mount cannot be opened. The message names the mount.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct MountError(String);
+
 /// An open mount, shared by instances.
 pub struct OpenMount {
     pub dir: Dir,
@@ -138,6 +143,6 @@ pub struct OpenMount {
 }
 
 /// Opens all mounts.
-pub fn open_all(mounts: &[Mount]) -> Result<Arc<[OpenMount]>, String> {
-    mounts.iter().map(|mount| mount.open(mounts)).collect()
+pub fn open_all(mounts: &[Mount]) -> Result<Arc<[OpenMount]>, MountError> {
+    mounts.iter().map(|mount| mount.open(mounts).map_err(MountError)).collect()
 }

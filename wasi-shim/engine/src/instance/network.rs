@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use http::{Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
+use naru_data_client::AccessError;
 use naru_records::RecordSink;
 use naru_wasm_settings::KeyValueAccess;
 
@@ -87,8 +88,8 @@ pub trait PodHost: Send + Sync + 'static {
     /// Reports a warning event of the pod, without blocking. Repeated and frequent ones are dropped. `reason` is in
     /// `UpperCamelCase`.
     fn warn(&self, reason: &'static str, message: String);
-    /// The pod's current credentials for the cluster's key-value store, or a message.
-    async fn key_value_access(&self) -> Result<KeyValueAccess, String>;
+    /// The pod's current credentials for the cluster's key-value store.
+    async fn key_value_access(&self) -> Result<KeyValueAccess, AccessError>;
     /// The receiver of the container's records. With `None`, nothing is recorded.
     fn records(&self) -> Option<&Arc<dyn RecordSink>> {
         None

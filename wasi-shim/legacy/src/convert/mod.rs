@@ -13,6 +13,7 @@ mod world; // The metadata that we add.
 use std::thread;
 
 use anyhow::{Result, ensure};
+use naru_wasm_engine::ConvertError;
 use wasi_preview1_component_adapter_provider::{
     WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME as PREVIEW1,
     WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER as COMMAND_ADAPTER,
@@ -42,7 +43,7 @@ pub fn needs_conversion(wasm: &[u8]) -> bool {
 ///
 /// Returns `None` for a command of WASI 0.1. Also for a module that is damaged or has nothing to run, since the engine
 /// reports those.
-pub fn convert(wasm: &[u8]) -> Result<Option<Vec<u8>>, String> {
+pub fn convert(wasm: &[u8]) -> Result<Option<Vec<u8>>, ConvertError> {
     let Ok(module) = CoreModule::parse(wasm) else { return Ok(None) };
     let Some(adapter) = adapter_for(&module) else { return Ok(None) };
     // wit-component trusts its input, and panics on some.
@@ -53,7 +54,7 @@ pub fn convert(wasm: &[u8]) -> Result<Option<Vec<u8>>, String> {
     });
     converted.map(Some).map_err(|error| {
         let reason = format!("{error:#}").replace('\n', " ");
-        format!("the core module cannot be turned into a component: {reason:.500}")
+        ConvertError(format!("the core module cannot be turned into a component: {reason:.500}"))
     })
 }
 

@@ -62,7 +62,7 @@ fn check(wasm: &[u8], expected: &str) {
 
 #[track_caller]
 fn check_refused(wasm: &[u8], expected: &str) {
-    let error = convert(wasm).map(drop).unwrap_err();
+    let error = convert(wasm).map(drop).unwrap_err().to_string();
     assert!(error.contains(expected), "{error}");
 }
 

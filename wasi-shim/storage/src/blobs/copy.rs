@@ -7,7 +7,7 @@ use naru_data_client::{
     DataService,
     blobs::{BlobOperation, BlobResponse, ObjectName, ObjectWriter},
 };
-use naru_wasm_engine::{ContainerContext, data_service};
+use naru_wasm_engine::{ContainerContext, CopyError, data_service};
 use naru_wasm_settings::BlobStore;
 
 use super::{
@@ -31,8 +31,8 @@ impl BlobCopy {
     /// `None` if the container has no mounted blobs.
     ///
     /// # Errors
-    /// A user-facing message, also if the store has other blobs.
-    pub async fn begin(context: &Arc<ContainerContext>, store: &str) -> Result<Option<Self>, String> {
+    /// Also if the store has other blobs.
+    pub async fn begin(context: &Arc<ContainerContext>, store: &str) -> Result<Option<Self>, CopyError> {
         let dir = match &context.settings.blob_store {
             BlobStore::Directory(dir) if !dir.is_temporary => dir,
             _ => return Ok(None),
@@ -48,9 +48,9 @@ impl BlobCopy {
         let mark = format!(".copied-to-{store}");
         if !copy.source.has_mark(&mark).await.map_err(failed)? {
             if copy.call(BlobOperation::CountContainers).await.map_err(failed)? != BlobResponse::Count(0) {
-                return Err(format!(
+                return Err(CopyError(format!(
                     "the data store has other blobs of {store} already, which a copy would replace"
-                ));
+                )));
             }
             copy.source.set_mark(&mark).await.map_err(failed)?;
         }
@@ -58,19 +58,13 @@ impl BlobCopy {
     }
 
     /// Returns the number of objects.
-    ///
-    /// # Errors
-    /// A user-facing message.
-    pub async fn run(&self) -> Result<usize, String> {
+    pub async fn run(&self) -> Result<usize, CopyError> {
         self.clear().await?;
         self.copy_containers().await.map_err(failed)
     }
 
     /// Deletes all that has been copied.
-    ///
-    /// # Errors
-    /// A user-facing message.
-    pub async fn clear(&self) -> Result<(), String> {
+    pub async fn clear(&self) -> Result<(), CopyError> {
         while let BlobResponse::Count(1..) = self.call(BlobOperation::Clear).await.map_err(failed)? {}
         Ok(())
     }
@@ -116,6 +110,6 @@ impl BlobCopy {
     }
 }
 
-fn failed(error: BlobError) -> String {
-    format!("cannot copy the blobs: {error}")
+fn failed(error: BlobError) -> CopyError {
+    CopyError(format!("cannot copy the blobs: {error}"))
 }

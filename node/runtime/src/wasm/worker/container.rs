@@ -388,7 +388,7 @@ impl RemoteContainer {
     /// With addresses in place of host names, which a worker cannot resolve.
     async fn key_value_access(&self) -> Result<KeyValueAccess, NetworkError> {
         let _turn = self.access_queries.acquire().await;
-        let mut access = self.host.key_value_access().await.map_err(NetworkError::Other)?;
+        let mut access = self.host.key_value_access().await.map_err(|error| NetworkError::Other(error.0))?;
         for server in std::mem::take(&mut access.servers) {
             match tokio::net::lookup_host(server.clone()).await {
                 Ok(addresses) => access.servers.extend(addresses.map(|address| address.to_string())),

@@ -3,7 +3,7 @@
 //! Manifests have a queue of their own, so no wasm file waits for one. Unlike machine code, the result serves one container
 //! only: a caller that gives up leaves the queue, or has its process killed.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use naru_shares::PerNamespace;
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
@@ -63,14 +63,18 @@ impl ManifestReader {
     ///
     /// # Errors
     /// A user-facing message: the process has reached a limit or has failed, or the caller has given up.
-    pub fn read(&self, request: &[u8]) -> Result<Vec<u8>, String> {
+    pub fn read(&self, request: &[u8]) -> io::Result<Vec<u8>> {
         let job = Job { task: Task::ReadManifest, limits: LIMITS };
-        self.compiler.run_job(&job, request, Some(self.cancelled.clone())).map_err(|error| match error {
+        let describe = |error| match error {
             LoadError::CompilerLimit(limit) => {
-                format!("reading its manifest takes more than {limit}: use fewer files, or simpler patterns for them")
+                format!(
+                    "reading its manifest takes more than {limit}: use fewer files, or simpler patterns for them"
+                )
             }
             other => format!("cannot read its manifest: {other}"),
-        })
+        };
+        let response = self.compiler.run_job(&job, request, Some(self.cancelled.clone()));
+        response.map_err(describe).map_err(io::Error::other)
     }
 }
 
@@ -110,11 +114,17 @@ mod tests {
     async fn a_process_is_killed_at_its_limit_or_when_its_caller_gives_up() {
         let (dir, queue) = (tempfile::tempdir().unwrap(), ManifestQueue::default());
         let (reader, _guard) = queue.wait(compiler("ulimit -c 0; kill -XCPU $$", dir.path()), "a").await;
-        assert!(reader.read(b"").unwrap_err().contains("its manifest takes more than 10 s of CPU time"));
+        assert!(
+            reader
+                .read(b"")
+                .unwrap_err()
+                .to_string()
+                .contains("its manifest takes more than 10 s of CPU time")
+        );
 
         let (reader, guard) = queue.wait(compiler("while :; do :; done", dir.path()), "b").await;
         let reading = std::thread::spawn(move || reader.read(b""));
         drop(guard);
-        assert!(reading.join().unwrap().unwrap_err().contains("was cancelled"));
+        assert!(reading.join().unwrap().unwrap_err().to_string().contains("was cancelled"));
     }
 }

@@ -224,7 +224,7 @@ async fn wait_for_cluster(credentials: &NodeCredentials) -> anyhow::Result<(kube
 
 /// Prints why Linux containers cannot run, if so. The agent reports a runtime that does not respond.
 async fn tell_linux_obstacle(runtime: &Path) -> anyhow::Result<()> {
-    match tokio::time::timeout(INFO_TIMEOUT, naru_runtime::linux_obstacle(runtime)).await {
+    match tokio::time::timeout(INFO_TIMEOUT, naru_runtime::linux_unavailable_reason(runtime)).await {
         Ok(Ok(Some(reason))) => output::say(Error::Unavailable(reason)),
         _ => Ok(()),
     }

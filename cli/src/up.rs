@@ -381,7 +381,7 @@ async fn linux_obstacle(args: &UpArgs, block: Block, runtime: &Path) -> Option<E
     }
     if block.is_on_host() {
         // A runtime that does not respond is reported when it is restarted.
-        return naru_runtime::linux_obstacle(runtime).await.ok()?.map(Error::Unavailable);
+        return naru_runtime::linux_unavailable_reason(runtime).await.ok()?.map(Error::Unavailable);
     }
     let settings =
         LinuxSettings { oci_runtime: args.linux.oci_runtime.clone(), ..LinuxSettings::new(PathBuf::new()) };

@@ -127,7 +127,7 @@ impl FakeCluster {
     }
 
     /// `reason: message` of every event so far.
-    pub fn told(&self) -> Vec<String> {
+    pub fn event_lines(&self) -> Vec<String> {
         let events = self.events.lock();
         let line = |event: &Event| {
             format!("{}: {}", event.reason.as_deref().unwrap(), event.message.as_deref().unwrap())

@@ -93,7 +93,7 @@ impl Directories {
         self.root.join("pods")
     }
 
-    /// The file that tells which credentials have pulled which image.
+    /// The file that records which credentials have pulled which image.
     pub fn pull_records(&self) -> PathBuf {
         self.root.join("pulls.json")
     }

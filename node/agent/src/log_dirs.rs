@@ -135,8 +135,8 @@ impl LogDirs {
 }
 
 fn name_of(pod: &PodIdentity) -> String {
-    let room = MAX_FILE_NAME.saturating_sub(pod.namespace.len() + pod.uid.len() + "__".len());
-    format!("{}_{}_{}", pod.namespace, &pod.name[..pod.name.floor_char_boundary(room)], pod.uid)
+    let max_length = MAX_FILE_NAME.saturating_sub(pod.namespace.len() + pod.uid.len() + "__".len());
+    format!("{}_{}_{}", pod.namespace, &pod.name[..pod.name.floor_char_boundary(max_length)], pod.uid)
 }
 
 /// Replaces the empty directory `to`, and keeps its permissions. Fails if it is on another file system.

@@ -56,11 +56,11 @@ struct Shortage {
 }
 
 impl MemoryPolicy {
-    /// The shortage, if any, on a node whose pods use `of_pods` bytes.
-    fn shortage(self, host: HostMemory, of_pods: u64) -> Option<Shortage> {
+    /// The shortage, if any, on a node whose pods use `pod_usage` bytes.
+    fn shortage(self, host: HostMemory, pod_usage: u64) -> Option<Shortage> {
         // The sizes of wasm containers include pages that are shared or were never touched.
-        let of_pods = of_pods.min(host.capacity.saturating_sub(host.available));
-        let for_pods = host.capacity.saturating_sub(self.reserved_bytes + of_pods);
+        let pod_usage = pod_usage.min(host.capacity.saturating_sub(host.available));
+        let for_pods = host.capacity.saturating_sub(self.reserved_bytes + pod_usage);
         let (threshold, available) = (self.threshold.on(host.capacity), host.spare.min(for_pods));
         (available < threshold.max(self.reserved_bytes.min(1))).then_some(Shortage { threshold, available })
     }
@@ -96,7 +96,7 @@ pub async fn run(context: &NodeContext, policy: MemoryPolicy) {
             || large_eviction_at.is_some_and(|at| at.elapsed() < TRANSITION);
         context.memory_pressure.send_if_modified(|old| std::mem::replace(old, holds) != holds);
         sleep(std::mem::replace(&mut delay, POLL_INTERVAL)).await;
-        let shortage_with = |of_pods| policy.shortage(HostMemory::now()?, of_pods);
+        let shortage_with = |pod_usage| policy.shortage(HostMemory::now()?, pod_usage);
         // Pods are only measured if they could be using too much.
         if shortage_with(u64::MAX).is_none() {
             continue;
@@ -166,10 +166,10 @@ mod tests {
 
     #[test]
     fn memory_is_short_below_the_threshold_or_when_pods_use_what_is_reserved() {
-        let available = |reserved_bytes, available, of_pods| {
+        let available = |reserved_bytes, available, pod_usage| {
             let policy = MemoryPolicy { threshold: Threshold::Bytes(100), reserved_bytes };
             policy
-                .shortage(HostMemory { capacity: 1000, available, spare: available }, of_pods)
+                .shortage(HostMemory { capacity: 1000, available, spare: available }, pod_usage)
                 .map(|short| short.available)
         };
         assert_eq!(available(0, 100, 0), None);

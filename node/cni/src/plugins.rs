@@ -304,7 +304,7 @@ esac
     }
 
     #[tokio::test]
-    async fn errors_are_told_in_the_plugin_s_words() {
+    async fn errors_are_reported_in_the_plugin_s_words() {
         let host = Host::new("1.0.0", &["full"]);
         let mut pod = host.pod();
         let error = host.plugins.add(&mut pod, Path::new("/ns")).await.unwrap_err();

@@ -71,13 +71,13 @@ struct Expected {
 }
 
 impl Expected {
-    fn new(of: &BackendTls) -> Result<Self, String> {
-        let roots = of.ca_certs.as_ref().map_or_else(host_roots, |bundle| {
+    fn new(tls: &BackendTls) -> Result<Self, String> {
+        let roots = tls.ca_certs.as_ref().map_or_else(host_roots, |bundle| {
             read_ca_certs(&bundle.to_pem()).map_err(|error| error.to_string())
         })?;
-        let has_others = !of.alternative_names.is_empty() || !of.uris.is_empty();
-        let hostnames = if has_others { of.alternative_names.clone() } else { vec![of.hostname.clone()] };
-        Ok(Self { roots, hostnames, uris: of.uris.clone() })
+        let has_others = !tls.alternative_names.is_empty() || !tls.uris.is_empty();
+        let hostnames = if has_others { tls.alternative_names.clone() } else { vec![tls.hostname.clone()] };
+        Ok(Self { roots, hostnames, uris: tls.uris.clone() })
     }
 
     fn is_named_by(&self, certificate: &CertificateDer<'_>) -> bool {
@@ -90,8 +90,10 @@ impl Expected {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
         let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };
         names.value.general_names.iter().any(|name| match name {
-            GeneralName::URI(uri) => self.uris.iter().any(|of| of == uri),
-            GeneralName::DNSName(name) => self.hostnames.iter().any(|of| of.eq_ignore_ascii_case(name)),
+            GeneralName::URI(uri) => self.uris.iter().any(|expected| expected == uri),
+            GeneralName::DNSName(name) => {
+                self.hostnames.iter().any(|expected| expected.eq_ignore_ascii_case(name))
+            }
             _ => false,
         })
     }

@@ -55,9 +55,9 @@ impl Changes {
         let mut changes = Self::default();
         for filter in filters {
             match filter {
-                Filter::RequestHeaders(of) => changes.request = Headers::new(of),
-                Filter::ResponseHeaders(of) => changes.response = Headers::new(of),
-                Filter::Redirect(of) => changes.redirect = Some(of.clone()),
+                Filter::RequestHeaders(headers) => changes.request = Headers::new(headers),
+                Filter::ResponseHeaders(headers) => changes.response = Headers::new(headers),
+                Filter::Redirect(redirect) => changes.redirect = Some(redirect.clone()),
                 Filter::Rewrite { hostname, path } => {
                     (changes.hostname, changes.path) = (hostname.clone(), path.clone());
                 }
@@ -65,7 +65,7 @@ impl Changes {
                     let mirror = |service| Mirror::new(service, *numerator, *denominator);
                     changes.mirrors.extend(backend.service.clone().map(mirror));
                 }
-                Filter::Cors(of) => changes.cors = Some(of.clone()),
+                Filter::Cors(cors) => changes.cors = Some(cors.clone()),
             }
         }
         changes
@@ -117,12 +117,12 @@ impl Changes {
 }
 
 impl Headers {
-    fn new(of: &HeaderChanges) -> Self {
+    fn new(changes: &HeaderChanges) -> Self {
         let pairs = |pairs: &[(String, String)]| {
             pairs.iter().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect()
         };
-        let remove = of.remove.iter().filter_map(|name| name.parse().ok()).collect();
-        Self { set: pairs(&of.set), add: pairs(&of.add), remove }
+        let remove = changes.remove.iter().filter_map(|name| name.parse().ok()).collect();
+        Self { set: pairs(&changes.set), add: pairs(&changes.add), remove }
     }
 
     fn apply(&self, headers: &mut HeaderMap) {
@@ -203,7 +203,7 @@ fn without_groups(template: &str) -> String {
     let first = parts.next();
     first
         .into_iter()
-        .chain(parts.map(|part| part.trim_start_matches(|of: char| of.is_ascii_digit())))
+        .chain(parts.map(|part| part.trim_start_matches(|character: char| character.is_ascii_digit())))
         .collect()
 }
 

@@ -27,14 +27,14 @@ pub struct Validator {
 }
 
 impl Validator {
-    pub fn new(of: &ClientValidation) -> Result<Self, String> {
-        let roots = read_ca_certs(&of.ca_certs).map_err(|error| error.to_string())?;
+    pub fn new(validation: &ClientValidation) -> Result<Self, String> {
+        let roots = read_ca_certs(&validation.ca_certs).map_err(|error| error.to_string())?;
         let hints: usize = roots.roots.iter().map(|root| root.subject.len()).sum();
         let provider = Arc::new(naru_trust::crypto_provider());
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let builder = if hints > MAX_HINTS { builder.clear_root_hint_subjects() } else { builder };
         let strict = builder.build().map_err(|error| error.to_string())?;
-        let verifier = if of.is_optional {
+        let verifier = if validation.is_optional {
             naru_trust::any_client_verifier(strict.root_hint_subjects(), KeyProof::Skipped)
         } else {
             strict

@@ -147,7 +147,14 @@ async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
     // A connection must not keep an old table.
     let found =
         gateways.shared.router.load().port(client.node_port).and_then(|port| port.listener(&name)).map(
-            |of| (of.protocol, of.identity(&name).cloned(), of.validator.clone(), of.stream(&name).cloned()),
+            |listener| {
+                (
+                    listener.protocol,
+                    listener.identity(&name).cloned(),
+                    listener.validator.clone(),
+                    listener.stream(&name).cloned(),
+                )
+            },
         );
     let Some((protocol, identity, validator, rule)) = found else {
         tracing::debug!(client = %client.address, name, "no listener has this name");

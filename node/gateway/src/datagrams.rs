@@ -32,6 +32,6 @@ impl RoutesDatagrams for UdpListener {
 
     fn has_backend(&self, backend: &Arc<Frontend>) -> bool {
         let targets = self.rule.backends.iter().filter(|target| target.weight > 0);
-        targets.filter_map(|target| self.frontend(target)).any(|of| Arc::ptr_eq(&of, backend))
+        targets.filter_map(|target| self.frontend(target)).any(|frontend| Arc::ptr_eq(&frontend, backend))
     }
 }

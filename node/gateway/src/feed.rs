@@ -98,7 +98,7 @@ impl Gateways {
         let key = certificate.secret.clone().unwrap_or_default();
         let key = ObjectKey { namespace: key.namespace, name: key.name };
         // A certificate that is the same as before keeps its sessions.
-        let same = self.known().identities.get(&key).filter(|(of, _)| **of == certificate).cloned();
+        let same = self.known().identities.get(&key).filter(|(known, _)| **known == certificate).cloned();
         let read = || read_certificate(&certificate.chain, &certificate.key).map(Identity::new).map(Arc::new);
         match same.map_or_else(|| read().map(|identity| (Arc::new(certificate.clone()), identity)), Ok) {
             Ok(identity) => _ = identities.insert(key, identity),

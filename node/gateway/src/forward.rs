@@ -225,7 +225,11 @@ impl Exchange<'_> {
     /// Handles the request as the rule says.
     async fn follow(&self, request: Request<Incoming>) -> Result<Response<Body>, RouteError> {
         let (rule, address) = (self.rule, self.address().ip());
-        if rule.source_ranges.as_ref().is_some_and(|ranges| !ranges.iter().any(|of| of.contains(&address))) {
+        if rule
+            .source_ranges
+            .as_ref()
+            .is_some_and(|ranges| !ranges.iter().any(|range| range.contains(&address)))
+        {
             return Err(RouteError(StatusCode::FORBIDDEN, "this address may not use the route"));
         }
         let (parts, body) = request.into_parts();
@@ -264,7 +268,7 @@ impl Exchange<'_> {
             return Err(TOO_LARGE);
         }
         let upgrade = upgrade_of(&parts);
-        let of_client = upgrade.as_ref().and_then(|_| parts.extensions.remove::<OnUpgrade>());
+        let client_upgrade = upgrade.as_ref().and_then(|_| parts.extensions.remove::<OnUpgrade>());
         parts.extensions.clear();
         if let Some(certificate) = &self.certificate {
             parts.extensions.insert(certificate.clone());
@@ -283,7 +287,7 @@ impl Exchange<'_> {
                 StatusCode::BAD_GATEWAY,
                 "the backend changes the protocol without an upgrade request",
             );
-            self.join_upgraded(of_client.ok_or(unsolicited)?, &mut response);
+            self.join_upgraded(client_upgrade.ok_or(unsolicited)?, &mut response);
         }
         Ok((response, target))
     }
@@ -373,14 +377,14 @@ impl Exchange<'_> {
     }
 
     /// Joins the connections of client and backend as soon as both are upgraded.
-    fn join_upgraded(&self, of_client: OnUpgrade, response: &mut Response<Body>) {
-        let of_backend = hyper::upgrade::on(&mut *response);
+    fn join_upgraded(&self, client_upgrade: OnUpgrade, response: &mut Response<Body>) {
+        let backend_upgrade = hyper::upgrade::on(&mut *response);
         let Some(session) = response.extensions_mut().remove::<Arc<BackendSession>>() else { return };
-        let (connection, of_route) = (Arc::clone(&self.client.connection), Arc::clone(self.active));
+        let (connection, route_request) = (Arc::clone(&self.client.connection), Arc::clone(self.active));
         tokio::spawn(async move {
             // The request lasts as long as the connection, which is not idle.
-            let _active = (connection.request(), of_route);
-            match tokio::try_join!(of_client, of_backend) {
+            let _active = (connection.request(), route_request);
+            match tokio::try_join!(client_upgrade, backend_upgrade) {
                 Ok((client, backend)) => join(TokioIo::new(client), TokioIo::new(backend), &session).await,
                 Err(error) => tracing::debug!(%error, "a connection did not change its protocol"),
             }
@@ -448,7 +452,7 @@ fn host_of(request: &Request<Incoming>) -> Result<String, RouteError> {
     if !headers
         .get_all(header::TRANSFER_ENCODING)
         .iter()
-        .all(|of| of.as_bytes().eq_ignore_ascii_case(b"chunked"))
+        .all(|value| value.as_bytes().eq_ignore_ascii_case(b"chunked"))
     {
         return Err(RouteError(StatusCode::NOT_IMPLEMENTED, "the only transfer encoding is chunked"));
     }
@@ -547,25 +551,25 @@ fn join_cookies(headers: &mut HeaderMap) {
 
 /// Removes the hop-by-hop headers.
 fn remove_connection_headers(headers: &mut HeaderMap) {
-    let is_of_connection = |name: &&HeaderName| {
+    let is_hop_by_hop = |name: &&HeaderName| {
         let name = name.as_str();
         matches!(
             name,
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
         )
     };
-    let mut of_connection: Vec<HeaderName> = headers.keys().filter(is_of_connection).cloned().collect();
-    if of_connection.contains(&header::CONNECTION) {
+    let mut hop_by_hop: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
+    if hop_by_hop.contains(&header::CONNECTION) {
         let lists = headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
         let listed = lists.flat_map(|names| names.split(',').filter_map(|name| name.trim().parse().ok()));
         // These two headers are never hop-by-hop, and removing them would change the message's meaning.
-        of_connection.extend(listed.filter(|name| ![header::HOST, header::CONTENT_LENGTH].contains(name)));
+        hop_by_hop.extend(listed.filter(|name| ![header::HOST, header::CONTENT_LENGTH].contains(name)));
     }
     // The chunks have decided where the body ends (RFC 9112, section 6.3).
-    if of_connection.contains(&header::TRANSFER_ENCODING) && headers.contains_key(header::TRANSFER_ENCODING) {
-        of_connection.push(header::CONTENT_LENGTH);
+    if hop_by_hop.contains(&header::TRANSFER_ENCODING) && headers.contains_key(header::TRANSFER_ENCODING) {
+        hop_by_hop.push(header::CONTENT_LENGTH);
     }
-    for name in of_connection {
+    for name in hop_by_hop {
         headers.remove(name);
     }
 }

@@ -80,7 +80,10 @@ impl HttpsHosts {
 
     /// Whether the host has a valid certificate. `is_owner` keeps a namespace's wildcard from counting for another's host.
     pub fn has_certificate(&self, host: &str, is_owner: impl Fn(&str) -> bool) -> bool {
-        self.certificates.covering(host).flatten().any(|of| of.is_valid() && is_owner(&of.namespace))
+        self.certificates
+            .covering(host)
+            .flatten()
+            .any(|certificate| certificate.is_valid() && is_owner(&certificate.namespace))
     }
 }
 

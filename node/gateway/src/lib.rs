@@ -30,7 +30,7 @@ mod pool; // Pooled connections to endpoints.
 mod proxy_protocol; // Client addresses from load balancers in front.
 mod recording; // Bodies that are kept for retries.
 mod resend; // Requests that can be sent again.
-mod route_check; // Tells whether a route is in effect.
+mod route_check; // Reports whether a route is in effect.
 mod route_counters; // Request counts by route.
 mod router; // The table, ready for look-ups.
 mod shares; // The capacity of each namespace.

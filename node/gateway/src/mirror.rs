@@ -93,8 +93,8 @@ impl Mirror {
         if !self.is_next() {
             return body;
         }
-        let of_filter = Arc::clone(&self.copies).try_acquire_owned().ok();
-        let Some(permits) = of_filter.zip(share.try_take(1).ok()).map(Arc::new) else {
+        let filter_permit = Arc::clone(&self.copies).try_acquire_owned().ok();
+        let Some(permits) = filter_permit.zip(share.try_take(1).ok()).map(Arc::new) else {
             tracing::debug!(service = %self.service.key, "too many mirrored requests are in flight");
             return body;
         };

@@ -79,9 +79,9 @@ impl MatchBudget {
 
 impl Paths {
     /// Adds a match of a rule. An invalid match never applies.
-    pub fn add(&mut self, of: &Match, rule: &Arc<Rule>, order: Order) {
-        let Some(candidate) = Candidate::new(of, rule, order) else { return };
-        match &of.path {
+    pub fn add(&mut self, matcher: &Match, rule: &Arc<Rule>, order: Order) {
+        let Some(candidate) = Candidate::new(matcher, rule, order) else { return };
+        match &matcher.path {
             PathMatch::Exact(path) => self.exact.entry(path.clone()).or_default().push(candidate),
             PathMatch::Prefix(path) => {
                 let path = path.trim_end_matches('/');
@@ -115,9 +115,12 @@ impl Paths {
             return Some((&candidate.rule, MatchedPath::Whole));
         }
         let by_prefix = self.by_prefix(path, request, budget);
-        let is_better = |of: &Candidate| by_prefix.is_none_or(|(prefix, _)| of.rank() < prefix.rank());
-        let mut better = self.regexes.iter().take_while(|(_, of)| is_better(of));
-        match better.find(|(regex, of)| budget.is_match(regex, path) && of.fits(request, budget)) {
+        let is_better =
+            |candidate: &Candidate| by_prefix.is_none_or(|(prefix, _)| candidate.rank() < prefix.rank());
+        let mut better = self.regexes.iter().take_while(|(_, candidate)| is_better(candidate));
+        match better
+            .find(|(regex, candidate)| budget.is_match(regex, path) && candidate.fits(request, budget))
+        {
             Some((regex, candidate)) => {
                 if candidate.rule.changes.has_rewrite() {
                     budget.spend(regex.size_with_groups(), path);
@@ -152,24 +155,24 @@ fn best<'a, B>(
 }
 
 impl Candidate {
-    fn new(of: &Match, rule: &Arc<Rule>, order: Order) -> Option<Self> {
-        let value = |of: &ValueMatch| {
-            if of.is_regex {
-                rule.expressions.get(&of.value).cloned().map(Value::Regex)
+    fn new(matcher: &Match, rule: &Arc<Rule>, order: Order) -> Option<Self> {
+        let value = |value_match: &ValueMatch| {
+            if value_match.is_regex {
+                rule.expressions.get(&value_match.value).cloned().map(Value::Regex)
             } else {
-                Some(Value::Exact(of.value.clone()))
+                Some(Value::Exact(value_match.value.clone()))
             }
         };
-        let headers = of.headers.iter().map(|of| Some((of.name.parse().ok()?, value(of)?)));
-        let query = of.query.iter().map(|of| Some((of.name.clone(), value(of)?)));
+        let headers = matcher.headers.iter().map(|header| Some((header.name.parse().ok()?, value(header)?)));
+        let query = matcher.query.iter().map(|parameter| Some((parameter.name.clone(), value(parameter)?)));
         Some(Self {
             rule: Arc::clone(rule),
-            length: match &of.path {
+            length: match &matcher.path {
                 PathMatch::Prefix(path) if path == "/" => 1,
                 PathMatch::Prefix(path) | PathMatch::Exact(path) => path.trim_end_matches('/').len(),
                 PathMatch::Regex { length, .. } => *length,
             },
-            method: match &of.method {
+            method: match &matcher.method {
                 Some(method) => Some(method.parse().ok()?),
                 None => None,
             },

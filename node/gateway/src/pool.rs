@@ -84,9 +84,9 @@ impl Pool {
     /// Returns a connection to the pool.
     fn keep(self: &Arc<Self>, connection: Box<Connection>) {
         let mut idle = self.lock();
-        let of_endpoint = idle.connections.entry(connection.endpoint).or_default();
-        if of_endpoint.len() < MAX_IDLE {
-            of_endpoint.push((connection, Instant::now()));
+        let connections = idle.connections.entry(connection.endpoint).or_default();
+        if connections.len() < MAX_IDLE {
+            connections.push((connection, Instant::now()));
         }
         if !mem::replace(&mut idle.is_swept, true) {
             tokio::spawn(sweep(Arc::downgrade(self)));
@@ -367,12 +367,12 @@ mod tests {
     #[tokio::test]
     async fn what_an_endpoint_sends_unsolicited_reaches_no_client() {
         let (listener, address) = listen().await;
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             read_head(&mut stream).await.unwrap();
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n1").await.unwrap();
-            told.await.unwrap();
+            receiver.await.unwrap();
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n2").await.unwrap();
             let (mut stream, _) = listener.accept().await.unwrap();
             read_head(&mut stream).await.unwrap();
@@ -380,7 +380,7 @@ mod tests {
         });
         let pool = Arc::new(Pool::default());
         assert_eq!(text(send(&pool, address, get()).await).await, "1");
-        tell.send(()).unwrap();
+        sender.send(()).unwrap();
         let is_at_rest = || pool.lock().connections[&address][0].0.observer.was_at_rest();
         while is_at_rest() {
             tokio::task::yield_now().await;

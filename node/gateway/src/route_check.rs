@@ -1,4 +1,4 @@
-//! Tells whether this node's gateways follow a route, without sending a request to its backends.
+//! Reports whether this node's gateways follow a route, without sending a request to its backends.
 
 use std::time::Duration;
 
@@ -65,8 +65,12 @@ impl Gateways {
             return Ok(vec![own]);
         }
         INGRESS_PORTS.into_iter().try_for_each(|port| self.check_service(INGRESS_SERVICE, port))?;
-        let all: Vec<&Listener> =
-            router.listeners.values().map(|of| &**of).filter(|of| of.has_default_routes()).collect();
+        let all: Vec<&Listener> = router
+            .listeners
+            .values()
+            .map(|listener| &**listener)
+            .filter(|listener| listener.has_default_routes())
+            .collect();
         if all.len() > INGRESS_PORTS.len() { Ok(all) } else { Err(closed()) }
     }
 

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_counters_of_many_routes_make_room_for_new_ones() {
+    fn the_counters_of_many_routes_are_evicted_for_new_ones() {
         let counters = RouteCounters::default();
         counters.of("used").add(1, 0);
         for number in 0..=MAX_ROUTES {
@@ -55,7 +55,7 @@ mod tests {
         }
         let routes = counters.report();
         assert_eq!(routes.len(), MAX_ROUTES);
-        assert!(routes.iter().any(|of| of.labels[0].1 == "used"));
+        assert!(routes.iter().any(|route| route.labels[0].1 == "used"));
         counters.retain(["used", "new"].into_iter());
         assert_eq!(counters.report().len(), 1, "the others are deleted");
     }

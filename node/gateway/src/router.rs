@@ -131,7 +131,7 @@ impl ReadyPart {
             Part::Listener(listener) => listener.client_validation.as_ref(),
             Part::Route(_) => None,
         };
-        let validator = validation.map(|of| Validator::new(of).map(Arc::new)).transpose();
+        let validator = validation.map(|validation| Validator::new(validation).map(Arc::new)).transpose();
         if let Err(error) = &validator {
             tracing::warn!(error, "a listener cannot check its clients, and serves nobody");
         }
@@ -152,27 +152,27 @@ impl Router {
     pub fn new(parts: &BTreeMap<String, ReadyPart>, identities: &HashMap<ObjectKey, Arc<Identity>>) -> Self {
         let mut listeners: HashMap<&str, (&naru_routing::Listener, Listener)> = HashMap::new();
         for (name, part) in parts {
-            let (Part::Listener(of), Ok(validator)) = (&*part.part, &part.validator) else { continue };
+            let (Part::Listener(spec), Ok(validator)) = (&*part.part, &part.validator) else { continue };
             let mut listener = Listener {
-                protocol: of.protocol,
-                port: of.port,
-                entrance: of.entrance.clone(),
+                protocol: spec.protocol,
+                port: spec.port,
+                entrance: spec.entrance.clone(),
                 validator: validator.clone(),
                 identities: Hosts::default(),
-                has_default_certificate: of.has_default_certificate,
+                has_default_certificate: spec.has_default_certificate,
                 hosts: Hosts::default(),
                 owners: Hosts::default(),
-                host_rules: of.host_rules.clone(),
+                host_rules: spec.host_rules.clone(),
                 streams: Hosts::default(),
             };
-            for certificate in &of.certificates {
+            for certificate in &spec.certificates {
                 let identity = identities.get(&certificate.secret).cloned();
                 listener.identities.entry(&certificate.hostname, false).extend(identity);
             }
-            for owner in &of.host_owners {
+            for owner in &spec.host_owners {
                 *listener.owners.entry(&owner.hostname, true) = Some(owner.clone());
             }
-            listeners.insert(name, (of, listener));
+            listeners.insert(name, (spec, listener));
         }
         let is_shared =
             |name: &&str| *name != default_gateway::LISTENER_PART && listeners[*name].1.has_default_routes();
@@ -189,29 +189,30 @@ impl Router {
                 }
             }
         }
-        let secure =
-            listeners.values_mut().find(|(of, _)| of.entrance.is_some() && of.protocol == Protocol::Https);
+        let secure = listeners
+            .values_mut()
+            .find(|(spec, _)| spec.entrance.is_some() && spec.protocol == Protocol::Https);
         let https =
-            secure.and_then(|(of, listener)| listener.add_certificates(of.node_port, parts, identities));
+            secure.and_then(|(spec, listener)| listener.add_certificates(spec.node_port, parts, identities));
         let (mut ports, mut udp_rules, mut by_name) = (AHashMap::new(), AHashMap::new(), HashMap::new());
-        for (name, (of, mut listener)) in listeners {
-            if of.protocol == Protocol::Udp {
-                udp_rules.extend(listener.stream("").map(|rule| (of.node_port, Arc::clone(rule))));
+        for (name, (spec, mut listener)) in listeners {
+            if spec.protocol == Protocol::Udp {
+                udp_rules.extend(listener.stream("").map(|rule| (spec.node_port, Arc::clone(rule))));
                 continue;
             }
             listener.hosts.values_mut().for_each(Paths::sort);
-            let own = of.backend_certificate.as_ref().and_then(|secret| identities.get(secret));
-            let port = ports.entry(of.node_port).or_insert_with(|| Port {
-                number: of.port,
-                is_tls: of.protocol.has_tls(),
+            let own = spec.backend_certificate.as_ref().and_then(|secret| identities.get(secret));
+            let port = ports.entry(spec.node_port).or_insert_with(|| Port {
+                number: spec.port,
+                is_tls: spec.protocol.has_tls(),
                 has_https_listener: false,
-                options: of.options,
+                options: spec.options,
                 backend_certificate: own.map(|own| GatewayCertificate(Arc::clone(&own.certificate))),
                 listeners: Hosts::default(),
             });
-            port.has_https_listener |= of.protocol == Protocol::Https;
+            port.has_https_listener |= spec.protocol == Protocol::Https;
             let listener = Arc::new(listener);
-            *port.listeners.entry(&of.hostname, false) = Some(Arc::clone(&listener));
+            *port.listeners.entry(&spec.hostname, false) = Some(Arc::clone(&listener));
             by_name.insert(name.to_owned(), listener);
         }
         Self { ports, udp_rules, listeners: by_name, https }
@@ -266,7 +267,10 @@ impl Port {
         }
         let own = client.handshake.as_ref().and_then(|handshake| {
             let own = self.listener(&handshake.server_name)?;
-            own.validator.as_ref().is_none_or(|of| handshake.chain.is_accepted_by(of)).then_some(own)
+            own.validator
+                .as_ref()
+                .is_none_or(|validator| handshake.chain.is_accepted_by(validator))
+                .then_some(own)
         });
         if own.is_none() {
             client.outdated.notify_one();
@@ -324,7 +328,7 @@ impl Listener {
             let paths = self.hosts.entry(hostname, is_narrow);
             for (index, (spec, rule)) in route.rules.iter().zip(rules).enumerate() {
                 let order = (route.created.clone(), route.name.clone(), index);
-                spec.matches.iter().for_each(|of| paths.add(of, rule, order.clone()));
+                spec.matches.iter().for_each(|matcher| paths.add(matcher, rule, order.clone()));
             }
         }
     }
@@ -365,16 +369,17 @@ impl Listener {
     /// Selects a certificate among those of the most specific matching hostname: the first that is valid for the name,
     /// otherwise the first.
     pub fn identity(&self, name: &str) -> Option<&Arc<Identity>> {
-        let Some(candidates) = self.identities.covering(name).find(|of| !of.is_empty()) else {
+        let Some(candidates) = self.identities.covering(name).find(|identities| !identities.is_empty())
+        else {
             return self.has_default_certificate.then(Identity::self_signed).flatten();
         };
-        let fitting = candidates.iter().find(|of| candidates.len() == 1 || of.has_name(name));
+        let fitting = candidates.iter().find(|identity| candidates.len() == 1 || identity.has_name(name));
         fitting.or(candidates.first())
     }
 }
 
 impl Rule {
-    fn new(route: &Route, of: &naru_routing::Rule, shares: &Arc<NamespaceShares>) -> Self {
+    fn new(route: &Route, spec: &naru_routing::Rule, shares: &Arc<NamespaceShares>) -> Self {
         let compile = |pattern: &str| {
             let compiled = Expression::new(pattern)
                 .inspect_err(|error| tracing::warn!(pattern, %error, "a route's expression matches nothing"));
@@ -384,17 +389,17 @@ impl Rule {
             route: route.name.clone(),
             namespace: route.namespace.clone(),
             shares: Arc::clone(shares),
-            expressions: of.matches.iter().flat_map(Match::patterns).filter_map(compile).collect(),
-            changes: Changes::new(&of.filters),
-            backends: of.backends.iter().map(Target::new).collect(),
-            timeout: of.timeout_millis.map(Duration::from_millis),
-            backend_timeout: of.backend_timeout_millis.map(Duration::from_millis),
-            read_timeout: of.read_timeout_millis.map(Duration::from_millis),
-            retry: of.retry.clone(),
-            source_ranges: (!of.source_ranges.is_empty())
-                .then(|| of.source_ranges.iter().filter_map(|range| source_range(range)).collect()),
-            max_body_bytes: of.max_body_bytes,
-            is_grpc: of.is_grpc,
+            expressions: spec.matches.iter().flat_map(Match::patterns).filter_map(compile).collect(),
+            changes: Changes::new(&spec.filters),
+            backends: spec.backends.iter().map(Target::new).collect(),
+            timeout: spec.timeout_millis.map(Duration::from_millis),
+            backend_timeout: spec.backend_timeout_millis.map(Duration::from_millis),
+            read_timeout: spec.read_timeout_millis.map(Duration::from_millis),
+            retry: spec.retry.clone(),
+            source_ranges: (!spec.source_ranges.is_empty())
+                .then(|| spec.source_ranges.iter().filter_map(|range| source_range(range)).collect()),
+            max_body_bytes: spec.max_body_bytes,
+            is_grpc: spec.is_grpc,
             requests: AtomicU64::new(0),
         }
     }
@@ -417,8 +422,12 @@ impl Rule {
 }
 
 impl Target {
-    pub fn new(of: &Backend) -> Self {
-        Self { weight: of.weight, service: of.service.clone(), changes: Changes::new(&of.filters) }
+    pub fn new(backend: &Backend) -> Self {
+        Self {
+            weight: backend.weight,
+            service: backend.service.clone(),
+            changes: Changes::new(&backend.filters),
+        }
     }
 }
 

@@ -52,7 +52,8 @@ impl Announcer {
         let (mut frame, mut has_heard) = ([0; FRAME_BYTES], false);
         for _ in 0..MAX_FRAMES {
             let Ok(length) = (&self.socket).read(&mut frame) else { break };
-            has_heard |= announcer_of(&frame[..length], self.address).is_some_and(|of| of != self.hardware);
+            has_heard |=
+                announcer_of(&frame[..length], self.address).is_some_and(|sender| sender != self.hardware);
         }
         has_heard
     }

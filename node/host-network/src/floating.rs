@@ -83,7 +83,7 @@ impl FloatingAddress {
     pub async fn forward_api(&mut self, server: SocketAddr) -> Result<(), NetworkError> {
         let address = self.address.network.addr();
         let may_be_deleted =
-            self.table_deletions.as_ref().is_some_and(|of| of.next().now_or_never().is_some());
+            self.table_deletions.as_ref().is_some_and(|deletions| deletions.next().now_or_never().is_some());
         let is_unchanged = self.api_server.replace(server) == Some(server) && !may_be_deleted;
         if is_unchanged || server.is_ipv4() != address.is_ipv4() {
             return Ok(());

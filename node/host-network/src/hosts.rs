@@ -81,7 +81,7 @@ fn on_other_hosts(cluster: Block, own: NodeRange, all: &[NodeRange]) -> Vec<Node
 /// The routes to `nodes`, for each range the fallback route first. Each node comes with the interface that reaches it
 /// directly, if any.
 fn routes(nodes: &[(NodeRange, Option<u32>)], tunnel: Option<u32>, has_ipv6: bool) -> Vec<HostRoute> {
-    let of_node = |(node, segment): &(NodeRange, Option<u32>)| {
+    let node_routes = |(node, segment): &(NodeRange, Option<u32>)| {
         let hop = |gateway, interface: Option<u32>| interface.map(|interface| Hop { gateway, interface });
         let first: (IpNet, _) = (node.pods.into(), hop(node.address.into(), segment.or(tunnel)));
         let twin = naru_model::loopback::ipv6_range(node.pods).filter(|_| has_ipv6);
@@ -92,7 +92,7 @@ fn routes(nodes: &[(NodeRange, Option<u32>)], tunnel: Option<u32>, has_ipv6: boo
         let last = HostRoute { range, hop: None };
         std::iter::once(last).chain(hop.map(|hop| HostRoute { range, hop: Some(hop) }))
     };
-    nodes.iter().flat_map(of_node).flat_map(with_last).collect()
+    nodes.iter().flat_map(node_routes).flat_map(with_last).collect()
 }
 
 /// The nftables rules that keep outsiders out of the tunnel, in a table named after it. Its VNI and hardware addresses
@@ -245,9 +245,9 @@ impl HostNetwork {
         wanted: &[HostRoute],
     ) -> Result<(), NetworkError> {
         let ranges = [Some(cluster.range().into()), ipv6_range(cluster.range()).map(IpNet::from)];
-        let is_of_cluster = |route: &HostRoute| ranges.iter().flatten().any(|all| all.contains(&route.range));
+        let is_in_cluster = |route: &HostRoute| ranges.iter().flatten().any(|all| all.contains(&route.range));
         let mut there = self.netlink.host_routes().await?;
-        there.retain(is_of_cluster);
+        there.retain(is_in_cluster);
         for route in wanted.iter().filter(|route| !there.contains(route)) {
             self.netlink.set_host_route(route).await?;
         }

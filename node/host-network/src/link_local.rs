@@ -30,13 +30,13 @@ pub fn is_link_local(address: IpAddr) -> bool {
 /// # Errors
 /// `nft` is not installed, or the kernel rejects the rules.
 pub async fn deny_link_local(namespace: &Namespace) -> Result<(), NetworkError> {
-    let of_sockets = table("inet", "output", "meta l4proto tcp reject with tcp reset");
+    let socket_table = table("inet", "output", "meta l4proto tcp reject with tcp reset");
     // gVisor writes whole frames to the interface. Only the hook `egress` sees those, which is new in Linux 5.16.
-    let of_frames = table("netdev", "egress device \"eth0\"", "");
-    if nft_within(namespace, &format!("{of_sockets}{of_frames}")).await.is_ok() {
+    let frame_table = table("netdev", "egress device \"eth0\"", "");
+    if nft_within(namespace, &format!("{socket_table}{frame_table}")).await.is_ok() {
         return Ok(());
     }
-    let denied = nft_within(namespace, &of_sockets).await;
+    let denied = nft_within(namespace, &socket_table).await;
     denied.map(drop).map_err(NetworkError::io("cannot deny link-local addresses with nft"))
 }
 

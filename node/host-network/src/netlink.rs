@@ -408,7 +408,7 @@ impl Netlink {
     pub async fn routed_pods(&self) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
         let found = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
         let found: Vec<_> = found.try_collect().await.map_err(failed("cannot list the routes"))?;
-        let is_of_pod = |route: &&RouteMessage| {
+        let is_pod_route = |route: &&RouteMessage| {
             let header = &route.header;
             (u32::from(header.table), header.kind, header.destination_prefix_length)
                 == (LOCAL, RouteType::Unicast, 32)
@@ -419,7 +419,7 @@ impl Netlink {
         };
         Ok(found
             .iter()
-            .filter(is_of_pod)
+            .filter(is_pod_route)
             .flat_map(|route| &route.attributes)
             .filter_map(destination)
             .collect())

@@ -225,14 +225,15 @@ fn record(query: &Query, known: Known, domain: &str) -> Option<Record> {
 /// The servers for a name outside the cluster, in lower case. This server is never among them.
 fn upstreams(network: &Network, name: &str) -> Vec<SocketAddr> {
     let (upstream, own) = (&network.shared.upstream_dns, network.table().settings.dns_server);
-    let servers = upstream.of_stub_domain(name).unwrap_or_else(|| upstream.of_host());
+    let servers = upstream.stub_servers(name).unwrap_or_else(|| upstream.host_servers());
     servers.iter().copied().filter(|server| Some(*server) != own).collect()
 }
 
 /// The addresses that `servers` have for a name, those of IPv4 first.
 pub(super) async fn query_addresses(servers: &[SocketAddr], name: &str) -> Vec<IpAddr> {
     let Some(name) = absolute(name) else { return Vec::new() };
-    let [four, six] = [RecordType::A, RecordType::AAAA].map(|of| Query::query(name.clone(), of));
+    let [four, six] =
+        [RecordType::A, RecordType::AAAA].map(|record_type| Query::query(name.clone(), record_type));
     let (four, six) = tokio::join!(query_upstream(servers, four), query_upstream(servers, six));
     four.iter().chain(&six).flat_map(|response| &response.answers).filter_map(address).collect()
 }
@@ -309,9 +310,9 @@ mod tests {
     use super::*;
     use crate::table::tests::{endpoint, service, slice};
 
-    async fn exchange(network: &Network, name: &str, of: RecordType) -> Message {
+    async fn exchange(network: &Network, name: &str, record_type: RecordType) -> Message {
         let mut query = Message::query();
-        query.add_query(Query::query(Name::from_ascii(name).expect("a name"), of));
+        query.add_query(Query::query(Name::from_ascii(name).expect("a name"), record_type));
         let bytes = query.to_vec().expect("a query");
         let response = handle(network, &bytes, false).await.expect("a response");
         let response = Message::from_vec(&response).expect("a message");
@@ -338,8 +339,8 @@ mod tests {
     }
 
     /// Compares the response code, the answer section and, after `|`, the authority section.
-    async fn check(network: &Network, name: &str, of: RecordType, expected: &str) {
-        let response = exchange(network, &name.replace('@', "cluster.local."), of).await;
+    async fn check(network: &Network, name: &str, record_type: RecordType, expected: &str) {
+        let response = exchange(network, &name.replace('@', "cluster.local."), record_type).await;
         let answers = response.answers.iter().map(|record| format!("{}={}", record.name, record.data));
         let zones =
             response.authorities.iter().map(|record| format!("| {} {}", record.record_type(), record.name));
@@ -348,7 +349,7 @@ mod tests {
         assert_eq!(
             words.collect::<Vec<_>>().join(" ").replace("cluster.local.", "@"),
             expected,
-            "{name} {of}"
+            "{name} {record_type}"
         );
     }
 
@@ -382,7 +383,7 @@ mod tests {
         let back = service("back", "127.64.0.9", |_| {});
         network.commit(None, vec![back, inside, lost, circle, alias("out", "db.corp")]);
         add_stub_domain(&network, "corp").await;
-        for (name, of, expected) in [
+        for (name, record_type, expected) in [
             ("out.shop.svc.@", RecordType::CNAME, "NoError out.shop.svc.@=db.corp."),
             ("out.shop.svc.@", RecordType::A, "NoError out.shop.svc.@=db.corp. db.corp.=192.0.2.7"),
             (
@@ -395,7 +396,7 @@ mod tests {
             // No server is left for other names.
             ("example.com.", RecordType::A, "ServFail"),
         ] {
-            check(&network, name, of, expected).await;
+            check(&network, name, record_type, expected).await;
         }
         assert_eq!(
             lookup(&network, "circle.shop.svc.cluster.local.", RecordType::A).await.0,
@@ -407,8 +408,8 @@ mod tests {
         }
     }
 
-    async fn lookup(network: &Network, name: &str, of: RecordType) -> (ResponseCode, Vec<String>) {
-        let response = exchange(network, name, of).await;
+    async fn lookup(network: &Network, name: &str, record_type: RecordType) -> (ResponseCode, Vec<String>) {
+        let response = exchange(network, name, record_type).await;
         (
             response.metadata.response_code,
             response.answers.iter().map(|record| record.data.to_string()).collect(),

@@ -67,13 +67,13 @@ pub(super) struct Inside {
 
 impl Targets {
     /// The endpoints that have an address of the same family as `address`.
-    pub(super) fn of_family(&self, address: SocketAddr) -> Self {
-        let of_family = |endpoints: &[SocketAddr]| -> Arc<[SocketAddr]> {
+    pub(super) fn in_family(&self, address: SocketAddr) -> Self {
+        let in_family = |endpoints: &[SocketAddr]| -> Arc<[SocketAddr]> {
             endpoints.iter().copied().filter(|endpoint| endpoint.is_ipv4() == address.is_ipv4()).collect()
         };
         let inside = self.inside.clone();
-        let inside = inside.map(|inside| Inside { endpoints: of_family(&inside.endpoints), ..inside });
-        Self { endpoints: of_family(&self.endpoints), inside, ..self.clone() }
+        let inside = inside.map(|inside| Inside { endpoints: in_family(&inside.endpoints), ..inside });
+        Self { endpoints: in_family(&self.endpoints), inside, ..self.clone() }
     }
 
     /// Drops the in-cluster endpoints too if external clients have none and a socket of this process would accept their
@@ -94,7 +94,7 @@ impl Targets {
     /// The endpoints for connections of `client`.
     pub(super) fn endpoints_for(&self, client: IpAddr) -> &[SocketAddr] {
         let [outside, inside] = self.by_side();
-        let is_inside = |of: &Inside| of.clients.iter().any(|range| range.contains(&client));
+        let is_inside = |inside: &Inside| inside.clients.iter().any(|range| range.contains(&client));
         if self.inside.as_ref().is_some_and(is_inside) { inside } else { outside }
     }
 

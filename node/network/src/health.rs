@@ -1,4 +1,4 @@
-//! Tells load balancers outside the cluster whether this node has endpoints of a Service.
+//! Reports to load balancers outside the cluster whether this node has endpoints of a Service.
 //!
 //! With `externalTrafficPolicy: Local`, a node forwards connections to its own pods only. So a load balancer probes
 //! each node over HTTP, on the Service's `healthCheckNodePort`, and skips nodes that do not respond with 200. The

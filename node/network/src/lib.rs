@@ -411,7 +411,7 @@ impl Network {
             Resolution::Forward(outside) => outside,
         };
         for candidate in outside {
-            let addresses = match self.shared.upstream_dns.of_stub_domain(&candidate) {
+            let addresses = match self.shared.upstream_dns.stub_servers(&candidate) {
                 // Boxed, so that all other look-ups stay small.
                 Some(servers) => Box::pin(dns::query_addresses(&servers, &candidate)).await,
                 None => query_host(&candidate).await,

@@ -78,7 +78,7 @@ struct LostFlows {
 struct RulesState {
     rules: Rules,
     /// Whether the agent has sent the services. Until then, the rules of an earlier process stay.
-    is_told: bool,
+    is_synced: bool,
     /// Whether the rules are installed. If not, all are rewritten.
     is_written: bool,
     /// The tables after all rules were last written.
@@ -118,7 +118,7 @@ impl Nftables {
             policies: Mutex::new(PolicyRules::new(node, families.clone())),
             state: Mutex::new(RulesState {
                 rules: Rules::new(node, families),
-                is_told: false,
+                is_synced: false,
                 is_written: false,
                 handles: TableHandles::default(),
             }),
@@ -144,8 +144,8 @@ impl Nftables {
         let mut state = self.state.lock().await;
         let state = &mut *state;
         let update = take();
-        state.is_told |= update.is_whole;
-        if !state.is_told {
+        state.is_synced |= update.is_whole;
+        if !state.is_synced {
             return Ok(());
         }
         let mut lost = Vec::new();
@@ -238,7 +238,7 @@ impl Nftables {
     pub(super) async fn check(&self) -> io::Result<Option<RulesCheck>> {
         let mut policies = self.policies.lock().await;
         let mut state = self.state.lock().await;
-        if !state.is_told {
+        if !state.is_synced {
             return Ok(None);
         }
         let tables = Tables::list().await?;
@@ -328,8 +328,8 @@ fn lost_flows(lost: &[(Listen, SocketAddr)], known: &HashMap<Listen, Targets>) -
     if lost_ports.is_empty() {
         return Vec::new();
     }
-    let of_udp = known.iter().filter(|(listen, _)| listen.protocol == Protocol::Udp);
-    let used: HashSet<_> = of_udp
+    let udp_frontends = known.iter().filter(|(listen, _)| listen.protocol == Protocol::Udp);
+    let used: HashSet<_> = udp_frontends
         .flat_map(|(listen, targets)| {
             let endpoints = targets.by_side().into_iter().flatten();
             endpoints.map(move |endpoint| (listen.address.ip(), endpoint.ip()))

@@ -27,7 +27,7 @@ use super::{
 pub(super) struct Policies {
     table: PolicyTable,
     /// Whether an agent has sent the policies. Until then, the nftables rules of an earlier process stay.
-    is_told: bool,
+    is_synced: bool,
     /// Whether every pod has a network namespace, as is the case with CNI plugins.
     has_namespaces: bool,
     /// Whether the table has changed since the nftables rules were generated.
@@ -134,7 +134,7 @@ impl Network {
     /// False after a restart in a cluster with policies, until the agent has sent them: pods of the earlier process are
     /// still running.
     fn are_policies_known(&self) -> bool {
-        self.policies().is_told || !self.shared.nftables.get().is_some_and(|nftables| nftables.had_policies)
+        self.policies().is_synced || !self.shared.nftables.get().is_some_and(|nftables| nftables.had_policies)
     }
 
     /// Whether there are policies in the cluster, for pods of any node.
@@ -231,7 +231,7 @@ impl Network {
                 }
                 table.change(parts);
             });
-            self.policies_mut().is_told = true;
+            self.policies_mut().is_synced = true;
         }
         self.enforce_policies().await
     }
@@ -271,13 +271,13 @@ impl Network {
                 return Some(format!("NetworkPolicies need nftables, which cannot be used: {error}"));
             }
             // Until now, listeners did the kernel's work.
-            self.shared.table.write().tell_all();
+            self.shared.table.write().mark_all_pending();
         }
         let nftables = self.shared.nftables.get()?;
         let take = |families: &[Family], is_written: bool| {
             let (table, has_namespaces) = {
                 let mut policies = self.policies_mut();
-                let is_due = policies.is_told && (policies.is_changed || !is_written);
+                let is_due = policies.is_synced && (policies.is_changed || !is_written);
                 policies.is_changed &= !is_due;
                 // Without policies there are no rules, but the table has the address of every pod. A copy at each
                 // start of a pod would make a rollout quadratic.

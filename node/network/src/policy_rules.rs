@@ -253,7 +253,7 @@ fn frame(family: Family, has_namespaces: bool) -> String {
         }
     });
     let pods = format!("{{ {} }}", pods.collect::<Vec<_>>().join(", "));
-    let of_host = if has_namespaces { "accept" } else { "jump pods" };
+    let host_verdict = if has_namespaces { "accept" } else { "jump pods" };
     format!(
         "set itself {{ type {address} . {address}; }}
 map sends {{ type {address} : verdict; }}
@@ -274,7 +274,7 @@ ct state established,related accept
 # What the host sends to itself was checked on its way out.
 iifname \"lo\" accept
 {ip} daddr != {pods} accept
-{of_host}
+{host_verdict}
 }}
 chain output {{
 type filter hook output priority 0;
@@ -282,7 +282,7 @@ ct state established,related accept
 # The node itself. WebAssembly pods have their own addresses.
 {ip} saddr != {pods} accept
 oifname \"lo\" {ip} daddr != {pods} accept
-{of_host}
+{host_verdict}
 }}
 "
     )

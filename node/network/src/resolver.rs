@@ -276,10 +276,10 @@ fn look_up(table: &Table, name: &str) -> LookupResult {
     };
     match inside.split('.').collect::<Vec<_>>().as_slice() {
         [service, namespace, "svc"] => {
-            table.service(namespace, service).map_or(LookupResult::Nothing, of_service)
+            table.service(namespace, service).map_or(LookupResult::Nothing, service_records)
         }
         [host, service, namespace, "svc"] => {
-            table.service(namespace, service).map_or(LookupResult::Nothing, |entry| of_host(entry, host))
+            table.service(namespace, service).map_or(LookupResult::Nothing, |entry| host_records(entry, host))
         }
         // A pod's address written as a name, which cluster DNS resolves by default.
         [dashed, _, "pod"] => dashed
@@ -290,7 +290,7 @@ fn look_up(table: &Table, name: &str) -> LookupResult {
     }
 }
 
-fn of_service(entry: &Entry) -> LookupResult {
+fn service_records(entry: &Entry) -> LookupResult {
     let Some(service) = &entry.service else { return LookupResult::Nothing };
     if service.r#type == "ExternalName" {
         return LookupResult::Alias(service.external_name.clone());
@@ -301,7 +301,7 @@ fn of_service(entry: &Entry) -> LookupResult {
 }
 
 /// Looks up a Service's pod by hostname, or by its dashed IP address if it has no hostname.
-fn of_host(entry: &Entry, host: &str) -> LookupResult {
+fn host_records(entry: &Entry, host: &str) -> LookupResult {
     addresses(ready(entry, |hostname, address| {
         if hostname.is_empty() {
             address.replace(['.', ':'], "-") == host

@@ -540,7 +540,7 @@ async fn udp_datagrams_are_forwarded_both_ways() {
     if let Change::Slice(slice) = &mut endpoints {
         slice.ports[0].protocol = "UDP".to_owned();
     }
-    let endpoints = of_pod("shop", "dns-1", endpoints);
+    let endpoints = with_pod("shop", "dns-1", endpoints);
     assert!(plane.apply([change, endpoints]).await.is_empty());
     for number in 0..3u8 {
         let client = UdpSocket::bind((address(), 0)).await.unwrap();
@@ -562,7 +562,7 @@ async fn udp_datagrams_are_forwarded_both_ways() {
 }
 
 /// Makes the endpoint in an EndpointSlice change refer to this pod.
-fn of_pod(namespace: &str, name: &str, mut change: Change) -> Change {
+fn with_pod(namespace: &str, name: &str, mut change: Change) -> Change {
     if let Change::Slice(slice) = &mut change {
         let endpoint = &mut slice.endpoints[0];
         (endpoint.pod_namespace, endpoint.pod_name) = (namespace.to_owned(), name.to_owned());
@@ -575,7 +575,7 @@ async fn requests_count_for_the_service_and_for_pods_of_its_namespace() {
     naru_test_needs::privileged_ports();
     let mut plane = Plane::start().await;
     let (listen, one) = (SocketAddr::new(address(), 80), backend("one").await);
-    let (own, foreign) = (of_pod("shop", "web-1", to("a", one)), of_pod("bank", "vault-1", to("b", one)));
+    let (own, foreign) = (with_pod("shop", "web-1", to("a", one)), with_pod("bank", "vault-1", to("b", one)));
     assert!(plane.apply([back(listen.ip()), own, foreign]).await.is_empty());
     let mut stream = TcpStream::connect(listen).await.unwrap();
     assert_eq!(greeting(&mut stream).await.unwrap(), "one");

@@ -303,16 +303,17 @@ impl Network {
     pub fn traffic_of_pods(&self, here: &HashMap<IpAddr, (String, String)>) -> Vec<PodTraffic> {
         let behind_services = self.table().pods_by_address();
         let mut all = self.shared.traffic.write();
-        for (address, _) in behind_services.iter().filter(|(_, of)| of.are_counted) {
+        for (address, _) in behind_services.iter().filter(|(_, pods)| pods.are_counted) {
             all.entry(*address).or_default(); // Local pods without requests are reported, too.
         }
         let mut reports = Vec::new();
         all.retain(|address, traffic| {
-            let (local, of_services) = (here.get(address), behind_services.get(address));
+            let (local, service_pods) = (here.get(address), behind_services.get(address));
             let is_known = traffic.is_complete()
                 || traffic.last_seen() > 0
-                || of_services.is_some_and(|of| of.are_counted);
-            let others = of_services.filter(|_| local.is_none()).into_iter().flat_map(|of| &of.names);
+                || service_pods.is_some_and(|pods| pods.are_counted);
+            let others =
+                service_pods.filter(|_| local.is_none()).into_iter().flat_map(|backend| &backend.names);
             let mut pods = local.into_iter().chain(others).peekable();
             if pods.peek().is_none() {
                 return Arc::strong_count(traffic) > 1; // The pod is gone, but maybe not its last requests.

@@ -18,7 +18,7 @@ pub(super) struct UpstreamDns {
     /// The servers by domain. The root domain is empty.
     stub_domains: RwLock<AHashMap<String, Arc<[SocketAddr]>>>,
     /// The host's servers, and when they were read. Locked while they are read.
-    of_host: Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
+    host_servers: Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
 }
 
 impl UpstreamDns {
@@ -32,15 +32,15 @@ impl UpstreamDns {
     }
 
     /// The servers of the longest stub domain that contains `name`, which is in lower case.
-    pub(super) fn of_stub_domain(&self, name: &str) -> Option<Arc<[SocketAddr]>> {
+    pub(super) fn stub_servers(&self, name: &str) -> Option<Arc<[SocketAddr]>> {
         let domains = self.stub_domains.read();
         let parents =
             std::iter::successors(Some(name.trim_end_matches('.')), |name| Some(name.split_once('.')?.1));
         parents.chain([""]).find_map(|domain| domains.get(domain).cloned())
     }
 
-    pub(super) fn of_host(&self) -> Arc<[SocketAddr]> {
-        let mut cached = self.of_host.lock();
+    pub(super) fn host_servers(&self) -> Arc<[SocketAddr]> {
+        let mut cached = self.host_servers.lock();
         cached.take_if(|(read, _)| read.elapsed() >= RESOLV_CONF_TTL);
         let read = || parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
         Arc::clone(&cached.get_or_insert_with(|| (Instant::now(), read())).1)
@@ -73,7 +73,7 @@ mod tests {
             };
             upstream.set_stub_domains(StubDomains { domains: names.iter().zip(1..).map(domain).collect() });
         };
-        let port = |name| upstream.of_stub_domain(name).map(|servers| servers[0].port());
+        let port = |name| upstream.stub_servers(name).map(|servers| servers[0].port());
         set(&["corp", "lab.corp"]);
         assert_eq!(
             ["a.corp.", "a.lab.corp", "lab.corp", "slab.corp", "acorp"].map(port),

@@ -79,8 +79,8 @@ impl CreateRequest<'_> {
 
     /// The directory with the logs of all pods. A pod may have it mounted, and put links there.
     pub fn log_root(&self) -> &Path {
-        let of_pod = Path::new(&self.sandbox.config.log_directory);
-        of_pod.parent().unwrap_or(of_pod)
+        let pod_dir = Path::new(&self.sandbox.config.log_directory);
+        pod_dir.parent().unwrap_or(pod_dir)
     }
 }
 
@@ -102,10 +102,10 @@ pub(super) fn command_line(image: &Image, config: &ContainerConfig) -> Vec<Strin
 }
 
 /// The environment: the host name, overridden by the image's variables, overridden by the container's.
-fn env(of_image: &[String], host_name: &str, of_container: &[KeyValue]) -> Vec<(String, String)> {
-    let of_image = of_image.iter().filter_map(|variable| variable.split_once('='));
-    let of_container = of_container.iter().map(|variable| (&*variable.key, &*variable.value));
-    let all = iter::once(("HOSTNAME", host_name)).chain(of_image).chain(of_container);
+fn env(image_env: &[String], host_name: &str, container_env: &[KeyValue]) -> Vec<(String, String)> {
+    let image_env = image_env.iter().filter_map(|variable| variable.split_once('='));
+    let container_env = container_env.iter().map(|variable| (&*variable.key, &*variable.value));
+    let all = iter::once(("HOSTNAME", host_name)).chain(image_env).chain(container_env);
     // The last value of each name counts.
     let mut seen = HashSet::new();
     let last = all.rev().filter(|(name, _)| seen.insert(*name));
@@ -201,9 +201,9 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
     /// Saves the container's memory and files. The container keeps running.
     async fn checkpoint(&self, request: CheckpointRequest<'_>) -> Result<(), PodError>;
 
-    /// Listens in the pod's network namespace, which was created after the container started. `is_of_node` means that
+    /// Listens in the pod's network namespace, which was created after the container started. `is_host_network` means that
     /// the container is already in that namespace. Failures become events of the pod.
-    fn join_namespace(&self, _is_of_node: bool) {}
+    fn join_namespace(&self, _is_host_network: bool) {}
 
     /// Takes requests only through the pod's network namespace from now on. Idempotent.
     fn end_shortcuts(&self) {}
@@ -388,14 +388,14 @@ mod tests {
     #[test]
     fn the_pod_s_environment_goes_over_the_image_s() {
         #[track_caller]
-        fn check(of_image: &[&str], of_pod: &[(&str, &str)], expected: &[(&str, &str)]) {
-            let of_image: Vec<_> =
-                ["A=image", "B=image"].iter().chain(of_image).map(ToString::to_string).collect();
+        fn check(image_env: &[&str], pod_env: &[(&str, &str)], expected: &[(&str, &str)]) {
+            let image_env: Vec<_> =
+                ["A=image", "B=image"].iter().chain(image_env).map(ToString::to_string).collect();
             let variable = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
-            let of_pod: Vec<_> =
-                of_pod.iter().map(variable).map(|(key, value)| KeyValue { key, value }).collect();
+            let pod_env: Vec<_> =
+                pod_env.iter().map(variable).map(|(key, value)| KeyValue { key, value }).collect();
             let expected: Vec<_> = expected.iter().map(variable).collect();
-            assert_eq!(env(&of_image, "web-0", &of_pod), expected);
+            assert_eq!(env(&image_env, "web-0", &pod_env), expected);
         }
         check(&[], &[("B", "pod")], &[("HOSTNAME", "web-0"), ("A", "image"), ("B", "pod")]);
         check(&["HOSTNAME=x"], &[], &[("A", "image"), ("B", "image"), ("HOSTNAME", "x")]);

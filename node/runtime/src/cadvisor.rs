@@ -44,72 +44,82 @@ enum Value {
 }
 
 const DEFINITIONS: &[Definition] = &[
-    container("container_cpu_usage_seconds_total", "CPU time used, in seconds", |of| {
-        Some(of.usage.cpu_time.as_secs_f64())
+    container("container_cpu_usage_seconds_total", "CPU time used, in seconds", |sample| {
+        Some(sample.usage.cpu_time.as_secs_f64())
     }),
     container(
         "container_cpu_cfs_periods_total",
         "Periods of the CPU limit in which the container was active",
-        |of| with_cpu_limit(of, of.usage.cpu_periods as f64),
+        |sample| with_cpu_limit(sample, sample.usage.cpu_periods as f64),
     ),
     container(
         "container_cpu_cfs_throttled_periods_total",
         "Periods in which the CPU limit was reached",
-        |of| with_cpu_limit(of, of.usage.throttled_periods as f64),
+        |sample| with_cpu_limit(sample, sample.usage.throttled_periods as f64),
     ),
     container(
         "container_cpu_cfs_throttled_seconds_total",
         "Time paused by the CPU limit, in seconds",
-        |of| with_cpu_limit(of, of.usage.throttled.as_secs_f64()),
+        |sample| with_cpu_limit(sample, sample.usage.throttled.as_secs_f64()),
     ),
-    container("container_memory_usage_bytes", "Memory in use, with all file cache", |of| {
-        Some(of.usage.total_bytes as f64)
+    container("container_memory_usage_bytes", "Memory in use, with all file cache", |sample| {
+        Some(sample.usage.total_bytes as f64)
     }),
-    container("container_memory_working_set_bytes", "Memory in use, without inactive file cache", |of| {
-        Some(of.usage.working_set_bytes as f64)
+    container("container_memory_working_set_bytes", "Memory in use, without inactive file cache", |sample| {
+        Some(sample.usage.working_set_bytes as f64)
     }),
-    container("container_memory_rss", "Anonymous memory, in bytes", |of| {
-        Some(of.usage.anonymous_bytes as f64)
+    container("container_memory_rss", "Anonymous memory, in bytes", |sample| {
+        Some(sample.usage.anonymous_bytes as f64)
     }),
-    container("container_memory_cache", "File cache, in bytes", |of| Some(of.usage.cache_bytes as f64)),
-    container("container_memory_swap", "Swap in use, in bytes", |of| Some(of.usage.swap_bytes? as f64)),
-    container("container_threads", "Processes and threads", |of| Some(of.usage.threads? as f64)),
-    container("container_fs_usage_bytes", "Disk space of the files written outside of volumes", |of| {
-        Some(of.container.written()?.1 as f64)
+    container("container_memory_cache", "File cache, in bytes", |sample| {
+        Some(sample.usage.cache_bytes as f64)
     }),
-    disk("container_fs_reads_total", "Read operations", |of| of.reads),
-    disk("container_fs_reads_bytes_total", "Bytes read", |of| of.read_bytes),
-    disk("container_fs_writes_total", "Write operations", |of| of.writes),
-    disk("container_fs_writes_bytes_total", "Bytes written", |of| of.written_bytes),
-    container("container_spec_memory_limit_bytes", "The memory limit; 0 for none", |of| {
-        Some(of.memory_limit().unwrap_or(0) as f64)
+    container("container_memory_swap", "Swap in use, in bytes", |sample| {
+        Some(sample.usage.swap_bytes? as f64)
     }),
-    container("container_spec_cpu_quota", "CPU time allowed per period, in microseconds", |of| {
-        Some(positive(of.limits.cpu_quota)? as f64)
+    container("container_threads", "Processes and threads", |sample| Some(sample.usage.threads? as f64)),
+    container("container_fs_usage_bytes", "Disk space of the files written outside of volumes", |sample| {
+        Some(sample.container.written()?.1 as f64)
     }),
-    container("container_spec_cpu_period", "The period of the CPU quota, in microseconds", |of| {
-        Some(positive(of.limits.cpu_period)? as f64)
+    disk("container_fs_reads_total", "Read operations", |io| io.reads),
+    disk("container_fs_reads_bytes_total", "Bytes read", |io| io.read_bytes),
+    disk("container_fs_writes_total", "Write operations", |io| io.writes),
+    disk("container_fs_writes_bytes_total", "Bytes written", |io| io.written_bytes),
+    container("container_spec_memory_limit_bytes", "The memory limit; 0 for none", |sample| {
+        Some(sample.memory_limit().unwrap_or(0) as f64)
     }),
-    container("container_spec_cpu_shares", "The CPU weight; 1024 for a whole core", |of| {
-        Some(positive(of.limits.cpu_shares)? as f64)
+    container("container_spec_cpu_quota", "CPU time allowed per period, in microseconds", |sample| {
+        Some(positive(sample.limits.cpu_quota)? as f64)
     }),
-    container("container_start_time_seconds", "The time of the start, in seconds since 1970", |of| {
-        whole_seconds(of.container.history().0)
+    container("container_spec_cpu_period", "The period of the CPU quota, in microseconds", |sample| {
+        Some(positive(sample.limits.cpu_period)? as f64)
+    }),
+    container("container_spec_cpu_shares", "The CPU weight; 1024 for a whole core", |sample| {
+        Some(positive(sample.limits.cpu_shares)? as f64)
+    }),
+    container("container_start_time_seconds", "The time of the start, in seconds since 1970", |sample| {
+        whole_seconds(sample.container.history().0)
     }),
     container("container_last_seen", "The time of this sample, in seconds since 1970", |_| {
         whole_seconds(now())
     }),
-    network("container_network_receive_bytes_total", "Bytes received", |of| of.received.bytes),
-    network("container_network_receive_packets_total", "Packets received", |of| of.received.packets),
-    network("container_network_receive_errors_total", "Errors in receiving", |of| of.received.errors),
-    network("container_network_receive_packets_dropped_total", "Incoming packets dropped", |of| {
-        of.received.dropped
+    network("container_network_receive_bytes_total", "Bytes received", |interface| interface.received.bytes),
+    network("container_network_receive_packets_total", "Packets received", |interface| {
+        interface.received.packets
     }),
-    network("container_network_transmit_bytes_total", "Bytes sent", |of| of.sent.bytes),
-    network("container_network_transmit_packets_total", "Packets sent", |of| of.sent.packets),
-    network("container_network_transmit_errors_total", "Errors in sending", |of| of.sent.errors),
-    network("container_network_transmit_packets_dropped_total", "Outgoing packets dropped", |of| {
-        of.sent.dropped
+    network("container_network_receive_errors_total", "Errors in receiving", |interface| {
+        interface.received.errors
+    }),
+    network("container_network_receive_packets_dropped_total", "Incoming packets dropped", |interface| {
+        interface.received.dropped
+    }),
+    network("container_network_transmit_bytes_total", "Bytes sent", |interface| interface.sent.bytes),
+    network("container_network_transmit_packets_total", "Packets sent", |interface| interface.sent.packets),
+    network("container_network_transmit_errors_total", "Errors in sending", |interface| {
+        interface.sent.errors
+    }),
+    network("container_network_transmit_packets_dropped_total", "Outgoing packets dropped", |interface| {
+        interface.sent.dropped
     }),
 ];
 
@@ -122,12 +132,13 @@ pub(super) async fn sample(pods: &Pods) -> Vec<PodSample> {
 /// The metrics of `pods`, for Naru's agent. Each family is made when it is needed.
 pub(super) fn families(pods: Vec<PodSample>) -> impl Iterator<Item = ContainerMetricFamily> + Send {
     DEFINITIONS.iter().map(move |definition| {
-        let of_pod = |pod: &PodSample| {
-            let of_containers = pod.containers.iter().flat_map(|sample| definition.of_container(pod, sample));
-            of_containers.chain(definition.of_network(pod)).collect::<Vec<_>>()
+        let pod_series = |pod: &PodSample| {
+            let containers =
+                pod.containers.iter().flat_map(|sample| definition.container_series(pod, sample));
+            containers.chain(definition.network_series(pod)).collect::<Vec<_>>()
         };
         let cri::MetricDescriptor { name, help, label_keys } = definition.descriptor();
-        ContainerMetricFamily { name, help, label_keys, series: pods.iter().flat_map(of_pod).collect() }
+        ContainerMetricFamily { name, help, label_keys, series: pods.iter().flat_map(pod_series).collect() }
     })
 }
 
@@ -143,14 +154,14 @@ impl PodSample {
 
     /// The metrics of the pod's network and of its running containers.
     pub fn to_cri(&self) -> cri::PodSandboxMetrics {
-        let of_container = |sample: &Sample| cri::ContainerMetrics {
+        let container_series = |sample: &Sample| cri::ContainerMetrics {
             container_id: sample.container.id.clone(),
-            metrics: cri_metrics(|definition| definition.of_container(self, sample)),
+            metrics: cri_metrics(|definition| definition.container_series(self, sample)),
         };
         cri::PodSandboxMetrics {
             pod_sandbox_id: self.sandbox.id.clone(),
-            container_metrics: self.containers.iter().map(of_container).collect(),
-            metrics: cri_metrics(|definition| definition.of_network(self)),
+            container_metrics: self.containers.iter().map(container_series).collect(),
+            metrics: cri_metrics(|definition| definition.network_series(self)),
         }
     }
 
@@ -183,7 +194,7 @@ impl Definition {
         cri::MetricDescriptor { name: self.name.to_owned(), help: self.help.to_owned(), label_keys }
     }
 
-    fn of_container(&self, pod: &PodSample, sample: &Sample) -> Vec<ContainerMetricSeries> {
+    fn container_series(&self, pod: &PodSample, sample: &Sample) -> Vec<ContainerMetricSeries> {
         match self.value {
             Value::Container(value) => {
                 value(sample).map(|value| pod.series(Some(sample), None, value)).into_iter().collect()
@@ -196,14 +207,17 @@ impl Definition {
         }
     }
 
-    fn of_network(&self, pod: &PodSample) -> Vec<ContainerMetricSeries> {
+    fn network_series(&self, pod: &PodSample) -> Vec<ContainerMetricSeries> {
         let Value::Interface(value) = self.value else { return Vec::new() };
-        pod.interfaces.iter().map(|of| pod.series(None, Some(&of.name), value(of) as f64)).collect()
+        pod.interfaces
+            .iter()
+            .map(|interface| pod.series(None, Some(&interface.name), value(interface) as f64))
+            .collect()
     }
 }
 
 fn cri_metrics(series_of: impl Fn(&Definition) -> Vec<ContainerMetricSeries>) -> Vec<cri::Metric> {
-    let of_definition = |definition: &'static Definition| {
+    let describe = |definition: &'static Definition| {
         let kind = if definition.name.ends_with("_total") { MetricType::Counter } else { MetricType::Gauge };
         series_of(definition).into_iter().map(move |series| cri::Metric {
             name: definition.name.to_owned(),
@@ -213,7 +227,7 @@ fn cri_metrics(series_of: impl Fn(&Definition) -> Vec<ContainerMetricSeries>) ->
             value: Some(cri::UInt64Value { value: series.value as u64 }),
         })
     };
-    DEFINITIONS.iter().flat_map(of_definition).collect()
+    DEFINITIONS.iter().flat_map(describe).collect()
 }
 
 const fn container(name: &'static str, help: &'static str, value: fn(&Sample) -> Option<f64>) -> Definition {

@@ -40,7 +40,7 @@ impl ImageService for CriImages {
         let request = request.into_inner();
         let image = self.pods.images.get(&name(request.image)?);
         let facts = |image: &Image| {
-            let is_compiling = self.pods.backend(image).is_ok_and(|of| of.is_compiling(image));
+            let is_compiling = self.pods.backend(image).is_ok_and(|backend| backend.is_compiling(image));
             let facts = [(COMPILING, is_compiling), (WASM, matches!(image.kind, ImageKind::Wasm { .. }))];
             let holding = facts.into_iter().filter(|(_, holds)| *holds);
             holding.map(|(key, _)| (key.to_owned(), "true".to_owned())).collect()

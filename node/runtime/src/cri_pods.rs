@@ -55,12 +55,12 @@ impl RuntimeService for CriPods {
             reason: reason.to_owned(),
             message: message.to_owned(),
         };
-        let network = match self.pods.network_obstacle().await {
+        let network = match self.pods.network_unready_reason().await {
             None => condition("NetworkReady", true, "", ""),
-            Some(obstacle) => condition("NetworkReady", false, "NetworkPluginNotReady", &obstacle),
+            Some(reason) => condition("NetworkReady", false, "NetworkPluginNotReady", &reason),
         };
-        let of_worker = self.workers.descriptors().await.filter(Descriptors::are_short);
-        let descriptors = of_worker.unwrap_or_else(Descriptors::now);
+        let worker_descriptors = self.workers.descriptors().await.filter(Descriptors::are_short);
+        let descriptors = worker_descriptors.unwrap_or_else(Descriptors::now);
         let available = if descriptors.are_short() {
             let message = format!(
                 "the container runtime has almost all of its {} file descriptors in use: pods get no more files and \
@@ -165,8 +165,8 @@ impl RuntimeService for CriPods {
         let request = request.into_inner();
         let config = request.config.ok_or(PodError::Missing("the request has no container config"))?;
         let pods = Arc::clone(&self.pods);
-        let of_pod = request.sandbox_config.and_then(|sandbox| sandbox.linux?.resources);
-        let create = async move { pods.create_container(&request.pod_sandbox_id, config, of_pod).await };
+        let pod_limits = request.sandbox_config.and_then(|sandbox| sandbox.linux?.resources);
+        let create = async move { pods.create_container(&request.pod_sandbox_id, config, pod_limits).await };
         let container_id = to_the_end(create).await?;
         respond(cri::CreateContainerResponse { container_id })
     }
@@ -225,9 +225,11 @@ impl RuntimeService for CriPods {
         request: Request<cri::UpdateContainerResourcesRequest>,
     ) -> RpcResult<cri::UpdateContainerResourcesResponse> {
         let request = request.into_inner();
-        let of_pod = request.annotations.get(POD_RESOURCES).and_then(|digits| hex::decode(digits).ok());
-        let of_pod = of_pod.and_then(|bytes| cri::LinuxContainerResources::decode(&*bytes).ok());
-        self.pods.update_resources(&request.container_id, request.linux.unwrap_or_default(), of_pod).await?;
+        let pod_limits = request.annotations.get(POD_RESOURCES).and_then(|digits| hex::decode(digits).ok());
+        let pod_limits = pod_limits.and_then(|bytes| cri::LinuxContainerResources::decode(&*bytes).ok());
+        self.pods
+            .update_resources(&request.container_id, request.linux.unwrap_or_default(), pod_limits)
+            .await?;
         respond(cri::UpdateContainerResourcesResponse {})
     }
 

@@ -278,8 +278,8 @@ impl DataPlane for DataPlaneService {
         Ok(Response::new(InfoResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             network_mode: self.pods.network_mode().to_owned(),
-            linux_containers: self.pods.linux_obstacle().is_none(),
-            linux_containers_reason: self.pods.linux_obstacle().unwrap_or_default().to_owned(),
+            linux_containers: self.pods.linux_unavailable_reason().is_none(),
+            linux_containers_reason: self.pods.linux_unavailable_reason().unwrap_or_default().to_owned(),
         }))
     }
 }

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_listener_that_sleeps_is_told_that_it_lost_events() {
+    async fn a_listener_that_sleeps_is_notified_that_it_lost_events() {
         let events = Events::default();
         let mut receiver = events.subscribe();
         for _ in 0..MAX_BEHIND + 10 {

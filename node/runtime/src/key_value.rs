@@ -172,8 +172,8 @@ mod tests {
         let (broker, cached) = (KeyValueBroker::default(), CachedCredentials::default());
         let pod = PodSandboxMetadata::default();
         let token = async || broker.access(&pod, &cached).await.map(|access| access.token);
-        let refusal = KeyValueGrant { error: "no such pod".into(), ..Default::default() };
-        assert!(tokio::join!(token(), agent(&broker, refusal)).0.unwrap_err().contains("no such pod"));
+        let denial = KeyValueGrant { error: "no such pod".into(), ..Default::default() };
+        assert!(tokio::join!(token(), agent(&broker, denial)).0.unwrap_err().contains("no such pod"));
         for (text, valid_seconds) in [("expired", 0), ("valid", 3600)] {
             let grant = KeyValueGrant { token: text.into(), valid_seconds, ..Default::default() };
             assert_eq!(tokio::join!(token(), agent(&broker, grant)).0, Ok(Secret::new(text)));

@@ -212,7 +212,7 @@ pub async fn serve(
     };
     closing.cancel();
     let grace = if pods.network.is_handed_over() { HAND_OVER_GRACE } else { LAST_GRACE };
-    let (ended, ()) =
+    let (served, ()) =
         tokio::join!(tokio::time::timeout(LAST_CALLS, server), pods.shut_down(grace, keeps_linux));
     wasm.workers.shut_down().await;
     if is_node_down {
@@ -228,7 +228,7 @@ pub async fn serve(
     if let Some(agent_dir) = settings.agent_dir.filter(|_| !has_linux) {
         memory_dir::remove(&agent_dir);
     }
-    if let Ok(result) = ended {
+    if let Ok(result) = served {
         result?;
     }
     Ok(())
@@ -249,7 +249,7 @@ pub fn keeper_socket(agent_dir: &Path) -> PathBuf {
 }
 
 /// Queries the runtime that serves `socket` for the reason why it cannot run Linux containers. `None` if it can.
-pub async fn linux_obstacle(socket: &Path) -> io::Result<Option<String>> {
+pub async fn linux_unavailable_reason(socket: &Path) -> io::Result<Option<String>> {
     let client = DataPlaneClient::connect(format!("unix://{}", socket.display())).await;
     let info = client.map_err(io::Error::other)?.info(InfoRequest {}).await;
     let info = info.map_err(io::Error::other)?.into_inner();

@@ -43,10 +43,13 @@ fn copy(containers: &[Arc<Container>]) {
     let mut lines = Vec::new();
     for container in containers {
         let recorder = Arc::new(container.sandbox.recorder.container(&container.metadata.name, None));
-        let of_pod = Path::new(&container.sandbox.config.log_directory);
+        let pod_dir = Path::new(&container.sandbox.config.log_directory);
         // A container that has written nothing may have no file.
-        let new =
-            read(of_pod.parent().unwrap_or(of_pod), &container.log_path, &mut container.log_position.lock());
+        let new = read(
+            pod_dir.parent().unwrap_or(pod_dir),
+            &container.log_path,
+            &mut container.log_position.lock(),
+        );
         lines.extend(parse(&new.unwrap_or_default()).into_iter().map(|line| (recorder.clone(), line)));
         lines.sort_by_key(|(_, line)| line.time);
         lines.drain(..lines.len().saturating_sub(MAX_LINES));

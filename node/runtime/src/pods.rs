@@ -90,7 +90,7 @@ impl Pods {
     }
 
     /// Why Linux containers cannot run here; `None` if they can.
-    pub(super) fn linux_obstacle(&self) -> Option<&str> {
+    pub(super) fn linux_unavailable_reason(&self) -> Option<&str> {
         self.linux.as_ref().err().map(String::as_str)
     }
 
@@ -101,7 +101,7 @@ impl Pods {
 
     /// Why the pod network is not ready; `None` if it is. Also hands pod networking over to CNI plugins once they are
     /// in use.
-    pub(super) async fn network_obstacle(&self) -> Option<String> {
+    pub(super) async fn network_unready_reason(&self) -> Option<String> {
         let Some(plugins) = self.plugins() else {
             return (!self.network.has_pod_cidr()).then(|| "the node has no pod CIDR yet".to_owned());
         };
@@ -145,7 +145,7 @@ impl Pods {
             ImageKind::Wasm { .. } => Ok(&self.wasm),
             ImageKind::Linux(_) => self.linux_backend.as_ref().ok_or_else(|| PodError::LinuxUnavailable {
                 image: image.names.first().unwrap_or(&image.digest).clone(),
-                reason: self.linux_obstacle().unwrap_or_default().to_owned(),
+                reason: self.linux_unavailable_reason().unwrap_or_default().to_owned(),
             }),
         }
     }
@@ -178,8 +178,8 @@ impl Pods {
         self.tables().sandboxes.insert(id.clone(), Arc::clone(&sandbox));
         name.keep();
         sandbox.forward_host_ports().await;
-        self.tell(&id, &id, ContainerEventType::ContainerCreatedEvent);
-        self.tell(&id, &id, ContainerEventType::ContainerStartedEvent);
+        self.send_event(&id, &id, ContainerEventType::ContainerCreatedEvent);
+        self.send_event(&id, &id, ContainerEventType::ContainerStartedEvent);
         Ok(id)
     }
 
@@ -340,7 +340,7 @@ impl Pods {
                 self.release(&sandbox);
                 linux.disconnect(&sandbox.id, Some(&shared.namespaces)).await;
             }
-            self.tell(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
+            self.send_event(&sandbox.id, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
         }
         Ok(())
     }
@@ -381,13 +381,13 @@ impl Pods {
         }
     }
 
-    /// Creates a container. `of_pod` holds the pod-level limits, which change when a container restarts with different
+    /// Creates a container. `pod_limits` holds the pod-level limits, which change when a container restarts with different
     /// resources.
     pub(super) async fn create_container(
         &self,
         sandbox_id: &str,
         config: ContainerConfig,
-        of_pod: Option<LinuxContainerResources>,
+        pod_limits: Option<LinuxContainerResources>,
     ) -> Result<String, PodError> {
         let sandbox = self.sandbox(sandbox_id)?;
         if !sandbox.is_ready() {
@@ -406,7 +406,7 @@ impl Pods {
             }
             ImageKind::Wasm { .. } => None,
         };
-        let container = Arc::new(self.create(&id, &sandbox, image, config, of_pod).await?);
+        let container = Arc::new(self.create(&id, &sandbox, image, config, pod_limits).await?);
         // The sandbox may have been stopped or removed while a module was compiled.
         let is_ready = {
             let mut tables = self.tables();
@@ -425,7 +425,7 @@ impl Pods {
             linux.records.new_container(&container.status());
         }
         name.keep();
-        self.tell(&sandbox.id, &id, ContainerEventType::ContainerCreatedEvent);
+        self.send_event(&sandbox.id, &id, ContainerEventType::ContainerCreatedEvent);
         Ok(id)
     }
 
@@ -470,7 +470,7 @@ impl Pods {
             }
             tables.names.remove(&container_name(sandbox, &container.metadata));
         }
-        self.tell(&sandbox.id, &container.id, ContainerEventType::ContainerDeletedEvent);
+        self.send_event(&sandbox.id, &container.id, ContainerEventType::ContainerDeletedEvent);
         Ok(())
     }
 
@@ -478,11 +478,11 @@ impl Pods {
         &self,
         id: &str,
         resources: LinuxContainerResources,
-        of_pod: Option<LinuxContainerResources>,
+        pod_limits: Option<LinuxContainerResources>,
     ) -> Result<(), PodError> {
         let container = self.container(id)?;
         let update = async { container.update_resources(&resources).await.map_err(PodError::Resources) };
-        self.resize_pod(&container.sandbox, of_pod, update).await
+        self.resize_pod(&container.sandbox, pod_limits, update).await
     }
 
     /// Runs `change`, and applies these limits to the pod's cgroup if it has one.
@@ -544,8 +544,12 @@ impl Pods {
         let tables = self.tables();
         let ready = tables.sandboxes.values().filter(|sandbox| sandbox.is_ready());
         let listed = ready.filter_map(|sandbox| sandbox.config.annotations.get(IMAGES));
-        let of_containers = tables.containers.values().map(|container| container.image_id.as_str());
-        listed.flat_map(|images| images.split_whitespace()).chain(of_containers).map(str::to_owned).collect()
+        let container_images = tables.containers.values().map(|container| container.image_id.as_str());
+        listed
+            .flat_map(|images| images.split_whitespace())
+            .chain(container_images)
+            .map(str::to_owned)
+            .collect()
     }
 
     /// The containers of a sandbox, in order of their creation.
@@ -574,9 +578,9 @@ impl Pods {
                 sandbox.linux.get().into_iter().for_each(|linux| linux.records.close());
             }
         }
-        let ending = self.containers().into_iter();
-        let ending = ending.filter(|container| !(keeps_linux && container.backend.outlives_runtime()));
-        futures::future::join_all(ending.map(|container| terminate(container, grace))).await;
+        let stopping = self.containers().into_iter();
+        let stopping = stopping.filter(|container| !(keeps_linux && container.backend.outlives_runtime()));
+        futures::future::join_all(stopping.map(|container| terminate(container, grace))).await;
         if keeps_linux && (self.network.is_handed_over() || sandboxes.clone().next().is_some()) {
             return; // The rules stay: connections keep reaching these pods, and the sockets that are handed over.
         }
@@ -596,7 +600,7 @@ impl Pods {
         sandbox: &Arc<Sandbox>,
         image: Image,
         mut config: ContainerConfig,
-        of_pod: Option<LinuxContainerResources>,
+        pod_limits: Option<LinuxContainerResources>,
     ) -> Result<Container, PodError> {
         let backend = self.backend(&image)?;
         if matches!(image.kind, ImageKind::Linux(_)) {
@@ -608,7 +612,7 @@ impl Pods {
         let log_path = log_path(&sandbox.config.log_directory, &config.log_path);
         let log = log_path.as_deref();
         let request = CreateRequest { id, image: &image, config: &config, sandbox, log_path: log };
-        let created = self.resize_pod(sandbox, of_pod, backend.create(request)).await?;
+        let created = self.resize_pod(sandbox, pod_limits, backend.create(request)).await?;
         self.avoid_taken_ports(sandbox, created.ports()).await?;
         Ok(Container::new(NewContainer {
             id: id.to_owned(),
@@ -642,7 +646,7 @@ impl Pods {
         }
         self.record_who_counts(&container.sandbox);
         self.record_idleness(&container.sandbox);
-        self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
+        self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
         if !container.sandbox.is_ready() {
             // The sandbox was stopped at this moment, and may not have seen this container.
             tokio::spawn(terminate(Arc::clone(&container), FORCED));
@@ -674,7 +678,7 @@ impl Pods {
             is_idle = !is_idle;
             running.wait_until_idle_is(is_idle).await;
             self.record_idleness(&container.sandbox);
-            self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
+            self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
         }
     }
 
@@ -685,7 +689,7 @@ impl Pods {
         running: &dyn RunningContainer,
     ) -> Infallible {
         running.wait_until_initialized().await;
-        self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
+        self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
         std::future::pending().await
     }
 
@@ -704,7 +708,7 @@ impl Pods {
             log_tail::copy_lines(vec![Arc::clone(&container)]).await;
             container.set_exited(status);
             self.record_idleness(&container.sandbox);
-            self.tell(&container.sandbox.id, &container.id, ContainerEventType::ContainerStoppedEvent);
+            self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStoppedEvent);
         });
     }
 
@@ -728,7 +732,7 @@ impl Pods {
     }
 
     /// Sends a container or sandbox event to the subscribers.
-    fn tell(&self, sandbox: &str, subject: &str, what: ContainerEventType) {
+    fn send_event(&self, sandbox: &str, subject: &str, what: ContainerEventType) {
         self.events.send(|| match self.sandbox(sandbox) {
             Ok(sandbox) => event(&sandbox, &self.members(&sandbox.id), subject, what),
             // Removed meanwhile; the listener learns of that by the next event.

@@ -38,7 +38,8 @@ pub(super) async fn respond(pods: &Pods, query: TelemetryQuery) -> Result<Vec<u8
         TelemetryQuery::Imports { namespace, name } => {
             let containers = running_containers(pods, namespace, name);
             if let Some(newest) = containers.iter().max_by_key(|container| container.sandbox.created_at) {
-                let running = pods.members(&newest.sandbox.id).into_iter().filter_map(|of| of.running());
+                let running =
+                    pods.members(&newest.sandbox.id).into_iter().filter_map(|container| container.running());
                 let imports: Vec<_> = running.flat_map(|running| running.imports()).collect();
                 return Ok(serde_json::to_vec(&imports).expect("all keys are strings"));
             }
@@ -51,7 +52,9 @@ pub(super) async fn respond(pods: &Pods, query: TelemetryQuery) -> Result<Vec<u8
 
 fn running_containers(pods: &Pods, namespace: &str, workload: &str) -> Vec<Arc<Container>> {
     let mut containers = pods.containers();
-    containers.retain(|of| of.sandbox.recorder.belongs_to(namespace, workload) && of.running().is_some());
+    containers.retain(|container| {
+        container.sandbox.recorder.belongs_to(namespace, workload) && container.running().is_some()
+    });
     containers
 }
 

@@ -78,14 +78,17 @@ pub fn encode(store: &Store, traffic: TrafficSamples, now: Timestamp) -> String 
     let TrafficSamples { pods, services, routes } = traffic;
     scrape.add_counts("pod", &pods);
     let seconds =
-        pods.iter().map(|of| (of.labels.clone(), Sample::Seconds(of.counts.response_micros as f64 / 1e6)));
+        pods.iter().map(|pod| (pod.labels.clone(), Sample::Seconds(pod.counts.response_micros as f64 / 1e6)));
     let help = "Time until the responses began, of all requests, by pod.";
     scrape.add("naru_pod_request_duration_seconds", help, MetricType::Counter, seconds);
     for (kind, mut samples) in [("service", services), ("route", routes)] {
         scrape.add_counts(kind, &samples);
         keep_busiest(&mut samples, &store.drops, |sample| sample.counts.requests);
-        let series = samples.iter().flat_map(|of| {
-            of.durations.iter().map(|(class, histogram)| (with(&of.labels, "status_class", class), histogram))
+        let series = samples.iter().flat_map(|entry| {
+            entry
+                .durations
+                .iter()
+                .map(|(class, histogram)| (with(&entry.labels, "status_class", class), histogram))
         });
         let (name, help) =
             (format!("naru_{kind}_request_duration_seconds"), "Time until the response began.");
@@ -154,15 +157,22 @@ impl Scrape {
         scale: &Scale,
         series: impl Iterator<Item = (Labels, &'a Histogram)>,
     ) {
-        let series = series.filter(|(_, histogram)| histogram.count() > 0).map(|(labels, of)| {
-            (labels, Sample::Histogram { sum: of.sum(scale), count: of.count(), buckets: of.buckets(scale) })
+        let series = series.filter(|(_, histogram)| histogram.count() > 0).map(|(labels, histogram)| {
+            (
+                labels,
+                Sample::Histogram {
+                    sum: histogram.sum(scale),
+                    count: histogram.count(),
+                    buckets: histogram.buckets(scale),
+                },
+            )
         });
         self.add(name, help, MetricType::Histogram, series);
     }
 
     fn add_counts(&mut self, kind: &str, samples: &[TrafficSample]) {
         let mut add = |name: &str, help: &str, metric_type, sample: fn(&RequestCounts) -> Sample| {
-            let series = samples.iter().map(|of| (of.labels.clone(), sample(&of.counts)));
+            let series = samples.iter().map(|entry| (entry.labels.clone(), sample(&entry.counts)));
             self.add(&format!("naru_{kind}_{name}"), &format!("{help}, by {kind}."), metric_type, series);
         };
         add("requests", "Requests", MetricType::Counter, |counts| Sample::Count(counts.requests));
@@ -176,7 +186,9 @@ impl Scrape {
     fn add_workloads(&mut self, workloads: &[(Labels, WorkloadMetrics)]) {
         let durations = workloads.iter().flat_map(|(labels, metrics)| {
             let classes = STATUS_CLASSES.iter().zip(&metrics.durations);
-            classes.filter_map(|(class, of)| Some((with(labels, "status_class", class), of.as_deref()?)))
+            classes.filter_map(|(class, histogram)| {
+                Some((with(labels, "status_class", class), histogram.as_deref()?))
+            })
         });
         self.add_histograms(
             "naru_workload_request_duration_seconds",
@@ -192,12 +204,17 @@ impl Scrape {
             "naru_workload_queue_duration_seconds",
             "Time that requests waited for an instance.",
             &SECONDS,
-            |of| &of.queue,
+            |metrics| &metrics.queue,
         );
-        add("naru_workload_request_cpu_seconds", "CPU time of guests per request.", &SECONDS, |of| &of.cpu);
-        add("naru_workload_request_peak_memory_bytes", "Memory of the request's instance.", &BYTES, |of| {
-            &of.peak_memory
+        add("naru_workload_request_cpu_seconds", "CPU time of guests per request.", &SECONDS, |metrics| {
+            &metrics.cpu
         });
+        add(
+            "naru_workload_request_peak_memory_bytes",
+            "Memory of the request's instance.",
+            &BYTES,
+            |metrics| &metrics.peak_memory,
+        );
         let phases = workloads.iter().flat_map(|(labels, metrics)| {
             let phases = PHASES.iter().zip(metrics.cold_starts.as_deref().into_iter().flatten());
             phases.map(|(phase, histogram)| (with(labels, "phase", phase), histogram))

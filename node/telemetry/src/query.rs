@@ -24,9 +24,10 @@ pub fn respond(store: &Store, query: &TelemetryQuery, now: Timestamp) -> Vec<u8>
                 |wanted: &Option<String>, actual: &str| wanted.as_ref().is_none_or(|wanted| wanted == actual);
             let mut workloads = store.all(now);
             workloads.retain(|workload| is(namespace, &workload.namespace) && is(name, &workload.name));
-            workloads
-                .sort_by_cached_key(|of| Reverse(of.records.lock().as_ref().map(|of| of.last_active_at)));
-            array(workloads.iter().filter_map(|of| workload(of, now, *seconds)))
+            workloads.sort_by_cached_key(|entry| {
+                Reverse(entry.records.lock().as_ref().map(|records| records.last_active_at))
+            });
+            array(workloads.iter().filter_map(|entry| workload(entry, now, *seconds)))
         }
         TelemetryQuery::Requests { range: EntryRange { namespace, name, after, limit }, only_failed } => {
             let mut entries = read(store, namespace, name, |records| {
@@ -112,7 +113,7 @@ fn request(RequestEntry { sequence, origin, record }: &RequestEntry) -> api::Req
             message: failure.message.clone(),
             backtrace: failure.backtrace.clone(),
         }),
-        spans: spans.into_iter().map(|of| span(of, record.period.start)).collect(),
+        spans: spans.into_iter().map(|recorded| span(recorded, record.period.start)).collect(),
     }
 }
 

@@ -139,9 +139,9 @@ impl Store {
             workloads.iter().map(|(_, size)| *size).collect::<Vec<_>>()
         };
         let totals = namespaces().map(|workloads| sizes(workloads).iter().sum()).collect();
-        let of_namespace = fair_share(totals, self.budget / 8 * 7);
+        let namespace_share = fair_share(totals, self.budget / 8 * 7);
         for workloads in namespaces() {
-            let share = fair_share(sizes(workloads), of_namespace);
+            let share = fair_share(sizes(workloads), namespace_share);
             for (workload, _) in workloads.iter().filter(|(_, size)| *size > share) {
                 self.shrink_workload(workload, share / STEP * STEP);
             }

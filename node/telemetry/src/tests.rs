@@ -143,12 +143,12 @@ fn a_wake_up_counts_once_and_its_phases_add_up() {
     for _ in 0..3 {
         pod.record_wake_up(Period { start, end: Timestamp(start.0 + 60_000_000_000) });
     }
-    let of = |suffix: &str, phase: &str| {
+    let cold_start = |suffix: &str, phase: &str| {
         let labels = format!(r#"namespace="shop",workload="deployment.web",phase="{phase}""#);
         metric(&telemetry, &format!("naru_cold_start_duration_seconds_{suffix}{{{labels}}}"))
     };
-    assert_eq!((of("count", "total") as u64, of("sum", "total") as u64), (1, 60));
-    let phases = ["schedule", "load", "start", "ready"].map(|phase| of("sum", phase));
+    assert_eq!((cold_start("count", "total") as u64, cold_start("sum", "total") as u64), (1, 60));
+    let phases = ["schedule", "load", "start", "ready"].map(|phase| cold_start("sum", phase));
     assert!(phases[0] >= 2.0 && (phases.iter().sum::<f64>() - 60.0).abs() < 1e-3, "{phases:?}");
 }
 
@@ -191,9 +191,9 @@ fn traced(
 #[tokio::test]
 async fn a_pods_collector_gets_its_last_spans_and_nothing_of_the_nodes_settings() {
     let telemetry = Telemetry::default();
-    let of_node =
+    let node_settings =
         settings(&[("EXPORTER_OTLP_ENDPOINT", "http://node"), ("EXPORTER_OTLP_HEADERS", "key=secret")]);
-    telemetry.configure_tracing(of_node, Box::new(FakeCollector(None, mpsc::unbounded_channel().0)));
+    telemetry.configure_tracing(node_settings, Box::new(FakeCollector(None, mpsc::unbounded_channel().0)));
     let (web, mut requests) = traced(&telemetry, "shop", Some(200));
     serve(&web, "/", 200);
     web.finish(Vec::new).await;

@@ -164,12 +164,12 @@ impl Records {
 
     /// Replaces the imports of one container.
     pub fn set_imports(&mut self, container: &str, imports: Vec<ComponentImports>) {
-        self.imports.retain(|of| of.container != container);
+        self.imports.retain(|entry| entry.container != container);
         self.imports.extend(imports);
-        let texts = self.imports.iter().flat_map(|of| {
-            let of_imports =
-                of.imports.iter().flat_map(|import| import.bindings.iter().chain([&import.interface]));
-            of_imports.chain([&of.container, &of.component])
+        let texts = self.imports.iter().flat_map(|entry| {
+            let import_texts =
+                entry.imports.iter().flat_map(|import| import.bindings.iter().chain([&import.interface]));
+            import_texts.chain([&entry.container, &entry.component])
         });
         self.imports_size =
             texts.map(|text| text.len() + 2 * size_of::<String>() + ALLOCATION_OVERHEAD).sum();

@@ -26,7 +26,7 @@ pub use framing::{
     socket_pair, stream,
 };
 pub use messages::{
-    Command, Component, ContainerId, Counter, Counts, DeletedFile, ExecOutput, ExecRefusal, FromWorker,
+    Command, Component, ContainerId, Counter, Counts, DeletedFile, ExecOutput, ExecRejection, FromWorker,
     MAX_CALLS, MAX_DELETED_FILES, MAX_OUTPUT, MAX_OUTPUT_LINES, MAX_QUERY, MountPoint, Query, Report, Sender,
     Shortcut, SocketQuery, Start, ToWorker, Usage, WARNING_REASONS, WireError, WorkerSettings,
 };

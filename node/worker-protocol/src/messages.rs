@@ -142,7 +142,7 @@ pub enum Command {
     Stats,
     /// `T` is `Vec<DeletedFile>`, of at most [`MAX_DELETED_FILES`].
     DeletedFiles,
-    /// With a socket for the program's [`ExecOutput`], and one for its input. `T` is `Option<ExecRefusal>`.
+    /// With a socket for the program's [`ExecOutput`], and one for its input. `T` is `Option<ExecRejection>`.
     Exec {
         args: Vec<String>,
         has_stdin: bool,
@@ -338,7 +338,7 @@ pub enum ExecOutput {
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum ExecRefusal {
+pub enum ExecRejection {
     Invalid(String),
     NoCapacity(String),
 }

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 const READ_SIZE: usize = 16 << 10;
 
-/// Passes each message to `handle`, until the socket is closed. Its descriptors are `None` if this process had no room for
+/// Passes each message to `handle`, until the socket is closed. Its descriptors are `None` if this process could not open
 /// all of them.
 pub fn read<T: DeserializeOwned>(
     socket: &OwnedFd,

@@ -98,7 +98,7 @@ impl Outbox {
             pending: Mutex::default(),
         });
         let (own, mut control) = (outbox.clone(), UnixStream::from(control));
-        // If the runtime is gone, the thread that reads ends the process.
+        // If the runtime is gone, the thread that reads exits the process.
         thread::Builder::new()
             .name("naru-outbox".into())
             .spawn(move || while control.write_all(&own.next_batch()).is_ok() {})?;

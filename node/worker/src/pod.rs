@@ -142,8 +142,8 @@ impl RemotePod {
     /// The container of this worker that gets a request by a function call, with the Service as it counts there and here.
     async fn shortcut(&self, uri: &Uri) -> Option<(Arc<Running>, [Option<Counter>; 2])> {
         let authority = uri.authority().filter(|_| uri.scheme() == Some(&Scheme::HTTP))?;
-        let ask = async { self.call(Query::Shortcut(authority.to_string())).await.ok().flatten() };
-        let (id, services) = self.shortcuts.next(authority, ask).await?;
+        let query = async { self.call(Query::Shortcut(authority.to_string())).await.ok().flatten() };
+        let (id, services) = self.shortcuts.next(authority, query).await?;
         let target = self.containers.lock().get(&id)?.clone();
         Some((target.filter(|target| !target.is_stopping.load(Relaxed))?, services))
     }

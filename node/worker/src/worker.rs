@@ -21,8 +21,8 @@ use naru_wasi_shim::{
 };
 use naru_wasm_settings::BlobStore;
 use naru_worker_protocol::{
-    Command, Component, ContainerId, ExecRefusal, Sender, Start, ToWorker, Usage, WireError, WorkerSettings,
-    bridge, encode, stream,
+    Command, Component, ContainerId, ExecRejection, Sender, Start, ToWorker, Usage, WireError,
+    WorkerSettings, bridge, encode, stream,
 };
 use tokio::{
     io::AsyncReadExt as _,
@@ -98,11 +98,11 @@ impl WorkerState {
 
     fn handle(self: &Arc<Self>, message: ToWorker, descriptors: Option<Vec<OwnedFd>>) {
         let Some(mut descriptors) = descriptors else {
-            let refusal = "the worker process has no file descriptors left".to_owned();
+            let reason = "the worker process has no file descriptors left".to_owned();
             return match message {
-                ToWorker::Call { call, .. } => self.outbox.reply(call, encode(&Err::<(), _>(refusal))),
+                ToWorker::Call { call, .. } => self.outbox.reply(call, encode(&Err::<(), _>(reason))),
                 ToWorker::Reply { call, .. } => {
-                    self.outbox.deliver(call, (encode(&Err::<(), _>(WireError::Other(refusal))), None));
+                    self.outbox.deliver(call, (encode(&Err::<(), _>(WireError::Other(reason))), None));
                 }
                 _ => {}
             };
@@ -216,16 +216,16 @@ impl WorkerState {
                 let [output, input] =
                     <[OwnedFd; 2]>::try_from(descriptors).map_err(|_| "its sockets are missing")?.map(stream);
                 let (output, input) = (output.map_err(text)?, input.map_err(text)?);
-                let refusal = match container()?.exec(args, has_stdin) {
+                let rejection = match container()?.exec(args, has_stdin) {
                     Ok(program) => {
                         tokio::spawn(exec::connect(program, output, input));
                         None
                     }
-                    Err(error @ ExecError::NoProgram) => Some(ExecRefusal::Invalid(error.to_string())),
-                    Err(error @ ExecError::NoCapacity) => Some(ExecRefusal::NoCapacity(error.to_string())),
+                    Err(error @ ExecError::NoProgram) => Some(ExecRejection::Invalid(error.to_string())),
+                    Err(error @ ExecError::NoCapacity) => Some(ExecRejection::NoCapacity(error.to_string())),
                     Err(ExecError::Exited) => return Err(EXITED.into()),
                 };
-                Ok(done(refusal))
+                Ok(done(rejection))
             }
         }
     }

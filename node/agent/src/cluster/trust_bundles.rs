@@ -34,7 +34,9 @@ mod tests {
     use super::*;
 
     fn bundle(certificates: &[&str]) -> ClusterTrustBundle {
-        let blocks = certificates.iter().map(|of| format!("# {of}\n{}", pem("CERTIFICATE", of.as_bytes())));
+        let blocks = certificates
+            .iter()
+            .map(|content| format!("# {content}\n{}", pem("CERTIFICATE", content.as_bytes())));
         let spec = ClusterTrustBundleSpec { trust_bundle: blocks.collect(), signer_name: None };
         ClusterTrustBundle { spec, ..ClusterTrustBundle::default() }
     }
@@ -45,7 +47,7 @@ mod tests {
         let united = unite(&[bundle(&["a", "b"]), bundle(&["c", "b"])], &order);
         let mut blocks: Vec<&str> = united.split_inclusive("-----END CERTIFICATE-----\n").collect();
         blocks.sort_unstable();
-        let expected = ["a", "b", "c"].map(|of| pem("CERTIFICATE", of.as_bytes()));
+        let expected = ["a", "b", "c"].map(|content| pem("CERTIFICATE", content.as_bytes()));
         assert_eq!(blocks, expected);
         assert_eq!(unite(&[bundle(&["c"]), bundle(&["b", "a"])], &order), united);
     }

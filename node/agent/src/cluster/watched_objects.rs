@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_of_what_matters_are_told() {
+    fn only_changes_of_what_matters_are_reported() {
         let mut listed = Listed::default();
         assert_eq!(apply(&mut listed, vec![Event::Apply(('a', 1)), Event::Apply(('a', 1))]), [('a', None)]);
         assert_eq!(apply(&mut listed, vec![Event::Apply(('a', -1))]), [('a', Some(1))]);

@@ -19,22 +19,24 @@ pub struct PodDns {
 }
 
 impl PodDns {
-    /// `of_host` is the text of the host's `/etc/resolv.conf`.
-    pub fn new(pod: &PodView, cluster_domain: &str, of_host: &str) -> Self {
+    /// `host_resolv_conf` is the text of the host's `/etc/resolv.conf`.
+    pub fn new(pod: &PodView, cluster_domain: &str, host_resolv_conf: &str) -> Self {
         let policy = pod.spec().dns_policy.as_deref().unwrap_or("ClusterFirst");
         let mut dns = match (policy, pod.is_host_network()) {
             ("None", _) => Self::default(),
-            ("Default" | "ClusterFirst", true) => Self { uses_node_server: false, config: parse(of_host) },
-            ("Default", false) => Self::from_own_network(parse(of_host)),
-            _ => Self::of_cluster(&pod.identity.namespace, cluster_domain, parse(of_host)),
+            ("Default" | "ClusterFirst", true) => {
+                Self { uses_node_server: false, config: parse(host_resolv_conf) }
+            }
+            ("Default", false) => Self::from_own_network(parse(host_resolv_conf)),
+            _ => Self::of_cluster(&pod.identity.namespace, cluster_domain, parse(host_resolv_conf)),
         };
         dns.add(pod.spec().dns_config.clone().unwrap_or_default());
         dns
     }
 
-    fn of_cluster(namespace: &str, domain: &str, of_host: cri::DnsConfig) -> Self {
+    fn of_cluster(namespace: &str, domain: &str, host_config: cri::DnsConfig) -> Self {
         let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.into()];
-        searches.extend(of_host.searches);
+        searches.extend(host_config.searches);
         let config = cri::DnsConfig { servers: Vec::new(), searches, options: vec!["ndots:5".into()] };
         Self { uses_node_server: true, config }
     }
@@ -100,11 +102,11 @@ mod tests {
 
     /// `expected` has servers, search domains and options, with `|` between them. `node` is the node's server.
     #[track_caller]
-    fn check(mut spec: Value, of_host: &str, expected: &str) {
+    fn check(mut spec: Value, host_resolv_conf: &str, expected: &str) {
         spec["containers"] = json!([]);
         let pod = json!({ "metadata": { "namespace": "shop" }, "spec": spec });
         let pod = PodView::new(Arc::new(serde_json::from_value(pod).unwrap())).unwrap();
-        let PodDns { uses_node_server, mut config } = PodDns::new(&pod, "c", of_host);
+        let PodDns { uses_node_server, mut config } = PodDns::new(&pod, "c", host_resolv_conf);
         if uses_node_server {
             config.servers.insert(0, "node".into());
         }

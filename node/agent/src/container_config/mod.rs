@@ -213,13 +213,13 @@ impl ContainerInput<'_> {
         labels.insert(LABEL_CONTAINER_NAME.into(), container.name.clone());
         let image = container.image.clone().unwrap_or_default();
         let mut annotations = annotations(self.pod, container, self.restart_count);
-        let of_pod = self.pod.pod().metadata.annotations.iter().flatten();
-        WasmOptions::check_suffixes(of_pod.clone().map(|(name, _)| name), |name| {
+        let pod_annotations = self.pod.pod().metadata.annotations.iter().flatten();
+        WasmOptions::check_suffixes(pod_annotations.clone().map(|(name, _)| name), |name| {
             self.pod.container(name).is_some()
         })
         .map_err(|error| error.to_string())?;
-        let options =
-            WasmOptions::from_annotations(of_pod, &container.name).map_err(|error| error.to_string())?;
+        let options = WasmOptions::from_annotations(pod_annotations, &container.name)
+            .map_err(|error| error.to_string())?;
         if options != WasmOptions::default() {
             annotations.insert(WASM_OPTIONS.into(), json!(options).to_string());
         }
@@ -310,7 +310,7 @@ fn security_context(
     container: &Container,
     seccomp_profiles: &Path,
 ) -> cri::LinuxContainerSecurityContext {
-    let of_pod = pod.spec().security_context.clone().unwrap_or_default();
+    let pod_context = pod.spec().security_context.clone().unwrap_or_default();
     let own: SecurityContext = container.security_context.clone().unwrap_or_default();
     let id = |value: Option<i64>| value.map(|value| cri::Int64Value { value });
     let capabilities = own.capabilities.unwrap_or_default();
@@ -327,19 +327,19 @@ fn security_context(
             }
             None => namespaces(pod),
         }),
-        run_as_user: id(own.run_as_user.or(of_pod.run_as_user)),
-        run_as_group: id(own.run_as_group.or(of_pod.run_as_group)),
+        run_as_user: id(own.run_as_user.or(pod_context.run_as_user)),
+        run_as_group: id(own.run_as_group.or(pod_context.run_as_group)),
         readonly_rootfs: own.read_only_root_filesystem.unwrap_or(false),
-        supplemental_groups: of_pod
+        supplemental_groups: pod_context
             .supplemental_groups
             .into_iter()
             .flatten()
-            .chain(of_pod.fs_group)
+            .chain(pod_context.fs_group)
             .collect(),
         no_new_privs: own.allow_privilege_escalation == Some(false),
         seccomp: own
             .seccomp_profile
-            .or(of_pod.seccomp_profile)
+            .or(pod_context.seccomp_profile)
             .map(|profile| seccomp(&profile, seccomp_profiles)),
         ..Default::default()
     }

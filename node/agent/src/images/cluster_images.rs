@@ -136,7 +136,7 @@ impl ClusterImages {
 
     /// Watches the store, and calls `changed` after each change. Never returns.
     pub async fn follow(&self, changed: impl Fn()) {
-        let telling = self.after_changes(|| {
+        let notifying = self.after_changes(|| {
             changed();
             std::future::ready(())
         });
@@ -154,7 +154,7 @@ impl ClusterImages {
                 }
             }
         };
-        tokio::join!(telling, querying);
+        tokio::join!(notifying, querying);
     }
 
     async fn query(&self, waits: bool, timeout: Duration) {
@@ -252,17 +252,17 @@ mod tests {
     #[tokio::test]
     async fn changed_images_are_announced() {
         let (cluster, images) = images();
-        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        let (sender, mut changes) = tokio::sync::mpsc::unbounded_channel();
         let listen = async {
             cluster.offer_image("web", "sha256:aa");
-            told.recv().await;
+            changes.recv().await;
             cluster.offer_image("web", "sha256:bb");
             while images.newest("web").is_none_or(|image| image.digest != "sha256:bb") {
-                told.recv().await;
+                changes.recv().await;
             }
         };
         tokio::select! {
-            () = images.follow(|| tell.send(()).unwrap()) => unreachable!("it follows for ever"),
+            () = images.follow(|| sender.send(()).unwrap()) => unreachable!("it follows for ever"),
             () = listen => (),
         }
     }

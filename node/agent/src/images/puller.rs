@@ -118,7 +118,7 @@ pub struct Missing {
 }
 
 impl ImagePuller {
-    /// `records` is the file that tells which credentials have pulled which image.
+    /// `records` is the file that lists which credentials have pulled which image.
     pub fn new(
         runtime: Arc<dyn Runtime>,
         cluster: Arc<dyn Cluster>,
@@ -180,41 +180,41 @@ impl ImagePuller {
     pub async fn ensure(&self, pod: &PodView, container: &Container, role: Role) -> Result<String, Missing> {
         let image = container.image.clone().unwrap_or_default();
         let policy = Policy::of(container);
-        let told = |kind, reason, message: String| {
+        let emit_event = |kind, reason, message: String| {
             self.events.container(&pod.identity, (&container.name, role), kind, reason, message);
         };
         let offer = self.images.find(&image, pod.revision()).await;
         if let Some(missing) = self.still_backing_off(pod, &image, &offer) {
-            told(EventKind::Normal, "BackOff", format!("Back-off pulling image {image:?}"));
-            told(EventKind::Warning, "Failed", "Error: ImagePullBackOff".into());
+            emit_event(EventKind::Normal, "BackOff", format!("Back-off pulling image {image:?}"));
+            emit_event(EventKind::Warning, "Failed", "Error: ImagePullBackOff".into());
             return Err(missing);
         }
         let waited_since = Instant::now();
-        let announce = || told(EventKind::Normal, "Pulling", format!("Pulling image {image:?}"));
+        let announce = || emit_event(EventKind::Normal, "Pulling", format!("Pulling image {image:?}"));
         match self.arrive(pod, &image, policy, &offer, announce).await {
             Ok(arrival) => {
                 self.failures.lock().remove(&key(pod, &image));
-                told(EventKind::Normal, "Pulled", arrival.message(&image, waited_since.elapsed()));
+                emit_event(EventKind::Normal, "Pulled", arrival.message(&image, waited_since.elapsed()));
                 Ok(arrival.image_ref)
             }
             Err(failure) => {
                 let waiting = failure.waiting(&image);
                 match &failure {
                     PullFailure::InvalidName(_) => {
-                        told(EventKind::Warning, "InspectFailed", waiting.message.clone());
+                        emit_event(EventKind::Warning, "InspectFailed", waiting.message.clone());
                     }
                     PullFailure::NeverPull => {
-                        told(EventKind::Warning, "ErrImageNeverPull", waiting.message.clone());
+                        emit_event(EventKind::Warning, "ErrImageNeverPull", waiting.message.clone());
                     }
                     PullFailure::Pull(reason) => {
-                        told(
+                        emit_event(
                             EventKind::Warning,
                             "Failed",
                             format!("Failed to pull image {image:?}: {reason}"),
                         );
                     }
                 }
-                told(EventKind::Warning, "Failed", format!("Error: {}", waiting.reason));
+                emit_event(EventKind::Warning, "Failed", format!("Error: {}", waiting.reason));
                 let retry_in = self.remember_failure(pod, &image, offer, &failure);
                 Err(Missing { waiting, retry_in })
             }

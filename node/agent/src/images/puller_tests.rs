@@ -33,10 +33,10 @@ impl Fixture {
         result.map_err(|missing| format!("{}: {}", missing.waiting.reason, missing.waiting.message))
     }
 
-    async fn told(&self, line: &str) -> bool {
+    async fn has_event(&self, line: &str) -> bool {
         let deadline = Instant::now() + Duration::from_secs(5);
         while Instant::now() < deadline {
-            if self.cluster.told().iter().any(|told| told.starts_with(line)) {
+            if self.cluster.event_lines().iter().any(|event| event.starts_with(line)) {
                 return true;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -68,8 +68,8 @@ async fn the_cluster_s_store_comes_before_registries() {
     fixture.cluster.offer_image("hello", "sha256:aa");
     assert_eq!(fixture.ensure("hello", "Never").await.as_deref(), Ok("sha256:aa"));
     assert_eq!(fixture.runtime.calls(), ["import hello of 1 chunks"]);
-    assert!(fixture.told("Pulling: Pulling image \"hello\"").await);
-    assert!(fixture.told("Pulled: Successfully pulled image \"hello\" in ").await);
+    assert!(fixture.has_event("Pulling: Pulling image \"hello\"").await);
+    assert!(fixture.has_event("Pulled: Successfully pulled image \"hello\" in ").await);
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn an_imported_image_is_used_with_every_pull_policy() {
         assert_eq!(fixture.ensure("hello", policy).await.as_deref(), Ok(digest));
     }
     assert_eq!(fixture.runtime.count("import hello of 1 chunks"), 3);
-    assert!(fixture.told("Pulled: Container image \"hello\" already present on machine").await);
+    assert!(fixture.has_event("Pulled: Container image \"hello\" already present on machine").await);
 }
 
 #[tokio::test]
@@ -136,14 +136,14 @@ async fn importing_an_image_ends_the_back_off_of_waiting_pods() {
     for policy in ["IfNotPresent", "Never"] {
         fixture.ensure("late", policy).await.unwrap_err();
     }
-    let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut notified) = tokio::sync::mpsc::unbounded_channel();
     let import = async {
         fixture.cluster.offer_image("late", "sha256:aa");
-        assert_eq!(told.recv().await.as_deref(), Some("u"));
+        assert_eq!(notified.recv().await.as_deref(), Some("u"));
         assert_eq!(fixture.ensure("late", "IfNotPresent").await.as_deref(), Ok("sha256:aa"));
     };
     tokio::select! {
-        () = fixture.puller.follow(|uid| tell.send(uid.to_owned()).unwrap()) => unreachable!("it follows for ever"),
+        () = fixture.puller.follow(|uid| sender.send(uid.to_owned()).unwrap()) => unreachable!("it follows for ever"),
         () = import => (),
     }
 }
@@ -184,7 +184,7 @@ async fn with_pull_policy_never_a_missing_image_is_an_error() {
     let fixture = fixture();
     let message = "ErrImageNeverPull: Container image \"x\" is not present with pull policy of Never";
     assert_eq!(fixture.ensure("x", "Never").await, Err(message.into()));
-    assert!(fixture.told("Failed: Error: ErrImageNeverPull").await);
+    assert!(fixture.has_event("Failed: Error: ErrImageNeverPull").await);
     assert!(fixture.runtime.calls().is_empty());
 }
 
@@ -199,8 +199,8 @@ async fn a_failed_pull_backs_off_with_the_registry_s_reason() {
                     manifest unknown";
     assert_eq!(second, Err(expected.into()));
     assert_eq!(fixture.runtime.count("pull example.com/x:1"), 1);
-    assert!(fixture.told("Failed: Failed to pull image \"example.com/x:1\"").await);
-    assert!(fixture.told("BackOff: Back-off pulling image \"example.com/x:1\"").await);
+    assert!(fixture.has_event("Failed: Failed to pull image \"example.com/x:1\"").await);
+    assert!(fixture.has_event("BackOff: Back-off pulling image \"example.com/x:1\"").await);
 }
 
 #[tokio::test]

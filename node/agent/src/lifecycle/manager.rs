@@ -96,7 +96,7 @@ impl PodManager {
                     }
                     RuntimeUpdate::Disconnected => (has_events, relist_at) = (false, Instant::now()),
                 },
-                Some(ended) = self.tasks.join_next() => self.on_ended(ended),
+                Some(joined) = self.tasks.join_next() => self.on_worker_exit(joined),
                 () = tokio::time::sleep_until(relist_at) => {
                     self.relist().await;
                     relist_at = Instant::now() + if has_events { RELIST_EVERY } else { RELIST_WITHOUT_EVENTS };
@@ -139,20 +139,20 @@ impl PodManager {
     }
 
     fn on_pod(&mut self, pod: Pod) {
-        let new = self.tell(pod);
+        let new = self.pass_to_worker(pod);
         self.take_in(new.into_iter().collect());
     }
 
     fn on_listed_pod(&mut self, pod: Pod) {
         let uid = pod.metadata.uid.clone();
-        let new = self.tell(pod);
+        let new = self.pass_to_worker(pod);
         let listed = self.listed.get_or_insert_default();
         listed.uids.extend(uid);
         listed.new.extend(new);
     }
 
     /// Passes the pod to its worker. Returns the pod if it has no worker.
-    fn tell(&self, mut pod: Pod) -> Option<PodView> {
+    fn pass_to_worker(&self, mut pod: Pod) -> Option<PodView> {
         // Managed fields take as much memory as the rest of a pod, and nothing here needs them.
         pod.metadata.managed_fields = None;
         naru_model::pod::compact(&mut pod);
@@ -202,7 +202,7 @@ impl PodManager {
         self.context.storage.limits.watch(&pod, &inbox);
         let mut worker = Worker::new(self.context.clone(), inbox.clone(), pod, sandbox_ids);
         if is_new {
-            worker.request_room();
+            worker.request_admission();
         }
         let (context, own, mut first) = (self.context.clone(), inbox.clone(), Some(worker));
         self.tasks.spawn(async move {
@@ -258,8 +258,8 @@ impl PodManager {
         }
     }
 
-    fn on_ended(&self, ended: Result<String, tokio::task::JoinError>) {
-        match ended {
+    fn on_worker_exit(&self, joined: Result<String, tokio::task::JoinError>) {
+        match joined {
             Ok(uid) => self.workers.remove(&uid),
             Err(error) => tracing::error!(%error, "a pod's worker broke down"),
         }

@@ -86,8 +86,8 @@ pub fn choose_run(status: &PodStatus, pod: &str, container: &str, previous: bool
             .ok_or_else(|| format!("previous terminated container {container:?} in pod {pod:?} not found"))?
     } else if state.running.is_some() {
         status.container_id.clone().ok_or_else(none)?
-    } else if let Some(end) = state.terminated {
-        let own = end.container_id.filter(|id| !id.is_empty());
+    } else if let Some(terminated) = state.terminated {
+        let own = terminated.container_id.filter(|id| !id.is_empty());
         own.or(last_id).ok_or_else(|| format!("container {container:?} in pod {pod:?} is terminated"))?
     } else if last.is_some() {
         last_id.ok_or_else(|| format!("container {container:?} in pod {pod:?} is terminated"))?

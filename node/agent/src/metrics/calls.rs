@@ -99,7 +99,11 @@ where
         let (metrics, call, started) = (self.metrics.clone(), M::describe(&request), Instant::now());
         let record = move |result: &Result<Response<R>, S::Error>| {
             if let Some(call) = call {
-                metrics.record(call, result.as_ref().ok().map(|of| (of.status(), of.headers())), started);
+                metrics.record(
+                    call,
+                    result.as_ref().ok().map(|response| (response.status(), response.headers())),
+                    started,
+                );
             }
         };
         self.client.call(request).inspect(record).boxed()

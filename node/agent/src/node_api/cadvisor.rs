@@ -42,8 +42,8 @@ async fn families(context: &Context) -> RuntimeResult<String> {
     ]);
     // Nodes that share a host would each report all of it.
     let host = matches!(context.usage, NodeUsage::Host).then(Usage::of_host).flatten();
-    let mut of_runtime = context.node.runtime.container_metrics().await?;
-    while let Some(family) = of_runtime.try_next().await? {
+    let mut runtime_metrics = context.node.runtime.container_metrics().await?;
+    while let Some(family) = runtime_metrics.try_next().await? {
         page += &exposition::families([with_host(family, host)]);
     }
     Ok(page)

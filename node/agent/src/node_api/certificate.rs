@@ -141,7 +141,7 @@ impl ServingCertificate {
             tokio::time::sleep(REGISTRATION_BACKOFF.after_failures(attempt)).await;
             let node = client.get::<Node>(None, &self.node_name).await.ok();
             let addresses = node.and_then(|node| node.status?.addresses).unwrap_or_default();
-            if addresses.iter().any(|of| of.address.parse() == Ok(self.address)) {
+            if addresses.iter().any(|entry| entry.address.parse() == Ok(self.address)) {
                 return;
             }
         }
@@ -174,8 +174,9 @@ impl ServingCertificate {
 
 impl ResolvesServerCert for ServingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let is_current =
-            |issued: &Arc<CertifiedKey>| Validity::of(issued).is_some_and(|of| of.remaining_seconds() > 0);
+        let is_current = |issued: &Arc<CertifiedKey>| {
+            Validity::of(issued).is_some_and(|validity| validity.remaining_seconds() > 0)
+        };
         let issued = self.issued.read().clone().filter(is_current);
         Some(issued.or_else(|| self.client.current()).unwrap_or_else(|| self.self_signed.clone()))
     }

@@ -20,13 +20,13 @@ impl Usage {
     /// The usage of the whole host. `None` if the kernel does not report it.
     pub fn of_host() -> Option<Self> {
         let read = |path: &Path| fs::read_to_string(path).ok();
-        let of_cgroup = |file: &str| read(&Path::new(CGROUP).join(file));
-        let cpu = of_cgroup("cpu.stat").and_then(|text| cpu_of_cgroup(&text)).or_else(|| {
+        let read_cgroup = |file: &str| read(&Path::new(CGROUP).join(file));
+        let cpu = read_cgroup("cpu.stat").and_then(|text| cpu_of_cgroup(&text)).or_else(|| {
             cpu_of_host(&read(Path::new("/proc/stat"))?, rustix::param::clock_ticks_per_second())
         })?;
         // The host's root cgroup has no such file.
-        let working_set_bytes = match of_cgroup("memory.current") {
-            Some(current) => memory_of_cgroup(&current, &of_cgroup("memory.stat")?)?,
+        let working_set_bytes = match read_cgroup("memory.current") {
+            Some(current) => memory_of_cgroup(&current, &read_cgroup("memory.stat")?)?,
             None => memory_of_host(&read(Path::new("/proc/meminfo"))?)?,
         };
         Some(Self { cpu, working_set_bytes })
@@ -61,9 +61,9 @@ fn memory_of_cgroup(current: &str, stat: &str) -> Option<u64> {
 }
 
 fn memory_of_host(meminfo: &str) -> Option<u64> {
-    let of = |name| number(meminfo, name);
-    let used = of("MemTotal")?.checked_sub(of("MemFree")?)?;
-    Some(used.saturating_sub(of("Inactive(file)")?) * 1024)
+    let meminfo_value = |name| number(meminfo, name);
+    let used = meminfo_value("MemTotal")?.checked_sub(meminfo_value("MemFree")?)?;
+    Some(used.saturating_sub(meminfo_value("Inactive(file)")?) * 1024)
 }
 
 #[cfg(test)]
@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn cpu_and_memory_usage_of_this_host_can_be_read() {
-        let one = Usage::of_host().expect("Linux tells");
-        let other = Usage::of_host().expect("Linux tells");
+        let one = Usage::of_host().expect("Linux reports it");
+        let other = Usage::of_host().expect("Linux reports it");
         assert!(one.working_set_bytes > 0 && other.cpu >= one.cpu, "{one:?}, then {other:?}");
     }
 }

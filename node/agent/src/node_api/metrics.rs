@@ -53,16 +53,16 @@ impl ClientCertificate {
 
 pub(super) async fn serve(context: &Context, format: Format) -> Response<Body> {
     let node = &context.node;
-    let mut sampled = Vec::from(of_node(node));
-    sampled.extend(of_certificates(context));
-    sampled.extend(of_volumes(&context.storage.volumes).await);
+    let mut sampled = Vec::from(node_metrics(node));
+    sampled.extend(certificate_metrics(context));
+    sampled.extend(volume_metrics(&context.storage.volumes).await);
     sampled.push(task_failures(node).await);
     let mut page = naru_process_metrics::families(&[&node.metrics.registry]) + &exposition::families(sampled);
     page.push_str(&node.runtime.request_metrics().await.unwrap_or_default());
     exposition::respond(format.finish(page), format)
 }
 
-fn of_node(node: &NodeContext) -> [Sampled; 4] {
+fn node_metrics(node: &NodeContext) -> [Sampled; 4] {
     let pods = node.workers.observed();
     let running_pods = pods.iter().filter(|(_, pod)| pod.ready_sandbox().is_some()).count();
     let states = [
@@ -96,7 +96,7 @@ fn of_node(node: &NodeContext) -> [Sampled; 4] {
 }
 
 /// The kubelet's names for the two counters lack `_total`, so they are served as gauges.
-fn of_certificates(context: &Context) -> [Sampled; 4] {
+fn certificate_metrics(context: &Context) -> [Sampled; 4] {
     let (client, server) = (&context.client_certificate, &context.serving_certificate);
     let remaining = |validity: Option<Validity>| validity.map(|validity| validity.remaining_seconds() as f64);
     [
@@ -123,20 +123,26 @@ fn of_certificates(context: &Context) -> [Sampled; 4] {
     ]
 }
 
-async fn of_volumes(volumes: &PersistentVolumes) -> Vec<Sampled> {
+async fn volume_metrics(volumes: &PersistentVolumes) -> Vec<Sampled> {
     type Figure = fn(&Space) -> Option<i64>;
     let figures: [(&str, &str, Figure); 6] = [
-        ("kubelet_volume_stats_capacity_bytes", "The size of the volume", |of| Some(of.bytes?.total)),
-        ("kubelet_volume_stats_available_bytes", "Free space on the volume", |of| Some(of.bytes?.available)),
-        ("kubelet_volume_stats_used_bytes", "Space in use on the volume", |of| Some(of.bytes?.used)),
-        ("kubelet_volume_stats_inodes", "All inodes of the volume", |of| Some(of.inodes?.total)),
-        ("kubelet_volume_stats_inodes_free", "Free inodes of the volume", |of| Some(of.inodes?.available)),
-        ("kubelet_volume_stats_inodes_used", "Inodes in use on the volume", |of| Some(of.inodes?.used)),
+        ("kubelet_volume_stats_capacity_bytes", "The size of the volume", |space| Some(space.bytes?.total)),
+        ("kubelet_volume_stats_available_bytes", "Free space on the volume", |space| {
+            Some(space.bytes?.available)
+        }),
+        ("kubelet_volume_stats_used_bytes", "Space in use on the volume", |space| Some(space.bytes?.used)),
+        ("kubelet_volume_stats_inodes", "All inodes of the volume", |space| Some(space.inodes?.total)),
+        ("kubelet_volume_stats_inodes_free", "Free inodes of the volume", |space| {
+            Some(space.inodes?.available)
+        }),
+        ("kubelet_volume_stats_inodes_used", "Inodes in use on the volume", |space| Some(space.inodes?.used)),
     ];
     let spaces = volumes.space().await;
     // Several pods may use the same claim.
-    let claims: BTreeMap<_, _> =
-        spaces.iter().filter_map(|(of, space)| Some(([&*of.pod.namespace, of.claim()?], space))).collect();
+    let claims: BTreeMap<_, _> = spaces
+        .iter()
+        .filter_map(|(volume_use, space)| Some(([&*volume_use.pod.namespace, volume_use.claim()?], space)))
+        .collect();
     let mut sampled = Vec::from(figures.map(|(name, help, figure)| {
         let series = claims.iter().filter_map(|(claim, space)| Some((*claim, figure(space)? as f64)));
         Sampled::new(name, help, ["namespace", "persistentvolumeclaim"], series)
@@ -154,8 +160,8 @@ async fn of_volumes(volumes: &PersistentVolumes) -> Vec<Sampled> {
 
 async fn task_failures(node: &NodeContext) -> Sampled {
     // If the runtime does not respond, its failures are left out.
-    let of_runtime = node.runtime.task_failures().await.unwrap_or_default();
-    let processes = [("agent", node.supervisor.failures()), ("runtime", of_runtime)];
+    let runtime_failures = node.runtime.task_failures().await.unwrap_or_default();
+    let processes = [("agent", node.supervisor.failures()), ("runtime", runtime_failures)];
     let series = processes.iter().flat_map(|(process, failures)| {
         failures.iter().map(move |(task, count)| ([task.as_str(), *process], *count as f64))
     });

@@ -161,9 +161,9 @@ async fn serve(
     } else {
         server.http2().max_concurrent_streams(MAX_STREAMS_OF_CONTROL_PLANE);
     }
-    let of_requests = limited.clone();
+    let for_requests = limited.clone();
     let service = hyper::service::service_fn(move |request| {
-        let (context, client, connection) = (context.clone(), client.clone(), of_requests.clone());
+        let (context, client, connection) = (context.clone(), client.clone(), for_requests.clone());
         async move { Ok::<_, Infallible>(respond(&context, &client, connection, request).await) }
     });
     let idle = async {

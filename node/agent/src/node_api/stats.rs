@@ -97,45 +97,43 @@ fn resource_page(samples: &[Sample], node: Option<Usage>, taken_at: i64) -> Stri
     pods.dedup_by(|one, other| {
         (&one[0].pod.namespace, &one[0].pod.name) == (&other[0].pod.namespace, &other[0].pod.name)
     });
-    let of_containers = |name, help, value: &dyn Fn(&Sample) -> Option<f64>| {
-        let series = pods
-            .iter()
-            .copied()
-            .flatten()
-            .filter_map(|of| Some(([&*of.container, &*of.pod.namespace, &*of.pod.name], value(of)?)));
+    let container_metric = |name, help, value: &dyn Fn(&Sample) -> Option<f64>| {
+        let series = pods.iter().copied().flatten().filter_map(|sample| {
+            Some(([&*sample.container, &*sample.pod.namespace, &*sample.pod.name], value(sample)?))
+        });
         Sampled::new(name, help, ["container", "namespace", "pod"], series)
     };
-    let of_pods = |name, help, value: &dyn Fn(&[Sample]) -> f64| {
-        let series = pods.iter().map(|of| ([&*of[0].pod.namespace, &*of[0].pod.name], value(of)));
+    let pod_metric = |name, help, value: &dyn Fn(&[Sample]) -> f64| {
+        let series = pods.iter().map(|pod| ([&*pod[0].pod.namespace, &*pod[0].pod.name], value(pod)));
         Sampled::new(name, help, ["namespace", "pod"], series)
     };
     let families = exposition::families([
-        of_containers("container_cpu_usage_seconds_total", "CPU time of the container", &|of| {
-            Some(seconds(of.cpu_nanos))
+        container_metric("container_cpu_usage_seconds_total", "CPU time of the container", &|sample| {
+            Some(seconds(sample.cpu_nanos))
         }),
-        of_containers("container_memory_working_set_bytes", "Working set of the container", &|of| {
-            Some(of.memory_bytes as f64)
+        container_metric("container_memory_working_set_bytes", "Working set of the container", &|sample| {
+            Some(sample.memory_bytes as f64)
         }),
-        of_containers(
+        container_metric(
             "container_start_time_seconds",
             "The container's start, in seconds since 1970",
-            &|of| Some(seconds(of.started_at?.unsigned_abs())),
+            &|sample| Some(seconds(sample.started_at?.unsigned_abs())),
         ),
         Sampled::single(
             "node_cpu_usage_seconds_total",
             "CPU time of the node",
-            node.map(|of| of.cpu.as_secs_f64()),
+            node.map(|usage| usage.cpu.as_secs_f64()),
         ),
         Sampled::single(
             "node_memory_working_set_bytes",
             "Working set of the node",
-            node.map(|of| of.working_set_bytes as f64),
+            node.map(|usage| usage.working_set_bytes as f64),
         ),
-        of_pods("pod_cpu_usage_seconds_total", "CPU time of the pod", &|pod| {
-            seconds(pod.iter().map(|of| of.cpu_nanos).sum())
+        pod_metric("pod_cpu_usage_seconds_total", "CPU time of the pod", &|pod| {
+            seconds(pod.iter().map(|sample| sample.cpu_nanos).sum())
         }),
-        of_pods("pod_memory_working_set_bytes", "Working set of the pod", &|pod| {
-            pod.iter().map(|of| of.memory_bytes).sum::<u64>() as f64
+        pod_metric("pod_memory_working_set_bytes", "Working set of the pod", &|pod| {
+            pod.iter().map(|sample| sample.memory_bytes).sum::<u64>() as f64
         }),
         Sampled::single(
             "resource_scrape_error",
@@ -184,7 +182,7 @@ pub(super) async fn summary(context: &Context) -> Response<Body> {
             "containers": containers.collect::<Vec<_>>(),
             "cpu": cpu(samples.iter().map(|sample| sample.cpu_nanos).sum()),
             "memory": memory(samples.iter().map(|sample| sample.memory_bytes).sum()),
-            "volume": spaces.iter().filter(|(of, _)| of.pod == *pod).map(|of| volume(of, &now)).collect::<Vec<_>>(),
+            "volume": spaces.iter().filter(|(entry, _)| entry.pod == *pod).map(|entry| volume(entry, &now)).collect::<Vec<_>>(),
         })
     });
     let mut node = BTreeMap::from([("nodeName", Value::from(context.node.node_name.as_str()))]);
@@ -196,10 +194,10 @@ pub(super) async fn summary(context: &Context) -> Response<Body> {
 }
 
 /// A volume's usage statistics in the format of `/stats/summary`.
-fn volume((of, space): &(Arc<VolumeUse>, Space), now: &str) -> Value {
-    let mut volume = json!({ "time": now, "name": of.name });
-    if let Some(claim) = of.claim() {
-        volume["pvcRef"] = json!({ "name": claim, "namespace": of.pod.namespace });
+fn volume((entry, space): &(Arc<VolumeUse>, Space), now: &str) -> Value {
+    let mut volume = json!({ "time": now, "name": entry.name });
+    if let Some(claim) = entry.claim() {
+        volume["pvcRef"] = json!({ "name": claim, "namespace": entry.pod.namespace });
     }
     if let Some(bytes) = space.bytes {
         volume["capacityBytes"] = bytes.total.into();

@@ -253,6 +253,6 @@ async fn the_pages_of_metrics_have_the_kubelet_s_names() {
         ("/metrics/slis", r#"kubernetes_healthcheck{name="syncloop",type="healthz"} 1"#),
     ] {
         let (_, page) = fixture.get(Some(MASTERS), path).await;
-        assert!(page.lines().any(|of| of == line), "{line} in {page}");
+        assert!(page.lines().any(|actual| actual == line), "{line} in {page}");
     }
 }

@@ -46,8 +46,9 @@ pub(super) async fn wanted(context: &NodeContext) -> Response<Body> {
         Ok(changes) => changes,
         Err(error) => return text(StatusCode::SERVICE_UNAVAILABLE, error.message),
     };
-    let known =
-        changes.take_while(|change| std::future::ready(change.is_ok())).filter_map(async |of| of.ok());
+    let known = changes
+        .take_while(|change| std::future::ready(change.is_ok()))
+        .filter_map(async |change| change.ok());
     let lines = known.map(|wanted| {
         let names = wanted.services.iter().map(|service| format!("{}/{}", service.namespace, service.name));
         Bytes::from(format!("{}\n", json!(names.collect::<Vec<_>>())))

@@ -83,7 +83,7 @@ pub struct NodeStatus {
     heartbeat: Duration,
     /// The pod CIDR last sent to the runtime.
     configured_cidr: Option<String>,
-    told: Option<ApiNodeStatus>,
+    reported: Option<ApiNodeStatus>,
     was_ready: Option<bool>,
     unready_since: Option<Instant>,
     /// Cancelled when the host shuts down.
@@ -118,7 +118,7 @@ impl NodeStatus {
             api_port,
             heartbeat: settings.heartbeat,
             configured_cidr: None,
-            told: None,
+            reported: None,
             was_ready: None,
             unready_since: None,
             servers: settings.api_servers.clone(),
@@ -128,13 +128,15 @@ impl NodeStatus {
     /// Registers the Node, then reports its status until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let Some(node) = shutdown.run_until_cancelled(self.register_until_it_works()).await else { return };
-        let (supervisor, client, of, heartbeat) =
+        let (supervisor, client, lease_owner, heartbeat) =
             (self.context.supervisor.clone(), self.client.clone(), node.clone(), self.heartbeat);
         let servers = self.servers.clone();
         // The Lease is renewed in its own task, so that no status report delays it.
         let _lease = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
             supervisor
-                .finish("node lease", || renew_lease(client.clone(), of.clone(), heartbeat, servers.clone()))
+                .finish("node lease", || {
+                    renew_lease(client.clone(), lease_owner.clone(), heartbeat, servers.clone())
+                })
                 .await;
         }));
         self.on_node(&node).await;
@@ -172,7 +174,7 @@ impl NodeStatus {
 
     async fn register_again(&mut self) {
         tracing::warn!(node = self.name, "the Node was deleted; registering again");
-        self.told = None;
+        self.reported = None;
         self.register_until_it_works().await;
     }
 
@@ -234,10 +236,10 @@ impl NodeStatus {
     /// changes.
     async fn on_node(&mut self, node: &Node) {
         self.context.admission.set_node(node.clone());
-        if let Some(told) = &mut self.told {
-            adopt_conditions(told, node);
+        if let Some(reported) = &mut self.reported {
+            adopt_conditions(reported, node);
             let stored = node.status.clone().unwrap_or_default();
-            (told.addresses, told.daemon_endpoints) = (stored.addresses, stored.daemon_endpoints);
+            (reported.addresses, reported.daemon_endpoints) = (stored.addresses, stored.daemon_endpoints);
         }
         self.extended = extended_resources(node);
         let Some(cidr) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone()) else { return };
@@ -273,14 +275,14 @@ impl NodeStatus {
             self.context.events.node(&self.name, EventKind::Normal, reason, message);
             self.was_ready = Some(is_ready);
         }
-        let is_news = !self.told.as_ref().is_some_and(|told| says_the_same(told, &status));
+        let is_news = !self.reported.as_ref().is_some_and(|reported| says_the_same(reported, &status));
         if is_news || is_due {
             let mut patch = json!({ "status": patch_of(&status) });
             for (name, amount) in &self.extended {
                 patch["status"]["allocatable"][name] = json!(amount);
             }
             match self.client.patch_status::<Node>(None, &self.name, &patch).await {
-                Ok(()) => self.told = Some(status),
+                Ok(()) => self.reported = Some(status),
                 Err(error) => {
                     tracing::warn!(%error, node = self.name, "the node's status could not be written");
                     return REPORT_RETRY;
@@ -293,13 +295,13 @@ impl NodeStatus {
     async fn status(&self) -> ApiNodeStatus {
         // Together, so that a silent runtime costs one timeout.
         let runtime = &self.context.runtime;
-        let (version, of_runtime, images) =
+        let (version, runtime_conditions, images) =
             tokio::join!(runtime.version(), runtime.conditions(), self.images());
         let runtime_version = version.as_ref().map_or_else(
             |_| "naru://unknown".to_owned(),
             |version| format!("{}://{}", version.runtime_name, version.runtime_version),
         );
-        let ready = match (&version, &of_runtime) {
+        let ready = match (&version, &runtime_conditions) {
             _ if self.host_shutdown.is_cancelled() => Err("node is shutting down".to_owned()),
             (Err(error), _) => Err(format!("container runtime is down: {error}")),
             (Ok(_), Err(error)) => Err(error.message.clone()),
@@ -316,7 +318,7 @@ impl NodeStatus {
             ),
             capacity: Some(self.capacity.to_api().into_iter().chain(pods.clone()).collect()),
             allocatable: Some(self.allocatable.to_api().into_iter().chain(pods).chain(extended).collect()),
-            conditions: Some(self.conditions(ready, &of_runtime.unwrap_or_default())),
+            conditions: Some(self.conditions(ready, &runtime_conditions.unwrap_or_default())),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: self.api_port.into() }),
             }),
@@ -350,13 +352,14 @@ impl NodeStatus {
     fn conditions(
         &self,
         ready: Result<(), String>,
-        of_runtime: &[cri::RuntimeCondition],
+        runtime_conditions: &[cri::RuntimeCondition],
     ) -> Vec<NodeCondition> {
         let lacks_memory = *self.context.memory_pressure.borrow();
-        let mut conditions: Vec<_> = pressure::check(of_runtime, self.storage.disk.pressure(), lacks_memory)
-            .iter()
-            .map(|it| self.condition(it.kind, it.holds, &it.reason, &it.message))
-            .collect();
+        let mut conditions: Vec<_> =
+            pressure::check(runtime_conditions, self.storage.disk.pressure(), lacks_memory)
+                .iter()
+                .map(|it| self.condition(it.kind, it.holds, &it.reason, &it.message))
+                .collect();
         let outdated = runtime_upgrade::CONDITION;
         conditions.push(match &*self.context.pending_upgrade.borrow() {
             Some(pending) => self.condition(outdated, true, pending.reason, &pending.message),
@@ -367,8 +370,9 @@ impl NodeStatus {
                 "no upgrade of the container runtime is pending",
             ),
         });
-        let unapplied =
-            of_runtime.iter().find(|condition| condition.r#type == TABLES_CURRENT && !condition.status);
+        let unapplied = runtime_conditions
+            .iter()
+            .find(|condition| condition.r#type == TABLES_CURRENT && !condition.status);
         conditions.push(match (self.context.stale_feeds.message(Instant::now()), unapplied) {
             (Some(message), _) => self.condition(TABLES_STALE, true, "UpdatesNotDelivered", &message),
             (None, Some(unapplied)) => {
@@ -391,15 +395,16 @@ impl NodeStatus {
     fn condition(&self, kind: &str, holds: bool, reason: &str, message: &str) -> NodeCondition {
         let now = Time(now_in_seconds());
         let status = if holds { "True" } else { "False" };
-        let told = self.told.as_ref().and_then(|told| told.conditions.as_ref()).into_iter().flatten();
-        let unchanged = told.into_iter().find(|told| told.type_ == kind && told.status == status);
+        let conditions = self.reported.as_ref().and_then(|reported| reported.conditions.as_ref());
+        let unchanged =
+            conditions.into_iter().flatten().find(|old| old.type_ == kind && old.status == status);
         NodeCondition {
             type_: kind.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message.into()),
             last_heartbeat_time: Some(now.clone()),
-            last_transition_time: unchanged.and_then(|told| told.last_transition_time.clone()).or(Some(now)),
+            last_transition_time: unchanged.and_then(|old| old.last_transition_time.clone()).or(Some(now)),
         }
     }
 
@@ -417,12 +422,12 @@ impl NodeStatus {
 
 /// Copies conditions that others changed into the last reported status, so that the next report corrects them. For
 /// example, a node that missed heartbeats stays `Unknown` until it reports itself ready.
-fn adopt_conditions(told: &mut ApiNodeStatus, node: &Node) {
+fn adopt_conditions(reported: &mut ApiNodeStatus, node: &Node) {
     let written = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    for told in told.conditions.iter_mut().flatten() {
-        let is_other = |now: &&NodeCondition| now.type_ == told.type_ && now.status != told.status;
+    for old in reported.conditions.iter_mut().flatten() {
+        let is_other = |now: &&NodeCondition| now.type_ == old.type_ && now.status != old.status;
         if let Some(now) = written.clone().find(is_other) {
-            *told = now.clone();
+            *old = now.clone();
         }
     }
 }
@@ -641,10 +646,10 @@ mod tests {
             ..Default::default()
         };
         let node = |ready| Node { status: Some(status(ready)), ..Default::default() };
-        let mut told = status("True");
-        adopt_conditions(&mut told, &node("True"));
-        assert!(says_the_same(&told, &status("True")));
-        adopt_conditions(&mut told, &node("Unknown"));
-        assert!(!says_the_same(&told, &status("True")));
+        let mut reported = status("True");
+        adopt_conditions(&mut reported, &node("True"));
+        assert!(says_the_same(&reported, &status("True")));
+        adopt_conditions(&mut reported, &node("Unknown"));
+        assert!(!says_the_same(&reported, &status("True")));
     }
 }

@@ -26,10 +26,10 @@ pub fn check(
     lacks_memory: bool,
 ) -> [Pressure; 3] {
     let read = |path: &str| fs::read_to_string(path).ok();
-    let of_cgroup = |file: &str| read(&Path::new(CGROUP).join(file).display().to_string());
+    let read_cgroup = |file: &str| read(&Path::new(CGROUP).join(file).display().to_string());
     let has_threads = [
         (read("/proc/loadavg").as_deref().and_then(threads), read("/proc/sys/kernel/threads-max")),
-        (of_cgroup("pids.current").as_deref().and_then(number), of_cgroup("pids.max")),
+        (read_cgroup("pids.current").as_deref().and_then(number), read_cgroup("pids.max")),
     ];
     let is_short = has_threads.into_iter().any(|(used, max)| {
         // Without a limit, the file contains "max".
@@ -85,19 +85,19 @@ mod tests {
 
     #[test]
     fn low_memory_threads_or_descriptors_set_a_node_pressure_condition() {
-        let told = |pressure: Pressure| (pressure.kind, pressure.holds, pressure.reason);
+        let summary = |pressure: Pressure| (pressure.kind, pressure.holds, pressure.reason);
         assert_eq!(
-            told(memory_pressure(true)),
+            summary(memory_pressure(true)),
             ("MemoryPressure", true, "KubeletHasInsufficientMemory".into())
         );
         assert_eq!(
-            told(memory_pressure(false)),
+            summary(memory_pressure(false)),
             ("MemoryPressure", false, "KubeletHasSufficientMemory".into())
         );
         let reason = "TooManyDescriptors".to_owned();
         let condition = cri::RuntimeCondition { reason: reason.clone(), ..Default::default() };
-        assert_eq!(told(pid_pressure(false, Some(&condition))), ("PIDPressure", true, reason));
-        assert_eq!(told(pid_pressure(false, None)).2, "KubeletHasSufficientPID");
+        assert_eq!(summary(pid_pressure(false, Some(&condition))), ("PIDPressure", true, reason));
+        assert_eq!(summary(pid_pressure(false, None)).2, "KubeletHasSufficientPID");
         assert!(pid_pressure(true, None).holds);
     }
 

@@ -69,13 +69,13 @@ fn check_sysctls(pod: &PodView) -> Result<(), Rejection> {
     for sysctl in sysctls {
         // Kubernetes accepts both slashes and dots in sysctl names.
         let name = sysctl.name.replace('/', ".");
-        let is_of_host =
+        let is_host_sysctl =
             |prefix, is_shared: Option<bool>| name.starts_with(prefix) && is_shared == Some(true);
         let why = if !SAFE_SYSCTLS.contains(&name.as_str()) {
             "not allowlisted"
-        } else if is_of_host("net.", spec.host_network) {
+        } else if is_host_sysctl("net.", spec.host_network) {
             "not allowed with host net enabled"
-        } else if is_of_host("kernel.", spec.host_ipc) {
+        } else if is_host_sysctl("kernel.", spec.host_ipc) {
             "not allowed with host ipc enabled"
         } else {
             continue;

@@ -104,21 +104,21 @@ impl Inbox {
     pub fn push_pod(&self, pod: PodView) {
         let interrupts = pod.is_being_deleted();
         let grace_seconds = pod.grace_seconds();
-        self.tell(|state| {
+        self.notify(|state| {
             state.updates.pod = Some(pod);
             interrupts && state.grace_seconds.is_none_or(|running| grace_seconds < running)
         });
     }
 
     pub fn push_gone(&self) {
-        self.tell(|state| {
+        self.notify(|state| {
             state.updates.is_gone = true;
             state.grace_seconds.is_none()
         });
     }
 
     pub fn push_dirty(&self, at: i64) {
-        self.tell(|state| {
+        self.notify(|state| {
             let earlier = state.updates.dirty_at;
             // Zero is an unknown time, and counts as newer than any other.
             state.updates.dirty_at =
@@ -128,7 +128,7 @@ impl Inbox {
     }
 
     pub fn push_probe(&self, container_id: &str, kind: ProbeKind, success: bool) {
-        self.tell(|state| {
+        self.notify(|state| {
             state.updates.probes.push((container_id.into(), kind, success));
             false
         });
@@ -150,14 +150,14 @@ impl Inbox {
     }
 
     pub fn push_refresh(&self) {
-        self.tell(|state| {
+        self.notify(|state| {
             state.updates.refresh_volumes = true;
             false
         });
     }
 
     pub fn push_retry(&self) {
-        self.tell(|state| {
+        self.notify(|state| {
             state.updates.retry = true;
             false
         });
@@ -165,7 +165,7 @@ impl Inbox {
 
     /// Terminates the pod as failed, for this reason.
     pub fn push_eviction(&self, why: String) {
-        self.tell(|state| {
+        self.notify(|state| {
             state.updates.eviction = Some(why);
             state.grace_seconds.is_none()
         });
@@ -174,7 +174,7 @@ impl Inbox {
     /// Stops the pod for the node's shutdown. The receiver is closed when it has stopped, and its status is written.
     pub fn push_shutdown(&self, max_grace_seconds: i64) -> oneshot::Receiver<Infallible> {
         let (sender, stopped) = oneshot::channel();
-        self.tell(|state| {
+        self.notify(|state| {
             state.updates.shutdown = Some(ShutdownRequest { max_grace_seconds, _stopped: sender });
             state.grace_seconds.is_none_or(|running| max_grace_seconds < running)
         });
@@ -183,10 +183,10 @@ impl Inbox {
 
     /// Makes the worker run another step.
     pub fn nudge(&self) {
-        self.tell(|_| false);
+        self.notify(|_| false);
     }
 
-    fn tell(&self, change: impl FnOnce(&mut InboxState) -> bool) {
+    fn notify(&self, change: impl FnOnce(&mut InboxState) -> bool) {
         let mut state = self.state.lock();
         let interrupts = change(&mut state);
         state.is_woken = true;

@@ -139,7 +139,11 @@ impl ContainerRecord {
             },
             hash: status.annotations.get(ANNOTATION_HASH).cloned().unwrap_or_default(),
             log_path: status.log_path.clone(),
-            size: status.resources.as_ref().and_then(|of| of.linux.as_ref()).map(Size::from_cri),
+            size: status
+                .resources
+                .as_ref()
+                .and_then(|resources| resources.linux.as_ref())
+                .map(Size::from_cri),
             has_idle_timeout: options.is_some_and(|options| options.idle_timeout.is_some()),
         }
     }

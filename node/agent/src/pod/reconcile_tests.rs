@@ -109,7 +109,7 @@ fn a_new_pod_gets_a_sandbox_then_its_containers() {
 
 #[test]
 fn the_restart_policy_decides_whether_an_exited_container_restarts() {
-    for (policy, end, expected) in [
+    for (policy, exit, expected) in [
         ("Always", "web0", "start web/1"),
         ("Always", "web1", "start web/1"),
         ("OnFailure", "web1", "start web/1"),
@@ -117,7 +117,7 @@ fn the_restart_policy_decides_whether_an_exited_container_restarts() {
         ("Never", "web0", "Finished"),
         ("Never", "web1", "Finished"),
     ] {
-        check(json!({ "restartPolicy": policy }), end, &[expected]);
+        check(json!({ "restartPolicy": policy }), exit, &[expected]);
     }
 }
 
@@ -138,11 +138,11 @@ fn with_rule(name: &str, policy: &str, action: &str) -> Value {
 fn a_matching_restart_rule_overrides_all_restart_policies() {
     let rule = with_rule("job", "Never", "Restart");
     let spec = json!({ "restartPolicy": "Never", "containers": [rule] });
-    let check = |end: i32, expected: &str| {
+    let check = |exit: i32, expected: &str| {
         let mut observed = observed("job1");
-        observed.containers[0].exit_code = end;
+        observed.containers[0].exit_code = exit;
         let plan = reconcile(&pod(spec.clone()), &observed, &Memory::default(), at(1));
-        assert_eq!(words(&plan), [expected], "{end}");
+        assert_eq!(words(&plan), [expected], "{exit}");
     };
     check(42, "start job/1");
     check(1, "Finished");
@@ -434,8 +434,8 @@ fn a_running_container_is_resized_to_its_spec() {
         ["kill web-0 in 30: Container web resize requires restart"]
     );
     // One resize request is enough, even if the runtime still reports other limits.
-    let told = [("web-0".to_owned(), Size::of(&pod(spec("200m", "NotRequired")).containers()[0]))];
-    let memory = Memory { resized: told.into(), ..Memory::default() };
+    let resized = [("web-0".to_owned(), Size::of(&pod(spec("200m", "NotRequired")).containers()[0]))];
+    let memory = Memory { resized: resized.into(), ..Memory::default() };
     assert_eq!(plan(&observed, "200m", "NotRequired", &memory), [] as [&str; 0]);
     assert_eq!(plan(&observed, "300m", "NotRequired", &memory), ["resize web-0"]);
 }

@@ -71,17 +71,18 @@ impl Reported {
     /// Reads the reported resizes from a pod's status, after a restart of the agent.
     pub fn from_status(status: Option<&PodStatus>) -> Self {
         let conditions = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        let told = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);
+        let find_condition = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);
         let generation = |condition: &PodCondition| condition.observed_generation.unwrap_or_default();
         let rejection = |condition: &PodCondition| {
             let reason = condition.reason.as_deref();
             [ResizeError::Infeasible, ResizeError::Deferred]
                 .into_iter()
-                .find(|of| reason == Some(of.as_str()))
+                .find(|error| reason == Some(error.as_str()))
         };
         Self {
-            pending: told(PENDING).and_then(|condition| Some((rejection(condition)?, generation(condition)))),
-            in_progress: told(IN_PROGRESS).map(generation),
+            pending: find_condition(PENDING)
+                .and_then(|condition| Some((rejection(condition)?, generation(condition)))),
+            in_progress: find_condition(IN_PROGRESS).map(generation),
         }
     }
 }
@@ -105,8 +106,11 @@ pub fn event_message(what: &str, pod: &PodView, error: Option<&str>) -> String {
         resources: ResourceRequirements,
     }
     fn sizes(containers: &[Container]) -> Vec<Sizes<'_>> {
-        let of = |container: &Container| container.resources.clone().unwrap_or_default();
-        containers.iter().map(|container| Sizes { name: &container.name, resources: of(container) }).collect()
+        let resources_of = |container: &Container| container.resources.clone().unwrap_or_default();
+        containers
+            .iter()
+            .map(|container| Sizes { name: &container.name, resources: resources_of(container) })
+            .collect()
     }
     let summary = Summary {
         init_containers: sizes(pod.init_containers()),
@@ -267,7 +271,7 @@ fn rejection(desired: &Amounts, node: Allocatable, used: impl FnOnce() -> Amount
 }
 
 /// Whether a status has a condition about a resize.
-pub fn is_told(status: &PodStatus) -> bool {
+pub fn has_condition(status: &PodStatus) -> bool {
     status.conditions.iter().flatten().any(|condition| CONDITIONS.contains(&condition.type_.as_str()))
 }
 
@@ -341,8 +345,8 @@ mod tests {
             { "type": "PodResizePending", "status": "True", "reason": "Deferred", "observedGeneration": 3 },
             { "type": "PodResizeInProgress", "status": "True", "observedGeneration": 2 },
         ] });
-        let told = Reported::from_status(pod("1", status).status());
-        assert_eq!(told, Reported { pending: Some((ResizeError::Deferred, 3)), in_progress: Some(2) });
+        let reported = Reported::from_status(pod("1", status).status());
+        assert_eq!(reported, Reported { pending: Some((ResizeError::Deferred, 3)), in_progress: Some(2) });
         assert_eq!(Reported::from_status(pod("1", json!({})).status()), Reported::default());
     }
 

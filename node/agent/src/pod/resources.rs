@@ -46,10 +46,10 @@ impl Allocatable {
     /// The upper bound for this pod's containers: the limits of `spec.resources`, or else the node's allocatable
     /// resources.
     pub fn within(self, spec: &PodSpec) -> Self {
-        let of_pod = |name| limit(spec.resources.as_ref(), name);
+        let pod_limit = |name| limit(spec.resources.as_ref(), name);
         Self {
-            cpu_millis: of_pod("cpu").and_then(millicores).unwrap_or(self.cpu_millis),
-            memory_bytes: of_pod("memory").and_then(units).unwrap_or(self.memory_bytes),
+            cpu_millis: pod_limit("cpu").and_then(millicores).unwrap_or(self.cpu_millis),
+            memory_bytes: pod_limit("memory").and_then(units).unwrap_or(self.memory_bytes),
             ..self
         }
     }
@@ -86,11 +86,12 @@ pub fn container_resources(
     container: &Container,
     node_memory_bytes: i64,
 ) -> cri::LinuxContainerResources {
-    let (own, of_pod) = (cri_resources(container.resources.as_ref()), cri_resources(spec.resources.as_ref()));
-    let or = |own: i64, of_pod| if own == 0 { of_pod } else { own };
+    let (own, pod_level) =
+        (cri_resources(container.resources.as_ref()), cri_resources(spec.resources.as_ref()));
+    let or = |own: i64, pod_level| if own == 0 { pod_level } else { own };
     cri::LinuxContainerResources {
-        cpu_quota: or(own.cpu_quota, of_pod.cpu_quota),
-        memory_limit_in_bytes: or(own.memory_limit_in_bytes, of_pod.memory_limit_in_bytes),
+        cpu_quota: or(own.cpu_quota, pod_level.cpu_quota),
+        memory_limit_in_bytes: or(own.memory_limit_in_bytes, pod_level.memory_limit_in_bytes),
         oom_score_adj: oom_score(spec, container, node_memory_bytes),
         ..own
     }
@@ -136,15 +137,18 @@ fn oom_score(spec: &PodSpec, container: &Container, node_memory_bytes: i64) -> i
 /// The memory, in bytes, from which a Burstable container's OOM score is computed: its request, plus an equal share of
 /// what the pod requests beyond its containers. A sidecar counts at least the smallest main container's request.
 fn memory_claim(spec: &PodSpec, container: &Container) -> i64 {
-    let of = |resources| request(resources, "memory").and_then(units).unwrap_or(0);
-    let mut own = of(container.resources.as_ref());
+    let memory_request = |resources| request(resources, "memory").and_then(units).unwrap_or(0);
+    let mut own = memory_request(container.resources.as_ref());
     if pod::is_sidecar(container) {
-        own = own.max(spec.containers.iter().map(|main| of(main.resources.as_ref())).min().unwrap_or(0));
+        own = own.max(
+            spec.containers.iter().map(|main| memory_request(main.resources.as_ref())).min().unwrap_or(0),
+        );
     }
     let lasting =
         spec.init_containers.iter().flatten().filter(|init| pod::is_sidecar(init)).chain(&spec.containers);
-    let rest = lasting
-        .fold(of(spec.resources.as_ref()), |rest, one| rest.saturating_sub(of(one.resources.as_ref())));
+    let rest = lasting.fold(memory_request(spec.resources.as_ref()), |rest, one| {
+        rest.saturating_sub(memory_request(one.resources.as_ref()))
+    });
     own.saturating_add(rest.max(0) / containers(spec).count().max(1) as i64)
 }
 
@@ -219,13 +223,14 @@ mod tests {
 
     #[test]
     fn requests_become_cpu_shares_and_limits_become_quotas() {
-        let of = |resources| cri_resources(Some(&serde_json::from_value(resources).unwrap()));
-        let both = of(json!({ "requests": { "cpu": "500m" }, "limits": { "cpu": "2", "memory": "64Mi" } }));
+        let convert = |resources| cri_resources(Some(&serde_json::from_value(resources).unwrap()));
+        let both =
+            convert(json!({ "requests": { "cpu": "500m" }, "limits": { "cpu": "2", "memory": "64Mi" } }));
         assert_eq!(numbers(&both), (512, 200_000, 64 << 20));
-        assert_eq!(numbers(&of(json!({ "limits": { "cpu": "1" } }))), (1024, 100_000, 0));
-        assert_eq!(numbers(&of(json!({ "limits": { "cpu": "0" } }))), (2, 0, 0));
-        assert_eq!(numbers(&of(json!({}))), (2, 0, 0));
-        let huge = of(json!({ "limits": { "cpu": "1e30", "memory": "1e30" } }));
+        assert_eq!(numbers(&convert(json!({ "limits": { "cpu": "1" } }))), (1024, 100_000, 0));
+        assert_eq!(numbers(&convert(json!({ "limits": { "cpu": "0" } }))), (2, 0, 0));
+        assert_eq!(numbers(&convert(json!({}))), (2, 0, 0));
+        let huge = convert(json!({ "limits": { "cpu": "1e30", "memory": "1e30" } }));
         assert_eq!(numbers(&huge), (MAX_SHARES, MAX_QUOTA_MICROS, i64::MAX));
     }
 
@@ -243,14 +248,14 @@ mod tests {
         sidecar["restartPolicy"] = json!("Always");
         let mut spec =
             json!({ "initContainers": [sized("1", "100"), sidecar], "containers": [sized("1", "20")] });
-        let of = |spec: &serde_json::Value| {
+        let convert = |spec: &serde_json::Value| {
             numbers(&pod_resources(&serde_json::from_value(spec.clone()).unwrap()))
         };
-        assert_eq!(of(&spec), (1536, 150_000, 100));
+        assert_eq!(convert(&spec), (1536, 150_000, 100));
         spec["initContainers"][0] = json!({ "name": "unlimited" });
-        assert_eq!(of(&spec), (1536, 0, 0));
+        assert_eq!(convert(&spec), (1536, 0, 0));
         spec["resources"] = json!({ "limits": { "memory": "500" } });
-        assert_eq!(of(&spec), (1536, 0, 500));
+        assert_eq!(convert(&spec), (1536, 0, 500));
     }
 
     #[test]

@@ -58,7 +58,8 @@ pub fn is_over(pod: &PodView, observed: &ObservedPod) -> bool {
 /// next run.
 pub fn is_counted(status: &ContainerStatus) -> bool {
     let last = status.last_state.as_ref().and_then(|last| last.terminated.as_ref());
-    status.container_id.is_none() && last.is_some_and(|end| end.reason.as_deref() == Some(REASON))
+    status.container_id.is_none()
+        && last.is_some_and(|terminated| terminated.reason.as_deref() == Some(REASON))
 }
 
 /// The remaining delay before restarting all containers, if the triggering container `source` ran only very briefly.

@@ -107,8 +107,8 @@ impl Runtime for GrpcRuntime {
     async fn task_failures(&self) -> RuntimeResult<BTreeMap<String, u64>> {
         let response = self.runtime().status(cri::StatusRequest { verbose: true }).await?.into_inner();
         // Only Naru's runtime reports this.
-        let told = response.info.get(TASK_FAILURES).and_then(|text| serde_json::from_str(text).ok());
-        Ok(told.unwrap_or_default())
+        let failures = response.info.get(TASK_FAILURES).and_then(|text| serde_json::from_str(text).ok());
+        Ok(failures.unwrap_or_default())
     }
 
     async fn set_pod_cidr(&self, cidr: &str) -> RuntimeResult<()> {
@@ -212,13 +212,13 @@ impl Runtime for GrpcRuntime {
         &self,
         id: &str,
         resources: cri::LinuxContainerResources,
-        of_pod: cri::LinuxContainerResources,
+        pod_limits: cri::LinuxContainerResources,
     ) -> RuntimeResult<()> {
         let request = cri::UpdateContainerResourcesRequest {
             container_id: id.into(),
             linux: Some(resources),
             windows: None,
-            annotations: [(POD_RESOURCES.to_owned(), hex::encode(of_pod.encode_to_vec()))].into(),
+            annotations: [(POD_RESOURCES.to_owned(), hex::encode(pod_limits.encode_to_vec()))].into(),
         };
         self.runtime().update_container_resources(request).await?;
         Ok(())

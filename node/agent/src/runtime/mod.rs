@@ -82,13 +82,13 @@ pub trait Runtime: Send + Sync + 'static {
     async fn written_by(&self, id: &str) -> RuntimeResult<u64>;
     /// Bytes of the deleted files that these containers of one pod hold open, by the end of the mounted directory's path.
     async fn deleted_files(&self, ids: Vec<String>) -> RuntimeResult<Vec<(String, u64)>>;
-    /// Updates a container's limits; 0 leaves a limit unchanged. `of_pod` holds the pod's limits after all its
+    /// Updates a container's limits; 0 leaves a limit unchanged. `pod_limits` holds the pod's limits after all its
     /// containers are resized.
     async fn update_resources(
         &self,
         id: &str,
         resources: cri::LinuxContainerResources,
-        of_pod: cri::LinuxContainerResources,
+        pod_limits: cri::LinuxContainerResources,
     ) -> RuntimeResult<()>;
     async fn reopen_log(&self, id: &str) -> RuntimeResult<()>;
     async fn exec(

@@ -229,7 +229,7 @@ impl DataPlaneFeed {
             addresses.retain(|address| !address.parse().is_ok_and(has_reserved_port));
         }
         // Only that node knows which of its ports belong to programs of its host.
-        let is_of_other_node = |address: &String| {
+        let is_on_other_node = |address: &String| {
             !self.reset.node_addresses.contains(address)
                 && self
                     .agents
@@ -238,7 +238,7 @@ impl DataPlaneFeed {
                     .flat_map(|nodes| &nodes.agents)
                     .any(|agent| address.parse() == Ok(agent.ip()))
         };
-        service.load_balancer_ips.retain(|address| !is_of_other_node(address));
+        service.load_balancer_ips.retain(|address| !is_on_other_node(address));
         if is_kept_from_nodes {
             service.load_balancer_ips.retain(|address| !self.reset.node_addresses.contains(address));
         }
@@ -432,9 +432,9 @@ impl DataPlaneFeed {
 
     /// Whether any slice has the pod as a ready endpoint. Slices are in the namespace of their pods.
     fn is_ready_endpoint(&self, (namespace, name): &PodKey) -> bool {
-        let of_namespace = self.slices.objects().range((namespace.clone(), String::new())..);
-        of_namespace
-            .take_while(|((of, _), _)| of == namespace)
+        let slices = self.slices.objects().range((namespace.clone(), String::new())..);
+        slices
+            .take_while(|((slice_namespace, _), _)| slice_namespace == namespace)
             .flat_map(|(_, slice)| &slice.endpoints)
             .any(|endpoint| endpoint.ready && !endpoint.terminating && endpoint.pod_name == *name)
     }
@@ -472,7 +472,7 @@ fn deletion_if_oversized(update: &Update) -> Option<(Update, wire::ServiceKey)> 
 fn is_tenant_on_entrance_port(service: &Service) -> bool {
     let entrances = INGRESS_PORTS.into_iter().chain([default_gateway::PREFERRED_PORT]).map(GatewayPort::tcp);
     let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    is_of_tenant(service) && ports.any(|port| entrances.clone().any(|of| of.matches(port)))
+    is_of_tenant(service) && ports.any(|port| entrances.clone().any(|entrance| entrance.matches(port)))
 }
 
 /// The key of the EndpointSlice that lists the API servers.

@@ -140,7 +140,8 @@ fn agent_address(node: Node) -> Option<SocketAddr> {
 fn node_range(node: Node) -> (String, Option<NodeRange>) {
     let name = node.metadata.name.unwrap_or_default();
     let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();
-    let mut internal = addresses.into_iter().filter(|of| of.type_ == "InternalIP").map(|of| of.address);
+    let mut internal =
+        addresses.into_iter().filter(|entry| entry.type_ == "InternalIP").map(|entry| entry.address);
     let address = internal.find(|address| address.parse::<Ipv4Addr>().is_ok());
     let pod_cidr = node.spec.and_then(|spec| spec.pod_cidr);
     (name, address.zip(pod_cidr).map(|(address, pod_cidr)| NodeRange { address, pod_cidr }))

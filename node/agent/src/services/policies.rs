@@ -84,7 +84,7 @@ impl PolicyGate {
     }
 
     /// A user-facing message that says why a pod has to wait.
-    pub fn obstacle(&self) -> &'static str {
+    pub fn wait_reason(&self) -> &'static str {
         match &*self.0.borrow() {
             RuledPods::Ignored => {
                 "the node's container runtime is of an older version, which ignores NetworkPolicies; restart it"

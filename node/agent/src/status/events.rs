@@ -283,11 +283,11 @@ mod tests {
         let began = Instant::now();
         events.node("amber", EventKind::Normal, "Tested", "well");
         events.node("amber", EventKind::Warning, "Failed", "badly");
-        while cluster.told().len() < 2 {
-            assert!(began.elapsed() < Duration::from_mins(1), "{:?}", cluster.told());
+        while cluster.event_lines().len() < 2 {
+            assert!(began.elapsed() < Duration::from_mins(1), "{:?}", cluster.event_lines());
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert!(began.elapsed() >= DELAY);
-        assert_eq!(cluster.told(), ["Failed: badly", "Tested: well"]);
+        assert_eq!(cluster.event_lines(), ["Failed: badly", "Tested: well"]);
     }
 }

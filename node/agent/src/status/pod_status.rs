@@ -31,8 +31,9 @@ fn terminate_lost(init_containers: &mut [ContainerStatus], containers: &mut [Con
         !is_waiting || has_last(status)
     };
     let has_succeeded = |status: &ContainerStatus| {
-        let ends = [&status.state, &status.last_state].map(|state| state.as_ref()?.terminated.as_ref());
-        ends.into_iter().flatten().any(|end| end.exit_code == 0)
+        let terminations =
+            [&status.state, &status.last_state].map(|state| state.as_ref()?.terminated.as_ref());
+        terminations.into_iter().flatten().any(|terminated| terminated.exit_code == 0)
     };
     let is_initialized = init_containers.last().is_none_or(has_succeeded) || containers.iter().any(is_begun);
     // The first init container always counts as begun.
@@ -66,7 +67,7 @@ pub fn generate(
 ) -> PodStatus {
     let draft = Draft { pod, observed, memory, old, facts, is_terminated };
     if draft.is_untouched() {
-        return draft.of_untouched();
+        return draft.untouched_status();
     }
     let has_init = !pod.init_containers().is_empty();
     let mut init_containers = draft.container_statuses(pod.init_containers(), has_init);
@@ -115,7 +116,7 @@ impl Draft<'_> {
     }
 
     /// The status of a pod that never started. It has no container statuses.
-    fn of_untouched(&self) -> PodStatus {
+    fn untouched_status(&self) -> PodStatus {
         let (reason, message) = self.reason("Failed");
         PodStatus {
             phase: Some("Failed".into()),
@@ -193,7 +194,7 @@ impl Draft<'_> {
     fn carry_over(&self, container: &Container, old: ContainerStatus, status: &mut ContainerStatus) {
         let old_state = old.state.clone().unwrap_or_default();
         if self.was_restarting_all() && old_state.waiting.is_none() {
-            let end = ContainerStateTerminated {
+            let terminated = ContainerStateTerminated {
                 exit_code: 137,
                 reason: Some(restart_all::REASON.into()),
                 message: Some(restart_all::MESSAGE.into()),
@@ -201,7 +202,7 @@ impl Draft<'_> {
             };
             status.restart_count = old.restart_count.saturating_add(1);
             status.state = Some(waiting(restart_all::REASON, restart_all::MESSAGE));
-            status.last_state = Some(ContainerState { terminated: Some(end), ..Default::default() });
+            status.last_state = Some(ContainerState { terminated: Some(terminated), ..Default::default() });
             return;
         }
         status.restart_count = old.restart_count;
@@ -251,9 +252,9 @@ impl Draft<'_> {
         if self.is_terminated || state.running.is_some() || self.is_completed_init(container, &state) {
             return;
         }
-        if let Some(end) = &state.terminated {
-            let is_start_error = end.reason.as_deref() == Some("StartError");
-            if is_start_error && !self.pod.restarts_after(container, end.exit_code) {
+        if let Some(terminated) = &state.terminated {
+            let is_start_error = terminated.reason.as_deref() == Some("StartError");
+            if is_start_error && !self.pod.restarts_after(container, terminated.exit_code) {
                 return;
             }
             status.last_state = status.state.take();
@@ -279,7 +280,7 @@ impl Draft<'_> {
     /// Whether this is a completed init container. Unlike a main container, it does not run again.
     fn is_completed_init(&self, container: &Container, state: &ContainerState) -> bool {
         let is_init = matches!(self.pod.container(&container.name), Some((_, Role::Init)));
-        is_init && state.terminated.as_ref().is_some_and(|end| end.exit_code == 0)
+        is_init && state.terminated.as_ref().is_some_and(|terminated| terminated.exit_code == 0)
     }
 
     fn is_probed_ready(&self, record: &ContainerRecord) -> bool {
@@ -351,7 +352,7 @@ impl Draft<'_> {
     /// The phase when all main containers have exited, permanently or until the next restart.
     fn stopped_phase(&self, main: &MainCount, statuses: &[ContainerStatus]) -> &'static str {
         let will_restart = self.pod.containers().iter().zip(statuses).any(|(container, status)| {
-            last_end(status).is_some_and(|end| runs_again(self.pod, container, end))
+            last_termination(status).is_some_and(|terminated| runs_again(self.pod, container, terminated))
         });
         let sidecars_run = self.pod.init_containers().iter().any(|container| {
             let is_running = |record: &ContainerRecord| record.is_running();
@@ -418,17 +419,18 @@ impl Draft<'_> {
             return None;
         }
         let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-        let ends = containers.flat_map(|container| container.state.iter().chain(&container.last_state));
-        let is_lost = |end: &ContainerStateTerminated| {
-            end.container_id.is_some()
+        let terminations =
+            containers.flat_map(|container| container.state.iter().chain(&container.last_state));
+        let is_lost = |terminated: &ContainerStateTerminated| {
+            terminated.container_id.is_some()
                 && matches!(
-                    end.reason.as_deref(),
+                    terminated.reason.as_deref(),
                     Some(naru_protocol::WORKER_LOST | "ContainerStatusUnknown")
                 )
         };
         // With another policy, the container was restarted, and the pod has failed for another reason.
         let is_cause = self.pod.restart_policy() == RestartPolicy::Never
-            && ends.filter_map(|state| state.terminated.as_ref()).any(is_lost);
+            && terminations.filter_map(|state| state.terminated.as_ref()).any(is_lost);
         is_cause.then(|| ConditionValue {
             holds: true,
             reason: Some("TerminationByKubelet".into()),
@@ -602,14 +604,15 @@ impl ConditionValue {
 }
 
 /// The container's last reported termination.
-fn last_end(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
-    let ends = [&status.state, &status.last_state].map(|state| state.as_ref()?.terminated.as_ref());
-    ends.into_iter().flatten().next()
+fn last_termination(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+    let terminations = [&status.state, &status.last_state].map(|state| state.as_ref()?.terminated.as_ref());
+    terminations.into_iter().flatten().next()
 }
 
 /// Whether a container is restarted after this termination.
-fn runs_again(pod: &PodView, container: &Container, end: &ContainerStateTerminated) -> bool {
-    end.reason.as_deref() == Some(restart_all::REASON) || pod.restarts_after(container, end.exit_code)
+fn runs_again(pod: &PodView, container: &Container, terminated: &ContainerStateTerminated) -> bool {
+    terminated.reason.as_deref() == Some(restart_all::REASON)
+        || pod.restarts_after(container, terminated.exit_code)
 }
 
 /// Counts init containers by state. Sidecars only ever count as pending.
@@ -635,16 +638,16 @@ impl InitCount {
             let state = status.state.clone().unwrap_or_default();
             let is_running = state.running.is_some();
             count.running += usize::from(is_running);
-            match last_end(status).filter(|_| !is_running) {
-                Some(end) if end.exit_code == 0 => (),
-                Some(end) => {
+            match last_termination(status).filter(|_| !is_running) {
+                Some(terminated) if terminated.exit_code == 0 => (),
+                Some(terminated) => {
                     count.failed += 1;
-                    count.lost += usize::from(!runs_again(pod, container, end));
+                    count.lost += usize::from(!runs_again(pod, container, terminated));
                 }
                 None => count.pending += 1,
             }
             // A failed init container that will run again keeps the pod pending.
-            let is_done = state.terminated.is_some_and(|end| end.exit_code == 0);
+            let is_done = state.terminated.is_some_and(|terminated| terminated.exit_code == 0);
             count.pending += usize::from(!is_done && count.failed > 0);
         }
         count
@@ -666,9 +669,9 @@ impl MainCount {
             let state = status.state.clone().unwrap_or_default();
             if state.running.is_some() {
                 count.running += 1;
-            } else if let Some(end) = state.terminated {
+            } else if let Some(terminated) = state.terminated {
                 count.stopped += 1;
-                count.succeeded += usize::from(end.exit_code == 0);
+                count.succeeded += usize::from(terminated.exit_code == 0);
             } else if has_last(status) {
                 count.stopped += 1;
             } else {

@@ -149,7 +149,7 @@ fn a_running_pod_is_ready_and_has_an_address() {
 
 #[test]
 fn phases_follow_kubernetes() {
-    for (policy, ends, expected) in [
+    for (policy, exit_codes, expected) in [
         ("Never", vec![0], "Succeeded"),
         ("Never", vec![1], "Failed"),
         ("OnFailure", vec![0], "Succeeded"),
@@ -160,12 +160,12 @@ fn phases_follow_kubernetes() {
         ("OnFailure", vec![0, 1], "Running"),
     ] {
         let containers: Vec<_> =
-            (0..ends.len()).map(|index| json!({ "name": format!("c{index}") })).collect();
+            (0..exit_codes.len()).map(|index| json!({ "name": format!("c{index}") })).collect();
         let mut fixture = fixture(json!({ "restartPolicy": policy, "containers": containers }));
-        for (index, end) in ends.iter().enumerate() {
-            fixture = fixture.exited(&format!("c{index}"), *end);
+        for (index, exit_code) in exit_codes.iter().enumerate() {
+            fixture = fixture.exited(&format!("c{index}"), *exit_code);
         }
-        assert_eq!(fixture.phase(), expected, "{policy} {ends:?}");
+        assert_eq!(fixture.phase(), expected, "{policy} {exit_codes:?}");
     }
 }
 
@@ -188,10 +188,10 @@ fn a_final_pod_phase_does_not_change() {
 fn a_terminated_container_has_exit_code_reason_and_message() {
     let mut fixture = fixture(json!({ "restartPolicy": "Never" })).exited("web", 3);
     fixture.records[0].message = "wasm trap: unreachable".into();
-    let end = fixture.json()["containerStatuses"][0]["state"]["terminated"].clone();
-    assert_eq!((&end["exitCode"], &end["reason"]), (&json!(3), &json!("Error")));
-    assert_eq!(end["message"], "wasm trap: unreachable");
-    assert_eq!(end["finishedAt"], "2023-11-14T22:13:15Z");
+    let terminated = fixture.json()["containerStatuses"][0]["state"]["terminated"].clone();
+    assert_eq!((&terminated["exitCode"], &terminated["reason"]), (&json!(3), &json!("Error")));
+    assert_eq!(terminated["message"], "wasm trap: unreachable");
+    assert_eq!(terminated["finishedAt"], "2023-11-14T22:13:15Z");
     fixture.records[0].reason = "OOMKilled".into();
     assert_eq!(fixture.json()["containerStatuses"][0]["state"]["terminated"]["reason"], "OOMKilled");
     assert_eq!(fixture.condition("Ready"), "False PodFailed");
@@ -321,8 +321,11 @@ fn the_final_phase_of_a_deleted_pod_follows_its_exit_codes() {
     assert_eq!(fixture(json!({})).exited("web", 143).terminated(Cause::Deleted).phase(), "Failed");
     assert_eq!(fixture(json!({})).exited("web", 0).terminated(Cause::Deleted).phase(), "Succeeded");
     let never_ran = fixture(json!({})).terminated(Cause::Deleted).json();
-    let end = &never_ran["containerStatuses"][0]["state"]["terminated"];
-    assert_eq!((&end["reason"], &end["exitCode"]), (&json!("ContainerStatusUnknown"), &json!(137)));
+    let terminated = &never_ran["containerStatuses"][0]["state"]["terminated"];
+    assert_eq!(
+        (&terminated["reason"], &terminated["exitCode"]),
+        (&json!("ContainerStatusUnknown"), &json!(137))
+    );
 }
 
 #[test]

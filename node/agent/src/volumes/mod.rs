@@ -134,9 +134,9 @@ impl VolumeSources<'_> {
             make_open_directory(&path).map_err(|error| error.to_string())?;
             // Without root, a memory volume is a directory on disk.
             if source.medium.as_deref() == Some("Memory") && rustix::process::geteuid().is_root() {
-                let of_volume = source.size_limit.as_ref().and_then(resources::units).unwrap_or_default();
-                let of_pod = resources::pod_resources(self.pod.spec()).memory_limit_in_bytes;
-                let limits = [of_volume, of_pod, self.allocatable.memory_bytes].into_iter();
+                let volume_limit = source.size_limit.as_ref().and_then(resources::units).unwrap_or_default();
+                let pod_limit = resources::pod_resources(self.pod.spec()).memory_limit_in_bytes;
+                let limits = [volume_limit, pod_limit, self.allocatable.memory_bytes].into_iter();
                 let size = limits.filter(|bytes| *bytes > 0).min().map(i64::unsigned_abs);
                 let mounted = naru_files::mount_memory(&path, size);
                 mounted.map_err(|error| format!("cannot mount a file system in memory: {error}"))?;

@@ -66,7 +66,7 @@ struct Issued {
     refresh_at: Timestamp,
     ends_at: Timestamp,
     /// Reasons of the events that were written about this certificate.
-    told: Vec<&'static str>,
+    reported: Vec<&'static str>,
 }
 
 impl PodCertificates {
@@ -233,7 +233,7 @@ impl Issued {
             credential: Credential { key, chain: only_certificates(chain) },
             refresh_at: time(status.begin_refresh_at.as_ref()).checked_add(spread).unwrap_or(Timestamp::MAX),
             ends_at: time(status.not_after.as_ref()),
-            told: Vec::new(),
+            reported: Vec::new(),
         }
     }
 
@@ -247,9 +247,9 @@ impl Issued {
             ),
             (self.ends_at, "CertificateExpired", "PodCertificate expired"),
         ] {
-            if now > limit && !self.told.contains(&reason) {
+            if now > limit && !self.reported.contains(&reason) {
                 events.pod(pod, EventKind::Warning, reason, message);
-                self.told.push(reason);
+                self.reported.push(reason);
             }
         }
     }
@@ -356,13 +356,13 @@ mod tests {
         }
 
         async fn wait_for_events(&self, count: usize) -> Vec<String> {
-            let all_told = async {
-                while self.cluster.told().len() < count {
+            let all_emitted = async {
+                while self.cluster.event_lines().len() < count {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             };
-            tokio::time::timeout(Duration::from_secs(10), all_told).await.unwrap();
-            self.cluster.told()
+            tokio::time::timeout(Duration::from_secs(10), all_emitted).await.unwrap();
+            self.cluster.event_lines()
         }
     }
 
@@ -394,9 +394,9 @@ mod tests {
             assert_eq!(fixture.credential().await, Ok(Some(old.clone())));
         }
         assert_eq!(fixture.requests().len(), 2);
-        let told = fixture.wait_for_events(2).await;
+        let events = fixture.wait_for_events(2).await;
         assert_eq!(
-            told,
+            events,
             [
                 "CertificateOverdueForRefresh: PodCertificate refresh overdue",
                 "CertificateExpired: PodCertificate expired"
@@ -421,9 +421,9 @@ mod tests {
         assert_eq!(fixture.credential().await, Err(expected.clone()));
         fixture.issue("leaf", 3600, 7200);
         assert_eq!(fixture.credential().await, Err(expected));
-        let told = fixture.wait_for_events(1).await;
+        let events = fixture.wait_for_events(1).await;
         assert_eq!(
-            told,
+            events,
             ["Denied: PodCertificateRequest shop/req-0 was denied, reason=\"Policy\", message=\"not you\""]
         );
 

@@ -151,11 +151,11 @@ impl Limits {
         if spec.priority.is_some_and(|priority| priority >= CRITICAL_PRIORITY) {
             return None;
         }
-        let of_pod = pod::limits(spec).remove(RESOURCE);
+        let pod_limit = pod::limits(spec).remove(RESOURCE);
         let empty_dirs = spec.volumes.iter().flatten().filter_map(|volume| {
             let source = volume.empty_dir.as_ref()?;
             let limit = source.size_limit.as_ref().and_then(positive);
-            let counts_for_pod = of_pod.is_some() && source.medium.as_deref() != Some("Memory");
+            let counts_for_pod = pod_limit.is_some() && source.medium.as_deref() != Some("Memory");
             let name = volume.name.clone();
             (limit.is_some() || counts_for_pod).then_some(EmptyDir { name, limit, counts_for_pod })
         });
@@ -168,7 +168,7 @@ impl Limits {
         let limits = Self {
             empty_dirs: empty_dirs.collect(),
             containers: containers.collect(),
-            pod: of_pod,
+            pod: pod_limit,
             config_maps: config_maps.map(|volume| volume.name.clone()).collect(),
             in_memory: PodMemory::volumes(spec).cloned().collect(),
         };
@@ -347,9 +347,9 @@ mod tests {
         };
         check([2048, 9999], [512, 512], None);
         check([2049, 0], [0, 0], Some("Usage of EmptyDir volume \"disk\" exceeds the limit \"2Mi\". "));
-        let of_pod = "Pod ephemeral local storage usage exceeds the total limit of containers 3Mi. ";
-        check([2048, 0], [512, 513], Some(of_pod));
-        let of_container = "Container a exceeded its local ephemeral storage limit \"1Mi\". ";
-        check([0, 0], [1025, 512], Some(of_container));
+        let pod_message = "Pod ephemeral local storage usage exceeds the total limit of containers 3Mi. ";
+        check([2048, 0], [512, 513], Some(pod_message));
+        let container_message = "Container a exceeded its local ephemeral storage limit \"1Mi\". ";
+        check([0, 0], [1025, 512], Some(container_message));
     }
 }

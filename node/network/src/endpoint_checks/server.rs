@@ -1,4 +1,4 @@
-//! Tells other nodes whether the worker of an endpoint on this node responds.
+//! Reports to other nodes whether the worker of an endpoint on this node responds.
 //!
 //! A probe is a TCP connection, so that the kernel's part of it tells a frozen runtime from a lost host. The client sends
 //! the endpoint's address and a newline. It gets one byte back, or nothing for as long as the worker is frozen. The pod

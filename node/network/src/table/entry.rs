@@ -87,7 +87,7 @@ impl Entry {
             let internal = targets(&service.internal_traffic_policy);
             for address in parsed::<IpAddr>(&service.cluster_ips) {
                 let address = SocketAddr::new(address, port.port as u16);
-                let targets = internal.of_family(address);
+                let targets = internal.in_family(address);
                 derived.push((FrontendKey::Service(Listen { address, protocol }), targets));
             }
             let external = || {
@@ -107,7 +107,7 @@ impl Entry {
             }
             for (address, sources) in &outside_addresses {
                 let (address, sources) = (SocketAddr::new(*address, port.port as u16), Arc::clone(sources));
-                let targets = Targets { sources, ..external().of_family(address) }.refuse_strangers();
+                let targets = Targets { sources, ..external().in_family(address) }.refuse_strangers();
                 // A pod with `hostNetwork` serves at its node's address itself. A listener there would connect to itself.
                 if targets.has(address) {
                     continue;
@@ -188,8 +188,8 @@ impl<'a> Backends<'a> {
             let backends: Arc<[Backend]> = backends.collect();
             for port in &slice.ports {
                 let Some(protocol) = Protocol::parse(&port.protocol) else { continue };
-                let of_port = by_port.entry((port.name.as_str(), protocol)).or_default();
-                of_port.push(SlicePort { backends: Arc::clone(&backends), number: port.port as u16 });
+                let port_endpoints = by_port.entry((port.name.as_str(), protocol)).or_default();
+                port_endpoints.push(SlicePort { backends: Arc::clone(&backends), number: port.port as u16 });
             }
         }
         Self { settings, by_port }
@@ -198,8 +198,8 @@ impl<'a> Backends<'a> {
     /// The endpoints for new connections: the ready ones or, if there are none, those that still serve although they are
     /// terminating or their node counts as lost. So a rollout of a single pod drops nothing.
     fn usable(&self, port: &str, protocol: Protocol, only_local: bool) -> Vec<SocketAddr> {
-        let of_port = self.by_port.get(&(port, protocol)).into_iter().flatten();
-        let all = of_port.flat_map(|port| port.backends.iter().map(|backend| (backend, port.number)));
+        let port_endpoints = self.by_port.get(&(port, protocol)).into_iter().flatten();
+        let all = port_endpoints.flat_map(|port| port.backends.iter().map(|backend| (backend, port.number)));
         let (mut ready, mut ending) = (BTreeSet::new(), BTreeSet::new());
         for (backend, number) in all.filter(|(backend, _)| !only_local || backend.is_local) {
             let endpoint = self.settings.locate(SocketAddr::new(backend.address, number));

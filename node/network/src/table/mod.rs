@@ -211,7 +211,7 @@ impl Table {
         // Local traffic policies depend on the node's name.
         let keys: BTreeSet<_> = self.services.keys().map(sort_key).collect();
         self.derive_all(keys);
-        self.tell_all();
+        self.mark_all_pending();
     }
 
     pub(super) fn set_reserved(&mut self, reserved: Arc<crate::reserved_ports::ReservedPorts>) {
@@ -224,7 +224,7 @@ impl Table {
     }
 
     /// Marks everything as pending for nftables and the listeners.
-    pub(super) fn tell_all(&mut self) {
+    pub(super) fn mark_all_pending(&mut self) {
         self.for_nftables.is_whole = true;
         self.for_listeners.is_whole = true;
     }
@@ -298,14 +298,14 @@ impl Table {
         let is_node = self.settings.node_addresses.contains(&ip) || ip == LOCALHOST;
         let (port, protocol) = (listen.address.port(), listen.protocol);
         let host = FrontendKey::HostPort(HostPort { ip: Some(ip), port, protocol });
-        let of_node = [
+        let node_listens = [
             FrontendKey::HostPort(HostPort { ip: None, port, protocol }),
             FrontendKey::NodePort(port, protocol),
         ];
-        let of_node = of_node.into_iter().filter(move |_| is_node);
+        let node_listens = node_listens.into_iter().filter(move |_| is_node);
         [FrontendKey::Service(listen), host]
             .into_iter()
-            .chain(of_node)
+            .chain(node_listens)
             .chain([FrontendKey::Published(listen)])
     }
 
@@ -439,7 +439,7 @@ impl Table {
             let is_own = targets.has(listen.address);
             let is_for_nftables = is_for_nftables && !is_own;
             let targets =
-                if is_for_nftables { targets.of_family(listen.address) } else { Targets::default() };
+                if is_for_nftables { targets.in_family(listen.address) } else { Targets::default() };
             (listen, targets)
         });
         with_targets.collect()

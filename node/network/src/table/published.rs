@@ -16,8 +16,8 @@ pub(super) fn addresses(service: &Service, settings: &Settings) -> Vec<IpAddr> {
     if !service.is_published {
         return Vec::new();
     }
-    let of_host = settings.optional_addresses.iter().copied().filter(|address| *address != LOCALHOST);
-    of_host.chain([LOCALHOST, Ipv6Addr::LOCALHOST.into()]).collect()
+    let host_addresses = settings.optional_addresses.iter().copied().filter(|address| *address != LOCALHOST);
+    host_addresses.chain([LOCALHOST, Ipv6Addr::LOCALHOST.into()]).collect()
 }
 
 impl Table {

@@ -225,8 +225,8 @@ fn allowed(node: &str, endpoints: &[&str]) -> Vec<String> {
     let found: BTreeSet<_> =
         ["10.4.0.9:80", "[fd00::9]:80"].iter().flat_map(|address| reached(&table, address)).collect();
     let ports = table.take_changes().ports;
-    let of_nftables = ports.iter().flat_map(|(_, targets)| targets.endpoints.iter());
-    assert!(of_nftables.into_iter().all(|endpoint| found.contains(&endpoint.to_string())));
+    let nftables_endpoints = ports.iter().flat_map(|(_, targets)| targets.endpoints.iter());
+    assert!(nftables_endpoints.into_iter().all(|endpoint| found.contains(&endpoint.to_string())));
     found.into_iter().collect()
 }
 

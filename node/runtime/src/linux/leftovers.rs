@@ -18,7 +18,7 @@ impl Leftovers {
                 .into_iter()
                 .map(|container| (container.id().to_owned(), container))
                 .collect(),
-            namespaces: namespaces.into_iter().map(|of_one| (of_one.name.clone(), of_one)).collect(),
+            namespaces: namespaces.into_iter().map(|sandbox| (sandbox.name.clone(), sandbox)).collect(),
         })
     }
 }

@@ -219,7 +219,7 @@ impl Linux {
         let Some(cgroup) = self.cgroup_of(sandbox) else { return change.await };
         let mut applied = sandbox.limits.lock().await;
         *applied = None;
-        let raised = cgroup.make_room(limits);
+        let raised = cgroup.raise_limits(limits);
         raised.map_err(|error| PodError::Resources(format!("the pod's limits: {}", error.to_reason())))?;
         let changed = change.await?;
         match cgroup.settle(limits) {
@@ -310,7 +310,7 @@ impl Linux {
     /// pod's then. Idempotent.
     pub async fn disconnect(&self, id: &str, namespaces: Option<&Namespaces>) {
         let Some(plugins) = &self.plugins else { return };
-        let namespace = match namespaces.map(|of_pod| &of_pod.network) {
+        let namespace = match namespaces.map(|namespaces| &namespaces.network) {
             Some(Namespace::Path(path)) => Some(path.as_path()),
             _ => None,
         };

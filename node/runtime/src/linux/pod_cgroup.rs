@@ -27,8 +27,8 @@ pub struct PodCgroup<'a> {
 /// Reserves a quarter of the host's process and thread limit for everything but pods.
 pub fn limit_all_pods(cgroups: &Cgroups) -> Result<(), Error> {
     let read = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<i64>().ok();
-    let of_host = ["pid_max", "threads-max"].into_iter().filter_map(read).min();
-    let pids_limit = of_host.map(|all| all / 4 * 3);
+    let host_limit = ["pid_max", "threads-max"].into_iter().filter_map(read).min();
+    let pids_limit = host_limit.map(|all| all / 4 * 3);
     cgroups.cgroup(ALL_PODS.as_ref()).limit(&Resources { pids_limit, ..Resources::default() })
 }
 
@@ -54,7 +54,7 @@ impl<'a> PodCgroup<'a> {
 
     /// Raises the pod's limits before a container is resized: in cgroup v1, a container's CPU quota cannot exceed its
     /// pod's.
-    pub fn make_room(&self, limits: &LinuxContainerResources) -> Result<(), Error> {
+    pub fn raise_limits(&self, limits: &LinuxContainerResources) -> Result<(), Error> {
         self.cgroup().raise_limits(&spec::resources(limits))
     }
 

@@ -171,7 +171,7 @@ async fn absurd_and_damaged_reports_cause_no_panic() {
         let valid = protocol::encode(&report);
         let damaged = naru_test_needs::mutations(&valid);
         worker.report(container, report).await;
-        // The others would end the worker or the container.
+        // The others would stop the worker or the container.
         for report in damaged.iter().filter_map(|bytes| protocol::decode::<Report>(bytes).ok()) {
             if !matches!(report, Report::Exited(..)) {
                 worker.report(container, report).await;

@@ -104,8 +104,11 @@ async fn limits_change_while_a_container_runs() {
     let refused = update(memory(1 << 10)).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("uses 65536"), "{refused}");
-    let told = node.status(&container).await.resources.unwrap().linux.unwrap();
-    assert_eq!((told.cpu_quota, told.cpu_shares, told.memory_limit_in_bytes), (5_000, 512, 1 << 20));
+    let reported = node.status(&container).await.resources.unwrap().linux.unwrap();
+    assert_eq!(
+        (reported.cpu_quota, reported.cpu_shares, reported.memory_limit_in_bytes),
+        (5_000, 512, 1 << 20)
+    );
 
     // A twentieth of a CPU from now on: 0.1 s of CPU time takes 2 s.
     let (before, started) = (used().await, Instant::now());
@@ -138,7 +141,7 @@ async fn a_service_responds_on_its_ports_until_it_is_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_of_a_pod_share_its_address_and_a_taken_port_is_told() {
+async fn containers_of_a_pod_share_its_address_and_a_taken_port_is_reported() {
     let node = Node::start().await;
     node.import("web", &guests::responding_with(200)).await;
     node.import("side", &guests::says("aside", 0)).await;
@@ -394,7 +397,7 @@ async fn without_a_range_there_is_no_network_and_no_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_tell_the_life_of_a_pod_with_its_statuses() {
+async fn events_report_the_life_of_a_pod_with_its_statuses() {
     let node = Node::start().await;
     node.import("hello", &guests::says("x", 3)).await;
     let mut events =

@@ -19,11 +19,11 @@ pub fn limited(mut env: Vec<(String, String)>) -> Vec<(String, String)> {
             .iter()
             .filter_map(|(name, _)| name.strip_suffix("_SERVICE_HOST").map(str::to_owned))
             .collect();
-        let is_of_service = |name: &str| {
+        let is_service_variable = |name: &str| {
             name.match_indices(infix)
                 .any(|(at, _)| name[..at] != *"KUBERNETES" && services.contains(&name[..at]))
         };
-        env.retain(|(name, _)| !is_of_service(name));
+        env.retain(|(name, _)| !is_service_variable(name));
     }
     env
 }
@@ -37,13 +37,13 @@ mod tests {
     use super::*;
 
     fn environment(services: usize) -> Vec<(String, String)> {
-        let of_service = |number: usize| {
+        let service_variables = |number: usize| {
             [("SERVICE_HOST", "127.4.0.9"), ("SERVICE_PORT", "80"), ("PORT_80_TCP", "tcp://127.4.0.9:80")]
                 .map(|(name, value)| (format!("BACK_{number}_{name}"), value.to_owned()))
         };
         let own = [("KUBERNETES_SERVICE_HOST", "127.4.0.1"), ("HTTP_PORT", "8080")];
         let own = own.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        own.into_iter().chain((0..services).flat_map(of_service)).collect()
+        own.into_iter().chain((0..services).flat_map(service_variables)).collect()
     }
 
     #[test]

@@ -71,10 +71,10 @@ mod tests {
 
     #[tokio::test]
     async fn abandoned_lookups_count_and_hold_up_only_their_own_namespace() {
-        let (pool, of_cluster) = (Pool::new("any", 16), Pool::new("cluster", 16));
+        let (pool, cluster_pool) = (Pool::new("any", 16), Pool::new("cluster", 16));
         let [greedy, modest] = ["a", "b"].map(|namespace| Lookups {
             any_name: pool.share(namespace),
-            cluster_names: of_cluster.share(namespace),
+            cluster_names: cluster_pool.share(namespace),
         });
         for _ in 0..14 {
             let permit = greedy.permit(|| false).await.unwrap();

@@ -215,7 +215,7 @@ impl Wasm {
             }));
         }
         let is_spin = matches!(layout, WasmLayout::SpinArtifact | WasmLayout::SpinSources);
-        let Some(of_spin) = image_files.clone().filter(|_| is_spin) else {
+        let Some(spin_files) = image_files.clone().filter(|_| is_spin) else {
             let ChosenProgram { file, digest, args } =
                 match program::choose(request, image_files.clone()).await.map_err(failed)? {
                     Ok(chosen) => chosen,
@@ -235,7 +235,7 @@ impl Wasm {
         };
         // The agent then starts other containers, while this one waits for its turn.
         let _loading = self.mark_loading(image);
-        let read = request.sandbox.until_stopped(self.read_manifest(request, of_spin, file, layout)).await;
+        let read = request.sandbox.until_stopped(self.read_manifest(request, spin_files, file, layout)).await;
         let application =
             read.ok_or_else(|| PodError::SandboxNotReady(request.sandbox.id.clone()))?.map_err(failed)?;
         let mut components = Vec::new();
@@ -694,8 +694,8 @@ impl RunningContainer for RunningWasm {
         )))
     }
 
-    fn join_namespace(&self, is_of_node: bool) {
-        self.container.join_namespace(is_of_node);
+    fn join_namespace(&self, is_host_network: bool) {
+        self.container.join_namespace(is_host_network);
     }
 
     fn end_shortcuts(&self) {

@@ -450,8 +450,8 @@ impl OnDemandContainer {
     }
 
     /// Also listens in the pod's new network namespace. Failures become events of the pod.
-    pub fn join_namespace(self: &Arc<Self>, is_of_node: bool) {
-        let bind = if is_of_node { Listeners::bind_localhost } else { Listeners::bind };
+    pub fn join_namespace(self: &Arc<Self>, is_host_network: bool) {
+        let bind = if is_host_network { Listeners::bind_localhost } else { Listeners::bind };
         let ports = self.spec.lock().http_ports.clone();
         let listeners = bind(&self.outgoing.pod, &ports).unwrap_or_else(|message| {
             self.warn("FailedToListen", message);

@@ -204,7 +204,7 @@ impl PodNet {
         // With `hostNetwork`, a pod is a program of the host itself.
         self.namespace.get().is_none()
             && self.network.node_address() != Some(self.address)
-            && self.network.is_reserved(of_network(protocol), port)
+            && self.network.is_reserved(network_protocol(protocol), port)
     }
 
     /// The address that a guest's socket for `address` connects to, if it may.
@@ -213,7 +213,7 @@ impl PodNet {
         protocol: naru_wasi_shim::Protocol,
         address: SocketAddr,
     ) -> Result<SocketAddr, NetworkError> {
-        let protocol = of_network(protocol);
+        let protocol = network_protocol(protocol);
         let route = self.network.route(self.address, protocol, address);
         let (endpoint, service) = match &route {
             Route::To(endpoint) => (self.check(protocol, *endpoint), None),
@@ -250,7 +250,7 @@ impl PodNet {
     }
 }
 
-fn of_network(protocol: naru_wasi_shim::Protocol) -> Protocol {
+fn network_protocol(protocol: naru_wasi_shim::Protocol) -> Protocol {
     match protocol {
         naru_wasi_shim::Protocol::Tcp => Protocol::Tcp,
         naru_wasi_shim::Protocol::Udp => Protocol::Udp,

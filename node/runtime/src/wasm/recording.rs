@@ -153,8 +153,12 @@ fn bindings(interface: &str, settings: &ContainerSettings, program: &Program) ->
         "wasi:filesystem/preopens" => {
             let mounts = program.mounts.iter();
             mounts
-                .map(|of| {
-                    format!("{}: {}", of.guest_path, if of.read_only { "read-only" } else { "writable" })
+                .map(|mount| {
+                    format!(
+                        "{}: {}",
+                        mount.guest_path,
+                        if mount.read_only { "read-only" } else { "writable" }
+                    )
                 })
                 .collect()
         }
@@ -176,16 +180,16 @@ fn location(dir: &DataDir) -> &'static str {
 }
 
 /// A connection must be allowed by both lists. A manifest's list may have the values of variables, so it is only counted.
-fn destinations(of_pod: Option<&AllowedHosts>, of_component: Option<&AllowedHosts>) -> Vec<String> {
+fn destinations(pod_hosts: Option<&AllowedHosts>, component_hosts: Option<&AllowedHosts>) -> Vec<String> {
     let entries = |list: Option<&AllowedHosts>| list.cloned().map(Vec::<String>::from);
-    let mut lines = match entries(of_pod) {
+    let mut lines = match entries(pod_hosts) {
         Some(hosts) if hosts.is_empty() => vec!["the pod allows no host".into()],
         Some(hosts) => hosts.iter().map(|host| format!("the pod allows {host}")).collect(),
-        None if of_component.is_none() => vec!["all hosts that the pod can reach".into()],
+        None if component_hosts.is_none() => vec!["all hosts that the pod can reach".into()],
         None => Vec::new(),
     };
     lines.extend(
-        entries(of_component).map(|hosts| format!("hosts that the manifest allows: {}", hosts.len())),
+        entries(component_hosts).map(|hosts| format!("hosts that the manifest allows: {}", hosts.len())),
     );
     lines
 }

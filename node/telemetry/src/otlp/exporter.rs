@@ -106,7 +106,7 @@ impl Exporter {
                 let _ = tokio::time::timeout(self.collector.delay, self.flush.notified()).await;
             }
             let (batch, size) = self.take_batch();
-            let count = batch.iter().map(|of| of.spans.len()).sum();
+            let count = batch.iter().map(|trace| trace.spans.len()).sum();
             let sent = async { self.send(transport::frame(&self.collector, messages::encode(batch))).await };
             if self.aborted.run_until_cancelled(sent).await != Some(true) {
                 self.drops.count(Dropped::ExportFailure, count);

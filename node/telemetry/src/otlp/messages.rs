@@ -32,8 +32,8 @@ pub fn encode(batch: Vec<TraceSpans>) -> Vec<u8> {
     let mut sources = BTreeMap::<_, (Arc<ResourceAttributes>, Scopes)>::new();
     for TraceSpans { resource, trace_id, spans } in batch {
         let (_, scopes) = sources.entry(Arc::as_ptr(&resource)).or_insert_with(|| (resource, Scopes::new()));
-        for mut of in spans {
-            scopes.entry(of.scope.take()).or_default().push(span(trace_id, of));
+        for mut record in spans {
+            scopes.entry(record.scope.take()).or_default().push(span(trace_id, record));
         }
     }
     let scope_spans = |(name, spans): (Option<String>, _)| ScopeSpans {

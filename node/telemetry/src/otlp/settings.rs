@@ -50,7 +50,7 @@ impl TraceSettings {
         let variables = Variables(variables);
         let is_exported = variables
             .get("OTEL_TRACES_EXPORTER")
-            .is_none_or(|all| all.split(',').any(|of| of.trim() == "otlp"));
+            .is_none_or(|all| all.split(',').any(|exporter| exporter.trim() == "otlp"));
         if !is_exported || is_true(variables.get("OTEL_SDK_DISABLED")) {
             return Ok(Self { is_disabled: true, ..Self::default() });
         }
@@ -123,8 +123,8 @@ impl Variables<'_> {
         let Some(name) = self.get("OTEL_TRACES_SAMPLER").map(str::to_ascii_lowercase) else {
             return Ok(None);
         };
-        let of_root = name.strip_prefix("parentbased_");
-        let ratio = match of_root.unwrap_or(&name) {
+        let root_sampler = name.strip_prefix("parentbased_");
+        let ratio = match root_sampler.unwrap_or(&name) {
             "always_on" => 1.0,
             "always_off" => 0.0,
             "traceidratio" => {
@@ -138,7 +138,7 @@ impl Variables<'_> {
                 ));
             }
         };
-        Ok(Some(Sampler { ratio, is_parent_based: of_root.is_some() }))
+        Ok(Some(Sampler { ratio, is_parent_based: root_sampler.is_some() }))
     }
 }
 

@@ -43,16 +43,16 @@ impl Tracer {
         }
     }
 
-    /// `of_node` is given if the exporter is the node's. A container cannot change the attributes that identify it.
+    /// `node_settings` is given if the exporter is the node's. A container cannot change the attributes that identify it.
     pub(crate) fn of_container(
         exporter: Arc<Exporter>,
         settings: &TraceSettings,
-        of_node: Option<&TraceSettings>,
+        node_settings: Option<&TraceSettings>,
         identity: &ContainerIdentity<'_>,
     ) -> Self {
         let (kind, name) = identity.workload.split_once('.').unwrap_or(("", identity.workload));
         let attributes =
-            settings.attributes.iter().chain(of_node.into_iter().flat_map(|node| &node.attributes));
+            settings.attributes.iter().chain(node_settings.into_iter().flat_map(|node| &node.attributes));
         let mut resource: BTreeMap<_, _> = attributes.cloned().collect();
         resource.extend([
             ("service.name".into(), settings.service_name.as_deref().unwrap_or(name).into()),
@@ -61,8 +61,8 @@ impl Tracer {
             ("k8s.container.name".into(), identity.container.into()),
         ]);
         resource.extend(KINDS.contains(&kind).then(|| (format!("k8s.{kind}.name"), name.into())));
-        let sampler = settings.sampler.or_else(|| of_node?.sampler).unwrap_or(DEFAULT_SAMPLER);
-        Self { exporter, is_shared: of_node.is_some(), sampler, resource: resource.into() }
+        let sampler = settings.sampler.or_else(|| node_settings?.sampler).unwrap_or(DEFAULT_SAMPLER);
+        Self { exporter, is_shared: node_settings.is_some(), sampler, resource: resource.into() }
     }
 
     pub fn sampler(&self) -> Sampler {

@@ -15,13 +15,13 @@ const RETRYABLE_CODES: [&str; 6] = ["1", "4", "10", "11", "14", "15"];
 
 pub type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
 
-/// The way to a collector: the host's network, or a pod's.
+/// The route to a collector: the host's network, or a pod's.
 #[async_trait::async_trait]
 pub trait Transport: Send + Sync + 'static {
     /// Sends a request with an absolute URL, in its version of HTTP. Errors are messages.
     async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, String>;
 
-    /// Tells whoever configured the collector that spans are being dropped.
+    /// Notifies whoever configured the collector that spans are being dropped.
     fn warn(&self, message: String);
 }
 

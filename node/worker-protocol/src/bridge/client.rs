@@ -142,7 +142,7 @@ impl Client {
     }
 
     async fn open(&self, number: usize, (socket, permit): LaneSocket) -> Result<Arc<Lane>, NetworkError> {
-        // The server speaks first. Until it has, a request can still go elsewhere if that process ends.
+        // The server speaks first. Until it has, a request can still go elsewhere if that process exits.
         if socket.ready(Interest::READABLE).await.map_err(broken)?.is_read_closed() {
             return Err(closed());
         }

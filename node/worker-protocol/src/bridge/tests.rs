@@ -140,7 +140,7 @@ async fn an_error_says_whether_the_request_can_go_elsewhere() {
 
     let (ours, _) = UnixStream::pair().unwrap();
     let error = Client::new(1, 1).send(|_| async { Ok((ours, None)) }, (), get()).await.err();
-    assert!(matches!(error, Some(NetworkError::Refused(_))), "to a process that has ended: {error:?}");
+    assert!(matches!(error, Some(NetworkError::Refused(_))), "to a process that has exited: {error:?}");
 
     let (ours, mut theirs) = UnixStream::pair().unwrap();
     tokio::spawn(async move {
@@ -148,7 +148,10 @@ async fn an_error_says_whether_the_request_can_go_elsewhere() {
         theirs.read_u8().await.unwrap();
     });
     let error = Client::new(1, 1).send(|_| async { Ok((ours, None)) }, (), get()).await.err();
-    assert!(matches!(error, Some(NetworkError::Other(_))), "to a process that it may have ended: {error:?}");
+    assert!(
+        matches!(error, Some(NetworkError::Other(_))),
+        "to a process that it may have crashed: {error:?}"
+    );
 }
 
 #[tokio::test]

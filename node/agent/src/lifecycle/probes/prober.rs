@@ -99,7 +99,7 @@ impl Prober {
             }
             let result = self.attempt(&probe, timing).await;
             self.count(&result, started.elapsed());
-            self.tell(&result);
+            self.report_result(&result);
             // An attempt that could not be made does not count.
             if !matches!(result, ProbeResult::Error(_))
                 && let Outcome::Changed(success) = counter.record(result.is_success())
@@ -176,7 +176,7 @@ impl Prober {
         self.stats.seconds.observe(duration.as_secs_f64());
     }
 
-    fn tell(&self, result: &ProbeResult) {
+    fn report_result(&self, result: &ProbeResult) {
         let title = self.kind.title();
         let (reason, message) = match result {
             ProbeResult::Success => return,

@@ -26,7 +26,7 @@ use crate::{
 /// The longest time that a deleted pod's containers keep running while Services still route to it. It is part of the
 /// grace period.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
-/// The time that a new pod waits for its NetworkPolicies before the user is told.
+/// The time that a new pod waits for its NetworkPolicies before the user is notified.
 const POLICY_LIMIT: Duration = Duration::from_secs(10);
 /// The minimum interval between identical back-off events.
 const BACKOFF_EVENT_EVERY: SignedDuration = SignedDuration::from_secs(10);
@@ -46,10 +46,12 @@ impl From<RuntimeError> for Failed {
 impl Worker {
     pub(super) fn record_held(&mut self, plan: &Plan, now: Timestamp) {
         for (name, waiting) in &plan.held {
-            let is_told =
-                self.backoff_told.get(name).is_some_and(|at| now.duration_since(*at) < BACKOFF_EVENT_EVERY);
-            if !is_told && let Some((_, role)) = self.pod.container(name) {
-                self.backoff_told.insert(name.clone(), now);
+            let is_reported = self
+                .backoff_reported_at
+                .get(name)
+                .is_some_and(|at| now.duration_since(*at) < BACKOFF_EVENT_EVERY);
+            if !is_reported && let Some((_, role)) = self.pod.container(name) {
+                self.backoff_reported_at.insert(name.clone(), now);
                 let pod = self.pod.identity.long_name();
                 let message = format!("Back-off restarting failed container {name} in pod {pod}");
                 self.context.node.events.container(
@@ -221,9 +223,9 @@ impl Worker {
     }
 
     async fn resize_container(&mut self, resize: &Resize) -> Result<(), Failed> {
-        let of_pod = pod_resources(self.pod.spec());
+        let pod_limits = pod_resources(self.pod.spec());
         let result =
-            self.context.node.runtime.update_resources(&resize.id, resize.size.to_cri(), of_pod).await;
+            self.context.node.runtime.update_resources(&resize.id, resize.size.to_cri(), pod_limits).await;
         let Err(error) = result else {
             self.memory.resize_errors.remove(&resize.name);
             self.memory.resized.insert(resize.id.clone(), resize.size);
@@ -272,7 +274,7 @@ impl Worker {
         // Before the pod has an address, so that no packet passes that a policy forbids.
         let ruled = self.context.network.policies.wait(&self.pod.identity.uid);
         if tokio::time::timeout(POLICY_LIMIT, ruled).await.is_err() {
-            return Err(failed(self.context.network.policies.obstacle().to_owned()));
+            return Err(failed(self.context.network.policies.wait_reason().to_owned()));
         }
         let _permit = self.context.start_permits.acquire().await.expect("never closed");
         self.may_have_unknown_sandbox = true;

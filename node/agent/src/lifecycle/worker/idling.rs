@@ -21,9 +21,9 @@ impl Worker {
             let Some((_, role @ (Role::Main | Role::Sidecar))) = self.pod.container(&record.name) else {
                 continue;
             };
-            let Ok(refusal) = node.runtime.allow_idling(&record.id, is_allowed).await else { continue };
+            let Ok(rejection) = node.runtime.allow_idling(&record.id, is_allowed).await else { continue };
             self.may_idle.insert(record.id.clone(), is_allowed);
-            if let Some(reason) = refusal.filter(|_| is_allowed) {
+            if let Some(reason) = rejection.filter(|_| is_allowed) {
                 let message = format!(
                     "the annotation wasm.naru.dev/idle-timeout has no effect on this container: {reason}"
                 );

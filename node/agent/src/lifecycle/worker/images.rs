@@ -50,8 +50,8 @@ impl Worker {
         container: &Container,
         role: Role,
     ) -> Result<(String, VolumeImages), Missing> {
-        let of_volumes = self.volume_images_for(container, role).await?;
-        Ok((self.image_for(container, role).await?, of_volumes))
+        let volume_images = self.volume_images_for(container, role).await?;
+        Ok((self.image_for(container, role).await?, volume_images))
     }
 
     /// Pulls each image like the container's own: with the same secrets, back-off and events, but by the volume's policy.

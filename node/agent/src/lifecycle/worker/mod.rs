@@ -81,7 +81,7 @@ pub struct Worker {
     holds: HashMap<String, (Backoff, Timestamp)>,
     /// Containers whose preStop hook has run.
     pre_stopped: HashSet<String>,
-    backoff_told: HashMap<String, Timestamp>,
+    backoff_reported_at: HashMap<String, Timestamp>,
     reported_resize: resize::Reported,
     /// Held until the pod has stopped for its node's shutdown.
     shutdown: Option<ShutdownRequest>,
@@ -135,7 +135,7 @@ impl Worker {
             may_idle: HashMap::new(),
             holds: HashMap::new(),
             pre_stopped: HashSet::new(),
-            backoff_told: HashMap::new(),
+            backoff_reported_at: HashMap::new(),
             reported_resize,
             is_unfit: false,
             is_gone: false,
@@ -146,7 +146,7 @@ impl Worker {
     }
 
     /// Reserves resources of the node for a new pod, and records whether there were enough.
-    pub fn request_room(&mut self) {
+    pub fn request_admission(&mut self) {
         self.is_unfit = self.context.node.admission.admit(&self.pod).is_err();
     }
 

@@ -50,8 +50,8 @@ impl Worker {
                 _ => Urgency::Now,
             };
             // A reported resize must be retracted, even if the API has not confirmed the report yet.
-            let told = self.reported.as_deref().filter(|told| resize::is_told(told));
-            let old = told.or(self.pod.status());
+            let reported = self.reported.as_deref().filter(|reported| resize::has_condition(reported));
+            let old = reported.or(self.pod.status());
             self.context.statuses.publish(&self.pod.identity, old, (*status).clone(), urgency);
             self.reported = Some(status);
         } else if is_unchecked && !self.is_gone {
@@ -110,12 +110,13 @@ impl Worker {
             observed: self.observed.clone(),
         });
         let writer = self.context.statuses.clone();
-        let told = writer.publish_and_wait(&self.pod.identity, self.pod.status(), (*status).clone()).await;
+        let is_published =
+            writer.publish_and_wait(&self.pod.identity, self.pod.status(), (*status).clone()).await;
         self.reported = Some(status);
         if !self.remove_volumes().await {
             return false;
         }
-        if !told {
+        if !is_published {
             tracing::debug!(pod = self.pod.identity.long_name(), "the last status found nobody to take it");
         }
         match self.context.node.cluster.finish_pod_deletion(&self.pod.identity).await {

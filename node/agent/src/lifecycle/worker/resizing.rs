@@ -22,18 +22,18 @@ impl Worker {
             // Errors about other sizes do not apply to these.
             self.memory.resize_errors.clear();
             self.reported_resize.in_progress = Some(generation);
-            self.tell_of_resize(
+            self.emit_resize_event(
                 EventKind::Normal,
                 "ResizeStarted",
                 resize::event_message("started", agreed, None),
             );
         }
-        let told = pending.map(|pending| (pending.reason, generation));
-        if let Some(pending) = pending.filter(|_| told != self.reported_resize.pending) {
+        let current = pending.map(|pending| (pending.reason, generation));
+        if let Some(pending) = pending.filter(|_| current != self.reported_resize.pending) {
             let message = resize::event_message(pending.reason.as_str(), desired, Some(&pending.message));
-            self.tell_of_resize(EventKind::Warning, pending.reason.event(), message);
+            self.emit_resize_event(EventKind::Warning, pending.reason.event(), message);
         }
-        self.reported_resize.pending = told;
+        self.reported_resize.pending = current;
     }
 
     /// Reports a resize as complete once all running containers have their new resources. Other containers get them
@@ -44,7 +44,7 @@ impl Worker {
         {
             self.reported_resize.in_progress = None;
             let message = resize::event_message("completed", &self.pod, None);
-            self.tell_of_resize(EventKind::Normal, "ResizeCompleted", message);
+            self.emit_resize_event(EventKind::Normal, "ResizeCompleted", message);
         }
     }
 
@@ -53,11 +53,11 @@ impl Worker {
         let known = self.memory.resize_errors.insert(container.into(), why.into());
         if known.as_deref() != Some(why) {
             let message = resize::event_message("error", &self.pod, Some(why));
-            self.tell_of_resize(EventKind::Warning, "ResizeError", message);
+            self.emit_resize_event(EventKind::Warning, "ResizeError", message);
         }
     }
 
-    fn tell_of_resize(&self, kind: EventKind, reason: &'static str, message: String) {
+    fn emit_resize_event(&self, kind: EventKind, reason: &'static str, message: String) {
         self.context.node.events.pod(&self.pod.identity, kind, reason, message);
     }
 }

@@ -110,7 +110,7 @@ impl Worker {
             config: Some(config),
             sandbox_config: Some(self.sandbox_config(attempt)),
         };
-        let told = |reason, message: String| {
+        let emit_event = |reason, message: String| {
             context.node.events.container(
                 &self.pod.identity,
                 (&start.name, role),
@@ -128,7 +128,7 @@ impl Worker {
             }
             let is_compiling = context.node.runtime.is_compiling(&image.image).await.unwrap_or(false);
             if is_compiling {
-                told("Compiling", format!("Compiling image {:?}", image.user_specified_image));
+                emit_event("Compiling", format!("Compiling image {:?}", image.user_specified_image));
             }
             // Compiling may take a minute, and a debugger waits for the pod's requests in flight. Other containers
             // can start meanwhile.
@@ -153,12 +153,12 @@ impl Worker {
             logs.link(pod, &name, &linked_id, &log_path)
         })
         .await;
-        told("Created", format!("Created container: {}", start.name));
+        emit_event("Created", format!("Created container: {}", start.name));
         if let Err(error) = context.node.runtime.start_container(&id).await {
             return Err(self.start_failed(start, role, "RunContainerError", &error.message));
         }
         drop(permit);
-        told("Started", format!("Started container {}", start.name));
+        emit_event("Started", format!("Started container {}", start.name));
         Ok(id)
     }
 
@@ -174,17 +174,18 @@ impl Worker {
 
     /// Enforces `runAsNonRoot`: rejects a container that would run as root.
     async fn check_user(&self, container: &Container, image_ref: &str) -> Result<(), String> {
-        let of_pod = self.pod.spec().security_context.as_ref();
+        let pod_context = self.pod.spec().security_context.as_ref();
         let own = container.security_context.as_ref();
         let must_check = own
             .and_then(|own| own.run_as_non_root)
-            .or_else(|| of_pod.and_then(|of_pod| of_pod.run_as_non_root));
+            .or_else(|| pod_context.and_then(|pod_context| pod_context.run_as_non_root));
         if must_check != Some(true) {
             return Ok(());
         }
         let place = format!("(pod: {:?}, container: {})", self.pod.identity.long_name(), container.name);
-        let user =
-            own.and_then(|own| own.run_as_user).or_else(|| of_pod.and_then(|of_pod| of_pod.run_as_user));
+        let user = own
+            .and_then(|own| own.run_as_user)
+            .or_else(|| pod_context.and_then(|pod_context| pod_context.run_as_user));
         if let Some(user) = user {
             let refused = format!("container's runAsUser breaks non-root policy {place}");
             return if user == 0 { Err(refused) } else { Ok(()) };

@@ -64,7 +64,7 @@ impl Fixture {
     /// Starts the worker as the manager does for a new pod.
     fn start_new(mut self) -> Self {
         let mut worker = Worker::new(self.context.clone(), self.inbox.clone(), self.view(), Vec::new());
-        worker.request_room();
+        worker.request_admission();
         self.task = Some(tokio::spawn(worker.run()));
         self
     }
@@ -106,8 +106,8 @@ impl Fixture {
         self.until(&format!("{pointer} {expected}"), has).await;
     }
 
-    async fn until_told(&self, line: &str) {
-        self.until(line, |fixture| fixture.cluster.told().iter().any(|told| told == line)).await;
+    async fn until_event(&self, line: &str) {
+        self.until(line, |fixture| fixture.cluster.event_lines().iter().any(|event| event == line)).await;
     }
 }
 
@@ -131,7 +131,7 @@ async fn a_pod_that_starts_quickly_costs_one_status_write() {
         "Created: Created container: web",
         "Started: Started container web",
     ] {
-        fixture.until_told(line).await;
+        fixture.until_event(line).await;
     }
 }
 
@@ -176,7 +176,7 @@ async fn a_long_compilation_writes_an_event_and_blocks_no_other_pod() {
     let places = fixture.context.start_permits.available_permits();
     fixture.runtime.compiling.send_replace(true);
     let fixture = fixture.start();
-    fixture.until_told("Compiling: Compiling image \"x\"").await;
+    fixture.until_event("Compiling: Compiling image \"x\"").await;
     fixture.until("its place", |fixture| fixture.context.start_permits.available_permits() == places).await;
     fixture.runtime.compiling.send_replace(false);
     fixture.until_status("/phase", "Running").await;
@@ -190,8 +190,8 @@ async fn a_deleted_pod_is_stopped_reported_and_removed() {
     fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().len() == 1).await;
     assert_eq!(fixture.runtime.count("stop web 5"), 1);
     assert_eq!(fixture.cluster.last_status()["phase"], "Failed");
-    let end = fixture.cluster.last_status()["containerStatuses"][0]["state"]["terminated"].clone();
-    assert_eq!(end["exitCode"], 143);
+    let terminated = fixture.cluster.last_status()["containerStatuses"][0]["state"]["terminated"].clone();
+    assert_eq!(terminated["exitCode"], 143);
     assert_eq!(fixture.runtime.count("remove sandbox"), 0);
     fixture.inbox.push_gone();
     tokio::time::timeout(Duration::from_secs(10), fixture.task.take().unwrap()).await.unwrap().unwrap();
@@ -220,7 +220,7 @@ async fn a_container_that_exits_is_restarted_at_once_and_then_backs_off() {
     fixture.until_status("/containerStatuses/0/state/waiting/reason", "CrashLoopBackOff").await;
     let message = "back-off 10s restarting failed container=web pod=p_ns(u)";
     fixture.until_status("/containerStatuses/0/state/waiting/message", message).await;
-    fixture.until_told("BackOff: Back-off restarting failed container web in pod p_ns(u)").await;
+    fixture.until_event("BackOff: Back-off restarting failed container web in pod p_ns(u)").await;
     assert_eq!(fixture.cluster.last_status()["containerStatuses"][0]["restartCount"], 1);
     assert_eq!(fixture.runtime.count("start web"), 2);
 }
@@ -258,7 +258,7 @@ async fn a_container_waits_for_a_missing_config_map() {
     fixture
         .until_status("/containerStatuses/0/state/waiting/message", "configmap \"settings\" not found")
         .await;
-    fixture.until_told("Failed: Error: configmap \"settings\" not found").await;
+    fixture.until_event("Failed: Error: configmap \"settings\" not found").await;
     fixture.cluster.add_config_map("ns", "settings", &[("x", "1")]);
     fixture.until_status("/phase", "Running").await;
 }
@@ -271,7 +271,7 @@ async fn a_failed_mount_writes_an_event_and_is_retried() {
     });
     let fixture = fixture(spec).start();
     let line = "FailedMount: MountVolume.SetUp failed for volume \"v\" : configmap \"settings\" not found";
-    fixture.until_told(line).await;
+    fixture.until_event(line).await;
     assert_eq!(fixture.runtime.count("sandbox"), 0);
     fixture.cluster.add_config_map("ns", "settings", &[("x", "1")]);
     fixture.until_status("/phase", "Running").await;
@@ -282,7 +282,7 @@ async fn a_pod_that_claims_a_device_stays_pending_and_says_why() {
     let fixture =
         fixture(json!({ "resourceClaims": [{ "name": "gpu", "resourceClaimName": "gpu" }] })).start();
     let is_reason = |line: &String| line.starts_with("FailedPrepareDynamicResources: resource claim \"gpu\"");
-    fixture.until("the event", |fixture| fixture.cluster.told().iter().any(is_reason)).await;
+    fixture.until("the event", |fixture| fixture.cluster.event_lines().iter().any(is_reason)).await;
     fixture.until_status("/phase", "Pending").await;
     assert_eq!(fixture.runtime.count("sandbox"), 0);
 }
@@ -293,7 +293,7 @@ async fn a_container_that_cannot_start_says_why_and_backs_off() {
     fixture.runtime.fail_start("web", "the component imports a:b/c, which this runtime does not provide");
     let fixture = fixture.start();
     fixture
-        .until_told("Failed: Error: the component imports a:b/c, which this runtime does not provide")
+        .until_event("Failed: Error: the component imports a:b/c, which this runtime does not provide")
         .await;
     fixture.until_status("/containerStatuses/0/state/waiting/reason", "CrashLoopBackOff").await;
     assert_eq!(
@@ -339,7 +339,7 @@ async fn readiness_follows_a_real_server() {
     fixture.until("unreadiness", |fixture| !ready(fixture)).await;
     let refused =
         format!("Unhealthy: Readiness probe failed: dial tcp 127.0.0.1:{port}: connect: connection refused");
-    fixture.until_told(&refused).await;
+    fixture.until_event(&refused).await;
 }
 
 #[tokio::test]
@@ -349,7 +349,7 @@ async fn a_failed_liveness_probe_restarts_the_container() {
     let fixture =
         fixture(json!({ "containers": [{ "name": "web", "image": "x", "livenessProbe": probe }] })).start();
     fixture.until("the restart", |fixture| fixture.runtime.count("start web") == 2).await;
-    fixture.until_told("Killing: Container web failed liveness probe, will be restarted").await;
+    fixture.until_event("Killing: Container web failed liveness probe, will be restarted").await;
 }
 
 #[tokio::test]
@@ -398,7 +398,7 @@ async fn a_pod_that_lost_its_sandbox_gets_another_and_says_so() {
     fixture.runtime.stop_sandbox("s1").await.unwrap();
     fixture.inbox.push_dirty(0);
     fixture.until("the second run", |fixture| fixture.runtime.count("start web") == 2).await;
-    fixture.until_told("SandboxChanged: Pod sandbox changed, it will be killed and re-created.").await;
+    fixture.until_event("SandboxChanged: Pod sandbox changed, it will be killed and re-created.").await;
 }
 
 #[tokio::test]
@@ -415,7 +415,7 @@ async fn two_pods_cannot_reserve_the_same_resources() {
     let workers = ["a", "b"].map(|name| {
         let mut worker =
             Worker::new(fixture.context.clone(), Arc::new(Inbox::default()), sized(name, "100m"), Vec::new());
-        worker.request_room();
+        worker.request_admission();
         worker
     });
     // Both want the node's one CPU, before either has reported.
@@ -447,7 +447,7 @@ async fn a_pod_that_exceeds_the_free_resources_fails_without_running() {
         (&status["phase"], &status["message"]),
         (&json!("Failed"), &json!(format!("Pod was rejected: {why}")))
     );
-    fixture.until_told(&format!("OutOfcpu: {why}")).await;
+    fixture.until_event(&format!("OutOfcpu: {why}")).await;
     fixture.delete(0);
     fixture.until("the deletion", |fixture| fixture.cluster.deleted.lock().len() == 1).await;
     assert_eq!(fixture.runtime.calls(), Vec::<String>::new());
@@ -515,13 +515,13 @@ async fn each_event_of_a_resize_is_written_once() {
     let mut until = async |fixture: &Fixture, next: &[String]| {
         expected.extend_from_slice(next);
         expected.sort_unstable();
-        let is_told = |fixture: &Fixture| {
-            let mut told = fixture.cluster.told();
-            told.retain(|line| line.contains("Pod resize"));
-            told.sort_unstable();
-            told == expected
+        let has_events = |fixture: &Fixture| {
+            let mut events = fixture.cluster.event_lines();
+            events.retain(|line| line.contains("Pod resize"));
+            events.sort_unstable();
+            events == expected
         };
-        fixture.until(&next.join(" and "), is_told).await;
+        fixture.until(&next.join(" and "), has_events).await;
     };
     let started = |cpu, generation| line("ResizeStarted", "started", cpu, generation, "");
     let completed = |cpu, generation| line("ResizeCompleted", "completed", cpu, generation, "");
@@ -542,10 +542,10 @@ async fn each_event_of_a_resize_is_written_once() {
     fixture.until("the old size again", is_settled).await;
 
     // The runtime's error for a size is reported, too, and forgotten with that size.
-    fixture.runtime.fail_resizes(Some("no room"));
+    fixture.runtime.fail_resizes(Some("no capacity"));
     for (cpu, generation) in [("300m", 5), ("400m", 6)] {
         request_cpu(&mut fixture, cpu);
-        let failed = line("ResizeError", "error", cpu, generation, "no room");
+        let failed = line("ResizeError", "error", cpu, generation, "no capacity");
         until(&fixture, &[started(cpu, generation), failed]).await;
     }
     fixture.runtime.fail_resizes(None);
@@ -613,13 +613,13 @@ async fn a_pod_over_its_storage_limit_is_evicted() {
 
     let volume = fixture.context.node.directories.volume("u", "empty-dir", "v");
     std::fs::write(volume.join("large"), vec![1_u8; 2 << 20]).unwrap();
-    assert!(!fixture.cluster.told().iter().any(|line| line.starts_with("Evicted")));
+    assert!(!fixture.cluster.event_lines().iter().any(|line| line.starts_with("Evicted")));
     storage_limits::check(&fixture.context.node, &fixture.context.storage.limits, &fixture.shutdown).await;
     let why = "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ";
     fixture.until_status("/reason", "Evicted").await;
     let status = fixture.cluster.last_status();
     assert_eq!((&status["phase"], &status["message"]), (&json!("Failed"), &json!(why)));
-    fixture.until_told(&format!("Evicted: {why}")).await;
+    fixture.until_event(&format!("Evicted: {why}")).await;
     fixture.until("the end of its volumes", |_| !volume.exists()).await;
 }
 
@@ -701,7 +701,7 @@ async fn an_eviction_does_not_interrupt_a_running_termination() {
     }))
     .start();
     fixture
-        .until_told("DeadlineExceeded: Pod was active on the node longer than the specified deadline")
+        .until_event("DeadlineExceeded: Pod was active on the node longer than the specified deadline")
         .await;
     fixture.inbox.push_eviction("too much".into());
     fixture.until("the stop", |fixture| fixture.runtime.running("web").is_none()).await;

@@ -57,13 +57,13 @@ pub fn check_volume(claim: &PersistentVolumeClaim, volume: &PersistentVolume) ->
             "found PV object {name} but it has a nil pv.Spec.ClaimRef indicating it is not yet bound to the claim"
         ));
     };
-    let (told, expected) = (bound.uid.as_deref(), claim.metadata.uid.as_deref());
-    if told == expected {
+    let (actual, expected) = (bound.uid.as_deref(), claim.metadata.uid.as_deref());
+    if actual == expected {
         return Ok(());
     }
-    let (told, expected) = (told.unwrap_or_default(), expected.unwrap_or_default());
+    let (actual, expected) = (actual.unwrap_or_default(), expected.unwrap_or_default());
     Err(format!(
-        "found PV object {name} but its pv.Spec.ClaimRef.UID {told} does not point to claim.UID {expected}"
+        "found PV object {name} but its pv.Spec.ClaimRef.UID {actual} does not point to claim.UID {expected}"
     ))
 }
 

@@ -25,13 +25,13 @@ impl VolumePlugin for LocalVolumes {
         source.persistent().is_some_and(|spec| spec.local.is_some())
     }
 
-    async fn set_up(&self, of: &VolumeUse, _: &PodView, _: &Path) -> Result<SetUp, String> {
-        let local = of.source.persistent().and_then(|spec| spec.local.as_ref());
+    async fn set_up(&self, volume_use: &VolumeUse, _: &PodView, _: &Path) -> Result<SetUp, String> {
+        let local = volume_use.source.persistent().and_then(|spec| spec.local.as_ref());
         let path = PathBuf::from(&local.ok_or("it is no local volume")?.path);
         let Ok(found) = fs::metadata(&path) else {
             return Err(format!("path {:?} does not exist", path.display().to_string()));
         };
-        match (of.source.is_device(), found.file_type().is_block_device()) {
+        match (volume_use.source.is_device(), found.file_type().is_block_device()) {
             (true, false) => {
                 Err(format!("{} is no block device, but the volumeMode is Block", path.display()))
             }
@@ -39,7 +39,7 @@ impl VolumePlugin for LocalVolumes {
                 "{} is a block device: mount its file system on the node, and name that directory in the PersistentVolume",
                 path.display()
             )),
-            (is_device, _) => Ok(SetUp { path, takes_fs_group: !of.is_read_only && !is_device }),
+            (is_device, _) => Ok(SetUp { path, takes_fs_group: !volume_use.is_read_only && !is_device }),
         }
     }
 
@@ -48,8 +48,8 @@ impl VolumePlugin for LocalVolumes {
     }
 
     /// The space on the whole disk, unless a quota limits the directory.
-    async fn space(&self, of: &VolumeUse) -> Option<Space> {
-        let disk = rustix::fs::statvfs(&of.source.persistent()?.local.as_ref()?.path).ok()?;
+    async fn space(&self, volume_use: &VolumeUse) -> Option<Space> {
+        let disk = rustix::fs::statvfs(&volume_use.source.persistent()?.local.as_ref()?.path).ok()?;
         let bytes = |blocks: u64| (blocks * disk.f_frsize) as i64;
         let used = disk.f_blocks.saturating_sub(disk.f_bfree);
         let inodes = Amounts {
@@ -73,8 +73,8 @@ impl VolumePlugin for HostPathVolumes {
         source.persistent().is_some_and(|spec| spec.host_path.is_some())
     }
 
-    async fn set_up(&self, of: &VolumeUse, _: &PodView, _: &Path) -> Result<SetUp, String> {
-        let source = of.source.persistent().and_then(|spec| spec.host_path.as_ref());
+    async fn set_up(&self, volume_use: &VolumeUse, _: &PodView, _: &Path) -> Result<SetUp, String> {
+        let source = volume_use.source.persistent().and_then(|spec| spec.host_path.as_ref());
         // The host's files keep their owners, as the kubelet has it.
         Ok(SetUp { path: host_path(source.ok_or("it is no hostPath volume")?)?, takes_fs_group: false })
     }

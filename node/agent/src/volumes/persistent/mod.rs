@@ -58,7 +58,7 @@ type Uses = BTreeMap<(String, String), RecordedUse>;
 
 #[derive(Clone)]
 struct RecordedUse {
-    of: Arc<VolumeUse>,
+    volume_use: Arc<VolumeUse>,
     /// The volume's path, once set-up is complete.
     path: Option<PathBuf>,
 }
@@ -66,7 +66,8 @@ struct RecordedUse {
 /// The on-disk state record of a volume use.
 #[derive(Serialize, Deserialize)]
 struct UseRecord<U> {
-    of: U,
+    #[serde(rename = "of")]
+    volume_use: U,
     path: Option<PathBuf>,
 }
 
@@ -109,12 +110,12 @@ impl PersistentVolumes {
         let key = (pod.identity.uid.clone(), volume.name.clone());
         let known = self.uses().get(&key).cloned();
         let source = match &known {
-            Some(known) => known.of.source.clone(),
+            Some(known) => known.volume_use.source.clone(),
             None => self.source(pod, volume).await?,
         };
         let plugin = self.plugin(&source).ok_or_else(|| unsupported(volume, &source))?;
         claim::check_mode(pod.spec(), &volume.name, source.is_device()).map_err(NotReady::SetUp)?;
-        let RecordedUse { of, path } = match known {
+        let RecordedUse { volume_use, path } = match known {
             Some(known) => known,
             None => self.begin(VolumeUse {
                 pod: pod.identity.clone(),
@@ -124,7 +125,7 @@ impl PersistentVolumes {
             })?,
         };
         let started = Instant::now();
-        let set_up = plugin.set_up(&of, pod, &self.dir(plugin, &of)).await;
+        let set_up = plugin.set_up(&volume_use, pod, &self.dir(plugin, &volume_use)).await;
         // Later calls only check that the volume is still there.
         if path.is_none() || set_up.is_err() {
             self.metrics.record_storage_operation("volume_mount", plugin.name(), set_up.is_ok(), started);
@@ -136,7 +137,7 @@ impl PersistentVolumes {
                     NotReady::SetUp(format!("cannot give it to the pod's fsGroup: {error}"))
                 })?;
             }
-            let known = RecordedUse { of, path: Some(set_up.path.clone()) };
+            let known = RecordedUse { volume_use, path: Some(set_up.path.clone()) };
             self.save_record(&known)?;
             self.uses().insert(key, known);
         }
@@ -148,16 +149,16 @@ impl PersistentVolumes {
     /// # Errors
     /// The reason, worded as by the kubelet. The next call retries the failed volumes.
     pub async fn tear_down(&self, pod_uid: &str) -> Result<(), String> {
-        let of_pod: Vec<_> = {
+        let pod_uses: Vec<_> = {
             let uses = self.uses();
-            let of_pod = uses.range((pod_uid.to_owned(), String::new())..);
-            let of_pod = of_pod.take_while(|((uid, _), _)| uid == pod_uid);
-            of_pod.map(|(_, known)| known.of.clone()).collect()
+            let pod_uses = uses.range((pod_uid.to_owned(), String::new())..);
+            let pod_uses = pod_uses.take_while(|((uid, _), _)| uid == pod_uid);
+            pod_uses.map(|(_, known)| known.volume_use.clone()).collect()
         };
-        for of in of_pod {
-            if let Some(plugin) = self.plugin(&of.source) {
+        for volume_use in pod_uses {
+            if let Some(plugin) = self.plugin(&volume_use.source) {
                 let started = Instant::now();
-                let result = plugin.tear_down(&of, &self.dir(plugin, &of)).await;
+                let result = plugin.tear_down(&volume_use, &self.dir(plugin, &volume_use)).await;
                 self.metrics.record_storage_operation(
                     "volume_unmount",
                     plugin.name(),
@@ -165,15 +166,15 @@ impl PersistentVolumes {
                     started,
                 );
                 result.map_err(|reason| {
-                    format!("UnmountVolume.TearDown failed for volume {:?} : {reason}", of.name)
+                    format!("UnmountVolume.TearDown failed for volume {:?} : {reason}", volume_use.name)
                 })?;
             }
-            let record = self.directories.volume_use(pod_uid, &of.name);
+            let record = self.directories.volume_use(pod_uid, &volume_use.name);
             match fs::remove_file(&record) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(format!("{}: {error}", record.display()));
                 }
-                _ => drop(self.uses().remove(&(pod_uid.into(), of.name.clone()))),
+                _ => drop(self.uses().remove(&(pod_uid.into(), volume_use.name.clone()))),
             }
             self.changed.notify_one();
         }
@@ -182,7 +183,7 @@ impl PersistentVolumes {
 
     /// The pods that use persistent volumes.
     pub fn pods(&self) -> Vec<PodIdentity> {
-        let mut pods: Vec<_> = self.uses().values().map(|known| known.of.pod.clone()).collect();
+        let mut pods: Vec<_> = self.uses().values().map(|known| known.volume_use.pod.clone()).collect();
         pods.dedup();
         pods
     }
@@ -190,16 +191,16 @@ impl PersistentVolumes {
     /// A pod of this node that uses the PersistentVolume.
     pub fn user_of(&self, volume: &str) -> Option<PodIdentity> {
         let uses = self.uses();
-        let user = uses.values().find(|known| known.of.source.volume_name() == Some(volume))?;
-        Some(user.of.pod.clone())
+        let user = uses.values().find(|known| known.volume_use.source.volume_name() == Some(volume))?;
+        Some(user.volume_use.pod.clone())
     }
 
     /// The space on all volumes whose driver reports it.
     pub async fn space(&self) -> Vec<(Arc<VolumeUse>, Space)> {
-        let uses: Vec<_> = self.uses().values().map(|known| known.of.clone()).collect();
-        let spaces = uses.into_iter().map(|of| async {
-            let space = self.plugin(&of.source)?.space(&of).await?;
-            Some((of, space))
+        let uses: Vec<_> = self.uses().values().map(|known| known.volume_use.clone()).collect();
+        let spaces = uses.into_iter().map(|volume_use| async {
+            let space = self.plugin(&volume_use.source)?.space(&volume_use).await?;
+            Some((volume_use, space))
         });
         let spaces = futures::stream::iter(spaces).buffered(QUESTIONS_AT_ONCE);
         spaces.filter_map(std::future::ready).collect().await
@@ -210,7 +211,7 @@ impl PersistentVolumes {
         let mut counts: BTreeMap<_, _> = self.plugins.iter().map(|plugin| (plugin.name(), (0, 0))).collect();
         for known in self.uses().values() {
             if let Some((needed, set_up)) =
-                self.plugin(&known.of.source).and_then(|of| counts.get_mut(of.name()))
+                self.plugin(&known.volume_use.source).and_then(|plugin| counts.get_mut(plugin.name()))
             {
                 *needed += 1;
                 *set_up += u32::from(known.path.is_some());
@@ -222,7 +223,9 @@ impl PersistentVolumes {
     /// The names for `volumesInUse` of the Node.
     pub fn in_use(&self) -> Vec<String> {
         let uses = self.uses();
-        let name = |known: &RecordedUse| self.plugin(&known.of.source)?.attached_name(&known.of.source);
+        let name = |known: &RecordedUse| {
+            self.plugin(&known.volume_use.source)?.attached_name(&known.volume_use.source)
+        };
         let mut names: Vec<_> = uses.values().filter_map(name).collect();
         names.sort_unstable();
         names.dedup();
@@ -271,27 +274,28 @@ impl PersistentVolumes {
     }
 
     /// Records a use, in memory and on disk, unless another pod uses the volume exclusively.
-    fn begin(&self, of: VolumeUse) -> Result<RecordedUse, NotReady> {
+    fn begin(&self, volume_use: VolumeUse) -> Result<RecordedUse, NotReady> {
         let mut uses = self.uses();
-        let is_exclusive = of.source.persistent().is_some_and(is_exclusive);
+        let is_exclusive = volume_use.source.persistent().is_some_and(is_exclusive);
         let is_same = |other: &RecordedUse| {
-            other.of.source.volume_name() == of.source.volume_name() && other.of.pod != of.pod
+            other.volume_use.source.volume_name() == volume_use.source.volume_name()
+                && other.volume_use.pod != volume_use.pod
         };
         if is_exclusive && uses.values().any(is_same) {
             return Err(NotReady::SetUp(format!(
                 "volume uses the {EXCLUSIVE} access mode and is already in use by another pod"
             )));
         }
-        let known = RecordedUse { of: Arc::new(of), path: None };
+        let known = RecordedUse { volume_use: Arc::new(volume_use), path: None };
         self.save_record(&known)?;
-        uses.insert((known.of.pod.uid.clone(), known.of.name.clone()), known.clone());
+        uses.insert((known.volume_use.pod.uid.clone(), known.volume_use.name.clone()), known.clone());
         self.changed.notify_one();
         Ok(known)
     }
 
     fn save_record(&self, known: &RecordedUse) -> Result<(), NotReady> {
-        let path = self.directories.volume_use(&known.of.pod.uid, &known.of.name);
-        let record = UseRecord { of: &*known.of, path: known.path.clone() };
+        let path = self.directories.volume_use(&known.volume_use.pod.uid, &known.volume_use.name);
+        let record = UseRecord { volume_use: &*known.volume_use, path: known.path.clone() };
         write_record(&path, &record).map_err(|error| NotReady::SetUp(format!("{}: {error}", path.display())))
     }
 
@@ -299,9 +303,9 @@ impl PersistentVolumes {
         self.plugins.iter().find(|plugin| plugin.serves(source)).map(|plugin| &**plugin)
     }
 
-    fn dir(&self, plugin: &dyn VolumePlugin, of: &VolumeUse) -> PathBuf {
-        let name = of.source.volume_name().unwrap_or(&of.name);
-        self.directories.volume(&of.pod.uid, plugin.name(), name)
+    fn dir(&self, plugin: &dyn VolumePlugin, volume_use: &VolumeUse) -> PathBuf {
+        let name = volume_use.source.volume_name().unwrap_or(&volume_use.name);
+        self.directories.volume(&volume_use.pod.uid, plugin.name(), name)
     }
 
     fn uses(&self) -> MutexGuard<'_, Uses> {
@@ -374,11 +378,16 @@ fn recorded_uses(directories: &Directories) -> Uses {
         for record in fs::read_dir(records).into_iter().flatten().flatten() {
             let text = fs::read(record.path()).unwrap_or_default();
             // Nothing was set up for an incomplete state record.
-            if let Ok(UseRecord { mut of, path }) = serde_json::from_slice::<UseRecord<VolumeUse>>(&text) {
-                if let Source::Claimed { volume, .. } = &mut of.source {
+            if let Ok(UseRecord { mut volume_use, path }) =
+                serde_json::from_slice::<UseRecord<VolumeUse>>(&text)
+            {
+                if let Source::Claimed { volume, .. } = &mut volume_use.source {
                     relocate(volume, directories);
                 }
-                uses.insert((of.pod.uid.clone(), of.name.clone()), RecordedUse { of: Arc::new(of), path });
+                uses.insert(
+                    (volume_use.pod.uid.clone(), volume_use.name.clone()),
+                    RecordedUse { volume_use: Arc::new(volume_use), path },
+                );
             }
         }
     }

@@ -48,8 +48,8 @@ impl Mounter for SystemMounter {
         if output.status.success() {
             return Ok(());
         }
-        let told = String::from_utf8_lossy(&output.stderr);
-        Err(format!("mount of {source} failed: {}, {}", output.status, told.trim()))
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Err(format!("mount of {source} failed: {}, {}", output.status, stderr.trim()))
     }
 
     async fn unmount_below(&self, dir: &Path) -> Result<(), String> {
@@ -74,15 +74,15 @@ impl<M: Mounter> VolumePlugin for NfsVolumes<M> {
         matches!(source, Source::Nfs(_)) || source.persistent().is_some_and(|spec| spec.nfs.is_some())
     }
 
-    async fn set_up(&self, of: &VolumeUse, _: &PodView, dir: &Path) -> Result<SetUp, String> {
-        let spec = of.source.persistent();
-        let nfs = match &of.source {
+    async fn set_up(&self, volume_use: &VolumeUse, _: &PodView, dir: &Path) -> Result<SetUp, String> {
+        let spec = volume_use.source.persistent();
+        let nfs = match &volume_use.source {
             Source::Nfs(nfs) => Some(&**nfs),
             _ => spec.and_then(|spec| spec.nfs.as_ref()),
         };
         let nfs = nfs.ok_or("it is no NFS volume")?;
         let mut options = spec.and_then(|spec| spec.mount_options.clone()).unwrap_or_default();
-        if of.is_read_only || nfs.read_only == Some(true) {
+        if volume_use.is_read_only || nfs.read_only == Some(true) {
             options.push("ro".into());
         }
         let path = mount_point(dir);
@@ -158,12 +158,12 @@ mod tests {
         let source =
             Source::Claimed { claim: "data".into(), volume: serde_json::from_value(volume).unwrap() };
         let pod = PodIdentity { namespace: "shop".into(), name: "web".into(), uid: "u".into() };
-        let of = VolumeUse { pod: pod.clone(), name: "v".into(), is_read_only: true, source };
+        let volume_use = VolumeUse { pod: pod.clone(), name: "v".into(), is_read_only: true, source };
         let plugin = NfsVolumes(FakeMounter::default());
-        assert!(plugin.serves(&of.source));
-        let set_up = plugin.set_up(&of, &PodView::packed(pod), directory.path()).await.unwrap();
+        assert!(plugin.serves(&volume_use.source));
+        let set_up = plugin.set_up(&volume_use, &PodView::packed(pod), directory.path()).await.unwrap();
         assert_eq!(set_up.path, directory.path().join("mount"));
-        plugin.tear_down(&of, directory.path()).await.unwrap();
+        plugin.tear_down(&volume_use, directory.path()).await.unwrap();
         let calls = plugin.0.0.lock().clone();
         let unmount = format!("unmount {}", directory.path().display());
         assert_eq!(calls, ["mount -t nfs -o nfsvers=4.2,hard,ro nas:/data".to_owned(), unmount]);

@@ -104,13 +104,13 @@ pub trait VolumePlugin: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason, for a `FailedMount` event. The agent retries with back-off.
-    async fn set_up(&self, of: &VolumeUse, pod: &PodView, dir: &Path) -> Result<SetUp, String>;
+    async fn set_up(&self, volume_use: &VolumeUse, pod: &PodView, dir: &Path) -> Result<SetUp, String>;
 
     /// Undoes [`VolumePlugin::set_up`], even if that was interrupted. The pod's containers have exited.
     ///
     /// # Errors
     /// The reason. The agent tries again, and the pod stays until then.
-    async fn tear_down(&self, of: &VolumeUse, dir: &Path) -> Result<(), String>;
+    async fn tear_down(&self, volume_use: &VolumeUse, dir: &Path) -> Result<(), String>;
 
     /// The usage statistics of a volume that is set up.
     async fn space(&self, _of: &VolumeUse) -> Option<Space> {

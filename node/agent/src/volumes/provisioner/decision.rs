@@ -225,8 +225,8 @@ mod tests {
         // Interrupted after the volume was changed.
         let grown = json!({ "spec": { "capacity": two } });
         check_next(larger_request.clone(), grown.clone(), false, Some(Step::Expand));
-        let mut told = larger_request;
-        told["status"] = json!({ "capacity": two });
-        check_next(told, grown, false, None);
+        let mut reported = larger_request;
+        reported["status"] = json!({ "capacity": two });
+        check_next(reported, grown, false, None);
     }
 }

@@ -253,13 +253,18 @@ impl Provisioner {
             |reason: String| format!("failed to provision volume with StorageClass {class:?}: {reason}");
         let class = self.cluster.storage_class(class).await.map_err(|error| failed(error.to_string()))?;
         decision::check(claim, &class).map_err(failed)?;
-        let tell = |reason, message: String| {
+        let emit_event = |reason, message: String| {
             self.events.object(reference(claim), EventKind::Normal, reason, message);
         };
         if !self.dirs.is_new(name) {
-            let of = &claim.metadata;
-            let of = [&of.namespace, &of.name].map(|part| part.as_deref().unwrap_or_default()).join("/");
-            tell("Provisioning", format!("External provisioner is provisioning volume for claim {of:?}"));
+            let metadata = &claim.metadata;
+            let claim_key = [&metadata.namespace, &metadata.name]
+                .map(|part| part.as_deref().unwrap_or_default())
+                .join("/");
+            emit_event(
+                "Provisioning",
+                format!("External provisioner is provisioning volume for claim {claim_key:?}"),
+            );
         }
         let path = self.dirs.make(name, bytes(requested(claim)));
         let has_no_space = matches!(&path, Err(error) if error.kind() == io::ErrorKind::StorageFull);
@@ -282,15 +287,16 @@ impl Provisioner {
             return Ok(None);
         }
         self.dirs.settle(name).map_err(|error| failed(error.to_string()))?;
-        tell("ProvisioningSucceeded", format!("Successfully provisioned volume {name}"));
+        emit_event("ProvisioningSucceeded", format!("Successfully provisioned volume {name}"));
         Ok(Some(created))
     }
 
     /// Lets the scheduler choose another node for the claim's pod.
     async fn give_back(&self, claim: &PersistentVolumeClaim) -> Result<(), ClusterError> {
-        let of = &claim.metadata;
-        let [namespace, name] = [&of.namespace, &of.name].map(|part| part.as_deref().unwrap_or_default());
-        let patch = json!({ "metadata": { "uid": of.uid, "annotations": { SELECTED_NODE: null } } });
+        let metadata = &claim.metadata;
+        let [namespace, name] =
+            [&metadata.namespace, &metadata.name].map(|part| part.as_deref().unwrap_or_default());
+        let patch = json!({ "metadata": { "uid": metadata.uid, "annotations": { SELECTED_NODE: null } } });
         self.cluster.patch_claim(namespace, name, &patch).await
     }
 
@@ -373,11 +379,14 @@ impl Provisioner {
         let capacity = json!({ "storage": size.to_string() });
         let patch = json!({ "spec": { "capacity": capacity } });
         self.cluster.patch_volume(name, &patch).await.map_err(|error| failed(error.to_string()))?;
-        let (namespace, of) = (claim.metadata.namespace.as_deref(), claim.metadata.name.as_deref());
+        let (namespace, claim_name) = (claim.metadata.namespace.as_deref(), claim.metadata.name.as_deref());
         let patch = json!({ "metadata": { "uid": claim.metadata.uid }, "status": { "capacity": capacity } });
-        let told =
-            self.cluster.patch_claim_status(namespace.unwrap_or_default(), of.unwrap_or_default(), &patch);
-        told.await.map_err(|error| failed(error.to_string()))?;
+        let patching = self.cluster.patch_claim_status(
+            namespace.unwrap_or_default(),
+            claim_name.unwrap_or_default(),
+            &patch,
+        );
+        patching.await.map_err(|error| failed(error.to_string()))?;
         let message = "Resize volume succeeded";
         self.events.object(reference(claim), EventKind::Normal, "VolumeResizeSuccessful", message);
         Ok(())

@@ -75,7 +75,7 @@ impl Node {
         for _ in 0..10 {
             let volume = self.volume();
             let outcome = provisioner.step(NAME, claim, volume.as_ref()).await;
-            assert!(!matches!(outcome, Outcome::Failed), "{:?}", self.cluster.told());
+            assert!(!matches!(outcome, Outcome::Failed), "{:?}", self.cluster.event_lines());
         }
     }
 }
@@ -194,18 +194,18 @@ async fn a_claim_that_cannot_be_provided_says_why() {
     ] {
         let outcome = provisioner.step(NAME, Some(&claim(json!({ "spec": spec }))), None).await;
         assert!(matches!(outcome, Outcome::Failed));
-        let is_told = || {
-            node.cluster.told().iter().any(|event| {
+        let has_event = || {
+            node.cluster.event_lines().iter().any(|event| {
                 event.starts_with("ProvisioningFailed: failed to provision volume with StorageClass")
                     && event.contains(expected)
             })
         };
-        let told = async {
-            while !is_told() {
+        let emitted = async {
+            while !has_event() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), told).await.expect(expected);
+        tokio::time::timeout(Duration::from_secs(10), emitted).await.expect(expected);
     }
     assert!(node.files().is_empty(), "{:?}", node.files());
 }

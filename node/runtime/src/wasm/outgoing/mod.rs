@@ -134,8 +134,9 @@ impl Outgoing {
         };
         let authority = proxy.prepare(&mut request)?;
         // Boxed, so that all other requests stay small.
-        let mut of_proxy = None;
-        let sent = Box::pin(self.send_with_retries(&authority, Some(&proxy), request, &mut of_proxy)).await;
+        let mut proxy_service = None;
+        let sent =
+            Box::pin(self.send_with_retries(&authority, Some(&proxy), request, &mut proxy_service)).await;
         sent.map_err(|error| proxy.explain(error))
     }
 

@@ -155,7 +155,7 @@ fn is_in_cluster(pod: &PodNet, host: &str) -> bool {
     address.is_loopback()
         || address.is_unspecified()
         || address == pod.address
-        || block(address).is_some_and(|of| Some(of) == block(pod.address))
+        || block(address).is_some_and(|address_block| Some(address_block) == block(pod.address))
 }
 
 fn parse_address(host: &str) -> Option<IpAddr> {

@@ -126,13 +126,13 @@ impl CaFiles {
 
     fn settings(&self) -> Result<ClientConfig, String> {
         /// Shared, because the host's CAs take 100 KB.
-        static OF_HOST: std::sync::OnceLock<Result<ClientConfig, naru_trust::TrustError>> =
+        static HOST_CONFIG: std::sync::OnceLock<Result<ClientConfig, naru_trust::TrustError>> =
             std::sync::OnceLock::new();
         let pem = self.read()?;
         let invalid = |reason: &dyn std::fmt::Display| format!("the container's CA certificates: {reason}");
         let settings = match (pem.is_empty(), self.trusts_host()) {
             (true, true) => {
-                OF_HOST.get_or_init(|| Ok(naru_trust::client_tls(&[])?.with_no_client_auth())).clone()
+                HOST_CONFIG.get_or_init(|| Ok(naru_trust::client_tls(&[])?.with_no_client_auth())).clone()
             }
             (true, false) => {
                 return Err(invalid(&format!("there are none in SSL_CERT_DIR or {DEFAULT_DIR}")));

@@ -26,8 +26,8 @@ use naru_wasi_shim::{
 };
 use naru_wasm_settings::{BlobStore, ContainerSettings, DataDir, KeyValueAccess, Triggers};
 use naru_worker_protocol::{
-    self as protocol, Command, Component, ContainerId, Counter, Counts, ExecOutput, ExecRefusal, MountPoint,
-    Query, Report, Sender, Shortcut, Start, ToWorker, WireError, bridge, encode, socket_pair,
+    self as protocol, Command, Component, ContainerId, Counter, Counts, ExecOutput, ExecRejection,
+    MountPoint, Query, Report, Sender, Shortcut, Start, ToWorker, WireError, bridge, encode, socket_pair,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -165,11 +165,12 @@ impl RemoteContainer {
         listeners: Vec<OwnedFd>,
     ) -> Result<Arc<Self>, String> {
         let failed = |error: io::Error| format!("cannot pass the container to its worker process: {error}");
-        let of_component =
-            |of: &PreparedComponent| of.program.mounts.iter().filter(|mount| !is_token(mount)).count();
-        let of_components: usize = spec.components.iter().map(of_component).sum();
+        let count_mounts = |component: &PreparedComponent| {
+            component.program.mounts.iter().filter(|mount| !is_token(mount)).count()
+        };
+        let component_mounts: usize = spec.components.iter().map(count_mounts).sum();
         let mounts =
-            mounts::reserve(&spec.namespace, of_components + usize::from(spec.settings.assets.is_some()))?;
+            mounts::reserve(&spec.namespace, component_mounts + usize::from(spec.settings.assets.is_some()))?;
         let (described, link) = (spec.clone(), worker.0.clone());
         let (start, files) = blocking(move || describe(described).map_err(failed)).await?;
         let (stdin, its_stdin) = spec.stdin.then(socket_pair).transpose().map_err(failed)?.unzip();
@@ -357,8 +358,10 @@ impl RemoteContainer {
             (socket_pair().map_err(failed)?, socket_pair().map_err(failed)?);
         let command = Command::Exec { args: request.command, has_stdin: request.stdin };
         match self.call(command, vec![its_output, its_input]).await.map_err(PodError::Exited)? {
-            Some(ExecRefusal::Invalid(message)) => return Err(PodError::Invalid(format!("{message:.2000}"))),
-            Some(ExecRefusal::NoCapacity(message)) => {
+            Some(ExecRejection::Invalid(message)) => {
+                return Err(PodError::Invalid(format!("{message:.2000}")));
+            }
+            Some(ExecRejection::NoCapacity(message)) => {
                 return Err(PodError::NoCapacity(format!("{message:.2000}")));
             }
             None => {}

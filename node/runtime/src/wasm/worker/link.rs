@@ -60,7 +60,7 @@ const STATS_LIFETIME: Duration = Duration::from_micros(100);
 const BASE_MEMORY: u64 = 256 << 20;
 /// The reason for killing a worker that has no containers left.
 const NOT_NEEDED: &str = "it is not needed any more";
-/// How long the last messages of a worker that has ended are read.
+/// How long the last messages of a worker that has exited are read.
 const DRAIN: Duration = Duration::from_millis(200);
 
 pub struct Link {
@@ -79,7 +79,7 @@ pub struct Link {
     /// Locked while a probe waits, so that all share its ping.
     probes: tokio::sync::Mutex<ProbeState>,
     pub abandoned: AbandonedRequests,
-    /// `None` once the worker has ended. Locked only briefly.
+    /// `None` once the worker has exited. Locked only briefly.
     state: Mutex<Option<LinkState>>,
     last_call: AtomicU64,
     calls_of_worker: Arc<Semaphore>,
@@ -88,9 +88,9 @@ pub struct Link {
     stats: Mutex<Option<Arc<StatsRound>>>,
     /// As of that request.
     pub descriptors: Mutex<Option<Descriptors>>,
-    /// Why the worker has ended, or is being killed.
+    /// Why the worker has exited, or is being killed.
     reason: OnceLock<String>,
-    ended: CancellationToken,
+    exited: CancellationToken,
 }
 
 #[derive(Default)]
@@ -158,7 +158,7 @@ impl Link {
             stats: Mutex::default(),
             descriptors: Mutex::default(),
             reason: OnceLock::new(),
-            ended: CancellationToken::new(),
+            exited: CancellationToken::new(),
         });
         let ((start, started), (reap, reaped)) = (oneshot::channel(), oneshot::channel());
         let ends = WorkerEnds { control: its_control, sockets: its_sockets, stderr: its_stderr };
@@ -197,8 +197,8 @@ impl Link {
     }
 
     /// Completes when the process has been reaped, and its containers have exited.
-    pub async fn ended(&self) {
-        self.ended.cancelled().await;
+    pub async fn exited(&self) {
+        self.exited.cancelled().await;
     }
 
     /// Kills the worker, without waiting for that.
@@ -211,7 +211,7 @@ impl Link {
         let _ = rustix::net::shutdown(&self.sockets, Shutdown::Both);
     }
 
-    /// The message for the containers of a worker that has ended.
+    /// The message for the containers of a worker that has exited.
     fn end_message(&self) -> String {
         let whose = if self.is_shared { "the node's shared" } else { "the container's" };
         format!("{whose} worker process has ended: {}", self.reason.get().map_or("", String::as_str))
@@ -307,7 +307,7 @@ impl Link {
     }
 
     fn push(&self, queued: Queued) {
-        // If the worker has ended, its containers are told so.
+        // If the worker has exited, its containers are notified.
         if let Err(mpsc::error::TrySendError::Full(_)) = self.queue.try_send(queued) {
             self.kill("it does not read its messages");
         }
@@ -359,7 +359,7 @@ impl Link {
         self.state.lock().as_mut()?.replies.remove(&call)
     }
 
-    /// Handles the worker's messages until it has ended, and then ends its containers.
+    /// Handles the worker's messages until it has exited, and then terminates its containers.
     async fn watch(
         self: &Arc<Self>,
         input: OwnedReadHalf,
@@ -393,14 +393,14 @@ impl Link {
                 group = self.group,
                 containers = state.containers.len(),
                 reason,
-                "a worker has ended"
+                "a worker has exited"
             );
         }
         self.abandoned.record();
         for container in state.containers.values().filter_map(Weak::upgrade) {
             container.lose(self.end_message());
         }
-        self.ended.cancel();
+        self.exited.cancel();
     }
 
     /// Waits until the worker has responded or exited, or turns out to be slow rather than frozen.
@@ -494,7 +494,7 @@ impl Link {
         Ok(())
     }
 
-    /// Logs the worker's own messages, and returns the one that came just before its end, if any.
+    /// Logs the worker's own messages, and returns the one that came just before its exit, if any.
     async fn log(&self, stderr: UnixStream) -> String {
         let (mut stderr, mut last) = (BufReader::new(stderr), (Instant::now(), String::new()));
         let (mut since, mut count) = (Instant::now(), 0);
@@ -589,7 +589,7 @@ mod tests {
         let read = tokio::time::timeout(Duration::from_mins(1), ours.read(&mut [0])).await;
         assert_eq!((read.unwrap().unwrap(), link.is_alive()), (0, true));
         link.kill("the test is over");
-        link.ended().await;
+        link.exited().await;
     }
 
     #[tokio::test]
@@ -600,7 +600,7 @@ mod tests {
             link.send(&ToWorker::EndDrain { container: 0 });
         }
         assert_eq!(link.reason.get().map(String::as_str), Some("it does not read its messages"));
-        link.ended().await;
+        link.exited().await;
     }
 
     #[tokio::test]
@@ -612,7 +612,7 @@ mod tests {
         let finished = (0..20).filter_map(|_| link.wait_for_sign_of_life().now_or_never()).count();
         let after = pings();
         link.kill("the test is over");
-        link.ended().await;
+        link.exited().await;
         assert_eq!((finished, after), (0, before + 1));
     }
 }

@@ -109,7 +109,7 @@ pub struct Workers {
 impl Workers {
     /// Starts the shared worker in the background.
     pub fn new(settings: &RuntimeSettings) -> Self {
-        let program = settings.worker.first().filter(|_| mounts::obstacle().is_none());
+        let program = settings.worker.first().filter(|_| mounts::unavailable_reason().is_none());
         let workers = Self {
             program: program.map(|path| mounts::open_program(path.as_ref())),
             command: settings.worker.clone(),
@@ -129,7 +129,7 @@ impl Workers {
                 reason,
                 "the shared worker is unconfined: an escaped guest has the runtime's privileges"
             );
-        } else if let Some(reason) = obstacle_for_root() {
+        } else if let Some(reason) = root_confinement_error() {
             tracing::warn!(reason, "the shared worker runs as root, and only seccomp confines it");
         }
         // Each container tries again, and reports the error.
@@ -161,15 +161,15 @@ impl Workers {
     /// # Errors
     /// A user-facing message.
     pub fn check(&self, group: &TrustGroup) -> Result<(), String> {
-        let obstacle = self.seccomp_error.as_deref();
+        let seccomp_error = self.seccomp_error.as_deref();
         if *group != TrustGroup::Shared {
-            return obstacle.or(obstacle_for_root()).map_or(Ok(()), |reason| {
+            return seccomp_error.or(root_confinement_error()).map_or(Ok(()), |reason| {
                 Err(format!(
                     "the pod demands isolation, but this node cannot confine a worker process: {reason}"
                 ))
             });
         }
-        obstacle.filter(|_| !self.allows_unconfined).map_or(Ok(()), |reason| {
+        seccomp_error.filter(|_| !self.allows_unconfined).map_or(Ok(()), |reason| {
             Err(format!(
                 "this node cannot confine a worker process: {reason}; if you trust all of its WebAssembly, start it with \
                  --allow-unconfined-worker or NARU_ALLOW_UNCONFINED_WORKER=true"
@@ -225,13 +225,15 @@ impl Workers {
         for link in &links {
             link.kill("the runtime stops");
         }
-        let ended = futures::future::join_all(links.iter().map(|link| link.ended()));
-        let _ = tokio::time::timeout(Duration::from_secs(2), ended).await;
+        let exited = futures::future::join_all(links.iter().map(|link| link.exited()));
+        let _ = tokio::time::timeout(Duration::from_secs(2), exited).await;
     }
 
     /// Removes the cgroups that the workers of a killed runtime have left. Blocks.
     pub fn remove_cgroups(&self) {
-        let Some(cgroups) = Cgroups::find().ok().filter(|_| mounts::obstacle().is_none()) else { return };
+        let Some(cgroups) = Cgroups::find().ok().filter(|_| mounts::unavailable_reason().is_none()) else {
+            return;
+        };
         for number in 0..MAX_WORKERS {
             if let Err(error) = cgroups.cgroup(&self.cgroup_path(number)).remove() {
                 return tracing::warn!(%error, "the cgroups of workers may stay");
@@ -262,7 +264,7 @@ impl Workers {
         let number = number
             .ok_or_else(|| format!("the node has {MAX_WORKERS} worker processes, and may have no more"))?;
         // An unconfined worker creates its own sockets, in the node's network and in those of pods.
-        let user = (mounts::obstacle().is_none() && !is_unconfined).then_some(FIRST_USER + number);
+        let user = (mounts::unavailable_reason().is_none() && !is_unconfined).then_some(FIRST_USER + number);
         let max_instances = if is_shared { self.max_instances } else { Some(self.dedicated_instances()) };
         let cgroup = self.cgroup_path(number);
         let launch = Launch {
@@ -281,7 +283,7 @@ impl Workers {
         numbers.insert(number, link.clone());
         let (all, losses, watched) = (self.numbers.clone(), self.losses.clone(), link.clone());
         tokio::spawn(async move {
-            watched.ended().await;
+            watched.exited().await;
             all.lock().remove(&number);
             if watched.is_lost() {
                 losses.notify_one();
@@ -298,6 +300,6 @@ impl Workers {
 }
 
 /// Why a runtime that is root cannot take that from its workers. `None` if it can, or is not root.
-fn obstacle_for_root() -> Option<&'static str> {
-    mounts::obstacle().filter(|_| rustix::process::geteuid().is_root())
+fn root_confinement_error() -> Option<&'static str> {
+    mounts::unavailable_reason().filter(|_| rustix::process::geteuid().is_root())
 }

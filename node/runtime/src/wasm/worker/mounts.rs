@@ -30,7 +30,7 @@ const HARMLESS: u64 = 2 | 4;
 const NO_EXEC: u64 = 8;
 
 /// Why workers get no user, namespaces and mounts of their own. `None` if they do.
-pub fn obstacle() -> Option<&'static str> {
+pub fn unavailable_reason() -> Option<&'static str> {
     static FOUND: LazyLock<Option<&str>> = LazyLock::new(|| {
         let has_all_users = |map: String| map.split_whitespace().eq(["0", "0", "4294967295"]);
         if !rustix::process::geteuid().is_root() {
@@ -54,16 +54,17 @@ pub fn reserve(namespace: &str, count: usize) -> Result<Permit, String> {
     static MOUNTS: LazyLock<Pool> = LazyLock::new(|| {
         let namespaces = fs::read_to_string("/proc/sys/user/max_mnt_namespaces").ok();
         let namespaces =
-            namespaces.and_then(|text| text.trim().parse().ok()).filter(|_| obstacle().is_none());
+            namespaces.and_then(|text| text.trim().parse().ok()).filter(|_| unavailable_reason().is_none());
         let limit = namespaces.into_iter().chain(getrlimit(Resource::Nofile).current).min();
         Pool::new("mounts of WebAssembly containers", limit.unwrap_or(1 << 20) / 2)
     });
     MOUNTS.share(namespace).try_take(count as u64).map_err(|error| error.to_string())
 }
 
-/// Opens the directory `path`, with the mounts below it. With an [`obstacle`], that does not confine a worker.
+/// Opens the directory `path`, with the mounts below it. That confines a worker only if there is no
+/// [`unavailable_reason`].
 pub fn open(path: &Path, read_only: bool) -> io::Result<OwnedFd> {
-    if obstacle().is_none() {
+    if unavailable_reason().is_none() {
         return detached_mount(path, NO_EXEC | if read_only { READ_ONLY } else { 0 });
     }
     Ok(rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
@@ -81,7 +82,7 @@ pub fn open_code(code: &MachineCode) -> io::Result<OwnedFd> {
             "its compiled code is damaged, and is compiled again at its next start",
         ));
     }
-    if obstacle().is_some() {
+    if unavailable_reason().is_some() {
         return Ok(code.file.try_clone()?.into());
     }
     // A file that is in memory, or has left the cache, cannot be mounted.

@@ -47,7 +47,7 @@ pub struct WorkerEnds {
     pub stderr: OwnedFd,
 }
 
-/// Runs a worker until it exits or `sockets` is shut down, and returns how it has ended. `started` gets its id and cgroup before
+/// Runs a worker until it exits or `sockets` is shut down, and returns how it exited. `started` gets its id and cgroup before
 /// it may be given anything to run. The calling thread cannot start others afterwards.
 pub fn run(
     launch: &Launch,

@@ -44,23 +44,23 @@ pub struct Secrets {
 
 impl DriverVolume {
     /// `None` if this is not a CSI volume.
-    pub fn of(of: &VolumeUse) -> Option<Self> {
-        match &of.source {
+    pub fn of(volume_use: &VolumeUse) -> Option<Self> {
+        match &volume_use.source {
             Source::Claimed { volume, .. } => {
                 let name = volume.metadata.name.clone().unwrap_or_default();
-                Self::of_persistent(volume.spec.as_ref()?, name, of.is_read_only)
+                Self::of_persistent(volume.spec.as_ref()?, name, volume_use.is_read_only)
             }
             Source::Inline(source) => {
                 let publish = source.node_publish_secret_ref.as_ref().map(|secret| SecretReference {
                     name: Some(secret.name.clone()),
-                    namespace: Some(of.pod.namespace.clone()),
+                    namespace: Some(volume_use.pod.namespace.clone()),
                 });
                 Some(Self {
                     driver: source.driver.clone(),
-                    handle: inline_handle(&of.pod, &of.name),
-                    name: of.name.clone(),
+                    handle: inline_handle(&volume_use.pod, &volume_use.name),
+                    name: volume_use.name.clone(),
                     attributes: source.volume_attributes.clone().unwrap_or_default(),
-                    is_read_only: of.is_read_only,
+                    is_read_only: volume_use.is_read_only,
                     is_inline: true,
                     is_block: false,
                     secrets: Secrets { publish, ..Secrets::default() },

@@ -57,7 +57,7 @@ pub struct CsiVolumes {
 
 /// A use of a volume, with everything needed to call its driver.
 struct Job<'a> {
-    of: &'a VolumeUse,
+    volume_use: &'a VolumeUse,
     wanted: DriverVolume,
     driver: Arc<Driver>,
     rules: CSIDriverSpec,
@@ -171,7 +171,7 @@ impl CsiVolumes {
     }
 
     async fn stage_and_publish(&self, job: &Job<'_>, pod: &PodView) -> Result<SetUp, String> {
-        let Job { of, wanted, driver, rules, dir, .. } = job;
+        let Job { volume_use, wanted, driver, rules, dir, .. } = job;
         let is_attached = !wanted.is_inline && rules.attach_required.unwrap_or(true);
         let publish_context = if is_attached { self.attached(wanted).await? } else { BTreeMap::new() };
         let group = pod.spec().security_context.as_ref().and_then(|context| context.fs_group);
@@ -180,7 +180,7 @@ impl CsiVolumes {
         let mut context = wanted.attributes.clone();
         if rules.pod_info_on_mount == Some(true) {
             let account = pod.spec().service_account_name.as_deref().unwrap_or("default");
-            context.extend(driver_volume::pod_info(&of.pod, account, wanted.is_inline));
+            context.extend(driver_volume::pod_info(&volume_use.pod, account, wanted.is_inline));
         }
         let mut secrets = self.secret(wanted.secrets.publish.as_ref()).await?;
         if let Some(tokens) = self.account_tokens(pod, rules).await? {
@@ -188,13 +188,14 @@ impl CsiVolumes {
             let place = if hidden { &mut secrets } else { &mut context };
             place.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), tokens);
         }
-        let target = self.drivers.dir.target(&of.pod.uid, &wanted.name);
+        let target = self.drivers.dir.target(&volume_use.pod.uid, &wanted.name);
         let staged = if is_staged(driver, wanted) { dir.staged() } else { "".into() };
         let parents = [target.parent(), Some(&*staged).filter(|staged| !staged.as_os_str().is_empty())];
         for parent in parents.into_iter().flatten() {
             std::fs::create_dir_all(parent).map_err(|error| format!("{}: {error}", parent.display()))?;
         }
-        dir.add_user(&user(of)).map_err(|error| format!("cannot record the use of the volume: {error}"))?;
+        dir.add_user(&user(volume_use))
+            .map_err(|error| format!("cannot record the use of the volume: {error}"))?;
         if is_staged(driver, wanted) {
             let request = NodeStageVolumeRequest {
                 volume_id: wanted.handle.clone(),
@@ -226,13 +227,13 @@ impl CsiVolumes {
 
     /// Calls the driver to expand the file system, if the volume was expanded and the claim does not reflect that yet.
     async fn expand(&self, job: &Job<'_>) -> Result<(), String> {
-        let Job { of, wanted, driver, dir, .. } = job;
-        let Source::Claimed { claim: claim_name, volume } = &of.source else { return Ok(()) };
+        let Job { volume_use, wanted, driver, dir, .. } = job;
+        let Source::Claimed { claim: claim_name, volume } = &volume_use.source else { return Ok(()) };
         if !driver.can(NodeRpc::ExpandVolume) || wanted.is_read_only {
             return Ok(());
         }
         let text = |error: ClusterError| error.to_string();
-        let claim = self.cluster.claim(&of.pod.namespace, claim_name).await.map_err(text)?;
+        let claim = self.cluster.claim(&volume_use.pod.namespace, claim_name).await.map_err(text)?;
         let status = claim.status.unwrap_or_default();
         let pending = status.conditions.iter().flatten().any(|it| it.type_ == "FileSystemResizePending");
         if !pending {
@@ -245,7 +246,7 @@ impl CsiVolumes {
         let bytes = Quantity::try_from(&capacity).map_or(0, Quantity::value);
         let request = NodeExpandVolumeRequest {
             volume_id: wanted.handle.clone(),
-            volume_path: self.drivers.dir.target(&of.pod.uid, &wanted.name).display().to_string(),
+            volume_path: self.drivers.dir.target(&volume_use.pod.uid, &wanted.name).display().to_string(),
             capacity_range: Some(CapacityRange { required_bytes: bytes, limit_bytes: 0 }),
             staging_target_path: if is_staged(driver, wanted) {
                 dir.staged().display().to_string()
@@ -264,7 +265,7 @@ impl CsiVolumes {
                 { "$patch": "delete", "type": "Resizing" },
             ],
         } });
-        self.cluster.patch_claim_status(&of.pod.namespace, claim_name, &patch).await.map_err(text)
+        self.cluster.patch_claim_status(&volume_use.pod.namespace, claim_name, &patch).await.map_err(text)
     }
 }
 
@@ -282,20 +283,20 @@ impl VolumePlugin for CsiVolumes {
         }
     }
 
-    async fn set_up(&self, of: &VolumeUse, pod: &PodView, _: &Path) -> Result<SetUp, String> {
-        let wanted = DriverVolume::of(of).ok_or("it is no volume of a CSI driver")?;
+    async fn set_up(&self, volume_use: &VolumeUse, pod: &PodView, _: &Path) -> Result<SetUp, String> {
+        let wanted = DriverVolume::of(volume_use).ok_or("it is no volume of a CSI driver")?;
         let driver = self.driver(&wanted.driver)?;
         let (rules, timeout) = self.rules(&wanted).await?;
         let dir = self.drivers.dir.volume(&wanted.driver, &wanted.handle);
         let lock = self.lock(&wanted);
         let _working = lock.lock().await;
-        let job = Job { of, wanted, driver, rules, timeout, dir };
-        let key = (of.pod.uid.clone(), of.name.clone());
+        let job = Job { volume_use, wanted, driver, rules, timeout, dir };
+        let key = (volume_use.pod.uid.clone(), volume_use.name.clone());
         let is_published = self.published().contains_key(&key);
         let set_up = if is_published && job.rules.requires_republish != Some(true) {
             let takes_fs_group =
                 !job.driver.can(NodeRpc::VolumeMountGroup) && job.wanted.takes_fs_group(&job.rules);
-            SetUp { path: self.drivers.dir.target(&of.pod.uid, &job.wanted.name), takes_fs_group }
+            SetUp { path: self.drivers.dir.target(&volume_use.pod.uid, &job.wanted.name), takes_fs_group }
         } else {
             let set_up = self.stage_and_publish(&job, pod).await?;
             self.published().insert(key, timeout);
@@ -305,18 +306,21 @@ impl VolumePlugin for CsiVolumes {
         Ok(set_up)
     }
 
-    async fn tear_down(&self, of: &VolumeUse, _: &Path) -> Result<(), String> {
-        let Some(wanted) = DriverVolume::of(of) else { return Ok(()) };
+    async fn tear_down(&self, volume_use: &VolumeUse, _: &Path) -> Result<(), String> {
+        let Some(wanted) = DriverVolume::of(volume_use) else { return Ok(()) };
         let dir = self.drivers.dir.volume(&wanted.driver, &wanted.handle);
         let lock = self.lock(&wanted);
         let _working = lock.lock().await;
-        let user = user(of);
+        let user = user(volume_use);
         if !dir.has_user(&user) {
             return Ok(()); // The driver was never called.
         }
-        let timeout = self.published().remove(&(of.pod.uid.clone(), of.name.clone())).unwrap_or(TIMEOUT);
+        let timeout = self
+            .published()
+            .remove(&(volume_use.pod.uid.clone(), volume_use.name.clone()))
+            .unwrap_or(TIMEOUT);
         let driver = self.driver(&wanted.driver)?;
-        let target = self.drivers.dir.target(&of.pod.uid, &wanted.name);
+        let target = self.drivers.dir.target(&volume_use.pod.uid, &wanted.name);
         let request = NodeUnpublishVolumeRequest {
             volume_id: wanted.handle.clone(),
             target_path: target.display().to_string(),
@@ -340,12 +344,12 @@ impl VolumePlugin for CsiVolumes {
         dir.remove_user(&user).map_err(|error| error.to_string())
     }
 
-    async fn space(&self, of: &VolumeUse) -> Option<Space> {
-        let wanted = DriverVolume::of(of)?;
+    async fn space(&self, volume_use: &VolumeUse) -> Option<Space> {
+        let wanted = DriverVolume::of(volume_use)?;
         let driver = self.drivers.get(&wanted.driver).filter(|driver| driver.can(NodeRpc::GetVolumeStats))?;
         let request = NodeGetVolumeStatsRequest {
             volume_id: wanted.handle.clone(),
-            volume_path: self.drivers.dir.target(&of.pod.uid, &wanted.name).display().to_string(),
+            volume_path: self.drivers.dir.target(&volume_use.pod.uid, &wanted.name).display().to_string(),
             staging_target_path: String::new(),
         };
         let usage = driver.client.call(&request, SPACE_DEADLINE).await.ok()?.usage;
@@ -368,8 +372,8 @@ fn is_staged(driver: &Driver, wanted: &DriverVolume) -> bool {
 }
 
 /// The name of a use in the volume's directory.
-fn user(of: &VolumeUse) -> String {
-    format!("{}.{}", of.pod.uid, of.name)
+fn user(volume_use: &VolumeUse) -> String {
+    format!("{}.{}", volume_use.pod.uid, volume_use.name)
 }
 
 /// Treats `NotFound` as success: a volume that the driver no longer knows is not mounted.

@@ -453,8 +453,9 @@ async fn request(client: &Client, node: &str, key: &ClientKey) -> anyhow::Result
         bail!("the cluster has not issued the certificate of the request {name} within {ISSUE_DEADLINE:?}");
     };
     let decided = decided.with_context(|| format!("cannot watch the certificate request {name}"))?;
-    let outcome =
-        decided.as_ref().and_then(certificate_outcome).unwrap_or_else(|| Err("it was deleted".into()));
+    let Some(outcome) = decided.as_ref().and_then(certificate_outcome) else {
+        bail!("the certificate request {name} has failed: it was deleted");
+    };
     let certificate = outcome.map_err(|why| anyhow!("the certificate request {name} has failed: {why}"))?;
     Ok(Identity { certificate, key: key.to_pem() })
 }

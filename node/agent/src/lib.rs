@@ -60,7 +60,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use cluster::KubeClient;
-pub use cluster::{ApiServers, certificate_outcome};
+pub use cluster::{ApiServers, CertificateRequestError, certificate_outcome};
 use csi::{Announcer, KubeletDir};
 use identity::Directories;
 use lifecycle::{PodManager, WorkerContext};

@@ -76,6 +76,7 @@ pub use frontend::Frontend;
 pub use gateway_tokens::gateway_token;
 pub use hand_over::ListenerKeeper;
 pub use nftables::RulesCheck;
+pub use policies::PolicyError;
 pub use reserved_ports::PortScanner;
 pub use resolver::DnsView;
 pub use rules::Family;
@@ -121,6 +122,18 @@ pub enum ResolveError {
     NoSuchName(String),
     #[error("{name}: {reason}")]
     Failed { name: String, reason: String },
+}
+
+/// Why a host port cannot be forwarded to a pod.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HostPortError {
+    #[error("host port {0} is for SCTP, which needs nftables and the network mode `host`")]
+    SctpUnsupported(u16),
+    #[error("host port {0} is taken by another pod")]
+    TakenByPod(u16),
+    /// No socket can listen on the port, usually because another program has it.
+    #[error("{0}")]
+    Listen(String),
 }
 
 /// The destination of a pod's connection.
@@ -458,24 +471,21 @@ impl Network {
     ///
     /// # Errors
     /// The port is taken, by another pod or another program, or nothing here forwards its protocol.
-    pub fn open_host_port(&self, host: HostPort, target: SocketAddr) -> Result<(), String> {
+    pub fn open_host_port(&self, host: HostPort, target: SocketAddr) -> Result<(), HostPortError> {
         if host.protocol == Protocol::Sctp && self.shared.nftables.get().is_none() {
-            let port = host.port;
-            return Err(format!(
-                "host port {port} is for SCTP, which needs nftables and the network mode `host`"
-            ));
+            return Err(HostPortError::SctpUnsupported(host.port));
         }
         let listens = {
             let mut table = self.shared.table.write();
             if table.has_host_port(host) {
-                return Err(format!("host port {} is taken by another pod", host.port));
+                return Err(HostPortError::TakenByPod(host.port));
             }
             table.set_host_port(host, target)
         };
         let failed = self.listen().into_iter().find(|(listen, _)| listens.contains(listen));
         let Some((_, message)) = failed else { return Ok(()) };
         self.close_host_port(host, target);
-        Err(message)
+        Err(HostPortError::Listen(message))
     }
 
     pub fn close_host_port(&self, host: HostPort, target: SocketAddr) {

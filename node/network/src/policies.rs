@@ -23,6 +23,11 @@ use super::{
     Network, Protocol, is_localhost, policy_rules::Ruleset, rules::Family, stale_tables::StaleCause,
 };
 
+/// A pod has NetworkPolicies, and their nftables rules cannot be written.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct PolicyError(String);
+
 #[derive(Default)]
 pub(super) struct Policies {
     table: PolicyTable,
@@ -146,10 +151,10 @@ impl Network {
     ///
     /// # Errors
     /// There are policies for the pod, and the kernel does not enforce them.
-    pub async fn start_policies(&self, uid: &str, address: Ipv4Addr) -> Result<(), String> {
+    pub async fn start_policies(&self, uid: &str, address: Ipv4Addr) -> Result<(), PolicyError> {
         self.change_policies(|table| table.start_pod(uid, address));
         match self.enforce_policies().await {
-            Some(error) if self.policies().table.has_rules(uid) => Err(error),
+            Some(error) if self.policies().table.has_rules(uid) => Err(PolicyError(error)),
             _ => Ok(()),
         }
     }

@@ -337,7 +337,7 @@ async fn a_host_port_leads_to_one_pod_until_it_is_closed() {
     let host = HostPort { ip: None, port: free.port(), protocol: Protocol::Tcp };
     plane.network.open_host_port(host, one).unwrap();
     assert_eq!(greeted(free).await.unwrap(), "one");
-    assert!(plane.network.open_host_port(host, two).unwrap_err().contains("another pod"));
+    assert!(plane.network.open_host_port(host, two).unwrap_err().to_string().contains("another pod"));
     plane.network.close_host_port(host, two);
     assert_eq!(greeted(free).await.unwrap(), "one");
     plane.network.close_host_port(host, one);
@@ -346,7 +346,7 @@ async fn a_host_port_leads_to_one_pod_until_it_is_closed() {
     let taken = TcpListener::bind((plane.node, 0)).await.unwrap();
     let port = taken.local_addr().unwrap().port();
     let host = HostPort { ip: Some(plane.node), port, protocol: Protocol::Tcp };
-    assert!(plane.network.open_host_port(host, one).unwrap_err().contains("cannot listen"));
+    assert!(plane.network.open_host_port(host, one).unwrap_err().to_string().contains("cannot listen"));
     drop(taken);
     plane.network.open_host_port(host, one).unwrap();
 }
@@ -593,7 +593,7 @@ async fn requests_count_for_the_service_and_for_pods_of_its_namespace() {
 fn a_host_port_for_sctp_is_refused_where_the_kernel_does_not_forward() {
     let host = HostPort { ip: None, port: 9999, protocol: Protocol::Sctp };
     let error = Network::new().open_host_port(host, "127.65.0.1:9999".parse().unwrap()).unwrap_err();
-    assert!(error.starts_with("host port 9999 is for SCTP"), "{error}");
+    assert!(error.to_string().starts_with("host port 9999 is for SCTP"), "{error}");
 }
 
 #[tokio::test]

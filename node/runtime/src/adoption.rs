@@ -79,8 +79,8 @@ impl Pods {
         }
         if record.is_stopped {
             sandbox.stop();
-        } else if let Err(message) = sandbox.open_host_ports() {
-            tracing::warn!(sandbox = sandbox.id, message, "a pod lost a port of the host");
+        } else if let Err(error) = sandbox.open_host_ports() {
+            tracing::warn!(sandbox = sandbox.id, %error, "a pod lost a port of the host");
         }
         let sandbox = Arc::new(sandbox);
         let mut adopted = Vec::with_capacity(containers.len());

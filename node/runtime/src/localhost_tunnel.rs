@@ -12,7 +12,7 @@ use std::{
 };
 
 use naru_host_network::Namespace;
-use naru_streaming::tunnel;
+use naru_streaming::{OpenTunnelError, tunnel};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
     net::{TcpSocket, TcpStream},
@@ -63,10 +63,10 @@ impl LocalhostTunnel {
         })
     }
 
-    /// Returns a stream for a client. Its task ends when either side closes it.
-    pub fn open_stream(self: &Arc<Self>) -> Result<DuplexStream, String> {
+    /// Returns a stream for a client. Its task stops when either side closes it.
+    pub fn open_stream(self: &Arc<Self>) -> Result<DuplexStream, OpenTunnelError> {
         let permit = Arc::clone(&self.streams).try_acquire_owned();
-        let permit = permit.map_err(|_| format!("the pod's tunnel has {MAX_STREAMS} streams already"))?;
+        let permit = permit.map_err(|_| OpenTunnelError { max_streams: MAX_STREAMS })?;
         let (tunnel, (ours, theirs)) = (Arc::clone(self), tokio::io::duplex(BUFFER));
         tokio::spawn(async move {
             if let Err(error) = tunnel.serve(ours).await {

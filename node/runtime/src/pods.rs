@@ -19,7 +19,7 @@ use k8s_cri::v1::{
 };
 use naru_cni::Attachment;
 use naru_model::pod::{OCI_RUNTIMES, RUNTIME_HANDLERS};
-use naru_network::Network;
+use naru_network::{Network, PolicyError};
 use naru_oci_fallback::{Image, ImageKind, ImageStore};
 use naru_records::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
@@ -203,7 +203,7 @@ impl Pods {
 
     /// Prepares a sandbox that has its address.
     async fn open(&self, sandbox: &Sandbox) -> Result<(), PodError> {
-        self.start_policies(sandbox).await.map_err(PodError::Start)?;
+        self.start_policies(sandbox).await.map_err(|error| PodError::Start(error.to_string()))?;
         // Only guests beside Linux containers may use the host's localhost, so a guess is not enough with
         // `hostNetwork`.
         let needs_linux = if sandbox.own_address.is_some() { Self::may_have_linux } else { Self::has_linux };
@@ -213,11 +213,11 @@ impl Pods {
         if self.has_linux(&sandbox.config) {
             self.end_shortcuts(sandbox);
         }
-        sandbox.open_host_ports().map_err(PodError::Start)
+        sandbox.open_host_ports().map_err(|error| PodError::Start(error.to_string()))
     }
 
     /// Enforces the pod's NetworkPolicies from the first moment on.
-    pub(super) async fn start_policies(&self, sandbox: &Sandbox) -> Result<(), String> {
+    pub(super) async fn start_policies(&self, sandbox: &Sandbox) -> Result<(), PolicyError> {
         self.record_namespace(sandbox);
         match sandbox.own_address {
             Some(address) => self.network.start_policies(&sandbox.metadata().uid, address).await,

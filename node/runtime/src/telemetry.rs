@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use naru_model::telemetry::{EntryRange, TelemetryQuery};
-use naru_telemetry::{ResponseBody, Telemetry, TraceSettings, Transport};
+use naru_telemetry::{ResponseBody, Telemetry, TraceSettings, Transport, TransportError};
 use tokio::sync::OnceCell;
 
 use super::{container::Container, log_tail, pods::Pods};
@@ -25,7 +25,7 @@ pub(super) fn configure_tracing(telemetry: &Telemetry) {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     match TraceSettings::from_variables(&variables.collect::<Vec<_>>()) {
         Ok(settings) => telemetry.configure_tracing(settings, Box::<HostTransport>::default()),
-        Err(error) => tracing::warn!(error, "this node exports no traces"),
+        Err(error) => tracing::warn!(%error, "this node exports no traces"),
     }
 }
 
@@ -60,23 +60,21 @@ fn running_containers(pods: &Pods, namespace: &str, workload: &str) -> Vec<Arc<C
 
 #[async_trait::async_trait]
 impl Transport for HostTransport {
-    async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, String> {
+    async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, TransportError> {
         let connect = async || {
             // Reading the host's CAs takes milliseconds.
             let tls = tokio::task::spawn_blocking(|| naru_trust::client_tls_with_native(&[])).await;
-            let tls = tls
-                .map_err(|error| error.to_string())?
-                .map_err(|error| error.to_string())?
-                .with_no_client_auth();
+            let tls = tls.map_err(TransportError::new)?.map_err(TransportError::new)?.with_no_client_auth();
             let tcp = naru_http_client::tcp_connector(Some(CONNECT_TIMEOUT));
             let https =
                 HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_all_versions();
             let is_http2 = request.version() == Version::HTTP_2;
-            Ok::<_, String>(naru_http_client::builder().http2_only(is_http2).build(https.wrap_connector(tcp)))
+            let client = naru_http_client::builder().http2_only(is_http2).build(https.wrap_connector(tcp));
+            Ok::<_, TransportError>(client)
         };
         let client = self.0.get_or_try_init(connect).await?;
         let response = client.request(request.map(Full::new)).await;
-        let response = response.map_err(|error| naru_gateway::innermost(&error))?;
+        let response = response.map_err(|error| TransportError::new(naru_gateway::innermost(&error)))?;
         Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()))
     }
 

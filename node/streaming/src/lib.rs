@@ -17,7 +17,7 @@ mod upgrade; // Upgrades an HTTP request and serves the connection.
 mod websocket;
 
 pub use negotiation::UpgradeError;
-pub use port_forward::{NewSocket, OpenTunnel, Target};
+pub use port_forward::{NewSocket, OpenTunnel, OpenTunnelError, Target};
 pub use remote_command::{Options, Program};
 pub use upgrade::Upgrade;
 

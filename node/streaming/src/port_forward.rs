@@ -47,8 +47,15 @@ pub struct Target {
 }
 
 pub type NewSocket = Arc<dyn Fn() -> io::Result<TcpSocket> + Send + Sync>;
-/// Returns a new stream of a pod's [`tunnel`], or a message for the client.
-pub type OpenTunnel = Arc<dyn Fn() -> Result<DuplexStream, String> + Send + Sync>;
+/// Returns a new stream of a pod's [`tunnel`].
+pub type OpenTunnel = Arc<dyn Fn() -> Result<DuplexStream, OpenTunnelError> + Send + Sync>;
+
+/// A pod's tunnel is at its limit of streams. The client gets this message.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the pod's tunnel has {max_streams} streams already")]
+pub struct OpenTunnelError {
+    pub max_streams: usize,
+}
 
 impl Target {
     async fn connect(&self, port: u16) -> Result<TcpStream, String> {
@@ -168,7 +175,7 @@ impl Connection {
         let Self { port, input, data, error, is_reset } = self;
         let forwarded = is_reset.run_until_cancelled(async {
             if let Some(open) = target.tunnel.as_ref().filter(|_| port == tunnel::PORT) {
-                let stream = open()?;
+                let stream = open().map_err(|error| error.to_string())?;
                 copy(tokio::io::split(stream), input, &data).await;
             } else {
                 let stream = target.connect(port).await?;

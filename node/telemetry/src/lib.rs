@@ -32,7 +32,7 @@ use store::Store;
 
 pub use histogram::DurationsByStatus;
 pub use metrics::{RequestCounts, TrafficSample, TrafficSamples};
-pub use otlp::{ResponseBody, TraceSettings, Tracer, Transport};
+pub use otlp::{ResponseBody, TraceSettings, TraceSettingsError, Tracer, Transport, TransportError};
 pub use recorder::{ContainerRecorder, PodRecorder};
 
 /// The telemetry of one node. Clones share it.

@@ -157,7 +157,7 @@ struct FakeCollector(Option<u16>, mpsc::UnboundedSender<Request<Bytes>>);
 
 #[async_trait::async_trait]
 impl Transport for FakeCollector {
-    async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, String> {
+    async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, TransportError> {
         let _ = self.1.send(request);
         let Some(status) = self.0 else { return std::future::pending().await };
         Ok(Response::builder()

@@ -12,7 +12,7 @@ pub mod trust_bundles; // Combines ClusterTrustBundles.
 mod watch_backoff; // Delays a watch after an error.
 mod watched_objects; // The objects of a watch.
 
-pub use certificate_requests::certificate_outcome;
+pub use certificate_requests::{CertificateRequestError, certificate_outcome};
 pub use client::{Kind, KubeClient, WatchEvent};
 pub use objects::{FRESH, Objects, RECENT};
 pub use servers::ApiServers;

@@ -222,7 +222,7 @@ async fn wait_for_outcome(client: &KubeClient, name: &str) -> ClusterResult<Stri
         match event {
             Ok(Event::Init) => is_listed = false,
             Ok(Event::InitApply(request) | Event::Apply(request)) => match certificate_outcome(&request) {
-                Some(outcome) => return outcome.map_err(|reason| failed(&reason)),
+                Some(outcome) => return outcome.map_err(|error| failed(&error.to_string())),
                 None => is_listed = true,
             },
             Ok(Event::InitDone) if !is_listed => break,

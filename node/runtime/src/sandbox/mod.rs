@@ -16,7 +16,7 @@ use k8s_cri::v1::{
 };
 use naru_host_network::Namespace;
 use naru_model::telemetry::workload_name;
-use naru_network::{DnsView, HostPort, Network};
+use naru_network::{DnsView, HostPort, HostPortError, Network};
 use naru_protocol::{USES_NODE_DNS, WORKLOAD};
 use naru_streaming::tunnel;
 use naru_telemetry::{PodRecorder, Telemetry};
@@ -179,7 +179,7 @@ impl Sandbox {
     ///
     /// # Errors
     /// A port is taken; the message names it.
-    pub(super) fn open_host_ports(&self) -> Result<(), String> {
+    pub(super) fn open_host_ports(&self) -> Result<(), HostPortError> {
         self.host_ports().try_for_each(|(place, target)| self.network.open_host_port(place, target))
     }
 

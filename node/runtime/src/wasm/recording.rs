@@ -7,7 +7,7 @@ use http::{Request, Response, uri::Scheme};
 use http_body_util::{BodyExt as _, Full};
 use naru_model::telemetry::{ComponentImports, Import};
 use naru_records::SpanId;
-use naru_telemetry::{ContainerRecorder, ResponseBody, TraceSettings, Transport};
+use naru_telemetry::{ContainerRecorder, ResponseBody, TraceSettings, Transport, TransportError};
 use naru_wasi_shim::{LogStream, LogWriter, NetworkError, PodHost as _, Program};
 use naru_wasm_settings::{AllowedHosts, BlobStore, ContainerSettings, DataDir, KeyValueStore};
 
@@ -65,18 +65,16 @@ impl LogWriter for RecordedLog {
 
 #[async_trait::async_trait]
 impl Transport for PodTransport {
-    async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, String> {
+    async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, TransportError> {
         let uri = request.uri();
         let (scheme, port) = if uri.scheme() == Some(&Scheme::HTTPS) { ("https", 443) } else { ("http", 80) };
         let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(port));
         if self.allowed_hosts.as_ref().is_some_and(|allowed| !allowed.allows(scheme, host, port)) {
-            return Err(NetworkError::NotAllowed(format!("{scheme}://{host}:{port}")).to_string());
+            return Err(TransportError::new(NetworkError::NotAllowed(format!("{scheme}://{host}:{port}"))));
         }
         let request = request.map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync());
         let response = self.outgoing.send_uncounted(request).await;
-        Ok(response
-            .map_err(|error| error.to_string())?
-            .map(|body| body.map_err(io::Error::other).boxed_unsync()))
+        Ok(response.map_err(TransportError::new)?.map(|body| body.map_err(io::Error::other).boxed_unsync()))
     }
 
     fn warn(&self, message: String) {

@@ -9,6 +9,6 @@ mod transport; // One request to a collector.
 
 pub use budget::{ExportBudget, ExportShare};
 pub use exporter::Exporter;
-pub use settings::TraceSettings;
+pub use settings::{TraceSettings, TraceSettingsError};
 pub use tracer::{ContainerIdentity, Tracer};
-pub use transport::{ResponseBody, Transport};
+pub use transport::{ResponseBody, Transport, TransportError};

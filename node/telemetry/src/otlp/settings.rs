@@ -36,16 +36,23 @@ pub struct Collector {
     pub delay: Duration,
 }
 
+/// A variable is invalid. The message quotes neither headers nor URLs, which may be secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{variable} {problem}")]
+pub struct TraceSettingsError {
+    variable: String,
+    problem: String,
+}
+
 struct Variables<'a>(&'a [(String, String)]);
 
 impl TraceSettings {
-    /// # Errors
-    /// A message that names the invalid variable. It quotes neither headers nor URLs, which may be secret.
-    pub fn from_variables(variables: &[(String, String)]) -> Result<Self, String> {
+    /// Reads the variables `OTEL_*`, and ignores all others.
+    pub fn from_variables(variables: &[(String, String)]) -> Result<Self, TraceSettingsError> {
         let is_long =
             |(name, value): &&(String, String)| name.starts_with("OTEL_") && value.len() > MAX_VALUE;
         if let Some((name, _)) = variables.iter().find(is_long) {
-            return Err(format!("{name} has more than {MAX_VALUE} bytes"));
+            return Err(invalid(name, &format!("has more than {MAX_VALUE} bytes")));
         }
         let variables = Variables(variables);
         let is_exported = variables
@@ -55,8 +62,8 @@ impl TraceSettings {
             return Ok(Self { is_disabled: true, ..Self::default() });
         }
         let attributes = variables.get("OTEL_RESOURCE_ATTRIBUTES").map_or(Some(Vec::new()), pairs);
-        let mut attributes =
-            attributes.ok_or("OTEL_RESOURCE_ATTRIBUTES is not of the form key=value,key=value")?;
+        let mut attributes = attributes
+            .ok_or_else(|| invalid("OTEL_RESOURCE_ATTRIBUTES", "is not of the form key=value,key=value"))?;
         let named = attributes.extract_if(.., |(key, _)| key == "service.name").last().map(|(_, name)| name);
         Ok(Self {
             is_disabled: false,
@@ -81,23 +88,28 @@ impl Variables<'_> {
             .or_else(|| self.get(&format!("OTEL_EXPORTER_OTLP_{name}")))
     }
 
-    fn collector(&self) -> Result<Option<Collector>, String> {
+    fn collector(&self) -> Result<Option<Collector>, TraceSettingsError> {
         let Some(endpoint) = self.option("ENDPOINT") else { return Ok(None) };
         let is_grpc = match self.option("PROTOCOL") {
             None | Some("http/protobuf") => false,
             Some("grpc") => true,
             Some(other) => {
-                return Err(format!("OTEL_EXPORTER_OTLP_PROTOCOL is {other:?}; use http/protobuf or grpc"));
+                return Err(invalid(
+                    "OTEL_EXPORTER_OTLP_PROTOCOL",
+                    &format!("is {other:?}; use http/protobuf or grpc"),
+                ));
             }
         };
-        let url = self
-            .url(endpoint, is_grpc)
-            .ok_or("OTEL_EXPORTER_OTLP_ENDPOINT is no http or https URL without a user")?;
+        let url = self.url(endpoint, is_grpc).ok_or_else(|| {
+            invalid("OTEL_EXPORTER_OTLP_ENDPOINT", "is no http or https URL without a user")
+        })?;
         let headers = self.option("HEADERS").map_or(Some(HeaderMap::new()), headers);
         Ok(Some(Collector {
             url,
             is_grpc,
-            headers: headers.ok_or("OTEL_EXPORTER_OTLP_HEADERS is not of the form name=value,name=value")?,
+            headers: headers.ok_or_else(|| {
+                invalid("OTEL_EXPORTER_OTLP_HEADERS", "is not of the form name=value,name=value")
+            })?,
             timeout: wait("OTEL_EXPORTER_OTLP_TIMEOUT", self.option("TIMEOUT"))?.unwrap_or(DEFAULT_TIMEOUT),
             delay: wait("OTEL_BSP_SCHEDULE_DELAY", self.get("OTEL_BSP_SCHEDULE_DELAY"))?
                 .unwrap_or(DEFAULT_DELAY),
@@ -119,7 +131,7 @@ impl Variables<'_> {
             .then_some(url)
     }
 
-    fn sampler(&self) -> Result<Option<Sampler>, String> {
+    fn sampler(&self) -> Result<Option<Sampler>, TraceSettingsError> {
         let Some(name) = self.get("OTEL_TRACES_SAMPLER").map(str::to_ascii_lowercase) else {
             return Ok(None);
         };
@@ -130,25 +142,28 @@ impl Variables<'_> {
             "traceidratio" => {
                 let ratio = self.get("OTEL_TRACES_SAMPLER_ARG").map_or(Some(1.0), |ratio| ratio.parse().ok());
                 let ratio = ratio.filter(|ratio| (0.0..=1.0).contains(ratio));
-                ratio.ok_or("OTEL_TRACES_SAMPLER_ARG is not a number from 0 to 1")?
+                ratio.ok_or_else(|| invalid("OTEL_TRACES_SAMPLER_ARG", "is not a number from 0 to 1"))?
             }
             _ => {
-                return Err(format!(
-                    "OTEL_TRACES_SAMPLER is {name:?}; use always_on, always_off or traceidratio, with or without parentbased_"
-                ));
+                let advice = "use always_on, always_off or traceidratio, with or without parentbased_";
+                return Err(invalid("OTEL_TRACES_SAMPLER", &format!("is {name:?}; {advice}")));
             }
         };
         Ok(Some(Sampler { ratio, is_parent_based: root_sampler.is_some() }))
     }
 }
 
+fn invalid(variable: &str, problem: &str) -> TraceSettingsError {
+    TraceSettingsError { variable: variable.to_owned(), problem: problem.to_owned() }
+}
+
 fn is_true(value: Option<&str>) -> bool {
     value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
-fn wait(name: &str, millis: Option<&str>) -> Result<Option<Duration>, String> {
+fn wait(name: &str, millis: Option<&str>) -> Result<Option<Duration>, TraceSettingsError> {
     let millis =
-        millis.map(str::parse).transpose().map_err(|_| format!("{name} is not a number of milliseconds"))?;
+        millis.map(str::parse).transpose().map_err(|_| invalid(name, "is not a number of milliseconds"))?;
     // Zero means no limit.
     Ok(millis
         .map(|millis: u64| if millis == 0 { MAX_WAIT } else { Duration::from_millis(millis).min(MAX_WAIT) }))
@@ -176,7 +191,7 @@ fn headers(text: &str) -> Option<HeaderMap> {
 mod tests {
     use super::*;
 
-    fn parse(variables: &str) -> Result<TraceSettings, String> {
+    fn parse(variables: &str) -> Result<TraceSettings, TraceSettingsError> {
         let variables = variables.split(' ').filter_map(|variable| variable.split_once('='));
         let named = |(name, value): (&str, &str)| {
             (format!("OTEL_{}", name.replace('*', "EXPORTER_OTLP_")), value.into())
@@ -222,7 +237,7 @@ mod tests {
             ("TRACES_SAMPLER=xray", "OTEL_TRACES_SAMPLER "),
             ("TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG=NaN", "OTEL_TRACES_SAMPLER_ARG"),
         ] {
-            let error = parse(variables).unwrap_err();
+            let error = parse(variables).unwrap_err().to_string();
             assert!(error.starts_with(name) && !error.contains("secret"), "{error}");
         }
     }

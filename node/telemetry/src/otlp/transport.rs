@@ -1,6 +1,6 @@
 //! One request to a collector. OTLP's gRPC has a single unary call, so both protocols share an HTTP client.
 
-use std::io;
+use std::{fmt::Display, io};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
@@ -18,11 +18,23 @@ pub type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
 /// The route to a collector: the host's network, or a pod's.
 #[async_trait::async_trait]
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a request with an absolute URL, in its version of HTTP. Errors are messages.
-    async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, String>;
+    /// Sends a request with an absolute URL, in its version of HTTP.
+    async fn send(&self, request: Request<Bytes>) -> Result<Response<ResponseBody>, TransportError>;
 
     /// Notifies whoever configured the collector that spans are being dropped.
     fn warn(&self, message: String);
+}
+
+/// A request has got no response from its collector. The exporter retries it, whatever the cause.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TransportError(String);
+
+impl TransportError {
+    /// An error with the message of `cause`.
+    pub fn new(cause: impl Display) -> Self {
+        Self(cause.to_string())
+    }
 }
 
 pub struct ExportError {
@@ -44,13 +56,13 @@ pub async fn export(
     collector: &Collector,
     body: Bytes,
 ) -> Result<(), ExportError> {
-    let retryable = |message| ExportError { message, is_retryable: true };
+    let retryable = |TransportError(message)| ExportError { message, is_retryable: true };
     let exchange = async {
         let (head, body) = transport.send(request(collector, body)).await?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE).collect().await.map_err(|error| error.to_string())?;
+        let body = Limited::new(body, MAX_RESPONSE).collect().await.map_err(TransportError::new)?;
         Ok((head.status, body.trailers().cloned().unwrap_or(head.headers)))
     };
-    let timed_out = |_| Err(format!("no response within {:?}", collector.timeout));
+    let timed_out = |_| Err(TransportError(format!("no response within {:?}", collector.timeout)));
     let response = tokio::time::timeout(collector.timeout, exchange).await.unwrap_or_else(timed_out);
     let (status, fields) = response.map_err(retryable)?;
     check_status(status)?;

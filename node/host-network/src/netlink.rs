@@ -17,6 +17,7 @@ use rtnetlink::{
         route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType},
     },
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{Namespace, NetworkError};
 
@@ -35,6 +36,8 @@ const NO_SUCH: i32 = -3;
 /// A netlink connection for one network namespace.
 pub struct Netlink {
     handle: Handle,
+    /// The task that reads and writes the socket.
+    _connection: AbortOnDropHandle<()>,
 }
 
 /// A network interface.
@@ -127,8 +130,7 @@ impl Netlink {
     pub fn open() -> Result<Self, NetworkError> {
         let (connection, handle, _) = rtnetlink::new_connection()
             .map_err(NetworkError::io("cannot speak to the kernel about its network"))?;
-        tokio::spawn(connection);
-        Ok(Self { handle })
+        Ok(Self { handle, _connection: AbortOnDropHandle::new(tokio::spawn(connection)) })
     }
 
     /// Opens a connection for `namespace`.

@@ -23,6 +23,7 @@ use naru_shares::Pool;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream, UdpSocket},
+    task::JoinSet,
 };
 
 use super::{
@@ -63,6 +64,7 @@ async fn serve_udp(network: &Network, socket: &Arc<UdpSocket>) -> io::Result<()>
         let Ok(permit) = network.share_of(&queries, client.ip(), None).try_take(1) else { continue };
         let (network, socket) = (network.clone(), Arc::clone(socket));
         let query = buffer[..length].to_vec();
+        // Detached, because a `JoinSet` costs each query an allocation. Permits and timeouts bound these tasks.
         tokio::spawn(async move {
             if let Some(response) = handle(&network, &query, false).await {
                 let _ = socket.send_to(&response, client).await;
@@ -74,6 +76,7 @@ async fn serve_udp(network: &Network, socket: &Arc<UdpSocket>) -> io::Result<()>
 
 async fn serve_tcp(network: &Network, listener: &TcpListener) -> io::Result<()> {
     let connections = Pool::new("DNS connections", MAX_CONNECTIONS);
+    let mut tasks = JoinSet::new();
     loop {
         let Ok((stream, client)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(50)).await; // Out of file descriptors: wait for some to be closed.
@@ -81,7 +84,8 @@ async fn serve_tcp(network: &Network, listener: &TcpListener) -> io::Result<()> 
         };
         let Ok(permit) = network.share_of(&connections, client.ip(), None).try_take(1) else { continue };
         let network = network.clone();
-        tokio::spawn(async move {
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(async move {
             let _ = converse(&network, stream).await;
             drop(permit);
         });

@@ -35,7 +35,7 @@ impl Pods {
             if let Err(error) = plugins.forget_others(&sandboxes).await {
                 tracing::warn!(%error, "network plugins may keep addresses of pods that are gone");
             }
-            tokio::spawn(Arc::clone(self).check_connections());
+            self.tasks.spawn(Arc::clone(self).check_connections());
         }
     }
 

@@ -111,7 +111,7 @@ impl RuntimeService for CriPods {
         let config = request.config.ok_or(PodError::Missing("the request has no sandbox config"))?;
         let pods = Arc::clone(&self.pods);
         let run = async move { pods.run_sandbox(config, request.runtime_handler).await };
-        let pod_sandbox_id = to_the_end(run).await?;
+        let pod_sandbox_id = run_to_completion(&self.pods, run).await?;
         respond(cri::RunPodSandboxResponse { pod_sandbox_id })
     }
 
@@ -120,7 +120,7 @@ impl RuntimeService for CriPods {
         request: Request<cri::StopPodSandboxRequest>,
     ) -> RpcResult<cri::StopPodSandboxResponse> {
         let (pods, id) = (Arc::clone(&self.pods), request.into_inner().pod_sandbox_id);
-        to_the_end(async move { pods.stop_sandbox(&id).await }).await?;
+        run_to_completion(&self.pods, async move { pods.stop_sandbox(&id).await }).await?;
         respond(cri::StopPodSandboxResponse {})
     }
 
@@ -129,7 +129,7 @@ impl RuntimeService for CriPods {
         request: Request<cri::RemovePodSandboxRequest>,
     ) -> RpcResult<cri::RemovePodSandboxResponse> {
         let (pods, id) = (Arc::clone(&self.pods), request.into_inner().pod_sandbox_id);
-        to_the_end(async move { pods.remove_sandbox(&id).await }).await?;
+        run_to_completion(&self.pods, async move { pods.remove_sandbox(&id).await }).await?;
         respond(cri::RemovePodSandboxResponse {})
     }
 
@@ -167,7 +167,7 @@ impl RuntimeService for CriPods {
         let pods = Arc::clone(&self.pods);
         let pod_limits = request.sandbox_config.and_then(|sandbox| sandbox.linux?.resources);
         let create = async move { pods.create_container(&request.pod_sandbox_id, config, pod_limits).await };
-        let container_id = to_the_end(create).await?;
+        let container_id = run_to_completion(&self.pods, create).await?;
         respond(cri::CreateContainerResponse { container_id })
     }
 
@@ -194,7 +194,7 @@ impl RuntimeService for CriPods {
         request: Request<cri::RemoveContainerRequest>,
     ) -> RpcResult<cri::RemoveContainerResponse> {
         let (pods, id) = (Arc::clone(&self.pods), request.into_inner().container_id);
-        to_the_end(async move { pods.remove_container(&id).await }).await?;
+        run_to_completion(&self.pods, async move { pods.remove_container(&id).await }).await?;
         respond(cri::RemoveContainerResponse {})
     }
 
@@ -365,10 +365,11 @@ impl RuntimeService for CriPods {
 }
 
 /// Completes a call even if its caller disconnects: nothing would clean up partly created or removed objects.
-async fn to_the_end<T: Send + 'static>(
+async fn run_to_completion<T: Send + 'static>(
+    pods: &Pods,
     call: impl Future<Output = Result<T, PodError>> + Send + 'static,
 ) -> Result<T, PodError> {
-    tokio::spawn(call).await.unwrap_or_else(|error| Err(PodError::Start(error.to_string())))
+    pods.tasks.spawn(call).await.unwrap_or_else(|error| Err(PodError::Start(error.to_string())))
 }
 
 fn respond<T>(message: T) -> RpcResult<T> {

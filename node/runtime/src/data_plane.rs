@@ -57,7 +57,7 @@ impl DataPlane for DataPlaneService {
         let (sender, receiver) = mpsc::channel(16);
         let (network, closing) = (self.pods.network.clone(), self.closing.clone());
         let updates = request.into_inner();
-        tokio::spawn(async move {
+        self.pods.tasks.spawn(async move {
             // The network keeps its state when the agent disconnects.
             closing.run_until_cancelled_owned(network.follow(updates, sender)).await;
         });
@@ -91,7 +91,7 @@ impl DataPlane for DataPlaneService {
         let image = self.receive(request.into_inner()).await?;
         let image_ref = image.digest.clone();
         let (pods, closing) = (self.pods.clone(), self.closing.clone());
-        tokio::spawn(async move {
+        self.pods.tasks.spawn(async move {
             let preparing = async {
                 tokio::time::sleep(PREPARE_AFTER).await;
                 if let Ok(backend) = pods.backend(&image) {
@@ -189,7 +189,7 @@ impl DataPlane for DataPlaneService {
     ) -> Result<Response<Self::KeyValueStream>, Status> {
         let (sender, requests) = mpsc::channel(16);
         let served = self.key_value.clone().serve(sender, grants.into_inner());
-        tokio::spawn(self.closing.clone().run_until_cancelled_owned(served));
+        self.pods.tasks.spawn(self.closing.clone().run_until_cancelled_owned(served));
         Ok(Response::new(Box::pin(ReceiverStream::new(requests).map(Ok))))
     }
 

@@ -212,8 +212,14 @@ pub async fn serve(
     };
     closing.cancel();
     let grace = if pods.network.is_handed_over() { HAND_OVER_GRACE } else { LAST_GRACE };
+    let last_calls = async {
+        let result = server.await;
+        pods.tasks.close();
+        pods.tasks.wait().await;
+        result
+    };
     let (served, ()) =
-        tokio::join!(tokio::time::timeout(LAST_CALLS, server), pods.shut_down(grace, keeps_linux));
+        tokio::join!(tokio::time::timeout(LAST_CALLS, last_calls), pods.shut_down(grace, keeps_linux));
     wasm.workers.shut_down().await;
     if is_node_down {
         wasm.workers.remove_cgroups();

@@ -24,6 +24,7 @@ use naru_oci_fallback::{Image, ImageKind, ImageStore};
 use naru_records::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpSocket;
+use tokio_util::task::TaskTracker;
 
 use super::{
     address_move::AddressMove,
@@ -51,6 +52,8 @@ pub(super) struct Pods {
     pub wasm: Arc<dyn Backend>,
     /// The backend for Linux containers, or the reason why there is none.
     pub linux: Result<Arc<Linux>, String>,
+    /// Tasks that outlive the call that has started them. The shutdown gives them as much time as calls in flight.
+    pub tasks: TaskTracker,
     linux_backend: Option<Arc<dyn Backend>>,
     /// CNI plugins, which connect pods once they are in charge.
     plugins: Option<Arc<PodPlugins>>,
@@ -80,8 +83,8 @@ impl Pods {
         plugins: Option<Arc<PodPlugins>>,
     ) -> Self {
         let linux_backend = linux.as_ref().ok().map(|linux| Arc::clone(linux) as Arc<dyn Backend>);
-        let (events, tables, idleness) = Default::default();
-        Self { images, network, events, wasm, linux, linux_backend, plugins, tables, idleness }
+        let (events, tasks, tables, idleness) = Default::default();
+        Self { images, network, events, wasm, linux, tasks, linux_backend, plugins, tables, idleness }
     }
 
     /// `host` or `loopback`, as in `naru up --network`.
@@ -439,7 +442,7 @@ impl Pods {
             .map_err(|state| PodError::NotCreated { id: container.id.clone(), state })?;
         // In a task of its own: a caller that disconnects must not leave the container half started.
         let pods = Arc::clone(self);
-        let started = tokio::spawn(async move { pods.start(container, created).await });
+        let started = self.tasks.spawn(async move { pods.start(container, created).await });
         started.await.unwrap_or_else(|error| Err(PodError::Start(error.to_string())))
     }
 
@@ -447,7 +450,7 @@ impl Pods {
     pub(super) async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), PodError> {
         let container = self.container(id)?;
         // In a task of its own: a caller that disconnects must not cancel the kill after the grace period.
-        let stopped = tokio::spawn(terminate(container, grace));
+        let stopped = self.tasks.spawn(terminate(container, grace));
         stopped.await.map_err(|error| PodError::Start(error.to_string()))
     }
 
@@ -649,7 +652,7 @@ impl Pods {
         self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
         if !container.sandbox.is_ready() {
             // The sandbox was stopped at this moment, and may not have seen this container.
-            tokio::spawn(terminate(Arc::clone(&container), FORCED));
+            self.tasks.spawn(terminate(Arc::clone(&container), FORCED));
         }
         self.watch(container, running);
         Ok(())
@@ -693,7 +696,8 @@ impl Pods {
         std::future::pending().await
     }
 
-    /// Records the traffic of a running container, and its exit when it happens.
+    /// Records the traffic of a running container, and its exit when it happens. The task is not among
+    /// [`Self::tasks`]: it lasts as long as the container, which may outlive this process.
     fn watch(self: Arc<Self>, container: Arc<Container>, running: Arc<dyn RunningContainer>) {
         if let Some(address) = container.sandbox.own_address {
             self.network.traffic(address.into()).set_recorder(&container.sandbox.recorder);

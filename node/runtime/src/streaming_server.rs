@@ -108,14 +108,14 @@ impl StreamingServer {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let port = listener.local_addr()?.port();
         let closing = self.closing.clone();
-        tokio::spawn(closing.run_until_cancelled_owned(Arc::clone(self).accept(listener)));
+        self.pods.tasks.spawn(closing.run_until_cancelled_owned(Arc::clone(self).accept(listener)));
         Ok(port)
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener) {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(Arc::clone(&self).serve(stream))),
+                Ok((stream, _)) => drop(self.pods.tasks.spawn(Arc::clone(&self).serve(stream))),
                 // Most likely out of file descriptors: wait for some connections to close.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }

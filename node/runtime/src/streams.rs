@@ -71,7 +71,7 @@ impl Pods {
                 let request = ExecRequest { command, stdin, terminal: None };
                 if terminal {
                     // The client can send the size only after it has the response.
-                    tokio::spawn(exec_with_terminal(running, request, requests, sender));
+                    self.tasks.spawn(exec_with_terminal(running, request, requests, sender));
                     return Ok(receiver);
                 }
                 running.exec(request).await?
@@ -88,7 +88,7 @@ impl Pods {
             }
             _ => return Err(Status::invalid_argument("the first message must say what to do")),
         };
-        tokio::spawn(serve(session, requests, sender));
+        self.tasks.spawn(serve(session, requests, sender));
         Ok(receiver)
     }
 }

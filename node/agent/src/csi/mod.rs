@@ -55,8 +55,13 @@ impl Drivers {
 
     /// Registers drivers until `shutdown`.
     pub async fn run(self: Arc<Self>, announcer: Announcer, shutdown: CancellationToken) {
-        let mut registrar =
-            Registrar { drivers: self, announcer, sockets: BTreeMap::new(), jobs: JoinSet::new() };
+        let mut registrar = Registrar {
+            drivers: self,
+            announcer,
+            sockets: BTreeMap::new(),
+            jobs: JoinSet::new(),
+            notifications: JoinSet::new(),
+        };
         let _ = shutdown.run_until_cancelled(registrar.run()).await;
     }
 }
@@ -86,6 +91,8 @@ struct Registrar {
     sockets: BTreeMap<PathBuf, Socket>,
     /// Queries to drivers that are in flight. Each has its own deadlines, so a driver that hangs delays no other.
     jobs: JoinSet<RegistrationResult>,
+    /// Calls that notify drivers of the outcome of their registration. Nothing depends on their responses.
+    notifications: JoinSet<()>,
 }
 
 impl Registrar {
@@ -168,8 +175,10 @@ impl Registrar {
         }
         if outcome != Ok(RegistrationState::Ignored) {
             let (path, outcome) = (path.to_owned(), outcome.map(drop));
-            // The driver is notified of the outcome, but nothing depends on its response.
-            tokio::spawn(async move { registration::notify(&path, &outcome).await });
+            while self.notifications.try_join_next().is_some() {}
+            self.notifications.spawn(async move {
+                let _ = registration::notify(&path, &outcome).await;
+            });
         }
     }
 

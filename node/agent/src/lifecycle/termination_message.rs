@@ -9,6 +9,7 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::Container;
 use naru_files::guest_files;
 use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     identity::{ANNOTATION_MESSAGE_PATH, ANNOTATION_MESSAGE_POLICY},
@@ -75,7 +76,7 @@ fn end_of_file(path: &Path) -> String {
 async fn end_of_log(path: PathBuf) -> String {
     let options = LogOptions { tail_lines: Some(MAX_LOG_LINES), ..LogOptions::default() };
     let (sender, mut pieces) = mpsc::channel(4);
-    let reading = tokio::spawn(logs::read(path, options, || false, sender));
+    let reading = AbortOnDropHandle::new(tokio::spawn(logs::read(path, options, || false, sender)));
     let mut text = Vec::new();
     while let Some(piece) = pieces.recv().await {
         text.extend_from_slice(&piece);

@@ -40,7 +40,7 @@ use serde_json::{Value, json};
 pub use server::NodeApi;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     logs::{self, LogOptions, rotation::file_of},
@@ -168,12 +168,15 @@ impl Context {
             })
         };
         let (sender, receiver) = mpsc::channel(4);
-        tokio::spawn(async move {
+        let reading = AbortOnDropHandle::new(tokio::spawn(async move {
             if let Err(error) = logs::read(path, options, is_running, sender).await {
                 tracing::debug!(%error, "reading a log broke off");
             }
+        }));
+        let frames = ReceiverStream::new(receiver).map(move |bytes| {
+            let _ = &reading; // The body owns the task.
+            Ok(Frame::data(bytes))
         });
-        let frames = ReceiverStream::new(receiver).map(|bytes| Ok(Frame::data(bytes)));
         Response::builder()
             .header(header::CONTENT_TYPE, "text/plain")
             .body(StreamBody::new(frames).boxed_unsync())

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use naru_protocol::dataplane::{AttachStart, ExecStart, stream_request};
 use naru_streaming::{Options, Program, Upgrade, UpgradeError};
 use tokio::net::TcpStream;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Status;
 
 use super::Body;
@@ -65,7 +65,7 @@ async fn relay(
     let address = url.authority().ok_or("its URL has no address")?;
     let stream = TcpStream::connect(address.as_str()).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection.with_upgrades());
+    let connection = AbortOnDropHandle::new(tokio::spawn(connection.with_upgrades()));
 
     let mut onward = Request::new(Empty::<Bytes>::new());
     *onward.method_mut() = request.method().clone();
@@ -75,8 +75,9 @@ async fn relay(
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let client = request.extensions().get::<OnUpgrade>().cloned().ok_or("HTTP/1.1 is wanted for this")?;
         let runtime = hyper::upgrade::on(&mut response);
-        tokio::spawn(shutdown.run_until_cancelled_owned(async {
+        tokio::spawn(shutdown.run_until_cancelled_owned(async move {
             let Ok((client, runtime)) = tokio::try_join!(client, runtime) else { return };
+            drop(connection); // Its task had to complete the upgrade.
             let (mut client, mut runtime) = (TokioIo::new(client), TokioIo::new(runtime));
             // Either side may disconnect; the other one notices.
             let _ = tokio::io::copy_bidirectional(&mut client, &mut runtime).await;

@@ -30,7 +30,7 @@ use tokio::{
     sync::{mpsc, watch},
     time::Instant,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
     NetworkState,
@@ -261,7 +261,8 @@ impl DataPlaneFeed {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_UPDATES);
         let runtime = self.context.runtime.clone();
         // The runtime may respond only after the first updates, so opening and sending must run concurrently.
-        let opening = tokio::spawn(async move { runtime.update_data_plane(receiver).await });
+        let opening =
+            AbortOnDropHandle::new(tokio::spawn(async move { runtime.update_data_plane(receiver).await }));
         self.stream = Some(sender);
         self.send(Update::Reset(self.reset.clone())).await;
         let services = self.services.objects().values();

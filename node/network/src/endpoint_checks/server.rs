@@ -12,6 +12,7 @@ use socket2::SockRef;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpSocket, TcpStream},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 
@@ -49,6 +50,7 @@ pub(super) async fn query(mut stream: TcpStream, endpoint: SocketAddr) -> bool {
 /// Serves probes until the future is dropped.
 pub(super) async fn run(network: Network, address: SocketAddr) {
     let (listener, slots) = (listen(address).await, connection_slots());
+    let mut probes = JoinSet::new();
     loop {
         let Ok((stream, client)) = listener.accept().await else {
             sleep(ACCEPT_BACKOFF).await;
@@ -57,9 +59,10 @@ pub(super) async fn run(network: Network, address: SocketAddr) {
         let Some(slot) = take_slot(&network, &slots, client) else { continue };
         if !network.is_short_of_descriptors() {
             let network = network.clone();
-            tokio::spawn(async move {
+            while probes.try_join_next().is_some() {}
+            probes.spawn(async move {
                 let _slot = slot;
-                timeout(TIMEOUT, respond(&network, stream)).await
+                let _ = timeout(TIMEOUT, respond(&network, stream)).await;
             });
         }
     }

@@ -7,6 +7,8 @@
 //! Before that, the runtime unloads the services that may idle and are not in use. Evicting an idle pod would free nothing.
 //!
 //! Not here: growth that is too quick for an eviction (the runtime's OOM killer, and the kernel's).
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 

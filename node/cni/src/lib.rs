@@ -8,6 +8,8 @@
 //!
 //! The name servers in a result are only forwarded to later plugins: in Kubernetes, a pod's `dnsPolicy` decides. Not
 //! here: network namespaces, and what pods are.
+//!
+//! Specification: <https://github.com/containernetworking/cni/blob/main/SPEC.md>
 
 mod attachment; // One pod's connection.
 mod config; // The network's list of plugins.

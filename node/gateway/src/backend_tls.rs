@@ -1,4 +1,6 @@
 //! TLS with backends: the check of their certificates, and the gateway's own.
+//!
+//! Specification: <https://gateway-api.sigs.k8s.io/geps/gep-1897/>
 
 use std::{
     hash::{Hash, Hasher},

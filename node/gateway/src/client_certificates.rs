@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** a request passes only if the listener's current CAs have signed the certificate of its connection,
 //! however old that connection is.
+//!
+//! Specification: <https://gateway-api.sigs.k8s.io/geps/gep-91/>
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,6 @@
 //! One request: finds its route, changes it as the route says, and forwards it.
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc9110#section-7.6>
 
 use std::{
     net::SocketAddr,

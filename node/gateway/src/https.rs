@@ -1,6 +1,8 @@
 //! Plain requests for the hosts that have HTTPS at the entrance: redirects, and ACME's challenges.
 //!
 //! Not here: which hosts those are (`naru_routing::entrance`), and the handshake (`connection`).
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc8555#section-8.3>
 
 use std::{
     sync::{Arc, OnceLock},

@@ -8,6 +8,10 @@
 //! **Invariant:** what clients send is bounded: headers, the time for them, streams, connections. The routes of one
 //! namespace cannot take all of that.
 //! Not here: which route has an effect where, and why (`naru-routing`); finding dead and frozen endpoints (`naru-network`).
+//!
+//! Specifications:
+//! - <https://gateway-api.sigs.k8s.io/reference/spec/>
+//! - <https://kubernetes.io/docs/concepts/services-networking/ingress/>
 
 mod access_log;
 mod backend; // Requests to endpoints.

@@ -1,4 +1,6 @@
 //! The PROXY protocol, versions 1 and 2: a load balancer in front sends the client's address.
+//!
+//! Specification: <https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>
 
 use std::{
     io,

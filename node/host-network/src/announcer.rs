@@ -1,5 +1,9 @@
 //! Tells the other hosts of a segment that an address has moved here: by gratuitous ARP (RFC 5227) for IPv4, and by
 //! unsolicited neighbour advertisements (RFC 4861) for IPv6.
+//!
+//! Specifications:
+//! - <https://www.rfc-editor.org/rfc/rfc5227>
+//! - <https://www.rfc-editor.org/rfc/rfc4861#section-7.2.6>
 
 use std::{
     io::{self, Read as _},

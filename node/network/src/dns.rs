@@ -4,6 +4,10 @@
 //! It serves A, AAAA, CNAME, SRV, PTR and SOA records. Search domains are left to the client's resolver library, which
 //! reads them from the container's `/etc/resolv.conf`. Queries for other names are forwarded unchanged, and so are their
 //! responses.
+//!
+//! Specifications:
+//! - <https://www.rfc-editor.org/rfc/rfc1035>
+//! - <https://github.com/kubernetes/dns/blob/master/docs/specification.md>
 
 use std::{
     io,

@@ -5,6 +5,8 @@
 //! is WebAssembly, and the table has the pods of all nodes.
 //!
 //! **Invariant:** a pod's rules hold for its address before anything of it runs ([`Network::start_policies`]).
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/services-networking/network-policies/>
 
 use std::{
     collections::{BTreeSet, HashMap},

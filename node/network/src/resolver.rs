@@ -2,6 +2,8 @@
 //!
 //! Pure, over the table of services; the caller queries the host's resolver for names outside the cluster. Linux
 //! containers use the DNS server ([`super::dns`]), which looks up single names here ([`records`]).
+//!
+//! Specification: <https://github.com/kubernetes/dns/blob/master/docs/specification.md>
 
 use std::{
     collections::BTreeSet,

@@ -2,6 +2,8 @@
 //!
 //! A kubelet gets them through CRI (KEP-2371), which has whole numbers only, so its times are whole seconds. Naru's agent
 //! gets them with fractions, and one family at a time: all of them at once would take much memory with 10,000 pods.
+//!
+//! Specification: <https://github.com/google/cadvisor/blob/master/docs/storage/prometheus.md>
 
 use std::sync::Arc;
 

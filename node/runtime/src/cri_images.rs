@@ -1,4 +1,6 @@
 //! CRI's ImageService over the image store.
+//!
+//! Specification: <https://github.com/kubernetes/cri-api/blob/master/pkg/apis/runtime/v1/api.proto>
 
 use std::sync::Arc;
 

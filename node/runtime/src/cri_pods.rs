@@ -1,4 +1,6 @@
 //! CRI's RuntimeService: unpacks requests, calls [`Pods`], builds responses.
+//!
+//! Specification: <https://github.com/kubernetes/cri-api/blob/master/pkg/apis/runtime/v1/api.proto>
 
 use std::{path::PathBuf, pin::Pin, sync::Arc, time::Duration};
 

@@ -19,6 +19,8 @@
 //!
 //! **Boundary:** it holds no Kubernetes credentials. Not here: restarts, probes and volumes (the agent), and Kubernetes
 //! objects of any kind.
+//!
+//! Specification: <https://github.com/kubernetes/cri-api/blob/master/pkg/apis/runtime/v1/api.proto>
 
 mod address_move; // Moves a running pod's address into a network namespace.
 mod adoption; // Pods of an earlier runtime process.

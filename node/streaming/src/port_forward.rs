@@ -2,6 +2,8 @@
 //!
 //! Each forwarded connection is two streams: the data, and an error stream that tells the client why the connection
 //! failed, if it did.
+//!
+//! Specification: <https://github.com/kubernetes/enhancements/tree/master/keps/sig-api-machinery/4006-transition-spdy-to-websockets>
 
 use std::{collections::HashMap, io, net::IpAddr, sync::Arc, time::Duration};
 

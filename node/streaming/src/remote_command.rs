@@ -2,6 +2,8 @@
 //!
 //! Over a WebSocket a channel is a number; over SPDY the client opens a stream for each. The exit status is sent on the
 //! error channel, as a `Status`: `Success`, or with the exit code among its causes.
+//!
+//! Specification: <https://github.com/kubernetes/enhancements/tree/master/keps/sig-api-machinery/4006-transition-spdy-to-websockets>
 
 use std::{pin::pin, time::Duration};
 

@@ -1,4 +1,6 @@
 //! WebSockets: with channels in their messages, or as plain bytes for another protocol inside.
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc6455>
 
 use std::{io, pin::Pin, time::Duration};
 

@@ -1,5 +1,7 @@
 //! Combines the certificates of ClusterTrustBundles in one file: each certificate once, without comments
 //! between them.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/#cluster-trust-bundles>
 
 use std::{
     collections::BTreeSet,

@@ -1,4 +1,6 @@
 //! The DNS configuration of a pod: that of its `dnsPolicy`, and its `dnsConfig` added to it.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/services-networking/dns-pod-service/>
 
 use std::{collections::HashSet, net::Ipv4Addr};
 

@@ -1,4 +1,6 @@
 //! The downward API: a pod's own fields as text.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/workloads/pods/downward-api/>
 
 use std::{collections::BTreeMap, fmt::Write as _};
 

@@ -1,4 +1,6 @@
 //! postStart and preStop.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/containers/container-lifecycle-hooks/>
 
 use std::time::Duration;
 

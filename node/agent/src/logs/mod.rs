@@ -3,6 +3,8 @@
 //! A line of a file is `TIME STREAM TAG TEXT`. The tag `P` marks a part of a longer line, `F` its end. A reader that
 //! follows waits at the end of the file while the container runs, and goes on in the new file after a rotation.
 //! Not here: writing logs (the runtime).
+//!
+//! Specification: <https://github.com/kubernetes/design-proposals-archive/blob/main/node/kubelet-cri-logging.md>
 
 pub mod rotation;
 

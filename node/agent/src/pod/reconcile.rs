@@ -2,6 +2,8 @@
 //!
 //! Pure: the same inputs always give the same plan. Actions are carried out in order, and the worker reconciles again
 //! afterwards, so a plan never needs to cover more than one step.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/workloads/pods/pod-lifecycle/>
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 

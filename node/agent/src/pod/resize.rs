@@ -3,6 +3,8 @@
 //! As in Kubernetes, there are three sizes: desired (in the spec), allocated (accepted by this node; the pod runs as if
 //! its spec said that), and actual (reported by the runtime). A size that does not fit leaves the allocation unchanged
 //! and is reported as `PodResizePending`; a difference between allocated and actual is `PodResizeInProgress`. Pure.
+//!
+//! Specification: <https://kubernetes.io/docs/tasks/configure-pod-container/resize-container-resources/>
 
 use std::collections::BTreeMap;
 

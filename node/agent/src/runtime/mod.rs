@@ -1,6 +1,8 @@
 //! The container runtime, as far as the agent uses it: CRI v1 and our data plane service.
 //!
 //! The trait [`Runtime`] abstracts the runtime, so that tests can use a fake.
+//!
+//! Specification: <https://github.com/kubernetes/cri-api/blob/master/pkg/apis/runtime/v1/api.proto>
 
 mod grpc; // The real runtime, over its Unix socket.
 

@@ -7,6 +7,8 @@
 //!
 //! Unlike the kubelet, this evicts no pod for a disk that another program has filled, and the condition only outlasts the
 //! shortage if a pod was evicted.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>
 
 use std::{
     cmp::Reverse,

@@ -2,6 +2,8 @@
 //! time.
 //!
 //! They are kept in memory. After a restart, the agent requests new ones, and the files stay as they are until then.
+//!
+//! Specification: <https://github.com/kubernetes/enhancements/tree/master/keps/sig-auth/4317-pod-certificates>
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -3,6 +3,8 @@
 //! `<RFC 3339 time> <stdout|stderr> <F|P> <text>`: F ends a line, P marks a partial line. Invariant: a container that
 //! never stops writing takes no more than twice [`MAX_FILE`] of disk and a line's length of memory. One that never
 //! writes has no file.
+//!
+//! Specification: <https://github.com/kubernetes/design-proposals-archive/blob/main/node/kubelet-cri-logging.md>
 
 use std::{
     cell::LazyCell,

@@ -2,6 +2,8 @@
 //! (their library has none, so that waiting for a window would be waiting for ever).
 //!
 //! No crate speaks it any more. This is the server's side only.
+//!
+//! Specification: <https://www.chromium.org/spdy/spdy-protocol/spdy-protocol-draft3-1/>
 
 #[cfg(test)]
 pub mod client;

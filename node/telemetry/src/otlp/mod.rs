@@ -1,4 +1,6 @@
 //! Exports spans to a collector, by OTLP over HTTP or gRPC.
+//!
+//! Specification: <https://opentelemetry.io/docs/specs/otlp/>
 
 mod budget;
 mod exporter; // The queue, and the task that empties it.

@@ -1,4 +1,8 @@
 //! OpenTelemetry's environment variables for traces.
+//!
+//! Specifications:
+//! - <https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/>
+//! - <https://opentelemetry.io/docs/specs/otel/protocol/exporter/>
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Checks a program with gRPC's health protocol.
+//!
+//! Specification: <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>
 
 use std::time::Duration;
 

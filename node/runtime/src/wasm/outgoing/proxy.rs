@@ -5,6 +5,8 @@
 //! - Requests to the cluster never go through it, so the NetworkPolicies for the real client apply.
 //! - The connection to it must be allowed by NetworkPolicies, like any other.
 //! - Only the pod's spec can name it. An image that could would get a copy of every request.
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc9110#section-9.3.6>
 
 use std::net::IpAddr;
 

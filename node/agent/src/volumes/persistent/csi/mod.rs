@@ -1,5 +1,7 @@
 //! Volumes of CSI drivers: waits until a volume is attached to the node, has its driver stage it once for all pods and
 //! publish it for each, and undoes that in reverse order.
+//!
+//! Specification: <https://github.com/container-storage-interface/spec/blob/master/spec.md>
 
 mod driver_volume; // A volume's description for its driver.
 

@@ -66,7 +66,7 @@ impl Data {
         let DataSettings { replication, forwarding, fence, max_bytes, dir } = settings;
         let group = Arc::new(Group::new(objects, DataGroup { transport: replication, fence, dir }));
         // This member may lead the cluster's store before it opens the data store.
-        if group.is_used() {
+        if group.objects.has_joined_data() || group.is_used() {
             group.kind.fence.close();
         }
         Self {

@@ -1,5 +1,6 @@
 import os
 import sys
+import urllib.error
 import urllib.request
 
 from flask import Flask, Response, make_response, render_template, request, session, url_for
@@ -45,5 +46,13 @@ def sql():
 
 @app.get("/fetch")
 def fetch():
-    with urllib.request.urlopen(request.args["url"], timeout=30) as response:
-        return response.read()
+    try:
+        with urllib.request.urlopen(request.args["url"], timeout=30) as response:
+            return response.read()
+    except urllib.error.HTTPError as error:
+        return error.reason
+
+
+@app.get("/inward")
+def inward():
+    return "", 302, {"location": "http://assets.naru.internal/"}

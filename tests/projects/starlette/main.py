@@ -56,4 +56,12 @@ routes = [
     Route("/thread", thread),
     Mount("/static", StaticFiles(directory="static")),
 ]
-app = Starlette(routes=routes, lifespan=lifespan, middleware=[Middleware(BaseHTTPMiddleware, dispatch=set_cookies)])
+site = Starlette(routes=routes, lifespan=lifespan, middleware=[Middleware(BaseHTTPMiddleware, dispatch=set_cookies)])
+
+
+def pass_on(scope, receive, send):
+    """Middleware that is no coroutine function."""
+    return site(scope, receive, send)
+
+
+app = pass_on

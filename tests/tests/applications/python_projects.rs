@@ -82,6 +82,7 @@ async fn flask_has_its_templates_a_session_and_a_secret_that_is_read_at_import()
     assert_eq!(site.get("/static/site.css").await, "p { color: red }\n");
     assert_eq!(site.get("/sql").await, "3");
     assert_eq!(site.get("/fetch?url=http://flask/sql").await, "3");
+    assert!(site.get("/fetch?url=http://flask/inward").await.starts_with("cannot follow a redirect"));
     check_echo(&site).await;
 
     // The import fails without the secret, so the pods that have it stay.
@@ -116,8 +117,12 @@ async fn the_template_reads_a_variable_and_is_refused_with_native_code_or_a_miss
     project.write("visits.py", "import ssl");
     let refusal = project.deploy(&[]).refused();
     assert!(refusal.contains("visits.py, line 1: Naru's Python has no ssl"), "{refusal}");
+    project.write("visits.py", "print 1");
+    let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains("cannot build shop") && refusal.contains("visits.py, line 1"), "{refusal}");
     assert_eq!(project.cluster.kubectl().run(&["get", "applications", "-o", "name"]).ok(), "");
     project.write("visits.py", &visits);
+    project.write("unused.py", "print 1");
 
     let site = Site::at(&project.deploy(&["--env", "SERVICE_NAME=the shop"]).ok());
     assert_eq!(site.get("/").await, "Hello from the shop! This is visit 1.\n");

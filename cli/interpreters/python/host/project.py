@@ -43,8 +43,10 @@ def update_packages(sandbox, target):
 
 
 def compile_application(sandbox, dir):
+    # `check_import` fails if the application needs such a file.
     if errors := sandbox.compile_sources(dir, "/app"):
-        raise BuildError(errors[0])
+        others = f", and {len(errors) - 1} more files have errors" if len(errors) > 1 else ""
+        warn(f"{errors[0]}{others}; such a file cannot be imported")
     for file in sorted(dir.rglob("*.py")):
         if file.is_file() and re.search(
             rb"(import|from) sqlite3|backends\.sqlite3|sqlite:///(?!:memory:)", file.read_bytes()

@@ -46,5 +46,19 @@ def load():
 def server():
     """The server of the application. After an error, the next request tries again."""
     application = load()
-    is_asgi = any(map(inspect.iscoroutinefunction, [application, type(application).__call__]))
-    return AsgiServer(application) if is_asgi else WsgiServer(application)
+    return AsgiServer(application) if _is_asgi(application) else WsgiServer(application)
+
+
+def _is_asgi(application):
+    if any(map(inspect.iscoroutinefunction, [application, type(application).__call__])):
+        return True
+    # Middleware may return the coroutine of the next application. WSGI has two arguments, and ASGI three.
+    try:
+        signature = inspect.signature(application)
+    except (TypeError, ValueError):
+        return False
+    try:
+        signature.bind("environ", "start_response")
+    except TypeError:
+        return True
+    return False

@@ -69,6 +69,10 @@ def check_import():
         is_unknown_module = str(error).startswith("No module named")
         advice = ": list its package as a dependency, or deploy the project with a Dockerfile" * is_unknown_module
         return ImportProblem(f"{place}{error}{advice}", is_certain=not os.environ.was_read)
+    except SyntaxError as error:
+        if (error.filename or "").startswith(application.APPLICATION_DIR):
+            place = f"{os.path.relpath(error.filename)}, line {error.lineno}"
+            return ImportProblem(f"{place}: {error.msg}", is_certain=True)
     except BaseException:
         pass  # The cause may be that the build has no variables, no network, and only read-only files.
     return None

@@ -31,8 +31,22 @@ class Handler(urllib.request.AbstractHTTPHandler):
     http_request = https_request = urllib.request.AbstractHTTPHandler.do_request_
 
 
+def _refuse_internal_hosts(redirect_request):
+    """Another server must not redirect to the application's queues, or to the files that its handler guards."""
+
+    def checked(handler, request, file, code, message, headers, url):
+        host = urlsplit(url).hostname or ""
+        if host.rstrip(".").endswith(".naru.internal") and host != urlsplit(request.full_url).hostname:
+            raise urllib.error.HTTPError(request.full_url, code, f"cannot follow a redirect to {url}", headers, file)
+        return redirect_request(handler, request, file, code, message, headers, url)
+
+    return checked
+
+
 def install():
     urllib.request.HTTPHandler = Handler
+    redirects = urllib.request.HTTPRedirectHandler
+    redirects.redirect_request = _refuse_internal_hosts(redirects.redirect_request)
     # The host applies the pod's proxy variables itself.
     urllib.request.getproxies = dict
 

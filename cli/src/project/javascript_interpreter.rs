@@ -23,6 +23,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/crypto/rsa.js",
     "src/crypto/subtle.js",
     "src/crypto/symmetric.js",
+    "src/decompress.js",
     "src/files.js",
     "src/http.js",
     "src/main.js",

@@ -40,6 +40,7 @@ const routes = {
   "upstream/plain": () => new Response("ok"),
   "upstream/gzip": () => new Response(gzipSync("ok"), { headers: { "content-encoding": "gzip" } }),
   "upstream/redirect": () => new Response(null, { status: 302, headers: { location: "plain" } }),
+  "upstream/inward": () => Response.redirect("http://assets.naru.internal/"),
 };
 
 export default {

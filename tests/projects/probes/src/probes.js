@@ -29,6 +29,12 @@ function equal(actual, expected) {
   if (actual !== expected) throw new Error(`wrong result: ${actual}`);
 }
 
+/** Expects `call` to fail with an error whose text has `part`. */
+async function fails(call, part) {
+  const error = await (async () => void (await call()))().catch(String);
+  equal(error?.includes(part) || error, true);
+}
+
 async function checkSignatures({ algorithm, jwk, pkcs8, spki, signature }) {
   const message = Buffer.from("message");
   const publicKey = await subtle.importKey("spki", Buffer.from(spki, "hex"), algorithm, true, ["verify"]);
@@ -61,6 +67,15 @@ export const probes = {
   "crypto.ps256": () => checkSignatures(keys.ps256),
   "crypto.es256": () => checkSignatures(keys.es256),
   "crypto.ed25519": () => checkSignatures(keys.ed25519),
+  "crypto.jwkPurpose": async () => {
+    const hmac = { algorithm: { name: "HMAC", hash }, jwk: { kty: "oct", k: "AAAA" } };
+    for (const { algorithm, jwk } of [hmac, keys.rs256, keys.es256, keys.ed25519]) {
+      const importWith = (members) => subtle.importKey("jwk", { ...jwk, ...members }, algorithm, false, ["sign"]);
+      await importWith({ use: "sig" });
+      await fails(() => importWith({ use: "enc" }), "DataError");
+      await fails(() => importWith({ alg: "PS512" }), "DataError");
+    }
+  },
   "crypto.aesgcm": async () => {
     const params = { name: "AES-GCM", iv: bytes.slice(0, 12) };
     equal(
@@ -111,6 +126,13 @@ export const probes = {
       await text(stream("a").pipeThrough(new CompressionStream("gzip")).pipeThrough(new DecompressionStream("gzip"))),
       "a",
     ),
+  "web.gzipDamaged": async () => {
+    const whole = zlib.gzipSync("a");
+    for (const damaged of [whole.subarray(0, 11), whole.subarray(0, -1), Uint8Array.from(whole).fill(0, -8, -4)]) {
+      await fails(() => text(stream(damaged).pipeThrough(new DecompressionStream("gzip"))), "TypeError");
+      await fails(() => zlib.gunzipSync(damaged), "Error");
+    }
+  },
   "web.responseClone": async () => equal(await new Response("a").clone().text(), "a"),
   "web.requestClone": async () =>
     equal(await new Request("http://a/", { method: "POST", body: "a" }).clone().text(), "a"),
@@ -154,6 +176,7 @@ export const probes = {
     descend(1000);
   },
   "web.redirect": async () => equal(await (await upstream("/upstream/redirect")).text(), "ok"),
+  "web.redirectInward": () => fails(() => upstream("/upstream/inward"), "cannot follow a redirect"),
   "web.fetchGzip": async () => equal(await (await upstream("/upstream/gzip")).text(), "ok"),
   "web.fetch": async () => equal(await (await upstream("/upstream/plain")).text(), "ok"),
 };

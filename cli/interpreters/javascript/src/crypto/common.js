@@ -28,5 +28,10 @@ export function requireKeyType(jwk, type) {
   if (jwk.kty !== type) throw invalidKey(`its kty must be "${type}"`);
 }
 
+/** A JWK that names its algorithm must name one of `names`. */
+export function requireKeyAlgorithm(jwk, ...names) {
+  if (jwk.alg !== undefined && !names.includes(jwk.alg)) throw invalidKey(`its alg must be "${names[0]}"`);
+}
+
 export const equalBytes = (a, b) =>
   a.length === b.length && a.reduce((difference, byte, index) => difference | (byte ^ b[index]), 0) === 0;

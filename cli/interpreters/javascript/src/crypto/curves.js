@@ -4,8 +4,11 @@ import { ed25519, x25519 } from "@noble/curves/ed25519.js";
 import { p256, p384, p521 } from "@noble/curves/nist.js";
 import { concat, decodeBase64Url, encodeBase64Url } from "../bytes.js";
 import { unsupported } from "../unsupported.js";
-import { hashOf, invalidKey, requireKeyType, unsupportedFormat } from "./common.js";
+import { hashOf, invalidKey, requireKeyAlgorithm, requireKeyType, unsupportedFormat } from "./common.js";
 import * as der from "./der.js";
+
+/** The `alg` of a JWK for signatures, by curve (RFC 7518, RFC 8037 and RFC 9864). */
+const SIGNATURE_NAMES = { "P-256": ["ES256"], "P-384": ["ES384"], "P-521": ["ES512"], Ed25519: ["Ed25519", "EdDSA"] };
 
 /** The tag of the public key in an ECPrivateKey (RFC 5915). */
 const PUBLIC_KEY_TAG = 0xa1;
@@ -87,6 +90,7 @@ function curveKeys(name, usages, fixedCurve) {
       if (format !== "jwk") throw unsupportedFormat(format, name);
       requireKeyType(data, curve.keyType);
       if (data.crv !== curve.name) throw invalidKey(`its crv must be "${curve.name}"`);
+      if (usages.public.includes("verify")) requireKeyAlgorithm(data, ...SIGNATURE_NAMES[curve.name]);
       return data.d ? privateKey(curve, decodeBase64Url(data.d)) : publicKey(curve, curve.pointFromJwk(data));
     },
     exportKey(format, { material }) {

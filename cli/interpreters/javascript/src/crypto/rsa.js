@@ -13,7 +13,7 @@ import {
   mgf1,
 } from "micro-rsa-dsa-dh/rsa.js";
 import { decodeBase64Url, encodeBase64Url, view } from "../bytes.js";
-import { hashMember, hashOf, requireKeyType, unsupportedFormat } from "./common.js";
+import { hashMember, hashOf, requireKeyAlgorithm, requireKeyType, unsupportedFormat } from "./common.js";
 import * as der from "./der.js";
 
 const IDENTIFIER = "06092a864886f70d0101010500";
@@ -52,6 +52,7 @@ const rsaKeys = (name, usages, jwkAlgorithm) => ({
   importKey(params, format, data) {
     if (format === "jwk") {
       requireKeyType(data, "RSA");
+      requireKeyAlgorithm(data, jwkAlgorithm(hashMember(params.hash).name.replace("SHA-", "")));
       const read = (member) => decodeBase64Url(data[member]);
       return toKey(params, fromMembers(data.d ? PRIVATE_MEMBERS : PUBLIC_MEMBERS, read));
     }

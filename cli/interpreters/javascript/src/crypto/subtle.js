@@ -71,6 +71,8 @@ function importKey(format, data, params, extractable, usages) {
   if (format === "jwk" && data.key_ops && usages.some((usage) => !data.key_ops.includes(usage))) {
     throw invalidKey("its key_ops lack one of the usages");
   }
+  const use = algorithm.verify ? "sig" : "enc";
+  if (format === "jwk" && usages.length > 0 && (data.use ?? use) !== use) throw invalidKey(`its use must be "${use}"`);
   const key = attempt("DataError", () => algorithm.importKey(params, format, input));
   checkUsages(algorithm, algorithm.usages[key.type], usages);
   return publish(algorithm, key, extractable, usages);

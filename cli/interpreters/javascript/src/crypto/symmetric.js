@@ -6,7 +6,15 @@ import { hmac } from "@noble/hashes/hmac.js";
 import { pbkdf2 } from "@noble/hashes/pbkdf2.js";
 import { decodeBase64Url, encodeBase64Url, view } from "../bytes.js";
 import { unsupported } from "../unsupported.js";
-import { equalBytes, hashMember, hashOf, invalidKey, requireKeyType, unsupportedFormat } from "./common.js";
+import {
+  equalBytes,
+  hashMember,
+  hashOf,
+  invalidKey,
+  requireKeyAlgorithm,
+  requireKeyType,
+  unsupportedFormat,
+} from "./common.js";
 import { randomBytes } from "./random.js";
 
 /** `describe` checks a key, and returns the members of its algorithm. */
@@ -17,7 +25,9 @@ const secretKeys = (name, usages, describe, jwkAlgorithm) => ({
     if (format === "jwk") requireKeyType(data, "oct");
     else if (format !== "raw") throw unsupportedFormat(format, name);
     const material = format === "jwk" ? decodeBase64Url(data.k) : data;
-    return { type: "secret", algorithm: describe(params, material.length * 8), material };
+    const algorithm = describe(params, material.length * 8);
+    if (format === "jwk" && jwkAlgorithm) requireKeyAlgorithm(data, jwkAlgorithm(algorithm));
+    return { type: "secret", algorithm, material };
   },
   exportKey(format, { algorithm, material }) {
     if (format === "jwk") return { kty: "oct", k: encodeBase64Url(material), alg: jwkAlgorithm(algorithm) };

@@ -15,6 +15,8 @@ const MAX_REDIRECTS = 20;
 const STANDARD_METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
 const BODY_HEADERS = ["content-encoding", "content-language", "content-length", "content-location", "content-type"];
 const CREDENTIAL_HEADERS = ["authorization", "cookie"];
+/** The hosts of the application's queues and guarded files, to which another server must not redirect. */
+const INTERNAL_HOST = /\.naru\.internal\.*$/;
 const COMPRESSIONS = new Map([
   ["gzip", "gzip"],
   ["x-gzip", "gzip"],
@@ -49,6 +51,9 @@ export async function fetch(input, init) {
     }
     if (source?.read) throw new TypeError(`cannot follow a redirect of ${url.origin}: the body was a stream`);
     const next = new URL(location, url);
+    if (INTERNAL_HOST.test(next.hostname) && next.origin !== url.origin) {
+      throw new TypeError(`cannot follow a redirect of ${url.origin} to ${next.hostname}`);
+    }
     if (next.origin !== url.origin) for (const name of CREDENTIAL_HEADERS) headers.delete(name);
     url = next;
   }
@@ -92,7 +97,7 @@ function toResponse(head, body, method, signal) {
   signal.addEventListener("abort", (event) => body.cancel(event.target.reason));
   const response = fetchedResponse(head, body);
   const format = COMPRESSIONS.get(head.headers.get("content-encoding")?.toLowerCase());
-  if (!format) return response;
+  if (!format || head.headers.get("content-length") === "0") return response;
   // Without these headers, the response stays right if the application passes it on.
   head.headers.delete("content-encoding");
   head.headers.delete("content-length");

@@ -1,8 +1,9 @@
 // The standard transform streams, for text and for compression.
 
-import { Deflate, Gunzip, Gzip, Inflate, Unzlib, Zlib } from "fflate";
+import { Deflate, Gzip, Zlib } from "fflate";
 import { TransformStream } from "web-streams-polyfill";
 import { encodeUtf8, view } from "../bytes.js";
+import { Decompressor, WINDOW_BITS } from "../decompress.js";
 import { unsupported } from "../unsupported.js";
 import { TextDecoder } from "./encoding.js";
 
@@ -36,24 +37,34 @@ export class TextDecoderStream extends TransformStream {
   }
 }
 
-function codecTransformer(codecs, format) {
-  if (!Object.hasOwn(codecs, format)) throw unsupported(`the compression format "${format}"`);
-  const codec = new codecs[format]();
-  return {
-    start: (controller) => void (codec.ondata = (chunk) => enqueue(controller, chunk.slice())),
-    transform: (chunk) => codec.push(view(chunk)),
-    flush: () => codec.push(new Uint8Array(), true),
-  };
+const COMPRESSORS = { gzip: Gzip, deflate: Zlib, "deflate-raw": Deflate };
+
+function checkFormat(format) {
+  if (!Object.hasOwn(COMPRESSORS, format)) throw unsupported(`the compression format "${format}"`);
 }
 
 export class CompressionStream extends TransformStream {
   constructor(format) {
-    super(codecTransformer({ gzip: Gzip, deflate: Zlib, "deflate-raw": Deflate }, format));
+    checkFormat(format);
+    const codec = new COMPRESSORS[format]();
+    super({
+      start: (controller) => void (codec.ondata = (chunk) => enqueue(controller, chunk.slice())),
+      transform: (chunk) => codec.push(view(chunk)),
+      flush: () => codec.push(new Uint8Array(), true),
+    });
   }
 }
 
 export class DecompressionStream extends TransformStream {
   constructor(format) {
-    super(codecTransformer({ gzip: Gunzip, deflate: Unzlib, "deflate-raw": Inflate }, format));
+    checkFormat(format);
+    let codec;
+    super({
+      start(controller) {
+        codec = new Decompressor(WINDOW_BITS[format], (chunk) => enqueue(controller, chunk.slice()));
+      },
+      transform: (chunk) => codec.push(view(chunk)),
+      flush: () => codec.finish(),
+    });
   }
 }

@@ -66,11 +66,11 @@ impl Environment {
             ("request", facts::REQUEST.clone()),
             ("namespaceObject", facts::NAMESPACE.clone()),
         ];
-        names.extend(self.params.clone().map(|of| ("params", of)));
+        names.extend(self.params.clone().map(|type_| ("params", type_)));
         names.extend(self.has_authorizer.then_some(("authorizer", naru_cel::AUTHORIZER_TYPE)));
         names.extend(self.variables.clone().map(|fields| {
-            let of = ObjectType { name: "kubernetes.variables".into(), fields };
-            ("variables", Type::Object(Arc::new(of)))
+            let object_type = ObjectType { name: "kubernetes.variables".into(), fields };
+            ("variables", Type::Object(Arc::new(object_type)))
         }));
         names
     }
@@ -112,8 +112,8 @@ impl Environment {
     /// Compiles a variable and makes it known to later expressions, with type `Dyn` if it does not compile.
     pub fn add_variable(&mut self, variable: &Variable) -> Expression {
         let expression = self.compile(&variable.expression, &[]);
-        let of = expression.program.as_ref().map_or(Type::Dyn, |program| program.result().clone());
-        self.variables.get_or_insert_default().insert(variable.name.clone(), of);
+        let type_ = expression.program.as_ref().map_or(Type::Dyn, |program| program.result().clone());
+        self.variables.get_or_insert_default().insert(variable.name.clone(), type_);
         expression
     }
 }
@@ -128,8 +128,8 @@ pub fn json_patch_type() -> Type {
     Type::list(Type::Message(JSON_PATCH.into()))
 }
 
-fn type_name(of: &Type) -> String {
-    match of {
+fn type_name(type_: &Type) -> String {
+    match type_ {
         Type::Null => "null_type".into(),
         other => other.to_string(),
     }

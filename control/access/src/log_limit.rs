@@ -18,12 +18,12 @@ impl LogLimiter {
     /// Counts an event. Returns the number of events since the last log line if it is time for another one.
     pub fn count_event(&self) -> Option<u64> {
         let mut state = self.state.lock();
-        let (count, told) = &mut *state;
+        let (count, logged_at) = &mut *state;
         *count += 1;
-        if told.is_some_and(|when| when.elapsed() < EVERY) {
+        if logged_at.is_some_and(|when| when.elapsed() < EVERY) {
             return None;
         }
-        *told = Some(Instant::now());
+        *logged_at = Some(Instant::now());
         Some(std::mem::take(count))
     }
 }

@@ -311,7 +311,7 @@ fn service_address(name: &str, spec: &ServiceSpec, port: u16) -> Result<String, 
     if matches!(address, "" | "None") {
         return Err("cannot route to service with ClusterIP \"None\"".into());
     }
-    if !spec.ports.iter().flatten().any(|of| of.port == i32::from(port)) {
+    if !spec.ports.iter().flatten().any(|offered| offered.port == i32::from(port)) {
         return Err(format!("no service port {port} found for service {name:?}"));
     }
     Ok(address.into())
@@ -346,8 +346,8 @@ mod tests {
             r#"an error on the server ("oops \"x\"") has prevented the request from succeeding"#
         );
         assert_eq!(rejection(404, ""), "the server could not find the requested resource");
-        let told = "the server responded with the status code 418 but did not return more information";
-        assert_eq!(rejection(418, "teapot"), told);
+        let message = "the server responded with the status code 418 but did not return more information";
+        assert_eq!(rejection(418, "teapot"), message);
     }
 
     #[test]

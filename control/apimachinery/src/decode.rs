@@ -586,7 +586,9 @@ fn type_mismatch(served: &Served, json: &[u8], error: &DecodeError) -> String {
         }
         _ => {
             let text = error.place().and_then(|place| text_before(json, place.offset));
-            let why = text.zip(time_layout(served, field)).and_then(|(text, of)| rfc3339::why_not(text, of));
+            let why = text
+                .zip(time_layout(served, field))
+                .and_then(|(text, layout)| rfc3339::why_not(text, layout));
             return why.unwrap_or_else(|| {
                 let what = error.problem();
                 if field.is_empty() { what.to_string() } else { format!("{field}: {what}") }

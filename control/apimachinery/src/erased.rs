@@ -237,11 +237,11 @@ pub trait ErasedKind: Send + Sync {
 /// Implements [`ErasedKind`] for a [`Kind`].
 pub(super) struct Erase<K>(pub K);
 
-fn of<T: Object>(object: &dyn AnyObject) -> &T {
+fn downcast<T: Object>(object: &dyn AnyObject) -> &T {
     object.get().expect("a kind is handed only objects of its own")
 }
 
-fn of_mut<T: Object>(object: &mut dyn AnyObject) -> &mut T {
+fn downcast_mut<T: Object>(object: &mut dyn AnyObject) -> &mut T {
     object.get_mut().expect("a kind is handed only objects of its own")
 }
 
@@ -272,43 +272,43 @@ impl<K: Kind> ErasedKind for Erase<K> {
     }
 
     fn default(&self, object: &mut dyn AnyObject) {
-        self.0.default(of_mut(object));
+        self.0.default(downcast_mut(object));
     }
     fn prepare_create(&self, object: &mut dyn AnyObject, context: &Context<'_>) {
-        self.0.prepare_create(of_mut(object), context);
+        self.0.prepare_create(downcast_mut(object), context);
         status::complete(object.as_any_mut());
     }
     fn prepare_update(&self, new: &mut dyn AnyObject, old: &dyn AnyObject, context: &Context<'_>) {
-        self.0.prepare_update(of_mut(new), of(old), context);
+        self.0.prepare_update(downcast_mut(new), downcast(old), context);
         status::complete(new.as_any_mut());
     }
     fn prepare_status_update(&self, new: &mut dyn AnyObject, old: &dyn AnyObject, context: &Context<'_>) {
-        self.0.prepare_status_update(of_mut(new), of(old), context);
+        self.0.prepare_status_update(downcast_mut(new), downcast(old), context);
         status::complete(new.as_any_mut());
     }
     fn validate_name(&self, name: &str, errors: &mut FieldErrors) {
         self.0.validate_name(name, errors);
     }
     fn validate(&self, object: &dyn AnyObject, errors: &mut FieldErrors) {
-        self.0.validate(of(object), errors);
+        self.0.validate(downcast(object), errors);
     }
     fn validate_create(&self, object: &dyn AnyObject, errors: &mut FieldErrors) {
-        self.0.validate_create(of(object), errors);
+        self.0.validate_create(downcast(object), errors);
     }
     fn validate_update(&self, new: &dyn AnyObject, old: &dyn AnyObject, errors: &mut FieldErrors) {
-        self.0.validate_update(of(new), of(old), errors);
+        self.0.validate_update(downcast(new), downcast(old), errors);
     }
     fn validate_status_update(&self, new: &dyn AnyObject, old: &dyn AnyObject, errors: &mut FieldErrors) {
-        self.0.validate_status_update(of(new), of(old), errors);
+        self.0.validate_status_update(downcast(new), downcast(old), errors);
     }
     fn warnings(&self, new: &dyn AnyObject, old: Option<&dyn AnyObject>) -> Vec<String> {
-        self.0.warnings(of(new), old.map(of))
+        self.0.warnings(downcast(new), old.map(downcast))
     }
     fn annotation_warnings(&self, object: &dyn AnyObject) -> Vec<String> {
-        self.0.annotation_warnings(of(object))
+        self.0.annotation_warnings(downcast(object))
     }
     fn is_spec_changed(&self, new: &dyn AnyObject, old: &dyn AnyObject) -> bool {
-        self.0.is_spec_changed(of(new), of(old))
+        self.0.is_spec_changed(downcast(new), downcast(old))
     }
     fn object_type(&self) -> Option<ObjectType> {
         self.0.object_type()
@@ -335,11 +335,11 @@ impl<K: Kind> ErasedKind for Erase<K> {
     }
 
     fn scale(&self, object: &dyn AnyObject) -> Option<Scale> {
-        self.0.scaling()?.scale(of(object))
+        self.0.scaling()?.scale(downcast(object))
     }
     fn set_scale(&self, object: &mut dyn AnyObject, replicas: i32) {
         if let Some(scaling) = self.0.scaling() {
-            scaling.set_scale(of_mut(object), replicas);
+            scaling.set_scale(downcast_mut(object), replicas);
         }
     }
 
@@ -351,7 +351,7 @@ impl<K: Kind> ErasedKind for Erase<K> {
         context: &Context<'_>,
     ) {
         if let Some(subresources) = self.0.subresources() {
-            subresources.prepare_subresource(name, of_mut(new), of(old), context);
+            subresources.prepare_subresource(name, downcast_mut(new), downcast(old), context);
         }
         status::complete(new.as_any_mut());
     }
@@ -363,7 +363,7 @@ impl<K: Kind> ErasedKind for Erase<K> {
         errors: &mut FieldErrors,
     ) {
         if let Some(subresources) = self.0.subresources() {
-            subresources.validate_subresource(name, of(new), of(old), errors);
+            subresources.validate_subresource(name, downcast(new), downcast(old), errors);
         }
     }
 
@@ -378,25 +378,25 @@ impl<K: Kind> ErasedKind for Erase<K> {
         errors: &mut FieldErrors,
     ) -> Result<(), ApiError> {
         let Some(allocation) = self.0.allocation() else { return Ok(()) };
-        allocation.allocate(of_mut(new), old.map(of), pools, errors)
+        allocation.allocate(downcast_mut(new), old.map(downcast), pools, errors)
     }
     fn reservations(&self, object: &dyn AnyObject) -> Vec<Reservation> {
-        self.0.allocation().map(|allocation| allocation.reservations(of(object))).unwrap_or_default()
+        self.0.allocation().map(|allocation| allocation.reservations(downcast(object))).unwrap_or_default()
     }
 
     fn warnings_as_sent(&self, object: &dyn AnyObject) -> Vec<String> {
-        self.0.lifecycle().map(|lifecycle| lifecycle.warnings_as_sent(of(object))).unwrap_or_default()
+        self.0.lifecycle().map(|lifecycle| lifecycle.warnings_as_sent(downcast(object))).unwrap_or_default()
     }
     fn begin_deletion(&self, object: &mut dyn AnyObject) {
         if let Some(lifecycle) = self.0.lifecycle() {
-            lifecycle.begin_deletion(of_mut(object));
+            lifecycle.begin_deletion(downcast_mut(object));
         }
     }
     fn is_held(&self, object: &dyn AnyObject) -> bool {
-        self.0.lifecycle().is_some_and(|lifecycle| lifecycle.is_held(of(object)))
+        self.0.lifecycle().is_some_and(|lifecycle| lifecycle.is_held(downcast(object)))
     }
     fn grace_period_seconds(&self, object: &dyn AnyObject, requested: Option<i64>) -> Option<i64> {
-        self.0.lifecycle()?.grace_period_seconds(of(object), requested)
+        self.0.lifecycle()?.grace_period_seconds(downcast(object), requested)
     }
 
     fn ending(&self, entry: &Entry) -> Option<(&'static str, &'static str)> {

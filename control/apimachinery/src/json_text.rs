@@ -313,7 +313,7 @@ impl<'a> Scanner<'a> {
         self.at += 1;
         let mut names: Vec<&[u8]> = Vec::new();
         let mut many: HashSet<&[u8]> = HashSet::new();
-        let mut told: Vec<&[u8]> = Vec::new();
+        let mut reported: Vec<&[u8]> = Vec::new();
         let mut is_empty = true;
         loop {
             match self.space()? {
@@ -333,8 +333,9 @@ impl<'a> Scanner<'a> {
                         !many.insert(name)
                     };
                     let is_unknown = self.leads.contains(&"");
-                    if (is_unknown || is_known) && told.len() < MOST_PROBLEMS && !told.contains(&name) {
-                        told.push(name);
+                    if (is_unknown || is_known) && reported.len() < MOST_PROBLEMS && !reported.contains(&name)
+                    {
+                        reported.push(name);
                         self.record_problem(if is_unknown {
                             FieldProblem::Unknown
                         } else {
@@ -409,7 +410,7 @@ mod tests {
         in_value.sort_by_key(|(path, _)| path.len());
         in_value.reverse();
         let texts =
-            |found: &[(String, String)]| -> Vec<String> { found.iter().map(|of| of.1.clone()).collect() };
+            |found: &[(String, String)]| -> Vec<String> { found.iter().map(|pair| pair.1.clone()).collect() };
         assert_eq!(in_value, expected.map(|(path, text)| (path.to_owned(), text.to_owned())));
         assert_eq!(texts(&inspect_text(json, false).unusual_times), texts(&in_value));
         assert_eq!(inspect_value(&value, true).times.len(), 3);

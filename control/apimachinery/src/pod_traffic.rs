@@ -166,8 +166,11 @@ mod tests {
         let one = vec![pod("wasm", false, 2, 10), pod("linux", false, 3, 50)];
         let two = vec![pod("wasm", true, 7, 20), pod("linux", false, 4, 40)];
         let counts = TrafficCounts::new(Timestamp::UNIX_EPOCH, [("a".into(), one), ("b".into(), two)]);
-        let of = |name| counts.pod("", name).map(|pod| (pod.requests, pod.idle_millis));
-        assert_eq!([of("wasm"), of("linux"), of("none")], [Some((7, 10)), Some((7, 40)), None]);
+        let traffic = |name| counts.pod("", name).map(|pod| (pod.requests, pod.idle_millis));
+        assert_eq!(
+            [traffic("wasm"), traffic("linux"), traffic("none")],
+            [Some((7, 10)), Some((7, 40)), None]
+        );
     }
 
     #[test]

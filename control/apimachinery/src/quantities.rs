@@ -49,8 +49,8 @@ struct QuantityChecker {
 type Outcome = Result<(), Malformed>;
 
 macro_rules! pass {
-    ($($method:ident($($of:ty),*);)*) => {
-        $(fn $method(self, $(_: $of),*) -> Outcome { Ok(()) })*
+    ($($method:ident($($parameter:ty),*);)*) => {
+        $(fn $method(self, $(_: $parameter),*) -> Outcome { Ok(()) })*
     };
 }
 
@@ -152,8 +152,8 @@ impl ser::Serializer for QuantityChecker {
 }
 
 macro_rules! parts {
-    ($($of:ident $method:ident($($name:ty)?);)*) => {
-        $(impl ser::$of for QuantityChecker {
+    ($($serializer:ident $method:ident($($name:ty)?);)*) => {
+        $(impl ser::$serializer for QuantityChecker {
             type Ok = ();
             type Error = Malformed;
 

@@ -156,10 +156,10 @@ impl Kinds {
         self.insert(Arc::new(Served { is_virtual: true, ..Served::new(erased.resource(), erased, None) }));
     }
 
-    /// Serves the stored objects of the resource `of`, which was added before, under another name or in
+    /// Serves the stored objects of the resource `storage_name`, which was added before, under another name or in
     /// another version.
-    pub fn add_view(&mut self, info: &'static ResourceInfo, of: &str, conversion: Conversion) {
-        let kind = self.by_name[of].kind.clone();
+    pub fn add_view(&mut self, info: &'static ResourceInfo, storage_name: &str, conversion: Conversion) {
+        let kind = self.by_name[storage_name].kind.clone();
         self.insert(Arc::new(Served::new(info, kind, Some(conversion))));
     }
 

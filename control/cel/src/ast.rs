@@ -75,13 +75,15 @@ impl Expr {
     pub fn children(&self) -> Vec<&Self> {
         match &self.node {
             Node::Literal(_) | Node::Name(_) => Vec::new(),
-            Node::Select(of, _)
-            | Node::OptionalSelect(of, _)
-            | Node::Has(of, _)
-            | Node::Not(of)
-            | Node::Negate(of) => vec![of],
-            Node::Index(of, index) | Node::OptionalIndex(of, index) | Node::Binary(_, of, index) => {
-                vec![of, index]
+            Node::Select(operand, _)
+            | Node::OptionalSelect(operand, _)
+            | Node::Has(operand, _)
+            | Node::Not(operand)
+            | Node::Negate(operand) => vec![operand],
+            Node::Index(operand, index)
+            | Node::OptionalIndex(operand, index)
+            | Node::Binary(_, operand, index) => {
+                vec![operand, index]
             }
             Node::Call(target, _, args) => target.iter().map(|target| &**target).chain(args).collect(),
             Node::And(parts) | Node::Or(parts) => parts.iter().collect(),
@@ -97,7 +99,7 @@ impl Expr {
     pub fn path(&self) -> Option<String> {
         match &self.node {
             Node::Name(name) => Some(name.clone()),
-            Node::Select(of, field) => Some(format!("{}.{field}", of.path()?)),
+            Node::Select(operand, field) => Some(format!("{}.{field}", operand.path()?)),
             _ => None,
         }
     }
@@ -105,8 +107,8 @@ impl Expr {
     /// Whether any part of the expression reads `variable.field`.
     pub fn selects(&self, variable: &str, field: &str) -> bool {
         let is_it = match &self.node {
-            Node::Select(of, name) | Node::OptionalSelect(of, name) | Node::Has(of, name) => {
-                name == field && matches!(&of.node, Node::Name(name) if name == variable)
+            Node::Select(operand, name) | Node::OptionalSelect(operand, name) | Node::Has(operand, name) => {
+                name == field && matches!(&operand.node, Node::Name(name) if name == variable)
             }
             _ => false,
         };

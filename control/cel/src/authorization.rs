@@ -124,8 +124,8 @@ impl Access {
                 *place = (*text).into();
                 Self::Resource(by.clone(), check)
             }
-            (Self::Decision(decision), of, []) => {
-                return Ok(match of {
+            (Self::Decision(decision), method, []) => {
+                return Ok(match method {
                     "allowed" => Value::Bool(decision.is_allowed),
                     "reason" => Value::text(decision.reason.as_str()),
                     // Deciding only reads memory, so it cannot fail.

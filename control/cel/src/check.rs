@@ -27,7 +27,7 @@ pub fn check(
     variables: &[(&str, Type)],
     dialect: Dialect,
 ) -> Result<Checked, CompileError> {
-    let scope = variables.iter().map(|(name, of)| ((*name).to_owned(), of.clone())).collect();
+    let scope = variables.iter().map(|(name, type_)| ((*name).to_owned(), type_.clone())).collect();
     let mut checker = Checker { source, dialect, scope, parts: HashMap::new() };
     let result = checker.type_of(root)?.settled();
     Ok(Checked { result, parts: checker.parts })
@@ -60,34 +60,36 @@ impl Checker<'_> {
         match &expr.node {
             Node::Literal(value) => Ok(literal(value)),
             Node::Name(name) => self.name(expr.at, name),
-            Node::Select(of, field) => {
-                if functions::type_with_dots(of, field).is_some_and(|(start, _)| !self.knows(start)) {
+            Node::Select(operand, field) => {
+                if functions::type_with_dots(operand, field).is_some_and(|(start, _)| !self.knows(start)) {
                     return Ok(Type::Type);
                 }
-                let of = self.type_of(of)?;
-                self.field(expr.at, &of, field)
+                let operand = self.type_of(operand)?;
+                self.field(expr.at, &operand, field)
             }
-            Node::OptionalSelect(of, field) => {
-                let of = self.type_of(of)?;
-                Ok(Type::optional(flat(self.field(expr.at, &of, field)?)))
+            Node::OptionalSelect(operand, field) => {
+                let operand = self.type_of(operand)?;
+                Ok(Type::optional(flat(self.field(expr.at, &operand, field)?)))
             }
-            Node::Has(of, field) => {
-                let of = self.type_of(of)?;
-                self.field(expr.at, &of, field)?;
+            Node::Has(operand, field) => {
+                let operand = self.type_of(operand)?;
+                self.field(expr.at, &operand, field)?;
                 Ok(Type::Bool)
             }
-            Node::Index(of, index) => self.index(expr.at, of, index),
-            Node::OptionalIndex(of, index) => Ok(Type::optional(flat(self.index(expr.at, of, index)?))),
+            Node::Index(operand, index) => self.index(expr.at, operand, index),
+            Node::OptionalIndex(operand, index) => {
+                Ok(Type::optional(flat(self.index(expr.at, operand, index)?)))
+            }
             Node::Call(target, name, args) => self.call(expr.at, target.as_deref(), name, args),
-            Node::Not(of) => {
-                let of_type = self.type_of(of)?;
-                if of_type.fits(&Type::Bool) {
+            Node::Not(operand) => {
+                let operand_type = self.type_of(operand)?;
+                if operand_type.fits(&Type::Bool) {
                     Ok(Type::Bool)
                 } else {
-                    self.no_overload(expr.at, "!_", &[of_type])
+                    self.no_overload(expr.at, "!_", &[operand_type])
                 }
             }
-            Node::Negate(of) => match self.type_of(of)? {
+            Node::Negate(operand) => match self.type_of(operand)? {
                 found @ (Type::Int | Type::Double | Type::Dyn) => Ok(found),
                 other => self.no_overload(expr.at, "-_", &[other]),
             },
@@ -131,8 +133,8 @@ impl Checker<'_> {
         self.error(at, &format!("undeclared reference to '{name}' (in container '')"))
     }
 
-    fn field(&self, at: usize, of: &Type, field: &str) -> Typed {
-        match of {
+    fn field(&self, at: usize, operand: &Type, field: &str) -> Typed {
+        match operand {
             Type::Dyn | Type::Undetermined | Type::Message(_) => Ok(Type::Dyn),
             Type::Kubernetes(AUTHORIZER) if field == REQUEST_RESOURCE => Ok(Type::Kubernetes(RESOURCE_CHECK)),
             Type::Map(_, value) => Ok((**value).clone().settled()),
@@ -145,15 +147,15 @@ impl Checker<'_> {
         }
     }
 
-    fn index(&mut self, at: usize, of: &Expr, index: &Expr) -> Typed {
-        let (of, index) = (self.type_of(of)?, self.type_of(index)?);
-        let found = match &of {
+    fn index(&mut self, at: usize, operand: &Expr, index: &Expr) -> Typed {
+        let (operand, index) = (self.type_of(operand)?, self.type_of(index)?);
+        let found = match &operand {
             Type::Optional(inner) => indexed(inner, &index).map(|found| Type::optional(flat(found))),
-            of => indexed(of, &index),
+            operand => indexed(operand, &index),
         };
         match found {
             Some(found) => Ok(found),
-            None => self.no_overload(at, "_[_]", &[of, index]),
+            None => self.no_overload(at, "_[_]", &[operand, index]),
         }
     }
 
@@ -215,27 +217,27 @@ impl Checker<'_> {
     }
 
     fn list(&mut self, items: &[(bool, Expr)]) -> Typed {
-        let mut of: Option<Type> = None;
+        let mut joined: Option<Type> = None;
         for (is_optional, item) in items {
             let found = self.part(*is_optional, item)?;
-            of = Some(match of {
+            joined = Some(match joined {
                 None => found,
-                Some(of) => of.join(found),
+                Some(joined) => joined.join(found),
             });
         }
-        Ok(Type::list(of.unwrap_or(Type::Undetermined)))
+        Ok(Type::list(joined.unwrap_or(Type::Undetermined)))
     }
 
     fn map(&mut self, entries: &[(bool, Expr, Expr)]) -> Typed {
-        let mut of: Option<(Type, Type)> = None;
+        let mut joined: Option<(Type, Type)> = None;
         for (is_optional, key, value) in entries {
             let (key, value) = (self.part(false, key)?, self.part(*is_optional, value)?);
-            of = Some(match of {
+            joined = Some(match joined {
                 None => (key, value),
                 Some((keys, values)) => (keys.join(key), values.join(value)),
             });
         }
-        let (key, value) = of.unwrap_or((Type::Undetermined, Type::Undetermined));
+        let (key, value) = joined.unwrap_or((Type::Undetermined, Type::Undetermined));
         Ok(Type::map(key, value))
     }
 
@@ -266,7 +268,7 @@ impl Checker<'_> {
     fn macro_call(&mut self, at: usize, call: &MacroCall) -> Typed {
         let range = self.type_of(&call.range)?;
         let (first, second) = match (call.kind, &range) {
-            (Macro::Bind, of) => (of.clone(), Type::Dyn),
+            (Macro::Bind, joined) => (joined.clone(), Type::Dyn),
             (Macro::OptionalMap | Macro::OptionalFlatMap, Type::Optional(inner)) => {
                 ((**inner).clone(), Type::Dyn)
             }
@@ -338,8 +340,8 @@ pub fn unescape(name: &str) -> String {
 }
 
 /// The type inside an optional; other types stay as they are. Keeps optionals from nesting.
-fn flat(of: Type) -> Type {
-    match of {
+fn flat(type_: Type) -> Type {
+    match type_ {
         Type::Optional(inner) => *inner,
         other => other,
     }
@@ -358,8 +360,8 @@ fn literal(value: &Value) -> Type {
     }
 }
 
-fn indexed(of: &Type, index: &Type) -> Option<Type> {
-    match of {
+fn indexed(operand: &Type, index: &Type) -> Option<Type> {
+    match operand {
         Type::Dyn | Type::Undetermined => Some(Type::Dyn),
         Type::List(item) if index.fits(&Type::Int) || index.fits(&Type::Uint) => {
             Some((**item).clone().settled())
@@ -373,14 +375,14 @@ fn indexed(of: &Type, index: &Type) -> Option<Type> {
 
 fn binary(sign: &str, left: &Type, right: &Type) -> Option<Type> {
     // If one side is `Dyn`, the other decides the result's type, unless several results are possible.
-    let known_number = |of: &Type| (of.is_number() || *of == Type::Dyn).then(|| of.clone());
+    let known_number = |type_: &Type| (type_.is_number() || *type_ == Type::Dyn).then(|| type_.clone());
     match sign {
         "==" | "!=" => left.fits(right).then_some(Type::Bool),
         "<" | "<=" | ">" | ">=" => {
-            let is_ordered = |of: &Type| {
-                of.is_number()
+            let is_ordered = |type_: &Type| {
+                type_.is_number()
                     || matches!(
-                        of,
+                        type_,
                         Type::Bool
                             | Type::String
                             | Type::Bytes

@@ -8,22 +8,22 @@ use super::{
 pub const CONVERSIONS: [&str; 10] =
     ["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "type", "uint"];
 
-/// Converts `of` to the type called `to`.
-pub fn convert(to: &str, of: &Value) -> Evaluated {
+/// Converts `input` to the type called `to`.
+pub fn convert(to: &str, input: &Value) -> Evaluated {
     match to {
-        "bool" => to_bool(of),
-        "bytes" => match of {
-            Value::Bytes(_) => Ok(of.clone()),
+        "bool" => to_bool(input),
+        "bytes" => match input {
+            Value::Bytes(_) => Ok(input.clone()),
             Value::String(text) => Ok(Value::Bytes(text.as_bytes().into())),
             _ => failed(NO_OVERLOAD),
         },
-        "double" => to_double(of),
-        "int" => to_int(of),
-        "string" => to_string(of),
-        "uint" => to_uint(of),
-        "type" => Ok(Value::Type(of.type_name())),
-        "dyn" => Ok(of.clone()),
-        _ => time::convert(to, of),
+        "double" => to_double(input),
+        "int" => to_int(input),
+        "string" => to_string(input),
+        "uint" => to_uint(input),
+        "type" => Ok(Value::Type(input.type_name())),
+        "dyn" => Ok(input.clone()),
+        _ => time::convert(to, input),
     }
 }
 
@@ -31,9 +31,9 @@ fn no_such(to: &str) -> EvalError {
     EvalError::Failed(format!("type conversion error from 'string' to '{to}'"))
 }
 
-fn to_bool(of: &Value) -> Evaluated {
-    match of {
-        Value::Bool(_) => Ok(of.clone()),
+fn to_bool(input: &Value) -> Evaluated {
+    match input {
+        Value::Bool(_) => Ok(input.clone()),
         Value::String(text) => match &**text {
             "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(Value::Bool(true)),
             "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(Value::Bool(false)),
@@ -43,9 +43,9 @@ fn to_bool(of: &Value) -> Evaluated {
     }
 }
 
-fn to_double(of: &Value) -> Evaluated {
-    match of {
-        Value::Double(_) => Ok(of.clone()),
+fn to_double(input: &Value) -> Evaluated {
+    match input {
+        Value::Double(_) => Ok(input.clone()),
         Value::Int(number) => Ok(Value::Double(*number as f64)),
         Value::Uint(number) => Ok(Value::Double(*number as f64)),
         Value::String(text) => {
@@ -55,12 +55,12 @@ fn to_double(of: &Value) -> Evaluated {
     }
 }
 
-fn to_int(of: &Value) -> Evaluated {
+fn to_int(input: &Value) -> Evaluated {
     /// 2^63, the smallest number that overflows an int.
     const END: f64 = 9_223_372_036_854_775_808.0;
     let too_large = || EvalError::Failed("integer overflow".into());
-    match of {
-        Value::Int(_) => Ok(of.clone()),
+    match input {
+        Value::Int(_) => Ok(input.clone()),
         Value::Uint(number) => i64::try_from(*number).map(Value::Int).map_err(|_| too_large()),
         Value::Double(number) if number.abs() < END => Ok(Value::Int(*number as i64)),
         Value::Double(_) => Err(too_large()),
@@ -73,12 +73,12 @@ fn to_int(of: &Value) -> Evaluated {
     }
 }
 
-fn to_uint(of: &Value) -> Evaluated {
+fn to_uint(input: &Value) -> Evaluated {
     /// 2^64, the smallest number that overflows a uint.
     const END: f64 = 18_446_744_073_709_551_616.0;
     let too_large = || EvalError::Failed("unsigned integer overflow".into());
-    match of {
-        Value::Uint(_) => Ok(of.clone()),
+    match input {
+        Value::Uint(_) => Ok(input.clone()),
         Value::Int(number) => u64::try_from(*number).map(Value::Uint).map_err(|_| too_large()),
         Value::Double(number) if (0.0..END).contains(number) => Ok(Value::Uint(*number as u64)),
         Value::Double(_) => Err(too_large()),
@@ -89,9 +89,9 @@ fn to_uint(of: &Value) -> Evaluated {
     }
 }
 
-fn to_string(of: &Value) -> Evaluated {
-    match of {
-        Value::String(_) => Ok(of.clone()),
+fn to_string(input: &Value) -> Evaluated {
+    match input {
+        Value::String(_) => Ok(input.clone()),
         Value::Bytes(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => Ok(Value::text(text)),
             Err(_) => failed("invalid UTF-8 in bytes, cannot convert to string"),
@@ -101,9 +101,9 @@ fn to_string(of: &Value) -> Evaluated {
         | Value::Uint(_)
         | Value::Double(_)
         | Value::Timestamp(_)
-        | Value::Duration(_) => Ok(Value::text(of.to_string())),
+        | Value::Duration(_) => Ok(Value::text(input.to_string())),
         Value::Kubernetes(inner) if matches!(**inner, KubernetesValue::Ip(_) | KubernetesValue::Cidr(_)) => {
-            Ok(Value::text(of.to_string()))
+            Ok(Value::text(input.to_string()))
         }
         _ => failed(NO_OVERLOAD),
     }

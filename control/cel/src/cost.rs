@@ -131,16 +131,18 @@ impl Estimator {
                 let known = self.scope.get(name).and_then(|stack| stack.last());
                 (1, known.cloned().unwrap_or(Extent::Scalar(1)))
             }
-            Node::Select(of, field) | Node::OptionalSelect(of, field) => {
-                let (cost, of) = self.cost(of);
-                (cost.saturating_add(1), of.field(field))
+            Node::Select(operand, field) | Node::OptionalSelect(operand, field) => {
+                let (cost, operand) = self.cost(operand);
+                (cost.saturating_add(1), operand.field(field))
             }
-            Node::Has(of, _) => (self.cost(of).0, Extent::Scalar(1)),
-            Node::Index(of, index) | Node::OptionalIndex(of, index) => {
-                let ((cost, extent), (index, _)) = (self.cost(of), self.cost(index));
-                (sum([cost, index, 1]), self.item(of, &extent))
+            Node::Has(operand, _) => (self.cost(operand).0, Extent::Scalar(1)),
+            Node::Index(operand, index) | Node::OptionalIndex(operand, index) => {
+                let ((cost, extent), (index, _)) = (self.cost(operand), self.cost(index));
+                (sum([cost, index, 1]), self.item(operand, &extent))
             }
-            Node::Not(of) | Node::Negate(of) => (self.cost(of).0.saturating_add(1), Extent::Scalar(1)),
+            Node::Not(operand) | Node::Negate(operand) => {
+                (self.cost(operand).0.saturating_add(1), Extent::Scalar(1))
+            }
             Node::Binary(sign, left, right) => {
                 let (left, right) = (self.cost(left), self.cost(right));
                 binary(sign, left, right)
@@ -156,9 +158,9 @@ impl Estimator {
                 let mut cost = LIST_COST;
                 let mut extent: Option<Extent> = None;
                 for (_, item) in items {
-                    let (own, of) = self.cost(item);
+                    let (own, item_extent) = self.cost(item);
                     cost = cost.saturating_add(own);
-                    extent = Some(extent.map_or(of.clone(), |known| known.or(of)));
+                    extent = Some(extent.map_or(item_extent.clone(), |known| known.or(item_extent)));
                 }
                 let item = extent.unwrap_or(Extent::Scalar(0));
                 (cost, Extent::List(items.len() as u64, Box::new(item)))
@@ -167,9 +169,9 @@ impl Estimator {
                 let mut cost = MAP_COST;
                 let mut extent: Option<Extent> = None;
                 for (_, key, value) in entries {
-                    let (own, of) = self.cost(value);
+                    let (own, value_extent) = self.cost(value);
                     cost = sum([cost, own, self.cost(key).0]);
-                    extent = Some(extent.map_or(of.clone(), |known| known.or(of)));
+                    extent = Some(extent.map_or(value_extent.clone(), |known| known.or(value_extent)));
                 }
                 let value = extent.unwrap_or(Extent::Scalar(0));
                 (cost, Extent::Map(entries.len() as u64, Box::new(value)))
@@ -210,12 +212,12 @@ impl Estimator {
         (paid.saturating_add(own), extent)
     }
 
-    /// The extent of the items of the list or map `of`, whose own extent is `extent`.
-    fn item(&self, of: &Expr, extent: &Extent) -> Extent {
+    /// The extent of the items of the list or map `operand`, whose own extent is `extent`.
+    fn item(&self, operand: &Expr, extent: &Extent) -> Extent {
         // Items of a computed list have no path in the schema, and Kubernetes takes the size of the schema's root for
         // them. That is too low, but published rules depend on it. The budget at run time still applies.
         let is_computed = matches!(
-            of.node,
+            operand.node,
             Node::Choice(..) | Node::Binary(..) | Node::Call(..) | Node::Macro(..) | Node::List(..)
         );
         if is_computed { extent.item().at_most(self.root_size) } else { extent.item() }
@@ -325,12 +327,12 @@ fn sorting(size: u64, item: &Extent) -> (u64, u64) {
 }
 
 /// Like [`function`], for functions that return a list: here integer literals among the arguments matter.
-fn list(name: &str, of: Option<&Extent>, args: &[Expr]) -> Costed {
+fn list(name: &str, receiver: Option<&Extent>, args: &[Expr]) -> Costed {
     let number = |at: usize, unknown: u64| match args.get(at).map(|arg| &arg.node) {
         Some(Node::Literal(Value::Int(number))) => u64::try_from(*number).unwrap_or(0),
         _ => unknown,
     };
-    let (size, item) = of.map_or((1, Extent::Unknown), |of| (of.size(), of.item()));
+    let (size, item) = receiver.map_or((1, Extent::Unknown), |receiver| (receiver.size(), receiver.item()));
     let linear = |size: u64, factor: u64| (sum([size.saturating_mul(factor), 1, LIST_COST]), size);
     let ((cost, size), item) = match (name, item) {
         ("lists.range", _) => (linear(number(0, u64::MAX), 1), Extent::Scalar(1)),
@@ -377,7 +379,7 @@ fn function(name: &str, args: &[Extent]) -> Costed {
         }
         "split" => (walk(2.0 * TRAVERSAL), Extent::List(size(0), Box::new(text(size(0))))),
         "join" => {
-            let items = size(0).saturating_mul(args.first().map_or(0, |of| of.item().size()));
+            let items = size(0).saturating_mul(args.first().map_or(0, |first| first.item().size()));
             let between = size(0).saturating_sub(1).saturating_mul(args.get(1).map_or(0, Extent::size));
             let size = items.saturating_add(between);
             (traversed(size, TRAVERSAL), text(size))
@@ -412,7 +414,7 @@ fn function(name: &str, args: &[Extent]) -> Costed {
         "containsIP" | "containsCIDR" => {
             // An address that is given as text is parsed first.
             let read = match args.get(1) {
-                Some(of @ (Extent::Text(_) | Extent::Unknown)) => traversed(of.size(), TRAVERSAL),
+                Some(receiver @ (Extent::Text(_) | Extent::Unknown)) => traversed(receiver.size(), TRAVERSAL),
                 _ => 0,
             };
             (read.saturating_add(if name == "containsIP" { 4 } else { 7 }), nothing)

@@ -86,39 +86,39 @@ impl<'a> Evaluation<'a> {
         match &expr.node {
             Node::Literal(value) => Ok(value.clone()),
             Node::Name(name) => self.name(name),
-            Node::Select(of, field) => {
-                if let Some((start, name)) = functions::type_with_dots(of, field)
+            Node::Select(operand, field) => {
+                if let Some((start, name)) = functions::type_with_dots(operand, field)
                     && !self.knows(start)
                 {
                     return Ok(Value::Type(name));
                 }
-                let of = self.run(of)?;
-                select(&of, field, self.budget)
+                let operand = self.run(operand)?;
+                select(&operand, field, self.budget)
             }
-            Node::OptionalSelect(of, field) => {
-                let of = self.run(of)?;
-                optional_field(&of, field, self.budget)
+            Node::OptionalSelect(operand, field) => {
+                let operand = self.run(operand)?;
+                optional_field(&operand, field, self.budget)
             }
-            Node::Has(of, field) => {
-                let of = self.run(of)?;
-                has(&of, field).map(Value::Bool)
+            Node::Has(operand, field) => {
+                let operand = self.run(operand)?;
+                has(&operand, field).map(Value::Bool)
             }
-            Node::Index(of, index) => {
-                let (of, index) = (self.run(of)?, self.run(index)?);
-                operators::index(&of, &index)
+            Node::Index(operand, index) => {
+                let (operand, index) = (self.run(operand)?, self.run(index)?);
+                operators::index(&operand, &index)
             }
-            Node::OptionalIndex(of, index) => {
-                let (of, index) = (self.run(of)?, self.run(index)?);
-                operators::optional_index(&of, &index)
+            Node::OptionalIndex(operand, index) => {
+                let (operand, index) = (self.run(operand)?, self.run(index)?);
+                operators::optional_index(&operand, &index)
             }
             Node::Call(target, name, args) => self.call(target.as_deref(), name, args),
-            Node::Not(of) => match self.run(of)? {
+            Node::Not(operand) => match self.run(operand)? {
                 Value::Bool(flag) => Ok(Value::Bool(!flag)),
                 _ => failed(NO_OVERLOAD),
             },
-            Node::Negate(of) => {
-                let of = self.run(of)?;
-                operators::negate(&of)
+            Node::Negate(operand) => {
+                let operand = self.run(operand)?;
+                operators::negate(&operand)
             }
             Node::Binary(sign, left, right) => {
                 let (left, right) = (self.run(left)?, self.run(right)?);
@@ -259,9 +259,9 @@ impl<'a> Evaluation<'a> {
 /// The error for `list.field`.
 const NO_FIELDS: &str = "unsupported index type 'string' in list";
 
-fn select(of: &Value, field: &str, budget: &mut Budget) -> Evaluated {
+fn select(operand: &Value, field: &str, budget: &mut Budget) -> Evaluated {
     let missing = || failed(format!("no such key: {field}"));
-    match of {
+    match operand {
         Value::Kubernetes(inner) => match &**inner {
             KubernetesValue::LazyObject(record) => record.get(field, budget).unwrap_or_else(missing),
             KubernetesValue::Message(message) => {
@@ -274,14 +274,14 @@ fn select(of: &Value, field: &str, budget: &mut Budget) -> Evaluated {
             let found = map.get(&Key::text(field)).or_else(|| map.get(&Key::text(&unescape(field))));
             found.cloned().map_or_else(missing, Ok)
         }
-        Value::Optional(_) => optional_field(of, field, budget),
+        Value::Optional(_) => optional_field(operand, field, budget),
         Value::List(_) => failed(NO_FIELDS),
         _ => missing(),
     }
 }
 
-fn has(of: &Value, field: &str) -> Result<bool, EvalError> {
-    match of {
+fn has(operand: &Value, field: &str) -> Result<bool, EvalError> {
+    match operand {
         Value::Map(map) => {
             let is_there = |name: &str| map.contains_key(&Key::text(name));
             Ok(is_there(field) || is_there(&unescape(field)))
@@ -299,10 +299,10 @@ fn has(of: &Value, field: &str) -> Result<bool, EvalError> {
 }
 
 /// `of.?field`
-fn optional_field(of: &Value, field: &str, budget: &mut Budget) -> Evaluated {
-    match of {
+fn optional_field(operand: &Value, field: &str, budget: &mut Budget) -> Evaluated {
+    match operand {
         Value::Optional(Some(value)) => optional_field(value, field, budget),
-        of if has(of, field)? => select(of, field, budget).map(Value::some),
+        operand if has(operand, field)? => select(operand, field, budget).map(Value::some),
         _ => Ok(Value::Optional(None)),
     }
 }

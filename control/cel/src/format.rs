@@ -100,9 +100,9 @@ fn precision(text: &str) -> Result<(Option<usize>, &str), String> {
 
 impl Clause {
     /// Whether the placeholder accepts a value of that type.
-    pub fn takes(&self, of: &Type) -> bool {
-        let is_whole = matches!(of, Type::Int | Type::Uint);
-        match of {
+    pub fn takes(&self, type_: &Type) -> bool {
+        let is_whole = matches!(type_, Type::Int | Type::Uint);
+        match type_ {
             Type::Dyn | Type::Undetermined => true,
             Type::String => matches!(self.verb, 's' | 'f' | 'e' | 'x' | 'X'),
             Type::Double => matches!(self.verb, 's' | 'f' | 'e'),

@@ -230,11 +230,11 @@ fn named(word: &str) -> Type {
 }
 
 /// If `of.field` is a type name with dots, such as `net.IP`: its first part and the whole name.
-pub fn type_with_dots(of: &Expr, field: &str) -> Option<(&'static str, &'static str)> {
+pub fn type_with_dots(operand: &Expr, field: &str) -> Option<(&'static str, &'static str)> {
     let ends_so = |name: &str| name.strip_suffix(field).is_some_and(|start| start.ends_with('.'));
     let name = TYPE_NAMES.iter().find(|name| ends_so(name))?;
     let (start, _) = name.split_once('.')?;
-    (format!("{}.{field}", of.path()?) == **name).then_some((start, *name))
+    (format!("{}.{field}", operand.path()?) == **name).then_some((start, *name))
 }
 
 /// Calls a function. If `is_member`, the receiver is the first of `args`.
@@ -271,8 +271,8 @@ fn wrong_arguments(name: &str, args: &[Value]) -> String {
 
 fn run(name: &str, is_member: bool, args: &[Value], budget: &mut Budget) -> Evaluated {
     match (name, args) {
-        ("size", [of]) => size(of),
-        (_, [of]) if !is_member && CONVERSIONS.contains(&name) => convert(name, of),
+        ("size", [operand]) => size(operand),
+        (_, [operand]) if !is_member && CONVERSIONS.contains(&name) => convert(name, operand),
         (_, [Value::Timestamp(_) | Value::Duration(_), ..]) if is_member => time::call(name, args),
         (_, [Value::Kubernetes(inner), rest @ ..]) if is_member || name == "sign" => {
             if let ("check", KubernetesValue::Access(_)) = (name, &**inner) {
@@ -280,15 +280,15 @@ fn run(name: &str, is_member: bool, args: &[Value], budget: &mut Budget) -> Eval
             }
             inner.call(name, rest)
         }
-        (_, [Value::Optional(of), ..]) if is_member => optional(name, of.as_deref()),
-        (_, [Value::String(of), rest @ ..]) if is_member => text::call(name, of, rest, budget),
-        ("matches", [Value::String(of), pattern]) => {
-            text::call(name, of, std::slice::from_ref(pattern), budget)
+        (_, [Value::Optional(operand), ..]) if is_member => optional(name, operand.as_deref()),
+        (_, [Value::String(operand), rest @ ..]) if is_member => text::call(name, operand, rest, budget),
+        ("matches", [Value::String(operand), pattern]) => {
+            text::call(name, operand, std::slice::from_ref(pattern), budget)
         }
         (_, [Value::List(items), rest @ ..]) if is_member => lists::call(name, items, rest, budget),
-        ("optional.of", [of]) => Ok(Value::some(of.clone())),
-        ("optional.ofNonZeroValue", [of]) => {
-            Ok(Value::Optional((!is_zero(of)).then(|| Box::new(of.clone()))))
+        ("optional.of", [operand]) => Ok(Value::some(operand.clone())),
+        ("optional.ofNonZeroValue", [operand]) => {
+            Ok(Value::Optional((!is_zero(operand)).then(|| Box::new(operand.clone()))))
         }
         ("optional.none", []) => Ok(Value::Optional(None)),
         ("optional.unwrap", [Value::List(items)]) => {
@@ -298,28 +298,28 @@ fn run(name: &str, is_member: bool, args: &[Value], budget: &mut Budget) -> Eval
         ("sets.contains" | "sets.equivalent" | "sets.intersects", [Value::List(one), Value::List(other)]) => {
             let weight: u64 = args.iter().map(Value::weight).sum();
             budget.charge(weight + (one.len() * other.len()) as u64)?;
-            let has_all = |of: &[Value], items: &[Value]| items.iter().all(|item| of.contains(item));
+            let has_all = |list: &[Value], items: &[Value]| items.iter().all(|item| list.contains(item));
             Ok(Value::Bool(match name {
                 "sets.contains" => has_all(one, other),
                 "sets.equivalent" => has_all(one, other) && has_all(other, one),
                 _ => one.iter().any(|item| other.contains(item)),
             }))
         }
-        ("strings.quote", [Value::String(of)]) => Ok(Value::text(text::quote(of))),
+        ("strings.quote", [Value::String(operand)]) => Ok(Value::text(text::quote(operand))),
         ("lists.range", [Value::Int(end)]) => {
             budget.charge((*end).max(0) as u64)?;
             Ok(Value::list((0..*end).map(Value::Int).collect()))
         }
-        ("jsonpatch.escapeKey", [Value::String(of)]) => {
-            Ok(Value::text(of.replace('~', "~0").replace('/', "~1")))
+        ("jsonpatch.escapeKey", [Value::String(operand)]) => {
+            Ok(Value::text(operand.replace('~', "~0").replace('/', "~1")))
         }
         _ if !is_member => KubernetesValue::make(name, args),
         _ => failed(NO_OVERLOAD),
     }
 }
 
-fn size(of: &Value) -> Evaluated {
-    Ok(Value::Int(match of {
+fn size(operand: &Value) -> Evaluated {
+    Ok(Value::Int(match operand {
         Value::String(text) => text.chars().count() as i64,
         Value::Bytes(bytes) => bytes.len() as i64,
         Value::List(items) => items.len() as i64,
@@ -328,17 +328,17 @@ fn size(of: &Value) -> Evaluated {
     }))
 }
 
-fn optional(name: &str, of: Option<&Value>) -> Evaluated {
-    match (name, of) {
-        ("hasValue", of) => Ok(Value::Bool(of.is_some())),
+fn optional(name: &str, operand: Option<&Value>) -> Evaluated {
+    match (name, operand) {
+        ("hasValue", operand) => Ok(Value::Bool(operand.is_some())),
         ("value", Some(value)) => Ok(value.clone()),
         ("value", None) => failed("optional.none() dereference"),
         _ => failed(NO_OVERLOAD),
     }
 }
 
-fn is_zero(of: &Value) -> bool {
-    match of {
+fn is_zero(operand: &Value) -> bool {
+    match operand {
         Value::Null => true,
         Value::Bool(flag) => !flag,
         Value::Int(number) => *number == 0,

@@ -189,7 +189,7 @@ impl KubernetesValue {
             });
         }
         match self {
-            Self::Quantity(of) => of_quantity(*of, name, args),
+            Self::Quantity(quantity) => of_quantity(*quantity, name, args),
             Self::Ip(address) => of_address(*address, name, args),
             Self::Cidr(network) => of_network(*network, name, args),
             Self::Url(url) if args.is_empty() => url.call(name),
@@ -206,7 +206,7 @@ impl KubernetesValue {
     }
 }
 
-fn of_quantity(of: Quantity, name: &str, args: &[Value]) -> Evaluated {
+fn of_quantity(quantity: Quantity, name: &str, args: &[Value]) -> Evaluated {
     let other = match args {
         [] => None,
         [Value::Int(number)] => Some(Quantity::from_units(*number, quantity::Format::DecimalSi)),
@@ -217,20 +217,19 @@ fn of_quantity(of: Quantity, name: &str, args: &[Value]) -> Evaluated {
         _ => return failed(NO_OVERLOAD),
     };
     match (name, other) {
-        ("sign", None) => Ok(Value::Int(of.nanos().signum() as i64)),
-        ("isInteger", None) => Ok(Value::Bool(whole(of).is_some())),
-        ("asInteger", None) => {
-            whole(of).map_or_else(|| failed("cannot convert value to integer"), |whole| Ok(Value::Int(whole)))
-        }
-        ("asApproximateFloat", None) => Ok(Value::Double(of.nanos() as f64 / 1e9)),
-        ("add", Some(other)) => Ok(KubernetesValue::Quantity(of + other).value()),
-        ("sub", Some(other)) => Ok(KubernetesValue::Quantity(of - other).value()),
+        ("sign", None) => Ok(Value::Int(quantity.nanos().signum() as i64)),
+        ("isInteger", None) => Ok(Value::Bool(whole(quantity).is_some())),
+        ("asInteger", None) => whole(quantity)
+            .map_or_else(|| failed("cannot convert value to integer"), |whole| Ok(Value::Int(whole))),
+        ("asApproximateFloat", None) => Ok(Value::Double(quantity.nanos() as f64 / 1e9)),
+        ("add", Some(other)) => Ok(KubernetesValue::Quantity(quantity + other).value()),
+        ("sub", Some(other)) => Ok(KubernetesValue::Quantity(quantity - other).value()),
         _ => failed(NO_OVERLOAD),
     }
 }
 
-fn whole(of: Quantity) -> Option<i64> {
-    i64::try_from(of.nanos() / 1_000_000_000).ok().filter(|_| of.is_whole())
+fn whole(quantity: Quantity) -> Option<i64> {
+    i64::try_from(quantity.nanos() / 1_000_000_000).ok().filter(|_| quantity.is_whole())
 }
 
 /// Parses an IP address. As in Kubernetes, zones and IPv4-mapped IPv6 addresses are refused.
@@ -297,8 +296,8 @@ fn of_network(network: IpNet, name: &str, args: &[Value]) -> Evaluated {
         ("ip", []) => Ok(KubernetesValue::Ip(network.addr()).value()),
         ("masked", []) => Ok(KubernetesValue::Cidr(network.trunc()).value()),
         ("prefixLength", []) => Ok(Value::Int(network.prefix_len().into())),
-        ("containsIP" | "containsCIDR", [of]) => {
-            let inner = match of {
+        ("containsIP" | "containsCIDR", [argument]) => {
+            let inner = match argument {
                 Value::Kubernetes(inner) => Some((**inner).clone()),
                 Value::String(text) if name == "containsIP" => {
                     self::address(text).ok().map(KubernetesValue::Ip)

@@ -122,9 +122,9 @@ impl LiteralCheck<'_> {
 
     /// The first mismatch between a placeholder and `value`, or a part of it, with its position.
     fn format_mismatch(&self, clause: Clause, value: &Expr) -> Option<(usize, String)> {
-        let of = self.parts.get(&value.at)?;
-        if !clause.takes(of) {
-            return Some((value.at, clause.wrong_type(&of.runtime_name())));
+        let type_ = self.parts.get(&value.at)?;
+        if !clause.takes(type_) {
+            return Some((value.at, clause.wrong_type(&type_.runtime_name())));
         }
         let is_nested = matches!(value.node, Node::List(_) | Node::Map(_));
         is_nested.then(|| value.children())?.into_iter().find_map(|part| self.format_mismatch(clause, part))
@@ -158,8 +158,8 @@ fn constant(expr: &Expr) -> Result<Option<Value>, EvalError> {
     let parts = expr.children().into_iter().map(constant).collect::<Result<Vec<_>, _>>()?;
     let Node::Call(target, name, _) = &expr.node else { return Ok(None) };
     match (target, &**name, parts.as_slice()) {
-        (None, name, [Some(of)]) if CONVERSIONS.contains(&name) => {
-            functions::call(name, false, std::slice::from_ref(of), &mut Budget::new(u64::MAX)).map(Some)
+        (None, name, [Some(argument)]) if CONVERSIONS.contains(&name) => {
+            functions::call(name, false, std::slice::from_ref(argument), &mut Budget::new(u64::MAX)).map(Some)
         }
         (None, "matches", [_, Some(Value::String(pattern))])
         | (Some(_), "matches" | "find" | "findAll", [_, Some(Value::String(pattern)), ..]) => {

@@ -20,8 +20,8 @@ fn no_overload(sign: &str, left: &Value) -> Evaluated {
     if is_known { failed(NO_OVERLOAD) } else { failed(format!("{NO_OVERLOAD}: _{sign}_")) }
 }
 
-pub fn negate(of: &Value) -> Evaluated {
-    match of {
+pub fn negate(operand: &Value) -> Evaluated {
+    match operand {
         Value::Int(number) => {
             number.checked_neg().map_or_else(|| failed("integer overflow"), |number| Ok(Value::Int(number)))
         }
@@ -31,30 +31,30 @@ pub fn negate(of: &Value) -> Evaluated {
     }
 }
 
-pub fn index(of: &Value, index: &Value) -> Evaluated {
-    if let Value::Optional(_) = of {
-        return optional_index(of, index);
+pub fn index(operand: &Value, index: &Value) -> Evaluated {
+    if let Value::Optional(_) = operand {
+        return optional_index(operand, index);
     }
-    if let Some(found) = find(of, index)? {
+    if let Some(found) = find(operand, index)? {
         return Ok(found);
     }
-    failed(match of {
+    failed(match operand {
         Value::List(_) => format!("index out of bounds: {index}"),
         _ => format!("no such key: {}", index.unquoted()),
     })
 }
 
 /// `of[?index]`
-pub fn optional_index(of: &Value, index: &Value) -> Evaluated {
-    match of {
+pub fn optional_index(operand: &Value, index: &Value) -> Evaluated {
+    match operand {
         Value::Optional(None) => Ok(Value::Optional(None)),
         Value::Optional(Some(value)) => optional_index(value, index),
-        of => Ok(Value::Optional(find(of, index)?.map(Box::new))),
+        operand => Ok(Value::Optional(find(operand, index)?.map(Box::new))),
     }
 }
 
-fn find(of: &Value, index: &Value) -> Result<Option<Value>, EvalError> {
-    match (of, Key::of(index)) {
+fn find(operand: &Value, index: &Value) -> Result<Option<Value>, EvalError> {
+    match (operand, Key::of(index)) {
         (Value::List(items), Some(Key::Number(number))) => {
             Ok(usize::try_from(number).ok().and_then(|index| items.get(index)).cloned())
         }

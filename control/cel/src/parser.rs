@@ -195,13 +195,13 @@ impl Parser<'_> {
         while self.takes(sign) {
             signs += 1;
         }
-        let of = self.member()?;
+        let operand = self.member()?;
         if signs == 0 {
-            return self.check_int_range(of);
+            return self.check_int_range(operand);
         }
         if sign == "-" {
             // The minus sign becomes part of the literal, so that the smallest int can be written.
-            let negated = match &of.node {
+            let negated = match &operand.node {
                 Node::Literal(Value::Int(number)) => number.checked_neg().map(Value::Int),
                 Node::Literal(Value::Double(number)) => Some(Value::Double(-number)),
                 Node::Literal(Value::Uint(number)) if *number == 1 << 63 => Some(Value::Int(i64::MIN)),
@@ -211,12 +211,12 @@ impl Parser<'_> {
                 return self.make(at, Node::Literal(value));
             }
         }
-        let of = self.check_int_range(of)?;
+        let operand = self.check_int_range(operand)?;
         if signs % 2 == 0 {
-            return Ok(of);
+            return Ok(operand);
         }
         let make = if sign == "!" { Node::Not } else { Node::Negate };
-        self.make(at, make(Box::new(of)))
+        self.make(at, make(Box::new(operand)))
     }
 
     /// Refuses `9223372036854775808` without a minus sign: only its negation is an int.
@@ -227,13 +227,13 @@ impl Parser<'_> {
     }
 
     fn member(&mut self) -> Parsed {
-        let mut of = self.primary()?;
+        let mut operand = self.primary()?;
         loop {
             let at = self.at();
             if self.takes(".") {
                 if self.takes("?") {
                     let field = self.field()?;
-                    of = self.make(at, Node::OptionalSelect(Box::new(of), field))?;
+                    operand = self.make(at, Node::OptionalSelect(Box::new(operand), field))?;
                     continue;
                 }
                 let is_plain = matches!(self.peek(), Token::Name(_));
@@ -241,24 +241,24 @@ impl Parser<'_> {
                 let open = self.at();
                 if is_plain && self.takes("(") {
                     let args = self.list(")")?;
-                    of = self.call(open, Some(of), name, args)?;
+                    operand = self.call(open, Some(operand), name, args)?;
                 } else {
-                    of = self.make(at, Node::Select(Box::new(of), name))?;
+                    operand = self.make(at, Node::Select(Box::new(operand), name))?;
                 }
             } else if self.takes("[") {
                 let is_optional = self.takes("?");
                 let index = self.expression()?;
                 self.expect("]")?;
                 let make = if is_optional { Node::OptionalIndex } else { Node::Index };
-                of = self.make(at, make(Box::new(of), Box::new(index)))?;
+                operand = self.make(at, make(Box::new(operand), Box::new(index)))?;
             } else if self.is("{")
-                && let Some(name) = of.path()
+                && let Some(name) = operand.path()
             {
                 self.next += 1;
                 let fields = self.fields()?;
-                of = self.make(of.at, Node::Message(name, fields))?;
+                operand = self.make(operand.at, Node::Message(name, fields))?;
             } else {
-                return Ok(of);
+                return Ok(operand);
             }
         }
     }
@@ -362,7 +362,7 @@ impl Parser<'_> {
         if target.is_none() && name == "has" && args.len() == 1 {
             let arg = args.remove(0);
             return match arg.node {
-                Node::Select(of, field) => self.make(at, Node::Has(of, field)),
+                Node::Select(operand, field) => self.make(at, Node::Has(operand, field)),
                 _ => Err(lexer::error(self.source, arg.at, "invalid argument to has() macro")),
             };
         }

@@ -116,7 +116,7 @@ impl PartialOrd for Version {
 
 impl Ord for Version {
     fn cmp(&self, other: &Self) -> Ordering {
-        let numbers = |of: &Self| (of.major, of.minor, of.patch);
+        let numbers = |version: &Self| (version.major, version.minor, version.patch);
         numbers(self).cmp(&numbers(other)).then_with(|| {
             // A prerelease comes before its release.
             match (self.prerelease.is_empty(), other.prerelease.is_empty()) {

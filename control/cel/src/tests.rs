@@ -302,9 +302,9 @@ fn expressions() -> impl Strategy<Value = String> {
             (inner.clone(), sign, inner.clone())
                 .prop_map(|(one, sign, other)| format!("({one} {sign} {other})")),
             (inner.clone(), method, proptest::collection::vec(inner.clone(), 0..3))
-                .prop_map(|(of, name, args)| format!("{of}.{name}({})", args.join(", "))),
-            (inner.clone(), inner.clone()).prop_map(|(of, body)| format!("{of}.map(x, {body})")),
-            (inner.clone(), inner.clone()).prop_map(|(of, index)| format!("{of}[{index}]")),
+                .prop_map(|(operand, name, args)| format!("{operand}.{name}({})", args.join(", "))),
+            (inner.clone(), inner.clone()).prop_map(|(operand, body)| format!("{operand}.map(x, {body})")),
+            (inner.clone(), inner.clone()).prop_map(|(operand, index)| format!("{operand}[{index}]")),
             (inner.clone(), inner).prop_map(|(one, other)| format!("[{one}, {other}]")),
         ]
     })

@@ -122,9 +122,9 @@ pub fn subtract_durations(one: SignedDuration, other: SignedDuration) -> Evaluat
 }
 
 /// The conversions `timestamp(…)` and `duration(…)`.
-pub fn convert(to: &str, of: &Value) -> Evaluated {
-    match (to, of) {
-        ("timestamp", Value::Timestamp(_)) | ("duration", Value::Duration(_)) => Ok(of.clone()),
+pub fn convert(to: &str, input: &Value) -> Evaluated {
+    match (to, input) {
+        ("timestamp", Value::Timestamp(_)) | ("duration", Value::Duration(_)) => Ok(input.clone()),
         ("timestamp", Value::String(text)) => {
             let Some(written) = rfc3339::read(text, rfc3339::SECONDS) else {
                 return failed("type conversion error from 'string' to 'google.protobuf.Timestamp'");

@@ -32,9 +32,9 @@ pub fn reference<T: Object>(object: &T) -> ObjectReference {
 }
 
 /// Writes an event about the object, without any other change.
-pub fn tell<T: Object>(object: &T, event: Event) -> Write {
+pub fn emit_event<T: Object>(object: &T, event: Event) -> Write {
     let report = Report { about: reference(object), success: Some(event), failure: None };
-    Write::from(Action::Tell).reported(report)
+    Write::from(Action::EmitEvent).reported(report)
 }
 
 pub fn is_deleting<T: Object>(object: &T) -> bool {

@@ -38,7 +38,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
-    common::{reference, tell, until},
+    common::{emit_event, reference, until},
     framework::{
         Action, Cache, Change, ClusterView, Controller, Effect, Event, Hub, Member, Plan, Report, Sleeper,
         Write, controller_of, decoded,
@@ -87,7 +87,7 @@ impl Traffic {
     fn set_wanted(&self, node: String, services: HashSet<String>, now: Timestamp) {
         let mut wanted = self.wanted.lock();
         let old = wanted.insert(node, services).unwrap_or_default();
-        let is_wanted = |service: &String| wanted.values().any(|of_node| of_node.contains(service));
+        let is_wanted = |service: &String| wanted.values().any(|node_wanted| node_wanted.contains(service));
         let mut until = self.wanted_until.lock();
         until.retain(|_, time| now.duration_since(*time) < REMEMBER);
         until.extend(old.into_iter().filter(|service| !is_wanted(service)).map(|service| (service, now)));
@@ -102,10 +102,10 @@ impl Traffic {
     /// Whether any of these Services has pending connections.
     fn is_any_wanted(&self, mut services: impl Iterator<Item = Arc<Service>>) -> bool {
         let wanted = self.wanted.lock();
-        wanted.values().any(|of_node| !of_node.is_empty())
+        wanted.values().any(|node_wanted| !node_wanted.is_empty())
             && services.any(|service| {
                 let name = full_name(&service);
-                wanted.values().any(|of_node| of_node.contains(&name))
+                wanted.values().any(|node_wanted| node_wanted.contains(&name))
             })
     }
 
@@ -240,11 +240,12 @@ fn warn_of_ingresses(service: &Service, cache: &Cache) -> Vec<Write> {
              controller to use that instead of pod addresses, or remove the workload's idle-timeout",
             service.name()
         );
-        tell(&*ingress, Event::warning("BackendSleeps", message))
+        emit_event(&*ingress, Event::warning("BackendSleeps", message))
     };
     let is_configured = |ingress: &Ingress| {
-        let mut annotations =
-            [&ingress.metadata, &service.metadata].into_iter().flat_map(|of| of.annotations.iter().flatten());
+        let mut annotations = [&ingress.metadata, &service.metadata]
+            .into_iter()
+            .flat_map(|metadata| metadata.annotations.iter().flatten());
         annotations.any(|(name, value)| THROUGH_SERVICE.contains(&name.as_str()) && value == "true")
     };
     (cache.list::<Ingress>(Some(service.namespace())))
@@ -262,8 +263,9 @@ fn is_served_by_naru(ingress: &Ingress, cache: &Cache) -> bool {
 /// The names of the Services to which an Ingress leads.
 fn backends(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    let of_paths = rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend);
-    let all = of_paths.chain(ingress.spec.iter().flat_map(|spec| &spec.default_backend));
+    let path_backends =
+        rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).map(|path| &path.backend);
+    let all = path_backends.chain(ingress.spec.iter().flat_map(|spec| &spec.default_backend));
     all.filter_map(|backend| Some(backend.service.as_ref()?.name.as_str()))
 }
 
@@ -368,10 +370,10 @@ impl IdleWorkloads {
         if until(view.now, counts.taken_at) > MAX_AGE {
             return Rest::Unknown;
         }
-        let is_told = |node: &str| counts.nodes.contains(node);
+        let has_reported = |node: &str| counts.nodes.contains(node);
         let mut ready_nodes = view.cache.list::<Node>(None).filter(|node| is_node_ready(node));
-        if !ready_nodes.all(|node| is_told(node.name()))
-            || !pods.iter().all(|pod| pod.brief.node_name.as_deref().is_none_or(is_told))
+        if !ready_nodes.all(|node| has_reported(node.name()))
+            || !pods.iter().all(|pod| pod.brief.node_name.as_deref().is_none_or(has_reported))
         {
             return Rest::Lasts(RETRY);
         }

@@ -103,7 +103,8 @@ fn warnings(spec: &ValidatingAdmissionPolicySpec, kinds: &Kinds) -> Vec<Expressi
 /// The types that the policy names without wildcards, sorted by group, version and kind.
 fn types(spec: &ValidatingAdmissionPolicySpec, kinds: &Kinds) -> Vec<Arc<Served>> {
     let mut found: Vec<Arc<Served>> = Vec::new();
-    let rules = spec.match_constraints.iter().flat_map(|of| of.resource_rules.iter().flatten());
+    let rules =
+        spec.match_constraints.iter().flat_map(|constraints| constraints.resource_rules.iter().flatten());
     for (group, version, resource) in rules.flat_map(named) {
         if let Some(served) = kinds.find(&group, &version, &resource)
             && found.len() < MAX_TYPES

@@ -49,13 +49,13 @@ impl Reconciler for ServiceCidrs {
     fn reconcile(&self, range: &ServiceCIDR, view: &ClusterView<'_>) -> Plan {
         let Some(deleted) = &range.metadata.deletion_timestamp else {
             let mut plan = protect(range, SERVICE_CIDR_FINALIZER, || true);
-            plan.then(tell(range, true, view));
+            plan.then(report_readiness(range, true, view));
             return plan;
         };
         let mut plan = Plan::nothing();
         let end = deleted.0 + GRACE;
         if is_needed(range, view.cache) {
-            plan.then(tell(range, false, view));
+            plan.then(report_readiness(range, false, view));
         } else if view.now < end {
             plan.requeue_after(until(end, view.now));
         } else {
@@ -84,7 +84,7 @@ fn is_needed(range: &ServiceCIDR, cache: &Cache) -> bool {
 }
 
 /// Writes the condition `Ready`, if it has changed.
-fn tell(range: &ServiceCIDR, is_ready: bool, view: &ClusterView<'_>) -> Option<Write> {
+fn report_readiness(range: &ServiceCIDR, is_ready: bool, view: &ClusterView<'_>) -> Option<Write> {
     let (status, reason, message) = if is_ready {
         ("True", "", "Kubernetes Service CIDR is ready")
     } else {
@@ -93,8 +93,10 @@ fn tell(range: &ServiceCIDR, is_ready: bool, view: &ClusterView<'_>) -> Option<W
         ("False", "Terminating", message)
     };
     let conditions = range.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let told = condition::find(conditions, "Ready");
-    if told.is_some_and(|told| told.status == status && told.reason == reason && told.message == message) {
+    let current = condition::find(conditions, "Ready");
+    if current.is_some_and(|current| {
+        current.status == status && current.reason == reason && current.message == message
+    }) {
         return None;
     }
     let condition = json!({

@@ -272,7 +272,7 @@ impl SimulatedCluster {
                 self.update(key, value, false);
                 Ok(key.name().into())
             }
-            Action::Tell => Ok(String::new()),
+            Action::EmitEvent => Ok(String::new()),
             Action::Effect(effect) => {
                 futures::executor::block_on(effect.run());
                 Ok(String::new())

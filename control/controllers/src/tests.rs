@@ -100,7 +100,9 @@ impl Cluster {
         let slices = self.list::<EndpointSlice>();
         let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         endpoints
-            .filter(|endpoint| endpoint.conditions.as_ref().is_some_and(|of| of.ready == Some(true)))
+            .filter(|endpoint| {
+                endpoint.conditions.as_ref().is_some_and(|conditions| conditions.ready == Some(true))
+            })
             .count()
     }
 }

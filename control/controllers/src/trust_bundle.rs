@@ -55,10 +55,10 @@ impl Controller for TrustBundle {
             }
             Some(_) => (),
         }
-        let of_signer = view.cache.list::<ClusterTrustBundle>(None).filter(|bundle| {
+        let signer_bundles = view.cache.list::<ClusterTrustBundle>(None).filter(|bundle| {
             bundle.spec.signer_name.as_deref() == Some(SIGNER) && bundle.name() != key.name()
         });
-        plan.then(of_signer.map(|bundle| Write::delete(&*bundle)));
+        plan.then(signer_bundles.map(|bundle| Write::delete(&*bundle)));
         plan
     }
 }
@@ -81,7 +81,7 @@ mod tests {
         let key = key_of::<ClusterTrustBundle>("", &publisher.bundle_name());
         cluster.settle(&publisher, &key);
         let bundles = cluster.list::<ClusterTrustBundle>();
-        bundles.iter().map(|of| (of.name().to_owned(), of.spec.trust_bundle.clone())).collect()
+        bundles.iter().map(|bundle| (bundle.name().to_owned(), bundle.spec.trust_bundle.clone())).collect()
     }
 
     #[test]

@@ -21,12 +21,13 @@ impl Reconciler for TtlAfterFinished {
     fn reconcile(&self, job: &Job, view: &ClusterView<'_>) -> Plan {
         let mut plan = Plan::nothing();
         let seconds = job.spec.as_ref().and_then(|spec| spec.ttl_seconds_after_finished);
-        let ended = finished_condition(job).and_then(|condition| condition.last_transition_time.as_ref());
-        let (Some(seconds), Some(ended)) = (seconds, ended) else { return plan };
+        let finished_at =
+            finished_condition(job).and_then(|condition| condition.last_transition_time.as_ref());
+        let (Some(seconds), Some(finished_at)) = (seconds, finished_at) else { return plan };
         if is_deleting(job) {
             return plan;
         }
-        let wait = until(later(ended.0, SignedDuration::from_secs(seconds.into())), view.now);
+        let wait = until(later(finished_at.0, SignedDuration::from_secs(seconds.into())), view.now);
         if !wait.is_zero() {
             plan.requeue_after(wait);
             return plan;

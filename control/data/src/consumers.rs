@@ -1,4 +1,4 @@
-//! The way from the dispatcher of queues to the pods that handle messages.
+//! The interface from the dispatcher of queues to the pods that handle messages.
 
 use std::time::Duration;
 

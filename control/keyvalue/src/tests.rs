@@ -173,7 +173,8 @@ async fn atomic_operations_hold_at_the_edges() {
         [(Some(""), "x", 0), (None, "", 1), (Some(""), "b", 1), (Some("b"), "b", 8)]
     {
         let results = join_all((0..8).map(|_| fixture.run(swap("lock", expected, value)))).await;
-        let swapped = results.into_iter().map(Result::unwrap).filter(|of| *of == Response::Flag(true));
+        let swapped =
+            results.into_iter().map(Result::unwrap).filter(|response| *response == Response::Flag(true));
         assert_eq!(swapped.count(), winners, "{expected:?} to {value:?}");
     }
     join_all((0..50).map(|_| fixture.run(increment("count", -2)))).await;

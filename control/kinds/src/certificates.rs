@@ -276,7 +276,11 @@ fn check_status(new: &CertificateSigningRequest, old: &CertificateSigningRequest
         }
     }
     let certificate = |request: &CertificateSigningRequest| {
-        request.status.as_ref().and_then(|status| status.certificate.clone()).filter(|of| !of.0.is_empty())
+        request
+            .status
+            .as_ref()
+            .and_then(|status| status.certificate.clone())
+            .filter(|certificate| !certificate.0.is_empty())
     };
     match (certificate(old), certificate(new)) {
         (Some(old), new) if new.as_ref() != Some(&old) => {
@@ -295,9 +299,9 @@ fn check_status(new: &CertificateSigningRequest, old: &CertificateSigningRequest
 fn set_times(status: &mut CertificateSigningRequestStatus, old: &CertificateSigningRequest, now: Timestamp) {
     for condition in status.conditions.iter_mut().flatten() {
         condition.last_update_time.get_or_insert(Time(now));
-        let before = conditions(old).iter().find(|of| of.type_ == condition.type_);
-        let since = before.filter(|of| of.status == condition.status);
-        let since = since.and_then(|of| of.last_transition_time.clone()).unwrap_or(Time(now));
+        let before = conditions(old).iter().find(|earlier| earlier.type_ == condition.type_);
+        let since = before.filter(|earlier| earlier.status == condition.status);
+        let since = since.and_then(|earlier| earlier.last_transition_time.clone()).unwrap_or(Time(now));
         condition.last_transition_time.get_or_insert(since);
     }
 }

@@ -232,7 +232,7 @@ impl Kind for PersistentVolumes {
         }
         let required = spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
         let terms = Path::new("spec").child("nodeAffinity").child("required").child("nodeSelectorTerms");
-        for (index, term) in required.iter().flat_map(|of| &of.node_selector_terms).enumerate() {
+        for (index, term) in required.iter().flat_map(|selector| &selector.node_selector_terms).enumerate() {
             warnings::term_labels(term, &terms.index(index), &mut texts);
         }
         for (is_set, name, message) in [

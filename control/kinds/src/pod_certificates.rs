@@ -407,9 +407,9 @@ mod tests {
         let with = |status: &str| {
             decode::<PodCertificateRequests>(&ours.replace("spec:", &format!("status: {status}, spec:")))
         };
-        let decision = |of: &str, rest: &str| {
+        let decision = |type_: &str, rest: &str| {
             with(&format!(
-                "{{conditions: [{{type: {of}, status: 'True', reason: R, message: '', lastTransitionTime: \
+                "{{conditions: [{{type: {type_}, status: 'True', reason: R, message: '', lastTransitionTime: \
                  '2026-01-01T00:00:00Z'}}]{rest}}}"
             ))
         };

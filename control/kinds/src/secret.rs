@@ -88,7 +88,7 @@ impl Kind for Secrets {
 
     fn warnings(&self, secret: &Secret, _old: Option<&Secret>) -> Vec<String> {
         let value =
-            |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |of| &of.0);
+            |key: &str| secret.data.as_ref().and_then(|data| data.get(key)).map_or(&[][..], |value| &value.0);
         let is_tls = secret.type_.or_empty() == "kubernetes.io/tls";
         is_tls.then(|| key_pair::problem(value("tls.crt"), value("tls.key"))).flatten().into_iter().collect()
     }

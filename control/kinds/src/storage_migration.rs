@@ -102,8 +102,8 @@ impl Kind for StorageVersionMigrations {
         errors: &mut FieldErrors,
     ) {
         let path = Path::new("status");
-        let version = |of: &StorageVersionMigration| {
-            of.status.as_ref().and_then(|status| status.resource_version.clone()).unwrap_or_default()
+        let version = |migration: &StorageVersionMigration| {
+            migration.status.as_ref().and_then(|status| status.resource_version.clone()).unwrap_or_default()
         };
         let (before, after) = (version(old), version(new));
         if !after.is_empty() && after.parse::<u64>().is_err() {
@@ -127,9 +127,9 @@ impl Kind for StorageVersionMigrations {
 
     fn row(&self, migration: &StorageVersionMigration, _now: Timestamp) -> Vec<Value> {
         let resource = migration.spec.as_ref().map(|spec| &spec.resource);
-        let resource = resource.map(|of| match of.group.as_str() {
-            "" => of.resource.clone(),
-            group => format!("{}.{group}", of.resource),
+        let resource = resource.map(|target| match target.group.as_str() {
+            "" => target.resource.clone(),
+            group => format!("{}.{group}", target.resource),
         });
         let is_state = |condition: &&Condition| {
             condition.status == "True"

@@ -389,9 +389,9 @@ fn endpoint_slice_addresses_must_match_the_address_type() {
 
 #[test]
 fn an_event_is_in_the_namespace_of_its_object() {
-    let event = |namespace: &str, of: &str| {
+    let event = |namespace: &str, involved: &str| {
         format!(
-            "{{metadata: {{name: e, namespace: '{namespace}'}}, involvedObject: {{kind: Pod, name: p, namespace: '{of}'}}}}"
+            "{{metadata: {{name: e, namespace: '{namespace}'}}, involvedObject: {{kind: Pod, name: p, namespace: '{involved}'}}}}"
         )
     };
     check(&Events, &event("shop", "shop"), &[]);

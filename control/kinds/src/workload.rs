@@ -74,13 +74,13 @@ pub fn counts(counts: &[(&str, Option<i64>)], path: &Path, errors: &mut FieldErr
 /// Checks that one status counter does not exceed another.
 pub fn at_most(
     (name, count): (&str, Option<i32>),
-    (of_name, of): (&str, i32),
+    (limit_name, limit): (&str, i32),
     path: &Path,
     errors: &mut FieldErrors,
 ) {
     let count = count.unwrap_or_default();
-    if count > of {
-        errors.invalid(&path.child(name), count, &format!("cannot be greater than {of_name}"));
+    if count > limit {
+        errors.invalid(&path.child(name), count, &format!("cannot be greater than {limit_name}"));
     }
 }
 

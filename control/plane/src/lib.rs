@@ -505,9 +505,9 @@ async fn catch_up_unless_dismissed(store: &Store) -> Result<(), StartError> {
 
 /// Waits for the latest state, and for a quorum if there is none: a stale state would take clients back in time.
 async fn catch_up(store: &Store) {
-    let mut is_told = false;
+    let mut is_logged = false;
     while let Err(error) = store.read_index().await {
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut is_logged, true) {
             tracing::warn!(%error, "waiting for the other members of the control plane");
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -526,12 +526,12 @@ async fn record_others(store: Store, path: PathBuf) {
 /// Announces this member's address to the others. If it has changed, waits until they have a leader.
 async fn announce(store: &Store, own: SocketAddr) -> Result<(), StartError> {
     let address = if own.ip().is_loopback() { String::new() } else { own.to_string() };
-    let mut is_told = false;
+    let mut is_logged = false;
     loop {
         match store.announce(address.clone()).await {
             Ok(()) => return Ok(()),
             Err(StoreError::Refused(reason)) => return Err(StartError::Refused(reason)),
-            Err(error) if !std::mem::replace(&mut is_told, true) => tracing::warn!(
+            Err(error) if !std::mem::replace(&mut is_logged, true) => tracing::warn!(
                 %error,
                 "the other members do not know this one's new address or name yet; if they have moved, too, give them \
                  their old addresses, and move one at a time"

@@ -240,25 +240,25 @@ async fn serve_one(
     let mut endings = FuturesUnordered::new();
     endings.push(shutdown.cancelled().boxed());
     endings.push(connection.idle(HEADER_DEADLINE, IDLE_DEADLINE).boxed());
-    let ended = tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        ended = &mut served => Some(ended),
+        outcome = &mut served => Some(outcome),
         _ = endings.next() => None,
     };
-    if ended.is_none() && !connection.is_used() && !shutdown.is_cancelled() {
+    if outcome.is_none() && !connection.is_used() && !shutdown.is_cancelled() {
         // There was no request, so there is nothing to finish.
         error_counts.refused("it sent no request in time");
         return;
     }
-    let ended = match ended {
-        Some(ended) => ended,
+    let outcome = match outcome {
+        Some(outcome) => outcome,
         None => {
             served.as_mut().graceful_shutdown();
             let timeout = if shutdown.is_cancelled() { DRAIN_DEADLINE } else { GOAWAY_DEADLINE };
             tokio::time::timeout(timeout, served).await.unwrap_or(Ok(()))
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = outcome {
         tracing::debug!(%error, "a connection ended early");
         let fault = error.downcast_ref::<hyper::Error>();
         if fault.is_some_and(|fault| fault.is_timeout() || fault.is_parse()) {

@@ -214,11 +214,11 @@ impl<C: Cluster> Driver<C> {
                 Decision::Bind { pod, node } => self.bind(pod, node, attempt),
                 Decision::Prepare { pod, node, requests } => self.prepare(pod, node, requests, attempt),
                 Decision::NotPrepared { pod, message } => {
-                    self.metrics.ended(attempt, AttemptResult::Error, now);
+                    self.metrics.record_attempt(attempt, AttemptResult::Error, now);
                     self.reporter.send(Report::BindFailed { pod, message });
                 }
                 Decision::Unschedulable { pod, message, nominated, victims } => {
-                    self.metrics.ended(attempt, AttemptResult::Unschedulable, now);
+                    self.metrics.record_attempt(attempt, AttemptResult::Unschedulable, now);
                     if let Some(node) = nominated.clone().filter(|_| !victims.is_empty()) {
                         self.preempt(pod.clone(), node, victims, attempt);
                     }
@@ -287,7 +287,7 @@ impl<C: Cluster> Driver<C> {
         };
         let now = self.now();
         self.core.bound(&pod, outcome, now);
-        self.metrics.ended(
+        self.metrics.record_attempt(
             attempt,
             if result.is_ok() { AttemptResult::Scheduled } else { AttemptResult::Error },
             now,

@@ -21,7 +21,7 @@ const ATTEMPTS: [&str; 15] =
 type Labels = [(&'static str, &'static str); 1];
 type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 
-/// How an attempt to schedule a pod has ended.
+/// The outcome of an attempt to schedule a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AttemptResult {
     Scheduled,
@@ -98,7 +98,7 @@ impl SchedulerMetrics {
         self.victims.observe(victims as f64);
     }
 
-    pub(super) fn ended(&self, attempt: Attempt, result: AttemptResult, now: Moment) {
+    pub(super) fn record_attempt(&self, attempt: Attempt, result: AttemptResult, now: Moment) {
         let label = match result {
             AttemptResult::Scheduled => "scheduled",
             AttemptResult::Unschedulable => "unschedulable",

@@ -135,18 +135,18 @@ impl Preparations {
 
     /// Makes nodes eligible again whose back-off has expired. Returns whether there are any.
     pub fn expire_backoffs(&mut self, now: Moment) -> bool {
-        let mut has_ended = false;
+        let mut has_finished = false;
         self.rejections.retain(|_, rejections| {
             for rejection in
                 rejections.iter_mut().filter(|rejection| !rejection.is_over && rejection.until <= now)
             {
                 rejection.is_over = true;
-                has_ended = true;
+                has_finished = true;
             }
             rejections.retain(|rejection| now < rejection.until + BACKOFF.max);
             !rejections.is_empty()
         });
-        has_ended
+        has_finished
     }
 
     /// Whether the node is in back-off for the volume of the claim with this uid.

@@ -68,16 +68,16 @@ async fn write_all<C: Cluster>(cluster: Arc<C>, mut reports: mpsc::Receiver<Repo
     let mut writes = JoinSet::new();
     // Events by uid of the refused pod. If there are too many, all are forgotten, which leads to a few new
     // events.
-    let mut told: HashMap<String, WrittenEvent> = HashMap::new();
+    let mut events: HashMap<String, WrittenEvent> = HashMap::new();
     while let Some(report) = reports.recv().await {
         while writes.len() >= AT_ONCE {
             writes.join_next().await;
         }
         let now = Timestamp::now();
-        if told.len() > QUEUE {
-            told.clear();
+        if events.len() > QUEUE {
+            events.clear();
         }
-        writes.spawn(write(cluster.clone(), plan(report, &mut told, now)));
+        writes.spawn(write(cluster.clone(), plan(report, &mut events, now)));
     }
     while writes.join_next().await.is_some() {}
 }
@@ -94,15 +94,15 @@ struct Writes {
     now: Option<Timestamp>,
 }
 
-fn plan(report: Report, told: &mut HashMap<String, WrittenEvent>, now: Timestamp) -> Writes {
+fn plan(report: Report, events: &mut HashMap<String, WrittenEvent>, now: Timestamp) -> Writes {
     let mut writes = Writes { now: Some(now), ..Writes::default() };
     match report {
         Report::Scheduled { pod, node } => {
-            told.remove(pod.uid());
+            events.remove(pod.uid());
             let message = format!("Successfully assigned {}/{} to {node}", pod.namespace(), pod.name());
             writes.event = Some(Box::new(event(&pod, "Normal", "Scheduled", message, now)));
         }
-        Report::BindFailed { pod, message } => refused(&pod, message, told, now, &mut writes),
+        Report::BindFailed { pod, message } => refused(&pod, message, events, now, &mut writes),
         Report::Preempted { victim, message } => {
             writes.event = Some(Box::new(event(&victim, "Normal", "Preempted", message, now)));
         }
@@ -110,7 +110,7 @@ fn plan(report: Report, told: &mut HashMap<String, WrittenEvent>, now: Timestamp
             if !has_condition_message(&pod, &message) || pod.nominated_node() != nominated.as_deref() {
                 (writes.condition, writes.nominated) = (Some((pod.clone(), message.clone())), nominated);
             }
-            refused(&pod, message, told, now, &mut writes);
+            refused(&pod, message, events, now, &mut writes);
         }
     }
     writes
@@ -119,22 +119,22 @@ fn plan(report: Report, told: &mut HashMap<String, WrittenEvent>, now: Timestamp
 fn refused(
     pod: &PodInfo,
     message: String,
-    told: &mut HashMap<String, WrittenEvent>,
+    events: &mut HashMap<String, WrittenEvent>,
     now: Timestamp,
     writes: &mut Writes,
 ) {
-    match told.get_mut(pod.uid()).filter(|told| told.message == message) {
-        Some(told) => {
-            told.count += 1;
-            if now.duration_since(told.written).unsigned_abs() >= COUNT_EVERY {
-                told.written = now;
-                writes.counted = Some((pod.namespace().into(), told.event.clone(), told.count));
+    match events.get_mut(pod.uid()).filter(|last| last.message == message) {
+        Some(last) => {
+            last.count += 1;
+            if now.duration_since(last.written).unsigned_abs() >= COUNT_EVERY {
+                last.written = now;
+                writes.counted = Some((pod.namespace().into(), last.event.clone(), last.count));
             }
         }
         None => {
             let event = event(pod, "Warning", "FailedScheduling", message.clone(), now);
             let name = event.metadata.name.clone().unwrap_or_default();
-            told.insert(pod.uid().into(), WrittenEvent { event: name, message, count: 1, written: now });
+            events.insert(pod.uid().into(), WrittenEvent { event: name, message, count: 1, written: now });
             writes.event = Some(Box::new(event));
         }
     }
@@ -223,13 +223,13 @@ mod tests {
     }
 
     fn refuse(
-        told: &mut HashMap<String, WrittenEvent>,
+        events: &mut HashMap<String, WrittenEvent>,
         message: &str,
         second: i64,
     ) -> (Option<String>, Option<i32>, bool) {
         let writes = plan(
             Report::Unschedulable { pod: pod(), message: message.into(), nominated: None },
-            told,
+            events,
             at(second),
         );
         let message = writes.event.and_then(|event| event.message);
@@ -238,18 +238,18 @@ mod tests {
 
     #[test]
     fn a_repeated_scheduling_failure_only_increases_the_event_count() {
-        let mut told = HashMap::new();
-        assert_eq!(refuse(&mut told, "full", 0), (Some("full".into()), None, true));
-        assert_eq!(refuse(&mut told, "full", 5), (None, None, true));
-        assert_eq!(refuse(&mut told, "full", 10), (None, Some(3), true));
-        assert_eq!(refuse(&mut told, "full", 15), (None, None, true));
-        assert_eq!(refuse(&mut told, "tainted", 16), (Some("tainted".into()), None, true));
+        let mut events = HashMap::new();
+        assert_eq!(refuse(&mut events, "full", 0), (Some("full".into()), None, true));
+        assert_eq!(refuse(&mut events, "full", 5), (None, None, true));
+        assert_eq!(refuse(&mut events, "full", 10), (None, Some(3), true));
+        assert_eq!(refuse(&mut events, "full", 15), (None, None, true));
+        assert_eq!(refuse(&mut events, "tainted", 16), (Some("tainted".into()), None, true));
     }
 
     #[test]
     fn an_unchanged_pod_scheduled_condition_is_not_written_again() {
-        let mut told = HashMap::new();
-        assert_eq!(refuse(&mut told, "known", 0), (Some("known".into()), None, false));
+        let mut events = HashMap::new();
+        assert_eq!(refuse(&mut events, "known", 0), (Some("known".into()), None, false));
     }
 
     #[test]

@@ -523,14 +523,14 @@ mod tests {
     fn a_pod_brief_is_the_same_from_a_typed_pod_and_from_json() {
         let time = "2026-01-02T03:04:05.678Z";
         let ports = serde_json::json!([{ "name": "http", "containerPort": 80 }]);
-        let ended = serde_json::json!({ "terminated": { "exitCode": 0, "finishedAt": time } });
+        let terminated = serde_json::json!({ "terminated": { "exitCode": 0, "finishedAt": time } });
         let pod = serde_json::json!({
             "metadata": { "name": "web-0" },
             "spec": { "nodeName": "n1", "containers": [{ "name": "c", "ports": ports }] },
             "status": {
                 "conditions": [{ "type": "Ready", "status": "True", "lastTransitionTime": time }],
                 "containerStatuses": [
-                    { "name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 2, "state": ended },
+                    { "name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 2, "state": terminated },
                 ],
             },
         });

@@ -184,7 +184,7 @@ impl Output {
         backups.sort_unstable();
         let surplus = if *max_backups == 0 { 0 } else { backups.len().saturating_sub(*max_backups) };
         for (index, backup) in backups.iter().enumerate() {
-            let age = fs::metadata(backup).and_then(|of| of.modified()).ok();
+            let age = fs::metadata(backup).and_then(|metadata| metadata.modified()).ok();
             let age = age.and_then(|when| SystemTime::now().duration_since(when).ok()).unwrap_or_default();
             let is_old = *max_age_days > 0 && age > Duration::from_hours(24 * max_age_days);
             if index < surplus || is_old {

@@ -223,8 +223,8 @@ impl Record {
             Level::None => return,
             Level::Metadata => {
                 let ObjectMeta { name, namespace, uid, resource_version, .. } = metadata;
-                let of = json!({ "name": name, "namespace": namespace, "uid": uid, "resourceVersion": resource_version });
-                Some(json!({ "metadata": of }).to_string().into())
+                let identity = json!({ "name": name, "namespace": namespace, "uid": uid, "resourceVersion": resource_version });
+                Some(json!({ "metadata": identity }).to_string().into())
             }
             Level::Request | Level::RequestResponse => show(),
         };

@@ -195,7 +195,8 @@ impl Rule {
         if !self.resources.is_empty() || !self.namespaces.is_empty() {
             return !attributes.resource.is_empty()
                 && (self.namespaces.is_empty() || has(&self.namespaces, attributes.namespace))
-                && (self.resources.is_empty() || self.resources.iter().any(|of| of.matches(attributes)));
+                && (self.resources.is_empty()
+                    || self.resources.iter().any(|group| group.matches(attributes)));
         }
         if !self.non_resource_urls.is_empty() {
             let is_path = |pattern: &String| match pattern.strip_suffix('*') {
@@ -255,7 +256,7 @@ rules:
         let jane = User::new("jane", vec![]);
         let node = User::new("system:node:a", vec!["system:nodes".into()]);
         let proxy = User::new("system:kube-proxy", vec![]);
-        let of = |verb, group, resource, subresource, namespace, name| Attributes {
+        let request = |verb, group, resource, subresource, namespace, name| Attributes {
             verb,
             group,
             resource,
@@ -266,30 +267,30 @@ rules:
         };
         let path = |path| Attributes { verb: "get", path, ..Attributes::default() };
         for (user, attributes, level) in [
-            (&proxy, of("watch", "", "endpoints", "", "", ""), Level::None),
-            (&jane, of("watch", "", "endpoints", "", "", ""), Level::Metadata),
-            (&node, of("patch", "", "pods", "status", "shop", "a"), Level::None),
-            (&jane, of("patch", "", "pods", "status", "shop", "a"), Level::Metadata),
-            (&jane, of("patch", "", "pods", "", "shop", "a"), Level::Metadata),
-            (&jane, of("patch", "", "services", "", "shop", "a"), Level::None),
+            (&proxy, request("watch", "", "endpoints", "", "", ""), Level::None),
+            (&jane, request("watch", "", "endpoints", "", "", ""), Level::Metadata),
+            (&node, request("patch", "", "pods", "status", "shop", "a"), Level::None),
+            (&jane, request("patch", "", "pods", "status", "shop", "a"), Level::Metadata),
+            (&jane, request("patch", "", "pods", "", "shop", "a"), Level::Metadata),
+            (&jane, request("patch", "", "services", "", "shop", "a"), Level::None),
             (&jane, path("/healthz/ping"), Level::None),
             (&jane, path("/metrics"), Level::None),
-            (&jane, of("get", "", "configmaps", "", "shop", "watched"), Level::Request),
-            (&jane, of("get", "", "configmaps", "", "shop", "other"), Level::None),
-            (&jane, of("get", "", "configmaps", "", "bank", "watched"), Level::None),
-            (&jane, of("get", "", "secrets", "", "bank", "x"), Level::Metadata),
-            (&jane, of("get", "apps", "deployments", "", "bank", "x"), Level::RequestResponse),
-            (&jane, of("get", "batch", "jobs", "", "bank", "x"), Level::None),
-            (&jane, of("get", "coordination.k8s.io", "leases", "", "bank", "x"), Level::Request),
-            (&jane, of("get", "", "nodes", "", "", "x"), Level::Metadata),
+            (&jane, request("get", "", "configmaps", "", "shop", "watched"), Level::Request),
+            (&jane, request("get", "", "configmaps", "", "shop", "other"), Level::None),
+            (&jane, request("get", "", "configmaps", "", "bank", "watched"), Level::None),
+            (&jane, request("get", "", "secrets", "", "bank", "x"), Level::Metadata),
+            (&jane, request("get", "apps", "deployments", "", "bank", "x"), Level::RequestResponse),
+            (&jane, request("get", "batch", "jobs", "", "bank", "x"), Level::None),
+            (&jane, request("get", "coordination.k8s.io", "leases", "", "bank", "x"), Level::Request),
+            (&jane, request("get", "", "nodes", "", "", "x"), Level::Metadata),
         ] {
             assert_eq!(policy.decide(Some(user), &attributes).level, level, "{user:?} {attributes:?}");
         }
-        let decision = policy.decide(Some(&jane), &of("get", "", "secrets", "", "bank", "x"));
+        let decision = policy.decide(Some(&jane), &request("get", "", "secrets", "", "bank", "x"));
         assert!(decision.records(Stage::ResponseComplete) && decision.records(Stage::Panic));
         assert!(!decision.records(Stage::RequestReceived) && !decision.records(Stage::ResponseStarted));
-        assert!(policy.decide(Some(&jane), &of("get", "apps", "x", "", "a", "b")).omits_managed_fields);
-        assert_eq!(policy.decide(None, &of("get", "", "nodes", "", "", "")).level, Level::Metadata);
+        assert!(policy.decide(Some(&jane), &request("get", "apps", "x", "", "a", "b")).omits_managed_fields);
+        assert_eq!(policy.decide(None, &request("get", "", "nodes", "", "", "")).level, Level::Metadata);
     }
 
     #[test]

@@ -54,7 +54,8 @@ impl Target {
         };
         let part = |at: usize| rest.get(at).copied().unwrap_or_default();
         let (resource, name, subresource) = (part(0), part(1), part(2));
-        let of = Attributes { group, resource, subresource, namespace, name, ..Attributes::default() };
+        let attributes =
+            Attributes { group, resource, subresource, namespace, name, ..Attributes::default() };
         let verb = match (&parts.method, name.is_empty()) {
             _ if is_watch_path => "watch",
             (&Method::GET | &Method::HEAD, true) if is_watch => "watch",
@@ -67,18 +68,18 @@ impl Target {
             (&Method::DELETE, false) => "delete",
             _ => "",
         };
-        Self::new(verb, &of, version, path.into())
+        Self::new(verb, &attributes, version, path.into())
     }
 
-    fn new(verb: &'static str, of: &Attributes<'_>, version: &str, path: String) -> Self {
+    fn new(verb: &'static str, attributes: &Attributes<'_>, version: &str, path: String) -> Self {
         Self {
             verb,
-            group: of.group.into(),
+            group: attributes.group.into(),
             version: version.into(),
-            namespace: of.namespace.into(),
-            resource: of.resource.into(),
-            name: of.name.into(),
-            subresource: of.subresource.into(),
+            namespace: attributes.namespace.into(),
+            resource: attributes.resource.into(),
+            name: attributes.name.into(),
+            subresource: attributes.subresource.into(),
             path,
         }
     }
@@ -162,9 +163,17 @@ mod tests {
     #[test]
     fn a_url_is_split_into_verb_group_version_resource_and_name() {
         let words = |method, uri| {
-            let of = of(method, uri);
-            [of.verb.to_owned(), of.group, of.version, of.namespace, of.resource, of.name, of.subresource]
-                .join(" ")
+            let target = of(method, uri);
+            [
+                target.verb.to_owned(),
+                target.group,
+                target.version,
+                target.namespace,
+                target.resource,
+                target.name,
+                target.subresource,
+            ]
+            .join(" ")
         };
         assert_eq!(words("GET", "/api/v1/namespaces/shop/pods/web/log"), "get  v1 shop pods web log");
         assert_eq!(words("GET", "/apis/apps/v1/deployments?watch=true"), "watch apps v1  deployments  ");
@@ -190,8 +199,8 @@ mod tests {
             ("DELETE", "/api/v1/namespaces/shop"),
             ("PUT", "/api/v1/nodes/amber"),
         ] {
-            let of = of(method, uri);
-            assert_eq!(Target::named(&of.attributes(), &of.version), of);
+            let target = of(method, uri);
+            assert_eq!(Target::named(&target.attributes(), &target.version), target);
         }
         assert_eq!(of("GET", "/healthz").attributes().path, "/healthz");
         assert_eq!(of("GET", "/api/v1/pods").attributes().path, "");

@@ -110,11 +110,15 @@ mod tests {
 
     #[test]
     fn pods_and_pods_log_are_different_resources() {
-        let of = |resource, subresource, pattern| {
+        let is_match = |resource, subresource, pattern| {
             Attributes { resource, subresource, ..Attributes::default() }.is_of(pattern)
         };
-        assert!(of("pods", "", "pods") && of("pods", "log", "pods/log"));
-        assert!(!of("pods", "log", "pods") && !of("pods", "", "pods/log") && !of("pods", "log", "podsx/log"));
-        assert!(!of("pods", "", "pods/"));
+        assert!(is_match("pods", "", "pods") && is_match("pods", "log", "pods/log"));
+        assert!(
+            !is_match("pods", "log", "pods")
+                && !is_match("pods", "", "pods/log")
+                && !is_match("pods", "log", "podsx/log")
+        );
+        assert!(!is_match("pods", "", "pods/"));
     }
 }

@@ -69,13 +69,16 @@ impl Anonymous {
             Some(_) if refuses_anonymous => {
                 return Err(ANONYMOUS_TWICE.into());
             }
-            Some(of) => (of.enabled, of.conditions.iter().map(|condition| condition.path.clone()).collect()),
+            Some(configured) => (
+                configured.enabled,
+                configured.conditions.iter().map(|condition| condition.path.clone()).collect(),
+            ),
         };
         Ok(is_enabled.then(|| Self { user: Arc::new(User::anonymous()), paths }))
     }
 
     fn is_for(&self, path: &str) -> bool {
-        self.paths.is_empty() || self.paths.iter().any(|of| of == path)
+        self.paths.is_empty() || self.paths.iter().any(|allowed| allowed == path)
     }
 }
 
@@ -212,17 +215,17 @@ impl Authenticator {
         store: &Store,
     ) -> Result<AuthenticatedToken, String> {
         let now = Timestamp::now();
-        let of_the_api = |user: User| AuthenticatedToken { user, audiences: self.issuer.api_audiences() };
+        let for_api = |user: User| AuthenticatedToken { user, audiences: self.issuer.api_audiences() };
         let accepted = if let Some(user) = self.token_file.user(text) {
-            of_the_api(user.clone())
+            for_api(user.clone())
         } else if let Some(token) = Token::parse(text) {
             self.authenticate_signed(&token, text, &store.snapshot(), now).await?
         } else {
             let user = bootstrap_user(text, &store.snapshot(), now);
-            of_the_api(user.ok_or("the token is of no known kind")?)
+            for_api(user.ok_or("the token is of no known kind")?)
         };
         let common: Vec<String> =
-            accepted.audiences.iter().filter(|of| audiences.contains(of)).cloned().collect();
+            accepted.audiences.iter().filter(|audience| audiences.contains(audience)).cloned().collect();
         if common.is_empty() {
             return Err(format!(
                 "token audiences {:?} is invalid for the target audiences {audiences:?}",

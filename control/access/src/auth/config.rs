@@ -92,15 +92,15 @@ mod tests {
 
     #[test]
     fn a_configuration_file_with_another_kind_or_unknown_fields_is_refused() {
-        let of = |version: &str, rest: &str| format!("kind: Orchard\napiVersion: {version}\n{rest}");
+        let document = |version: &str, rest: &str| format!("kind: Orchard\napiVersion: {version}\n{rest}");
         for version in VERSIONS {
-            check(&of(version, "fruits: [apple]"), Ok(&["apple"]));
+            check(&document(version, "fruits: [apple]"), Ok(&["apple"]));
         }
-        check(&of(VERSIONS[0], "fruits: null"), Ok(&[]));
-        check(&of(VERSIONS[0], "nuts: 3"), Err("strict decoding error: unknown field \"nuts\""));
+        check(&document(VERSIONS[0], "fruits: null"), Ok(&[]));
+        check(&document(VERSIONS[0], "nuts: 3"), Err("strict decoding error: unknown field \"nuts\""));
         check("", Err("empty config data"));
         let other = "it is a \"Orchard\" of \"v1\", not an Orchard of apiserver.config.k8s.io/v1";
-        check(&of("v1", ""), Err(other));
+        check(&document("v1", ""), Err(other));
         let nothing = "it is a null of null, not an Orchard of apiserver.config.k8s.io/v1";
         check("fruits: []", Err(nothing));
     }

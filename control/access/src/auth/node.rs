@@ -311,34 +311,53 @@ fn is_own_request(view: &Snapshot, node: &str, attributes: &Attributes<'_>) -> b
 }
 
 fn names_secret(spec: &PodSpec, name: &str) -> bool {
-    let is = |of: Option<&str>| of == Some(name);
-    spec.image_pull_secrets.iter().flatten().any(|of| of.name == name)
+    let is = |other: Option<&str>| other == Some(name);
+    spec.image_pull_secrets.iter().flatten().any(|secret| secret.name == name)
         || spec.volumes.iter().flatten().any(|volume| {
-            let projected = volume.projected.iter().flat_map(|of| of.sources.iter().flatten());
+            let projected = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
             let disks = [
-                volume.iscsi.as_ref().and_then(|of| of.secret_ref.as_ref()).map(|of| &*of.name),
-                volume.flex_volume.as_ref().and_then(|of| of.secret_ref.as_ref()).map(|of| &*of.name),
-                volume.cephfs.as_ref().and_then(|of| of.secret_ref.as_ref()).map(|of| &*of.name),
-                volume.csi.as_ref().and_then(|of| of.node_publish_secret_ref.as_ref()).map(|of| &*of.name),
+                volume.iscsi.as_ref().and_then(|iscsi| iscsi.secret_ref.as_ref()).map(|secret| &*secret.name),
+                volume
+                    .flex_volume
+                    .as_ref()
+                    .and_then(|flex| flex.secret_ref.as_ref())
+                    .map(|secret| &*secret.name),
+                volume
+                    .cephfs
+                    .as_ref()
+                    .and_then(|cephfs| cephfs.secret_ref.as_ref())
+                    .map(|secret| &*secret.name),
+                volume
+                    .csi
+                    .as_ref()
+                    .and_then(|csi| csi.node_publish_secret_ref.as_ref())
+                    .map(|secret| &*secret.name),
             ];
-            is(volume.secret.as_ref().and_then(|of| of.secret_name.as_deref()))
-                || projected.filter_map(|of| of.secret.as_ref()).any(|of| of.name == name)
+            is(volume.secret.as_ref().and_then(|secret| secret.secret_name.as_deref()))
+                || projected.filter_map(|source| source.secret.as_ref()).any(|secret| secret.name == name)
                 || disks.into_iter().any(is)
         })
         || environments(spec).any(|(from, one)| {
-            from.is_some_and(|of| of.secret_ref.as_ref().is_some_and(|of| of.name == name))
-                || one.is_some_and(|of| of.secret_key_ref.as_ref().is_some_and(|of| of.name == name))
+            from.is_some_and(|source| source.secret_ref.as_ref().is_some_and(|secret| secret.name == name))
+                || one.is_some_and(|source| {
+                    source.secret_key_ref.as_ref().is_some_and(|secret| secret.name == name)
+                })
         })
 }
 
 fn names_config_map(spec: &PodSpec, name: &str) -> bool {
     spec.volumes.iter().flatten().any(|volume| {
-        let projected = volume.projected.iter().flat_map(|of| of.sources.iter().flatten());
-        volume.config_map.as_ref().is_some_and(|of| of.name == name)
-            || projected.filter_map(|of| of.config_map.as_ref()).any(|of| of.name == name)
+        let projected = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        volume.config_map.as_ref().is_some_and(|config_map| config_map.name == name)
+            || projected
+                .filter_map(|source| source.config_map.as_ref())
+                .any(|config_map| config_map.name == name)
     }) || environments(spec).any(|(from, one)| {
-        from.is_some_and(|of| of.config_map_ref.as_ref().is_some_and(|of| of.name == name))
-            || one.is_some_and(|of| of.config_map_key_ref.as_ref().is_some_and(|of| of.name == name))
+        from.is_some_and(|source| {
+            source.config_map_ref.as_ref().is_some_and(|config_map| config_map.name == name)
+        }) || one.is_some_and(|source| {
+            source.config_map_key_ref.as_ref().is_some_and(|config_map| config_map.name == name)
+        })
     })
 }
 
@@ -354,9 +373,9 @@ fn environments(spec: &PodSpec) -> impl Iterator<Item = Sources<'_>> {
     let ephemeral = spec.ephemeral_containers.iter().flatten();
     let ephemeral = ephemeral.map(|container| (container.env_from.as_ref(), container.env.as_ref()));
     containers.chain(ephemeral).flat_map(|(from, env)| {
-        let from = from.into_iter().flatten().map(|of| (Some(of), None));
-        let env = env.into_iter().flatten().filter_map(|of| of.value_from.as_ref());
-        from.chain(env.map(|of| (None, Some(of))))
+        let from = from.into_iter().flatten().map(|source| (Some(source), None));
+        let env = env.into_iter().flatten().filter_map(|variable| variable.value_from.as_ref());
+        from.chain(env.map(|source| (None, Some(source))))
     })
 }
 

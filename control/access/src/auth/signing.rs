@@ -40,7 +40,7 @@ impl SigningRequest {
         let (_, request) = X509CertificationRequest::from_der(&der).ok()?;
         request.verify_signature().ok()?;
         let info = &request.certification_request_info;
-        let text = |of: &AttributeTypeAndValue<'_>| of.as_str().ok().map(str::to_owned);
+        let text = |attribute: &AttributeTypeAndValue<'_>| attribute.as_str().ok().map(str::to_owned);
         let name: Vec<String> = info.subject.iter_common_name().map(text).collect::<Option<_>>()?;
         let groups = info.subject.iter_organization().map(text).collect::<Option<_>>()?;
         let name = match <[String; 1]>::try_from(name) {

@@ -69,7 +69,7 @@ impl User {
     }
 
     pub fn is_member(&self, group: &str) -> bool {
-        self.groups.iter().any(|of| of == group)
+        self.groups.iter().any(|own| own == group)
     }
 
     /// The name of the node, if this user is a node's agent.

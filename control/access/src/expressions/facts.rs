@@ -18,7 +18,7 @@ use crate::auth::{Attributes, Authorizer, User};
 
 fn object(name: &str, fields: &[(&str, Type)]) -> Type {
     let fields: BTreeMap<String, Type> =
-        fields.iter().map(|(name, of)| ((*name).to_owned(), of.clone())).collect();
+        fields.iter().map(|(name, type_)| ((*name).to_owned(), type_.clone())).collect();
     Type::Object(Arc::new(ObjectType { name: format!("kubernetes.{name}"), fields }))
 }
 
@@ -220,8 +220,8 @@ impl LazyObject for Variables {
                 Err(EvalError::Failed(format!("composited variable {name:?} fails to compile: {problem}")))
             }
             (Ok(_), Err(ExpressionError::Failed(text))) => {
-                let told = format!("expression '{}' resulted in error: ", expression.source());
-                let text = text.strip_prefix(&told).unwrap_or(&text);
+                let prefix = format!("expression '{}' resulted in error: ", expression.source());
+                let text = text.strip_prefix(&prefix).unwrap_or(&text);
                 Err(EvalError::Failed(format!("composited variable {name:?} fails to evaluate: {text}")))
             }
         };

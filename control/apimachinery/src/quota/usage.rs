@@ -149,8 +149,8 @@ pub fn missing_resources<'a>(names: impl Iterator<Item = &'a String>, pod: &Pod)
     }
     let spec = pod.spec.as_ref()?;
     // A value for the whole pod replaces those of its containers.
-    let of_pod = amounts_of(spec.resources.as_ref());
-    let names = names.into_iter().filter(|name| !of_pod.contains_key(*name)).collect::<BTreeSet<_>>();
+    let pod_amounts = amounts_of(spec.resources.as_ref());
+    let names = names.into_iter().filter(|name| !pod_amounts.contains_key(*name)).collect::<BTreeSet<_>>();
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
         let amounts = amounts_of(container.resources.as_ref());
@@ -272,8 +272,8 @@ mod tests {
         let service: Service = object(json!({ "metadata": {}, "spec": node_port }));
         let data = json!({ "storageClassName": "fast", "resources": { "requests": { "storage": "1Gi" } } });
         let claim: PersistentVolumeClaim = object(json!({ "metadata": {}, "spec": data }));
-        let mut ended = pod(web());
-        ended.status = Some(object(json!({ "phase": "Succeeded" })));
+        let mut finished = pod(web());
+        finished.status = Some(object(json!({ "phase": "Succeeded" })));
         let cases: [(&str, &dyn AnyObject, &str); 4] = [
             (
                 PODS,
@@ -281,7 +281,7 @@ mod tests {
                 "count/pods=1,cpu=100m,limits.cpu=1,memory=1Mi,pods=1,requests.cpu=100m,requests.example.com/gpu=2,\
                  requests.memory=1Mi",
             ),
-            (PODS, &ended, "count/pods=1"),
+            (PODS, &finished, "count/pods=1"),
             (SERVICES, &service, "count/services=1,services=1,services.nodeports=2"),
             (
                 CLAIMS,

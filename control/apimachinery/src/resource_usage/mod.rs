@@ -88,7 +88,7 @@ fn pod_usage(
     let mut all = Vec::with_capacity(containers.len());
     let mut window: Option<(Timestamp, SignedDuration)> = None;
     for (name, point) in containers {
-        let before = before.and_then(|before| before.iter().find(|(of, _)| of == name));
+        let before = before.and_then(|before| before.iter().find(|(container, _)| container == name));
         let Measured { end, length, value } = usage(before.map(|(_, point)| point), point)?;
         if window.is_none_or(|(earliest, _)| end < earliest) {
             window = Some((end, length));
@@ -187,7 +187,11 @@ mod tests {
         let usages = Usages::between(&earlier, &later);
         assert_eq!(usages.node("n1").expect("known").value.cpu_nanocores, 2_000_000_000);
         let web = usages.pod("shop", "web").expect("known");
-        let cpu: Vec<_> = web.value.iter().map(|of| (of.name.as_str(), of.amounts.cpu_nanocores)).collect();
+        let cpu: Vec<_> = web
+            .value
+            .iter()
+            .map(|container| (container.name.as_str(), container.amounts.cpu_nanocores))
+            .collect();
         assert_eq!(cpu, [("a", 10_000_000), ("b", 0)]);
         assert_eq!((web.end, web.length), (at(1_000), SignedDuration::from_secs(1)));
         assert_eq!((usages.pod("shop", "grown"), usages.pod("shop", "new")), (None, None));

@@ -107,12 +107,12 @@ fn blank_route(application: &Application, stored: Option<&HttpRoute>) -> HttpRou
 }
 
 fn has_all_paths(rule: &HttpRule) -> bool {
-    let is_unconditional = |of: &HttpMatch| {
-        let is_root = of.path.as_ref().is_none_or(|path| {
+    let is_unconditional = |matcher: &HttpMatch| {
+        let is_root = matcher.path.as_ref().is_none_or(|path| {
             path.r#type.as_deref().is_none_or(|kind| kind == "PathPrefix")
                 && path.value.as_deref().is_none_or(|value| value == "/")
         });
-        is_root && of.method.is_none() && of.headers.is_empty() && of.query_params.is_empty()
+        is_root && matcher.method.is_none() && matcher.headers.is_empty() && matcher.query_params.is_empty()
     };
     rule.matches.is_empty() || rule.matches.iter().any(is_unconditional)
 }

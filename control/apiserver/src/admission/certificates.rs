@@ -21,7 +21,8 @@ pub(super) fn admit_create(call: &ApiCall<'_>, object: &mut dyn AnyObject) -> Re
     spec.groups = Some(call.user.groups.to_vec());
     spec.extra = (!call.user.extra.is_empty()).then(|| (*call.user.extra).clone());
     let requested = SigningRequest::parse(&spec.request.0);
-    let wants_everything = requested.is_some_and(|of| of.groups.iter().any(|group| group == MASTERS));
+    let wants_everything =
+        requested.is_some_and(|request| request.groups.iter().any(|group| group == MASTERS));
     if spec.signer_name == API_CLIENT && wants_everything {
         let message = format!("use of {API_CLIENT} signer with {MASTERS} group is not allowed");
         return Err(refused(call, &name, message));

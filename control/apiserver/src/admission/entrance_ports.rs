@@ -92,12 +92,12 @@ fn adds_port_of_another(store: &Store, new: &Service, old: &Service) -> bool {
     }
     let view = store.snapshot();
     let nodes = all::<Node>(&view, "nodes");
-    let of_nodes =
+    let node_addresses =
         nodes.iter().flat_map(|node| &node.status).flat_map(|status| status.addresses.iter().flatten());
-    let of_nodes: HashSet<_> = of_nodes.map(|address| address.address.as_str()).collect();
+    let node_addresses: HashSet<_> = node_addresses.map(|address| address.address.as_str()).collect();
     let mut own: HashSet<_> = addresses(old).collect();
-    if !own.is_disjoint(&of_nodes) {
-        own.extend(of_nodes);
+    if !own.is_disjoint(&node_addresses) {
+        own.extend(node_addresses);
     }
     all::<Service>(&view, "services").iter().any(|other| {
         addresses(other).any(|address| own.contains(address))

@@ -84,7 +84,7 @@ fn set_defaults(range: &LimitRange, pod: &mut Pod) {
         limits.extend(item.default.clone().unwrap_or_default());
     }
     let Some(spec) = pod.spec.as_mut() else { return };
-    let mut told = Vec::new();
+    let mut notes = Vec::new();
     let mut set = |container: &mut Container, what: &str| {
         if requests.is_empty() && limits.is_empty() {
             return;
@@ -95,14 +95,14 @@ fn set_defaults(range: &LimitRange, pod: &mut Pod) {
         {
             let new = add_missing(side, defaults);
             if !new.is_empty() {
-                told.push(format!("{} {word} for {what} {}", new.join(", "), container.name));
+                notes.push(format!("{} {word} for {what} {}", new.join(", "), container.name));
             }
         }
     };
     spec.containers.iter_mut().for_each(|container| set(container, "container"));
     spec.init_containers.iter_mut().flatten().for_each(|container| set(container, "init container"));
-    if !told.is_empty() {
-        let text = format!("LimitRanger plugin set: {}", told.join("; "));
+    if !notes.is_empty() {
+        let text = format!("LimitRanger plugin set: {}", notes.join("; "));
         pod.metadata.annotations.get_or_insert_default().insert(ANNOTATION.into(), text);
     }
 }
@@ -263,13 +263,13 @@ mod tests {
                 None,
             ),
         ];
-        for (given, expected, told) in cases {
+        for (given, expected, note) in cases {
             let mut pod = pod(given);
             set_defaults(&range, &mut pod);
             let value = serde_json::to_value(&pod).expect("pods serialize");
             assert_eq!(value["spec"]["containers"][0]["resources"], expected);
             let annotation = pod.metadata.annotations.and_then(|mut all| all.remove(ANNOTATION));
-            assert_eq!(annotation, told.map(|told| format!("LimitRanger plugin set: {told}")));
+            assert_eq!(annotation, note.map(|note| format!("LimitRanger plugin set: {note}")));
         }
     }
 

@@ -304,7 +304,7 @@ impl Admission {
         }
         let failed = |error: serde_json::Error| ApiError::Internal(error.to_string());
         let mut value = serde_json::to_value(&message).map_err(failed)?;
-        let of = value.clone();
+        let shared = value.clone();
         let options = match operation {
             Operation::Connect => Value::Null,
             _ => options(call, "CreateOptions"),
@@ -313,7 +313,7 @@ impl Admission {
             operation,
             subresource,
             name: call.name.into(),
-            shape: Shape::Message(Type::of(&of)),
+            shape: Shape::Message(Type::of(&shared)),
             old: None,
             options: options.clone(),
         };

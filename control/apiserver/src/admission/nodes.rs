@@ -204,7 +204,7 @@ fn has_same_binding(new: &PersistentVolumeClaim, old: &PersistentVolumeClaim) ->
 
 /// Whether the update only removes the claim's selected-node annotation for this node.
 fn is_given_back(node: &str, new: &PersistentVolumeClaim, old: &PersistentVolumeClaim) -> bool {
-    let of = |claim: &PersistentVolumeClaim| {
+    let compared = |claim: &PersistentVolumeClaim| {
         let metadata = claim.metadata.clone();
         let mut annotations = metadata.annotations.unwrap_or_default();
         annotations.remove(SELECTED_NODE);
@@ -212,7 +212,7 @@ fn is_given_back(node: &str, new: &PersistentVolumeClaim, old: &PersistentVolume
     };
     node_volumes::is_wanted_from(node, old)
         && annotation(&new.metadata, SELECTED_NODE).is_none()
-        && of(new) == of(old)
+        && compared(new) == compared(old)
 }
 
 fn node_of(pod: &Pod) -> &str {
@@ -220,7 +220,8 @@ fn node_of(pod: &Pod) -> &str {
 }
 
 fn check_mirror_pod(node: &str, pod: &Pod) -> Result<(), String> {
-    let is_mirror = pod.metadata.annotations.as_ref().is_some_and(|of| of.contains_key(MIRROR));
+    let is_mirror =
+        pod.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(MIRROR));
     if !is_mirror {
         return Err(format!(
             "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
@@ -361,8 +362,8 @@ mod tests {
             ),
         ];
         for (pod, expected) in refused {
-            let told = check(pod.clone());
-            assert!(told.starts_with(expected), "{pod}: {told}");
+            let error = check(pod.clone());
+            assert!(error.starts_with(expected), "{pod}: {error}");
         }
     }
 }

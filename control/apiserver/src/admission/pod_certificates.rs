@@ -42,7 +42,7 @@ pub(super) fn admit_create(
         name: &spec.service_account_name,
         ..Attributes::default()
     };
-    if pod.spec.as_ref().is_some_and(|of| wants(of, &spec.signer_name))
+    if pod.spec.as_ref().is_some_and(|pod_spec| wants(pod_spec, &spec.signer_name))
         || authorizer.is_allowed(call.user, &attributes)
     {
         return Ok(());
@@ -112,7 +112,7 @@ fn check(
             "pod {named:?} is not running on node {node:?} named in the PodCertificateRequest"
         ));
     }
-    if pod.metadata.annotations.as_ref().is_some_and(|of| of.contains_key(MIRROR)) {
+    if pod.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(MIRROR)) {
         return Err(format!("pod {named:?} is a mirror pod"));
     }
     let account = pod_spec.service_account_name.unwrap_or_default();
@@ -143,8 +143,10 @@ fn find<T: Object>(view: &Snapshot, resource: &str, namespace: &str, name: &str)
 /// Whether the pod has a projected volume with a certificate of this signer.
 fn wants(spec: &PodSpec, signer: &str) -> bool {
     let projected = spec.volumes.iter().flatten().filter_map(|volume| volume.projected.as_ref());
-    let mut sources = projected.flat_map(|of| of.sources.iter().flatten());
-    sources.any(|source| source.pod_certificate.as_ref().is_some_and(|of| of.signer_name == signer))
+    let mut sources = projected.flat_map(|projected| projected.sources.iter().flatten());
+    sources.any(|source| {
+        source.pod_certificate.as_ref().is_some_and(|projection| projection.signer_name == signer)
+    })
 }
 
 #[cfg(test)]
@@ -192,7 +194,7 @@ mod tests {
             ..PodCertificateRequestSpec::default()
         };
         let served = client.registry().kinds().of::<PodCertificateRequest>().cloned().expect("it is served");
-        let told = |node: &str, change: Change| {
+        let error_of = |node: &str, change: Change| {
             let mut request = PodCertificateRequest { spec: spec.clone(), ..Default::default() };
             change(&mut request.spec);
             let user = User::new(&format!("system:node:{node}"), vec!["system:nodes".into()]);
@@ -200,7 +202,7 @@ mod tests {
             let admitted = admit_create(client.store(), client.registry().authorizer(), &call, &request);
             admitted.err().map(|error| error.to_string()).unwrap_or_default()
         };
-        assert_eq!(told("amber", |_| ()), "");
+        assert_eq!(error_of("amber", |_| ()), "");
         let cases: [(&str, Change, &str); 7] = [
             ("birch", |_| (), "which is not the requesting node \"birch\""),
             ("amber", |spec| spec.node_uid = "x".into(), "inconsistent with the running node"),
@@ -219,8 +221,8 @@ mod tests {
             ("amber", |spec| spec.signer_name = "example.com/x".into(), "does not mount a podCertificate"),
         ];
         for (node, change, expected) in cases {
-            let told = told(node, change);
-            assert!(told.contains(expected), "{told}");
+            let error = error_of(node, change);
+            assert!(error.contains(expected), "{error}");
         }
     }
 
@@ -231,15 +233,15 @@ mod tests {
         let mut old = PodCertificateRequest::default();
         old.spec.signer_name = "example.com/pods".into();
         let new = PodCertificateRequest { status: Some(Default::default()), ..old.clone() };
-        let told = |user: &User| {
+        let error_of = |user: &User| {
             let call = ApiCall::of(user, &served, "shop", "req");
             let admitted =
                 admit_update(client.registry().authorizer(), &call, Subresource::Status, &new, &old);
             admitted.err().map(|error| error.to_string()).unwrap_or_default()
         };
-        assert_eq!(told(&User::internal("system:apiserver")), "");
+        assert_eq!(error_of(&User::internal("system:apiserver")), "");
         let rejection = "spec.signerName: Forbidden: User \"jane\" is not permitted to \"sign\" for signer \"example.com/pods\"";
-        let told = told(&User::new("jane", Vec::new()));
-        assert!(told.ends_with(rejection), "{told}");
+        let error = error_of(&User::new("jane", Vec::new()));
+        assert!(error.ends_with(rejection), "{error}");
     }
 }

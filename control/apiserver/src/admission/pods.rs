@@ -29,8 +29,11 @@ pub(super) fn add_default_tolerations(pod: &mut Pod) {
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let tolerations = spec.tolerations.get_or_insert_default();
         let is_tolerated = tolerations.iter().any(|toleration| {
-            toleration.key.as_deref().is_none_or(|of| of.is_empty() || of == key)
-                && toleration.effect.as_deref().is_none_or(|of| of.is_empty() || of == "NoExecute")
+            toleration.key.as_deref().is_none_or(|tolerated| tolerated.is_empty() || tolerated == key)
+                && toleration
+                    .effect
+                    .as_deref()
+                    .is_none_or(|effect| effect.is_empty() || effect == "NoExecute")
         });
         if !is_tolerated {
             tolerations.push(Toleration {
@@ -52,7 +55,10 @@ mod tests {
 
     fn keys(pod: &Pod) -> Vec<(String, Option<i64>)> {
         let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.clone()).unwrap_or_default();
-        tolerations.into_iter().map(|of| (of.key.unwrap_or_default(), of.toleration_seconds)).collect()
+        tolerations
+            .into_iter()
+            .map(|toleration| (toleration.key.unwrap_or_default(), toleration.toleration_seconds))
+            .collect()
     }
 
     #[test]

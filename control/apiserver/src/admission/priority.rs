@@ -23,16 +23,16 @@ pub(super) struct DefaultClass(ArcSwapOption<CachedClass>);
 
 struct CachedClass {
     /// The revision of the PriorityClasses when `class` was cached.
-    of: Contents,
+    contents: Contents,
     class: Option<Arc<PriorityClass>>,
 }
 
 impl DefaultClass {
     /// The default class. If a race has made several, the one with the lowest value.
     fn get(&self, view: &Snapshot) -> Option<Arc<PriorityClass>> {
-        let of = view.contents(CLASSES)?;
+        let contents = view.contents(CLASSES)?;
         if let Some(found) = &*self.0.load()
-            && found.of == of
+            && found.contents == contents
         {
             return found.class.clone();
         }
@@ -40,7 +40,7 @@ impl DefaultClass {
             view.range(&Scope::all(CLASSES), None).filter_map(|entry| entry.typed::<PriorityClass>().ok());
         let defaults = classes.filter(|class| class.global_default == Some(true));
         let class = defaults.min_by_key(|class| class.value);
-        self.0.store(Some(Arc::new(CachedClass { of, class: class.clone() })));
+        self.0.store(Some(Arc::new(CachedClass { contents, class: class.clone() })));
         class
     }
 }

@@ -140,7 +140,10 @@ mod tests {
     }
 
     /// Runs `change` as an unprivileged user and returns the error message.
-    async fn told(user: &str, change: impl AsyncFnOnce(&Registry, &User) -> Result<(), ApiError>) -> String {
+    async fn error_of(
+        user: &str,
+        change: impl AsyncFnOnce(&Registry, &User) -> Result<(), ApiError>,
+    ) -> String {
         let client = crate::testing::client();
         let powerful = role(json!([{ "verbs": ["get"], "apiGroups": [""], "resources": ["secrets"] }]));
         client.create(&powerful).await.expect("the server itself may");
@@ -170,7 +173,10 @@ mod tests {
     #[tokio::test]
     async fn a_user_may_grant_rights_that_it_has() {
         let jobs = json!([{ "verbs": ["get", "list"], "apiGroups": ["batch"], "resources": ["jobs"] }]);
-        assert_eq!(told(VIEWER, async |registry, user| create(registry, user, other(jobs)).await).await, "");
+        assert_eq!(
+            error_of(VIEWER, async |registry, user| create(registry, user, other(jobs)).await).await,
+            ""
+        );
     }
 
     #[tokio::test]
@@ -181,14 +187,14 @@ mod tests {
             "user {VIEWER:?} ({groups}) is attempting to grant RBAC permissions not currently held:\n"
         );
         assert_eq!(
-            told(VIEWER, async |registry, user| create(registry, user, other(secrets)).await).await,
+            error_of(VIEWER, async |registry, user| create(registry, user, other(secrets)).await).await,
             format!(
                 "clusterroles.rbac.authorization.k8s.io \"other\" is forbidden: {attempt}\
                  {{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\" \"list\"]}}"
             )
         );
         assert_eq!(
-            told(VIEWER, async |registry, user| create(registry, user, binding()).await).await,
+            error_of(VIEWER, async |registry, user| create(registry, user, binding()).await).await,
             format!(
                 "clusterrolebindings.rbac.authorization.k8s.io \"x\" is forbidden: {attempt}\
                  {{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\"]}}"
@@ -200,10 +206,11 @@ mod tests {
     async fn the_escalate_verb_allows_writing_any_role_but_not_binding_it() {
         let all = json!([{ "verbs": ["*"], "apiGroups": ["*"], "resources": ["*"] }]);
         assert_eq!(
-            told(AGGREGATOR, async |registry, user| create(registry, user, other(all)).await).await,
+            error_of(AGGREGATOR, async |registry, user| create(registry, user, other(all)).await).await,
             ""
         );
-        let refused = told(AGGREGATOR, async |registry, user| create(registry, user, binding()).await).await;
+        let refused =
+            error_of(AGGREGATOR, async |registry, user| create(registry, user, binding()).await).await;
         assert!(refused.contains("not currently held"), "{refused}");
     }
 
@@ -213,7 +220,7 @@ mod tests {
         role.aggregation_rule =
             Some(object(json!({ "clusterRoleSelectors": [{ "matchLabels": { "a": "b" } }] })));
         assert_eq!(
-            told(VIEWER, async |registry, user| create(registry, user, role).await).await,
+            error_of(VIEWER, async |registry, user| create(registry, user, role).await).await,
             "clusterroles.rbac.authorization.k8s.io \"other\" is forbidden: must have cluster-admin privileges to use \
              an aggregationRule"
         );
@@ -222,7 +229,7 @@ mod tests {
     #[tokio::test]
     async fn finalizers_of_a_role_change_without_holding_its_rights() {
         let patch = async |patch: Value| {
-            told(VIEWER, async |registry, user| {
+            error_of(VIEWER, async |registry, user| {
                 let served = Arc::clone(registry.kinds().of::<ClusterRole>().expect("it is served"));
                 let call = ApiCall::of(user, &served, "", "mine");
                 registry

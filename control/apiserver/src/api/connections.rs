@@ -54,15 +54,15 @@ pub async fn admit(
 
 impl Options {
     fn new(kind: &str, subresource: &str, query: &Query<'_>, path: &str) -> Self {
-        let of = match subresource {
+        let operation = match subresource {
             "exec" => "Exec",
             "attach" => "Attach",
             "portforward" => "PortForward",
             _ => "Proxy",
         };
         let options =
-            Self { api_version: "v1".into(), kind: format!("{kind}{of}Options"), ..Self::default() };
-        match of {
+            Self { api_version: "v1".into(), kind: format!("{kind}{operation}Options"), ..Self::default() };
+        match operation {
             "Proxy" => Self { path: path.into(), ..options },
             "PortForward" => {
                 let ports = query.all("ports").flat_map(|ports| ports.split(','));
@@ -74,7 +74,7 @@ impl Options {
                 stderr: query.flag("stderr"),
                 tty: query.flag("tty"),
                 container: query.text("container").into(),
-                command: if of == "Exec" {
+                command: if operation == "Exec" {
                     query.all("command").map(Into::into).collect()
                 } else {
                     Vec::new()

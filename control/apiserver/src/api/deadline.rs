@@ -27,7 +27,7 @@ pub struct Deadline {
 
 impl Deadline {
     /// The deadline of a request; `None` for watches and other long-running requests. `longest` is the server's limit,
-    /// and `is_passed_on` tells whether the request is forwarded to another server.
+    /// and `is_passed_on` is whether the request is forwarded to another server.
     ///
     /// # Errors
     /// 400 if `timeout` is not a duration.

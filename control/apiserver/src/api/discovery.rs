@@ -14,7 +14,7 @@ use super::traffic_metrics;
 /// The version of `apidiscovery.k8s.io` that `accept` prefers; `None` if it does not request aggregated discovery.
 pub fn aggregated_version(accept: &str) -> Option<&'static str> {
     accept.split(',').find_map(|clause| {
-        let has = |part: &str| clause.split(';').any(|of| of.trim() == part);
+        let has = |part: &str| clause.split(';').any(|parameter| parameter.trim() == part);
         if !has("application/json") || !has("g=apidiscovery.k8s.io") || !has("as=APIGroupDiscoveryList") {
             return None;
         }
@@ -74,11 +74,11 @@ fn aggregated_resource(served: &Served) -> Value {
         .subresources
         .iter()
         .map(|name| {
-            let of = Subresource::new(info, name);
+            let described = Subresource::new(info, name);
             json!({
                 "subresource": name,
-                "responseKind": kind(of.group, of.version, of.kind),
-                "verbs": of.verbs,
+                "responseKind": kind(described.group, described.version, described.kind),
+                "verbs": described.verbs,
             })
         })
         .collect();
@@ -117,7 +117,7 @@ pub fn groups(kinds: &Kinds) -> Value {
 /// The document `/apis/GROUP`.
 pub fn group(kinds: &Kinds, group: &str) -> Option<Value> {
     let all = groups(kinds);
-    let mut value = all["groups"].as_array()?.iter().find(|of| of["name"] == group)?.clone();
+    let mut value = all["groups"].as_array()?.iter().find(|listed| listed["name"] == group)?.clone();
     value["kind"] = "APIGroup".into();
     value["apiVersion"] = "v1".into();
     Some(value)
@@ -149,17 +149,17 @@ pub fn resources(kinds: &Kinds, group: &str, version: &str) -> Option<Value> {
         }
         resources.push(resource);
         for name in info.subresources {
-            let of = Subresource::new(info, name);
+            let described = Subresource::new(info, name);
             let mut subresource = json!({
                 "name": format!("{}/{name}", info.plural),
                 "singularName": "",
                 "namespaced": info.namespaced,
-                "kind": of.kind,
-                "verbs": of.verbs,
+                "kind": described.kind,
+                "verbs": described.verbs,
             });
-            if (of.group, of.version) != (info.group, info.version) {
-                subresource["group"] = of.group.into();
-                subresource["version"] = of.version.into();
+            if (described.group, described.version) != (info.group, info.version) {
+                subresource["group"] = described.group.into();
+                subresource["version"] = described.version.into();
             }
             resources.push(subresource);
         }
@@ -203,21 +203,21 @@ pub(super) struct Subresource {
 
 impl Subresource {
     pub(super) fn new(info: &ResourceInfo, name: &str) -> Self {
-        let of = |group, version, kind, verbs| Self { group, version, kind, verbs };
+        let describe = |group, version, kind, verbs| Self { group, version, kind, verbs };
         match name {
-            "scale" => of("autoscaling", "v1", "Scale", &["get", "patch", "update"]),
-            "eviction" => of("policy", "v1", "Eviction", &["create"]),
-            "binding" => of("", "v1", "Binding", &["create"]),
-            "token" => of("authentication.k8s.io", "v1", "TokenRequest", &["create"]),
-            "log" => of(info.group, info.version, info.kind, &["get"]),
-            "attach" => of("", "v1", "PodAttachOptions", &["create", "get"]),
-            "exec" => of("", "v1", "PodExecOptions", &["create", "get"]),
-            "portforward" => of("", "v1", "PodPortForwardOptions", &["create", "get"]),
+            "scale" => describe("autoscaling", "v1", "Scale", &["get", "patch", "update"]),
+            "eviction" => describe("policy", "v1", "Eviction", &["create"]),
+            "binding" => describe("", "v1", "Binding", &["create"]),
+            "token" => describe("authentication.k8s.io", "v1", "TokenRequest", &["create"]),
+            "log" => describe(info.group, info.version, info.kind, &["get"]),
+            "attach" => describe("", "v1", "PodAttachOptions", &["create", "get"]),
+            "exec" => describe("", "v1", "PodExecOptions", &["create", "get"]),
+            "portforward" => describe("", "v1", "PodPortForwardOptions", &["create", "get"]),
             "proxy" => {
-                of("", "v1", proxy_options(info.kind), &["create", "delete", "get", "patch", "update"])
+                describe("", "v1", proxy_options(info.kind), &["create", "delete", "get", "patch", "update"])
             }
-            "finalize" => of(info.group, info.version, info.kind, &["update"]),
-            _ => of(info.group, info.version, info.kind, &["get", "patch", "update"]),
+            "finalize" => describe(info.group, info.version, info.kind, &["update"]),
+            _ => describe(info.group, info.version, info.kind, &["get", "patch", "update"]),
         }
     }
 }
@@ -392,7 +392,8 @@ mod tests {
             let list = resources(&kinds, name, version).unwrap_or_else(metrics);
             let count = |value: &Value| value.as_array().map_or(0, Vec::len);
             let listed = list["resources"].as_array().expect("resources").iter();
-            let whole: BTreeSet<_> = listed.filter_map(|of| of["name"].as_str()?.split('/').next()).collect();
+            let whole: BTreeSet<_> =
+                listed.filter_map(|resource| resource["name"].as_str()?.split('/').next()).collect();
             assert_eq!(whole.len(), count(&group["versions"][0]["resources"]), "{name}");
         }
     }
@@ -442,7 +443,7 @@ mod tests {
         let list = resources(&naru_kinds::builtin(), "apps", "v1").expect("apps is served");
         let scale = list["resources"]
             .as_array()
-            .and_then(|list| list.iter().find(|of| of["name"] == "deployments/scale"));
+            .and_then(|list| list.iter().find(|resource| resource["name"] == "deployments/scale"));
         let scale = scale.expect("deployments have a scale");
         assert_eq!(
             (&scale["group"], &scale["version"], &scale["kind"]),
@@ -450,10 +451,13 @@ mod tests {
         );
         let all = aggregated(&naru_kinds::builtin(), true, "v2");
         let pods = all["items"][0]["versions"][0]["resources"].as_array().expect("resources");
-        let pods = pods.iter().find(|of| of["resource"] == "pods").expect("pods");
+        let pods = pods.iter().find(|resource| resource["resource"] == "pods").expect("pods");
         assert_eq!(pods["responseKind"], json!({ "group": "", "version": "", "kind": "Pod" }));
         let eviction = pods["subresources"].as_array().expect("subresources");
-        let eviction = eviction.iter().find(|of| of["subresource"] == "eviction").expect("pods are evicted");
+        let eviction = eviction
+            .iter()
+            .find(|subresource| subresource["subresource"] == "eviction")
+            .expect("pods are evicted");
         let expected = json!({ "group": "policy", "version": "v1", "kind": "Eviction" });
         assert_eq!(eviction["responseKind"], expected);
     }
@@ -464,7 +468,8 @@ mod tests {
         let hash = |group: &str, version: &str, name: &str| {
             let list = resources(&kinds, group, version).expect("it is served");
             let all = list["resources"].as_array().expect("resources").iter();
-            all.clone().find(|of| of["name"] == name).expect("it is listed")["storageVersionHash"].clone()
+            all.clone().find(|resource| resource["name"] == name).expect("it is listed")["storageVersionHash"]
+                .clone()
         };
         assert_eq!(hash("", "v1", "pods"), "xPOwRZ+Yhw8=");
         assert_eq!(hash("apps", "v1", "deployments"), "8aSe+NMegvE=");

@@ -24,7 +24,7 @@ pub struct Documents {
 /// The documents for one set of served resources.
 #[derive(Default)]
 struct CachedDocuments {
-    of: Weak<Kinds>,
+    kinds: Weak<Kinds>,
     /// By path and format.
     documents: HashMap<String, Document>,
     /// Hashes of OpenAPI v3 documents by path. The index contains all of them, but few of the documents are
@@ -36,13 +36,14 @@ impl CachedDocuments {
     /// An empty cache for `kinds`. Keeps the hashes of documents without custom resources, as these cannot
     /// have changed.
     fn of(kinds: &Arc<Kinds>, mut tags: HashMap<String, String>) -> Self {
-        let (custom, built_in): (Vec<_>, Vec<_>) = kinds.all().iter().partition(|of| of.kind.is_custom());
-        let paths = |of: Vec<&Arc<Served>>| -> HashSet<String> {
-            of.into_iter().map(|served| openapi::group_version_path(served)).collect()
+        let (custom, built_in): (Vec<_>, Vec<_>) =
+            kinds.all().iter().partition(|served| served.kind.is_custom());
+        let paths = |resources: Vec<&Arc<Served>>| -> HashSet<String> {
+            resources.into_iter().map(|served| openapi::group_version_path(served)).collect()
         };
         let (custom, built_in) = (paths(custom), paths(built_in));
         tags.retain(|path, _| built_in.contains(path) && !custom.contains(path));
-        Self { of: Arc::downgrade(kinds), documents: HashMap::new(), tags }
+        Self { kinds: Arc::downgrade(kinds), documents: HashMap::new(), tags }
     }
 }
 
@@ -110,7 +111,7 @@ impl Documents {
     /// The cache for `kinds`. A cache for other kinds is replaced.
     fn cached(&self, kinds: &Arc<Kinds>) -> MutexGuard<'_, CachedDocuments> {
         let mut cached = self.cached.lock();
-        if cached.of.as_ptr() != Arc::as_ptr(kinds) {
+        if cached.kinds.as_ptr() != Arc::as_ptr(kinds) {
             let tags = std::mem::take(&mut cached.tags);
             *cached = CachedDocuments::of(kinds, tags);
         }

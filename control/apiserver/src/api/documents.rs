@@ -28,7 +28,8 @@ use super::{
 pub async fn handle(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
     exchange.get_only()?;
     let path = exchange.parts.uri.path();
-    if let Some((group, version)) = path.strip_prefix("/openapi/v3/apis/").and_then(|of| of.split_once('/'))
+    if let Some((group, version)) =
+        path.strip_prefix("/openapi/v3/apis/").and_then(|rest| rest.split_once('/'))
         && let Some(remote) = exchange.state.aggregator.find(group, version)
         && remote.openapi_hash.is_some()
     {

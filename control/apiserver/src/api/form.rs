@@ -23,10 +23,10 @@ pub enum Form {
         version: MetaVersion,
         include: Include,
     },
-    /// Metadata only. `of_list` is set if the client requested a PartialObjectMetadataList.
+    /// Metadata only. `is_list_requested` is set if the client requested a PartialObjectMetadataList.
     Metadata {
         version: MetaVersion,
-        of_list: bool,
+        is_list_requested: bool,
     },
 }
 
@@ -95,8 +95,8 @@ impl Form {
                     return Ok((Self::Table { version, include: Include::parse(include)? }, encoding));
                 }
                 "PartialObjectMetadata" | "PartialObjectMetadataList" if group == "meta.k8s.io" => {
-                    let of_list = form.ends_with("List");
-                    return Ok((Self::Metadata { version, of_list }, encoding));
+                    let is_list_requested = form.ends_with("List");
+                    return Ok((Self::Metadata { version, is_list_requested }, encoding));
                 }
                 _ => (),
             }
@@ -132,8 +132,10 @@ impl Form {
     /// 406 if a list is requested as an object, or an object as a list.
     pub fn check(self, is_list: bool, go_type: impl FnOnce() -> String) -> Result<(), ApiError> {
         let (form, what) = match self {
-            Self::Metadata { of_list: false, .. } if is_list => (METADATA_KIND.to_owned(), "a list"),
-            Self::Metadata { of_list: true, .. } if !is_list => {
+            Self::Metadata { is_list_requested: false, .. } if is_list => {
+                (METADATA_KIND.to_owned(), "a list")
+            }
+            Self::Metadata { is_list_requested: true, .. } if !is_list => {
                 (format!("{METADATA_KIND}List"), "not a list")
             }
             _ => return Ok(()),
@@ -257,9 +259,10 @@ fn row_of(
     bytes.put_slice(br#"{"cells":"#);
     bytes.put_slice(&to_bytes(&Value::Array(cells)));
     if let Some((reason, message)) = served.kind.ending(entry) {
-        let ended = json!([{ "type": "Completed", "status": "True", "reason": reason, "message": message }]);
+        let conditions =
+            json!([{ "type": "Completed", "status": "True", "reason": reason, "message": message }]);
         bytes.put_slice(br#","conditions":"#);
-        bytes.put_slice(&to_bytes(&ended));
+        bytes.put_slice(&to_bytes(&conditions));
     }
     match include {
         Include::None => (),
@@ -365,7 +368,7 @@ mod tests {
     fn the_first_supported_accept_type_is_used() {
         let form = |accept| Form::negotiate(accept, "", true).expect("acceptable");
         let table = Form::Table { version: MetaVersion::V1, include: Include::Metadata };
-        let metadata = Form::Metadata { version: MetaVersion::V1, of_list: true };
+        let metadata = Form::Metadata { version: MetaVersion::V1, is_list_requested: true };
         assert_eq!(form(TABLES), (table, Encoding::Json));
         assert_eq!(form("application/json;as=Unheard;v=v1;g=meta.k8s.io,*/*"), (Form::Plain, Encoding::Json));
         assert_eq!(

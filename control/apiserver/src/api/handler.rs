@@ -170,13 +170,14 @@ async fn identify(
     }
     let target = || Target::of(parts, Query::parse(parts.uri.query()).flag("watch"));
     let authorizer = state.registry.authorizer();
-    let Some(of) = impersonation::impersonated(&user, &parts.headers, target, authorizer).await? else {
+    let Some(impersonated) = impersonation::impersonated(&user, &parts.headers, target, authorizer).await?
+    else {
         return Ok(user);
     };
     if let Some(record) = record {
-        record.impersonated(&of.user, of.constraint);
+        record.impersonated(&impersonated.user, impersonated.constraint);
     }
-    Ok(of.user)
+    Ok(impersonated.user)
 }
 
 async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {

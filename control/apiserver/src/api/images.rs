@@ -64,9 +64,9 @@ pub async fn handle(exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> 
                     exchange.label.verb = "WATCH";
                     exchange.seats.release();
                     let changes = library.changes(Revision(since), TIMEOUT);
-                    let ended = || ApiError::Unavailable("the server is shutting down".into());
+                    let shutting_down = || ApiError::Unavailable("the server is shutting down".into());
                     let changes = exchange.state.shutdown.run_until_cancelled(changes).await;
-                    changes.ok_or_else(ended)?.map_err(explain)?
+                    changes.ok_or_else(shutting_down)?.map_err(explain)?
                 }
                 Some(since) => library.changes(Revision(since), Duration::ZERO).await.map_err(explain)?,
             };

@@ -196,59 +196,59 @@ impl PermissionCheck<'_> {
     /// Authorizes each part of the identity `wanted`.
     async fn identity(&self, wanted: &RequestedIdentity) -> Result<(), ApiError> {
         let group = if self.is_constrained() { IDENTITIES } else { "" };
-        let of = |resource| Attributes { group, version: "v1", resource, ..Attributes::default() };
+        let attributes = |resource| Attributes { group, version: "v1", resource, ..Attributes::default() };
         match wanted.identity() {
             // The name is `*`, so that one rule covers the pods of a DaemonSet on all nodes.
             Identity::Node(_) if self.verb == ASSOCIATED_NODE => {
-                self.may(Attributes { name: "*", ..of("nodes") }).await?;
+                self.may(Attributes { name: "*", ..attributes("nodes") }).await?;
             }
             Identity::Node(name) if self.is_constrained() => {
-                self.may(Attributes { name, ..of("nodes") }).await?;
+                self.may(Attributes { name, ..attributes("nodes") }).await?;
             }
             Identity::ServiceAccount { namespace, name } => {
-                self.may(Attributes { namespace, name, ..of("serviceaccounts") }).await?;
+                self.may(Attributes { namespace, name, ..attributes("serviceaccounts") }).await?;
             }
-            _ => self.may(Attributes { name: &wanted.name, ..of("users") }).await?,
+            _ => self.may(Attributes { name: &wanted.name, ..attributes("users") }).await?,
         }
         if !wanted.uid.is_empty() {
-            self.may(Attributes { group: IDENTITIES, name: &wanted.uid, ..of("uids") }).await?;
+            self.may(Attributes { group: IDENTITIES, name: &wanted.uid, ..attributes("uids") }).await?;
         }
-        self.groups(&wanted.groups, of("groups")).await?;
-        self.extra(&wanted.extra, Attributes { group: IDENTITIES, ..of("userextras") }).await
+        self.groups(&wanted.groups, attributes("groups")).await?;
+        self.extra(&wanted.extra, Attributes { group: IDENTITIES, ..attributes("userextras") }).await
     }
 
-    async fn groups(&self, names: &[String], of: Attributes<'_>) -> Result<(), ApiError> {
+    async fn groups(&self, names: &[String], attributes: Attributes<'_>) -> Result<(), ApiError> {
         if self.is_constrained() {
             if names.iter().any(String::is_empty) {
-                return self.refuse(of, "impersonating the empty string group is not allowed");
+                return self.refuse(attributes, "impersonating the empty string group is not allowed");
             }
             if names.iter().any(|name| name == MASTERS) {
-                let of = Attributes { name: MASTERS, ..of };
-                return self.refuse(of, "impersonating the system:masters group is not allowed");
+                let attributes = Attributes { name: MASTERS, ..attributes };
+                return self.refuse(attributes, "impersonating the system:masters group is not allowed");
             }
-            if names.len() >= MANY && self.may(Attributes { name: "*", ..of }).await.is_ok() {
+            if names.len() >= MANY && self.may(Attributes { name: "*", ..attributes }).await.is_ok() {
                 return Ok(());
             }
         }
         for name in names {
-            self.may(Attributes { name, ..of }).await?;
+            self.may(Attributes { name, ..attributes }).await?;
         }
         Ok(())
     }
 
-    async fn extra(&self, extra: &Extra, of: Attributes<'_>) -> Result<(), ApiError> {
+    async fn extra(&self, extra: &Extra, attributes: Attributes<'_>) -> Result<(), ApiError> {
         if self.is_constrained() {
             if let Err(problem) = check_extra(extra) {
-                return self.refuse(of, &problem);
+                return self.refuse(attributes, &problem);
             }
             let has_many = extra.values().map(Vec::len).sum::<usize>() >= MANY;
-            if has_many && self.may(Attributes { subresource: "*", name: "*", ..of }).await.is_ok() {
+            if has_many && self.may(Attributes { subresource: "*", name: "*", ..attributes }).await.is_ok() {
                 return Ok(());
             }
         }
         for (subresource, names) in extra {
             for name in names {
-                self.may(Attributes { subresource, name, ..of }).await?;
+                self.may(Attributes { subresource, name, ..attributes }).await?;
             }
         }
         Ok(())
@@ -393,8 +393,8 @@ mod tests {
         more: &[(&str, &str)],
     ) -> Result<String, String> {
         let headers = [&[("Impersonate-User", name)], more].concat();
-        let of = act(sender, authorizer, &headers)?.expect("somebody else");
-        Ok(of.constraint.unwrap_or("impersonate").into())
+        let impersonated = act(sender, authorizer, &headers)?.expect("somebody else");
+        Ok(impersonated.constraint.unwrap_or("impersonate").into())
     }
 
     #[tokio::test]
@@ -458,13 +458,13 @@ mod tests {
         let authorizer = Authorizer::new(client.store().clone());
         authorizer.rbac.refresh(&client.store().snapshot());
 
-        let of =
+        let act_as =
             |sender: &User, name: &str, more: &[(&str, &str)]| constraint(sender, &authorizer, name, more);
         let bot = User::new("bot", vec![]);
-        assert_eq!(of(&bot, "jane", &[]).as_deref(), Ok(USER_INFO));
-        assert_eq!(of(&bot, "jane", &[("Impersonate-Group", "devs")]).as_deref(), Ok(USER_INFO));
+        assert_eq!(act_as(&bot, "jane", &[]).as_deref(), Ok(USER_INFO));
+        assert_eq!(act_as(&bot, "jane", &[("Impersonate-Group", "devs")]).as_deref(), Ok(USER_INFO));
         assert_eq!(
-            of(&bot, "jane", &[("Impersonate-Extra-shop.example%2Frole", "x")]).as_deref(),
+            act_as(&bot, "jane", &[("Impersonate-Extra-shop.example%2Frole", "x")]).as_deref(),
             Ok(USER_INFO)
         );
         for (name, more, problem) in [
@@ -479,25 +479,25 @@ mod tests {
             ),
             ("jane", ("Impersonate-Uid", "7"), r#"uids.authentication.k8s.io "7" is forbidden"#),
         ] {
-            let refused = of(&bot, name, &[more]).expect_err("refused");
+            let refused = act_as(&bot, name, &[more]).expect_err("refused");
             assert!(refused.contains(problem), "{refused}");
         }
         let gatherer = User::new("gatherer", vec![]);
         let groups = ["a", "b", "c", "d"].map(|group| ("Impersonate-Group", group));
-        assert_eq!(of(&gatherer, "joe", &groups).as_deref(), Ok(USER_INFO));
-        assert!(of(&gatherer, "system:serviceaccount:shop:ci", &[]).is_err(), "no user like others");
+        assert_eq!(act_as(&gatherer, "joe", &groups).as_deref(), Ok(USER_INFO));
+        assert!(act_as(&gatherer, "system:serviceaccount:shop:ci", &[]).is_err(), "no user like others");
 
         let deputy = User::new("deputy", vec![]);
-        assert_eq!(of(&deputy, "system:serviceaccount:shop:ci", &[]).as_deref(), Ok(SERVICE_ACCOUNT));
-        assert!(of(&deputy, "system:serviceaccount:shop:ci", &[("Impersonate-Group", "devs")]).is_err());
-        assert_eq!(of(&deputy, "jane", &[]).as_deref(), Ok("impersonate"), "the old rules hold, too");
+        assert_eq!(act_as(&deputy, "system:serviceaccount:shop:ci", &[]).as_deref(), Ok(SERVICE_ACCOUNT));
+        assert!(act_as(&deputy, "system:serviceaccount:shop:ci", &[("Impersonate-Group", "devs")]).is_err());
+        assert_eq!(act_as(&deputy, "jane", &[]).as_deref(), Ok("impersonate"), "the old rules hold, too");
 
         let on_amber = |name: &str| {
             let extra = Extra::from([(OWN_NODE.to_owned(), vec!["amber".to_owned()])]);
             User::service_account("kube-system", name, "", extra)
         };
-        assert_eq!(of(&on_amber("agent"), "system:node:amber", &[]).as_deref(), Ok(ASSOCIATED_NODE));
-        assert!(of(&on_amber("agent"), "system:node:coral", &[]).is_err(), "not where it runs");
-        assert_eq!(of(&on_amber("doctor"), "system:node:amber", &[]).as_deref(), Ok(ARBITRARY_NODE));
+        assert_eq!(act_as(&on_amber("agent"), "system:node:amber", &[]).as_deref(), Ok(ASSOCIATED_NODE));
+        assert!(act_as(&on_amber("agent"), "system:node:coral", &[]).is_err(), "not where it runs");
+        assert_eq!(act_as(&on_amber("doctor"), "system:node:amber", &[]).as_deref(), Ok(ARBITRARY_NODE));
     }
 }

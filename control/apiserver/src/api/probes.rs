@@ -75,14 +75,14 @@ async fn checks(state: &ServerState, for_readiness: bool) -> Vec<Check> {
     };
     // Kubernetes' tools know the store's check as `etcd`. Once the store responds, this member's cache is up to date,
     // too.
-    let of_store: &[&str] =
+    let store_checks: &[&str] =
         if for_readiness { &["etcd", "etcd-readiness", "informer-sync"] } else { &["etcd"] };
     let mut checks = vec![
         Check { name: "ping", failure: None },
         Check { name: "log", failure: log().await },
         Check { name: "tasks", failure: state.supervisor.failure() },
     ];
-    checks.extend(of_store.iter().map(|&name| Check { name, failure: store.clone() }));
+    checks.extend(store_checks.iter().map(|&name| Check { name, failure: store.clone() }));
     checks.extend(BEFORE_SERVING.iter().map(|&name| Check { name, failure: None }));
     if for_readiness {
         let failure = state.shutdown.is_cancelled().then(|| "process is shutting down".into());

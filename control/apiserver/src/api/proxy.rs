@@ -209,7 +209,8 @@ impl<'a> Target<'a> {
         let mut candidates = Vec::new();
         for subset in endpoints.subsets.iter().flatten() {
             let ports = subset.ports.iter().flatten();
-            let Some(port) = ports.into_iter().find(|of| of.name.as_deref().unwrap_or_default() == port)
+            let Some(port) =
+                ports.into_iter().find(|offered| offered.name.as_deref().unwrap_or_default() == port)
             else {
                 continue;
             };

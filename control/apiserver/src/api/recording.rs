@@ -17,7 +17,7 @@ pub fn object(record: Option<&Record>, served: &Served, object: &dyn AnyObject) 
     });
 }
 
-/// Records the response, or the start of a long-running one, and tells the client the record's id.
+/// Records the response, or the start of a long-running one, and sends the client the record's id.
 pub async fn record_response(
     record: Record,
     mut response: Response<Body>,

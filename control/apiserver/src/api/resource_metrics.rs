@@ -41,10 +41,10 @@ pub async fn handle(
     let view = state.registry.store().snapshot();
     if verb == "get" {
         let not_found = |resource: &str, name: String| ApiError::NotFound { resource: resource.into(), name };
-        let of = view.get(&Key::new(source, call.namespace, call.name));
-        let of = of.ok_or_else(|| not_found(source, call.name.into()))?;
+        let object = view.get(&Key::new(source, call.namespace, call.name));
+        let object = object.ok_or_else(|| not_found(source, call.name.into()))?;
         let usages = state.resource_metrics.usages().await;
-        let entry = entry(served, &of, &usages).transpose()?.ok_or_else(|| match source {
+        let entry = entry(served, &object, &usages).transpose()?.ok_or_else(|| match source {
             "nodes" => not_found("nodemetrics.metrics.k8s.io", call.name.into()),
             _ => not_found("podmetrics.metrics.k8s.io", format!("{}/{}", call.namespace, call.name)),
         })?;
@@ -52,23 +52,23 @@ pub async fn handle(
     }
     let usages = state.resource_metrics.usages().await;
     let scope = Scope { resource: source.into(), ..filter.scope.clone() };
-    let of = served.clone();
+    let metrics_kind = served.clone();
     // Many pods take long to encode, and would block a thread that serves other requests.
     let made = tokio::task::spawn_blocking(move || {
-        let chosen = view.range(&scope, None).filter(|of| filter.matches(of));
-        chosen.filter_map(|source| entry(&of, &source, &usages)).collect::<Result<_, _>>()
+        let chosen = view.range(&scope, None).filter(|candidate| filter.matches(candidate));
+        chosen.filter_map(|source| entry(&metrics_kind, &source, &usages)).collect::<Result<_, _>>()
     });
     let entries = made.await.map_err(|error| ApiError::Internal(error.to_string()))??;
     listed(served, (form, encoding), entries).await
 }
 
-/// The metrics of the node or pod `of`; `None` if they are not known.
-fn entry(served: &Served, of: &Entry, usages: &Usages) -> Option<Result<Arc<Entry>, ApiError>> {
-    let (namespace, name) = (of.meta.namespace.as_str(), of.meta.name.as_str());
+/// The metrics of the node or pod `source`; `None` if they are not known.
+fn entry(served: &Served, source: &Entry, usages: &Usages) -> Option<Result<Arc<Entry>, ApiError>> {
+    let (namespace, name) = (source.meta.namespace.as_str(), source.meta.name.as_str());
     let metadata = ObjectMeta {
         name: Some(name.into()),
         namespace: Some(namespace.to_owned()).filter(|namespace| !namespace.is_empty()),
-        labels: Some((*of.meta.labels).clone()).filter(|labels| !labels.is_empty()),
+        labels: Some((*source.meta.labels).clone()).filter(|labels| !labels.is_empty()),
         creation_timestamp: Some(Time(Timestamp::now())),
         ..ObjectMeta::default()
     };
@@ -79,8 +79,10 @@ fn entry(served: &Served, of: &Entry, usages: &Usages) -> Option<Result<Arc<Entr
     } else {
         let measured = usages.pod(namespace, name)?;
         let containers = measured.value.iter();
-        let containers =
-            containers.map(|of| ContainerMetrics { name: of.name.clone(), usage: usage(of.amounts) });
+        let containers = containers.map(|container| ContainerMetrics {
+            name: container.name.clone(),
+            usage: usage(container.amounts),
+        });
         unstored(key, &PodMetrics::new(metadata, window(measured), containers.collect()))
     })
 }

@@ -122,8 +122,11 @@ fn check_subject(spec: &SubjectAccessReviewSpec, errors: &mut FieldErrors) {
 
 fn check_namespace(namespace: &str, spec: &SubjectAccessReviewSpec, errors: &mut FieldErrors) {
     let path = Path::new("spec");
-    let requested =
-        spec.resource_attributes.as_ref().and_then(|of| of.namespace.as_deref()).unwrap_or_default();
+    let requested = spec
+        .resource_attributes
+        .as_ref()
+        .and_then(|attributes| attributes.namespace.as_deref())
+        .unwrap_or_default();
     if spec.resource_attributes.is_some() && requested != namespace {
         let path = path.child("resourceAttributes").child("namespace");
         errors.invalid(&path, requested, "must match metadata.namespace");
@@ -136,9 +139,9 @@ fn check_namespace(namespace: &str, spec: &SubjectAccessReviewSpec, errors: &mut
 
 /// Checks that a selector has either requirements or a raw text. Unknown operators pass, as an authorizer may
 /// know them.
-fn check_selectors(of: &ResourceAttributes, errors: &mut FieldErrors) {
+fn check_selectors(attributes: &ResourceAttributes, errors: &mut FieldErrors) {
     let path = Path::new("spec").child("resourceAttributes");
-    if let Some(fields) = &of.field_selector {
+    if let Some(fields) = &attributes.field_selector {
         let path = path.child("fieldSelector");
         let terms = fields.requirements.as_deref().unwrap_or_default();
         check_form(text(fields.raw_selector.as_ref()), terms.is_empty(), &path, errors);
@@ -150,7 +153,7 @@ fn check_selectors(of: &ResourceAttributes, errors: &mut FieldErrors) {
             check_values(&term.operator, term.values.as_deref().unwrap_or_default(), &path, errors);
         }
     }
-    if let Some(labels) = &of.label_selector {
+    if let Some(labels) = &attributes.label_selector {
         let path = path.child("labelSelector");
         let terms = labels.requirements.as_deref().unwrap_or_default();
         check_form(text(labels.raw_selector.as_ref()), terms.is_empty(), &path, errors);
@@ -216,30 +219,32 @@ async fn decide(
     requested: (Option<&ResourceAttributes>, Option<&NonResourceAttributes>),
     errors: &mut FieldErrors,
 ) -> SubjectAccessReviewStatus {
-    if let Some(of) = requested.0 {
-        check_selectors(of, errors);
+    if let Some(requested_resource) = requested.0 {
+        check_selectors(requested_resource, errors);
     }
     let (fields, labels);
     let attributes = match requested {
-        (Some(of), None) => {
-            fields = of.field_selector.as_ref().map(field_selector).unwrap_or_default();
-            labels = of.label_selector.as_ref().map(label_selector).unwrap_or_default();
+        (Some(requested_resource), None) => {
+            fields = requested_resource.field_selector.as_ref().map(field_selector).unwrap_or_default();
+            labels = requested_resource.label_selector.as_ref().map(label_selector).unwrap_or_default();
             Attributes {
-                verb: text(of.verb.as_ref()),
-                group: text(of.group.as_ref()),
-                version: text(of.version.as_ref()),
-                resource: text(of.resource.as_ref()),
-                subresource: text(of.subresource.as_ref()),
-                namespace: text(of.namespace.as_ref()),
-                name: text(of.name.as_ref()),
+                verb: text(requested_resource.verb.as_ref()),
+                group: text(requested_resource.group.as_ref()),
+                version: text(requested_resource.version.as_ref()),
+                resource: text(requested_resource.resource.as_ref()),
+                subresource: text(requested_resource.subresource.as_ref()),
+                namespace: text(requested_resource.namespace.as_ref()),
+                name: text(requested_resource.name.as_ref()),
                 path: "",
                 field_selector: &fields,
                 label_selector: &labels,
             }
         }
-        (None, Some(of)) => {
-            Attributes { verb: text(of.verb.as_ref()), path: text(of.path.as_ref()), ..Attributes::default() }
-        }
+        (None, Some(requested_path)) => Attributes {
+            verb: text(requested_path.verb.as_ref()),
+            path: text(requested_path.path.as_ref()),
+            ..Attributes::default()
+        },
         (Some(_), Some(_)) => {
             let path = Path::new("spec").child("nonResourceAttributes");
             let detail = "cannot be specified in combination with resourceAttributes";
@@ -263,16 +268,16 @@ async fn decide(
     }
 }
 
-fn text(of: Option<&String>) -> &str {
-    of.map(String::as_str).unwrap_or_default()
+fn text(value: Option<&String>) -> &str {
+    value.map(String::as_str).unwrap_or_default()
 }
 
 /// Converts the field selector to its query string form, as far as possible: authorizers only use equalities.
-fn field_selector(of: &FieldSelectorAttributes) -> String {
-    if let Some(raw) = of.raw_selector.as_ref().filter(|raw| !raw.is_empty()) {
+fn field_selector(selector: &FieldSelectorAttributes) -> String {
+    if let Some(raw) = selector.raw_selector.as_ref().filter(|raw| !raw.is_empty()) {
         return raw.clone();
     }
-    let terms = of.requirements.iter().flatten().filter_map(|term| match term.values.as_deref() {
+    let terms = selector.requirements.iter().flatten().filter_map(|term| match term.values.as_deref() {
         Some([value]) if term.operator == "In" => Some(format!("{}={value}", term.key)),
         _ => None,
     });
@@ -280,11 +285,11 @@ fn field_selector(of: &FieldSelectorAttributes) -> String {
 }
 
 /// Converts the label selector to its query string form. Requirements with unknown operators are omitted.
-fn label_selector(of: &LabelSelectorAttributes) -> String {
-    if let Some(raw) = of.raw_selector.as_ref().filter(|raw| !raw.is_empty()) {
+fn label_selector(selector: &LabelSelectorAttributes) -> String {
+    if let Some(raw) = selector.raw_selector.as_ref().filter(|raw| !raw.is_empty()) {
         return raw.clone();
     }
-    let terms = of.requirements.iter().flatten().filter_map(|term| {
+    let terms = selector.requirements.iter().flatten().filter_map(|term| {
         let (key, values) = (&term.key, term.values.as_deref().unwrap_or_default().join(","));
         match term.operator.as_str() {
             "In" => Some(format!("{key} in ({values})")),

@@ -45,7 +45,7 @@ impl Filter {
             resource: served.storage.clone(),
             // A cluster-scoped resource has only the namespace "", which is needed to look up a single object
             // by its key.
-            namespace: namespace.filter(|of| !of.is_empty() || named.is_some()).map(Into::into),
+            namespace: namespace.filter(|namespace| !namespace.is_empty() || named.is_some()).map(Into::into),
             name: named.map(Into::into),
         };
         let is_everything = labels.is_everything() && fields.is_everything();

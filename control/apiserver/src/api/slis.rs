@@ -78,7 +78,7 @@ mod tests {
             r#"kubernetes_healthchecks_total{name="etcd",status="success",type="readyz"} 2"#,
             r#"kubernetes_healthchecks_total{name="etcd",status="error",type="readyz"} 1"#,
         ] {
-            assert!(page.lines().any(|of| of == line), "{line} in {page}");
+            assert!(page.lines().any(|actual| actual == line), "{line} in {page}");
         }
     }
 }

@@ -94,8 +94,10 @@ fn ports(options: &Options) -> String {
 fn streams(options: &Options) -> String {
     let Options { stdin, stdout, stderr, tty, .. } = options;
     let flags = [(stdin, "input"), (stdout, "output"), (stderr, "error"), (tty, "tty")];
-    let flags =
-        flags.into_iter().filter(|(is_requested, _)| **is_requested).map(|(_, told)| (told, "1".to_owned()));
+    let flags = flags
+        .into_iter()
+        .filter(|(is_requested, _)| **is_requested)
+        .map(|(_, parameter)| (parameter, "1".to_owned()));
     join(flags.chain(options.command.iter().map(|argument| ("command", argument.clone()))))
 }
 

@@ -160,7 +160,7 @@ fn check_node(
         let (resource, name) = (call.served.qualified.clone(), call.name.into());
         Err(ApiError::Refused { resource, name, message: message.into(), causes: Vec::new() })
     };
-    let Some(reference) = reference.filter(|of| of.kind.as_deref() == Some("Pod")) else {
+    let Some(reference) = reference.filter(|reference| reference.kind.as_deref() == Some("Pod")) else {
         return refuse("node requested token not bound to a pod");
     };
     if reference.uid.as_deref().unwrap_or_default().is_empty() {

@@ -67,7 +67,7 @@ pub async fn find(
             }
             found
                 .into_iter()
-                .map(|(object, of)| readings.custom(object, (*name, metric), of, version))
+                .map(|(object, measured)| readings.custom(object, (*name, metric), measured, version))
                 .collect()
         }
         _ => return Err(ApiError::NoSuchPath),
@@ -87,7 +87,7 @@ fn no_metric(name: &str) -> ApiError {
 
 /// The document `/apis/GROUP/VERSION`.
 pub fn resources(group: &str, version: &str) -> Value {
-    let of = |prefix: &str, kind: &str| {
+    let resources_of = |prefix: &str, kind: &str| {
         let resource = |(name, _): &(&str, Metric)| {
             json!({
                 "name": format!("{prefix}{name}"), "singularName": "", "namespaced": true, "kind": kind, "verbs": ["get"],
@@ -97,9 +97,9 @@ pub fn resources(group: &str, version: &str) -> Value {
     };
     let resources = if group == CUSTOM {
         let prefixes = ["pods/", "services/", "deployments.apps/", "namespaces/"];
-        prefixes.iter().flat_map(|prefix| of(prefix, "MetricValueList")).collect()
+        prefixes.iter().flat_map(|prefix| resources_of(prefix, "MetricValueList")).collect()
     } else {
-        of("", "ExternalMetricValueList")
+        resources_of("", "ExternalMetricValueList")
     };
     let version = format!("{group}/{version}");
     json!({ "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": version, "resources": resources })

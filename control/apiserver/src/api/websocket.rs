@@ -176,8 +176,8 @@ mod tests {
         let (protocol, response) = agree(&headers, content)?;
         // The example in RFC 6455.
         assert_eq!(response[header::SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        let told = response.get(header::SEC_WEBSOCKET_PROTOCOL).map_or("", |name| name.to_str().unwrap());
-        assert_eq!(told, protocol);
+        let agreed = response.get(header::SEC_WEBSOCKET_PROTOCOL).map_or("", |name| name.to_str().unwrap());
+        assert_eq!(agreed, protocol);
         Ok(protocol)
     }
 

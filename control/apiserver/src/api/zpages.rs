@@ -93,11 +93,11 @@ fn page(
             return Ok(text_response(StatusCode::OK, PLAIN, text));
         }
         let parameters: BTreeMap<&str, &str> = parts.filter_map(|part| part.split_once('=')).collect();
-        let of = |name| parameters.get(name).copied().unwrap_or_default();
-        let version = VERSIONS.iter().find(|version| **version == of("v"));
+        let parameter = |name| parameters.get(name).copied().unwrap_or_default();
+        let version = VERSIONS.iter().find(|version| **version == parameter("v"));
         if media_type == "application/json"
             && let Some(version) = version
-            && (of("g"), of("as")) == ("config.k8s.io", kind)
+            && (parameter("g"), parameter("as")) == ("config.k8s.io", kind)
         {
             let mut object = object();
             object["kind"] = kind.into();

@@ -111,14 +111,14 @@ pub fn deliver(
 
 /// Decodes the body of a node's response to a delivery with this `timeout`.
 pub fn outcome(body: &[u8], consumer: &Consumer, timeout: Duration) -> DeliveryOutcome {
-    let of_pod = |reason: String| format!("pod {}: {reason:.200}", consumer.pod);
+    let with_pod = |reason: String| format!("pod {}: {reason:.200}", consumer.pod);
     match serde_json::from_slice(body) {
         Ok(NodeOutcome::Responded { status, retry_after }) => {
             DeliveryOutcome::Responded { status, retry_after: delay(&retry_after, Timestamp::now()) }
         }
         Ok(NodeOutcome::TimedOut {}) => timed_out(timeout),
-        Ok(NodeOutcome::Failed(reason)) => DeliveryOutcome::Failed(of_pod(reason)),
-        Ok(NodeOutcome::Unreachable(reason)) => DeliveryOutcome::Unreachable(of_pod(reason)),
+        Ok(NodeOutcome::Failed(reason)) => DeliveryOutcome::Failed(with_pod(reason)),
+        Ok(NodeOutcome::Unreachable(reason)) => DeliveryOutcome::Unreachable(with_pod(reason)),
         Err(_) => DeliveryOutcome::Failed(format!("node {} sent an invalid response", consumer.node)),
     }
 }

@@ -291,13 +291,13 @@ mod tests {
     #[test]
     fn the_distinguisher_method_separates_flows_by_user_or_namespace() {
         let rule = json!({ "subjects": [{ "kind": "Group", "group": { "name": "*" } }] });
-        let of_method = |by| compile(&[schema("s", 1000, by, rule.clone())]).schemas[0].clone();
+        let schema_by = |by| compile(&[schema("s", 1000, by, rule.clone())]).schemas[0].clone();
         let (jane, joe) = (User::new("jane", vec![]), User::new("joe", vec![]));
         let (shop, bank) = (of("get", "", "pods", "shop"), of("get", "", "pods", "bank"));
         for (by, users_differ, namespaces_differ) in
             [(None, false, false), (Some("ByUser"), true, false), (Some("ByNamespace"), false, true)]
         {
-            let schema = of_method(by);
+            let schema = schema_by(by);
             assert_eq!(schema.flow(&jane, &shop) != schema.flow(&joe, &shop), users_differ);
             assert_eq!(schema.flow(&jane, &shop) != schema.flow(&jane, &bank), namespaces_differ);
         }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::level::Refused;
+use super::level::SeatError;
 
 /// Monotonic request counters for one FlowSchema at one priority level.
 #[derive(Debug, Default)]
@@ -13,7 +13,7 @@ pub struct Counts {
 
 impl Counts {
     /// Counts one request as dispatched or rejected.
-    pub(super) fn record<T>(&self, outcome: &Result<T, Refused>) {
+    pub(super) fn record<T>(&self, outcome: &Result<T, SeatError>) {
         let count = match outcome {
             Ok(_) => &self.dispatched,
             Err(why) => &self.refused[*why as usize],
@@ -28,7 +28,7 @@ impl Counts {
 
     /// Number of requests that got no seat, by the `reason` label of Kubernetes' metrics.
     pub fn rejected(&self) -> [(&'static str, u64); 3] {
-        [Refused::NoSeat, Refused::QueueFull, Refused::TimedOut]
+        [SeatError::NoSeat, SeatError::QueueFull, SeatError::TimedOut]
             .map(|why| (why.reason(), self.refused[why as usize].load(Ordering::Relaxed)))
     }
 }
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn each_outcome_of_a_request_is_counted_separately() {
         let counts = Counts::default();
-        for outcome in [Ok(()), Ok(()), Err(Refused::QueueFull), Err(Refused::TimedOut)] {
+        for outcome in [Ok(()), Ok(()), Err(SeatError::QueueFull), Err(SeatError::TimedOut)] {
             counts.record(&outcome);
         }
         assert_eq!(counts.dispatched(), 2);

@@ -145,11 +145,15 @@ fn with_report(schema: &FlowSchema, exists: bool, now: Timestamp) -> Option<Flow
     let mut conditions = schema.status.clone().unwrap_or_default().conditions.unwrap_or_default();
     let found = conditions.iter().position(|condition| condition.type_.as_str() == "Dangling");
     let before = found.map(|at| conditions.remove(at));
-    let is_same = |of: &Condition| of.status.as_deref() == Some(status);
-    if before.as_ref().is_some_and(|of| is_same(of) && of.message.as_deref() == Some(&message)) {
+    let is_same = |condition: &Condition| condition.status.as_deref() == Some(status);
+    if before
+        .as_ref()
+        .is_some_and(|condition| is_same(condition) && condition.message.as_deref() == Some(&message))
+    {
         return None;
     }
-    let since = before.filter(is_same).and_then(|of| of.last_transition_time).unwrap_or(Time(now));
+    let since =
+        before.filter(is_same).and_then(|condition| condition.last_transition_time).unwrap_or(Time(now));
     conditions.push(Condition {
         type_: "Dangling".into(),
         status: Some(status.into()),
@@ -173,7 +177,9 @@ mod tests {
             let schema = entry.and_then(|entry| entry.typed::<FlowSchema>().ok());
             let conditions =
                 schema.and_then(|schema| schema.status.clone()).and_then(|status| status.conditions);
-            if conditions.is_some_and(|of| of.iter().any(|of| of.status.as_deref() == Some(status))) {
+            if conditions.is_some_and(|conditions| {
+                conditions.iter().any(|condition| condition.status.as_deref() == Some(status))
+            }) {
                 return;
             }
             tokio::task::yield_now().await;
@@ -185,8 +191,8 @@ mod tests {
         let client = crate::testing::client();
         let fairness = std::sync::Arc::new(Fairness::new(600, &client.store().snapshot()));
         let shutdown = CancellationToken::new();
-        let (follower, of, ends) = (fairness.clone(), client.clone(), shutdown.clone());
-        let task = tokio::spawn(async move { follower.follow(&of, ends).await });
+        let (follower, own_client, ends) = (fairness.clone(), client.clone(), shutdown.clone());
+        let task = tokio::spawn(async move { follower.follow(&own_client, ends).await });
         reported(&client, "global-default", "False").await;
 
         // An object that Naru maintains is corrected; one that a user took over is left alone.

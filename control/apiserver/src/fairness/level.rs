@@ -28,7 +28,7 @@ const WAITER: u64 = 1 << 32;
 
 /// Why a request got no seat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refused {
+pub enum SeatError {
     /// The level is full and has no queues.
     NoSeat,
     /// The flow's queues are full.
@@ -37,7 +37,7 @@ pub enum Refused {
     TimedOut,
 }
 
-impl Refused {
+impl SeatError {
     /// The `reason` label in Kubernetes' metrics.
     pub(super) fn reason(self) -> &'static str {
         match self {
@@ -214,7 +214,7 @@ impl Level {
         flow: u64,
         timeout: Duration,
         request: WaitingRequest,
-    ) -> Result<Permit, Refused> {
+    ) -> Result<Permit, SeatError> {
         let wait = match self.enqueue(width, flow, request) {
             Enqueued::Seated(permit) => return Ok(permit),
             Enqueued::Refused(why) => return Err(why),
@@ -223,7 +223,7 @@ impl Level {
         tokio::time::timeout(timeout, wait.seated()).await.map_err(|_| {
             // Dropping `QueuedRequest` counted it as cancelled, but it timed out.
             self.cancelled.fetch_sub(1, Ordering::Relaxed);
-            Refused::TimedOut
+            SeatError::TimedOut
         })
     }
 
@@ -251,7 +251,7 @@ impl Level {
         let position = if is_queueing { waiting.queues.enqueue(flow, width, waiter).ok() } else { None };
         let Some(position) = position else {
             self.state.fetch_sub(WAITER, Ordering::AcqRel);
-            return Enqueued::Refused(if is_queueing { Refused::QueueFull } else { Refused::NoSeat });
+            return Enqueued::Refused(if is_queueing { SeatError::QueueFull } else { SeatError::NoSeat });
         };
         self.dispatch(&mut waiting);
         Enqueued::Waits(QueuedRequest { level: self.clone(), width, position, ready, is_settled: false })
@@ -325,7 +325,7 @@ fn wanted(state: u64) -> u32 {
 enum Enqueued {
     Seated(Permit),
     Waits(QueuedRequest),
-    Refused(Refused),
+    Refused(SeatError),
 }
 
 /// A request in a queue. Dropping it takes the request out.
@@ -394,7 +394,7 @@ mod tests {
         Arc::new(level)
     }
 
-    fn spawn_request(level: &Arc<Level>, flow: u64) -> tokio::task::JoinHandle<Result<Permit, Refused>> {
+    fn spawn_request(level: &Arc<Level>, flow: u64) -> tokio::task::JoinHandle<Result<Permit, SeatError>> {
         let level = level.clone();
         tokio::spawn(async move { level.acquire(1, flow, TIMEOUT, WaitingRequest::default()).await })
     }
@@ -411,7 +411,7 @@ mod tests {
         let held = [refusing.try_acquire(1).expect("free"), refusing.try_acquire(1).expect("free")];
         assert_eq!(
             refusing.acquire(1, 0, TIMEOUT, WaitingRequest::default()).await.err(),
-            Some(Refused::NoSeat)
+            Some(SeatError::NoSeat)
         );
         assert_eq!(refusing.take_peak(), 3);
         drop(held);
@@ -423,7 +423,7 @@ mod tests {
         becomes(&queueing, 4).await;
         assert_eq!(
             queueing.acquire(1, 9, TIMEOUT, WaitingRequest::default()).await.err(),
-            Some(Refused::QueueFull)
+            Some(SeatError::QueueFull)
         );
         drop(held);
         // The order is not asserted; each request gives its seat back.
@@ -438,7 +438,7 @@ mod tests {
         let level = level(Policy::Queue(QUEUES), 1);
         let held = level.try_acquire(1).expect("free");
         let timed_out = level.acquire(1, 1, Duration::from_millis(1), WaitingRequest::default()).await;
-        assert_eq!((timed_out.err(), level.cancelled()), (Some(Refused::TimedOut), 0));
+        assert_eq!((timed_out.err(), level.cancelled()), (Some(SeatError::TimedOut), 0));
         let wait = spawn_request(&level, 2);
         becomes(&level, 1).await;
         wait.abort();

@@ -50,7 +50,7 @@ use seats::{Seats, Share};
 
 pub use classify::Schema;
 pub use counts::Counts;
-pub use level::{Level, Load, Permit, Refused};
+pub use level::{Level, Load, Permit, SeatError};
 
 const SCHEMAS: &str = "flowschemas.flowcontrol.apiserver.k8s.io";
 const LEVELS: &str = "prioritylevelconfigurations.flowcontrol.apiserver.k8s.io";
@@ -121,7 +121,7 @@ impl Fairness {
         user: &User,
         attributes: &Attributes<'_>,
         path: &str,
-    ) -> Result<Permit, Refused> {
+    ) -> Result<Permit, SeatError> {
         let outcome = match schema.level.try_acquire(width) {
             Some(permit) => Ok(permit),
             None => {
@@ -146,11 +146,11 @@ impl Fairness {
 
     /// The state of every level.
     pub fn loads(&self) -> Vec<LevelLoad> {
-        let load = |of: &ConfiguredLevel| LevelLoad {
-            name: of.level.name.clone(),
-            nominal_seats: of.seats.nominal,
-            now: of.level.load(),
-            counts: of.level.counts(),
+        let load = |configured: &ConfiguredLevel| LevelLoad {
+            name: configured.level.name.clone(),
+            nominal_seats: configured.seats.nominal,
+            now: configured.level.load(),
+            counts: configured.level.counts(),
         };
         self.plan.load().levels.values().map(load).collect()
     }
@@ -167,9 +167,10 @@ impl Fairness {
     fn lend(&self) -> bool {
         let plan = self.plan.load();
         let limited: Vec<&ConfiguredLevel> = plan.levels.values().filter(|level| !level.is_exempt).collect();
-        let wanted: Vec<_> = limited.iter().map(|of| (of.seats, of.level.take_peak())).collect();
-        for (of, limit) in limited.iter().zip(seats::lend(&wanted)) {
-            of.level.set_limit(limit);
+        let wanted: Vec<_> =
+            limited.iter().map(|configured| (configured.seats, configured.level.take_peak())).collect();
+        for (configured, limit) in limited.iter().zip(seats::lend(&wanted)) {
+            configured.level.set_limit(limit);
         }
         wanted.iter().any(|(seats, demand)| *demand > seats.nominal)
     }
@@ -203,7 +204,7 @@ impl Plan {
                 let policy = policy(&object);
                 let (uid, is_exempt) = (uid(&object), policy == Policy::Exempt);
                 let level = match before.levels.get(&name) {
-                    Some(of) if of.level.uid == uid => of.level.clone(),
+                    Some(configured) if configured.level.uid == uid => configured.level.clone(),
                     _ => Arc::new(Level::new(&name, uid, policy, level_full.clone())),
                 };
                 level.configure(policy);

@@ -23,15 +23,15 @@ pub struct Seats {
 /// Divides `total` seats by shares, each part rounded up.
 pub fn divide(total: u32, shares: &[Share]) -> Vec<Seats> {
     let sum: u64 = shares.iter().map(|share| u64::from(share.shares)).sum();
-    let percent = |of: u32, percent: u32| {
-        u32::try_from((u64::from(of) * u64::from(percent) + 50) / 100).unwrap_or(u32::MAX)
+    let percent = |whole: u32, percent: u32| {
+        u32::try_from((u64::from(whole) * u64::from(percent) + 50) / 100).unwrap_or(u32::MAX)
     };
     shares
         .iter()
         .map(|share| {
             let nominal = (u64::from(total) * u64::from(share.shares)).div_ceil(sum.max(1)) as u32;
             let lendable = percent(nominal, share.lendable_percent);
-            let borrowable = share.borrowing_percent.map_or(total, |of| percent(nominal, of));
+            let borrowable = share.borrowing_percent.map_or(total, |borrowing| percent(nominal, borrowing));
             Seats { nominal, min: nominal.saturating_sub(lendable), max: nominal.saturating_add(borrowable) }
         })
         .collect()

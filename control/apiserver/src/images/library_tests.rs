@@ -165,9 +165,9 @@ async fn a_refused_or_interrupted_image_upload_leaves_no_files() {
 #[tokio::test]
 async fn a_cancelled_upload_leaves_no_file() {
     let library = Library::new().await;
-    let (tell, written) = tokio::sync::oneshot::channel();
+    let (notify, written) = tokio::sync::oneshot::channel();
     let stall = stream::once(async {
-        tell.send(()).unwrap();
+        notify.send(()).unwrap();
         std::future::pending().await
     });
     let body = Box::pin(stream::iter([Chunk::Ok(Bytes::from_static(b"\0asm"))]).chain(stall));

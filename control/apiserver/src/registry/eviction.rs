@@ -69,10 +69,10 @@ impl Registry {
     /// Counts the eviction in the budget's status, or returns an error if the budget is used up.
     async fn take_from(&self, call: &ApiCall<'_>, budget: &PodDisruptionBudget) -> Result<(), ApiError> {
         let served = self.kinds().named(BUDGETS).ok_or(ApiError::NoSuchPath)?.clone();
-        let of_budget = ApiCall { served: &served, name: budget.name(), ..*call };
+        let budget_call = ApiCall { served: &served, name: budget.name(), ..*call };
         let now = Timestamp::now();
-        self.update(&of_budget, Subresource::Status, |entry| {
-            let entry = entry.ok_or_else(|| of_budget.not_found())?;
+        self.update(&budget_call, Subresource::Status, |entry| {
+            let entry = entry.ok_or_else(|| budget_call.not_found())?;
             let mut object = served.kind.load(entry).map_err(|error| damaged(entry, &error))?.boxed();
             if let Some(budget) = object.get_mut::<PodDisruptionBudget>() {
                 decrement(budget, call.name, now)?;

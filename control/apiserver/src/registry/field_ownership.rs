@@ -173,13 +173,13 @@ pub(super) fn in_version(
     value: &Value,
     api_version: &str,
 ) -> Option<(ObjectType, Value)> {
-    let of = |api_version: &str| {
+    let served_as = |api_version: &str| {
         let is_it = |served: &&Arc<Served>| {
             served.storage == call.served.storage && served.api_version == api_version
         };
         kinds.all().iter().find(is_it)
     };
-    let (from, to) = (of(value["apiVersion"].as_str()?)?, of(api_version)?);
+    let (from, to) = (served_as(value["apiVersion"].as_str()?)?, served_as(api_version)?);
     let object = to.convert_from(from, value).ok()?;
     Some((to.object_type().clone(), to.convert_to(to, &*object).ok()?))
 }

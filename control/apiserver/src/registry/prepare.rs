@@ -115,7 +115,8 @@ pub(super) fn count_generation(
     let may_grow = matches!(subresource, Subresource::Whole | Subresource::Scale | Subresource::Spec(_))
         && kind.behavior().has_generation;
     let grows = may_grow && kind.is_spec_changed(object, old);
-    object.meta_mut().generation = old.meta().generation.map(|of| of.saturating_add(i64::from(grows)));
+    object.meta_mut().generation =
+        old.meta().generation.map(|generation| generation.saturating_add(i64::from(grows)));
 }
 
 /// Sets the metadata that only the server may set. Returns whether the name was generated.

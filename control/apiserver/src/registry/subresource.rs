@@ -73,11 +73,11 @@ impl Registry {
             let mut value = scale_of(call, entry)?;
             super::patch::apply(patch, "Scale", &mut value)?;
             // Ansible's patches have the kind of the scaled object.
-            for (field, of_parent, own) in [
+            for (field, parent_value, own) in [
                 ("kind", call.served.info.kind, "Scale"),
                 ("apiVersion", &*call.served.api_version, "autoscaling/v1"),
             ] {
-                if value[field] == of_parent {
+                if value[field] == parent_value {
                     value[field] = own.into();
                 }
             }

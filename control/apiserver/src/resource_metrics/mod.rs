@@ -208,8 +208,8 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(*metrics.usages().await, Usages::default());
             // Scraping stops by itself, and starts again with the next request.
-            let ended = tokio::time::timeout(TIMEOUT, seen.wait_for(Option::is_none)).await;
-            ended.expect("in time").expect("it runs");
+            let stopped = tokio::time::timeout(TIMEOUT, seen.wait_for(Option::is_none)).await;
+            stopped.expect("in time").expect("it runs");
         }
         shutdown.cancel();
         running.await.expect("it ended");

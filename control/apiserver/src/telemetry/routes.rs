@@ -62,8 +62,10 @@ fn query(view: &Snapshot, key: ObjectKey) -> Result<RouteQuery, RouteState> {
     let route = entry.and_then(|entry| entry.brief::<HttpRoute>().ok());
     let route = route.ok_or_else(|| RouteState::Refused(format!("the HTTPRoute {key} does not exist")))?;
     let mut conditions = route.status.parents.iter().flat_map(|parent| &parent.conditions);
-    let rejection = conditions.find(|of| {
-        of.r#type == "Accepted" && of.status == "False" && of.observed_generation == route.metadata.generation
+    let rejection = conditions.find(|condition| {
+        condition.r#type == "Accepted"
+            && condition.status == "False"
+            && condition.observed_generation == route.metadata.generation
     });
     if let Some(rejection) = rejection {
         let message = format!("the gateway does not accept the route {}: {}", key.name, rejection.message);

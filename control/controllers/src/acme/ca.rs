@@ -154,7 +154,7 @@ async fn request_validation(remote: &mut instant_acme::Order) -> Result<(), Erro
 }
 
 async fn why_invalid(remote: &mut instant_acme::Order) -> Result<OrderError, Error> {
-    let of_order = remote.state().error.clone();
+    let order_error = remote.state().error.clone();
     let mut authorizations = remote.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let authorization = authorization?;
@@ -163,7 +163,7 @@ async fn why_invalid(remote: &mut instant_acme::Order) -> Result<OrderError, Err
             return Ok(validation_error(problem));
         }
     }
-    let detail = of_order.as_ref().map_or_else(|| "it has expired".to_owned(), detail);
+    let detail = order_error.as_ref().map_or_else(|| "it has expired".to_owned(), detail);
     let message = format!("the CA has given up the order ({detail}); wait for the next one");
     Ok(OrderError::fatal(FailureReason::OrderFailed, message))
 }

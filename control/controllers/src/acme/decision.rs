@@ -12,7 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{
     certificate::Certificate,
-    ledger::{Failure, FailureReason, HostRecord, Order, OrderBook, Settings},
+    ledger::{FailureReason, HostRecord, Order, OrderBook, OrderFailure, Settings},
 };
 use crate::common::{later, until};
 
@@ -189,7 +189,7 @@ fn begin_order(
             failure.retry_at = retry_at;
         } else {
             let reason = FailureReason::BudgetExhausted;
-            record.failure = Some(Failure { reason, message, retry_at, earliest_retry_at: retry_at });
+            record.failure = Some(OrderFailure { reason, message, retry_at, earliest_retry_at: retry_at });
             decision.refused.push(host);
         }
         return;

@@ -74,7 +74,7 @@ pub struct HostRecord {
     pub order: Option<Order>,
     /// The number of failures since the last certificate.
     pub failures: u32,
-    pub failure: Option<Failure>,
+    pub failure: Option<OrderFailure>,
     /// The time for the renewal that the CA suggests (RFC 9773).
     pub renew_at: Option<Timestamp>,
     /// The time of the next request for that suggestion. `None` means at once.
@@ -92,7 +92,7 @@ pub struct Order {
     pub is_first: bool,
     /// `None` until the CA has accepted the order.
     pub urls: Option<OrderUrls>,
-    /// The time at which the CA was told to validate.
+    /// The time at which the CA was requested to validate.
     pub validating_since: Option<Timestamp>,
     pub next_call_at: Timestamp,
 }
@@ -107,7 +107,7 @@ pub struct OrderUrls {
 /// The last reason why a host has not got a certificate.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Failure {
+pub struct OrderFailure {
     pub reason: FailureReason,
     /// The cause and the next step.
     pub message: String,
@@ -116,7 +116,7 @@ pub struct Failure {
     pub earliest_retry_at: Timestamp,
 }
 
-/// The reason of a [`Failure`], in events and conditions.
+/// The reason of an [`OrderFailure`], in events and conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureReason {
     ValidationFailed,
@@ -136,7 +136,7 @@ impl FailureReason {
     }
 }
 
-impl Failure {
+impl OrderFailure {
     /// The sentence for the user.
     pub fn describe(&self, host: &str) -> String {
         format!("no new certificate for {host}: {} (next attempt at {:.0})", self.message, self.retry_at)

@@ -25,7 +25,7 @@ use super::{
     ca::{Ca, Call},
     certificate::{self, Certificate},
     decision::{Facts, decide},
-    ledger::{self, Failure, Ledger, STATE},
+    ledger::{self, Ledger, OrderFailure, STATE},
     outcome::{self, Outcome},
 };
 use crate::{
@@ -185,7 +185,7 @@ fn store_certificate(cache: &Cache, owner: &Namespace, host: &str, chain: &str, 
     }
 }
 
-fn warning(host: &str, failure: &Failure) -> Event {
+fn warning(host: &str, failure: &OrderFailure) -> Event {
     Event::warning(failure.reason.name(), failure.describe(host))
 }
 
@@ -217,7 +217,7 @@ fn events(cache: &Cache, namespace: &str, events: Vec<(&str, Event)>) -> Vec<Wri
     }
     let writes = events.into_iter().filter_map(|(host, event)| {
         let report = Report { about: requesters.get(host)?.clone(), success: Some(event), failure: None };
-        Some(Write::from(Action::Tell).reported(report))
+        Some(Write::from(Action::EmitEvent).reported(report))
     });
     writes.collect()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 
-use super::ledger::{Failure, FailureReason, HostRecord, OrderBook, OrderUrls};
+use super::ledger::{FailureReason, HostRecord, OrderBook, OrderFailure, OrderUrls};
 use crate::common::{later, until};
 
 /// The time that gateways get to learn of a new route and of the thumbprint, before the CA validates.
@@ -62,7 +62,7 @@ impl OrderError {
 }
 
 /// Records the outcome of a call for `host`. Returns the failure, if it is one.
-pub fn record(state: &mut OrderBook, host: &str, outcome: Outcome, now: Timestamp) -> Option<Failure> {
+pub fn record(state: &mut OrderBook, host: &str, outcome: Outcome, now: Timestamp) -> Option<OrderFailure> {
     let record = state.records.get_mut(host)?;
     match outcome {
         Outcome::Ordered(urls) => {
@@ -99,7 +99,7 @@ pub fn record(state: &mut OrderBook, host: &str, outcome: Outcome, now: Timestam
     None
 }
 
-fn record_failure(record: &mut HostRecord, host: &str, error: OrderError, now: Timestamp) -> Failure {
+fn record_failure(record: &mut HostRecord, host: &str, error: OrderError, now: Timestamp) -> OrderFailure {
     let OrderError { reason, message, is_transient, retry_after } = error;
     record.failures = record.failures.saturating_add(1);
     let by_default = if reason == FailureReason::RateLimited { RATE_LIMIT_BACKOFF } else { Duration::ZERO };
@@ -114,7 +114,7 @@ fn record_failure(record: &mut HostRecord, host: &str, error: OrderError, now: T
         order.next_call_at = retry_at;
     }
     let earliest_retry_at = later(now, SHORTENED_BACKOFF.max(imposed));
-    record.failure.insert(Failure { reason, message, retry_at, earliest_retry_at }).clone()
+    record.failure.insert(OrderFailure { reason, message, retry_at, earliest_retry_at }).clone()
 }
 
 /// The delay after this number of failures in a row. The first is short, since a gateway may just not have had the route yet.

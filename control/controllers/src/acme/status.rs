@@ -12,7 +12,7 @@ use naru_routing::{
 use super::{
     account,
     certificate::Certificate,
-    ledger::{self, Failure, Ledger, MAX_HOSTS},
+    ledger::{self, Ledger, MAX_HOSTS, OrderFailure},
 };
 use crate::{
     common::until,
@@ -115,7 +115,7 @@ pub fn affected_hosts(change: &Change<'_>) -> Vec<(String, String)> {
 }
 
 /// The part of a ledger that a host's status shows: whether the host is listed, and its failure.
-fn shown<'a>(ledger: &'a Ledger, host: &str) -> (bool, Option<&'a Failure>) {
+fn shown<'a>(ledger: &'a Ledger, host: &str) -> (bool, Option<&'a OrderFailure>) {
     (ledger.hosts.contains(host), ledger.state.records.get(host).and_then(|record| record.failure.as_ref()))
 }
 

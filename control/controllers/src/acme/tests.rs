@@ -205,7 +205,7 @@ fn each_new_leader_resumes_the_order() {
     let secrets = fixture.cluster.list::<Secret>();
     let labelled = secrets
         .iter()
-        .filter(|of| of.metadata.labels.as_ref().is_some_and(|all| all.contains_key(ACME_LABEL)));
+        .filter(|object| object.metadata.labels.as_ref().is_some_and(|all| all.contains_key(ACME_LABEL)));
     let names: Vec<_> = labelled.map(|secret| secret.metadata.name.clone().unwrap()).collect();
     assert_eq!(names, [acme_secret("default", SHOP).name]);
 }

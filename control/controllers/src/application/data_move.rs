@@ -44,7 +44,7 @@ pub struct Step {
 }
 
 enum Progress {
-    /// With the obstacle. The progress deadline applies.
+    /// With the reason. The progress deadline applies.
     Waiting(String, Vec<Write>),
     Copying,
     Failed(String),
@@ -69,13 +69,13 @@ pub fn advance(inputs: &Inputs<'_>, status: &mut ApplicationStatus, plan: &mut P
     let remaining = until(later(since, inputs.deadline()), inputs.now);
     let mut step = Step { message: "moving its data: copying".into(), writes: Vec::new(), event: None };
     let outcome = match progress(inputs, status, &attempt) {
-        Progress::Waiting(obstacle, _) if remaining.is_zero() => Some((
+        Progress::Waiting(reason, _) if remaining.is_zero() => Some((
             MoveState::Failed,
-            format!("the copy did not begin within {}s: {obstacle}", inputs.deadline().as_secs()),
+            format!("the copy did not begin within {}s: {reason}", inputs.deadline().as_secs()),
         )),
-        Progress::Waiting(obstacle, writes) => {
+        Progress::Waiting(reason, writes) => {
             plan.requeue_after(remaining.min(WAIT_INTERVAL));
-            (step.message, step.writes) = (format!("moving its data: {obstacle}"), writes);
+            (step.message, step.writes) = (format!("moving its data: {reason}"), writes);
             None
         }
         Progress::Copying => None,
@@ -131,10 +131,10 @@ fn progress(inputs: &Inputs<'_>, status: &ApplicationStatus, attempt: &DataMove)
     }
     let mut sets = inputs.cache.entries(&resource_of::<ReplicaSet>(), Some(inputs.name.namespace.as_str()));
     if user.is_some() || !deployments.is_empty() || sets.any(|set| is_labelled(set, &inputs.name)) {
-        let obstacle = user.map_or("its pods are stopping".into(), |pod| {
+        let reason = user.map_or("its pods are stopping".into(), |pod| {
             format!("the pod {} still has the claim", pod.name())
         });
-        return Progress::Waiting(obstacle, deployments.iter().map(|live| Write::delete(&**live)).collect());
+        return Progress::Waiting(reason, deployments.iter().map(|live| Write::delete(&**live)).collect());
     }
     let serving = status.version.and_then(|number| status.record(number));
     match inputs.template(serving.map_or(&inputs.spec.version, |record| &record.version), Track::Stable) {
@@ -178,9 +178,9 @@ fn of_pod(pod: &Pod) -> Progress {
     }
     let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
     let unschedulable = conditions.find(|condition| condition.reason.as_deref() == Some("Unschedulable"));
-    let obstacle = unschedulable.and_then(|condition| condition.message.clone());
+    let reason = unschedulable.and_then(|condition| condition.message.clone());
     Progress::Waiting(
-        obstacle.unwrap_or_else(|| format!("the pod {} does not run yet", pod.name())),
+        reason.unwrap_or_else(|| format!("the pod {} does not run yet", pod.name())),
         Vec::new(),
     )
 }

@@ -108,7 +108,7 @@ impl<'a> Inputs<'a> {
     }
 
     /// The reason for which the application can neither use nor create the object with this key.
-    pub fn obstacle(&self, kind: &str, key: &Key) -> Option<NotReady> {
+    pub fn name_conflict(&self, kind: &str, key: &Key) -> Option<NotReady> {
         let (entry, name) = (self.cache.entry(key)?, key.name());
         if !self.is_own(entry) {
             let message =

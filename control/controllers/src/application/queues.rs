@@ -14,8 +14,8 @@ fn wanted(inputs: &Inputs<'_>) -> Vec<(String, QueueSpec)> {
 }
 
 /// The first of the spec's Queues whose name another object has.
-pub fn obstacle(inputs: &Inputs<'_>) -> Option<NotReady> {
-    wanted(inputs).iter().find_map(|(name, _)| inputs.obstacle("Queue", &inputs.key::<Queue>(name)))
+pub fn name_conflict(inputs: &Inputs<'_>) -> Option<NotReady> {
+    wanted(inputs).iter().find_map(|(name, _)| inputs.name_conflict("Queue", &inputs.key::<Queue>(name)))
 }
 
 /// The writes that create and update the spec's Queues.

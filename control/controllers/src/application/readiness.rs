@@ -29,9 +29,9 @@ pub fn of_track(
     plan: &mut Plan,
 ) -> Option<TrackProblem> {
     let number = target.record.number;
-    let waiting = |obstacle: Option<String>| {
-        let obstacle = obstacle.map(|obstacle| format!(": {obstacle}")).unwrap_or_default();
-        NotReady::progressing(format!("version {number} is starting{obstacle}"))
+    let waiting = |reason: Option<String>| {
+        let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        NotReady::progressing(format!("version {number} is starting{reason}"))
     };
     let Some(rollout) = rollout else {
         return Some(TrackProblem { not_ready: waiting(None), is_replacing: true });
@@ -53,7 +53,7 @@ pub fn of_track(
         RolloutState::Waiting(None) if was_ready && is_current && scales_to_zero(&rollout.deployment) => {
             return None;
         }
-        RolloutState::Waiting(obstacle) => waiting(obstacle),
+        RolloutState::Waiting(reason) => waiting(reason),
         RolloutState::NodeLost(cause) if target.is_trial || !is_current || is_serving => waiting(Some(cause)),
         RolloutState::NodeLost(cause) => failed(UNAVAILABLE, "has no ready pod", cause),
         RolloutState::Failed(failure) if failure.is_refusal => {

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     acme,
-    common::{is_deleting, later, tell, until},
+    common::{emit_event, is_deleting, later, until},
     framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Write},
 };
 
@@ -172,8 +172,8 @@ impl Decisions<'_> {
             return true;
         };
         let key = inputs.key::<Secret>(&inputs.name.secrets());
-        match inputs.obstacle("Secret", &key).filter(|_| inputs.secret.is_none()) {
-            Some(obstacle) => self.problems.push(obstacle),
+        match inputs.name_conflict("Secret", &key).filter(|_| inputs.secret.is_none()) {
+            Some(conflict) => self.problems.push(conflict),
             None => self.writes.push(write),
         }
         false
@@ -320,7 +320,7 @@ impl Decisions<'_> {
                 ..application.clone()
             })]);
         }
-        plan.then(self.events.into_iter().map(|event| tell(application, event)));
+        plan.then(self.events.into_iter().map(|event| emit_event(application, event)));
         plan.then(self.prerequisites.into_iter().map(remembered));
         // One stage, so that a refused write does not hold up the others.
         plan.then(self.writes.into_iter().map(remembered).chain(self.housekeeping));
@@ -403,5 +403,8 @@ fn taken_name(inputs: &Inputs<'_>) -> Option<NotReady> {
     if workload::wanted_claim(inputs).is_some() {
         needed.push(("PersistentVolumeClaim", inputs.key::<PersistentVolumeClaim>(&name.data_name())));
     }
-    needed.iter().find_map(|(kind, key)| inputs.obstacle(kind, key)).or_else(|| queues::obstacle(inputs))
+    needed
+        .iter()
+        .find_map(|(kind, key)| inputs.name_conflict(kind, key))
+        .or_else(|| queues::name_conflict(inputs))
 }

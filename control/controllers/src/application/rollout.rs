@@ -43,7 +43,7 @@ pub struct Rollout<'a> {
 /// The state of a rollout. The texts complete a sentence about a version.
 pub enum RolloutState {
     Complete,
-    /// With the obstacle, if one is known.
+    /// With the reason, if one is known.
     Waiting(Option<String>),
     /// A pod that is not ready is on a node that does not respond.
     NodeLost(String),

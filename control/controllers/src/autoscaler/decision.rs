@@ -94,7 +94,7 @@ impl Reconciliation<'_> {
                 let message =
                     format!("the HPA controller was unable to get the target's current scale: {why}");
                 decision.events.push(Event::warning("FailedGetScale", why));
-                self.tell(&mut decision, ABLE_TO_SCALE, false, "FailedGetScale", message);
+                self.set_condition(&mut decision, ABLE_TO_SCALE, false, "FailedGetScale", message);
             }
         }
         decision.memory.decide(self.autoscaler.metadata.generation.unwrap_or_default(), self.now);
@@ -107,14 +107,14 @@ impl Reconciliation<'_> {
         let (current, min, max) =
             (target.scale.spec_replicas, spec.min_replicas.unwrap_or(1), spec.max_replicas);
         let message = "the HPA controller was able to get the target's current scale";
-        self.tell(decision, ABLE_TO_SCALE, true, "SucceededGetScale", message);
+        self.set_condition(decision, ABLE_TO_SCALE, true, "SucceededGetScale", message);
         decision.memory.begin(current, self.now);
 
         let was_ours = condition::is_true(decision.status.conditions.as_ref(), SCALED_TO_ZERO);
         let (replicas, reason, metrics) = match current {
             0 if !was_ours || (min == 0 && !self.measures_others()) => {
                 let message = "scaling is disabled since the replica count of the target is zero";
-                self.tell(decision, SCALING_ACTIVE, false, "ScalingDisabled", message);
+                self.set_condition(decision, SCALING_ACTIVE, false, "ScalingDisabled", message);
                 (0, String::new(), None)
             }
             1.. if current > max => (max, "Current number of replicas above Spec.MaxReplicas".into(), None),
@@ -137,7 +137,7 @@ impl Reconciliation<'_> {
             decision.status.desired_replicas = current;
         } else if let Some(why) = self.rejection {
             let message = format!("the HPA controller was unable to update the target scale: {why}");
-            self.tell(decision, ABLE_TO_SCALE, false, "FailedUpdateScale", message);
+            self.set_condition(decision, ABLE_TO_SCALE, false, "FailedUpdateScale", message);
         } else {
             self.rescale(decision, Rescale { target, replicas, reason });
         }
@@ -147,13 +147,13 @@ impl Reconciliation<'_> {
     fn rescale(&self, decision: &mut Decision, rescale: Rescale) {
         let (current, replicas) = (rescale.target.scale.spec_replicas, rescale.replicas);
         let message = format!("the HPA controller was able to update the target scale to {replicas}");
-        self.tell(decision, ABLE_TO_SCALE, true, "SucceededRescale", message);
+        self.set_condition(decision, ABLE_TO_SCALE, true, "SucceededRescale", message);
         let (is_zero, reason, message) = if replicas == 0 && self.measures_others() {
             (true, "ScaledToZero", "the HPA controller scaled the workload to zero")
         } else {
             (false, "NotScaledToZero", "the HPA controller did not scale the workload to zero")
         };
-        self.tell(decision, SCALED_TO_ZERO, is_zero, reason, message);
+        self.set_condition(decision, SCALED_TO_ZERO, is_zero, reason, message);
         decision.status.desired_replicas = replicas;
         decision.status.last_scale_time = Some(Time(self.now));
         let (_, kept) = horizons(self.autoscaler.spec.behavior.as_ref());
@@ -173,7 +173,7 @@ impl Reconciliation<'_> {
             Err(Undecided { event, reason, message }) => {
                 let why = event.message.clone();
                 decision.events.extend([event, Event::warning("FailedComputeMetricsReplicas", why)]);
-                self.tell(decision, SCALING_ACTIVE, false, reason, message);
+                self.set_condition(decision, SCALING_ACTIVE, false, reason, message);
                 return Ok((None, None));
             }
         };
@@ -217,12 +217,12 @@ impl Reconciliation<'_> {
                     format!("invalid metrics ({bad} invalid out of {all}), first error is: {in_full}");
                 decision.events.push(Event::warning("FailedComputeMetricsReplicas", message));
                 let message = format!("the HPA was unable to compute the replica count: {why}");
-                self.tell(decision, SCALING_ACTIVE, false, reason, message);
+                self.set_condition(decision, SCALING_ACTIVE, false, reason, message);
             }
             (Some(LargestProposal { metric, .. }), _) => {
                 let message =
                     format!("the HPA was able to successfully calculate a replica count from {metric}");
-                self.tell(decision, SCALING_ACTIVE, true, "ValidMetricFound", message);
+                self.set_condition(decision, SCALING_ACTIVE, true, "ValidMetricFound", message);
             }
             (None, None) => (),
         }
@@ -250,8 +250,10 @@ impl Reconciliation<'_> {
         memory.pods = Some(selector);
         // Most pods of a target have equal labels.
         let labels: BTreeSet<_> = pods.iter().map(Member::labels).collect();
-        let mut others =
-            self.cache.entries(&resource_of::<HorizontalPodAutoscaler>(), Some(namespace)).map(|of| &of.meta);
+        let mut others = self
+            .cache
+            .entries(&resource_of::<HorizontalPodAutoscaler>(), Some(namespace))
+            .map(|entry| &entry.meta);
         let rival = others
             .find(|other| other.uid != self.autoscaler.uid() && self.others.has_pods(&other.uid, &labels));
         let Some(rival) = rival else { return Ok(pods) };
@@ -277,9 +279,9 @@ impl Reconciliation<'_> {
         let limited = limits.apply(wanted.replicas);
         decision.memory.recommend(wanted.replicas, horizons(behavior).0, self.now);
         let (reason, message) = limited.able_to_scale;
-        self.tell(decision, ABLE_TO_SCALE, true, reason, message);
+        self.set_condition(decision, ABLE_TO_SCALE, true, reason, message);
         let (reason, message) = limited.scaling_limited;
-        self.tell(decision, SCALING_LIMITED, limited.is_limited, reason, message);
+        self.set_condition(decision, SCALING_LIMITED, limited.is_limited, reason, message);
         // `minReplicas` may have been raised while the size was zero.
         let wakes = current == 0 && limited.replicas < min;
         let reason = match wanted.replicas {
@@ -315,7 +317,7 @@ impl Reconciliation<'_> {
         status.observed_generation = self.autoscaler.metadata.generation;
     }
 
-    fn tell(
+    fn set_condition(
         &self,
         decision: &mut Decision,
         kind: &str,

@@ -99,8 +99,8 @@ impl MetricContext<'_> {
             )),
         });
         let figure = figure.map_err(|why| {
-            let of = format!("{} {}/{}", object.kind, self.namespace, object.name);
-            format!("unable to get metric {name} on {of}: {why}")
+            let described = format!("{} {}/{}", object.kind, self.namespace, object.name);
+            format!("unable to get metric {name} on {described}: {why}")
         });
         match (source.target.type_.as_str(), &source.target.value, &source.target.average_value) {
             ("Value", Some(aim), _) => self.whole(figure?, aim, format!("{} metric {name}", object.kind)),
@@ -284,9 +284,9 @@ fn as_go_prints(selector: Option<&LabelSelector>) -> String {
         let _ = write!(text, "{label}: {value},");
     }
     text.push_str("},MatchExpressions:[]LabelSelectorRequirement{");
-    for of in selector.match_expressions.iter().flatten() {
-        let (key, operator) = (&of.key, &of.operator);
-        let values = of.values.as_deref().unwrap_or_default().join(" ");
+    for requirement in selector.match_expressions.iter().flatten() {
+        let (key, operator) = (&requirement.key, &requirement.operator);
+        let values = requirement.values.as_deref().unwrap_or_default().join(" ");
         let _ = write!(text, "LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},");
     }
     text.push_str("},}");

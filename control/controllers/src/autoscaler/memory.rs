@@ -78,33 +78,33 @@ impl Memory {
 #[derive(Default)]
 pub struct Memories {
     /// The lock is held for single statements only.
-    of: Mutex<HashMap<String, (Memory, Option<MetricValues>)>>,
+    by_uid: Mutex<HashMap<String, (Memory, Option<MetricValues>)>>,
 }
 
 impl Memories {
     pub fn of(&self, uid: &str) -> (Memory, Option<MetricValues>) {
-        self.with(|of| of.get(uid).cloned().unwrap_or_default())
+        self.with(|by_uid| by_uid.get(uid).cloned().unwrap_or_default())
     }
 
     pub fn forget(&self, uid: &str) {
-        self.with(|of| of.remove(uid));
+        self.with(|by_uid| by_uid.remove(uid));
     }
 
     /// Saves an autoscaler's state. `values` are kept until a decision has used them.
     pub fn keep(&self, uid: &str, memory: Memory, values: Option<MetricValues>) {
-        self.with(|of| of.insert(uid.into(), (memory, values)));
+        self.with(|by_uid| by_uid.insert(uid.into(), (memory, values)));
     }
 
     /// Whether the autoscaler's target has pods with one of these sets of labels.
     pub fn has_pods(&self, uid: &str, labels: &BTreeSet<&BTreeMap<String, String>>) -> bool {
-        self.with(|of| {
-            let pods = of.get(uid).and_then(|(memory, _)| memory.pods.as_ref());
+        self.with(|by_uid| {
+            let pods = by_uid.get(uid).and_then(|(memory, _)| memory.pods.as_ref());
             pods.is_some_and(|pods| labels.iter().any(|labels| pods.matches(*labels)))
         })
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut HashMap<String, (Memory, Option<MetricValues>)>) -> T) -> T {
-        act(&mut self.of.lock())
+        act(&mut self.by_uid.lock())
     }
 }
 

@@ -65,7 +65,7 @@ impl Autoscalers {
             decision
                 .events
                 .into_iter()
-                .map(|event| Write::from(Action::Tell).reported(about(Some(event), None))),
+                .map(|event| Write::from(Action::EmitEvent).reported(about(Some(event), None))),
         );
         if let Some(Rescale { target, replicas, reason }) = decision.rescale {
             let message = format!("New size: {replicas}; reason: {reason}");

@@ -162,18 +162,22 @@ impl Worker {
             .containers
             .iter()
             .chain(sidecars)
-            .filter(|of| container.is_none_or(|name| name == of.name))
+            .filter(|candidate| container.is_none_or(|name| name == candidate.name))
             .peekable();
         if let Some(container) = container
             && containers.peek().is_none()
         {
             return Err(format!("container {container} not found in Pod {}", self.name()));
         }
-        let request = |of: &Container| {
-            let requests = of.resources.as_ref().and_then(|resources| resources.requests.as_ref());
+        let request = |container: &Container| {
+            let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
             let request = requests.and_then(|requests| requests.get(resource));
             let request = request.and_then(|request| Quantity::try_from(request).ok()).ok_or_else(|| {
-                format!("missing request for {resource} in container {} of Pod {}", of.name, self.name())
+                format!(
+                    "missing request for {resource} in container {} of Pod {}",
+                    container.name,
+                    self.name()
+                )
             });
             request.map(Quantity::milli_value)
         };

@@ -101,9 +101,9 @@ impl MetricContext<'_> {
         container: Option<&str>,
         values: &MetricValues,
     ) -> Result<BTreeMap<String, Sample>, String> {
-        let amount = |of: &ContainerUsage| match resource {
-            "cpu" => i64::try_from(of.amounts.cpu_nanocores.div_ceil(1_000_000)).ok(),
-            "memory" => i64::try_from(of.amounts.memory_bytes.saturating_mul(1000)).ok(),
+        let amount = |used: &ContainerUsage| match resource {
+            "cpu" => i64::try_from(used.amounts.cpu_nanocores.div_ceil(1_000_000)).ok(),
+            "memory" => i64::try_from(used.amounts.memory_bytes.saturating_mul(1000)).ok(),
             _ => None,
         };
         let (mut samples, mut is_any_known) = (BTreeMap::new(), false);
@@ -111,7 +111,7 @@ impl MetricContext<'_> {
             let usages = values.usages().and_then(|usages| usages.pod(self.namespace, pod.name()));
             let Some(measured) = usages else { continue };
             is_any_known = true;
-            let is_meant = |of: &&ContainerUsage| container.is_none_or(|name| name == of.name);
+            let is_meant = |used: &&ContainerUsage| container.is_none_or(|name| name == used.name);
             let mut containers = measured.value.iter().filter(is_meant).peekable();
             if let Some(name) = container
                 && containers.peek().is_none()

@@ -188,7 +188,8 @@ fn a_busy_deployment_grows_and_the_status_says_why() {
     test.cluster.advance(14);
     let plan = test.cluster.reconcile(&test.controller, &key());
     assert!(plan.is_nothing() && plan.again.is_some_and(|again| again.as_secs() == 1), "{plan:?}");
-    test.cluster.edit::<HorizontalPodAutoscaler>("default", "web", |of| of.spec.max_replicas = 4);
+    test.cluster
+        .edit::<HorizontalPodAutoscaler>("default", "web", |autoscaler| autoscaler.spec.max_replicas = 4);
     test.reconcile();
     assert_eq!(test.replicas(), 4);
     assert_eq!(test.events()[0].1, "New size: 4; reason: Current number of replicas above Spec.MaxReplicas");
@@ -302,9 +303,9 @@ fn a_target_scaled_to_zero_disables_the_autoscaler() {
 #[test]
 fn an_unusable_scale_target_is_named_in_the_condition() {
     let target = |test: &mut AutoscalerTest, kind: &str, name: &str| {
-        test.cluster.edit::<HorizontalPodAutoscaler>("default", "web", |of| {
-            of.spec.scale_target_ref.kind = kind.into();
-            of.spec.scale_target_ref.name = name.into();
+        test.cluster.edit::<HorizontalPodAutoscaler>("default", "web", |autoscaler| {
+            autoscaler.spec.scale_target_ref.kind = kind.into();
+            autoscaler.spec.scale_target_ref.name = name.into();
         });
         test.reconcile();
         test.condition("AbleToScale")
@@ -450,7 +451,7 @@ fn custom_and_external_metrics_are_read_from_their_api_servers() {
 #[test]
 fn missing_pods_are_an_error_only_for_metrics_that_need_them() {
     let mut test = AutoscalerTest::new(0, &queue(&json!({ "type": "Value", "value": "10" })));
-    test.cluster.edit::<Deployment>("default", "web", |of| of.spec.replicas = Some(2));
+    test.cluster.edit::<Deployment>("default", "web", |deployment| deployment.spec.replicas = Some(2));
     test.have_jobs(Some(10));
     test.reconcile();
     assert_eq!(test.condition("ScalingActive").1, "ValidMetricFound");
@@ -463,7 +464,9 @@ fn missing_pods_are_an_error_only_for_metrics_that_need_them() {
 #[test]
 fn an_autoscaler_scales_to_zero_without_work_and_back() {
     let mut test = AutoscalerTest::new(1, &queue(&json!({ "type": "AverageValue", "averageValue": "10" })));
-    test.cluster.edit::<HorizontalPodAutoscaler>("default", "web", |of| of.spec.min_replicas = Some(0));
+    test.cluster.edit::<HorizontalPodAutoscaler>("default", "web", |autoscaler| {
+        autoscaler.spec.min_replicas = Some(0)
+    });
     test.have_jobs(Some(0));
     test.reconcile();
     test.cluster.advance(300);
@@ -474,7 +477,7 @@ fn an_autoscaler_scales_to_zero_without_work_and_back() {
     test.reconcile();
     assert_eq!((test.replicas(), test.condition("ScaledToZero").0.as_str()), (2, "False"));
     // If somebody else scales to zero, the autoscaler does not interfere.
-    test.cluster.edit::<Deployment>("default", "web", |of| of.spec.replicas = Some(0));
+    test.cluster.edit::<Deployment>("default", "web", |deployment| deployment.spec.replicas = Some(0));
     test.cluster.advance(15);
     test.reconcile();
     assert_eq!((test.replicas(), test.condition("ScalingActive").1.as_str()), (0, "ScalingDisabled"));

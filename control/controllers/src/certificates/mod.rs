@@ -242,7 +242,8 @@ fn certificate(request: &CertificateSigningRequest) -> Option<&ByteString> {
 /// The time at which the request is deleted.
 fn ends_at(request: &CertificateSigningRequest, is_done: bool) -> Timestamp {
     let created = request.metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default();
-    let settled = conditions(request).filter_map(|of| Some(of.last_update_time.as_ref()?.0)).max();
+    let settled =
+        conditions(request).filter_map(|condition| Some(condition.last_update_time.as_ref()?.0)).max();
     let (since, keep) =
         if is_done { (settled.unwrap_or(created), KEEP_DONE) } else { (created, KEEP_PENDING) };
     since.saturating_add(keep).unwrap_or(Timestamp::MAX)
@@ -347,8 +348,9 @@ mod tests {
                 let (name, groups) = naru_access::auth::pki::subject(&der).expect("a subject");
                 return format!("issued to {name} of {}", groups.join(","));
             }
-            let failed = conditions(&request).find(|of| of.type_ == "Failed" || of.type_ == "Denied");
-            failed.map_or_else(String::new, |of| of.message.clone().unwrap_or_default())
+            let failed = conditions(&request)
+                .find(|condition| condition.type_ == "Failed" || condition.type_ == "Denied");
+            failed.map_or_else(String::new, |condition| condition.message.clone().unwrap_or_default())
         }
     }
 
@@ -356,32 +358,32 @@ mod tests {
     fn each_certificate_signer_checks_subject_and_usages() {
         let jane = [(DnType::CommonName, "jane"), (DnType::OrganizationName, "devs")];
         let node = [(DnType::CommonName, "system:node:amber"), (DnType::OrganizationName, "system:nodes")];
-        let of = |signer: &str, usage: &str, username: &str| json!({ "spec": { "signerName": signer, "usages": [usage], "username": username } });
-        let serving = of(KUBELET_SERVING, "server auth", "system:node:amber");
+        let request_for = |signer: &str, usage: &str, username: &str| json!({ "spec": { "signerName": signer, "usages": [usage], "username": username } });
+        let serving = request_for(KUBELET_SERVING, "server auth", "system:node:amber");
         type Case<'a> = (Value, &'a [(DnType, &'a str)], &'a [&'a str], &'a str);
         let cases: Vec<Case<'_>> = vec![
             (json!({}), &jane, &[], "issued to jane of devs"),
             (
-                of(CLIENT, "server auth", "jane"),
+                request_for(CLIENT, "server auth", "jane"),
                 &jane,
                 &[],
                 "invalid usages {\"server auth\"}: \"client auth\" is needed, with digital signature and key encipherment",
             ),
-            (of("shop.example/own", "client auth", "jane"), &jane, &[], ""),
+            (request_for("shop.example/own", "client auth", "jane"), &jane, &[], ""),
             (
-                of(KUBELET_CLIENT, "client auth", "jane"),
+                request_for(KUBELET_CLIENT, "client auth", "jane"),
                 &node,
                 &[],
                 "issued to system:node:amber of system:nodes",
             ),
             (
-                of(KUBELET_CLIENT, "client auth", "jane"),
+                request_for(KUBELET_CLIENT, "client auth", "jane"),
                 &jane,
                 &[],
                 "subject organization is not system:nodes",
             ),
             (
-                of(KUBELET_CLIENT, "client auth", "jane"),
+                request_for(KUBELET_CLIENT, "client auth", "jane"),
                 &node,
                 &["a.b"],
                 "DNS, IP, email or URI subjectAltNames are not allowed",
@@ -394,7 +396,7 @@ mod tests {
                 "DNS or IP subjectAltName is required, email and URI subjectAltNames are not allowed",
             ),
             (
-                of(KUBELET_SERVING, "server auth", "jane"),
+                request_for(KUBELET_SERVING, "server auth", "jane"),
                 &node,
                 &["amber"],
                 "the requestor is not the node that the certificate is for",

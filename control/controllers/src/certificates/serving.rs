@@ -31,8 +31,9 @@ pub(super) fn is_own_address(
     if address != address.to_canonical() || first.is_none_or(|node| node.name() != name) {
         return false;
     }
-    let is_there =
-        |member: &&MemberStatus| member.address.parse().is_ok_and(|of: SocketAddr| of.ip() == address);
+    let is_there = |member: &&MemberStatus| {
+        member.address.parse().is_ok_and(|socket: SocketAddr| socket.ip() == address)
+    };
     match members.iter().find(is_there) {
         // A member and a node on one host have its name, unless the user has chosen others.
         Some(member) => member.name == name,
@@ -42,16 +43,19 @@ pub(super) fn is_own_address(
 
 fn has_address(node: &Node, address: IpAddr) -> bool {
     let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.any(|of| of.address.parse() == Ok(address))
+    addresses.any(|listed| listed.address.parse() == Ok(address))
 }
 
 fn is_of_api(address: IpAddr, cache: &Cache) -> bool {
     let is_it = |text: &String| text.parse() == Ok(address);
     let service = cache.get::<Service>("default", "kubernetes");
-    let mut cluster_ips = service.iter().filter_map(|of| of.spec.as_ref()?.cluster_ips.as_ref()).flatten();
+    let mut cluster_ips =
+        service.iter().filter_map(|service| service.spec.as_ref()?.cluster_ips.as_ref()).flatten();
     let slice = cache.get::<EndpointSlice>("default", "kubernetes");
-    let mut endpoints =
-        slice.iter().flat_map(|of| of.endpoints.iter().flatten()).flat_map(|of| &of.addresses);
+    let mut endpoints = slice
+        .iter()
+        .flat_map(|slice| slice.endpoints.iter().flatten())
+        .flat_map(|endpoint| &endpoint.addresses);
     let mut leases = cache.entries(floating_address::LEASES, Some(floating_address::NAMESPACE));
     address == Ipv4Addr::LOCALHOST
         || address.is_ipv6() && address.is_loopback()

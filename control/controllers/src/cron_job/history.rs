@@ -64,15 +64,15 @@ pub fn review(status: &mut CronJobStatus, jobs: &[Arc<Job>]) -> Vec<Event> {
 pub fn outdated(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let beyond = |kind: &str, limit: Option<i32>| {
         let is_meant = |job: &&Arc<Job>| finished_condition(job).is_some_and(|end| end.type_ == kind);
-        let mut ended = jobs.iter().filter(is_meant).cloned().collect::<Vec<_>>();
+        let mut finished = jobs.iter().filter(is_meant).cloned().collect::<Vec<_>>();
         let started = |job: &Arc<Job>| {
             let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
             (start.is_none(), start.map(|time| time.0), job.name().to_owned())
         };
-        ended.sort_by_cached_key(started);
-        let kept = limit.map_or(ended.len(), |limit| usize::try_from(limit).unwrap_or(0));
-        ended.truncate(ended.len().saturating_sub(kept));
-        ended
+        finished.sort_by_cached_key(started);
+        let kept = limit.map_or(finished.len(), |limit| usize::try_from(limit).unwrap_or(0));
+        finished.truncate(finished.len().saturating_sub(kept));
+        finished
     };
     let spec = &cron_job.spec;
     let mut outdated = beyond("Complete", spec.successful_jobs_history_limit);

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::{history, template};
 use crate::{
-    common::{is_deleting, reference, tell, until},
+    common::{emit_event, is_deleting, reference, until},
     framework::{
         Action, Cache, Change, ClusterView, Event, Plan, Reconciler, Report, Write, controller_of, key_of,
     },
@@ -54,7 +54,7 @@ impl Reconciler for CronJobs {
         if cron_job.status.clone().unwrap_or_default() != status {
             plan.then([Write::update_status(CronJob { status: Some(status), ..cron_job.clone() })]);
         }
-        plan.then(news.into_iter().map(|event| tell(cron_job, event)));
+        plan.then(news.into_iter().map(|event| emit_event(cron_job, event)));
         // In the same stage, so that an old job that cannot be deleted does not hold up the next one.
         let outdated = history::outdated(cron_job, &jobs);
         plan.then(outdated.iter().map(|job| delete(cron_job, job)).chain(job));

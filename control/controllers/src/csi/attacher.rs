@@ -53,7 +53,7 @@ impl Reconciler for Attacher {
     fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if concerns_services(change) {
             let attachments = cache.list::<VolumeAttachment>(None);
-            attachments.for_each(|of| enqueue(key_of::<VolumeAttachment>("", of.name())));
+            attachments.for_each(|attachment| enqueue(key_of::<VolumeAttachment>("", attachment.name())));
         }
     }
 
@@ -210,7 +210,7 @@ fn report(
     let message = error.to_string();
     let known = attachment.status.clone().unwrap_or_default();
     let errors = [known.attach_error, known.detach_error].into_iter().flatten();
-    if errors.filter_map(|error| error.message).any(|told| told == message) {
+    if errors.filter_map(|error| error.message).any(|reported| reported == message) {
         return;
     }
     let error = json!({ "message": message, "time": Time(view.now) });

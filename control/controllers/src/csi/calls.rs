@@ -51,7 +51,7 @@ struct LastResponse {
     response: Result<Bytes, CallError>,
     /// The number of failures in a row.
     failures: u32,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl LastResponse {
@@ -103,7 +103,7 @@ impl Calls {
                 }
                 Err(error) if known.retry_at() > now => {
                     plan.requeue_after(until(known.retry_at(), now));
-                    if std::mem::replace(&mut known.is_told, true) {
+                    if std::mem::replace(&mut known.is_reported, true) {
                         return Progress::Waiting;
                     }
                     return Progress::Failed(error.clone());
@@ -131,7 +131,7 @@ impl Calls {
         let before =
             responses.get(id).filter(|known| known.request == request).map_or(0, |known| known.failures);
         let failures = if response.is_ok() { 0 } else { before + 1 };
-        responses.insert(id.into(), LastResponse { request, at, response, failures, is_told: false });
+        responses.insert(id.into(), LastResponse { request, at, response, failures, is_reported: false });
     }
 }
 

@@ -93,7 +93,7 @@ impl Reconciler for Capacities {
 /// single, empty one.
 fn topologies(cache: &Cache, class: &StorageClass) -> Vec<BTreeMap<String, String>> {
     let nodes = cache.list::<CSINode>(None);
-    let nodes = nodes.filter(|node| node.spec.drivers.iter().any(|of| of.name == class.provisioner));
+    let nodes = nodes.filter(|node| node.spec.drivers.iter().any(|driver| driver.name == class.provisioner));
     let topologies = nodes.map(|node| requests::place(cache, &node, &class.provisioner).unwrap_or_default());
     let mut topologies: Vec<_> = topologies.filter(|place| is_allowed_in(class, Some(place))).collect();
     topologies.sort_unstable();

@@ -43,7 +43,7 @@ use naru_model::{Object, pod::is_node_ready};
 use serde_json::json;
 
 use super::{
-    common::tell,
+    common::emit_event,
     framework::{Change, Plan, Write, decoded, key_of},
 };
 
@@ -62,14 +62,14 @@ fn concerns_services(change: &Change<'_>) -> bool {
 }
 
 fn has_finalizer(metadata: &ObjectMeta, finalizer: &str) -> bool {
-    metadata.finalizers.iter().flatten().any(|of| of == finalizer)
+    metadata.finalizers.iter().flatten().any(|present| present == finalizer)
 }
 
 /// Adds a finalizer or removes it, unless the object was changed in the meantime.
 fn set_finalizer<T: Object>(object: &T, finalizer: &str, is_wanted: bool) -> Write {
     let metadata = object.metadata();
     let mut finalizers = metadata.finalizers.clone().unwrap_or_default();
-    finalizers.retain(|of| of != finalizer);
+    finalizers.retain(|present| present != finalizer);
     if is_wanted {
         finalizers.push(finalizer.into());
     }

@@ -34,11 +34,11 @@ use serde_json::json;
 use super::{
     CONCURRENCY, Calls,
     calls::Progress,
-    concerns_services, has_finalizer, nonsense,
+    concerns_services, emit_event, has_finalizer, nonsense,
     reclaimer::{DELETION_SECRET_NAME, DELETION_SECRET_NAMESPACE},
     requests,
     service::{Service, Sidecar, sidecar},
-    set_finalizer, sources, tell, try_again,
+    set_finalizer, sources, try_again,
 };
 use crate::{
     common::is_deleting,
@@ -84,7 +84,7 @@ impl Reconciler for Provisioner {
         if change.is::<PersistentVolume>() {
             let volumes = change.states().filter_map(|entry| entry.typed::<PersistentVolume>().ok());
             for reference in volumes.filter_map(|volume| volume.spec.as_ref()?.claim_ref.clone()) {
-                let text = |of: Option<String>| of.unwrap_or_default();
+                let text = |value: Option<String>| value.unwrap_or_default();
                 enqueue(key_of::<PersistentVolumeClaim>(&text(reference.namespace), &text(reference.name)));
             }
         }
@@ -118,7 +118,7 @@ impl Reconciler for Provisioner {
         let service = match &served {
             Sidecar::Naru(service) => service,
             Sidecar::Unavailable(message) => {
-                plan.then([tell(claim, Event::warning(FAILED, message))]);
+                plan.then([emit_event(claim, Event::warning(FAILED, message))]);
                 return plan;
             }
             Sidecar::External => return plan,
@@ -141,7 +141,7 @@ impl Reconciler for Provisioner {
                     claim.namespace(),
                     claim.name()
                 );
-                let event = tell(claim, Event::normal("Provisioning", message));
+                let event = emit_event(claim, Event::normal("Provisioning", message));
                 // The driver is called in the next reconcile, once the finalizer is stored.
                 plan = Plan::nothing();
                 plan.then([set_finalizer(claim, FINALIZER, true), event]);
@@ -150,7 +150,7 @@ impl Reconciler for Provisioner {
             Err(error) => {
                 let message =
                     format!("failed to provision volume with StorageClass {:?}: {error}", class.name());
-                plan.then([tell(claim, Event::warning(FAILED, message))]);
+                plan.then([emit_event(claim, Event::warning(FAILED, message))]);
                 try_again(&mut plan);
                 if error.may_go_on() && error.code != Code::ResourceExhausted {
                     return plan;
@@ -192,9 +192,9 @@ impl Order<'_> {
                 let volume = volume.ok_or_else(|| nonsense("the driver created a volume without an id"))?;
                 let wanted = requested(self.claim).value();
                 if volume.capacity_bytes != 0 && volume.capacity_bytes < wanted {
-                    let told = volume.capacity_bytes;
+                    let created_bytes = volume.capacity_bytes;
                     return Err(nonsense(&format!(
-                        "created volume capacity {told} less than requested capacity {wanted}"
+                        "created volume capacity {created_bytes} less than requested capacity {wanted}"
                     )));
                 }
                 self.object(volume).map(Some).map_err(invalid)

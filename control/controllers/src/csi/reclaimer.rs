@@ -20,9 +20,9 @@ use naru_store::Key;
 use super::{
     CONCURRENCY, Calls,
     calls::Progress,
-    concerns_services, has_finalizer, requests,
+    concerns_services, emit_event, has_finalizer, requests,
     service::{Sidecar, sidecar},
-    set_finalizer, tell, try_again,
+    set_finalizer, try_again,
 };
 use crate::{
     common::is_deleting,
@@ -51,12 +51,12 @@ impl Reconciler for Reclaimer {
         let volume = |name: &str| key_of::<PersistentVolume>("", name);
         if concerns_services(change) {
             let volumes = cache.list::<PersistentVolume>(None).filter(|volume| is_released(cache, volume));
-            volumes.for_each(|of| enqueue(volume(of.name())));
+            volumes.for_each(|found| enqueue(volume(found.name())));
         }
         if change.is::<VolumeAttachment>() {
             let attachments = change.states().filter_map(|entry| entry.typed::<VolumeAttachment>().ok());
             attachments
-                .filter_map(|of| of.spec.source.persistent_volume_name.clone())
+                .filter_map(|attachment| attachment.spec.source.persistent_volume_name.clone())
                 .for_each(|name| enqueue(volume(&name)));
         }
         if change.is::<PersistentVolumeClaim>() {
@@ -86,11 +86,13 @@ impl Reconciler for Reclaimer {
             return plan;
         }
         let fail = |plan: &mut Plan, reason: String| {
-            plan.then([tell(volume, Event::warning("VolumeFailedDelete", reason))]);
+            plan.then([emit_event(volume, Event::warning("VolumeFailedDelete", reason))]);
             try_again(plan);
         };
         let mut attachments = view.cache.list::<VolumeAttachment>(None);
-        if attachments.any(|of| of.spec.source.persistent_volume_name.as_deref() == Some(volume.name())) {
+        if attachments
+            .any(|attachment| attachment.spec.source.persistent_volume_name.as_deref() == Some(volume.name()))
+        {
             return plan; // Deleting the attachment requeues the volume.
         }
         let service = match served {

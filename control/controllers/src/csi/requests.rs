@@ -183,8 +183,8 @@ mod tests {
             json!({"metadata": {"name": "data", "namespace": "shop", "annotations": {"team": "red"}}});
         let claim: PersistentVolumeClaim = serde_json::from_value(claim).expect("a claim");
         let check = |template: &str, expected: Result<&str, ()>| {
-            let told = complete(template, &claim, "pvc-1").ok();
-            assert_eq!(told.as_deref(), expected.ok(), "{template}");
+            let completed = complete(template, &claim, "pvc-1").ok();
+            assert_eq!(completed.as_deref(), expected.ok(), "{template}");
         };
         check("plain", Ok("plain"));
         check("${pvc.namespace}-${pvc.name}-${pv.name}", Ok("shop-data-pvc-1"));

@@ -23,9 +23,9 @@ use serde_json::json;
 use super::{
     CONCURRENCY, Calls,
     calls::Progress,
-    concerns_services, nonsense, requests,
+    concerns_services, emit_event, nonsense, requests,
     service::{Service, Sidecar, sidecar},
-    tell, try_again,
+    try_again,
 };
 use crate::{
     common::is_deleting,
@@ -80,12 +80,12 @@ impl Reconciler for Resizer {
                 } else {
                     Event::normal("VolumeResizeSuccessful", "Resize volume succeeded")
                 };
-                plan.then([tell(claim, event)]);
+                plan.then([emit_event(claim, event)]);
             }
             Ok(None) => (),
             Err(error) => {
                 let message = format!("resize volume {:?} failed: {error}", volume.name());
-                plan.then([tell(claim, Event::warning("VolumeResizeFailed", message))]);
+                plan.then([emit_event(claim, Event::warning("VolumeResizeFailed", message))]);
                 try_again(&mut plan);
             }
         }

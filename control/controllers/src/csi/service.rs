@@ -53,13 +53,13 @@ pub enum Sidecar {
 
 pub fn sidecar(cache: &Cache, driver: &str, duty: Duty) -> Sidecar {
     let object = cache.get::<CSIDriver>("", driver);
-    let told = |name| object.as_ref().and_then(|object| annotation(&object.metadata, name));
-    let duties = told(SIDECARS);
+    let annotated = |name| object.as_ref().and_then(|object| annotation(&object.metadata, name));
+    let duties = annotated(SIDECARS);
     if !duties.is_some_and(|duties| duty.is_in(duties)) {
         return Sidecar::External;
     }
     let is_ready = |name: &str| cache.get::<Node>("", name).is_some_and(|node| is_node_ready(&node));
-    let trusted = told(TRUSTED_NODES);
+    let trusted = annotated(TRUSTED_NODES);
     let is_trusted = |node: &str| {
         trusted.is_some_and(|nodes| nodes.split(',').map(str::trim).any(|name| name == node || name == "all"))
     };

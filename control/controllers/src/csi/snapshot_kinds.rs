@@ -20,8 +20,8 @@ fn definition(
     properties: Value,
 ) -> Value {
     let mut schema = json!({ "type": "object", "properties": properties });
-    let of_all = json!({ "apiVersion": { "type": "string" }, "kind": { "type": "string" }, "metadata": { "type": "object" } });
-    for (name, value) in of_all.as_object().expect("it is an object") {
+    let common_fields = json!({ "apiVersion": { "type": "string" }, "kind": { "type": "string" }, "metadata": { "type": "object" } });
+    for (name, value) in common_fields.as_object().expect("it is an object") {
         schema["properties"][name] = value.clone();
     }
     let age = ("Age", "date", ".metadata.creationTimestamp");

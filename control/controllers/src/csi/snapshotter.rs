@@ -161,9 +161,9 @@ fn snapshot(key: &Key, view: &ClusterView<'_>) -> Plan {
 
 /// The content for a snapshot of a claim. `None` if another controller creates it.
 fn new_content(snapshot: &Value, name: &str, cache: &Cache) -> Result<Option<Value>, String> {
-    let of = |path: &str| text(snapshot, path).unwrap_or_default();
-    let namespace = of("/metadata/namespace");
-    let claim_name = of("/spec/source/persistentVolumeClaimName");
+    let snapshot_field = |path: &str| text(snapshot, path).unwrap_or_default();
+    let namespace = snapshot_field("/metadata/namespace");
+    let claim_name = snapshot_field("/spec/source/persistentVolumeClaimName");
     let claim = cache.get::<PersistentVolumeClaim>(&namespace, &claim_name);
     let claim = claim.ok_or_else(|| format!("the claim {claim_name:?} does not exist"))?;
     let volume = volume_name(&claim).and_then(|volume| cache.get::<PersistentVolume>("", volume));
@@ -186,7 +186,7 @@ fn new_content(snapshot: &Value, name: &str, cache: &Cache) -> Result<Option<Val
             "sourceVolumeMode": spec.volume_mode.unwrap_or_else(|| "Filesystem".into()),
             "volumeSnapshotRef": {
                 "apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
-                "namespace": namespace, "name": of("/metadata/name"), "uid": of("/metadata/uid"),
+                "namespace": namespace, "name": snapshot_field("/metadata/name"), "uid": snapshot_field("/metadata/uid"),
             },
         },
     })))
@@ -355,7 +355,7 @@ fn is_released(content: &Value, cache: &Cache) -> bool {
 fn plan_removal(key: &Key, content: &Value, is_deleting: bool, plan: &mut Plan) {
     let finalizers =
         content.pointer("/metadata/finalizers").and_then(Value::as_array).cloned().unwrap_or_default();
-    let others: Vec<_> = finalizers.iter().filter(|of| *of != FINALIZER).collect();
+    let others: Vec<_> = finalizers.iter().filter(|finalizer| *finalizer != FINALIZER).collect();
     if others.len() < finalizers.len() {
         let patch = json!({ "metadata": {
             "uid": content["metadata"]["uid"], "resourceVersion": content["metadata"]["resourceVersion"], "finalizers": others,
@@ -386,7 +386,8 @@ fn report(key: &Key, object: &Value, reason: &str, view: &ClusterView<'_>, plan:
     };
     let warning =
         Event::warning("SnapshotCreationFailed", format!("the snapshot cannot be made yet: {reason}"));
-    let event = Write::from(Action::Tell).reported(Report { about, success: Some(warning), failure: None });
+    let event =
+        Write::from(Action::EmitEvent).reported(Report { about, success: Some(warning), failure: None });
     plan.then([Write::merge_patch(key.clone(), "status", status), event]);
 }
 

@@ -28,8 +28,9 @@ pub fn content(
     service: &Service,
 ) -> Result<Option<VolumeContentSource>, String> {
     let Some(spec) = &claim.spec else { return Ok(None) };
-    let reference = spec.data_source_ref.as_ref().map(|of| (&of.kind, &of.name, of.namespace.as_deref()));
-    let reference = reference.or(spec.data_source.as_ref().map(|of| (&of.kind, &of.name, None)));
+    let reference =
+        spec.data_source_ref.as_ref().map(|source| (&source.kind, &source.name, source.namespace.as_deref()));
+    let reference = reference.or(spec.data_source.as_ref().map(|source| (&source.kind, &source.name, None)));
     let Some((kind, name, namespace)) = reference else { return Ok(None) };
     if namespace.is_some_and(|namespace| namespace != claim.namespace()) {
         return Err("a data source in another namespace is not supported".into());

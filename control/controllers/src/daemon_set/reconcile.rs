@@ -238,10 +238,10 @@ impl Reconciliation<'_> {
         self.bound(|rolling| rolling.max_unavailable.as_ref()).unwrap_or(1).max(1)
     }
 
-    fn bound(&self, of: impl Fn(&RollingUpdateDaemonSet) -> Option<&IntOrString>) -> Option<usize> {
+    fn bound(&self, field: impl Fn(&RollingUpdateDaemonSet) -> Option<&IntOrString>) -> Option<usize> {
         let rolling = self.set.spec.update_strategy.as_ref()?.rolling_update.as_ref()?;
         let desired = i32::try_from(self.desired()).unwrap_or(i32::MAX);
-        let count = scaled(of(rolling)?, desired, Rounding::Up).ok()?;
+        let count = scaled(field(rolling)?, desired, Rounding::Up).ok()?;
         usize::try_from(count).ok()
     }
 

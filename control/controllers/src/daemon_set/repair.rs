@@ -5,7 +5,7 @@ use super::{
     reconcile::{Reconciliation, Site, Steps},
 };
 use crate::{
-    common::tell,
+    common::emit_event,
     framework::{Event, Member},
 };
 
@@ -75,7 +75,7 @@ impl Reconciliation<'_> {
             let message = format!("Found failed daemon pod {path} on node {node}, will try to kill it");
             Event::warning("FailedDaemonPod", message)
         };
-        steps.records.push(tell(self.set, event));
+        steps.records.push(emit_event(self.set, event));
         steps.delete.push(pod.clone());
         true
     }

@@ -240,6 +240,6 @@ fn complain_about_selector(deployment: &Deployment) -> Plan {
         failure: None,
     };
     let mut plan = Plan::nothing();
-    plan.then([Write::from(Action::Tell).reported(report)]);
+    plan.then([Write::from(Action::EmitEvent).reported(report)]);
     plan
 }

@@ -24,7 +24,7 @@ use super::{
     expected::{Expected, expected},
 };
 use crate::{
-    common::{later, tell, until},
+    common::{emit_event, later, until},
     framework::{
         Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Write, brief, controller_of, decoded,
         key_of,
@@ -69,13 +69,13 @@ impl Reconciler for Budgets {
         let pods = pods_of(budget, view.cache);
         let mut news = Vec::new();
         if pods.is_empty() {
-            news.push(tell(budget, Event::normal("NoPods", "No matching pods found")));
+            news.push(emit_event(budget, Event::normal("NoPods", "No matching pods found")));
         }
         let mut plan = Plan::nothing();
         let status = match expected(budget, &pods, view.cache, &self.catalog.kinds()) {
             Ok(expected) => {
                 if expected.has_unmanaged {
-                    news.push(tell(budget, unmanaged(budget)));
+                    news.push(emit_event(budget, unmanaged(budget)));
                 }
                 let disrupted = Disrupted::of(budget, &pods, view);
                 news.extend(
@@ -83,7 +83,7 @@ impl Reconciler for Budgets {
                         .overdue
                         .iter()
                         .filter_map(Member::pod)
-                        .map(|pod| tell(&*pod, not_deleted(budget))),
+                        .map(|pod| emit_event(&*pod, not_deleted(budget))),
                 );
                 if let Some(next) = disrupted.next_expiry {
                     plan.requeue_after(until(next, view.now));
@@ -92,7 +92,7 @@ impl Reconciler for Budgets {
             }
             Err(problem) => {
                 let message = format!("Failed to calculate the number of expected pods: {problem}");
-                news.push(tell(budget, Event::warning("CalculateExpectedPodCountFailed", message)));
+                news.push(emit_event(budget, Event::warning("CalculateExpectedPodCountFailed", message)));
                 failed(budget, problem, view.now)
             }
         };

@@ -285,8 +285,8 @@ fn an_evicted_pod_counts_as_lost_until_it_goes_or_two_minutes_have_passed() {
     cluster.events.clear();
     cluster.settle(&controller(), &key());
     assert_eq!((waiting(&cluster), counts(&cluster)), (Vec::new(), [2, 1, 2, 1]));
-    let told = "Pod was expected by PDB default/web to be deleted but it wasn't";
-    assert_eq!(cluster.events, [("NotDeleted".into(), told.into())]);
+    let message = "Pod was expected by PDB default/web to be deleted but it wasn't";
+    assert_eq!(cluster.events, [("NotDeleted".into(), message.into())]);
     assert_eq!(cluster.plan(&controller(), &key()).again, None);
 }
 

@@ -19,7 +19,7 @@ use super::{
     slices::{MANAGED_BY, SERVICE_NAME, is_managed_by, ports_of, slice_port},
 };
 use crate::{
-    common::{is_deleting, tell},
+    common::{emit_event, is_deleting},
     framework::{Cache, Change, ClusterView, Event, Plan, Reconciler, Write, controller_of, key_of},
 };
 
@@ -71,7 +71,7 @@ impl Reconciler for MirroredEndpoints {
                 "only {MAX_SLICES} combinations of ports and address family are served, and {left_out} are not; \
                  write EndpointSlices instead"
             );
-            writes.push(tell(endpoints, Event::warning("TooManySubsets", message)));
+            writes.push(emit_event(endpoints, Event::warning("TooManySubsets", message)));
         }
         for mut slice in wanted {
             let ports = ports_of(&slice);

@@ -63,10 +63,10 @@ impl Reconciler for EndpointSlices {
         let existing = view.cache.controlled_by::<EndpointSlice>(service.uid());
         let mut existing = existing.filter(|slice| is_managed_by(slice, MANAGER)).collect::<Vec<_>>();
         for address_type in address_types(spec) {
-            let (of_type, others) =
+            let (matching, others) =
                 existing.into_iter().partition(|slice| slice.address_type == address_type);
             existing = others;
-            reconcile_type(service, spec, address_type, of_type, view.cache, &mut writes);
+            reconcile_type(service, spec, address_type, matching, view.cache, &mut writes);
         }
         writes.delete.extend(existing); // The remaining slices are of an IP family that the Service no longer has.
         let mut plan = Plan::nothing();

@@ -125,7 +125,8 @@ impl Hub {
 
     /// Enqueues a key for a controller, for a reason other than a change of an object.
     pub fn enqueue(&self, controller: &str, key: Key) {
-        let subscribers = self.subscribers.iter().filter(|of| of.controller.name() == controller);
+        let subscribers =
+            self.subscribers.iter().filter(|subscriber| subscriber.controller.name() == controller);
         for Subscriber { inbox, .. } in subscribers {
             inbox.with(|queue| queue.add(key.clone(), tokio::time::Instant::now()));
             inbox.wakeup.notify_one();

@@ -125,7 +125,7 @@ pub enum Action {
         replicas: i32,
     },
     /// Changes nothing; only emits the write's events.
-    Tell,
+    EmitEvent,
     /// Runs a side effect instead of a request.
     Effect(Arc<dyn Effect>),
 }

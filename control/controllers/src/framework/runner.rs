@@ -281,7 +281,7 @@ async fn send(client: &ApiClient, action: &Action) -> Result<Option<Arc<Entry>>,
             .scale_resource(key.resource(), key.namespace(), key.name(), uid, *replicas)
             .await
             .map(|()| None),
-        Action::Tell => Ok(None),
+        Action::EmitEvent => Ok(None),
         Action::Effect(effect) => {
             effect.run().await;
             Ok(None)
@@ -308,7 +308,7 @@ fn target_of(action: &Action) -> &str {
         Action::Create(body) | Action::Update(body) | Action::UpdateStatus(body) => body.name(),
         Action::Patch { key, .. } | Action::Delete { key, .. } | Action::Scale { key, .. } => key.as_str(),
         Action::CreateResource { resource, .. } => resource,
-        Action::Tell | Action::Effect(_) => "",
+        Action::EmitEvent | Action::Effect(_) => "",
     }
 }
 

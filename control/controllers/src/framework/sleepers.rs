@@ -97,9 +97,9 @@ fn selects(service: &Service, pod_labels: &BTreeMap<String, String>) -> bool {
 fn selected_labels(entry: &Entry, served: &Served) -> Option<BTreeMap<String, String>> {
     let scale = served.kind.scale(&*served.kind.load(entry).ok()?)?;
     let selector = Selector::parse(&scale.selector).ok()?;
-    let label = |of: &Requirement| match (of.operator(), of.values()) {
+    let label = |requirement: &Requirement| match (requirement.operator(), requirement.values()) {
         (Operator::Equals | Operator::DoubleEquals | Operator::In, [value]) => {
-            Some((of.key().to_owned(), value.clone()))
+            Some((requirement.key().to_owned(), value.clone()))
         }
         _ => None,
     };

@@ -194,8 +194,8 @@ async fn failed_writes_become_events_except_for_name_conflicts() {
     // After the second event, all events of the first attempt were written.
     until("the second rejection", || events().iter().any(|event| event.count >= Some(2))).await;
     shutdown.cancel();
-    let told = events().iter().filter_map(|event| event.message.clone()).collect::<Vec<_>>();
-    assert!(matches!(&told[..], [one] if one.contains("No Name")), "{told:?}");
+    let messages = events().iter().filter_map(|event| event.message.clone()).collect::<Vec<_>>();
+    assert!(matches!(&messages[..], [one] if one.contains("No Name")), "{messages:?}");
 }
 
 /// Records the number of ConfigMaps at each decision.

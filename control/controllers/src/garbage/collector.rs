@@ -200,7 +200,7 @@ fn complain(entry: &Entry, reference: &OwnerReference, cache: &Cache) -> Write {
         entry.meta.namespace
     );
     let success = Some(Event::warning("OwnerRefInvalidNamespace", message));
-    Write::from(Action::Tell).reported(Report { about, success, failure: None })
+    Write::from(Action::EmitEvent).reported(Report { about, success, failure: None })
 }
 
 /// Whether the object is in foreground deletion, waiting for its dependents.

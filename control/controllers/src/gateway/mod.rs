@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{
-    common::{tell, until},
+    common::{emit_event, until},
     framework::{Action, Cache, Change, ClusterView, Controller, Event, Plan, Write},
 };
 
@@ -50,7 +50,7 @@ const GRACE: Duration = Duration::from_secs(5);
 pub struct Gateways {
     /// The uids of Ingresses with their problems at the last reconcile. Ingresses have no conditions, so an event
     /// reports each problem when it first appears. Locked briefly.
-    told: Mutex<BTreeSet<(String, String)>>,
+    reported: Mutex<BTreeSet<(String, String)>>,
     default_port: Option<Arc<dyn DefaultGatewayPort>>,
 }
 
@@ -142,7 +142,7 @@ impl Gateways {
         plan: &mut Plan,
     ) -> Vec<Write> {
         let (mut events, mut found) = (Vec::new(), BTreeSet::new());
-        let mut told = self.told.lock();
+        let mut reported = self.reported.lock();
         for ingress in &objects.ingresses {
             let key = ObjectKey::new(ingress.namespace(), ingress.name());
             let problems = statuses.ingresses.get(&key).map(Vec::as_slice).unwrap_or_default();
@@ -154,13 +154,13 @@ impl Gateways {
             }
             for problem in problems {
                 let known = (ingress.uid().to_owned(), problem.message.clone());
-                let is_new = !told.contains(&known);
+                let is_new = !reported.contains(&known);
                 if found.insert(known) && is_new {
-                    events.push(tell(&**ingress, Event::warning(problem.reason, &problem.message)));
+                    events.push(emit_event(&**ingress, Event::warning(problem.reason, &problem.message)));
                 }
             }
         }
-        *told = found;
+        *reported = found;
         events
     }
 }

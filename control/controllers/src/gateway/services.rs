@@ -46,8 +46,8 @@ pub fn writes(wanted: &[GatewayService], view: &ClusterView<'_>) -> Vec<Write> {
             && entry.meta.deletion_timestamp.is_none()
     });
     let gone = own.filter(|entry| {
-        let is = |of: &GatewayService| {
-            of.key.name == entry.key.name() && of.key.namespace == entry.key.namespace()
+        let is = |service: &GatewayService| {
+            service.key.name == entry.key.name() && service.key.namespace == entry.key.namespace()
         };
         !wanted.iter().any(is)
     });
@@ -124,7 +124,7 @@ fn update(wanted: &GatewayService, existing: &Service) -> Option<Write> {
 /// connections.
 fn changed_ports(wanted: &GatewayService, existing: &Service) -> Option<Value> {
     let known = existing.spec.as_ref().and_then(|spec| spec.ports.clone()).unwrap_or_default();
-    let find = |port: &GatewayPort| known.iter().find(|of| port.matches(of));
+    let find = |port: &GatewayPort| known.iter().find(|candidate| port.matches(candidate));
     if known.len() == wanted.ports.len() && wanted.ports.iter().all(|port| find(port).is_some()) {
         return None;
     }
@@ -180,7 +180,8 @@ fn slices(service: &Service, cache: &Cache) -> Vec<Write> {
 
 fn endpoint(node: Arc<Node>) -> Option<Value> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let address = addresses.iter().find(|of| of.type_ == "InternalIP" && !of.address.contains(':'))?;
+    let address =
+        addresses.iter().find(|address| address.type_ == "InternalIP" && !address.address.contains(':'))?;
     // A node that is not ready still serves the clients that reach it.
     let is_ready = is_node_ready(&node);
     Some(json!({

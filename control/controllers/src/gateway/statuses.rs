@@ -40,11 +40,11 @@ pub fn writes(objects: &Objects, statuses: Statuses, view: &ClusterView<'_>) -> 
         let new = statuses.routes.get(&(plural, key.clone())).map(Vec::as_slice).unwrap_or_default();
         writer.route(plural, &key, old, new);
     };
-    objects.http_routes.iter().for_each(|of| route("httproutes", of.key(), &of.status.parents));
-    objects.grpc_routes.iter().for_each(|of| route("grpcroutes", of.key(), &of.status.parents));
-    objects.tls_routes.iter().for_each(|of| route("tlsroutes", of.key(), &of.status.parents));
-    objects.tcp_routes.iter().for_each(|of| route("tcproutes", of.key(), &of.status.parents));
-    objects.udp_routes.iter().for_each(|of| route("udproutes", of.key(), &of.status.parents));
+    objects.http_routes.iter().for_each(|object| route("httproutes", object.key(), &object.status.parents));
+    objects.grpc_routes.iter().for_each(|object| route("grpcroutes", object.key(), &object.status.parents));
+    objects.tls_routes.iter().for_each(|object| route("tlsroutes", object.key(), &object.status.parents));
+    objects.tcp_routes.iter().for_each(|object| route("tcproutes", object.key(), &object.status.parents));
+    objects.udp_routes.iter().for_each(|object| route("udproutes", object.key(), &object.status.parents));
     for policy in &objects.backend_tls_policies {
         let new = statuses.backend_tls_policies.get(&policy.key()).map(Vec::as_slice).unwrap_or_default();
         writer.policy(&policy.key(), &policy.status.ancestors, new);
@@ -76,7 +76,7 @@ impl Writer<'_> {
         let mut new = new.clone();
         new.conditions = merge_conditions(&old.conditions, new.conditions, &self.now);
         for listener in &mut new.listeners {
-            let old = old.listeners.iter().find(|of| of.name == listener.name);
+            let old = old.listeners.iter().find(|known| known.name == listener.name);
             let old = old.map(|old| old.conditions.as_slice()).unwrap_or_default();
             listener.conditions = merge_conditions(old, std::mem::take(&mut listener.conditions), &self.now);
         }
@@ -86,9 +86,9 @@ impl Writer<'_> {
     /// Updates a route's status, keeping the parents of other controllers.
     fn route(&mut self, plural: &str, key: &ObjectKey, old: &[RouteParentStatus], new: &[RouteParentStatus]) {
         let (own, others): (Vec<_>, Vec<_>) =
-            old.iter().cloned().partition(|of| of.controller_name == GATEWAY_CONTROLLER);
+            old.iter().cloned().partition(|known| known.controller_name == GATEWAY_CONTROLLER);
         let new = new.iter().cloned().map(|mut parent| {
-            let old = own.iter().find(|of| of.parent_ref == parent.parent_ref);
+            let old = own.iter().find(|known| known.parent_ref == parent.parent_ref);
             parent.conditions = self.merged(old.map(|old| old.conditions.as_slice()), parent.conditions);
             parent
         });
@@ -98,9 +98,9 @@ impl Writer<'_> {
 
     fn policy(&mut self, key: &ObjectKey, old: &[PolicyAncestorStatus], new: &[PolicyAncestorStatus]) {
         let (own, others): (Vec<_>, Vec<_>) =
-            old.iter().cloned().partition(|of| of.controller_name == GATEWAY_CONTROLLER);
+            old.iter().cloned().partition(|known| known.controller_name == GATEWAY_CONTROLLER);
         let new = new.iter().cloned().map(|mut ancestor| {
-            let old = own.iter().find(|of| of.ancestor_ref == ancestor.ancestor_ref);
+            let old = own.iter().find(|known| known.ancestor_ref == ancestor.ancestor_ref);
             ancestor.conditions = self.merged(old.map(|old| old.conditions.as_slice()), ancestor.conditions);
             ancestor
         });

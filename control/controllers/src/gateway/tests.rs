@@ -37,7 +37,8 @@ async fn the_definitions_refuse_what_the_specification_forbids() {
     let all: Vec<ValidationCases> = serde_yaml::from_str(include_str!("validation_cases.yaml")).unwrap();
     let mut wrong = Vec::new();
     for (group, ValidationCases { kind, spec, valid, invalid }) in all.into_iter().enumerate() {
-        let definition = definitions.iter().find(|of| of["spec"]["names"]["kind"] == kind).unwrap();
+        let definition =
+            definitions.iter().find(|definition| definition["spec"]["names"]["kind"] == kind).unwrap();
         let resource = definition["metadata"]["name"].as_str().unwrap();
         let namespace = (definition["spec"]["scope"] == "Namespaced").then_some("shop");
         let valid = valid.into_iter().map(|value| (value, None));
@@ -96,8 +97,8 @@ fn write(cluster: &mut SimulatedCluster, write: Write) {
 fn reason(cluster: &SimulatedCluster, gateway: &str, condition: &str) -> String {
     let entry = cluster.cache.entry(&Key::new(GATEWAYS, "shop", gateway)).unwrap();
     let gateway = entry.brief::<Gateway>().unwrap();
-    let found = gateway.status.conditions.iter().find(|of| of.r#type == condition);
-    found.map(|of| of.reason.clone()).unwrap_or_default()
+    let found = gateway.status.conditions.iter().find(|candidate| candidate.r#type == condition);
+    found.map(|found| found.reason.clone()).unwrap_or_default()
 }
 
 #[test]

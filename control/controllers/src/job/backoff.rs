@@ -29,10 +29,12 @@ impl Past {
     #[must_use]
     pub fn and(&self, pods: &[JobPod]) -> Self {
         let is_new = |pod: &&JobPod| pod.is_loss() && self.0.iter().all(|(_, uid)| uid != pod.uid());
-        let news = pods.iter().filter(is_new).filter_map(|pod| Some((pod.ended()?, pod.uid().to_owned())));
-        let last_success = pods.iter().filter(|pod| pod.has_succeeded()).filter_map(JobPod::ended).max();
+        let news =
+            pods.iter().filter(is_new).filter_map(|pod| Some((pod.finished_at()?, pod.uid().to_owned())));
+        let last_success =
+            pods.iter().filter(|pod| pod.has_succeeded()).filter_map(JobPod::finished_at).max();
         let mut failures = self.0.iter().cloned().chain(news).collect::<Vec<_>>();
-        failures.retain(|(ended, _)| last_success.is_none_or(|success| *ended > success));
+        failures.retain(|(finished_at, _)| last_success.is_none_or(|success| *finished_at > success));
         failures.sort_unstable_by(|one, other| other.cmp(one));
         failures.truncate(ENOUGH);
         Self(failures)
@@ -40,7 +42,7 @@ impl Past {
 
     /// The remaining back-off before the next pod may be created.
     pub fn wait(&self, now: Timestamp) -> Duration {
-        after(self.0.len() as i32, self.0.first().map(|(ended, _)| *ended), now)
+        after(self.0.len() as i32, self.0.first().map(|(finished_at, _)| *finished_at), now)
     }
 }
 

@@ -149,7 +149,7 @@ impl<'a> RunningJob<'a> {
     /// The delay before a failed pod's index gets its next pod.
     fn wait_after(&self, pod: &JobPod) -> Duration {
         let failures = pod.failure.as_ref().map_or(0, PodFailure::all_before);
-        backoff::after(failures.saturating_add(1), pod.ended(), self.now)
+        backoff::after(failures.saturating_add(1), pod.finished_at(), self.now)
     }
 
     fn create(&self, pod: Pod) -> Write {

@@ -92,14 +92,14 @@ impl JobPod {
     }
 
     /// The approximate time at which the pod terminated.
-    pub fn ended(&self) -> Option<Timestamp> {
+    pub fn finished_at(&self) -> Option<Timestamp> {
         let (meta, brief) = (&self.member.entry.meta, &self.member.brief);
-        let told_to_end = || {
+        let deleted_at = || {
             let grace = self.member.pod()?.metadata.deletion_grace_period_seconds.unwrap_or(0);
             meta.deletion_timestamp?.checked_sub(SignedDuration::from_secs(grace)).ok()
         };
         let unready = brief.ready_changed.filter(|_| !brief.is_ready);
-        brief.finished.or(unready).or_else(told_to_end).or(meta.creation_timestamp)
+        brief.finished.or(unready).or_else(deleted_at).or(meta.creation_timestamp)
     }
 
     /// Removes the pod's finalizer, because its result is in the job's status.

@@ -108,7 +108,7 @@ struct StatusUpdate<'a> {
     status: JobStatus,
     /// Pods whose finalizers can be removed once the status is written.
     released: Vec<&'a JobPod>,
-    told: Option<Event>,
+    news: Option<Event>,
     /// The job's outcome, if nothing is left to wait for.
     end: Option<JobOutcome>,
 }
@@ -187,7 +187,7 @@ impl Reconciliation<'_> {
         let is_unwanted = outcome.is_some() || is_deleting(self.job);
         let is_enough = counts.active == 0 && tally.succeeded >= spec.completions.unwrap_or(1);
         let outcome = outcome.or_else(|| is_enough.then(JobOutcome::completed));
-        let told = match &outcome {
+        let news = match &outcome {
             None if !is_deleting(self.job) => status::suspend(&mut status, spec, now),
             _ => None,
         };
@@ -206,16 +206,16 @@ impl Reconciliation<'_> {
         }
         let is_rest = self.pods.iter().filter(|pod| pod.is_tracked).count() > released.len();
         let end = outcome.filter(|_| !is_rest && counts.active + counts.terminating == 0);
-        StatusUpdate { status, released, told, end }
+        StatusUpdate { status, released, news, end }
     }
 
     /// Writes the status, then removes the finalizers of the pods recorded in it, and finally marks the job as finished
     /// if it is. `deletes` are for pods that still run after the job's outcome was decided. They come after the status,
     /// which explains why they are deleted.
     fn report(&self, update: StatusUpdate<'_>, deletes: Vec<Write>, plan: &mut Plan) {
-        let StatusUpdate { status, released, told, end } = update;
+        let StatusUpdate { status, released, news, end } = update;
         let Some(outcome) = end else {
-            self.write(status, told, plan);
+            self.write(status, news, plan);
             plan.then(deletes);
             if !released.is_empty() {
                 plan.then(self.memory.record(self.job.uid(), self.past.clone())); // Before the pods are deleted.
@@ -228,24 +228,24 @@ impl Reconciliation<'_> {
         if released.is_empty() {
             return self.write(last, Some(ending(&outcome)), plan);
         }
-        self.write(status, told, plan);
+        self.write(status, news, plan);
         plan.then(released.into_iter().map(JobPod::release));
         // A patch, because the previous write has changed the job's resource version.
         let patch = status::closing(self.job, &last);
         let write = Write::merge_patch(key_of::<Job>(self.job.namespace(), self.job.name()), "status", patch);
-        plan.then([write.reported(self.tell(ending(&outcome)))]);
+        plan.then([write.reported(self.report_of(ending(&outcome)))]);
     }
 
-    fn write(&self, status: JobStatus, told: Option<Event>, plan: &mut Plan) {
+    fn write(&self, status: JobStatus, news: Option<Event>, plan: &mut Plan) {
         if self.job.status.as_ref() == Some(&status) {
             return;
         }
         let mut write = Write::update_status(Job { status: Some(status), ..self.job.clone() });
-        write.report = told.map(|event| self.tell(event));
+        write.report = news.map(|event| self.report_of(event));
         plan.then([write]);
     }
 
-    fn tell(&self, event: Event) -> Report {
+    fn report_of(&self, event: Event) -> Report {
         Report { about: reference(self.job), success: Some(event), failure: None }
     }
 }

@@ -65,7 +65,7 @@ impl Tally {
         let settled = succeeded.and(failed).and(&active.collect());
         let rank = |pod: &JobPod| {
             let failures = pod.failure.as_ref().map(PodFailure::all_before);
-            (failures, pod.ended())
+            (failures, pod.finished_at())
         };
         let mut last = HashMap::<i32, &JobPod>::new();
         for pod in pods.iter().filter(|pod| pod.failure.is_some()) {
@@ -86,13 +86,13 @@ impl IndexTally {
         let known = |text: &Option<String>| Indexes::parse(text.as_deref().unwrap_or_default(), completions);
         // The first result of an index counts. A second pod may have another result, but the API does not allow an
         // index in both lists.
-        let of = |ended: &Indexes, is_meant: &dyn Fn(&JobPod) -> bool| {
+        let new_indexes = |finished: &Indexes, is_meant: &dyn Fn(&JobPod) -> bool| {
             let pods = pods.iter().filter(|pod| pod.is_tracked && is_meant(pod));
             let indexes = pods.filter_map(|pod| pod.index).filter(|index| *index < completions);
-            indexes.filter(|index| !ended.contains(*index)).collect::<Indexes>()
+            indexes.filter(|index| !finished.contains(*index)).collect::<Indexes>()
         };
         let lost = known(&status.failed_indexes);
-        let succeeded = known(&status.completed_indexes).and(&of(&lost, &JobPod::has_succeeded));
+        let succeeded = known(&status.completed_indexes).and(&new_indexes(&lost, &JobPod::has_succeeded));
         let failed = spec.backoff_limit_per_index.map(|limit| {
             let has_reached_limit = |pod: &JobPod| {
                 pod.failure.as_ref().is_some_and(|failure| match failure.effect {
@@ -101,7 +101,7 @@ impl IndexTally {
                     FailureEffect::Counts | FailureEffect::FailsJob(_) => failure.before >= limit,
                 })
             };
-            lost.and(&of(&succeeded, &has_reached_limit))
+            lost.and(&new_indexes(&succeeded, &has_reached_limit))
         });
         Self { succeeded, failed }
     }

@@ -62,7 +62,7 @@ pub fn pod_of_index(job: &Job, spec: &JobSpec, index: i32, replaced: Option<&Job
     if let Some(spec) = &mut pod.spec {
         spec.hostname = Some(format!("{}-{index}", job.name()));
         let containers = spec.init_containers.iter_mut().flatten().chain(&mut spec.containers);
-        containers.for_each(tell_index);
+        containers.for_each(add_index_variable);
     }
     pod
 }
@@ -78,7 +78,7 @@ fn failures(replaced: Option<&JobPod>) -> (i32, i32) {
     }
 }
 
-fn tell_index(container: &mut Container) {
+fn add_index_variable(container: &mut Container) {
     let variables = container.env.get_or_insert_default();
     if variables.iter().any(|variable| variable.name == INDEX_VARIABLE) {
         return;

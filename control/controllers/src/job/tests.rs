@@ -251,8 +251,9 @@ fn a_suspended_job_deletes_its_pods_and_restarts_its_deadline() {
     assert_eq!(counts(&cluster), (2, 0, 0));
     assert_eq!(status(&cluster).start_time, Some(Time(cluster.now)), "the deadline counts from here");
     assert!(conditions(&cluster).is_empty());
-    let told = ["Suspended", "Resumed"].map(|reason| cluster.events.iter().any(|(other, _)| other == reason));
-    assert_eq!(told, [true, true]);
+    let reported =
+        ["Suspended", "Resumed"].map(|reason| cluster.events.iter().any(|(other, _)| other == reason));
+    assert_eq!(reported, [true, true]);
 }
 
 #[test]

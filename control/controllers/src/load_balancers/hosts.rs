@@ -58,8 +58,9 @@ impl Host {
             return None;
         }
         let all = node.status.as_ref()?.addresses.iter().flatten();
-        let address: Ipv4Addr =
-            all.filter(|of| of.type_ == "InternalIP").find_map(|of| of.address.parse().ok())?;
+        let address: Ipv4Addr = all
+            .filter(|address| address.type_ == "InternalIP")
+            .find_map(|address| address.address.parse().ok())?;
         let is_outside = !address.is_loopback() && !cluster.range().contains(&address);
         let agent =
             node.status.as_ref()?.daemon_endpoints.as_ref().and_then(|all| all.kubelet_endpoint.as_ref());
@@ -114,7 +115,7 @@ pub fn share(
     let hosts: Vec<_> = cache.list::<Node>(None).filter_map(|node| Host::of(&node, cluster)).collect();
     let api = cache.get::<EndpointSlice>("default", "kubernetes");
     let api_ports: Vec<_> =
-        api.iter().flat_map(|api| api.ports.iter().flatten()).filter_map(|of| of.port).collect();
+        api.iter().flat_map(|api| api.ports.iter().flatten()).filter_map(|port| port.port).collect();
     let leases = cache.entries(floating_address::LEASES, Some(floating_address::NAMESPACE));
     let floating: Vec<_> = leases.filter_map(|lease| floating_address::of_lease(lease.key.name())).collect();
     let mut wanting: Vec<_> = services.iter().filter(|service| wants_balancer(service)).collect();
@@ -128,7 +129,7 @@ pub fn share(
     for service in wanting {
         if let Some((port, owner)) = entrances.conflict(service) {
             let is_outside = |requested: &str| {
-                requested.parse::<Ipv4Addr>().ok().is_none_or(|of| !cluster.range().contains(&of))
+                requested.parse::<Ipv4Addr>().ok().is_none_or(|address| !cluster.range().contains(&address))
             };
             if !(hosts.is_empty() && floating.is_empty()) && requested_address(service).is_none_or(is_outside)
             {
@@ -163,14 +164,14 @@ pub fn share(
 /// The ports that Services have now: first on the addresses in their status, then on the other nodes that go with those. A Service
 /// that requests other addresses therefore takes them from nobody. Admission keeps it from adding another's port to its own.
 fn held_ports<'a>(services: impl Iterator<Item = &'a Service> + Clone, hosts: &[Host]) -> Owners {
-    let of_nodes: Vec<IpAddr> = hosts.iter().map(|host| host.address.into()).collect();
+    let node_addresses: Vec<IpAddr> = hosts.iter().map(|host| host.address.into()).collect();
     let on_all_nodes = services.clone().filter(|service| {
         requested_address(service).is_none()
-            && addresses(service).iter().any(|address| of_nodes.contains(address))
+            && addresses(service).iter().any(|address| node_addresses.contains(address))
     });
     let named = services.map(|service| (service, addresses(service)));
     let mut owners = Owners::new();
-    for (service, addresses) in named.chain(on_all_nodes.map(|service| (service, of_nodes.clone()))) {
+    for (service, addresses) in named.chain(on_all_nodes.map(|service| (service, node_addresses.clone()))) {
         for port in ports(service) {
             for address in &addresses {
                 owners.entry((*address, port.clone())).or_insert_with(|| full_name(service));
@@ -283,7 +284,8 @@ fn nodes_with_endpoints(service: &Service, cache: &Cache) -> BTreeSet<String> {
     let mut nodes = BTreeSet::new();
     for slice in own.filter_map(decoded::<EndpointSlice>) {
         let endpoints = slice.endpoints.iter().flatten();
-        let ready = endpoints.filter(|of| of.conditions.as_ref().and_then(|is| is.ready) != Some(false));
+        let ready =
+            endpoints.filter(|endpoint| endpoint.conditions.as_ref().and_then(|is| is.ready) != Some(false));
         nodes.extend(ready.filter_map(|endpoint| endpoint.node_name.clone()));
     }
     nodes

@@ -33,7 +33,7 @@ use serde_json::json;
 
 use self::entrances::Entrances;
 use super::{
-    common::{is_deleting, reference, tell},
+    common::{emit_event, is_deleting, reference},
     framework::{Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, decoded, key_of},
 };
 
@@ -79,7 +79,7 @@ impl Controller for LoadBalancers {
             if !wants_balancer(service) {
                 let is_changed = service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) != Some(TYPE);
                 if (is_changed && !has.is_empty()) || is_on_all_nodes(service) {
-                    announcements.push(tell(
+                    announcements.push(emit_event(
                         &**service,
                         Event::normal("DeletingLoadBalancer", "Deleting load balancer"),
                     ));
@@ -95,7 +95,8 @@ impl Controller for LoadBalancers {
                 Some(Err(why)) => {
                     let message =
                         format!("{why}; this Service gets an address that only the cluster's hosts reach");
-                    announcements.push(tell(&**service, Event::warning("NodeAddressesUnavailable", message)));
+                    announcements
+                        .push(emit_event(&**service, Event::warning("NodeAddressesUnavailable", message)));
                     self.choose(service, &has, &taken, &entrances)
                 }
                 None => self.choose(service, &has, &taken, &entrances),
@@ -104,7 +105,7 @@ impl Controller for LoadBalancers {
                 Ok(chosen) if chosen == has && on_all_nodes == is_on_all_nodes(service) => {}
                 Ok(chosen) => {
                     taken.add(service, &chosen);
-                    announcements.push(tell(
+                    announcements.push(emit_event(
                         &**service,
                         Event::normal("EnsuringLoadBalancer", "Ensuring load balancer"),
                     ));
@@ -114,7 +115,8 @@ impl Controller for LoadBalancers {
                 Err(why) => {
                     let message =
                         format!("Error syncing load balancer: failed to ensure load balancer: {why}");
-                    announcements.push(tell(&**service, Event::warning("SyncLoadBalancerFailed", message)));
+                    announcements
+                        .push(emit_event(&**service, Event::warning("SyncLoadBalancerFailed", message)));
                     // Another Service may have these ports of the nodes now, or they may be reserved.
                     if self.cluster().is_some_and(|cluster| hosts::has_address(service, cluster))
                         || (!has.is_empty() && entrances.conflict(service).is_some())
@@ -171,18 +173,19 @@ impl LoadBalancers {
         } else {
             let mut own = has.iter().filter_map(|address| loopback::ipv4(*address));
             let kept = own.find(|address| self.range.contains(address)).filter(is_free);
-            let kept = kept.or_else(|| self.range.hosts().find(|of| taken.is_unused(*of) && is_free(of)));
+            let kept = kept
+                .or_else(|| self.range.hosts().find(|address| taken.is_unused(*address) && is_free(address)));
             let kept = kept.or_else(|| self.range.hosts().find(is_free));
             kept.ok_or_else(|| {
                 failure(format!("its ports are taken on all addresses of the range {}", self.range))
             })?
         };
         let families = spec.and_then(|spec| spec.ip_families.clone()).unwrap_or_default();
-        let of_family = |family: &String| match family.as_str() {
+        let address_in = |family: &String| match family.as_str() {
             "IPv6" => loopback::ipv6(address).map(IpAddr::from),
             _ => Some(address.into()),
         };
-        let chosen: Vec<_> = families.iter().filter_map(of_family).collect();
+        let chosen: Vec<_> = families.iter().filter_map(address_in).collect();
         if chosen.is_empty() {
             return Err(format!(
                 "its only IP family is IPv6, and the range {} has no IPv6 addresses",

@@ -29,7 +29,7 @@ pub(super) fn versions(cache: &Cache) -> Versions {
     let services = cache.list::<APIService>(None);
     let theirs = services.filter_map(|service| {
         let spec = service.spec.as_ref().filter(|spec| spec.service.is_some())?;
-        let text = |of: &Option<String>| of.clone().unwrap_or_default();
+        let text = |value: &Option<String>| value.clone().unwrap_or_default();
         let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let mut available = conditions.filter(|condition| condition.type_ == "Available");
         let is_available = available.any(|condition| condition.status == "True");

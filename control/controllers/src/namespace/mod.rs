@@ -66,7 +66,7 @@ impl Namespaces {
         if versions.is_empty() || !is_due {
             return Some(found);
         }
-        let Some(told) = aggregated.known(namespace.uid(), &versions, view.now) else {
+        let Some(remote) = aggregated.known(namespace.uid(), &versions, view.now) else {
             plan.then([Write::effect(DeleteAggregatedContents {
                 aggregated: aggregated.clone(),
                 namespace: namespace.name().into(),
@@ -76,12 +76,12 @@ impl Namespaces {
             plan.requeue_after(Duration::ZERO);
             return None;
         };
-        found.undiscovered.extend(told.undiscovered);
-        if !(found.undiscovered.is_empty() && told.failures.is_empty() && told.remaining.is_empty()) {
+        found.undiscovered.extend(remote.undiscovered);
+        if !(found.undiscovered.is_empty() && remote.failures.is_empty() && remote.remaining.is_empty()) {
             // Other servers do not announce changes, so check again.
             plan.requeue_after(aggregated_contents::FRESH.unsigned_abs());
         }
-        Some(RemainingContent { undiscovered: found.undiscovered, ..told })
+        Some(RemainingContent { undiscovered: found.undiscovered, ..remote })
     }
 }
 

@@ -158,7 +158,7 @@ fn objects_of_aggregated_api_servers_keep_a_namespace_terminating() {
     cluster.finish_pods();
     cluster.settle(&controller, &key());
     assert_eq!(*shop.received.lock(), [["shop.example.com/v1".to_owned()]]);
-    let told = |cluster: &SimulatedCluster, kind| complaint(cluster, kind).1;
+    let message = |cluster: &SimulatedCluster, kind| complaint(cluster, kind).1;
     assert_eq!(
         complaint(&cluster, "NamespaceDeletionContentFailure"),
         (
@@ -167,11 +167,11 @@ fn objects_of_aggregated_api_servers_keep_a_namespace_terminating() {
         )
     );
     assert_eq!(
-        told(&cluster, "NamespaceContentRemaining"),
+        message(&cluster, "NamespaceContentRemaining"),
         "Some resources are remaining: carts.shop.example.com has 2 resource instances"
     );
     assert_eq!(
-        told(&cluster, "NamespaceFinalizersRemaining"),
+        message(&cluster, "NamespaceFinalizersRemaining"),
         "Some content in the namespace has finalizers remaining: shop.example.com/checkout in 2 resource instances"
     );
     // It is queried again when the result is old, not earlier.

@@ -67,9 +67,10 @@ impl NodeIpam {
     /// The ranges that do not overlap with `taken`, the lowest first.
     fn free(&self, taken: &[Ipv4Net]) -> impl Iterator<Item = Ipv4Net> {
         let prefix = self.node_prefix;
-        let ranges = move |of: &Ipv4Net| of.subnets(prefix).into_iter().flatten();
+        let ranges = move |cluster_range: &Ipv4Net| cluster_range.subnets(prefix).into_iter().flatten();
         // The ranges of this size that overlap with a taken one: those inside it, or the one around it.
-        let around = |range: &Ipv4Net| Ipv4Net::new(range.network(), prefix).ok().map(|of| of.trunc());
+        let around =
+            |range: &Ipv4Net| Ipv4Net::new(range.network(), prefix).ok().map(|subnet| subnet.trunc());
         let touched = taken.iter().flat_map(|range| ranges(range).chain(around(range)));
         let touched = touched.collect::<BTreeSet<_>>();
         self.pool.iter().flat_map(ranges).filter(move |range| !touched.contains(range))
@@ -90,7 +91,7 @@ fn complain(node: &Node, prefix: u8) -> Write {
         node.name()
     );
     let success = Some(Event::warning("CIDRNotAvailable", message));
-    Write::from(Action::Tell).reported(Report { about: reference(node), success, failure: None })
+    Write::from(Action::EmitEvent).reported(Report { about: reference(node), success, failure: None })
 }
 
 fn pod_cidrs(node: &Node) -> impl Iterator<Item = &str> {

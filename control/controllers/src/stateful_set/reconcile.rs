@@ -19,7 +19,7 @@ use super::{
     status,
 };
 use crate::{
-    common::{burst, is_deleting, reference, tell, until},
+    common::{burst, emit_event, is_deleting, reference, until},
     framework::{Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Report, Write, key_of},
     members::{claim, concerned},
     revisions::{History, Revised, template_of},
@@ -223,7 +223,7 @@ impl<'a> Reconciliation<'a> {
     /// Writes an event with the reason why a pod is not created.
     fn report_failed_create(&self, pod: &str, reason: &str) -> Write {
         let message = format!("create Pod {pod} in StatefulSet {} failed error: {reason}", self.set.name());
-        tell(self.set, Event::warning("FailedCreate", message))
+        emit_event(self.set, Event::warning("FailedCreate", message))
     }
 
     /// Handles an existing pod. Returns whether the next ordinal can be processed.

@@ -36,16 +36,16 @@ pub fn report(
     let count = |is_counted: &dyn Fn(&Member) -> bool| {
         i32::try_from(pods.iter().filter(|pod| is_counted(pod)).count()).unwrap_or(i32::MAX)
     };
-    let of = |revision: &Option<String>| {
+    let count_at = |revision: &Option<String>| {
         count(&|pod| !pod.is_deleting() && revision_of(pod) == revision.as_deref())
     };
     let mut new = StatefulSetStatus {
         available_replicas: Some(count(&|pod| available_in(pod).is_some_and(|wait| wait.is_zero()))),
-        current_replicas: nonzero(of(&revisions.current_revision)),
+        current_replicas: nonzero(count_at(&revisions.current_revision)),
         observed_generation: set.metadata.generation,
         ready_replicas: nonzero(count(&|pod| pod.brief.is_ready)),
         replicas: count(&|_| true),
-        updated_replicas: nonzero(of(&revisions.update_revision)),
+        updated_replicas: nonzero(count_at(&revisions.update_revision)),
         ..revisions
     };
     let replicas = set.spec.replicas.unwrap_or(1);

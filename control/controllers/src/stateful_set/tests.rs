@@ -95,12 +95,12 @@ fn complete(cluster: &mut SimulatedCluster) {
 
 /// Name and image of each pod. Those that are being deleted are in brackets.
 fn pods(cluster: &SimulatedCluster) -> Vec<String> {
-    let of = |pod: &Arc<Pod>| {
+    let describe = |pod: &Arc<Pod>| {
         let image = pod.spec.as_ref().unwrap().containers[0].image.clone().unwrap();
         let text = format!("{} {image}", pod.name());
         if pod.metadata.deletion_timestamp.is_some() { format!("({text})") } else { text }
     };
-    cluster.list::<Pod>().iter().map(of).collect()
+    cluster.list::<Pod>().iter().map(describe).collect()
 }
 
 fn status(cluster: &SimulatedCluster) -> StatefulSetStatus {

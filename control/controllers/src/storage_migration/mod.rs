@@ -111,16 +111,16 @@ impl Migrations {
             WalkState::Done => {
                 let reason = "StorageVersionMigrationSucceeded";
                 let done = holding(SUCCEEDED, reason, "Migration completed".into());
-                return plan.then(told(migration, [so_far, done], view.now));
+                return plan.then(set_conditions(migration, [so_far, done], view.now));
             }
             WalkState::Failed(why) => {
                 let why = format!(
                     "{}/{} not yet migrated. migration encountered unhandled error: {why}",
                     walk.left, walk.total
                 );
-                return plan.then(told(migration, [so_far, failed(why)], view.now));
+                return plan.then(set_conditions(migration, [so_far, failed(why)], view.now));
             }
-            WalkState::Troubled(_) => plan.then(told(migration, [so_far], view.now)),
+            WalkState::Troubled(_) => plan.then(set_conditions(migration, [so_far], view.now)),
             WalkState::InFlight | WalkState::Sealing => (),
         }
         let rest = until(walk.rests_until, view.now);
@@ -175,7 +175,7 @@ fn begin(migration: &StorageVersionMigration, view: &ClusterView<'_>) -> Plan {
         let message = format!("Migration {} is running", migration.name());
         plan.then(mark(&definition, ("True", "MigrationRunning", &message), None, view.now));
     }
-    plan.then(told(migration, [running("The migration is running".into())], view.now));
+    plan.then(set_conditions(migration, [running("The migration is running".into())], view.now));
     plan
 }
 
@@ -206,15 +206,19 @@ fn finish(migration: &StorageVersionMigration, view: &ClusterView<'_>) -> Plan {
         status: "False".into(),
         ..holding(RUNNING, "MigrationCompleted", "Migration completed".into())
     };
-    plan.then(told(migration, [over], view.now));
+    plan.then(set_conditions(migration, [over], view.now));
     plan
 }
 
 /// The qualified name of the resource to migrate, which is also the name of its CRD.
 fn target(migration: &StorageVersionMigration) -> String {
     let resource = migration.spec.as_ref().map(|spec| &spec.resource);
-    resource.map_or_else(String::new, |of| {
-        if of.group.is_empty() { of.resource.clone() } else { format!("{}.{}", of.resource, of.group) }
+    resource.map_or_else(String::new, |target| {
+        if target.group.is_empty() {
+            target.resource.clone()
+        } else {
+            format!("{}.{}", target.resource, target.group)
+        }
     })
 }
 
@@ -228,8 +232,8 @@ fn is_over(migration: &StorageVersionMigration) -> bool {
 
 /// Whether the migration can start: no other one for the resource is running, and no older one is waiting.
 fn is_next(migration: &StorageVersionMigration, cache: &Cache) -> bool {
-    let rank = |of: &StorageVersionMigration| {
-        (of.metadata.creation_timestamp.as_ref().map(|time| time.0), of.name().to_owned())
+    let rank = |migration: &StorageVersionMigration| {
+        (migration.metadata.creation_timestamp.as_ref().map(|time| time.0), migration.name().to_owned())
     };
     let (resource, own_rank) = (target(migration), rank(migration));
     let others = cache.list::<StorageVersionMigration>(None);
@@ -289,7 +293,7 @@ fn mark(
     Some(Write::merge_patch(key, "status", json!({ "metadata": metadata, "status": status })))
 }
 
-/// A condition that is true. [`told`] adds its transition time.
+/// A condition that is true. [`set_conditions`] adds its transition time.
 fn holding(kind: &str, reason: &str, message: String) -> Condition {
     Condition {
         type_: kind.into(),
@@ -310,11 +314,11 @@ fn failed(why: String) -> Condition {
 }
 
 fn failure(migration: &StorageVersionMigration, why: String, now: Timestamp) -> Option<Write> {
-    told(migration, [failed(why)], now)
+    set_conditions(migration, [failed(why)], now)
 }
 
 /// Writes the conditions, if they have changed.
-fn told(
+fn set_conditions(
     migration: &StorageVersionMigration,
     conditions: impl IntoIterator<Item = Condition>,
     now: Timestamp,

@@ -27,7 +27,7 @@ fn key(name: &str) -> Key {
 }
 
 /// Status, reason and message of a condition.
-fn told_of(migration: &StorageVersionMigration, kind: &str) -> (String, String, String) {
+fn condition_of(migration: &StorageVersionMigration, kind: &str) -> (String, String, String) {
     let conditions = migration.status.as_ref().and_then(|status| status.conditions.as_ref());
     let found = condition::find(conditions, kind).cloned().expect("it is told");
     (found.status, found.reason, found.message)
@@ -60,7 +60,7 @@ fn migrations_of_the_same_resource_run_one_after_the_other() {
     cluster.reconcile(&controller, &key("first"));
     let first = cluster.get::<StorageVersionMigration>("", "first");
     let why = ("True", "StorageVersionMigrationFailed", "resource does not exist in discovery");
-    assert_eq!(told_of(&first, FAILED), (why.0.into(), why.1.into(), why.2.into()));
+    assert_eq!(condition_of(&first, FAILED), (why.0.into(), why.1.into(), why.2.into()));
     cluster.reconcile(&controller, &key("first"));
     assert!(!runs(&cluster, "first"));
     cluster.reconcile(&controller, &key("second"));
@@ -85,10 +85,10 @@ fn the_status_of_a_migration_shows_its_progress() {
     let rests_until = Timestamp::MAX;
     let troubled = reconcile(Walk { rests_until, ..walk(WalkState::Troubled("too busy".into())) });
     let text = "The migration is running, 3/7 objects not yet migrated; transient error: too busy";
-    assert_eq!(told_of(&troubled, RUNNING).2, text);
+    assert_eq!(condition_of(&troubled, RUNNING).2, text);
     let failed = reconcile(walk(WalkState::Failed("it is odd".into())));
     let text = "3/7 not yet migrated. migration encountered unhandled error: it is odd";
-    assert_eq!(told_of(&failed, FAILED).2, text);
+    assert_eq!(condition_of(&failed, FAILED).2, text);
 }
 
 #[tokio::test]
@@ -125,8 +125,9 @@ fn a_migration_updates_stored_versions_of_the_crd() {
     let stored = |cluster: &SimulatedCluster| {
         definition(cluster).status.clone().and_then(|status| status.stored_versions)
     };
-    let message =
-        |cluster: &SimulatedCluster| migrating(&definition(cluster)).and_then(|of| of.message.clone());
+    let message = |cluster: &SimulatedCluster| {
+        migrating(&definition(cluster)).and_then(|condition| condition.message.clone())
+    };
     let mut migrate = |name: &str, outcome: Condition, meanwhile: &dyn Fn(&mut SimulatedCluster)| {
         cluster.add(migration(name, "toys.example.com", "cups"));
         cluster.reconcile(&controller, &key(name));
@@ -138,7 +139,7 @@ fn a_migration_updates_stored_versions_of_the_crd() {
         });
         cluster.settle(&controller, &key(name));
         let migration = cluster.get::<StorageVersionMigration>("", name);
-        assert_eq!(told_of(&migration, RUNNING).1, "MigrationCompleted");
+        assert_eq!(condition_of(&migration, RUNNING).1, "MigrationCompleted");
         (message(&cluster).unwrap_or_default(), stored(&cluster).unwrap_or_default())
     };
     let succeeded = || holding(SUCCEEDED, "S", String::new());
@@ -217,7 +218,7 @@ async fn an_object_that_cannot_be_written_fails_the_migration() {
     let client = naru_testing::client();
     store_old(&client, "odd", "no key").await;
     let migration = migrated(&client).await;
-    let (_, _, why) = told_of(&migration, FAILED);
+    let (_, _, why) = condition_of(&migration, FAILED);
     let start = "1/1 not yet migrated. migration encountered unhandled error: ConfigMap \"odd\" is invalid: ";
     assert!(why.starts_with(start), "{why}");
 }

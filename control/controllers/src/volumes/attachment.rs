@@ -141,7 +141,7 @@ impl NeededVolume {
                 "Multi-Attach error for volume {volume:?} Volume is already exclusively attached to one node and \
                  can't be attached to another"
             );
-            plan.then(self.tell(&Event::warning("FailedAttachVolume", message)));
+            plan.then(self.report_to_pods(&Event::warning("FailedAttachVolume", message)));
             plan.requeue_after(RETRY);
             return None;
         }
@@ -161,13 +161,13 @@ impl NeededVolume {
     }
 
     /// Events for all pods that need the volume.
-    fn tell(&self, event: &Event) -> Vec<Write> {
+    fn report_to_pods(&self, event: &Event) -> Vec<Write> {
         let report = |pod: &ObjectReference| Report {
             about: pod.clone(),
             success: Some(event.clone()),
             failure: None,
         };
-        self.pods.iter().map(|pod| Write::from(Action::Tell).reported(report(pod))).collect()
+        self.pods.iter().map(|pod| Write::from(Action::EmitEvent).reported(report(pod))).collect()
     }
 }
 
@@ -195,13 +195,13 @@ fn report(
         if status.attached && !is_deleting(&**attachment) {
             if !known.iter().any(|volume| volume.name == name) {
                 let message = format!("AttachVolume.Attach succeeded for volume {:?} ", wanted.volume.name());
-                plan.then(wanted.tell(&Event::normal("SuccessfulAttachVolume", message)));
+                plan.then(wanted.report_to_pods(&Event::normal("SuccessfulAttachVolume", message)));
             }
             attached.push(AttachedVolume { name, device_path: String::new() });
         } else if let Some(error) = status.attach_error.and_then(|error| error.message) {
             let message =
                 format!("AttachVolume.Attach failed for volume {:?} : {error}", wanted.volume.name());
-            plan.then(wanted.tell(&Event::warning("FailedAttachVolume", message)));
+            plan.then(wanted.report_to_pods(&Event::warning("FailedAttachVolume", message)));
         }
     }
     attached.sort_by(|left, right| left.name.cmp(&right.name));
@@ -241,13 +241,13 @@ fn wanted(node: &str, cache: &Cache) -> BTreeMap<String, NeededVolume> {
 
 /// The node's VolumeAttachments that this controller created, by name. It leaves all others alone.
 fn present(node: &str, cache: &Cache) -> BTreeMap<String, Arc<VolumeAttachment>> {
-    let of_node = |attachment: &Arc<VolumeAttachment>| {
+    let is_on_node = |attachment: &Arc<VolumeAttachment>| {
         let digest = attachment.name().strip_prefix("csi-").unwrap_or_default();
         attachment.spec.node_name == node
             && attachment.spec.source.persistent_volume_name.is_some()
             && digest.len() == 2 * Sha256::output_size()
     };
-    let attachments = cache.list::<VolumeAttachment>(None).filter(of_node);
+    let attachments = cache.list::<VolumeAttachment>(None).filter(is_on_node);
     attachments.map(|attachment| (attachment.name().to_owned(), attachment)).collect()
 }
 
@@ -344,7 +344,9 @@ mod tests {
         reconcile(&mut cluster, "amber");
         assert_eq!(attached(&cluster), ["amber"]);
         let name = cluster.list::<VolumeAttachment>()[0].name().to_owned();
-        cluster.report::<VolumeAttachment>("", &name, |of| of.status.get_or_insert_default().attached = true);
+        cluster.report::<VolumeAttachment>("", &name, |attachment| {
+            attachment.status.get_or_insert_default().attached = true
+        });
         reconcile(&mut cluster, "amber");
         let status = cluster.get::<Node>("", "amber").status.clone().expect("a status");
         let volumes = status.volumes_attached.unwrap_or_default();

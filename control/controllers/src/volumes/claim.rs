@@ -18,7 +18,7 @@ use serde_json::json;
 use super::{
     REMIND,
     binding::{bind, patch_claim, set_unbound},
-    class, provisioning, tell,
+    class, emit_event, provisioning,
 };
 use crate::{
     common::is_deleting,
@@ -57,7 +57,7 @@ fn check_binding(claim: &PersistentVolumeClaim, cache: &Cache) -> Plan {
     let is_known = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost");
     if !is_known {
         plan.then(set_unbound(claim, "Lost"));
-        plan.then([tell(claim, Event::warning(reason, message))]);
+        plan.then([emit_event(claim, Event::warning(reason, message))]);
     }
     plan
 }
@@ -118,7 +118,7 @@ fn find_volume(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
 /// Reports why the claim has no volume yet.
 pub fn wait(claim: &PersistentVolumeClaim, why: Event) -> Plan {
     let mut plan = Plan::nothing();
-    plan.then(set_unbound(claim, "Pending").into_iter().chain([tell(claim, why)]));
+    plan.then(set_unbound(claim, "Pending").into_iter().chain([emit_event(claim, why)]));
     plan.requeue_after(REMIND);
     plan
 }

@@ -12,7 +12,7 @@ use naru_model::{
 };
 use naru_store::Key;
 
-use super::tell;
+use super::emit_event;
 use crate::{
     common::{is_deleting, reference},
     framework::{Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, brief},
@@ -56,7 +56,7 @@ impl Controller for EphemeralVolumes {
                 pod.namespace(),
                 pod.name()
             );
-            is_foreign.then(|| tell(&*pod, Event::warning("FailedBinding", message)))
+            is_foreign.then(|| emit_event(&*pod, Event::warning("FailedBinding", message)))
         });
         plan.then(writes.collect::<Vec<_>>());
         plan

@@ -7,7 +7,7 @@ use naru_model::{
     storage::{is_bound, requested},
 };
 
-use super::{REMIND, tell};
+use super::{REMIND, emit_event};
 use crate::{
     common::is_deleting,
     framework::{ClusterView, Event, Plan, Reconciler},
@@ -38,7 +38,7 @@ impl Reconciler for Expansion {
             && !is_resizing
         {
             let message = "waiting for an external controller to expand this PVC";
-            plan.then([tell(claim, Event::normal("ExternalExpanding", message))]);
+            plan.then([emit_event(claim, Event::normal("ExternalExpanding", message))]);
             plan.requeue_after(REMIND);
         }
         plan

@@ -38,7 +38,7 @@ use naru_model::{
 use naru_store::Key;
 
 use super::{
-    common::tell,
+    common::emit_event,
     framework::{Cache, Change, ClusterView, Controller, Plan, decoded, key_of},
 };
 

@@ -15,7 +15,7 @@ use naru_model::{
 };
 use serde_json::{Map, Value, json};
 
-use super::{REMIND, binding::patch_claim, claim::wait, tell};
+use super::{REMIND, binding::patch_claim, claim::wait, emit_event};
 use crate::framework::{Cache, ClusterView, Event, Plan};
 
 /// Requests a volume of the class. The result is a new volume for this claim, which the binder then finds.
@@ -63,7 +63,7 @@ pub fn request_volume(
          system administrator. If volume creation is delayed, please verify that the provisioner is running and \
          correctly registered."
     );
-    plan.then([tell(claim, Event::normal("ExternalProvisioning", message))]);
+    plan.then([emit_event(claim, Event::normal("ExternalProvisioning", message))]);
     plan.requeue_after(REMIND);
     plan
 }

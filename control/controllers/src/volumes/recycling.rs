@@ -21,7 +21,7 @@ use naru_model::{
 
 use super::{
     binding::{set_volume_phase, unbind},
-    tell,
+    emit_event,
 };
 use crate::{
     common::until,
@@ -99,7 +99,7 @@ pub fn recycle(
         // Delete the pod first: if this process exits in between, the volume is just emptied again.
         "Succeeded" => {
             plan.then([Write::delete(&*pod)]);
-            plan.then([tell(volume, Event::normal("VolumeRecycled", "Volume recycled"))]);
+            plan.then([emit_event(volume, Event::normal("VolumeRecycled", "Volume recycled"))]);
             plan.stages.extend(unbind(volume).stages);
         }
         "Failed" => {
@@ -110,7 +110,7 @@ pub fn recycle(
                 None => fail(volume, &message, &mut plan),
                 Some(due) if due > view.now => plan.requeue_after(until(due, view.now)),
                 Some(_) => {
-                    plan.then([tell(volume, Event::warning(FAILED, message)), Write::delete(&*pod)]);
+                    plan.then([emit_event(volume, Event::warning(FAILED, message)), Write::delete(&*pod)]);
                 }
             }
         }
@@ -132,12 +132,12 @@ fn next_try(volume: &PersistentVolume, pod: &Pod) -> Option<Timestamp> {
 fn fail(volume: &PersistentVolume, why: &str, plan: &mut Plan) {
     if let Some(write) = set_volume_phase(volume, "Failed", why) {
         plan.then([write]);
-        plan.then([tell(volume, Event::warning(FAILED, why))]);
+        plan.then([emit_event(volume, Event::warning(FAILED, why))]);
     }
 }
 
-fn recycler(name: String, of: &PersistentVolume) -> Pod {
-    let volume = of.spec.clone().unwrap_or_default();
+fn recycler(name: String, owner: &PersistentVolume) -> Pod {
+    let volume = owner.spec.clone().unwrap_or_default();
     let source =
         Volume { name: "volume".into(), host_path: volume.host_path, nfs: volume.nfs, ..Volume::default() };
     let mount = VolumeMount { name: "volume".into(), mount_path: "/scrub".into(), ..VolumeMount::default() };
@@ -160,7 +160,7 @@ fn recycler(name: String, of: &PersistentVolume) -> Pod {
             name: Some(name),
             namespace: Some(NAMESPACE.into()),
             labels: Some(labels),
-            owner_references: Some(vec![controller_reference(of)]),
+            owner_references: Some(vec![controller_reference(owner)]),
             ..ObjectMeta::default()
         },
         spec: Some(PodSpec {

@@ -10,9 +10,8 @@ use naru_model::{
 
 use super::{
     binding::{set_volume_phase, unbind},
-    claim_key,
+    claim_key, emit_event,
     recycling::{ImageStore, recycle},
-    tell,
 };
 use crate::framework::{ClusterView, Event, Plan, decoded};
 
@@ -61,7 +60,7 @@ fn release(volume: &PersistentVolume, view: &ClusterView<'_>, images: Option<&Ar
             let why = "error getting deleter volume plugin for volume";
             let why = format!("{why} {:?}: no deletable volume plugin matched", volume.name());
             plan.then(set_volume_phase(volume, "Failed", &why));
-            plan.then([tell(volume, Event::warning("VolumeFailedDelete", why))]);
+            plan.then([emit_event(volume, Event::warning("VolumeFailedDelete", why))]);
         }
         "Recycle" => return recycle(volume, view, images),
         _ => (),

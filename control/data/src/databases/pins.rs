@@ -70,7 +70,7 @@ impl Pins {
         self.0.lock().get(namespace).into_iter().flatten().filter(holds).map(|pin| pin.number).collect()
     }
 
-    /// Forgets the namespaces whose reads have ended.
+    /// Forgets the namespaces whose reads have finished.
     pub fn tidy(&self, now: UnixMillis) {
         self.0.lock().retain(|_, pins| pins.iter().any(|pin| pin.is_read(now)));
     }

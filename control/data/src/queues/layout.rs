@@ -63,7 +63,7 @@ pub struct MessageState {
 pub struct Claim {
     /// Below `maxConcurrency`. As the key, it makes that limit hold for any number of dispatchers.
     pub slot: u16,
-    /// Tells this claim from any later one.
+    /// Distinguishes this claim from any later one.
     pub token: Id,
     pub expires: UnixMillis,
     /// Counts this attempt.

@@ -7,7 +7,7 @@
 //! - A tick and its schedule's next time are one batch.
 //! - They all rest on the conditions of batches, so the dispatchers of an old and a new leader may overlap.
 //!
-//! Not here: the way to the pods ([`Consumers`]), and the kind `Queue` (`naru-application`).
+//! Not here: the route to the pods ([`Consumers`]), and the kind `Queue` (`naru-application`).
 
 mod attempt;
 mod context;

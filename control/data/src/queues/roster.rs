@@ -40,7 +40,7 @@ pub struct Handle {
 /// The facts that only a worker knows.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    pub obstacle: Option<Obstacle>,
+    pub stall_reason: Option<StallReason>,
     pub is_over_quota: bool,
     /// The numbers of deliveries in this term.
     pub succeeded: u64,
@@ -53,7 +53,7 @@ pub struct Report {
 
 /// The reason for which due messages are not delivered, with a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum StallReason {
     NoReadyPod(String),
     Unreachable(String),
 }

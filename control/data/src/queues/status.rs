@@ -19,7 +19,7 @@ use super::{
     context::Context,
     decisions::{after, timestamp},
     layout::{QueueView, ScheduleState, Spaces},
-    roster::{Handle, Observation, Obstacle, Report},
+    roster::{Handle, Observation, Report, StallReason},
 };
 
 /// The least time between two writes of a Queue's status.
@@ -130,10 +130,10 @@ fn schedule_status(view: &QueueView, name: &str, state: &ScheduleState) -> Resul
 }
 
 fn delivering(queue: &Queue, report: Report, now: UnixMillis) -> Condition {
-    let (status, reason, message) = match report.obstacle {
+    let (status, reason, message) = match report.stall_reason {
         _ if queue.spec.suspend => ("False", "Suspended", "spec.suspend is set".into()),
-        Some(Obstacle::NoReadyPod(message)) => ("False", "NoReadyPod", message),
-        Some(Obstacle::Unreachable(message)) => ("False", "Unreachable", message),
+        Some(StallReason::NoReadyPod(message)) => ("False", "NoReadyPod", message),
+        Some(StallReason::Unreachable(message)) => ("False", "Unreachable", message),
         None if report.is_over_quota => {
             let message = "schedules do not run, because the namespace is far over its data quota; purge failed messages";
             ("False", "QuotaExceeded", message.into())

@@ -23,7 +23,7 @@ use super::{
     context::Context,
     decisions::{after, one_line},
     layout::{Claim, MessageState, QueueView, Spaces, stored_queues},
-    roster::{Handle, Obstacle},
+    roster::{Handle, StallReason},
     step::{Plan, Settings, Step},
 };
 use crate::{consumers::DeliveryOutcome, rows::unavailable, tenant::Tenant};
@@ -90,7 +90,7 @@ impl Worker {
         }
     }
 
-    /// Returns when the Queue is deleted and its deliveries have ended.
+    /// Returns when the Queue is deleted and its deliveries have finished.
     pub async fn run(mut self) {
         loop {
             match self.step().await {
@@ -192,7 +192,7 @@ impl Worker {
         let due: Vec<_> = first.into_iter().take_while(|state| state.time <= now).collect();
         let has_due = !due.is_empty();
         if !has_due && self.outcomes.is_empty() && self.deliveries.is_empty() {
-            self.set_obstacle(None);
+            self.set_stall_reason(None);
         }
         if has_due && wanted > 0 {
             self.preparing =
@@ -278,10 +278,10 @@ impl Worker {
                 self.handle
                     .report
                     .lock()
-                    .obstacle
-                    .take_if(|obstacle| matches!(obstacle, Obstacle::NoReadyPod(_)));
+                    .stall_reason
+                    .take_if(|stall_reason| matches!(stall_reason, StallReason::NoReadyPod(_)));
             }
-            Err(reason) => self.pause(Obstacle::NoReadyPod(one_line(&reason))),
+            Err(reason) => self.pause(StallReason::NoReadyPod(one_line(&reason))),
         }
     }
 
@@ -289,10 +289,10 @@ impl Worker {
         let Some((claim, outcome)) = joined(result) else { return };
         if let DeliveryOutcome::Unreachable(reason) = &outcome {
             self.handle.report.lock().unreachable += 1;
-            self.pause(Obstacle::Unreachable(one_line(reason)));
+            self.pause(StallReason::Unreachable(one_line(reason)));
         } else {
             self.pauses = 0;
-            self.set_obstacle(None);
+            self.set_stall_reason(None);
             let mut report = self.handle.report.lock();
             match &outcome {
                 DeliveryOutcome::Responded { status: 200..300, .. } => report.succeeded += 1,
@@ -310,19 +310,19 @@ impl Worker {
         report.new_failures = Some((earlier + count, error));
     }
 
-    fn pause(&mut self, obstacle: Obstacle) {
+    fn pause(&mut self, stall_reason: StallReason) {
         let now = self.context.rows.clock.now();
         if self.paused_until <= now {
             self.pauses = self.pauses.saturating_add(1);
             self.paused_until = after(now, PAUSE.after_failures(self.pauses));
         }
-        self.set_obstacle(Some(obstacle));
+        self.set_stall_reason(Some(stall_reason));
     }
 
-    fn set_obstacle(&self, obstacle: Option<Obstacle>) {
+    fn set_stall_reason(&self, stall_reason: Option<StallReason>) {
         let mut report = self.handle.report.lock();
-        if report.obstacle != obstacle {
-            report.obstacle = obstacle;
+        if report.stall_reason != stall_reason {
+            report.stall_reason = stall_reason;
             self.context.roster.mark_stale(&self.key);
         }
     }

@@ -130,9 +130,9 @@ impl Data {
             let (data, task) = (data.clone(), task.clone());
             async move {
                 loop {
-                    let (leadership, ended) = data.router.leadership().await;
+                    let (leadership, superseded) = data.router.leadership().await;
                     let work = Box::pin(task(data.clone(), leadership));
-                    if ended.run_until_cancelled(work).await.is_some() {
+                    if superseded.run_until_cancelled(work).await.is_some() {
                         return; // The supervisor reports it, and restarts it after a back-off.
                     }
                 }

@@ -31,12 +31,12 @@ pub struct Router {
     route: watch::Sender<Option<Arc<Route>>>,
 }
 
-/// The way to one leader.
+/// The route to one leader.
 struct Route {
     leader: DataLeader,
     target: Target,
     /// Cancelled once the route is no longer the current one.
-    ended: CancellationToken,
+    superseded: CancellationToken,
 }
 
 enum Target {
@@ -77,7 +77,7 @@ impl Router {
             current = current.or_else(|| self.route_to(&leader, store, objects));
             self.route.send_replace(current.clone());
             if let Some(former) = former {
-                former.ended.cancel();
+                former.superseded.cancel();
             }
             store.leader_changed(&leader).await;
         }
@@ -93,7 +93,7 @@ impl Router {
             DataLeader::At(address) => Target::At(Forwarder::new(self.transport.clone(), address.clone())),
             DataLeader::Unknown => return None,
         };
-        Some(Arc::new(Route { leader: leader.clone(), target, ended: CancellationToken::new() }))
+        Some(Arc::new(Route { leader: leader.clone(), target, superseded: CancellationToken::new() }))
     }
 
     /// Waits until this member leads. The token is cancelled at the end of the term.
@@ -104,7 +104,7 @@ impl Router {
             if let Some(route) = route
                 && let Target::Here(leadership, _) = &route.target
             {
-                return (leadership.clone(), route.ended.clone());
+                return (leadership.clone(), route.superseded.clone());
             }
             routes.changed().await.expect("the router has the sender");
         }
@@ -124,22 +124,22 @@ impl Router {
                 if is_write {
                     let wait = rates.charge(&tenant.uid, received.written_bytes(), Instant::now())?;
                     if !wait.is_zero() {
-                        route.unless_ended(sleep(wait)).await.ok_or_else(leader_changed)?;
+                        route.unless_superseded(sleep(wait)).await.ok_or_else(leader_changed)?;
                     }
                 }
                 let Received { request, payload, arrived } = received;
                 drop(payload);
                 check_age(arrived)?;
-                route.unless_ended(leadership.executor.execute(tenant, request)).await
+                route.unless_superseded(leadership.executor.execute(tenant, request)).await
             }
             Target::At(_) if origin == Origin::Member => return Err(leader_changed()),
             Target::At(forwarder) => {
-                let prepared = route.unless_ended(forwarder.prepare(tenant, &received)).await;
+                let prepared = route.unless_superseded(forwarder.prepare(tenant, &received)).await;
                 let (connection, permit) = prepared.ok_or_else(leader_changed)??;
                 let Received { request, payload, arrived } = received;
                 drop(request);
                 check_age(arrived)?;
-                route.unless_ended(connection.call(payload, permit)).await
+                route.unless_superseded(connection.call(payload, permit)).await
             }
         };
         match result {
@@ -168,9 +168,9 @@ impl Router {
 
 impl Route {
     /// Gives up on `work` when the leader is replaced or lost. A host without power never responds.
-    async fn unless_ended<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    async fn unless_superseded<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let abandoned = async {
-            self.ended.cancelled().await;
+            self.superseded.cancelled().await;
             sleep(FAREWELL).await;
         };
         tokio::select! {

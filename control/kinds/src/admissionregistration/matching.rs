@@ -142,7 +142,7 @@ fn validate_resource_names(resources: &[String], path: &Path, errors: &mut Field
     if resources.is_empty() {
         errors.required(path, "");
     }
-    let (mut all_of, mut of_all) = (BTreeSet::new(), BTreeSet::new());
+    let (mut all_of, mut with_wildcard) = (BTreeSet::new(), BTreeSet::new());
     for (index, text) in resources.iter().enumerate() {
         let path = path.index(index);
         check::required_text(text, &path, errors);
@@ -151,7 +151,7 @@ fn validate_resource_names(resources: &[String], path: &Path, errors: &mut Field
             let detail = format!("if '{resource}/*' is present, must not specify {text}");
             errors.invalid(&path, text.as_str(), &detail);
         }
-        if of_all.contains(part) {
+        if with_wildcard.contains(part) {
             let detail = format!("if '*/{part}' is present, must not specify {text}");
             errors.invalid(&path, text.as_str(), &detail);
         }
@@ -159,7 +159,7 @@ fn validate_resource_names(resources: &[String], path: &Path, errors: &mut Field
             all_of.insert(resource);
         }
         if resource == "*" {
-            of_all.insert(part);
+            with_wildcard.insert(part);
         }
     }
     let has = |wanted: &str| resources.iter().any(|text| text == wanted);

@@ -101,22 +101,22 @@ fn validate_spec(spec: &MutatingAdmissionPolicySpec, path: &Path, errors: &mut F
 /// Checks that only the expression for the given `patchType` is set.
 fn validate_mutation(mutation: &Mutation, environment: &Environment, path: &Path, errors: &mut FieldErrors) {
     let kind = mutation.patch_type.as_str();
-    let apply = mutation.apply_configuration.as_ref().map(|of| of.expression.or_empty());
-    let json = mutation.json_patch.as_ref().map(|of| of.expression.or_empty());
+    let apply = mutation.apply_configuration.as_ref().map(|apply| apply.expression.or_empty());
+    let json = mutation.json_patch.as_ref().map(|patch| patch.expression.or_empty());
     let fields = [(APPLY, "applyConfiguration", apply), (JSON, "jsonPatch", json)];
     match kind {
         "" => return errors.required(&path.child("patchType"), ""),
         APPLY | JSON => (),
         other => return errors.not_supported(&path.child("patchType"), other, &[APPLY, JSON]),
     }
-    for (of, field, expression) in fields {
+    for (patch_type, field, expression) in fields {
         let at = path.child(field);
         match expression {
-            Some(text) if of == kind => {
-                let wanted = if of == APPLY { object_type() } else { json_patch_type() };
+            Some(text) if patch_type == kind => {
+                let wanted = if patch_type == APPLY { object_type() } else { json_patch_type() };
                 validate_expression(text, (environment, &[wanted]), &at.child("expression"), "", errors);
             }
-            None if of == kind => {
+            None if patch_type == kind => {
                 errors.required(&at, &format!("must be specified when patchType is {kind}"));
             }
             Some(_) => {

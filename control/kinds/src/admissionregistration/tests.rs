@@ -257,7 +257,7 @@ fn validating_policies_need_validations_or_audit_annotations() {
 
 #[test]
 fn each_mutation_needs_exactly_one_expression() {
-    let mutation = |of: &str| policy(&format!("reinvocationPolicy: Never, mutations: [{of}]"));
+    let mutation = |mutations: &str| policy(&format!("reinvocationPolicy: Never, mutations: [{mutations}]"));
     for (yaml, expected) in [
         (
             mutation(

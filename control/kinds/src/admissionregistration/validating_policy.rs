@@ -103,8 +103,11 @@ impl Kind for ValidatingPolicies {
     ) {
         let Some(status) = &new.status else { return };
         let path = Path::new("status");
-        let warnings =
-            status.type_checking.as_ref().map(|of| of.expression_warnings.or_empty()).unwrap_or_default();
+        let warnings = status
+            .type_checking
+            .as_ref()
+            .map(|checking| checking.expression_warnings.or_empty())
+            .unwrap_or_default();
         for (index, warning) in warnings.iter().enumerate() {
             let path = path.child("typeChecking").child("expressionWarnings").index(index);
             check::required_text(&warning.warning, &path.child("warning"), errors);

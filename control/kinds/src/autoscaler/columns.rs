@@ -78,27 +78,28 @@ fn metrics(specs: &[MetricSpec], statuses: &[MetricStatus]) -> String {
 fn metric(spec: &MetricSpec, status: Option<&MetricStatus>) -> String {
     match spec.type_.as_str() {
         "External" => {
-            let current = status.and_then(|status| status.external.as_ref()).map(|of| &of.current);
-            spec.external.as_ref().map(|of| whole_or_average(&of.target, current))
+            let current = status.and_then(|status| status.external.as_ref()).map(|metric| &metric.current);
+            spec.external.as_ref().map(|metric| whole_or_average(&metric.target, current))
         }
         "Object" => {
-            let current = status.and_then(|status| status.object.as_ref()).map(|of| &of.current);
-            spec.object.as_ref().map(|of| whole_or_average(&of.target, current))
+            let current = status.and_then(|status| status.object.as_ref()).map(|metric| &metric.current);
+            spec.object.as_ref().map(|metric| whole_or_average(&metric.target, current))
         }
         "Pods" => {
-            let current = status.and_then(|status| status.pods.as_ref()).map(|of| &of.current);
+            let current = status.and_then(|status| status.pods.as_ref()).map(|metric| &metric.current);
             let current = current.and_then(|current| current.average_value.as_ref());
             spec.pods
                 .as_ref()
-                .map(|of| format!("{}/{}", known(current), amount(of.target.average_value.as_ref())))
+                .map(|metric| format!("{}/{}", known(current), amount(metric.target.average_value.as_ref())))
         }
         "Resource" => {
-            let current = status.and_then(|status| status.resource.as_ref()).map(|of| &of.current);
-            spec.resource.as_ref().map(|of| resource(&of.name, &of.target, current))
+            let current = status.and_then(|status| status.resource.as_ref()).map(|metric| &metric.current);
+            spec.resource.as_ref().map(|metric| resource(&metric.name, &metric.target, current))
         }
         "ContainerResource" => {
-            let current = status.and_then(|status| status.container_resource.as_ref()).map(|of| &of.current);
-            spec.container_resource.as_ref().map(|of| resource(&of.name, &of.target, current))
+            let current =
+                status.and_then(|status| status.container_resource.as_ref()).map(|metric| &metric.current);
+            spec.container_resource.as_ref().map(|metric| resource(&metric.name, &metric.target, current))
         }
         _ => None,
     }

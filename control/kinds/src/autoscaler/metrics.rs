@@ -130,9 +130,9 @@ fn identifier(metric: &MetricIdentifier, path: &Path, errors: &mut FieldErrors) 
     path_segment(&metric.name, "must specify a metric name", &path.child("name"), errors);
 }
 
-fn resource_target(of: &MetricTarget, path: &Path, errors: &mut FieldErrors) {
-    target(of, path, errors);
-    match (of.average_utilization, &of.average_value) {
+fn resource_target(metric_target: &MetricTarget, path: &Path, errors: &mut FieldErrors) {
+    target(metric_target, path, errors);
+    match (metric_target.average_utilization, &metric_target.average_value) {
         (None, None) => errors.required(
             &path.child("averageUtilization"),
             "must set either a target raw value or a target utilization",

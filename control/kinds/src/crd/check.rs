@@ -48,8 +48,8 @@ pub fn definition(definition: &CustomResourceDefinition, errors: &mut FieldError
     versions(&spec.versions, &path, errors);
     required_names(&spec.names, &path.child("names"), errors);
     well_formed_names(&spec.names, &path.child("names"), errors);
-    if let Some(of) = &spec.conversion {
-        conversion(of, &path.child("conversion"), errors);
+    if let Some(settings) = &spec.conversion {
+        conversion(settings, &path.child("conversion"), errors);
     }
 }
 
@@ -128,7 +128,7 @@ fn versions(versions: &[CustomResourceDefinitionVersion], path: &Path, errors: &
         |schema, place| {
             let place = place.child("openAPIV3Schema");
             let has_status = versions.iter().any(|version| {
-                version.subresources.as_ref().is_some_and(|of| of.status.is_some())
+                version.subresources.as_ref().is_some_and(|subresources| subresources.status.is_some())
                     && version.schema == *schema
             });
             match schema.as_ref().and_then(|schema| schema.open_api_v3_schema.as_ref()) {
@@ -142,9 +142,9 @@ fn versions(versions: &[CustomResourceDefinitionVersion], path: &Path, errors: &
         path,
         ["subresources"; 2],
         |version| &version.subresources,
-        |of, place| {
-            if let Some(of) = of {
-                subresources(of, &place, errors);
+        |declared, place| {
+            if let Some(declared) = declared {
+                subresources(declared, &place, errors);
             }
         },
     );
@@ -153,8 +153,8 @@ fn versions(versions: &[CustomResourceDefinitionVersion], path: &Path, errors: &
         path,
         ["additionalPrinterColumns"; 2],
         |version| &version.additional_printer_columns,
-        |of, place| {
-            columns(of.as_deref().unwrap_or_default(), &place, errors);
+        |declared, place| {
+            columns(declared.as_deref().unwrap_or_default(), &place, errors);
         },
     );
     selectable_of_each(versions, path, errors);
@@ -193,12 +193,12 @@ fn each<'a, T: PartialEq + 'a>(
     }
 }
 
-fn required_names(of: &CustomResourceDefinitionNames, path: &Path, errors: &mut FieldErrors) {
+fn required_names(names: &CustomResourceDefinitionNames, path: &Path, errors: &mut FieldErrors) {
     for (field, name) in [
-        ("plural", of.plural.as_str()),
-        ("singular", of.singular.or_empty()),
-        ("kind", of.kind.as_str()),
-        ("listKind", of.list_kind.or_empty()),
+        ("plural", names.plural.as_str()),
+        ("singular", names.singular.or_empty()),
+        ("kind", names.kind.as_str()),
+        ("listKind", names.list_kind.or_empty()),
     ] {
         if name.is_empty() {
             errors.required(&path.child(field), "");
@@ -206,7 +206,7 @@ fn required_names(of: &CustomResourceDefinitionNames, path: &Path, errors: &mut 
     }
 }
 
-fn well_formed_names(of: &CustomResourceDefinitionNames, path: &Path, errors: &mut FieldErrors) {
+fn well_formed_names(names: &CustomResourceDefinitionNames, path: &Path, errors: &mut FieldErrors) {
     let mut label = |place: Path, name: &str, is_mixed: bool| {
         let text = if is_mixed { name.to_lowercase() } else { name.to_owned() };
         if let problems @ [_, ..] = names::dns1035_label(&text).as_slice() {
@@ -215,34 +215,34 @@ fn well_formed_names(of: &CustomResourceDefinitionNames, path: &Path, errors: &m
         }
     };
     for (field, name, is_mixed) in [
-        ("plural", of.plural.as_str(), false),
-        ("singular", of.singular.or_empty(), false),
-        ("kind", of.kind.as_str(), true),
-        ("listKind", of.list_kind.or_empty(), true),
+        ("plural", names.plural.as_str(), false),
+        ("singular", names.singular.or_empty(), false),
+        ("kind", names.kind.as_str(), true),
+        ("listKind", names.list_kind.or_empty(), true),
     ] {
         if !name.is_empty() {
             label(path.child(field), name, is_mixed);
         }
     }
-    for (field, list) in [("shortNames", &of.short_names), ("categories", &of.categories)] {
+    for (field, list) in [("shortNames", &names.short_names), ("categories", &names.categories)] {
         for (index, name) in list.iter().flatten().enumerate() {
             label(path.child(field).index(index), name, false);
         }
     }
-    if !of.kind.is_empty() && of.list_kind.as_ref() == Some(&of.kind) {
-        errors.invalid(&path.child("listKind"), of.kind.as_str(), "kind and listKind may not be the same");
+    if !names.kind.is_empty() && names.list_kind.as_ref() == Some(&names.kind) {
+        errors.invalid(&path.child("listKind"), names.kind.as_str(), "kind and listKind may not be the same");
     }
 }
 
-fn conversion(of: &CustomResourceConversion, path: &Path, errors: &mut FieldErrors) {
-    match of.strategy.as_str() {
+fn conversion(settings: &CustomResourceConversion, path: &Path, errors: &mut FieldErrors) {
+    match settings.strategy.as_str() {
         "" => errors.required(&path.child("strategy"), ""),
         "None" | "Webhook" => (),
         other => errors.not_supported(&path.child("strategy"), other, &["None", "Webhook"]),
     }
     let client_path = path.child("webhookClientConfig");
-    let client = of.webhook.as_ref().and_then(|webhook| webhook.client_config.as_ref());
-    if of.strategy != "Webhook" {
+    let client = settings.webhook.as_ref().and_then(|webhook| webhook.client_config.as_ref());
+    if settings.strategy != "Webhook" {
         if client.is_some() {
             errors.forbidden(&client_path, "should not be set when strategy is not set to Webhook");
         }
@@ -260,7 +260,7 @@ fn conversion(of: &CustomResourceConversion, path: &Path, errors: &mut FieldErro
             webhook_client::validate(client.url.as_deref(), service, &client_path, errors);
         }
     }
-    let reviews = of.webhook.as_ref().map(|webhook| webhook.conversion_review_versions.as_slice());
+    let reviews = settings.webhook.as_ref().map(|webhook| webhook.conversion_review_versions.as_slice());
     let path = path.child("conversionReviewVersions");
     let mut seen = HashSet::new();
     for (index, version) in reviews.unwrap_or_default().iter().enumerate() {
@@ -279,8 +279,8 @@ fn conversion(of: &CustomResourceConversion, path: &Path, errors: &mut FieldErro
     }
 }
 
-fn subresources(of: &CustomResourceSubresources, path: &Path, errors: &mut FieldErrors) {
-    let Some(scale) = &of.scale else { return };
+fn subresources(declared: &CustomResourceSubresources, path: &Path, errors: &mut FieldErrors) {
+    let Some(scale) = &declared.scale else { return };
     let mut under = |field: &str, text: &str, roots: &[&str], detail: &str| {
         let path = path.child(&format!("scale.{field}"));
         if text.is_empty() {
@@ -304,8 +304,8 @@ fn subresources(of: &CustomResourceSubresources, path: &Path, errors: &mut Field
     }
 }
 
-fn columns(of: &[CustomResourceColumnDefinition], path: &Path, errors: &mut FieldErrors) {
-    for (index, column) in of.iter().enumerate() {
+fn columns(declared: &[CustomResourceColumnDefinition], path: &Path, errors: &mut FieldErrors) {
+    for (index, column) in declared.iter().enumerate() {
         let path = path.index(index);
         if column.name.is_empty() {
             errors.required(&path.child("name"), "");

@@ -127,7 +127,7 @@ fn check_schema(schema: &Schema, place: SchemaContext<'_>, path: &Path, findings
         let most = u64::try_from(most?).unwrap_or(0);
         place.count.map(|count| count.saturating_mul(most))
     };
-    let of = Node {
+    let node = Node {
         type_of: type_of(schema, place.is_resource),
         bounds: Bounds::of(schema, place.is_resource, place.count),
         uncorrelated: place.uncorrelated,
@@ -135,7 +135,7 @@ fn check_schema(schema: &Schema, place: SchemaContext<'_>, path: &Path, findings
     // Do not compile rules next to formal errors: the messages would be misleading.
     if !findings.malformed.iter().any(|field| field.starts_with(path.as_str())) {
         for (index, rule) in schema.rules.iter().enumerate() {
-            check_rule(rule, &of, &path.child("x-kubernetes-validations").index(index), findings);
+            check_rule(rule, &node, &path.child("x-kubernetes-validations").index(index), findings);
         }
     }
     for (name, field) in &schema.properties {
@@ -155,9 +155,9 @@ fn check_schema(schema: &Schema, place: SchemaContext<'_>, path: &Path, findings
     }
 }
 
-fn check_rule(rule: &ValidationRule, of: &Node<'_>, path: &Path, findings: &mut Findings<'_>) {
+fn check_rule(rule: &ValidationRule, node: &Node<'_>, path: &Path, findings: &mut Findings<'_>) {
     let Findings { errors, costs, .. } = findings;
-    let variables = variables(&of.type_of, rule.optional_old_self == Some(true));
+    let variables = variables(&node.type_of, rule.optional_old_self == Some(true));
     let at = path.child("rule");
     let program = match Program::compile(&rule.rule, &variables) {
         Err(error) => Err(error.to_string()),
@@ -169,8 +169,8 @@ fn check_rule(rule: &ValidationRule, of: &Node<'_>, path: &Path, findings: &mut 
     match &program {
         Err(problem) => errors.invalid_whole(&at, &format!("{}: {problem}", shown(rule))),
         Ok(program) => {
-            costs.add(&of.bounds, program, &at, "estimated rule cost", errors);
-            message_expression(rule, &variables, (of, path), findings);
+            costs.add(&node.bounds, program, &at, "estimated rule cost", errors);
+            message_expression(rule, &variables, (node, path), findings);
         }
     }
     let errors = &mut *findings.errors;
@@ -179,7 +179,7 @@ fn check_rule(rule: &ValidationRule, of: &Node<'_>, path: &Path, findings: &mut 
             let detail = "may not be set if oldSelf is not used in rule";
             errors.invalid(&path.child("optionalOldSelf"), is_optional, detail);
         }
-    } else if let Some(list) = of.uncorrelated {
+    } else if let Some(list) = node.uncorrelated {
         let detail = format!(
             "oldSelf cannot be used on the uncorrelatable portion of the schema within {}",
             list.as_str()
@@ -191,7 +191,7 @@ fn check_rule(rule: &ValidationRule, of: &Node<'_>, path: &Path, findings: &mut 
 fn message_expression(
     rule: &ValidationRule,
     variables: &[(&'static str, Type)],
-    (of, path): (&Node<'_>, &Path),
+    (node, path): (&Node<'_>, &Path),
     findings: &mut Findings<'_>,
 ) {
     let Findings { errors, costs, .. } = findings;
@@ -204,7 +204,7 @@ fn message_expression(
         Err(CompileError::Constant(problem)) => format!("instantiation failed: {problem}"),
         Ok(program) if !program.result().fits(&Type::String) => "must evaluate to a string".to_owned(),
         Ok(program) => {
-            return costs.add(&of.bounds, &program, &path, "estimated messageExpression cost", errors);
+            return costs.add(&node.bounds, &program, &path, "estimated messageExpression cost", errors);
         }
     };
     errors.invalid_whole(&path, &format!("{}: messageExpression {problem}", shown(rule)));

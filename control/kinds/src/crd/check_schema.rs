@@ -143,8 +143,8 @@ fn node(schema: &JSONSchemaProps, place: SchemaPosition, path: &Path, errors: &m
             errors.forbidden(&path.child("additionalProperties"), detail);
         }
         Some(JSONSchemaPropsOrBool::Bool(false)) => (),
-        Some(JSONSchemaPropsOrBool::Schema(of)) => {
-            node(of, SchemaPosition::Field, &path.child("additionalProperties"), errors);
+        Some(JSONSchemaPropsOrBool::Schema(additional)) => {
+            node(additional, SchemaPosition::Field, &path.child("additionalProperties"), errors);
         }
     }
     for (name, field) in in_fields {
@@ -387,10 +387,10 @@ fn defaults(schema: &JSONSchemaProps, compiled: &Schema, path: &Path, errors: &m
     if let (Some(JSONSchemaPropsOrArray::Schema(items)), Some(compiled)) = (&schema.items, &compiled.items) {
         defaults(items, compiled, &path.child("items"), errors);
     }
-    if let (Some(JSONSchemaPropsOrBool::Schema(of)), super::schema::Additional::Schema(compiled)) =
+    if let (Some(JSONSchemaPropsOrBool::Schema(additional)), super::schema::Additional::Schema(compiled)) =
         (&schema.additional_properties, &compiled.additional)
     {
-        defaults(of, compiled, &path.child("additionalProperties"), errors);
+        defaults(additional, compiled, &path.child("additionalProperties"), errors);
     }
 }
 

@@ -35,7 +35,7 @@ pub struct Converter {
     /// The `apiVersion` of the requests: `apiextensions.k8s.io/v1`
     review_version: String,
     /// The kind, for error messages: `example.com, Kind=Widget`
-    of: String,
+    type_name: String,
     /// Locked only for single operations.
     cache: Mutex<ConversionCache>,
 }
@@ -61,7 +61,7 @@ impl ConversionCache {
 }
 
 impl Conversion {
-    pub fn new(conversion: Option<&CustomResourceConversion>, of: String, store: &Store) -> Self {
+    pub fn new(conversion: Option<&CustomResourceConversion>, type_name: String, store: &Store) -> Self {
         let webhook = conversion.filter(|conversion| conversion.strategy == "Webhook");
         let Some(webhook) = webhook.and_then(|conversion| conversion.webhook.as_ref()) else {
             return Self::Rename;
@@ -85,7 +85,7 @@ impl Conversion {
             Ok(webhook) => Self::Webhook(Box::new(Converter {
                 webhook,
                 review_version: format!("apiextensions.k8s.io/{}", version.map_or("v1", String::as_str)),
-                of,
+                type_name,
                 cache: Mutex::default(),
             })),
             Err(problem) => Self::Broken(problem),
@@ -183,7 +183,7 @@ impl Converter {
     }
 
     async fn review(&self, objects: Vec<Value>, to: &str) -> Result<Vec<Value>, String> {
-        let failed = |problem: String| format!("conversion webhook for {} failed: {problem}", self.of);
+        let failed = |problem: String| format!("conversion webhook for {} failed: {problem}", self.type_name);
         let uid = uuid::Uuid::new_v4().to_string();
         let review = json!({
             "apiVersion": self.review_version,
@@ -200,7 +200,8 @@ impl Converter {
             let message = result["message"].as_str().filter(|message| !message.is_empty());
             return Err(failed(message.unwrap_or("no message was given").to_owned()));
         }
-        let Some(converted) = response["convertedObjects"].as_array().filter(|of| of.len() == objects.len())
+        let Some(converted) =
+            response["convertedObjects"].as_array().filter(|converted| converted.len() == objects.len())
         else {
             return Err(failed(format!("expected {} converted objects", objects.len())));
         };

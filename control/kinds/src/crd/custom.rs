@@ -213,11 +213,11 @@ impl CustomKind {
     }
 }
 
-fn of(object: &dyn AnyObject) -> &CustomObject {
+fn as_custom(object: &dyn AnyObject) -> &CustomObject {
     object.as_any().downcast_ref().expect("a kind is handed only objects of its own")
 }
 
-fn of_mut(object: &mut dyn AnyObject) -> &mut CustomObject {
+fn as_custom_mut(object: &mut dyn AnyObject) -> &mut CustomObject {
     object.as_any_mut().downcast_mut().expect("a kind is handed only objects of its own")
 }
 
@@ -288,23 +288,23 @@ impl ErasedKind for CustomKind {
     }
 
     fn default(&self, object: &mut dyn AnyObject) {
-        self.schema.fill(&mut of_mut(object).body);
+        self.schema.fill(&mut as_custom_mut(object).body);
     }
 
     fn prepare_create(&self, object: &mut dyn AnyObject, _context: &Context<'_>) {
         if self.has_status {
-            of_mut(object).body.remove("status");
+            as_custom_mut(object).body.remove("status");
         }
     }
 
     fn prepare_update(&self, new: &mut dyn AnyObject, old: &dyn AnyObject, _context: &Context<'_>) {
         if self.has_status {
-            carry(&mut of_mut(new).body, &of(old).body, |key| key == "status");
+            carry(&mut as_custom_mut(new).body, &as_custom(old).body, |key| key == "status");
         }
     }
 
     fn prepare_status_update(&self, new: &mut dyn AnyObject, old: &dyn AnyObject, _context: &Context<'_>) {
-        let (new, old) = (of_mut(new), of(old));
+        let (new, old) = (as_custom_mut(new), as_custom(old));
         carry(&mut new.body, &old.body, |key| key != "status");
         let managed_fields = new.meta.managed_fields.take();
         new.meta = ObjectMeta {
@@ -315,12 +315,12 @@ impl ErasedKind for CustomKind {
     }
 
     fn validate_create(&self, object: &dyn AnyObject, errors: &mut FieldErrors) {
-        self.check(of(object), None, errors);
+        self.check(as_custom(object), None, errors);
     }
 
     fn validate_update(&self, new: &dyn AnyObject, old: &dyn AnyObject, errors: &mut FieldErrors) {
         let mut found = FieldErrors::default();
-        self.check(of(new), Some(of(old)), &mut found);
+        self.check(as_custom(new), Some(as_custom(old)), &mut found);
         errors.0.append(&mut found.0);
     }
 
@@ -333,7 +333,7 @@ impl ErasedKind for CustomKind {
     }
 
     fn is_spec_changed(&self, new: &dyn AnyObject, old: &dyn AnyObject) -> bool {
-        let (new, old) = (&of(new).body, &of(old).body);
+        let (new, old) = (&as_custom(new).body, &as_custom(old).body);
         let counts = |key: &str| !(self.has_status && key == "status");
         let differs = |one: &Map<String, Value>, other: &Map<String, Value>| {
             one.iter().any(|(key, value)| counts(key) && other.get(key) != Some(value))
@@ -389,7 +389,7 @@ impl ErasedKind for CustomKind {
     }
 
     fn scale(&self, object: &dyn AnyObject) -> Option<Scale> {
-        let (paths, body) = (self.scale.as_ref()?, &of(object).body);
+        let (paths, body) = (self.scale.as_ref()?, &as_custom(object).body);
         let number = |path| at(body, path).and_then(Value::as_i64).unwrap_or(0) as i32;
         let selector = paths.selector.as_ref().and_then(|path| at(body, path)).and_then(Value::as_str);
         Some(Scale {
@@ -404,7 +404,7 @@ impl ErasedKind for CustomKind {
         else {
             return;
         };
-        let mut map = &mut of_mut(object).body;
+        let mut map = &mut as_custom_mut(object).body;
         for name in parents {
             let next = map.entry(name.clone()).or_insert_with(|| json!({}));
             let Value::Object(next) = next else { return };
@@ -412,7 +412,7 @@ impl ErasedKind for CustomKind {
         }
         map.insert(last.clone(), replicas.into());
         // The path need not be in the schema.
-        self.schema.prune(&mut of_mut(object).body, &mut |_| ());
+        self.schema.prune(&mut as_custom_mut(object).body, &mut |_| ());
     }
 }
 

@@ -218,17 +218,19 @@ fn member(text: &str) -> Option<Step> {
 }
 
 fn filter(text: &str) -> Result<Step, String> {
-    let of = |text: &str| JsonPath::parse(text.trim().strip_prefix('@').ok_or("a filter begins with @")?);
-    let found = COMPARISONS.iter().filter_map(|(sign, of)| Some((text.find(sign)?, sign, *of)));
+    let parse_path =
+        |text: &str| JsonPath::parse(text.trim().strip_prefix('@').ok_or("a filter begins with @")?);
+    let found =
+        COMPARISONS.iter().filter_map(|(sign, comparison)| Some((text.find(sign)?, sign, *comparison)));
     let Some((at, sign, comparison)) = found.min_by_key(|(at, sign, _)| (*at, 2 - sign.len())) else {
-        return Ok(Step::Has(of(text)?));
+        return Ok(Step::Has(parse_path(text)?));
     };
     let literal = text[at + sign.len()..].trim();
     let literal = match quoted(literal) {
         Some(text) => Value::String(text),
         None => serde_json::from_str(literal).map_err(|_| format!("unrecognized literal {literal}"))?,
     };
-    Ok(Step::Where(of(&text[..at])?, comparison, literal))
+    Ok(Step::Where(parse_path(&text[..at])?, comparison, literal))
 }
 
 fn quoted(text: &str) -> Option<String> {

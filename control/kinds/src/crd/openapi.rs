@@ -76,9 +76,11 @@ fn describe_embedded(schema: &mut Value, metadata: &Value, is_v2: bool) {
 fn simplify(schema: &mut Value) {
     let (is_nullable, preserves) = (is(schema, "nullable"), is(schema, PRESERVES_UNKNOWN));
     let nullable: Vec<String> = match &schema["properties"] {
-        Value::Object(properties) => {
-            properties.iter().filter(|(_, of)| is(of, "nullable")).map(|(name, _)| name.clone()).collect()
-        }
+        Value::Object(properties) => properties
+            .iter()
+            .filter(|(_, property)| is(property, "nullable"))
+            .map(|(name, _)| name.clone())
+            .collect(),
         _ => Vec::new(),
     };
     let Value::Object(map) = schema else { return };

@@ -41,16 +41,16 @@ pub struct Rules {
 
 #[derive(Debug)]
 struct Rule {
-    of: ValidationRule,
+    source: ValidationRule,
     program: Result<Program, String>,
     message: Option<Program>,
     uses_old: bool,
 }
 
 /// The types of `self` and `oldSelf`.
-pub(super) fn variables(of: &Type, is_old_optional: bool) -> [(&'static str, Type); 2] {
-    let old = if is_old_optional { Type::optional(of.clone()) } else { of.clone() };
-    [("self", of.clone()), ("oldSelf", old)]
+pub(super) fn variables(type_: &Type, is_old_optional: bool) -> [(&'static str, Type); 2] {
+    let old = if is_old_optional { Type::optional(type_.clone()) } else { type_.clone() };
+    [("self", type_.clone()), ("oldSelf", old)]
 }
 
 /// The CEL type of a schema's values. Fields without a type are left out.
@@ -165,7 +165,7 @@ impl Rules {
                 uses_old: program.as_ref().is_ok_and(|program| program.uses("oldSelf")),
                 program: program.map_err(|error| error.to_string()),
                 message: message.and_then(|message| Program::compile(message, &variables).ok()),
-                of: rule.clone(),
+                source: rule.clone(),
             }
         });
         let with_rules = |schema: &&Schema| schema.has_rules;
@@ -257,7 +257,7 @@ impl Run<'_> {
 impl Rule {
     fn validate(&self, node: &Node<'_>, path: &Path, run: &mut Run<'_>) {
         let (schema, old) = (node.schema, node.old.map(|old| old.value));
-        let is_optional = self.of.optional_old_self == Some(true);
+        let is_optional = self.source.optional_old_self == Some(true);
         if self.uses_old && old.is_none() && !is_optional {
             return;
         }
@@ -307,17 +307,18 @@ impl Rule {
             }
             _ => None,
         });
-        let detail = detail.unwrap_or_else(|| match self.of.message.or_empty() {
+        let detail = detail.unwrap_or_else(|| match self.source.message.or_empty() {
             "" => format!("failed rule: {text}"),
             message => message.trim().to_owned(),
         });
-        let path = field_path(self.of.field_path.or_empty(), schema, path).unwrap_or_else(|| path.clone());
+        let path =
+            field_path(self.source.field_path.or_empty(), schema, path).unwrap_or_else(|| path.clone());
         let shown = match schema.kind {
             // Objects and lists are not shown, because they may be large.
             Some(SchemaType::Object | SchemaType::Array) => String::new(),
             _ => format!(": {}", node.new.json),
         };
-        match self.of.reason.as_deref() {
+        match self.source.reason.as_deref() {
             Some("FieldValueForbidden") => {
                 run.push(FieldErrorKind::Forbidden, &path, format!("Forbidden: {detail}"));
             }
@@ -333,7 +334,7 @@ impl Rule {
 
     /// The rule's text in messages: its `message`, or else the expression.
     fn text(&self) -> &str {
-        let message = self.of.message.or_empty().trim();
-        if message.is_empty() { self.of.rule.trim() } else { message }
+        let message = self.source.message.or_empty().trim();
+        if message.is_empty() { self.source.rule.trim() } else { message }
     }
 }

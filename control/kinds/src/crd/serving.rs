@@ -133,9 +133,9 @@ impl CustomResources {
             for name in names {
                 // Custom resources cannot replace built-in ones.
                 let defined = known[name].served.iter();
-                let allowed = defined.filter(|of| {
-                    !self.builtin.has_group_version(of.info.group, of.info.version)
-                        && self.builtin.named(&of.qualified).is_none()
+                let allowed = defined.filter(|served| {
+                    !self.builtin.has_group_version(served.info.group, served.info.version)
+                        && self.builtin.named(&served.qualified).is_none()
                 });
                 allowed.for_each(|served| kinds.insert(served.clone()));
             }
@@ -172,8 +172,8 @@ fn serve(
 ) -> (Vec<Arc<CustomKind>>, Vec<Arc<Served>>) {
     let mut versions: Vec<_> = definition.spec.versions.iter().filter(|version| version.served).collect();
     versions.sort_by_key(|version| version.storage);
-    let of = format!("{}, Kind={}", definition.spec.group, definition.spec.names.kind);
-    let conversion = Arc::new(Conversion::new(definition.spec.conversion.as_ref(), of, store));
+    let type_name = format!("{}, Kind={}", definition.spec.group, definition.spec.names.kind);
+    let conversion = Arc::new(Conversion::new(definition.spec.conversion.as_ref(), type_name, store));
     let schemas = Arc::new(schemas(definition));
     let mut kinds = Vec::new();
     let mut served = Vec::new();
@@ -231,8 +231,8 @@ fn kind(
     let storage =
         spec.versions.iter().find(|version| version.storage).ok_or("no version is the storage version")?;
     let subresources = version.subresources.as_ref();
-    let has_status = subresources.is_some_and(|of| of.status.is_some());
-    let scale = subresources.and_then(|of| of.scale.as_ref());
+    let has_status = subresources.is_some_and(|subresources| subresources.status.is_some());
+    let scale = subresources.and_then(|subresources| subresources.scale.as_ref());
     let info = VersionFacts {
         group: &spec.group,
         version: &version.name,
@@ -312,18 +312,18 @@ fn age() -> CustomColumn {
     })
 }
 
-fn column(of: &CustomResourceColumnDefinition) -> CustomColumn {
-    let told = of.description.clone().filter(|text| !text.is_empty());
+fn column(definition: &CustomResourceColumnDefinition) -> CustomColumn {
+    let given = definition.description.clone().filter(|text| !text.is_empty());
     CustomColumn {
-        name: of.name.clone(),
-        kind: of.type_.clone(),
-        format: of.format.clone().unwrap_or_default(),
-        priority: of.priority.unwrap_or(0),
-        description: told.unwrap_or_else(|| {
-            format!("Custom resource definition column (in JSONPath format): {}", of.json_path)
+        name: definition.name.clone(),
+        kind: definition.type_.clone(),
+        format: definition.format.clone().unwrap_or_default(),
+        priority: definition.priority.unwrap_or(0),
+        description: given.unwrap_or_else(|| {
+            format!("Custom resource definition column (in JSONPath format): {}", definition.json_path)
         }),
         // Kubernetes accepts a definition with an invalid path. Its author gets a warning.
-        path: JsonPath::parse(&of.json_path).unwrap_or_else(|_| JsonPath::nowhere()),
+        path: JsonPath::parse(&definition.json_path).unwrap_or_else(|_| JsonPath::nowhere()),
     }
 }
 

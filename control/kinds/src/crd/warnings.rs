@@ -74,7 +74,7 @@ fn add(schema: &JSONSchemaProps, texts: &mut BTreeSet<String>) {
         ));
     }
     let additional = match &schema.additional_properties {
-        Some(JSONSchemaPropsOrBool::Schema(of)) => Some(&**of),
+        Some(JSONSchemaPropsOrBool::Schema(additional)) => Some(&**additional),
         _ => None,
     };
     let fields = schema.properties.iter().flat_map(BTreeMap::values);

@@ -31,7 +31,9 @@ type Device<'a> = (&'a str, &'a str, &'a str, &'a str);
 pub fn allocated(status: &ResourceClaimStatus) -> BTreeSet<Device<'_>> {
     results(status)
         .iter()
-        .map(|of| (of.driver.as_str(), of.pool.as_str(), of.device.as_str(), of.share_id.or_empty()))
+        .map(|result| {
+            (result.driver.as_str(), result.pool.as_str(), result.device.as_str(), result.share_id.or_empty())
+        })
         .collect()
 }
 
@@ -108,7 +110,7 @@ fn validate_reserved(
     }
     if new.allocation.is_none() {
         errors.forbidden(path, "may not be specified when `allocated` is not set");
-    } else if is_deleted && !consumers.iter().all(|of| old.reserved_for.or_empty().contains(of)) {
+    } else if is_deleted && !consumers.iter().all(|consumer| old.reserved_for.or_empty().contains(consumer)) {
         let detail =
             "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
         errors.forbidden(path, detail);
@@ -123,13 +125,19 @@ fn validate_allocation(
 ) {
     if let Some(devices) = &allocation.devices {
         let path = path.child("devices");
-        each(devices.results.or_empty(), MAX_RESULTS, &path.child("results"), errors, |of, path, errors| {
-            validate_result(of, names, path, errors);
-        });
+        each(
+            devices.results.or_empty(),
+            MAX_RESULTS,
+            &path.child("results"),
+            errors,
+            |result, path, errors| {
+                validate_result(result, names, path, errors);
+            },
+        );
         // The configuration comes from both the class and the claim.
         let max = 2 * MAX_CONFIGS;
-        each(devices.config.or_empty(), max, &path.child("config"), errors, |of, path, errors| {
-            validate_config(of, names, path, errors);
+        each(devices.config.or_empty(), max, &path.child("config"), errors, |config, path, errors| {
+            validate_config(config, names, path, errors);
         });
     }
     if let Some(selector) = &allocation.node_selector {

@@ -20,14 +20,16 @@ const MAX_CONSUMPTIONS: usize = 2;
 pub fn canonicalize(device: &mut Device) {
     device.capacity.iter_mut().flat_map(BTreeMap::values_mut).for_each(capacity::canonicalize);
     let consumed = device.consumes_counters.iter_mut().flatten();
-    consumed.for_each(|of| capacity::canonicalize_counters(&mut of.counters));
+    consumed.for_each(|consumption| capacity::canonicalize_counters(&mut consumption.counters));
     for resource in device.node_allocatable_resources.iter_mut().flat_map(BTreeMap::values_mut) {
         let mapping = resource.mapping.iter_mut();
-        canonicalize_all(
-            mapping.flat_map(|of| of.capacity_multiplier.iter_mut().chain(&mut of.device_multiplier)),
-        );
+        canonicalize_all(mapping.flat_map(|mapping| {
+            mapping.capacity_multiplier.iter_mut().chain(&mut mapping.device_multiplier)
+        }));
         let overhead = resource.overhead.iter_mut();
-        canonicalize_all(overhead.flat_map(|of| of.per_container.iter_mut().chain(&mut of.per_pod)));
+        canonicalize_all(
+            overhead.flat_map(|overhead| overhead.per_container.iter_mut().chain(&mut overhead.per_pod)),
+        );
     }
 }
 
@@ -62,10 +64,16 @@ pub fn validate(device: &Device, is_per_device: bool, path: &Path, errors: &mut 
     }
     each(device.taints.or_empty(), MAX_TAINTS, &path.child("taints"), errors, validate_taint);
     let (consumed, at) = (device.consumes_counters.or_empty(), path.child("consumesCounters"));
-    each(consumed, MAX_CONSUMPTIONS, &at, errors, |of, path, errors| {
-        capacity::validate_counters(&of.counter_set, "counterSet", &of.counters, path, errors);
+    each(consumed, MAX_CONSUMPTIONS, &at, errors, |consumption, path, errors| {
+        capacity::validate_counters(
+            &consumption.counter_set,
+            "counterSet",
+            &consumption.counters,
+            path,
+            errors,
+        );
     });
-    distinct(consumed.iter().map(|of| of.counter_set.as_str()), &at, errors);
+    distinct(consumed.iter().map(|consumption| consumption.counter_set.as_str()), &at, errors);
     validate_place(device, is_per_device, path, errors);
     let (conditions, failures) =
         (device.binding_conditions.or_empty(), device.binding_failure_conditions.or_empty());

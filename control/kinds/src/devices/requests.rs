@@ -62,7 +62,9 @@ fn default_request(
         toleration.operator.take_if(|operator| operator.is_empty());
         toleration.operator.get_or_insert_with(|| "Equal".into());
     }
-    canonicalize(capacity.iter_mut().filter_map(|of| of.requests.as_mut()).flat_map(BTreeMap::values_mut));
+    canonicalize(
+        capacity.iter_mut().filter_map(|capacity| capacity.requests.as_mut()).flat_map(BTreeMap::values_mut),
+    );
 }
 
 pub fn names(claim: &DeviceClaim) -> RequestNames<'_> {
@@ -185,7 +187,7 @@ pub fn validate_tolerations(tolerations: &[DeviceToleration], path: &Path, error
 }
 
 fn validate_capacity(capacity: Option<&CapacityRequirements>, path: &Path, errors: &mut FieldErrors) {
-    for (name, amount) in capacity.and_then(|of| of.requests.as_ref()).into_iter().flatten() {
+    for (name, amount) in capacity.and_then(|capacity| capacity.requests.as_ref()).into_iter().flatten() {
         let path = path.child("requests").key(name);
         qualified_name(name, &path, errors);
         is_quantity(amount, &path, errors);

@@ -21,7 +21,7 @@ static DEVICE: LazyLock<Type> = LazyLock::new(|| {
         ("attributes", by_domain(Type::Dyn)),
         ("capacity", by_domain(QUANTITY_TYPE)),
     ];
-    let fields = fields.map(|(name, of)| (name.to_owned(), of)).into();
+    let fields = fields.map(|(name, type_)| (name.to_owned(), type_)).into();
     Type::Object(Arc::new(ObjectType { name: "kubernetes.DRADevice".into(), fields }))
 });
 
@@ -37,7 +37,7 @@ fn extent() -> Extent {
         ("attributes", by_domain(Extent::Text(MAX_ATTRIBUTE))),
         ("capacity", by_domain(Extent::Scalar(1))),
     ];
-    Extent::Fields(fields.map(|(name, of)| (name.to_owned(), of)).into())
+    Extent::Fields(fields.map(|(name, extent)| (name.to_owned(), extent)).into())
 }
 
 /// Reports a CEL expression that does not compile, is not boolean, or may exceed the cost limit.

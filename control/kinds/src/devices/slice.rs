@@ -62,7 +62,9 @@ const FEATURES: &[Feature<ResourceSliceSpec>] = &[
     |spec, action| {
         let devices = spec.devices.iter_mut().flatten();
         let mut has_any = false;
-        for attribute in devices.flat_map(|device| device.attributes.iter_mut().flatten()).map(|(_, of)| of) {
+        for attribute in
+            devices.flat_map(|device| device.attributes.iter_mut().flatten()).map(|(_, attribute)| attribute)
+        {
             has_any |= action.apply([&mut attribute.bools]);
             has_any |= action.apply([&mut attribute.ints]);
             has_any |= action.apply([&mut attribute.strings]);

@@ -12,18 +12,18 @@ const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// Runs the checks that apply to all Events.
 pub(super) fn validate(event: &Event, errors: &mut FieldErrors) {
-    let (own, of) = (event.metadata.namespace.or_empty(), event.involved_object.namespace.or_empty());
+    let (own, involved) = (event.metadata.namespace.or_empty(), event.involved_object.namespace.or_empty());
     let is_new = event.event_time.is_some();
     // An event is in the namespace of its object. For cluster-scoped objects, that is `default`.
-    let is_beside = match (is_new, of) {
+    let is_beside = match (is_new, involved) {
         (false, "") => matches!(own, "" | "default"),
-        (false, of) => own == of,
+        (false, involved) => own == involved,
         (true, "") => matches!(own, "default" | "kube-system"),
         (true, _) => true,
     };
     if !is_beside {
         let path = Path::new("involvedObject").child("namespace");
-        errors.invalid(&path, of, "does not match event.namespace");
+        errors.invalid(&path, involved, "does not match event.namespace");
     }
     if !is_new {
         return;

@@ -192,7 +192,7 @@ fn validate_subject(subject: &Subject, path: &Path, errors: &mut FieldErrors) {
         ("Group", "group", group.is_some()),
     ];
     let kind = subject.kind.as_str();
-    let Some((_, own, is_set)) = fields.iter().find(|(of, ..)| *of == kind) else {
+    let Some((_, own, is_set)) = fields.iter().find(|(field_kind, ..)| *field_kind == kind) else {
         let supported = ["Group", "ServiceAccount", "User"];
         return errors.not_supported(&path.child("kind"), kind, &supported);
     };
@@ -204,8 +204,10 @@ fn validate_subject(subject: &Subject, path: &Path, errors: &mut FieldErrors) {
         (.., Some(account)) => validate_account(&account.name, &account.namespace, &at, errors),
         _ => (),
     }
-    for (of, field, _) in fields.iter().filter(|(of, _, is_set)| *is_set && *of != kind) {
-        let detail = format!("{field} is forbidden when subject kind is not '{of}'");
+    for (field_kind, field, _) in
+        fields.iter().filter(|(field_kind, _, is_set)| *is_set && *field_kind != kind)
+    {
+        let detail = format!("{field} is forbidden when subject kind is not '{field_kind}'");
         errors.forbidden(&path.child(field), &detail);
     }
 }

@@ -179,8 +179,13 @@ fn validate_spec(spec: &PriorityLevelConfigurationSpec, name: &str, path: &Path,
             if spec.limited.is_some() {
                 errors.forbidden(&limited, "must be nil if the type is not Limited");
             }
-            if let Some(of) = &spec.exempt {
-                validate_shares(of.nominal_concurrency_shares, of.lendable_percent, &exempt, errors);
+            if let Some(settings) = &spec.exempt {
+                validate_shares(
+                    settings.nominal_concurrency_shares,
+                    settings.lendable_percent,
+                    &exempt,
+                    errors,
+                );
             }
         }
         "Limited" => {
@@ -188,7 +193,7 @@ fn validate_spec(spec: &PriorityLevelConfigurationSpec, name: &str, path: &Path,
                 errors.forbidden(&exempt, "must be nil if the type is Limited");
             }
             match &spec.limited {
-                Some(of) => validate_limited(of, &limited, errors),
+                Some(settings) => validate_limited(settings, &limited, errors),
                 None => errors.required(&limited, "must not be empty when type is Limited"),
             }
         }
@@ -205,10 +210,10 @@ fn validate_shares(shares: Option<i32>, lendable: Option<i32>, path: &Path, erro
     }
 }
 
-fn validate_limited(of: &LimitedPriorityLevelConfiguration, path: &Path, errors: &mut FieldErrors) {
-    validate_shares(of.nominal_concurrency_shares, of.lendable_percent, path, errors);
-    validate_response(&of.limit_response, &path.child("limitResponse"), errors);
-    if let Some(percent) = of.borrowing_limit_percent.filter(|percent| *percent < 0) {
+fn validate_limited(settings: &LimitedPriorityLevelConfiguration, path: &Path, errors: &mut FieldErrors) {
+    validate_shares(settings.nominal_concurrency_shares, settings.lendable_percent, path, errors);
+    validate_response(&settings.limit_response, &path.child("limitResponse"), errors);
+    if let Some(percent) = settings.borrowing_limit_percent.filter(|percent| *percent < 0) {
         let detail = "if specified, must be a non-negative integer";
         errors.invalid(&path.child("borrowingLimitPercent"), percent, detail);
     }

@@ -113,8 +113,8 @@ fn flow_schema_rules_need_subjects_and_resources_or_urls() {
     let schema =
         |rule: &str| named("s", &format!("priorityLevelConfiguration: {{name: l}}, rules: [{rule}]"));
     let resources = "resourceRules: [{verbs: ['*'], apiGroups: [''], resources: [pods], namespaces: [n]}]";
-    let of_user = "subjects: [{kind: User, user: {name: u}}]";
-    let (object, errors) = create(&FlowSchemas, &schema(&format!("{{{of_user}, {resources}}}")));
+    let user_subjects = "subjects: [{kind: User, user: {name: u}}]";
+    let (object, errors) = create(&FlowSchemas, &schema(&format!("{{{user_subjects}, {resources}}}")));
     assert_eq!(errors, [] as [&str; 0]);
     assert_eq!(at(&object, "/spec/matchingPrecedence"), 1000);
     for (yaml, expected) in [
@@ -137,7 +137,7 @@ fn flow_schema_rules_need_subjects_and_resources_or_urls() {
         ),
         (
             schema(&format!(
-                "{{{of_user}, resourceRules: [{{verbs: [eat], apiGroups: ['*', a], resources: [], namespaces: []}}]}}"
+                "{{{user_subjects}, resourceRules: [{{verbs: [eat], apiGroups: ['*', a], resources: [], namespaces: []}}]}}"
             )),
             &[
                 "spec.rules[0].resourceRules[0].verbs: Unsupported value: [\"eat\"]: supported values: \"create\", \"delete\", \"deletecollection\", \"get\", \"list\", \"patch\", \"proxy\", \"update\", \"watch\"",
@@ -148,7 +148,7 @@ fn flow_schema_rules_need_subjects_and_resources_or_urls() {
         ),
         (
             schema(&format!(
-                "{{{of_user}, nonResourceRules: [{{verbs: [get], nonResourceURLs: [x, '/a*', '/b/*']}}]}}"
+                "{{{user_subjects}, nonResourceRules: [{{verbs: [get], nonResourceURLs: [x, '/a*', '/b/*']}}]}}"
             )),
             &[
                 "spec.rules[0].nonResourceRules[0].nonResourceURLs[0]: Invalid value: \"x\": must start with slash",

@@ -74,12 +74,15 @@ impl Kind for IngressClasses {
 
     fn row(&self, class: &IngressClass, now: Timestamp) -> Vec<Value> {
         let spec = class.spec.as_ref();
-        let parameters = spec.and_then(|spec| spec.parameters.as_ref()).map(|of| match &of.api_group {
-            Some(group) => format!("{}.{group}/{}", of.kind, of.name),
-            None => format!("{}/{}", of.kind, of.name),
-        });
+        let parameters =
+            spec.and_then(|spec| spec.parameters.as_ref()).map(|reference| match &reference.api_group {
+                Some(group) => format!("{}.{group}/{}", reference.kind, reference.name),
+                None => format!("{}/{}", reference.kind, reference.name),
+            });
         let annotations = class.metadata.annotations.as_ref();
-        let is_default = annotations.and_then(|of| of.get(IS_DEFAULT)).is_some_and(|value| value == "true");
+        let is_default = annotations
+            .and_then(|annotations| annotations.get(IS_DEFAULT))
+            .is_some_and(|value| value == "true");
         let name = class.metadata.name.or_empty();
         vec![
             if is_default { format!("{name} (default)") } else { name.into() }.into(),
@@ -90,14 +93,14 @@ impl Kind for IngressClasses {
     }
 }
 
-fn validate_parameters(of: &IngressClassParametersReference, path: &Path, errors: &mut FieldErrors) {
-    if let Some(group) = &of.api_group {
+fn validate_parameters(reference: &IngressClassParametersReference, path: &Path, errors: &mut FieldErrors) {
+    if let Some(group) = &reference.api_group {
         check::subdomain(group, &path.child("apiGroup"), errors);
     }
-    check::path_segment(&of.kind, &path.child("kind"), errors);
-    check::path_segment(&of.name, &path.child("name"), errors);
+    check::path_segment(&reference.kind, &path.child("kind"), errors);
+    check::path_segment(&reference.name, &path.child("name"), errors);
     let at = path.child("namespace");
-    match (of.scope.or_empty(), &of.namespace) {
+    match (reference.scope.or_empty(), &reference.namespace) {
         ("Namespace", None) => errors.required(&at, "`parameters.scope` is set to 'Namespace'"),
         ("Namespace", Some(namespace)) => check::dns_label(namespace, &at, errors),
         ("Cluster", Some(_)) => errors.forbidden(&at, "`parameters.scope` is set to 'Cluster'"),

@@ -165,7 +165,8 @@ fn the_status_of_an_ingress_is_validated() {
 
 #[test]
 fn the_controller_of_an_ingress_class_is_immutable() {
-    let parameters = |of: &str| named(&format!("{{controller: a.example/c, parameters: {of}}}"));
+    let parameters =
+        |reference: &str| named(&format!("{{controller: a.example/c, parameters: {reference}}}"));
     for (yaml, expected) in [
         (parameters("{apiGroup: a.example, kind: K, name: n}"), &[][..]),
         (parameters("{kind: K, name: n, scope: Namespace, namespace: d}"), &[]),
@@ -327,13 +328,13 @@ fn service_cidrs_that_need_a_host_route_are_warned_of() {
 #[test]
 fn an_ip_address_needs_a_parent_reference() {
     let address = |parent: &str| format!("{{metadata: {{name: 127.4.0.9}}, spec: {{parentRef: {parent}}}}}");
-    let of_service = address("{resource: services, namespace: n, name: s}");
-    check(&IpAddresses, &of_service, &[]);
+    let service_address = address("{resource: services, namespace: n, name: s}");
+    check(&IpAddresses, &service_address, &[]);
     check(&IpAddresses, &address("{}"), &["spec.parentRef: Required value"]);
     check(
         &IpAddresses,
         &address("{resource: services, name: a/b}"),
         &["spec.parentRef.name: Invalid value: \"a/b\": may not contain '/'"],
     );
-    assert_eq!(cells(&IpAddresses, &of_service), ["services/n/s"]);
+    assert_eq!(cells(&IpAddresses, &service_address), ["services/n/s"]);
 }

@@ -174,8 +174,8 @@ fn not_removed(new: &Container, old: &Container, path: &Path, errors: &mut Field
 fn restore(new: &mut [Container], old: &[Container]) {
     for (new, old) in new.iter_mut().zip(old) {
         let resources = restored(new.resources.as_ref(), old.resources.as_ref());
-        new.resources =
-            Some(resources).filter(|of| *of != ResourceRequirements::default() || old.resources.is_some());
+        new.resources = Some(resources)
+            .filter(|resources| *resources != ResourceRequirements::default() || old.resources.is_some());
     }
 }
 

@@ -132,8 +132,9 @@ fn restore_gated(rest: &mut PodSpec, old: &PodSpec, path: &Path, errors: &mut Fi
         errors.invalid(&path.child("nodeSelector"), json(&new_selector), detail);
     }
     rest.node_selector.clone_from(&old.node_selector);
-    let of = |spec: &PodSpec| spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.clone());
-    let (new_affinity, old_affinity) = (of(rest), of(old));
+    let node_affinity =
+        |spec: &PodSpec| spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.clone());
+    let (new_affinity, old_affinity) = (node_affinity(rest), node_affinity(old));
     if new_affinity != old_affinity {
         narrowed(
             new_affinity.as_ref(),

@@ -115,13 +115,13 @@ pub(crate) fn profiles_from_annotations(meta: &ObjectMeta, spec: &mut PodSpec) {
     if spec.os.as_ref().is_some_and(|os| os.name == "windows") {
         return;
     }
-    let of_pod = spec.security_context.as_ref().and_then(|context| context.app_armor_profile.clone());
+    let pod_profile = spec.security_context.as_ref().and_then(|context| context.app_armor_profile.clone());
     let containers = spec.init_containers.iter_mut().flatten().chain(&mut spec.containers);
     for container in containers {
         let Some(value) = annotations.get(&format!("{APP_ARMOR_PREFIX}{}", container.name)) else { continue };
         let has_field =
             container.security_context.as_ref().is_some_and(|context| context.app_armor_profile.is_some());
-        let profile = app_armor_profile(value).filter(|profile| Some(profile) != of_pod.as_ref());
+        let profile = app_armor_profile(value).filter(|profile| Some(profile) != pod_profile.as_ref());
         if let Some(profile) = profile.filter(|_| !has_field) {
             container.security_context.get_or_insert_default().app_armor_profile = Some(profile);
         }

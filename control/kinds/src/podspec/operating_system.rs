@@ -87,14 +87,14 @@ impl Check<'_> {
     /// `hostNetwork`.
     pub(super) fn windows_host_process(&self, path: &Path, errors: &mut FieldErrors) {
         let context = self.spec.security_context.as_ref();
-        let of_pod =
+        let pod_setting =
             context.and_then(|context| context.windows_options.as_ref()).and_then(|it| it.host_process);
         let (mut containers, mut host_processes) = (0, 0);
         visit_containers(self.spec, path, |container, path| {
             containers += 1;
             let options = container.security_context.and_then(|context| context.windows_options.as_ref());
             let own = options.and_then(|options| options.host_process);
-            if let (Some(pod), Some(own)) = (of_pod, own)
+            if let (Some(pod), Some(own)) = (pod_setting, own)
                 && pod != own
             {
                 let path = path.child("securityContext").child("windowsOptions").child("hostProcess");
@@ -102,7 +102,7 @@ impl Check<'_> {
                     format!("pod hostProcess value must be identical if both are specified, was {pod}");
                 errors.invalid(&path, own, &detail);
             }
-            if own.or(of_pod) == Some(true) {
+            if own.or(pod_setting) == Some(true) {
                 host_processes += 1;
             }
         });

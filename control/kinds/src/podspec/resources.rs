@@ -354,8 +354,8 @@ pub fn default_pod_level(spec: &mut PodSpec) {
     let (mut limits, mut requests) =
         (resources.limits.take().unwrap_or_default(), resources.requests.take().unwrap_or_default());
     if !(limits.is_empty() && requests.is_empty()) {
-        let of_containers = together(spec, |resources| resources.limits.as_ref());
-        for (name, limit) in of_containers.iter().filter(|(name, _)| is_huge_page(name)) {
+        let container_limits = together(spec, |resources| resources.limits.as_ref());
+        for (name, limit) in container_limits.iter().filter(|(name, _)| is_huge_page(name)) {
             if !requests.contains_key(name) {
                 limits.entry(name.clone()).or_insert_with(|| (*limit).into());
             }
@@ -377,7 +377,7 @@ pub fn default_pod_level(spec: &mut PodSpec) {
             })
         };
         for (name, request) in requests.iter().filter(|(name, _)| is_pod_level(name) && is_limited(name)) {
-            let limit = of_containers.get(name).copied().unwrap_or(Quantity::ZERO);
+            let limit = container_limits.get(name).copied().unwrap_or(Quantity::ZERO);
             let request = Quantity::try_from(request).unwrap_or(Quantity::ZERO);
             limits.entry(name.clone()).or_insert_with(|| limit.max(request).into());
         }

@@ -112,13 +112,13 @@ pub fn app_armor_annotations(meta: &ObjectMeta, spec: &PodSpec) -> Vec<String> {
     if !has_any || spec.os.as_ref().is_some_and(|os| os.name == "windows") {
         return texts;
     }
-    let of_pod = spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
+    let pod_profile = spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     visit_containers(spec, &Path::unread(), |container, _| {
         let has_field = container.security_context.is_some_and(|context| context.app_armor_profile.is_some());
         let key = format!("{APP_ARMOR_PREFIX}{}", container.name);
         let Some(annotation) = annotations.get(&key).filter(|_| !has_field) else { return };
         let profile = app_armor_profile(annotation);
-        if profile.is_none() || profile.as_ref() != of_pod {
+        if profile.is_none() || profile.as_ref() != pod_profile {
             let path = Path::new("metadata").child("annotations").key(&key);
             texts.push(format!("{}: {USE_APP_ARMOR_FIELD}", path.as_str()));
         }
@@ -169,7 +169,7 @@ pub fn claim(spec: &PersistentVolumeClaimSpec, path: &Path, texts: &mut Vec<Stri
 /// Warns of annotations that have been replaced by fields, if the field is not set.
 fn profiles(meta: &ObjectMeta, spec: &PodSpec, path: &Path, is_template: bool, texts: &mut Vec<String>) {
     let Some(annotations) = &meta.annotations else { return };
-    let mut tell = |key: &str, message: &str| {
+    let mut warn = |key: &str, message: &str| {
         let path = path.child("metadata").child("annotations").key(key);
         texts.push(format!("{}: {message}", path.as_str()));
     };
@@ -178,25 +178,25 @@ fn profiles(meta: &ObjectMeta, spec: &PodSpec, path: &Path, is_template: bool, t
     if annotations.contains_key(SECCOMP_POD)
         && context.is_none_or(|context| context.seccomp_profile.is_none())
     {
-        tell(SECCOMP_POD, seccomp);
+        warn(SECCOMP_POD, seccomp);
     }
-    let of_pod = context.and_then(|context| context.app_armor_profile.as_ref());
+    let pod_profile = context.and_then(|context| context.app_armor_profile.as_ref());
     visit_containers(spec, path, |container, path| {
         let context = container.security_context;
         let key = format!("{SECCOMP_PREFIX}{}", container.name);
         if annotations.contains_key(&key) && context.is_none_or(|context| context.seccomp_profile.is_none()) {
-            tell(&key, seccomp);
+            warn(&key, seccomp);
         }
         let key = format!("{APP_ARMOR_PREFIX}{}", container.name);
         let has_field = context.is_some_and(|context| context.app_armor_profile.is_some());
         if let Some(annotation) = annotations.get(&key).filter(|_| is_template && !has_field) {
-            let says_the_same = of_pod.is_some_and(|profile| {
+            let says_the_same = pod_profile.is_some_and(|profile| {
                 let mut errors = FieldErrors::default();
                 app_armor_matches(annotation, profile, path, &mut errors);
                 errors.is_empty()
             });
             if !says_the_same {
-                tell(&key, USE_APP_ARMOR_FIELD);
+                warn(&key, USE_APP_ARMOR_FIELD);
             }
         }
     });
@@ -206,7 +206,7 @@ fn profiles(meta: &ObjectMeta, spec: &PodSpec, path: &Path, is_template: bool, t
 fn pod_affinity(spec: &PodSpec, path: &Path, texts: &mut Vec<String>) {
     let Some(affinity) = &spec.affinity else { return };
     let (near, far) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());
-    let mut tell = |selector: Option<&LabelSelector>, path: &Path| {
+    let mut warn = |selector: Option<&LabelSelector>, path: &Path| {
         if selector.is_none() {
             let path = path.child("labelSelector");
             texts.push(format!("{}: a null labelSelector results in matching no pod", path.as_str()));
@@ -226,12 +226,12 @@ fn pod_affinity(spec: &PodSpec, path: &Path, texts: &mut Vec<String>) {
     ] {
         let terms = path.child(name).child("requiredDuringSchedulingIgnoredDuringExecution");
         for (index, term) in required.into_iter().flatten().enumerate() {
-            tell(term.label_selector.as_ref(), &terms.index(index));
+            warn(term.label_selector.as_ref(), &terms.index(index));
         }
         let terms = path.child(name).child("preferredDuringSchedulingIgnoredDuringExecution");
         for (index, term) in preferred.into_iter().flatten().enumerate() {
             let path = terms.index(index).child("podAffinityTerm");
-            tell(term.pod_affinity_term.label_selector.as_ref(), &path);
+            warn(term.pod_affinity_term.label_selector.as_ref(), &path);
         }
     }
 }
@@ -321,7 +321,8 @@ fn volume_plugin(volume: &Volume, path: &Path, texts: &mut Vec<String>) {
             texts.push(format!("{}: {message}", path.child(name).as_str()));
         }
     }
-    if let Some(template) = volume.ephemeral.as_ref().and_then(|of| of.volume_claim_template.as_ref()) {
+    if let Some(template) = volume.ephemeral.as_ref().and_then(|source| source.volume_claim_template.as_ref())
+    {
         let path = path.child("ephemeral").child("volumeClaimTemplate").child("spec");
         claim(&template.spec, &path, texts);
     }

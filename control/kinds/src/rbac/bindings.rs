@@ -42,7 +42,7 @@ const CLUSTER_COLUMNS: &[Column] = &[
 ];
 
 fn row(metadata: &ObjectMeta, role: &RoleRef, subjects: &[Subject], now: Timestamp) -> Vec<Value> {
-    let of = |kind: &str| {
+    let subjects_of_kind = |kind: &str| {
         let names = subjects.iter().filter(|subject| subject.kind == kind).map(|subject| {
             if kind == "ServiceAccount" {
                 format!("{}/{}", subject.namespace.or_empty(), subject.name)
@@ -56,9 +56,9 @@ fn row(metadata: &ObjectMeta, role: &RoleRef, subjects: &[Subject], now: Timesta
         table::name(metadata),
         format!("{}/{}", role.kind, role.name).into(),
         table::age(metadata, now),
-        of("User"),
-        of("Group"),
-        of("ServiceAccount"),
+        subjects_of_kind("User"),
+        subjects_of_kind("Group"),
+        subjects_of_kind("ServiceAccount"),
     ]
 }
 

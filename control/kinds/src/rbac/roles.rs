@@ -69,8 +69,8 @@ impl Kind for ClusterRoles {
         if rule.cluster_role_selectors.or_empty().is_empty() {
             errors.required(&path, "at least one clusterRoleSelector required if aggregationRule is non-nil");
         }
-        for (index, of) in rule.cluster_role_selectors.or_empty().iter().enumerate() {
-            selector::label_selector(&path.index(index), of, errors);
+        for (index, role_selector) in rule.cluster_role_selectors.or_empty().iter().enumerate() {
+            selector::label_selector(&path.index(index), role_selector, errors);
         }
     }
     fn columns(&self) -> &'static [Column] {

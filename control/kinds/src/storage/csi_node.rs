@@ -103,7 +103,7 @@ fn validate_driver(driver: &CSINodeDriver, path: &Path, errors: &mut FieldErrors
         let detail = format!("must be {MAX_NODE_ID} characters or less");
         errors.invalid(&path.child("nodeID"), driver.node_id.as_str(), &detail);
     }
-    if let Some(count) = driver.allocatable.as_ref().and_then(|of| of.count) {
+    if let Some(count) = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count) {
         check::not_negative(count.into(), &path.child("allocatable").child("count"), errors);
     }
     let mut keys = BTreeSet::new();

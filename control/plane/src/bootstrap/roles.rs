@@ -181,7 +181,7 @@ mod tests {
         let groups: Vec<_> =
             role.rules.iter().flatten().map(|rule| rule.api_groups.clone().unwrap_or_default()).collect();
         assert_eq!(groups[0], ["shop"]);
-        assert!(groups.len() > 1 && groups[1..].iter().all(|of| *of == ["certificates.k8s.io"]));
+        assert!(groups.len() > 1 && groups[1..].iter().all(|group| *group == ["certificates.k8s.io"]));
     }
 
     #[tokio::test]

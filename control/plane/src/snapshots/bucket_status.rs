@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// The time for which other members leave an upload to a member that has gone silent.
 pub const LEASE: Duration = Duration::from_mins(1);
-/// The interval at which a member looks whether another one's upload has ended.
+/// The interval at which a member checks whether another one's upload has finished.
 const LEASE_POLL: Duration = Duration::from_secs(5);
 /// The time beyond two intervals after which a snapshot is overdue, as in the alert rule.
 const OVERDUE_GRACE: Duration = Duration::from_mins(15);

@@ -293,12 +293,12 @@ fn updates_of_bound_pods_only_matter_if_their_resources_may_change() {
         value
     };
     let known = |simulation: &mut Simulation, value: &Value| {
-        let of = &value["metadata"];
+        let metadata = &value["metadata"];
         let meta = Meta {
             name: "x".into(),
             namespace: "d".into(),
-            uid: of["uid"].as_str().expect("a uid").into(),
-            generation: of["generation"].as_i64(),
+            uid: metadata["uid"].as_str().expect("a uid").into(),
+            generation: metadata["generation"].as_i64(),
             ..Default::default()
         };
         let brief = PodBrief::from(&*pod(value.clone()));
@@ -393,11 +393,11 @@ fn a_pod_whose_volume_cannot_be_made_is_tried_again() {
     let mut waited = Vec::new();
     for _ in 0..3 {
         let since = simulation.now;
-        let mut told = String::new();
-        while !told.ends_with("needs a new one for a") {
+        let mut output = String::new();
+        while !output.ends_with("needs a new one for a") {
             simulation.now += Duration::from_secs(10);
             simulation.core.retry_old(simulation.now);
-            told = simulation.step();
+            output = simulation.step();
         }
         waited.push(simulation.now.saturating_sub(since).as_secs());
         simulation.core.requested(&PodInfo::new(pod(pod_with_claim("a"))));

@@ -139,7 +139,7 @@ async fn the_metrics_follow_a_pod_from_unschedulable_to_bound() {
     let has = |line: &str| {
         let mut page = String::new();
         encode(&mut page, &cluster.metrics).unwrap();
-        page.lines().any(|of| of.strip_prefix("scheduler_") == Some(line))
+        page.lines().any(|actual| actual.strip_prefix("scheduler_") == Some(line))
     };
     cluster.pod("a", "1").await;
     cluster.pod("large", "8").await;
@@ -290,11 +290,11 @@ async fn through_the_api_conditions_and_events_are_written() {
     let ready = naru_model::Patch::Merge(json!({"spec": {"taints": null}}));
     client.patch::<k8s_openapi::api::core::v1::Node>("", "n", "", ready).await.expect("the taint is gone");
     eventually("it is bound", || condition().is_some_and(|(status, _)| status == "True")).await;
-    let told = |reason: &str| {
+    let has_event = |reason: &str| {
         let events = store.snapshot().list::<Event>(&Scope::all("events"));
         events.iter().any(|event| event.reason.as_deref() == Some(reason))
     };
-    eventually("both are told", || told("FailedScheduling") && told("Scheduled")).await;
+    eventually("both are told", || has_event("FailedScheduling") && has_event("Scheduled")).await;
     supervisor.shutdown().cancel();
     supervisor.stopped().await;
 }

@@ -117,7 +117,7 @@ impl Keyring {
         let pattern =
             find(resource).or_else(|| (resource == crate::VALUES).then_some("secrets").and_then(find))?;
         // If several rules have the same pattern, their providers are used together.
-        Some(self.rules.iter().filter(move |rule| rule.resources.iter().any(|of| of == pattern)))
+        Some(self.rules.iter().filter(move |rule| rule.resources.iter().any(|listed| listed == pattern)))
     }
 
     /// A fingerprint of the resources and their write providers. It changes when data must be re-encrypted.
@@ -176,9 +176,9 @@ impl Rule {
             if !refused.is_empty() {
                 return Err(format!("resources: {resource}: {refused}"));
             }
-            let of_group = format!("*.{group}");
+            let group_pattern = format!("*.{group}");
             let before = earlier.iter().flat_map(|rule| &rule.resources).chain(&self.resources[..index]);
-            let mut before = before.filter(|pattern| **pattern == of_group || *pattern == "*.*");
+            let mut before = before.filter(|pattern| **pattern == group_pattern || *pattern == "*.*");
             if let Some(pattern) = before.next() {
                 return Err(format!(
                     "resources: resource {resource:?} is masked by earlier rule {pattern:?}"
@@ -193,7 +193,7 @@ impl Rule {
         let group = resource.split_once('.').map_or("", |(_, group)| group);
         let found = self.resources.iter().find(|pattern| match pattern.strip_prefix("*.") {
             Some("*") => true,
-            Some(of) => of == group,
+            Some(wanted_group) => wanted_group == group,
             None => *pattern == resource,
         });
         found.map(String::as_str)

@@ -92,7 +92,7 @@ impl Encryptor {
     /// The configuration file's current modification time and size.
     pub fn stamp(&self) -> Stamp {
         let metadata = self.file.as_ref().and_then(|file| std::fs::metadata(&file.path).ok());
-        Stamp(metadata.and_then(|of| Some((of.modified().ok()?, of.len()))))
+        Stamp(metadata.and_then(|metadata| Some((metadata.modified().ok()?, metadata.len()))))
     }
 
     /// A fingerprint of the current encryption settings of all resources; "" without encryption.
@@ -147,7 +147,7 @@ impl Encryptor {
         }
         let (provider, name) = names(stored);
         let mut is_known = false;
-        for candidate in providers.into_iter().flatten().filter(|of| of.has_encrypted(stored)) {
+        for candidate in providers.into_iter().flatten().filter(|provider| provider.has_encrypted(stored)) {
             if let Some(json) = candidate.open(key.as_str(), stored) {
                 return Ok(Some(json));
             }

@@ -143,9 +143,9 @@ fn write_op(writer: &mut Writer, op: &Op, encryptor: Option<&Encryptor>) {
             writer.u8(3);
             writer.u64(revision);
         }
-        Precondition::Like(Fingerprint(of)) => {
+        Precondition::Like(Fingerprint(fingerprint)) => {
             writer.u8(4);
-            writer.0.extend_from_slice(&of);
+            writer.0.extend_from_slice(&fingerprint);
         }
     }
     match &op.change {
@@ -288,8 +288,8 @@ fn read_op(reader: &mut Reader, encryptor: Option<&Encryptor>) -> Result<Op, Mal
         2 => Precondition::Present,
         3 => Precondition::At(Revision(reader.u64()?)),
         4 => {
-            let of = reader.take(16)?.try_into().map_err(|_| Malformed::default())?;
-            Precondition::Like(Fingerprint(of))
+            let fingerprint = reader.take(16)?.try_into().map_err(|_| Malformed::default())?;
+            Precondition::Like(Fingerprint(fingerprint))
         }
         _ => return Err(Malformed::default()),
     };

@@ -273,7 +273,7 @@ impl Member {
                 (id, begins.then(|| (id, Peer::default())).into_iter().collect(), None)
             }
         };
-        let has_others = settings.as_ref().is_some_and(|of| of.has_others);
+        let has_others = settings.as_ref().is_some_and(|settings| settings.has_others);
         if has_others {
             if primary.is_none() && id == FIRST_MEMBER && log.range().1.is_none() && !has_state {
                 return Err(directory::lost_among_others(dir));
@@ -281,7 +281,7 @@ impl Member {
             // A leader that was away may have missed writes, so it must be elected again.
             log.forget_leadership();
         }
-        let (name, transport) = settings.map(|of| (of.name, of.transport)).unzip();
+        let (name, transport) = settings.map(|settings| (settings.name, settings.transport)).unzip();
         let peers = Peers::new(id, transport);
         log.follow_snapshots(state_machine.installed());
         let last = log.range().1.map_or(0, |id| id.index);
@@ -339,8 +339,8 @@ impl Member {
         // A panic in either future stops this task and closes the queue: see `stopped`.
         let work = async move {
             let checkpoints = async {
-                let ended = checkpoints.await;
-                assert!(!ended.is_err_and(|error| error.is_panic()), "the log is not purged any more");
+                let outcome = checkpoints.await;
+                assert!(!outcome.is_err_and(|error| error.is_panic()), "the log is not purged any more");
             };
             let proposing = proposer.run();
             if is_data {

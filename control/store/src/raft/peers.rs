@@ -122,7 +122,9 @@ impl Peers {
     /// Whether member `id` acknowledged this member as the leader of `term` within the last `time`.
     pub fn has_followed(&self, id: u64, term: u64, time: Duration) -> bool {
         let followed = self.0.followed.lock();
-        followed.get(&id).is_some_and(|(of, requested_at)| *of == term && requested_at.elapsed() < time)
+        followed.get(&id).is_some_and(|(followed_term, requested_at)| {
+            *followed_term == term && requested_at.elapsed() < time
+        })
     }
 
     /// Sends a request, which continues even if the response is no longer awaited.

@@ -255,7 +255,7 @@ impl Proposer {
             Ok(written) => written,
             Err(fatal) => {
                 self.failure.set(&fatal);
-                tell(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
+                fail_all(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
                 return Vec::new();
             }
         };
@@ -303,7 +303,7 @@ impl Proposer {
             reply = call => reply,
             // A host without power never responds. Whether it has replicated the batch is unknown.
             () = is_replaced => {
-                tell(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
+                fail_all(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
                 return Vec::new();
             }
         };
@@ -316,12 +316,12 @@ impl Proposer {
             lost => {
                 let error = lost.err().map(|error| error.to_string());
                 tracing::debug!(error, "nobody knows whether a write was done");
-                tell(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
+                fail_all(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
                 return Vec::new();
             }
         };
         let Ok((applied, outcomes)) = messages::read_outcomes(&mut reply) else {
-            tell(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
+            fail_all(replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
             return Vec::new();
         };
         let (mut again, mut done) = (Vec::new(), Vec::new());
@@ -368,7 +368,7 @@ impl Batch {
         let written = tokio::select! {
             written = written => written,
             () = majority_lost(&self.metrics) => {
-                return tell(self.replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
+                return fail_all(self.replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
             }
         };
         match written {
@@ -409,7 +409,7 @@ impl Batch {
                 self.failure.set(&fatal);
             }
         }
-        tell(self.replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
+        fail_all(self.replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
     }
 }
 
@@ -453,10 +453,10 @@ fn join(command: &Command, replies: Vec<(AllowedWriter, OutcomeSender)>) -> Vec<
 }
 
 fn refuse(batch: Vec<Proposal>, error: impl Fn() -> StoreError) {
-    tell(batch.into_iter().map(|proposal| proposal.reply), error);
+    fail_all(batch.into_iter().map(|proposal| proposal.reply), error);
 }
 
-fn tell(replies: impl Iterator<Item = OutcomeSender>, error: impl Fn() -> StoreError) {
+fn fail_all(replies: impl Iterator<Item = OutcomeSender>, error: impl Fn() -> StoreError) {
     for reply in replies {
         let _ = reply.send(Err(error()));
     }

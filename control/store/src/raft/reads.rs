@@ -40,7 +40,7 @@ impl Reads {
         // A query that is already in flight may return a stale result.
         let needed = self.questions().begun + 1;
         let _turn = self.turn.lock().await;
-        let mut is_told = false;
+        let mut is_logged = false;
         loop {
             {
                 let mut questions = self.questions();
@@ -57,7 +57,7 @@ impl Reads {
                     questions.responded = (questions.begun, point);
                 }
                 Err(error) => {
-                    if !std::mem::replace(&mut is_told, true) {
+                    if !std::mem::replace(&mut is_logged, true) {
                         tracing::debug!(%error, "a read waits for the leader");
                     }
                     tokio::select! {

@@ -67,12 +67,12 @@ impl Reserve {
         if self.size == 0 { super::CHECKPOINT_BYTES } else { self.size / 5 * 4 }
     }
 
-    /// The free bytes of the disk and of the reserve together. `None` if the file system does not tell.
+    /// The free bytes of the disk and of the reserve together. `None` if the file system does not report them.
     pub fn available(&self) -> Option<u64> {
         Some(self.free()? + *self.len.lock())
     }
 
-    /// The free bytes of the disk. `None` if the file system does not tell.
+    /// The free bytes of the disk. `None` if the file system does not report them.
     pub fn free(&self) -> Option<u64> {
         let disk = rustix::fs::statvfs(self.path.parent()?).ok().filter(|disk| disk.f_blocks > 0)?;
         let mut free = disk.f_bavail * disk.f_frsize;

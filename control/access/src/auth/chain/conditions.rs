@@ -24,15 +24,15 @@ static REQUEST: LazyLock<Type> = LazyLock::new(|| {
         object(name, vec![("rawSelector", text()), ("requirements", requirements)])
     };
     let names = ["namespace", "verb", "group", "version", "resource", "subresource", "name"];
-    let mut of_resource = names.map(|name| (name, text())).to_vec();
-    of_resource.push(("fieldSelector", selector("FieldSelectorAttributes")));
-    of_resource.push(("labelSelector", selector("LabelSelectorAttributes")));
-    let of_path = object("NonResourceAttributes", vec![("path", text()), ("verb", text())]);
+    let mut resource_fields = names.map(|name| (name, text())).to_vec();
+    resource_fields.push(("fieldSelector", selector("FieldSelectorAttributes")));
+    resource_fields.push(("labelSelector", selector("LabelSelectorAttributes")));
+    let non_resource = object("NonResourceAttributes", vec![("path", text()), ("verb", text())]);
     object(
         "SubjectAccessReviewSpec",
         vec![
-            ("resourceAttributes", object("ResourceAttributes", of_resource)),
-            ("nonResourceAttributes", of_path),
+            ("resourceAttributes", object("ResourceAttributes", resource_fields)),
+            ("nonResourceAttributes", non_resource),
             ("user", text()),
             ("groups", texts()),
             ("extra", Type::map(text(), texts())),
@@ -42,7 +42,7 @@ static REQUEST: LazyLock<Type> = LazyLock::new(|| {
 });
 
 fn object(name: &str, fields: Vec<(&str, Type)>) -> Type {
-    let fields = fields.into_iter().map(|(name, of)| (name.to_owned(), of)).collect();
+    let fields = fields.into_iter().map(|(name, type_)| (name.to_owned(), type_)).collect();
     Type::Object(Arc::new(ObjectType { name: format!("kubernetes.{name}"), fields }))
 }
 
@@ -129,24 +129,24 @@ mod tests {
         check(&[], Ok(true));
         check(&["has(request.resourceAttributes)", "'cooks' in request.groups"], Ok(true));
         check(&[fails, "request.resourceAttributes.namespace == 'shop'"], Ok(false));
-        let told = "cel evaluation error: expression 'request.resourceAttributes.verb == 'get'' resulted in error: no such \
+        let message = "cel evaluation error: expression 'request.resourceAttributes.verb == 'get'' resulted in error: no such \
                     key: verb";
-        check(&["request.user == 'jane'", fails], Err(told));
+        check(&["request.user == 'jane'", fails], Err(message));
     }
 
     #[test]
     fn invalid_match_conditions_are_reported_with_their_path() {
-        let told = |sources: &[&str]| {
+        let error_of = |sources: &[&str]| {
             let mut errors = FieldErrors::default();
             Conditions::compile(sources, &Path::new("c"), &mut errors);
             errors.0.first().map(ToString::to_string).unwrap_or_default()
         };
-        assert_eq!(told(&[" "]), "c[0].expression: Required value");
-        assert_eq!(told(&["true", "true"]), "c[1].expression: Duplicate value: \"true\"");
+        assert_eq!(error_of(&[" "]), "c[0].expression: Required value");
+        assert_eq!(error_of(&["true", "true"]), "c[1].expression: Duplicate value: \"true\"");
         let expected =
             "c[0].expression: Invalid value: \"request.user\": must evaluate to bool but got string";
-        assert_eq!(told(&["request.user"]), expected);
-        assert!(told(&["request.name == ''"]).contains("undefined field 'name'"));
-        assert_eq!(told(&["true"; 65]), "c: Too many: 65: must have at most 64 items");
+        assert_eq!(error_of(&["request.user"]), expected);
+        assert!(error_of(&["request.name == ''"]).contains("undefined field 'name'"));
+        assert_eq!(error_of(&["true"; 65]), "c: Too many: 65: must have at most 64 items");
     }
 }

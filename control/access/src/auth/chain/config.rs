@@ -113,7 +113,11 @@ impl AuthorizationConfiguration {
             return Err(summary(&errors.0));
         }
         self.check_names(needed)?;
-        self.authorizers.iter().zip(conditions).map(|(of, conditions)| of.member(conditions)).collect()
+        self.authorizers
+            .iter()
+            .zip(conditions)
+            .map(|(authorizer, conditions)| authorizer.member(conditions))
+            .collect()
     }
 
     fn check_names(&self, needed: &[String]) -> Result<(), String> {
@@ -147,7 +151,7 @@ impl AuthorizerConfiguration {
             errors.required(&at, "");
         } else if !TYPES.contains(&kind) {
             errors.not_supported(&at, kind, &TYPES);
-        } else if kind != WEBHOOK && before.iter().any(|of| of.kind == kind) {
+        } else if kind != WEBHOOK && before.iter().any(|earlier| earlier.kind == kind) {
             errors.duplicate(&at, kind);
         } else {
             self.check_name(before, &path.child("name"), errors);
@@ -169,7 +173,7 @@ impl AuthorizerConfiguration {
         let problems = names::dns1123_subdomain(name);
         if name.is_empty() {
             errors.required(path, "");
-        } else if before.iter().any(|of| of.name == name) {
+        } else if before.iter().any(|earlier| earlier.name == name) {
             errors.duplicate(path, name);
         } else if !problems.is_empty() {
             let detail = format!("authorizer name is invalid: {}", problems.join(", "));
@@ -205,9 +209,9 @@ impl WebhookConfiguration {
                 errors.invalid(&path.child(field), duration::go(period.0), "must be > 0s");
             }
         }
-        let of_conditions = self.match_condition_subject_access_review_version.as_str();
+        let conditions_version = self.match_condition_subject_access_review_version.as_str();
         let at = path.child("matchConditionSubjectAccessReviewVersion");
-        match of_conditions {
+        match conditions_version {
             "v1" => (),
             "" if self.match_conditions.is_empty() => (),
             "" => errors.required(&at, "required if match conditions are specified"),
@@ -224,7 +228,8 @@ impl WebhookConfiguration {
             }
         }
         self.connection_info.check(&path.child("connectionInfo"), errors);
-        let sources: Vec<&str> = self.match_conditions.iter().map(|of| of.expression.as_str()).collect();
+        let sources: Vec<&str> =
+            self.match_conditions.iter().map(|condition| condition.expression.as_str()).collect();
         Conditions::compile(&sources, &path.child("matchConditions"), errors)
     }
 
@@ -232,7 +237,7 @@ impl WebhookConfiguration {
         let version = format!("authorization.k8s.io/{}", self.subject_access_review_version);
         let kubeconfig = FilePath::new(&self.connection_info.kube_config_file);
         // Negative durations were refused before.
-        let period = |of: SignedDuration| Duration::try_from(of).unwrap_or_default();
+        let period = |duration: SignedDuration| Duration::try_from(duration).unwrap_or_default();
         let kept_for = |is_kept: Option<bool>, ttl: GoDuration, default| {
             if is_kept == Some(false) { Duration::ZERO } else { period(ttl.or(default)) }
         };

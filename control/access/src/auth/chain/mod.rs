@@ -274,11 +274,11 @@ mod tests {
         .await;
         let dir = tempfile::tempdir().expect("a directory");
         let kubeconfig = server.kubeconfig(dir.path(), "/");
-        let of = |name: &str| User::new(name, vec![]);
+        let user_named = |name: &str| User::new(name, vec![]);
         let query_all = async |authorizers: Value, users: &[(&str, &str)]| {
             let authorizer = open(authorizers);
             for (name, expected) in users {
-                let said = call(&authorizer, &of(name)).await;
+                let said = call(&authorizer, &user_named(name)).await;
                 assert!(said.starts_with(*expected), "{name}: {said}");
             }
         };

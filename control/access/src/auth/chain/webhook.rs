@@ -90,25 +90,26 @@ fn decision_of(status: SubjectAccessReviewStatus) -> AuthorizationDecision {
 }
 
 /// The `SubjectAccessReviewSpec`. It includes empty fields, as conditions may read them.
-fn spec(user: &User, of: &Attributes<'_>) -> Value {
+fn spec(user: &User, request: &Attributes<'_>) -> Value {
     let mut spec =
         json!({ "user": *user.name, "uid": *user.uid, "groups": *user.groups, "extra": *user.extra });
-    if of.resource.is_empty() {
-        spec["nonResourceAttributes"] = json!({ "path": of.path, "verb": of.verb });
+    if request.resource.is_empty() {
+        spec["nonResourceAttributes"] = json!({ "path": request.path, "verb": request.verb });
         return spec;
     }
     let mut resource = json!({
-        "namespace": of.namespace,
-        "verb": of.verb,
-        "group": of.group,
-        "version": of.version,
-        "resource": of.resource,
-        "subresource": of.subresource,
-        "name": of.name,
+        "namespace": request.namespace,
+        "verb": request.verb,
+        "group": request.group,
+        "version": request.version,
+        "resource": request.resource,
+        "subresource": request.subresource,
+        "name": request.name,
     });
-    for (field, terms) in
-        [("fieldSelector", field_terms(of.field_selector)), ("labelSelector", label_terms(of.label_selector))]
-    {
+    for (field, terms) in [
+        ("fieldSelector", field_terms(request.field_selector)),
+        ("labelSelector", label_terms(request.label_selector)),
+    ] {
         if !terms.is_empty() {
             resource[field] = json!({ "requirements": terms });
         }
@@ -224,7 +225,7 @@ mod tests {
             let path = Attributes { verb: "get", path: "/metrics", ..Attributes::default() };
             assert!(webhook.call(&jane, &path).await.is_allowed());
             let by = json!(["devs", "system:authenticated"]);
-            let of_resource = json!({
+            let resource_attributes = json!({
                 "namespace": "shop", "verb": "list", "version": "v1", "resource": "pods",
                 "fieldSelector": { "requirements": [{ "key": "spec.nodeName", "operator": "In", "values": ["amber"] }] },
                 "labelSelector": { "requirements": [
@@ -233,7 +234,7 @@ mod tests {
                 ] },
             });
             let expected = [
-                json!({ "user": "jane", groups: by, "resourceAttributes": of_resource }),
+                json!({ "user": "jane", groups: by, "resourceAttributes": resource_attributes }),
                 json!({ "user": "jane", groups: by, "nonResourceAttributes": { "path": "/metrics", "verb": "get" } }),
             ];
             assert_eq!(*sent.lock(), expected);

@@ -149,15 +149,15 @@ fn cluster_binding(role: &str, subjects: &[&str]) -> ClusterRoleBinding {
 /// Parses `group:NAME`, `user:NAME` or `account:NAMESPACE/NAME`.
 fn subject(text: &str) -> Subject {
     let (kind, name) = text.split_once(':').expect("a subject has a kind");
-    let of = |kind: &str| Subject {
+    let subject_of_kind = |kind: &str| Subject {
         api_group: Some(GROUP.into()),
         kind: kind.into(),
         name: name.into(),
         namespace: None,
     };
     match kind {
-        "group" => of("Group"),
-        "user" => of("User"),
+        "group" => subject_of_kind("Group"),
+        "user" => subject_of_kind("User"),
         _ => {
             let (namespace, name) = name.split_once('/').expect("an account has a namespace");
             Subject {
@@ -192,7 +192,8 @@ mod tests {
         let reader = &all.roles[0].rules.as_ref().unwrap()[0];
         assert_eq!(reader.verbs, ["get", "list", "watch"]);
         assert_eq!(reader.resource_names.as_deref().unwrap(), ["extension-apiserver-authentication"]);
-        let dns = all.cluster_role_bindings.iter().find(|of| of.name() == "system:kube-dns").unwrap();
+        let dns =
+            all.cluster_role_bindings.iter().find(|binding| binding.name() == "system:kube-dns").unwrap();
         let subject = &dns.subjects.as_ref().unwrap()[0];
         assert_eq!((subject.namespace.as_deref(), &*subject.name), (Some("kube-system"), "kube-dns"));
     }
@@ -204,7 +205,9 @@ mod tests {
         assert_eq!(names.len(), all.cluster_roles.len());
         let bound: BTreeSet<&str> = all.cluster_role_bindings.iter().map(Object::name).collect();
         assert_eq!(bound.len(), all.cluster_role_bindings.len());
-        assert!(all.cluster_role_bindings.iter().all(|of| names.contains(of.role_ref.name.as_str())));
+        assert!(
+            all.cluster_role_bindings.iter().all(|binding| names.contains(binding.role_ref.name.as_str()))
+        );
         for binding in &all.role_bindings {
             let is_of = |role: &&Role| {
                 role.name() == binding.role_ref.name && role.namespace() == binding.namespace()

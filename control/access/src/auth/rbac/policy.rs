@@ -44,8 +44,9 @@ impl Grant {
         };
         let subject = match self.subject.kind.as_str() {
             "ServiceAccount" => {
-                let of = self.subject.namespace.as_deref().filter(|of| !of.is_empty()).unwrap_or(namespace);
-                format!("{}/{of}", self.subject.name)
+                let account_namespace =
+                    self.subject.namespace.as_deref().filter(|given| !given.is_empty()).unwrap_or(namespace);
+                format!("{}/{account_namespace}", self.subject.name)
             }
             _ => self.subject.name.clone(),
         };
@@ -79,10 +80,10 @@ impl Grants {
                 "User" => self.users.entry(subject.name.as_str().into()).or_default().push(grant),
                 "Group" => self.groups.entry(subject.name.as_str().into()).or_default().push(grant),
                 "ServiceAccount" => {
-                    let of = subject.namespace.as_deref().filter(|of| !of.is_empty());
-                    let of = of.unwrap_or(&binding.namespace);
-                    if !of.is_empty() {
-                        let user = account_user(of, &subject.name);
+                    let account_namespace = subject.namespace.as_deref().filter(|given| !given.is_empty());
+                    let account_namespace = account_namespace.unwrap_or(&binding.namespace);
+                    if !account_namespace.is_empty() {
+                        let user = account_user(account_namespace, &subject.name);
                         self.users.entry(user.into()).or_default().push(grant);
                     }
                 }
@@ -198,12 +199,12 @@ mod tests {
         let here: RoleBinding = object(binding("some", "Role", "peek", subjects));
         let dangling: RoleBinding =
             object(binding("none", "Role", "gone", json!([{ "kind": "User", "name": "jane" }])));
-        let of_cluster: RoleBinding =
+        let to_cluster_role: RoleBinding =
             object(binding("look", "ClusterRole", "look", json!([{ "kind": "User", "name": "joe" }])));
         let mut policy = Policy::default();
         policy.set_cluster_roles([&cluster_role].into_iter());
         policy.set_cluster_bindings([&everywhere].into_iter());
-        policy.set_namespace("shop", [&role].into_iter(), [&here, &dangling, &of_cluster].into_iter());
+        policy.set_namespace("shop", [&role].into_iter(), [&here, &dangling, &to_cluster_role].into_iter());
         policy
     }
 

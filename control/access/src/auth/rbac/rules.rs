@@ -20,7 +20,7 @@ pub struct Rule {
 
 impl Rule {
     pub fn new(source: PolicyRule) -> Self {
-        let allows = |verb: &str| source.verbs.iter().any(|of| of == ANY || of == verb);
+        let allows = |verb: &str| source.verbs.iter().any(|allowed| allowed == ANY || allowed == verb);
         let common = COMMON.iter().enumerate().filter(|(_, verb)| allows(verb));
         Self { common: common.fold(0, |bits, (index, _)| bits | 1 << index), source }
     }
@@ -54,19 +54,19 @@ fn is_resource(rule: &str, attributes: &Attributes<'_>) -> bool {
 }
 
 fn allows_name(names: &[String], name: &str) -> bool {
-    names.is_empty() || names.iter().any(|of| of == name)
+    names.is_empty() || names.iter().any(|allowed| allowed == name)
 }
 
 fn url_covers(rule: &str, path: &str) -> bool {
     rule == path || (rule.ends_with('*') && path.starts_with(rule.trim_end_matches('*')))
 }
 
-fn list(of: Option<&Vec<String>>) -> &[String] {
-    of.map_or(&[], Vec::as_slice)
+fn list(items: Option<&Vec<String>>) -> &[String] {
+    items.map_or(&[], Vec::as_slice)
 }
 
 fn has(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|of| of == ANY || of == wanted)
+    list.iter().any(|item| item == ANY || item == wanted)
 }
 
 /// Rules that together allow everything.
@@ -112,7 +112,7 @@ fn pieces(rule: &PolicyRule) -> Vec<PolicyRule> {
 
 /// Whether `rule` includes all rights of `piece`, which is one of [`pieces`].
 fn covers(rule: &PolicyRule, piece: &PolicyRule) -> bool {
-    let all = |of: &[String], covered: &dyn Fn(&str) -> bool| of.iter().all(|text| covered(text));
+    let all = |texts: &[String], covered: &dyn Fn(&str) -> bool| texts.iter().all(|text| covered(text));
     let names = list(rule.resource_names.as_ref());
     all(&piece.verbs, &|verb| has(&rule.verbs, verb))
         && all(list(piece.api_groups.as_ref()), &|group| has(list(rule.api_groups.as_ref()), group))
@@ -124,14 +124,16 @@ fn covers(rule: &PolicyRule, piece: &PolicyRule) -> bool {
         })
         && (names.is_empty()
             || (!list(piece.resource_names.as_ref()).is_empty()
-                && all(list(piece.resource_names.as_ref()), &|name| names.iter().any(|of| of == name))))
+                && all(list(piece.resource_names.as_ref()), &|name| {
+                    names.iter().any(|allowed| allowed == name)
+                })))
 }
 
 fn covers_resource(rules: &[String], resource: &str) -> bool {
     has(rules, resource)
-        || resource
-            .split_once('/')
-            .is_some_and(|(_, subresource)| rules.iter().any(|of| of.strip_prefix("*/") == Some(subresource)))
+        || resource.split_once('/').is_some_and(|(_, subresource)| {
+            rules.iter().any(|rule| rule.strip_prefix("*/") == Some(subresource))
+        })
 }
 
 /// Lists missing rights as Kubernetes does in an error: one per line, with rules merged that differ only in their verb.

@@ -24,7 +24,7 @@ struct Kubeconfig {
 struct Named<T> {
     name: String,
     #[serde(alias = "context", alias = "cluster", alias = "user")]
-    of: T,
+    value: T,
 }
 
 #[derive(Default, Deserialize)]
@@ -148,7 +148,7 @@ fn content(data: &str, file: &str, dir: &Path) -> Result<Vec<u8>, String> {
 
 fn find<'a, T>(all: &'a [Named<T>], name: &str, kind: &str) -> Result<&'a T, String> {
     let found = all.iter().find(|named| named.name == name);
-    found.map(|named| &named.of).ok_or_else(|| format!("{kind} {name:?} does not exist"))
+    found.map(|named| &named.value).ok_or_else(|| format!("{kind} {name:?} does not exist"))
 }
 
 #[cfg(test)]
@@ -204,8 +204,8 @@ mod tests {
             (json!({}), json!({ "client-certificate-data": "%" }), "what should be base64 is not"),
             (json!({}), json!({ "password": 1234 }), ": a field is missing or of another type"),
         ] {
-            let told = read_with(cluster, user).err().expect("refused");
-            assert!(told.starts_with("cannot use the kubeconfig ") && told.contains(problem), "{told}");
+            let error = read_with(cluster, user).err().expect("refused");
+            assert!(error.starts_with("cannot use the kubeconfig ") && error.contains(problem), "{error}");
         }
     }
 }

@@ -297,7 +297,7 @@ impl TokenIssuer {
         let claims = Token::parse(&token.0).and_then(|token| token.claims::<Claims>());
         let claims = claims.filter(|claims| claims.kubernetes.binding.pod.is_some());
         let claims = claims.ok_or("the token is not bound to a pod")?;
-        if !claims.aud.as_slice().iter().any(|of| of == audience) {
+        if !claims.aud.as_slice().iter().any(|claimed| claimed == audience) {
             return Err(format!("the token is not for the audience {audience}"));
         }
         let namespace = claims.kubernetes.namespace.clone();
@@ -405,7 +405,9 @@ impl TokenIssuer {
                 let value = format!("subject: {}, seconds after warning threshold: {late}", claims.sub);
                 annotate(notes, "stale-token", value);
             }
-        } else if let Some(claims) = token.claims::<LegacyClaims>().filter(|of| of.iss == LEGACY_ISSUER) {
+        } else if let Some(claims) =
+            token.claims::<LegacyClaims>().filter(|claims| claims.iss == LEGACY_ISSUER)
+        {
             add_legacy_notes(&claims, text, is_authenticated, view, notes);
         }
     }

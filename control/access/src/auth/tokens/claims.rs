@@ -52,7 +52,7 @@ static USER: LazyLock<Type> = LazyLock::new(|| {
         ("groups", texts()),
         ("extra", Type::map(Type::String, texts())),
     ];
-    let fields = fields.map(|(name, of)| (name.to_owned(), of)).into();
+    let fields = fields.map(|(name, type_)| (name.to_owned(), type_)).into();
     Type::Object(Arc::new(ObjectType { name: "kubernetes.UserInfo".into(), fields }))
 });
 
@@ -80,8 +80,8 @@ impl Expression {
         Self::compile(source, "user", USER.clone())
     }
 
-    fn compile(source: &str, variable: &str, of: Type) -> Result<Self, String> {
-        let program = Program::compile(source, &[(variable, of)]);
+    fn compile(source: &str, variable: &str, type_: Type) -> Result<Self, String> {
+        let program = Program::compile(source, &[(variable, type_)]);
         let program = program.map_err(|error| error.to_string())?;
         Ok(Self { source: source.into(), program })
     }
@@ -253,7 +253,7 @@ fn value(claims: &Json) -> Value {
         Json::Number(number) => Value::Double(number.as_f64().unwrap_or(f64::NAN)),
         Json::Array(items) => Value::list(items.iter().map(value).collect()),
         Json::Object(fields) => {
-            Value::Map(Arc::new(fields.iter().map(|(name, of)| (Key::text(name), value(of))).collect()))
+            Value::Map(Arc::new(fields.iter().map(|(name, json)| (Key::text(name), value(json))).collect()))
         }
         other => Value::from_json(other),
     }
@@ -269,7 +269,7 @@ fn text(claims: &Json, claim: &str) -> Result<String, String> {
 
 /// Reads a string or a list of strings; empty ones are left out.
 fn texts(found: &Value) -> Result<Vec<String>, String> {
-    let one = |of: &Value| match of {
+    let one = |item: &Value| match item {
         Value::String(text) => Some(text.to_string()),
         _ => None,
     };
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn a_rejected_token_is_reported_with_the_reason() {
-        let told = |mapping: Mapping| mapping.user(&claims()).expect_err("refused");
+        let error_of = |mapping: Mapping| mapping.user(&claims()).expect_err("refused");
         let rule = |source| Rule { expression: over_claims(source), message: "cooks only".into() };
         for (mapping, expected) in [
             (by(claim("name", "")), "oidc: parse username claims \"name\": claim not present"),
@@ -385,7 +385,7 @@ mod tests {
                  failed: cooks only",
             ),
         ] {
-            assert_eq!(told(mapping), expected);
+            assert_eq!(error_of(mapping), expected);
         }
         let unverified = json!({ "email": "a@b", "email_verified": false });
         let refused = by(claim("email", "")).user(&unverified).expect_err("refused");

@@ -118,11 +118,13 @@ impl AuthenticationConfiguration {
             issuer.check(own_issuer, &path.child("issuer"), &mut errors);
             mappings.extend(authenticator.mapping(&path, &mut errors));
             let (path, before) = (path.child("issuer"), &self.jwt[..index]);
-            if before.iter().any(|of| of.issuer.url == issuer.url) {
+            if before.iter().any(|earlier| earlier.issuer.url == issuer.url) {
                 errors.duplicate(&path.child("url"), issuer.url.as_str());
             }
             let discovery_url = issuer.discovery_url.as_str();
-            if !discovery_url.is_empty() && before.iter().any(|of| of.issuer.discovery_url == discovery_url) {
+            if !discovery_url.is_empty()
+                && before.iter().any(|earlier| earlier.issuer.discovery_url == discovery_url)
+            {
                 errors.duplicate(&path.child("discoveryURL"), discovery_url);
             }
         }
@@ -263,7 +265,7 @@ impl JwtAuthenticator {
                         let detail = "may not be specified when claim is set";
                         errors.invalid(&at.child("message"), message.as_str(), detail);
                     }
-                    if before.iter().any(|of| of.claim == *claim) {
+                    if before.iter().any(|earlier| earlier.claim == *claim) {
                         errors.duplicate(&at.child("claim"), claim.as_str());
                     }
                     required.push((claim.clone(), required_value.clone()));
@@ -274,7 +276,7 @@ impl JwtAuthenticator {
                         errors.invalid(&at.child("requiredValue"), required_value.as_str(), detail);
                     }
                     let at = at.child("expression");
-                    if before.iter().any(|of| of.expression == *expression) {
+                    if before.iter().any(|earlier| earlier.expression == *expression) {
                         errors.duplicate(&at, expression.as_str());
                         continue;
                     }
@@ -295,7 +297,7 @@ impl JwtAuthenticator {
             let UserValidationRule { expression, message } = rule;
             if expression.is_empty() {
                 errors.required(&at, "");
-            } else if before.iter().any(|of| of.expression == *expression) {
+            } else if before.iter().any(|earlier| earlier.expression == *expression) {
                 errors.duplicate(&at, expression.as_str());
             } else {
                 let compiled = Expression::of_user(expression).and_then(Expression::condition);
@@ -356,30 +358,30 @@ impl UidMapping {
 fn extra_of(extra: &[ExtraMapping], path: &Path, errors: &mut FieldErrors) -> Vec<(String, Expression)> {
     let mut mapped = Vec::new();
     for (index, ExtraMapping { key, value_expression: source }) in extra.iter().enumerate() {
-        let (at, of_value) = (path.index(index).child("key"), path.index(index).child("valueExpression"));
+        let (at, value_path) = (path.index(index).child("key"), path.index(index).child("valueExpression"));
         domain_prefixed_path(key, &at, errors);
         if key.chars().any(char::is_uppercase) {
             errors.invalid(&at, key.as_str(), "must be lowercase");
         }
         let domain = key.split_once('/').map_or("", |(domain, _)| domain);
-        if ["kubernetes.io", "k8s.io"].iter().any(|of| is_below(domain, of)) {
+        if ["kubernetes.io", "k8s.io"].iter().any(|reserved| is_below(domain, reserved)) {
             let detail = "k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use";
             errors.invalid(&at, key.as_str(), detail);
         }
-        if extra[..index].iter().any(|of| of.key == *key) {
+        if extra[..index].iter().any(|earlier| earlier.key == *key) {
             errors.duplicate(&at, key.as_str());
         } else if source.is_empty() {
-            errors.required(&of_value, "");
+            errors.required(&value_path, "");
         } else {
-            mapped.extend(compile(source, &of_value, errors).map(|expression| (key.clone(), expression)));
+            mapped.extend(compile(source, &value_path, errors).map(|expression| (key.clone(), expression)));
         }
     }
     mapped
 }
 
-/// Whether `domain` is `of` or one of its subdomains.
-fn is_below(domain: &str, of: &str) -> bool {
-    domain.strip_suffix(of).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+/// Whether `domain` is `parent` or one of its subdomains.
+fn is_below(domain: &str, parent: &str) -> bool {
+    domain.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 fn compile(source: &str, path: &Path, errors: &mut FieldErrors) -> Option<Expression> {
@@ -415,8 +417,8 @@ mod tests {
     #[track_caller]
     fn check(config: Value, expected: &str) {
         let read: AuthenticationConfiguration = naru_model::json::from_value(&config).expect("well-formed");
-        let told = read.mappings("https://own").err().unwrap_or_default();
-        assert_eq!(told, expected, "{config}");
+        let error = read.mappings("https://own").err().unwrap_or_default();
+        assert_eq!(error, expected, "{config}");
     }
 
     #[track_caller]

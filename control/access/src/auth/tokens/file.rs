@@ -66,9 +66,9 @@ mod tests {
 
     #[test]
     fn a_malformed_line_of_the_token_file_is_reported_with_its_number() {
-        let told = |text| TokenFile::parse(text).expect_err("not well-formed");
-        assert_eq!(told("t1,jane,1\nt2"), "line 2: must have token, user and uid, and may have groups");
-        assert_eq!(told("t1,jane,1,\"a"), "line 1: a quote is not closed");
-        assert_eq!(told(",jane,1"), "line 1: token and user must not be empty");
+        let error_of = |text| TokenFile::parse(text).expect_err("not well-formed");
+        assert_eq!(error_of("t1,jane,1\nt2"), "line 2: must have token, user and uid, and may have groups");
+        assert_eq!(error_of("t1,jane,1,\"a"), "line 1: a quote is not closed");
+        assert_eq!(error_of(",jane,1"), "line 1: token and user must not be empty");
     }
 }

@@ -158,13 +158,16 @@ impl Oidc {
     /// # Errors
     /// Why the token is rejected.
     pub async fn user(&self, token: &Token<'_>, now: Timestamp) -> Result<User, String> {
-        if !self.algorithms.is_empty() && !self.algorithms.iter().any(|of| of == token.algorithm()) {
+        if !self.algorithms.is_empty()
+            && !self.algorithms.iter().any(|algorithm| algorithm == token.algorithm())
+        {
             return Err(format!("oidc: unexpected signature algorithm {:?}", token.algorithm()));
         }
         let claims: Value = token.claims().ok_or("oidc: malformed claims")?;
         let audiences: Option<Audiences> = serde_json::from_value(claims["aud"].clone()).ok();
-        let is_ours =
-            |audiences: &Audiences| audiences.as_slice().iter().any(|of| self.audiences.contains(of));
+        let is_ours = |audiences: &Audiences| {
+            audiences.as_slice().iter().any(|audience| self.audiences.contains(audience))
+        };
         if !audiences.as_ref().is_some_and(is_ours) {
             return Err("oidc: the token is for another audience".into());
         }

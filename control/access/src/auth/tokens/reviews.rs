@@ -95,9 +95,10 @@ impl TokenReviews {
         if status.authenticated != Some(true) {
             return status.error.filter(|why| !why.is_empty()).map_or(Ok(None), Err);
         }
-        let of_token = status.audiences.filter(|audiences| !audiences.is_empty());
-        let of_token = of_token.as_deref().unwrap_or(own);
-        let audiences: Vec<String> = of_token.iter().filter(|of| audiences.contains(of)).cloned().collect();
+        let token_audiences = status.audiences.filter(|audiences| !audiences.is_empty());
+        let token_audiences = token_audiences.as_deref().unwrap_or(own);
+        let audiences: Vec<String> =
+            token_audiences.iter().filter(|audience| audiences.contains(audience)).cloned().collect();
         let user = user(status.user.unwrap_or_default());
         Ok((!audiences.is_empty()).then_some(AuthenticatedToken { user, audiences }))
     }

@@ -72,9 +72,9 @@ pub(super) fn violations(version: Version, meta: &ObjectMeta, spec: &PodSpec, al
 fn app_armor(meta: &ObjectMeta, spec: &PodSpec) -> Option<Violation> {
     let mut found = Vec::new();
     let is_bad = |type_: &str| type_ != "RuntimeDefault" && type_ != "Localhost";
-    let of_pod = spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
+    let pod_setting = spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     let mut types: BTreeSet<&str> =
-        of_pod.map(|profile| &*profile.type_).filter(|type_| is_bad(type_)).into_iter().collect();
+        pod_setting.map(|profile| &*profile.type_).filter(|type_| is_bad(type_)).into_iter().collect();
     let is_pod = !types.is_empty();
     let mut names = Vec::new();
     for container in containers(spec) {
@@ -183,14 +183,14 @@ fn hosts_of<'a>(container: &AnyContainer<'a>) -> impl Iterator<Item = &'a str> +
         let tcp = probe.tcp_socket.as_ref().and_then(|action| action.host.as_deref());
         http.into_iter().chain(tcp)
     });
-    let of = |handler: &'a LifecycleHandler| {
+    let handler_hosts = |handler: &'a LifecycleHandler| {
         let http = handler.http_get.as_ref().and_then(|action| action.host.as_deref());
         let tcp = handler.tcp_socket.as_ref().and_then(|action| action.host.as_deref());
         http.into_iter().chain(tcp)
     };
     let hooks =
         container.lifecycle.into_iter().flat_map(|hooks| hooks.post_start.iter().chain(&hooks.pre_stop));
-    probes.chain(hooks.flat_map(of))
+    probes.chain(hooks.flat_map(handler_hosts))
 }
 
 fn privileged(spec: &PodSpec) -> Option<Violation> {
@@ -238,8 +238,8 @@ fn se_linux(version: Version, spec: &PodSpec) -> Option<Violation> {
         sets_role |= is_set(&options.role);
         !is_allowed || is_set(&options.user) || is_set(&options.role)
     };
-    let of_pod = spec.security_context.as_ref().and_then(|context| context.se_linux_options.as_ref());
-    let is_pod = of_pod.is_some_and(&mut is_bad);
+    let pod_setting = spec.security_context.as_ref().and_then(|context| context.se_linux_options.as_ref());
+    let is_pod = pod_setting.is_some_and(&mut is_bad);
     let mut names = Vec::new();
     for container in containers(spec) {
         if container.security.and_then(|context| context.se_linux_options.as_ref()).is_some_and(&mut is_bad) {
@@ -269,8 +269,8 @@ fn sysctls(version: Version, spec: &PodSpec) -> Option<Violation> {
 }
 
 fn windows_host_process(spec: &PodSpec) -> Option<Violation> {
-    let of_pod = spec.security_context.as_ref().and_then(|context| context.windows_options.as_ref());
-    let is_pod = of_pod.is_some_and(|options| options.host_process == Some(true));
+    let pod_setting = spec.security_context.as_ref().and_then(|context| context.windows_options.as_ref());
+    let is_pod = pod_setting.is_some_and(|options| options.host_process == Some(true));
     let names = those_with(spec, |context| {
         let options = context.and_then(|context| context.windows_options.as_ref());
         options.is_some_and(|options| options.host_process == Some(true))

@@ -97,8 +97,8 @@ pub(super) fn bad_seccomp(spec: &PodSpec) -> Option<Violation> {
         }
         is_bad
     };
-    let of_pod = spec.security_context.as_ref().and_then(|context| context.seccomp_profile.as_ref());
-    let is_pod = of_pod.is_some_and(|profile| is_bad(&profile.type_));
+    let pod_profile = spec.security_context.as_ref().and_then(|context| context.seccomp_profile.as_ref());
+    let is_pod = pod_profile.is_some_and(|profile| is_bad(&profile.type_));
     let mut names = Vec::new();
     for container in containers(spec) {
         let profile = container.security.and_then(|context| context.seccomp_profile.as_ref());

@@ -87,14 +87,14 @@ impl Policy {
             rule("audit", Level::Privileged),
             rule("warn", Level::Privileged),
         );
-        let of = |(level, version): (Option<Level>, Option<Version>)| Rule {
+        let rule = |(level, version): (Option<Level>, Option<Version>)| Rule {
             level: level.unwrap_or(Rule::NONE.level),
             version: version.unwrap_or(Rule::NONE.version),
         };
-        let enforced = of(enforce);
+        let enforced = rule(enforce);
         let inherit = |(level, version): (Option<Level>, Option<Version>)| match (level, version) {
             (None, None) => enforced,
-            given => of(given),
+            given => rule(given),
         };
         Self { enforce: enforced, audit: inherit(audit), warn: inherit(warn) }
     }

@@ -114,9 +114,9 @@ fn restricted_type(volume: &Volume) -> Option<&'static str> {
 
 fn non_root(spec: &PodSpec) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
-    let of_pod = spec.security_context.as_ref().and_then(|context| context.run_as_non_root);
+    let pod_setting = spec.security_context.as_ref().and_then(|context| context.run_as_non_root);
     let bad = those_with(spec, |context| context.and_then(|context| context.run_as_non_root) == Some(false));
-    let who = setters(of_pod == Some(false), &bad);
+    let who = setters(pod_setting == Some(false), &bad);
     if !who.is_empty() {
         return Some(Violation::new(
             REASON,
@@ -124,7 +124,7 @@ fn non_root(spec: &PodSpec) -> Option<Violation> {
         ));
     }
     let silent = those_with(spec, |context| context.and_then(|context| context.run_as_non_root).is_none());
-    (of_pod.is_none() && !silent.is_empty()).then(|| {
+    (pod_setting.is_none() && !silent.is_empty()).then(|| {
         Violation::new(
             REASON,
             format!("pod or {} must set securityContext.runAsNonRoot=true", named(&silent)),

@@ -107,7 +107,7 @@ impl Binding {
     }
 
     pub fn has_action(&self, action: &str) -> bool {
-        self.actions.iter().any(|of| of == action)
+        self.actions.iter().any(|own| own == action)
     }
 }
 
@@ -128,11 +128,11 @@ pub(super) fn invocations<'a, R>(
     for Hook { policy, bindings } in hooks {
         let mut misconfigured = |binding: Option<&'a Binding>, problem: String| {
             if !policy.is_optional {
-                let of = if binding.is_some() { "binding" } else { "policy" };
+                let subject = if binding.is_some() { "binding" } else { "policy" };
                 broken.push(Misconfigured {
                     policy: &policy.name,
                     binding: binding.map(|binding| &*binding.name),
-                    problem: format!("failed to configure {of}: {problem}"),
+                    problem: format!("failed to configure {subject}: {problem}"),
                 });
             }
         };

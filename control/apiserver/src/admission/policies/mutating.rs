@@ -38,8 +38,8 @@ impl Rules {
     pub fn compile(spec: &MutatingAdmissionPolicySpec, environment: Environment) -> Self {
         let environment = Environment { makes_patches: true, ..environment };
         let mutations = spec.mutations.iter().flatten().map(|mutation| {
-            let apply = mutation.apply_configuration.as_ref().and_then(|of| of.expression.as_deref());
-            let patch = mutation.json_patch.as_ref().and_then(|of| of.expression.as_deref());
+            let apply = mutation.apply_configuration.as_ref().and_then(|apply| apply.expression.as_deref());
+            let patch = mutation.json_patch.as_ref().and_then(|patch| patch.expression.as_deref());
             let source = apply.or(patch).unwrap_or_default();
             match mutation.patch_type.as_str() {
                 "JSONPatch" => {
@@ -56,11 +56,11 @@ impl Rules {
 }
 
 impl Mutation {
-    /// Applies the mutation to `live`, an object of type `of`.
+    /// Applies the mutation to `live`, an object of type `object_type`.
     ///
     /// # Errors
     /// Why it cannot be applied, in Kubernetes' words.
-    fn applied(&self, input: &Input, live: Json, of: &ObjectType) -> Result<Json, String> {
+    fn applied(&self, input: &Input, live: Json, object_type: &ObjectType) -> Result<Json, String> {
         let mut budget = Budget::new(POLICY_STEPS);
         match self {
             Self::Apply(expression) => {
@@ -70,7 +70,7 @@ impl Mutation {
                 for field in ["apiVersion", "kind"] {
                     config[field] = live[field].clone();
                 }
-                of.overlay(live, &config).map_err(|error| format!("error applying patch: {error}"))
+                object_type.overlay(live, &config).map_err(|error| format!("error applying patch: {error}"))
             }
             Self::Patch(expression) => {
                 let value = expression.evaluate(input, &mut budget).map_err(|failure| failure.to_string())?;
@@ -189,11 +189,11 @@ pub(in crate::admission) fn mutate(
             continue;
         }
         let Some(before) = facts.object else { continue };
-        let of = type_of(request, served);
+        let object_type = type_of(request, served);
         let mut after = before.clone();
         for mutation in &policy.rules.mutations {
             let input = policy.input(input.clone().with_object(&after), param.as_ref());
-            match mutation.applied(&input, after.clone(), &of) {
+            match mutation.applied(&input, after.clone(), &object_type) {
                 Ok(made) => after = made,
                 Err(problem) => misbehaves(problem),
             }
@@ -224,22 +224,22 @@ fn type_of(request: &AdmissionRequest<'_>, served: &Served) -> ObjectType {
     match request.shape {
         Shape::Whole => served.object_type().clone(),
         Shape::Scale | Shape::Message(_) => {
-            let of = request.type_of(served);
-            ObjectType::builtin(&merge_keys::type_name(of.group, of.version, of.kind))
+            let type_ = request.type_of(served);
+            ObjectType::builtin(&merge_keys::type_name(type_.group, type_.version, type_.kind))
         }
     }
 }
 
 fn denied(request: &AdmissionRequest<'_>, name: &str, broken: &[Misconfigured<'_>]) -> ApiError {
-    let tell = |of: &Misconfigured<'_>| match of.binding {
+    let describe = |entry: &Misconfigured<'_>| match entry.binding {
         Some(binding) => {
-            format!("policy '{}' with binding '{binding}' denied request: {}", of.policy, of.problem)
+            format!("policy '{}' with binding '{binding}' denied request: {}", entry.policy, entry.problem)
         }
-        None => format!("policy {:?} denied request: {}", of.policy, of.problem),
+        None => format!("policy {:?} denied request: {}", entry.policy, entry.problem),
     };
-    let messages: Vec<String> = broken.iter().map(tell).collect();
+    let messages: Vec<String> = broken.iter().map(describe).collect();
     let mut status = rejection(request, name, &messages, false);
-    if broken.first().is_some_and(|of| !of.problem.starts_with("failed to configure ")) {
+    if broken.first().is_some_and(|entry| !entry.problem.starts_with("failed to configure ")) {
         status.reason = Some("Invalid".into());
     }
     ApiError::Denied(Box::new(status))

@@ -37,7 +37,7 @@ struct Cached<R>(ArcSwapOption<Compiled<R>>);
 
 struct Compiled<R> {
     /// The revisions of policies and bindings from which `hooks` were compiled.
-    of: [Contents; 2],
+    contents: [Contents; 2],
     /// All policies with their revisions, so that unchanged ones are not compiled again.
     policies: Vec<(Revision, Arc<Policy<R>>)>,
     hooks: Hooks<R>,
@@ -65,11 +65,11 @@ impl Policies {
             || {
                 let bindings =
                     view.list::<ValidatingAdmissionPolicyBinding>(&Scope::all(VALIDATING_BINDINGS));
-                let bind = |of: &Arc<ValidatingAdmissionPolicyBinding>| {
-                    let spec = &of.spec;
+                let bind = |binding: &Arc<ValidatingAdmissionPolicyBinding>| {
+                    let spec = &binding.spec;
                     let actions = &spec.validation_actions;
                     let (resources, params) = (spec.match_resources.as_ref(), spec.param_ref.as_ref());
-                    (spec.policy_name.clone(), Binding::new(of.name(), resources, params, actions))
+                    (spec.policy_name.clone(), Binding::new(binding.name(), resources, params, actions))
                 };
                 bindings.iter().map(bind).collect()
             },
@@ -89,11 +89,11 @@ impl Policies {
             },
             || {
                 let bindings = view.list::<MutatingAdmissionPolicyBinding>(&Scope::all(MUTATING_BINDINGS));
-                let bind = |of: &Arc<MutatingAdmissionPolicyBinding>| {
-                    let spec = of.spec.as_ref()?;
+                let bind = |binding: &Arc<MutatingAdmissionPolicyBinding>| {
+                    let spec = binding.spec.as_ref()?;
                     let (resources, params) = (spec.match_resources.as_ref(), spec.param_ref.as_ref());
                     let policy = spec.policy_name.clone()?;
-                    Some((policy, Binding::new(of.name(), resources, params, &[])))
+                    Some((policy, Binding::new(binding.name(), resources, params, &[])))
                 };
                 bindings.iter().filter_map(bind).collect()
             },
@@ -109,17 +109,17 @@ impl<R> Cached<R> {
         compile: impl Fn(&T) -> Policy<R>,
         bind: impl FnOnce() -> Vec<(String, Binding)>,
     ) -> Option<Hooks<R>> {
-        let of = [view.contents(policies)?, view.contents(bindings)?];
+        let contents = [view.contents(policies)?, view.contents(bindings)?];
         let last = self.0.load();
         if let Some(compiled) = &*last
-            && compiled.of == of
+            && compiled.contents == contents
         {
             return Some(compiled.hooks.clone());
         }
         let compiled_before = |revision: Revision, name: &str| {
             let known = last.iter().flat_map(|last| &last.policies);
             known
-                .filter(|(of, policy)| *of == revision && policy.name == name)
+                .filter(|(compiled_at, policy)| *compiled_at == revision && policy.name == name)
                 .map(|(_, policy)| policy.clone())
                 .next()
         };
@@ -138,7 +138,8 @@ impl<R> Cached<R> {
         let mut bindings = bind();
         let mut hooks = Vec::new();
         for (_, policy) in &compiled {
-            let (own, others) = bindings.into_iter().partition(|(of, _)| *of == policy.name);
+            let (own, others) =
+                bindings.into_iter().partition(|(policy_name, _)| *policy_name == policy.name);
             bindings = others;
             let own: Vec<Binding> = Vec::into_iter(own).map(|(_, binding)| binding).collect();
             if !own.is_empty() {
@@ -146,7 +147,7 @@ impl<R> Cached<R> {
             }
         }
         let hooks = Arc::new(hooks);
-        self.0.store(Some(Arc::new(Compiled { of, policies: compiled, hooks: hooks.clone() })));
+        self.0.store(Some(Arc::new(Compiled { contents, policies: compiled, hooks: hooks.clone() })));
         Some(hooks)
     }
 }

@@ -426,5 +426,8 @@ async fn a_mutating_policy_applies_to_pod_bindings() {
     let entry = client.store().snapshot().get(&Key::new("pods", "shop", "web")).expect("the pod");
     let pod: std::sync::Arc<Pod> = entry.typed().expect("typed");
     assert_eq!(pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()), Some("amber-b"));
-    assert_eq!(pod.metadata.annotations.as_ref().map(|of| of["moved"].as_str()), Some("yes"));
+    assert_eq!(
+        pod.metadata.annotations.as_ref().map(|annotations| annotations["moved"].as_str()),
+        Some("yes")
+    );
 }

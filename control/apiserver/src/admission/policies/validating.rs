@@ -211,9 +211,12 @@ pub(in crate::admission) fn validate(
             (FAILURE_ANNOTATION.to_owned(), naru_model::json::to_go_text(&failures))
         });
     }
-    let broken = broken.into_iter().map(|of| {
-        let with = of.binding.map(|binding| format!(" with binding '{binding}'")).unwrap_or_default();
-        (format!("ValidatingAdmissionPolicy '{}'{with} denied request: {}", of.policy, of.problem), None)
+    let broken = broken.into_iter().map(|entry| {
+        let with = entry.binding.map(|binding| format!(" with binding '{binding}'")).unwrap_or_default();
+        (
+            format!("ValidatingAdmissionPolicy '{}'{with} denied request: {}", entry.policy, entry.problem),
+            None,
+        )
     });
     denials.extend(broken);
     let Some((message, reason)) = denials.into_iter().next() else { return Ok(()) };

@@ -149,16 +149,16 @@ fn charged(
         }
     }
     if !exceeded.is_empty() {
-        let of = |amounts: &Resources| {
+        let describe = |amounts: &Resources| {
             let amount = |name: &str| amounts.get(name).copied().unwrap_or_default();
             let texts = exceeded.iter().map(|name| format!("{name}={}", amount(name)));
             texts.collect::<Vec<_>>().join(",")
         };
         return Err(format!(
             "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
-            of(requested),
-            of(&before),
-            of(&hard)
+            describe(requested),
+            describe(&before),
+            describe(&hard)
         ));
     }
     if used == in_use(quota) {

@@ -39,7 +39,7 @@ struct Queue {
     /// The in-flight transactions that build on each other. The lock is held only briefly.
     chain: Mutex<Chain>,
     /// Notified whenever a transaction has finished.
-    ended: Notify,
+    finished: Notify,
 }
 
 /// In-flight transactions that build on each other.
@@ -54,7 +54,7 @@ struct Chain {
     objects: BTreeSet<Key>,
     /// Counts of all proposed transactions, and of all finished ones.
     proposed: u64,
-    ended: u64,
+    finished: u64,
 }
 
 /// A quota as an in-flight transaction will leave it.
@@ -126,14 +126,14 @@ impl QuotaTurn<'_> {
         let proposed = queue.chain().proposed;
         drop(self);
         loop {
-            let ended = queue.ended.notified();
-            tokio::pin!(ended);
-            // From here on `ended` notices every notification.
-            ended.as_mut().enable();
-            if queue.chain().ended >= proposed {
+            let finished = queue.finished.notified();
+            tokio::pin!(finished);
+            // From here on `finished` notices every notification.
+            finished.as_mut().enable();
+            if queue.chain().finished >= proposed {
                 return;
             }
-            ended.await;
+            finished.await;
         }
     }
 
@@ -171,7 +171,7 @@ impl PendingWrite {
 impl Drop for PendingWrite {
     fn drop(&mut self) {
         let mut chain = self.queue.chain();
-        chain.ended += 1;
+        chain.finished += 1;
         if chain.number == self.number {
             chain.in_flight -= 1;
             // The chain ends when nothing is in flight or a transaction failed: the next writer starts from
@@ -184,6 +184,6 @@ impl Drop for PendingWrite {
             }
         }
         drop(chain);
-        self.queue.ended.notify_waiters();
+        self.queue.finished.notify_waiters();
     }
 }

@@ -214,7 +214,7 @@ impl<'a> AdmissionRequest<'a> {
         match self.shape {
             Shape::Whole | Shape::Message(_) => self.call.served.convert_from(served, &value),
             Shape::Scale => {
-                let replicas = value["spec"]["replicas"].as_i64().and_then(|of| i32::try_from(of).ok());
+                let replicas = value["spec"]["replicas"].as_i64().and_then(|count| i32::try_from(count).ok());
                 let mut object = before.boxed();
                 self.call.served.kind.set_scale(&mut *object, replicas.unwrap_or(0));
                 Ok(object)
@@ -229,7 +229,7 @@ impl<'a> AdmissionRequest<'a> {
                 Type { group: served.info.group, version: served.info.version, kind: served.info.kind }
             }
             Shape::Scale => Type { group: "autoscaling", version: "v1", kind: "Scale" },
-            Shape::Message(of) => of,
+            Shape::Message(type_) => type_,
         }
     }
 }

@@ -132,8 +132,8 @@ pub(super) fn shown(
     Ok(value)
 }
 
-fn kind(of: &Type<'_>) -> Value {
-    json!({ "group": of.group, "version": of.version, "kind": of.kind })
+fn kind(type_: &Type<'_>) -> Value {
+    json!({ "group": type_.group, "version": type_.version, "kind": type_.kind })
 }
 
 fn resource(served: &Served) -> Value {
@@ -181,7 +181,8 @@ pub(super) fn read_response(
         }
     }
     let patch = text(response.get("patch"));
-    let patch_type = response.get("patchType").filter(|of| !of.is_null()).map(|of| text(Some(of)));
+    let patch_type =
+        response.get("patchType").filter(|value| !value.is_null()).map(|value| text(Some(value)));
     if version == "v1" {
         check_patch(&patch, patch_type.as_deref(), is_mutating)?;
     }
@@ -325,10 +326,10 @@ mod tests {
     fn v1beta1_webhook_responses_need_no_uid_or_patch_type() {
         let patch = BASE64.encode(r#"[{"op":"remove","path":"/spec"}]"#);
         let response = json!({ "response": { "allowed": true, "patch": patch, "patchType": "Merge" } });
-        let of_mutating = read_response(response.clone(), "v1beta1", "a", true).expect("it can be read");
-        assert_eq!(of_mutating.patch, Some(json!([{ "op": "remove", "path": "/spec" }])));
-        let of_validating = read_response(response, "v1beta1", "a", false).expect("it can be read");
-        assert!(of_validating.is_allowed && of_validating.patch.is_none());
+        let mutating = read_response(response.clone(), "v1beta1", "a", true).expect("it can be read");
+        assert_eq!(mutating.patch, Some(json!([{ "op": "remove", "path": "/spec" }])));
+        let validating = read_response(response, "v1beta1", "a", false).expect("it can be read");
+        assert!(validating.is_allowed && validating.patch.is_none());
     }
 
     #[test]

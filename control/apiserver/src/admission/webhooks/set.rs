@@ -29,7 +29,7 @@ struct Cached(ArcSwapOption<Compiled>);
 
 struct Compiled {
     /// The revision of the configurations from which `hooks` were compiled.
-    of: Contents,
+    contents: Contents,
     hooks: Hooks,
 }
 
@@ -58,14 +58,14 @@ impl Webhooks {
 
 impl Cached {
     fn load(&self, view: &Snapshot, resource: &str, compile: impl FnOnce() -> Vec<Hook>) -> Option<Hooks> {
-        let of = view.contents(resource)?;
+        let contents = view.contents(resource)?;
         if let Some(compiled) = &*self.0.load()
-            && compiled.of == of
+            && compiled.contents == contents
         {
             return Some(compiled.hooks.clone());
         }
         let hooks = Hooks::new(compile());
-        self.0.store(Some(Arc::new(Compiled { of, hooks: hooks.clone() })));
+        self.0.store(Some(Arc::new(Compiled { contents, hooks: hooks.clone() })));
         Some(hooks)
     }
 }

@@ -160,7 +160,7 @@ impl Follower {
             }
             Err(_) => (),
         }
-        self.tell(&service, &remote).await;
+        self.report_availability(&service, &remote).await;
         Arc::new(remote)
     }
 
@@ -198,7 +198,7 @@ impl Follower {
     }
 
     /// Updates the condition `Available` of the APIService if it has changed.
-    async fn tell(&self, service: &APIService, remote: &Remote) {
+    async fn report_availability(&self, service: &APIService, remote: &Remote) {
         let (status, reason, message) = match &remote.resources {
             Ok(_) => ("True", "Passed", "all checks passed"),
             Err(why) => ("False", why.reason, why.message.as_str()),

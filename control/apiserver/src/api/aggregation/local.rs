@@ -12,7 +12,7 @@ use naru_store::Scope;
 
 use crate::api::discovery::priorities;
 
-/// The label that tells who maintains an APIService: `onstart` for built-in groups, `true` for those of
+/// The label that states who maintains an APIService: `onstart` for built-in groups, `true` for those of
 /// custom resources.
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// The group of APIServices. As in Kubernetes, it has no APIService of its own.
@@ -34,8 +34,9 @@ pub(super) async fn reconcile(client: &ApiClient) {
             stale.push(entry.typed::<APIService>());
         }
     }
-    let made =
-        wanted.into_iter().map(|(name, of)| async move { client.create(&local(name, of)).await.map(drop) });
+    let made = wanted.into_iter().map(|(name, group_version)| async move {
+        client.create(&local(name, group_version)).await.map(drop)
+    });
     let removed = stale.into_iter().flatten().map(|service| async move {
         let options = Delete { uid: Some(service.uid().into()), ..Delete::default() };
         client.delete::<APIService>("", service.name(), options).await.map(drop)

@@ -156,14 +156,16 @@ fn endpoint(store: &Store, namespace: &str, name: &str, port: i32) -> Result<(St
     if let Some(external) = spec.external_name.filter(|_| spec.type_.as_deref() == Some("ExternalName")) {
         return Ok((external, port as u16));
     }
-    let found = spec.ports.iter().flatten().find(|of| of.port == port);
+    let found = spec.ports.iter().flatten().find(|offered| offered.port == port);
     let Some(found) = found else {
         let message = format!("{place} is not listening on port {port}");
         return Err(Unavailable::new("ServicePortError", message));
     };
     let port_name = found.name.clone().unwrap_or_default();
     // Filtered by labels first, since a namespace may have many slices, and every request comes here.
-    let is_own = |slice: &Arc<Entry>| slice.meta.labels.get(SERVICE_NAME).is_some_and(|of| of == name);
+    let is_own = |slice: &Arc<Entry>| {
+        slice.meta.labels.get(SERVICE_NAME).is_some_and(|service_name| service_name == name)
+    };
     let slices = view.range(&Scope::namespace(SLICES, namespace), None).filter(is_own);
     let mut slices = slices.filter_map(|slice| slice.typed::<EndpointSlice>().ok()).peekable();
     if slices.peek().is_none() {
@@ -183,9 +185,11 @@ fn ready(slice: &EndpointSlice, port_name: &str) -> Vec<(String, u16)> {
     let mut ports = ports.filter(|port| port.name.as_deref().unwrap_or_default() == port_name);
     let port = ports.find_map(|port| u16::try_from(port.port?).ok());
     let Some(port) = port else { return Vec::new() };
-    let is_ready = |of: &&Endpoint| of.conditions.as_ref().and_then(|of| of.ready).unwrap_or(true);
+    let is_ready = |endpoint: &&Endpoint| {
+        endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
+    };
     let endpoints = slice.endpoints.iter().flatten().filter(is_ready);
-    endpoints.filter_map(|of| Some((of.addresses.first()?.clone(), port))).collect()
+    endpoints.filter_map(|endpoint| Some((endpoint.addresses.first()?.clone(), port))).collect()
 }
 
 /// Sets the headers that identify the user, after removing any such headers sent by the client.

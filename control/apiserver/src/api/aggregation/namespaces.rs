@@ -188,9 +188,9 @@ impl OtherServers for RemoteNamespaces {
         Box::pin(async move {
             let mut found = RemainingContent::default();
             let resources = self.deletable(versions, &mut found);
-            let mut told: FuturesUnordered<_> =
+            let mut deletions: FuturesUnordered<_> =
                 resources.iter().map(|resource| self.empty_one(resource, namespace)).collect();
-            while let Some(one) = told.next().await {
+            while let Some(one) = deletions.next().await {
                 found.failures.extend(one.failures);
                 found.remaining.extend(one.remaining);
                 for (finalizer, count) in one.finalizers {
@@ -228,9 +228,9 @@ fn request(path: &str) -> RemoteRequest<'_> {
 
 /// The message of a server's `Status`, or that of Go's client for other responses.
 pub(super) fn rejection(status: StatusCode, body: &[u8], verb: &str, resource: &str) -> String {
-    let told: Value = serde_json::from_slice(body).unwrap_or_default();
-    if told["kind"] == "Status"
-        && let Some(message) = told["message"].as_str()
+    let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
+    if parsed["kind"] == "Status"
+        && let Some(message) = parsed["message"].as_str()
     {
         return message.into();
     }
@@ -262,19 +262,19 @@ mod tests {
     #[test]
     fn a_refused_delete_has_the_message_of_the_server_or_that_of_go() {
         let status = br#"{"kind":"Status","message":"carts are locked"}"#;
-        let told = |code, body: &[u8]| rejection(code, body, "delete", "carts.shop.example.com");
-        assert_eq!(told(StatusCode::FORBIDDEN, status), "carts are locked");
+        let message = |code, body: &[u8]| rejection(code, body, "delete", "carts.shop.example.com");
+        assert_eq!(message(StatusCode::FORBIDDEN, status), "carts are locked");
         assert_eq!(
-            told(StatusCode::SERVICE_UNAVAILABLE, b"gone"),
+            message(StatusCode::SERVICE_UNAVAILABLE, b"gone"),
             "the server is currently unable to handle the request (delete carts.shop.example.com)"
         );
         assert_eq!(
-            told(StatusCode::INTERNAL_SERVER_ERROR, b"oh \"no\""),
+            message(StatusCode::INTERNAL_SERVER_ERROR, b"oh \"no\""),
             "an error on the server (\"oh \\\"no\\\"\") has prevented the request from succeeding (delete \
              carts.shop.example.com)"
         );
         assert_eq!(
-            told(StatusCode::IM_A_TEAPOT, b""),
+            message(StatusCode::IM_A_TEAPOT, b""),
             "the server responded with the status code 418 but did not return more information (delete \
              carts.shop.example.com)"
         );

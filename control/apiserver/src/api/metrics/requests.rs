@@ -44,7 +44,7 @@ struct ResponseLabels {
     kind: RequestKind,
 }
 
-/// How a request has ended.
+/// The outcome of a request.
 #[derive(Debug, Default)]
 pub struct RequestEnd {
     pub code: u16,
@@ -163,10 +163,10 @@ impl RequestMetrics {
 
     fn series(&self, labels: &ResponseLabels) -> Series {
         let is_timed = !matches!(labels.kind.verb, "WATCH" | "CONNECT");
-        let of = |histograms: &Histograms| histograms.get_or_create_owned(&labels.kind);
+        let series_in = |histograms: &Histograms| histograms.get_or_create_owned(&labels.kind);
         Series {
             requests: self.requests.get_or_create_owned(labels),
-            durations: is_timed.then(|| (of(&self.durations), of(&self.sli_durations))),
+            durations: is_timed.then(|| (series_in(&self.durations), series_in(&self.sli_durations))),
         }
     }
 
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn series_are_bounded_and_those_of_deleted_resources_make_room() {
+    fn series_are_bounded_and_those_of_deleted_resources_free_capacity() {
         let fixture = Fixture::new();
         for index in 0..MAX_COMBINATIONS + 5 {
             fixture.get("coupons", &index.to_string(), Duration::ZERO, code(403));

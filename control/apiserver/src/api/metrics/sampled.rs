@@ -141,7 +141,7 @@ mod tests {
             r#"apiserver_storage_objects{resource="pods"} 0"#,
             r#"naru_task_failures_total{task="scheduler"} 2"#,
         ] {
-            assert!(page.lines().any(|of| of == line), "{line} in {page}");
+            assert!(page.lines().any(|actual| actual == line), "{line} in {page}");
         }
     }
 }

@@ -73,6 +73,6 @@ fn path_item(writer: &Writer<'_>, subresource: &str, methods: &[&str], has_path:
     if has_path {
         parameters.push(writer.path_parameter("path", "path to the resource"));
     }
-    parameters.extend(self::parameters(subresource).iter().map(|of| writer.parameter(of)));
+    parameters.extend(self::parameters(subresource).iter().map(|parameter| writer.parameter(parameter)));
     with_parameters(item, parameters)
 }

@@ -19,8 +19,8 @@ type Name = (&'static str, String);
 pub fn part(document: &Value, group: &str, version: &str) -> Option<Value> {
     let prefix = format!("/apis/{group}/{version}/");
     let paths = document.as_object()?.get("paths")?.as_object()?;
-    let of_group = paths.iter().filter(|(path, item)| path.starts_with(&prefix) && item.is_object());
-    let paths: Map<String, Value> = of_group.map(|(path, item)| (path.clone(), item.clone())).collect();
+    let group_paths = paths.iter().filter(|(path, item)| path.starts_with(&prefix) && item.is_object());
+    let paths: Map<String, Value> = group_paths.map(|(path, item)| (path.clone(), item.clone())).collect();
     Some(with_meant(paths, document))
 }
 
@@ -302,8 +302,8 @@ mod tests {
         });
         add(&mut document, &part);
         assert_eq!(keys(&document["definitions"]), ["DeleteOptions"]);
-        let of = document["definitions"]["DeleteOptions"][KINDS].as_array().expect("kinds");
-        assert_eq!(of.len(), 2, "{of:?}");
+        let kinds = document["definitions"]["DeleteOptions"][KINDS].as_array().expect("kinds");
+        assert_eq!(kinds.len(), 2, "{kinds:?}");
     }
 
     #[test]

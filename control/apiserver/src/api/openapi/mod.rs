@@ -38,8 +38,8 @@ impl Dialect {
 /// document of a path.
 pub fn v3_index<E>(served: &[Arc<Served>], hash: &dyn Fn(&str) -> Result<String, E>) -> Result<Value, E> {
     let mut paths = Map::new();
-    let of_resources = served.iter().map(|resource| group_version_path(resource));
-    for path in of_resources.chain(roots::document_paths(served)) {
+    let resource_paths = served.iter().map(|resource| group_version_path(resource));
+    for path in resource_paths.chain(roots::document_paths(served)) {
         if paths.contains_key(&path) {
             continue;
         }
@@ -208,15 +208,15 @@ mod tests {
             "io.k8s.apimachinery.pkg.api.resource.Quantity",
         );
         let v2 = v2_document(naru_kinds::builtin().all());
-        let told = json!({ "type": "string", "format": "int-or-string" });
-        assert_eq!(types(&v2, "definitions", either), told);
+        let expected = json!({ "type": "string", "format": "int-or-string" });
+        assert_eq!(types(&v2, "definitions", either), expected);
         assert_eq!(types(&v2, "definitions", quantity), json!({ "type": "string" }));
         let schemas = &document("apps")["components"];
-        let told =
+        let expected =
             json!({ "oneOf": [{ "type": "integer" }, { "type": "string" }], "format": "int-or-string" });
-        assert_eq!(types(schemas, "schemas", either), told);
-        let told = json!({ "oneOf": [{ "type": "string" }, { "type": "number" }] });
-        assert_eq!(types(schemas, "schemas", quantity), told);
+        assert_eq!(types(schemas, "schemas", either), expected);
+        let expected = json!({ "oneOf": [{ "type": "string" }, { "type": "number" }] });
+        assert_eq!(types(schemas, "schemas", quantity), expected);
     }
 
     #[test]
@@ -273,9 +273,9 @@ mod tests {
         let document = v2_document(naru_kinds::builtin().all());
         let names = |path: &str, method: &str| -> Vec<String> {
             let item = &document["paths"][path];
-            let of = if method.is_empty() { item } else { &item[method] };
-            let parameters = of["parameters"].as_array().unwrap_or_else(|| panic!("{path} {method}"));
-            parameters.iter().filter_map(|of| of["name"].as_str().map(str::to_owned)).collect()
+            let owner = if method.is_empty() { item } else { &item[method] };
+            let parameters = owner["parameters"].as_array().unwrap_or_else(|| panic!("{path} {method}"));
+            parameters.iter().filter_map(|parameter| parameter["name"].as_str().map(str::to_owned)).collect()
         };
         let pods = "/api/v1/namespaces/{namespace}/pods";
         assert_eq!(names(pods, ""), ["namespace", "pretty"]);

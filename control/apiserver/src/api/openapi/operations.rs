@@ -79,7 +79,7 @@ pub(super) fn content(types: &[&str], schema: &Value) -> Map<String, Value> {
 
 /// A path with its operations. As in Kubernetes, parameters that all operations share belong to the path, and
 /// are sorted by name: that sets the order of arguments in generated clients.
-pub(super) fn with_parameters(mut operations: Map<String, Value>, mut of_path: Vec<Value>) -> Value {
+pub(super) fn with_parameters(mut operations: Map<String, Value>, mut path_parameters: Vec<Value>) -> Value {
     let takes = |operation: &Value, name: &Value| {
         let list = operation["parameters"].as_array();
         list.is_some_and(|list| list.iter().any(|parameter| parameter["name"] == *name))
@@ -91,7 +91,7 @@ pub(super) fn with_parameters(mut operations: Map<String, Value>, mut of_path: V
     let shared: Vec<Value> = first.into_iter().flatten().filter(is_shared).cloned().collect();
     for operation in operations.values_mut().filter_map(Value::as_object_mut) {
         let Some(Value::Array(own)) = operation.get_mut("parameters") else { continue };
-        own.retain(|parameter| !shared.iter().any(|of| of["name"] == parameter["name"]));
+        own.retain(|parameter| !shared.iter().any(|common| common["name"] == parameter["name"]));
         sort_by_name(own);
         // An empty list is left out, since Go's types drop it as well, and documents are compared after
         // passing through these.
@@ -99,10 +99,10 @@ pub(super) fn with_parameters(mut operations: Map<String, Value>, mut of_path: V
             operation.remove("parameters");
         }
     }
-    of_path.extend(shared);
-    sort_by_name(&mut of_path);
-    if !of_path.is_empty() {
-        operations.insert("parameters".into(), of_path.into());
+    path_parameters.extend(shared);
+    sort_by_name(&mut path_parameters);
+    if !path_parameters.is_empty() {
+        operations.insert("parameters".into(), path_parameters.into());
     }
     operations.into()
 }
@@ -137,8 +137,8 @@ impl Writer<'_> {
     }
 
     fn subresource(&self, name: &str) -> Value {
-        let of = Subresource::new(self.resource.info, name);
-        let type_name = match of.kind {
+        let described = Subresource::new(self.resource.info, name);
+        let type_name = match described.kind {
             "Scale" => "io.k8s.api.autoscaling.v1.Scale",
             "Eviction" => "io.k8s.api.policy.v1.Eviction",
             "Binding" => "io.k8s.api.core.v1.Binding",
@@ -146,7 +146,7 @@ impl Writer<'_> {
             _ => &self.resource.type_name,
         };
         let mut item = Map::new();
-        for verb in of.verbs {
+        for verb in described.verbs {
             let action = match *verb {
                 "create" => "post",
                 "update" => "put",
@@ -155,7 +155,7 @@ impl Writer<'_> {
             let mut operation = self.operation(action, name, type_name, type_name);
             operation["operationId"] = self.operation_id(action, Scope::Item, name).into();
             operation["x-kubernetes-group-version-kind"] =
-                json!({ "group": of.group, "version": of.version, "kind": of.kind });
+                json!({ "group": described.group, "version": described.version, "kind": described.kind });
             item.insert(action.into(), operation);
         }
         with_parameters(item, self.path_parameters(self.resource.info.namespaced, true))
@@ -198,7 +198,7 @@ impl Writer<'_> {
             "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind":
                 { "group": info.group, "version": info.version, "kind": info.kind },
-            "parameters": parameters.iter().map(|of| self.parameter(of)).collect::<Vec<_>>(),
+            "parameters": parameters.iter().map(|parameter| self.parameter(parameter)).collect::<Vec<_>>(),
         });
         self.add_body(&mut operation, action, body);
         let is_text = subresource == "log";

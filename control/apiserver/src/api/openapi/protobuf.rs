@@ -275,7 +275,8 @@ mod tests {
         assert_eq!(schema.required, ["c"]);
         assert_eq!(schema.vendor_extension[0].name, "x-kubernetes-group-version-kind");
         let properties = schema.properties.as_ref().expect("properties");
-        let items = properties.additional_properties[0].value.as_ref().and_then(|of| of.items.as_ref());
+        let items =
+            properties.additional_properties[0].value.as_ref().and_then(|schema| schema.items.as_ref());
         assert_eq!(items.map(|items| items.schema[0].reference.as_str()), Some("#/definitions/a.C"));
     }
 }

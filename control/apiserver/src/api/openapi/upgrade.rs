@@ -43,7 +43,10 @@ fn operation(operation: &Value, part: &Value) -> Value {
         let value = match key.as_str() {
             "consumes" | "produces" | "schemes" => continue,
             "parameters" => {
-                if let Some(body) = items(value).map(|of| resolved(of, part)).find(|of| of["in"] == "body") {
+                if let Some(body) = items(value)
+                    .map(|parameter| resolved(parameter, part))
+                    .find(|parameter| parameter["in"] == "body")
+                {
                     let mut request = json!({ "content": content(&body["schema"], &operation["consumes"]) });
                     for key in ["description", "required"] {
                         if let Some(said) = body.get(key) {
@@ -55,8 +58,9 @@ fn operation(operation: &Value, part: &Value) -> Value {
                 parameters(value, part)
             }
             "responses" => {
-                let responses = entries(value)
-                    .map(|(code, of)| (code.clone(), response(resolved(of, part), &operation["produces"])));
+                let responses = entries(value).map(|(code, original)| {
+                    (code.clone(), response(resolved(original, part), &operation["produces"]))
+                });
                 Value::Object(responses.collect())
             }
             _ => value.clone(),
@@ -68,14 +72,15 @@ fn operation(operation: &Value, part: &Value) -> Value {
 
 /// Converts all parameters except the body, which is not a parameter in v3.
 fn parameters(list: &Value, part: &Value) -> Value {
-    let parameters = items(list).map(|of| resolved(of, part));
-    let parameters = parameters.filter(|of| of["in"] != "body" && of["in"] != "formData");
+    let parameters = items(list).map(|parameter| resolved(parameter, part));
+    let parameters =
+        parameters.filter(|parameter| parameter["in"] != "body" && parameter["in"] != "formData");
     parameters.map(parameter).collect()
 }
 
 fn parameter(parameter: &Value) -> Value {
     let mut converted = Map::new();
-    let mut of_value = Map::new();
+    let mut value_schema = Map::new();
     for (key, value) in entries(parameter) {
         let is_own = OF_PARAMETERS.contains(&key.as_str()) || key.starts_with("x-");
         match key.as_str() {
@@ -86,12 +91,12 @@ fn parameter(parameter: &Value) -> Value {
                     converted.insert("explode".into(), (value == "multi").into());
                 }
             }
-            "schema" => of_value.extend(schema(value).as_object().cloned().unwrap_or_default()),
+            "schema" => value_schema.extend(schema(value).as_object().cloned().unwrap_or_default()),
             _ if is_own => drop(converted.insert(key.clone(), value.clone())),
-            _ => drop(of_value.insert(key.clone(), value.clone())),
+            _ => drop(value_schema.insert(key.clone(), value.clone())),
         }
     }
-    converted.insert("schema".into(), schema(&Value::Object(of_value)));
+    converted.insert("schema".into(), schema(&Value::Object(value_schema)));
     Value::Object(converted)
 }
 
@@ -112,8 +117,8 @@ fn response(response: &Value, produces: &Value) -> Value {
 }
 
 /// An OpenAPI content map that gives each media type the same schema.
-fn content(of: &Value, types: &Value) -> Value {
-    let schema = schema(of);
+fn content(original: &Value, types: &Value) -> Value {
+    let schema = schema(original);
     let mut types: Vec<&str> = items(types).filter_map(Value::as_str).collect();
     if types.is_empty() {
         types.push(JSON);
@@ -121,8 +126,8 @@ fn content(of: &Value, types: &Value) -> Value {
     Value::Object(types.into_iter().map(|name| (name.to_owned(), json!({ "schema": schema }))).collect())
 }
 
-fn schema(of: &Value) -> Value {
-    let mut converted = of.clone();
+fn schema(original: &Value) -> Value {
+    let mut converted = original.clone();
     move_references(&mut converted);
     wrap_references(&mut converted);
     converted

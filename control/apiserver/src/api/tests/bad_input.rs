@@ -37,7 +37,7 @@ async fn bombard(
 
 /// Complex objects of several kinds, with the paths where they are created.
 fn examples() -> Vec<(String, Value)> {
-    let of = |path: &str, object: Value| (path.to_owned(), object);
+    let case = |path: &str, object: Value| (path.to_owned(), object);
     let service = json!({
         "metadata": { "name": "s" },
         "spec": { "type": "NodePort", "selector": { "a": "b" }, "ports": [{ "name": "p", "port": 80, "targetPort": "web" }] },
@@ -50,13 +50,13 @@ fn examples() -> Vec<(String, Value)> {
     });
     let role = json!({ "metadata": { "name": "r" }, "rules": [{ "apiGroups": [""], "resources": ["pods"], "verbs": ["get"] }] });
     vec![
-        of(MAPS, config_map("m", json!({ "a": "b" }))),
-        of("/api/v1/namespaces/shop/pods", pod("p")),
-        of("/api/v1/namespaces/shop/services", service),
-        of("/apis/apps/v1/namespaces/shop/deployments", deployment("d", json!(3))),
-        of("/apis/batch/v1/namespaces/shop/cronjobs", job),
-        of("/apis/rbac.authorization.k8s.io/v1/namespaces/shop/roles", role),
-        of("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition()),
+        case(MAPS, config_map("m", json!({ "a": "b" }))),
+        case("/api/v1/namespaces/shop/pods", pod("p")),
+        case("/api/v1/namespaces/shop/services", service),
+        case("/apis/apps/v1/namespaces/shop/deployments", deployment("d", json!(3))),
+        case("/apis/batch/v1/namespaces/shop/cronjobs", job),
+        case("/apis/rbac.authorization.k8s.io/v1/namespaces/shop/roles", role),
+        case("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition()),
     ]
 }
 

@@ -196,16 +196,17 @@ async fn some_kinds_have_lax_rules_for_names_and_finalizers() {
 #[tokio::test]
 async fn metadata_is_normalized_and_validated() {
     let cluster = Cluster::start().await;
-    let of = |metadata: Value| json!({ "metadata": metadata });
+    let with_metadata = |metadata: Value| json!({ "metadata": metadata });
     let owner = |uid: &str| json!({ "apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid });
-    let owned = of(json!({ "name": "o", "ownerReferences": [owner("1"), owner("1"), owner("2")] }));
+    let owned =
+        with_metadata(json!({ "name": "o", "ownerReferences": [owner("1"), owner("1"), owner("2")] }));
     let response = cluster.post(MAPS, &owned).await;
     let warning =
         response.headers.get(header::WARNING).and_then(|value| value.to_str().ok()).unwrap_or_default();
     assert!(warning.ends_with("please fix your requests; duplicate UID(s) observed: 1\""), "{warning}");
     assert_eq!(response.expect(201)["metadata"]["ownerReferences"], json!([owner("1"), owner("2")]));
 
-    let held = |finalizers: Value| of(json!({ "name": "f", "finalizers": finalizers }));
+    let held = |finalizers: Value| with_metadata(json!({ "name": "f", "finalizers": finalizers }));
     refused(
         cluster.post(MAPS, &held(json!(["example.com/x", "mine"]))).await,
         422,
@@ -214,14 +215,15 @@ async fn metadata_is_normalized_and_validated() {
     )
     .await;
     cluster.post(MAPS, &held(json!(["example.com/x", "orphan"]))).await.expect(201);
-    let held = cluster.patch(&format!("{MAPS}/f"), MERGE, &of(json!({ "finalizers": ["mine"] }))).await;
+    let held =
+        cluster.patch(&format!("{MAPS}/f"), MERGE, &with_metadata(json!({ "finalizers": ["mine"] }))).await;
     assert_eq!(held.status, 422, "{}", held.body);
 
-    let named = cluster.post(MAPS, &of(json!({ "generateName": "Q-" }))).await;
+    let named = cluster.post(MAPS, &with_metadata(json!({ "generateName": "Q-" }))).await;
     let message = named.message();
     assert!(message.contains("[metadata.generateName: Invalid value: \"Q-\": a lowercase"), "{message}");
     assert!(message.contains(", metadata.name: Invalid value: \"Q-"), "{message}");
-    cluster.post(MAPS, &of(json!({ "generateName": "q-" }))).await.expect(201);
+    cluster.post(MAPS, &with_metadata(json!({ "generateName": "q-" }))).await.expect(201);
 
     let mut large = config_map("l", json!({}));
     large["data"] = json!({ "a": "x".repeat((1 << 20) + 1) });
@@ -252,8 +254,8 @@ async fn a_token_request_must_have_the_name_of_its_service_account() {
          the service account name if specified",
     )
     .await;
-    let of_another = json!({ "metadata": { "uid": "another" }, "spec": {} });
-    assert_eq!(cluster.post(path, &of_another).await.status, 409);
+    let with_other_uid = json!({ "metadata": { "uid": "another" }, "spec": {} });
+    assert_eq!(cluster.post(path, &with_other_uid).await.status, 409);
 }
 
 #[tokio::test]
@@ -361,8 +363,12 @@ async fn a_scale_has_a_table() {
     cluster.post(deployments, &deployment("web", json!(3))).await.expect(201);
     let accept = "application/json;as=Table;v=v1;g=meta.k8s.io";
     let table = cluster.get_as(&format!("{deployments}/web/scale"), accept).await.expect(200);
-    let names: Vec<_> =
-        table["columnDefinitions"].as_array().expect("columns").iter().map(|of| &of["name"]).collect();
+    let names: Vec<_> = table["columnDefinitions"]
+        .as_array()
+        .expect("columns")
+        .iter()
+        .map(|column| &column["name"])
+        .collect();
     assert_eq!(names, ["Name", "Desired", "Available", "Age"]);
     let row = &table["rows"][0];
     assert_eq!(row["cells"].as_array().expect("cells")[..3], [json!("web"), json!(3), json!(0)]);
@@ -428,19 +434,19 @@ async fn a_refused_request_can_finish_its_body_and_keep_the_connection() {
 async fn a_pod_needs_an_existing_or_well_known_runtime_class() {
     let cluster = Cluster::start().await;
     let pods = "/api/v1/namespaces/shop/pods";
-    let of = |name: &str, class: &str| {
+    let pod_of_class = |name: &str, class: &str| {
         let mut object = pod(name);
         object["spec"]["runtimeClassName"] = class.into();
         object
     };
     let why = "pods \"p\" is forbidden: pod rejected: RuntimeClass \"sealed\" not found";
-    refused(cluster.post(pods, &of("p", "sealed")).await, 403, why).await;
+    refused(cluster.post(pods, &pod_of_class("p", "sealed")).await, 403, why).await;
     let class = json!({ "metadata": { "name": "sealed" }, "handler": "wasm", "scheduling": { "nodeSelector": { "a": "b" } } });
     cluster.post("/apis/node.k8s.io/v1/runtimeclasses", &class).await.expect(201);
-    let made = cluster.post(pods, &of("p", "sealed")).await.expect(201);
+    let made = cluster.post(pods, &pod_of_class("p", "sealed")).await.expect(201);
     assert_eq!(made["spec"]["nodeSelector"], json!({ "a": "b" }));
     for (index, class) in ["wasmtime-spin-v2", "wasmtime", "spin", "wasmedge"].into_iter().enumerate() {
-        cluster.post(pods, &of(&format!("q{index}"), class)).await.expect(201);
+        cluster.post(pods, &pod_of_class(&format!("q{index}"), class)).await.expect(201);
     }
 }
 
@@ -524,11 +530,11 @@ async fn a_crd_without_a_storage_version_is_refused_with_both_errors() {
     let response = cluster.post(path, &definition).await;
     assert_eq!(response.status, 422, "{}", response.body);
     let causes = response.body["details"]["causes"].as_array().expect("causes");
-    let told: Vec<_> =
+    let reported: Vec<_> =
         causes.iter().map(|cause| (&cause["field"], cause["message"].as_str().unwrap_or_default())).collect();
     let stored = "Invalid value: []: must have at least one stored version";
-    assert!(told.contains(&(&json!("status.storedVersions"), stored)), "{told:?}");
-    assert!(told.iter().any(|(field, _)| **field == "spec.versions"), "{told:?}");
+    assert!(reported.contains(&(&json!("status.storedVersions"), stored)), "{reported:?}");
+    assert!(reported.iter().any(|(field, _)| **field == "spec.versions"), "{reported:?}");
     definition["spec"]["versions"][0]["storage"] = true.into();
     cluster.post(path, &definition).await.expect(201);
 }

@@ -12,12 +12,12 @@ async fn a_null_quantity_in_a_patch_becomes_zero() {
     let cluster = Cluster::start().await;
     cluster.post(DEPLOYMENTS, &deployment("web", json!(1))).await.expect(201);
     let path = format!("{DEPLOYMENTS}/web");
-    let limits = |of: Value| json!({ "limits": of });
-    let container = |of: Value| json!({ "name": "web", "image": "a", "resources": limits(of) });
-    let spec = |of: Value| json!({ "template": { "spec": { "containers": [container(of)] } } });
+    let limits = |amounts: Value| json!({ "limits": amounts });
+    let container = |amounts: Value| json!({ "name": "web", "image": "a", "resources": limits(amounts) });
+    let spec = |amounts: Value| json!({ "template": { "spec": { "containers": [container(amounts)] } } });
     let shown = |object: &Value| object["spec"]["template"]["spec"]["containers"][0]["resources"].clone();
 
-    let add = |of: Value| json!([{ "op": "add", "path": "/spec/template/spec/containers/0/resources", "value": limits(of) }]);
+    let add = |amounts: Value| json!([{ "op": "add", "path": "/spec/template/spec/containers/0/resources", "value": limits(amounts) }]);
     let null = json!({ "cpu": null, "memory": "1Gi" });
     let zero = limits(json!({ "cpu": "0", "memory": "1Gi" }));
     assert_eq!(shown(&cluster.patch(&path, JSON_PATCH, &add(null.clone())).await.expect(200)), zero);

@@ -18,10 +18,10 @@ fn image_of(template: &PodTemplateSpec) -> String {
 /// Number and image of each revision, in order.
 fn revisions(fixture: &Fixture) -> Vec<(i64, String)> {
     let revisions = fixture.cluster.list::<ControllerRevision>();
-    let of = |revision: &std::sync::Arc<ControllerRevision>| {
+    let describe = |revision: &std::sync::Arc<ControllerRevision>| {
         (revision.revision.unwrap(), image_of(&template_of(revision).unwrap()))
     };
-    let mut revisions: Vec<_> = revisions.iter().map(of).collect();
+    let mut revisions: Vec<_> = revisions.iter().map(describe).collect();
     revisions.sort();
     revisions
 }

@@ -38,8 +38,8 @@ fn too_many_failures_fail_the_job_and_stop_its_other_pods() {
     settle(&mut cluster);
     assert_eq!(conditions(&cluster), ["FailureTarget BackoffLimitExceeded", "Failed BackoffLimitExceeded"]);
     assert_eq!((counts(&cluster), status(&cluster).completion_time), ((0, 0, 2), None));
-    let told = ("BackoffLimitExceeded".into(), "Job has reached the specified backoff limit".into());
-    assert_eq!(cluster.events.last(), Some(&told));
+    let event = ("BackoffLimitExceeded".into(), "Job has reached the specified backoff limit".into());
+    assert_eq!(cluster.events.last(), Some(&event));
 }
 
 #[test]

@@ -39,12 +39,12 @@ fn with_claims(replicas: i32, when_deleted: &str, when_scaled: &str) -> Stateful
 
 /// The claims, each with the kind and name of its owner.
 fn claims(cluster: &SimulatedCluster) -> Vec<String> {
-    let of = |claim: &Arc<PersistentVolumeClaim>| {
+    let describe = |claim: &Arc<PersistentVolumeClaim>| {
         let owner = controller_of(&claim.metadata);
         let owner = owner.map_or_else(String::new, |owner| format!(" of {} {}", owner.kind, owner.name));
         format!("{}{owner}", claim.name())
     };
-    cluster.list::<PersistentVolumeClaim>().iter().map(of).collect()
+    cluster.list::<PersistentVolumeClaim>().iter().map(describe).collect()
 }
 
 #[test]
@@ -59,9 +59,9 @@ fn volume_claims_are_created_before_their_pod() {
     let volume = pod.spec.as_ref().unwrap().volumes.as_ref().unwrap()[0].clone();
     assert_eq!(volume.name, "data");
     assert_eq!(volume.persistent_volume_claim.unwrap().claim_name, "data-db-0");
-    let told: Vec<_> = cluster.events.iter().map(|(_, message)| message.as_str()).collect();
+    let messages: Vec<_> = cluster.events.iter().map(|(_, message)| message.as_str()).collect();
     assert_eq!(
-        told,
+        messages,
         [
             "create Claim data-db-0 Pod db-0 in StatefulSet db success",
             "create Pod db-0 in StatefulSet db successful"

@@ -116,7 +116,7 @@ fn requests_follow_limits_and_quantities_are_canonical() {
 
 #[test]
 fn pod_level_resources_default_to_the_sum_of_containers() {
-    for (container, of_pod, expected) in [
+    for (container, pod_resources, expected) in [
         (
             "{requests: {cpu: 1}}",
             "{limits: {cpu: 2, memory: 1Gi}}",
@@ -129,11 +129,12 @@ fn pod_level_resources_default_to_the_sum_of_containers() {
         ),
         ("{}", "{requests: {cpu: 1}}", json!({"requests": {"cpu": "1"}})),
     ] {
-        let yaml =
-            format!("  containers: [{{name: a, image: i, resources: {container}}}]\n  resources: {of_pod}");
+        let yaml = format!(
+            "  containers: [{{name: a, image: i, resources: {container}}}]\n  resources: {pod_resources}"
+        );
         let (object, errors) = testing::create(&Pods, &pod(&yaml));
         assert_eq!(errors, [] as [&str; 0]);
-        assert_eq!(testing::at(&object, "/spec/resources"), expected, "{container} {of_pod}");
+        assert_eq!(testing::at(&object, "/spec/resources"), expected, "{container} {pod_resources}");
     }
 }
 

@@ -121,13 +121,13 @@ fn a_pod_with_apparmor_annotations_is_warned_of() {
         ));
         Pods.warnings_as_sent(&pod)
     };
-    let told = [
+    let expected = [
         "metadata.annotations[container.apparmor.security.beta.kubernetes.io/a]: deprecated since v1.30; use the \
          \"appArmorProfile\" field instead",
     ];
-    assert_eq!(first("runtime/default", "{}"), told);
-    assert_eq!(first("unconfined", "{appArmorProfile: {type: RuntimeDefault}}"), told);
-    assert_eq!(first("", "{}"), told);
+    assert_eq!(first("runtime/default", "{}"), expected);
+    assert_eq!(first("unconfined", "{appArmorProfile: {type: RuntimeDefault}}"), expected);
+    assert_eq!(first("", "{}"), expected);
     assert_eq!(first("runtime/default", "{appArmorProfile: {type: RuntimeDefault}}"), [] as [&str; 0]);
 }
 

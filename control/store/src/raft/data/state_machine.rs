@@ -414,7 +414,7 @@ impl RaftStateMachine<Types> for DataStateMachine {
 }
 
 impl RaftSnapshotBuilder<Types> for DataStateMachine {
-    /// Tells Raft the position of the last sync, up to which the log may be purged. Raft uses nothing else of it.
+    /// Reports to Raft the position of the last sync, up to which the log may be purged. Raft uses nothing else of it.
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
         let meta = meta(&self.shared.synced.lock());
         Ok(Snapshot { meta, snapshot: Box::default() })

@@ -31,7 +31,7 @@ pub struct Invitation {
 impl Invitation {
     /// Checks that the server at `url` belongs to the token's cluster, and then that it accepts the token.
     pub async fn accept(url: &str, token: &str) -> anyhow::Result<Self> {
-        let token: JoinToken = token.parse().map_err(anyhow::Error::msg)?;
+        let token: JoinToken = token.parse()?;
         let (host, port) = host_and_port(url)?;
         let url = url.trim_end_matches('/').to_owned();
         let unjoined = || format!("cannot join the cluster at {url}");
@@ -39,7 +39,7 @@ impl Invitation {
         let Ok(found) = tokio::time::timeout(RESPONSE_DEADLINE, finding).await else {
             bail!("{}: no response within {RESPONSE_DEADLINE:?}", unjoined());
         };
-        let ca = found.map_err(anyhow::Error::msg).with_context(unjoined)?;
+        let ca = found.with_context(unjoined)?;
         let invitation = Self { url: url.clone(), ca: pki::to_pem(&ca), bearer: token.bearer() };
         let client = kube::Client::try_from(invitation.config()?).with_context(unjoined)?;
         match tokio::time::timeout(RESPONSE_DEADLINE, client.apiserver_version()).await {
@@ -113,7 +113,7 @@ async fn clock_difference(client: &kube::Client) -> anyhow::Result<u64> {
 
 /// Whether `token` is for the cluster with this CA certificate (PEM).
 pub fn is_of(token: &str, ca: &str) -> anyhow::Result<bool> {
-    let token: JoinToken = token.parse().map_err(anyhow::Error::msg)?;
+    let token: JoinToken = token.parse()?;
     Ok(token.is_of(&CertificateDer::from_pem_slice(ca.as_bytes())?))
 }
 

@@ -88,7 +88,7 @@ async fn stored_block(server_dir: &Path, encryption: Option<&Path>) -> anyhow::R
         return Ok(None);
     }
     let encryptor = encryption.map_or_else(|| Ok(Encryptor::default()), Encryptor::open);
-    let store = Store::open_encrypted(&dir, encryptor.map_err(anyhow::Error::msg)?).await?;
+    let store = Store::open_encrypted(&dir, encryptor?).await?;
     let key = Key::new("services", "default", "kubernetes");
     let service = store.snapshot().get(&key).map(|entry| entry.typed::<Service>());
     store.close().await;

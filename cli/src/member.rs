@@ -158,7 +158,7 @@ pub async fn leave_others(data_dir: &Path, encryption: Option<&Path>) -> anyhow:
         bail!("{} has no data of a control plane to go on with", data_dir.display());
     }
     let encryptor = encryption.map_or_else(|| Ok(Encryptor::default()), Encryptor::open);
-    let left = Store::leave_others(&store, encryptor.map_err(anyhow::Error::msg)?).await?;
+    let left = Store::leave_others(&store, encryptor?).await?;
     naru_plane::forget_others(&data_dir.join(SERVER_DIR))?;
     match left {
         Some(old) => output::say(format_args!(

@@ -9,7 +9,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use naru_application::names::ApplicationName;
-use naru_backup::{ApplicationData, ApplicationTarget};
+use naru_backup::{ApplicationData, ApplicationTarget, WriteValuesError};
 use naru_data_client::{DataService, Error, Request, Response};
 use naru_store::ValueAttributes;
 use tokio_util::sync::CancellationToken;
@@ -165,8 +165,10 @@ impl ApplicationTarget for ApiTarget {
         &'a self,
         store: &'a str,
         kept: &'a BTreeSet<String>,
-    ) -> BoxFuture<'a, Result<(), String>> {
-        retain_keys(self.store(store), kept).map_err(|error| output::sentence(&error)).boxed()
+    ) -> BoxFuture<'a, Result<(), WriteValuesError>> {
+        retain_keys(self.store(store), kept)
+            .map_err(|error| WriteValuesError(output::sentence(&error)))
+            .boxed()
     }
 
     fn set<'a>(
@@ -175,7 +177,7 @@ impl ApplicationTarget for ApiTarget {
         key: &'a str,
         value: Bytes,
         attributes: ValueAttributes<'a>,
-    ) -> BoxFuture<'a, Result<(), String>> {
+    ) -> BoxFuture<'a, Result<(), WriteValuesError>> {
         Box::pin(async move {
             let store = self.store(store);
             let written = if attributes == ValueAttributes::default() {
@@ -183,7 +185,7 @@ impl ApplicationTarget for ApiTarget {
             } else {
                 store.set_with(key, value.into(), attributes).await
             };
-            written.map_err(|error| output::sentence(&error))
+            written.map_err(|error| WriteValuesError(output::sentence(&error)))
         })
     }
 }

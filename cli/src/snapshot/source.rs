@@ -11,7 +11,7 @@ use crate::{args::RestoreArgs, dotenv, progress::shown};
 
 /// The bucket of the flags. A file of variables replaces the environment, so that two sets of credentials never mix.
 pub fn bucket(url: &str, key_file: &Path, env_file: Option<&Path>) -> anyhow::Result<Bucket> {
-    let key = SnapshotKey::read(key_file).map_err(anyhow::Error::msg)?;
+    let key = SnapshotKey::read(key_file)?;
     let variables = env_file.map(dotenv::read).transpose()?;
     let variable = |name: &str| match &variables {
         Some(variables) => variables.get(name).cloned(),
@@ -24,7 +24,7 @@ pub async fn open(args: &RestoreArgs, shutdown: &CancellationToken) -> anyhow::R
     let (key_file, env_file) = (args.snapshot_key_file.as_deref(), args.snapshot_s3_env_file.as_deref());
     let Some(url) = args.snapshot.to_str().filter(|text| text.starts_with(Bucket::SCHEME)) else {
         ensure!(env_file.is_none(), "--snapshot-s3-env-file has no effect on a file; leave it out");
-        let key = key_file.map(SnapshotKey::read).transpose().map_err(anyhow::Error::msg)?;
+        let key = key_file.map(SnapshotKey::read).transpose()?;
         return Ok(Arc::new(SnapshotSource::file(&args.snapshot, key)?));
     };
     let key_file =

@@ -20,17 +20,32 @@ use crate::{
     dialing,
 };
 
-const OTHER_CLUSTER: &str = "the server belongs to another cluster than the token; copy the whole command that `naru token create` prints";
+/// Why the CA certificate was not fetched.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FindCaError {
+    #[error("{0:?} is not a host name")]
+    InvalidHost(String),
+    /// The TCP connection or the TLS handshake failed.
+    #[error("{0}")]
+    Connection(String),
+    #[error(
+        "the server belongs to another cluster than the token; copy the whole command that `naru token create` prints"
+    )]
+    OtherCluster,
+    #[error("the server's certificate is not valid yet: the clocks of the two hosts differ")]
+    NotValidYet,
+}
 
 /// Fetches the CA certificate that `token` names from the server at `host`. The server's own certificate must be issued
 /// by that CA, and valid for `host`.
 ///
 /// # Errors
 /// If the server is unreachable or not trusted.
-pub async fn find(host: &str, port: u16, token: &JoinToken) -> Result<CertificateDer<'static>, String> {
-    let server = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host:?} is not a host name"))?;
+pub async fn find(host: &str, port: u16, token: &JoinToken) -> Result<CertificateDer<'static>, FindCaError> {
+    let server = ServerName::try_from(host.to_owned()).map_err(|_| FindCaError::InvalidHost(host.into()))?;
     let connected = TcpStream::connect((host, port)).await;
-    let stream = connected.map_err(|error| dialing::tcp_error(&format!("{host}:{port}"), &error))?;
+    let stream = connected
+        .map_err(|error| FindCaError::Connection(dialing::tcp_error(&format!("{host}:{port}"), &error)))?;
     let verifier = naru_trust::server_verifier(IssuedByTokenCa { token: token.clone(), server });
     let config = naru_trust::tls_builder()
         .dangerous()
@@ -41,19 +56,19 @@ pub async fn find(host: &str, port: u16, token: &JoinToken) -> Result<Certificat
     let stream = stream.map_err(|error| explain(&error))?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let ca = shown.iter().find(|certificate| token.is_of(certificate));
-    ca.cloned().ok_or_else(|| OTHER_CLUSTER.into())
+    ca.cloned().ok_or(FindCaError::OtherCluster)
 }
 
-fn explain(error: &std::io::Error) -> String {
+fn explain(error: &std::io::Error) -> FindCaError {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
     match cause {
         Some(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)) => {
-            OTHER_CLUSTER.into()
+            FindCaError::OtherCluster
         }
         Some(Error::InvalidCertificate(
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-        )) => "the server's certificate is not valid yet: the clocks of the two hosts differ".into(),
-        _ => dialing::tls_error(error),
+        )) => FindCaError::NotValidYet,
+        _ => FindCaError::Connection(dialing::tls_error(error)),
     }
 }
 
@@ -96,7 +111,7 @@ mod tests {
 
     /// Connects to a server whose certificate is for `name`, with a token for `ca` or else for the server's own
     /// CA.
-    async fn handshake(name: &str, ca: Option<&[u8]>) -> Result<(), String> {
+    async fn handshake(name: &str, ca: Option<&[u8]>) -> Result<(), FindCaError> {
         let dir = tempfile::tempdir().expect("a directory");
         let pki = Pki::open(dir.path(), &[name.to_owned()]).expect("certificates");
         let own = CertificateDer::from_pem_slice(pki.ca().as_bytes()).expect("a certificate");
@@ -117,8 +132,8 @@ mod tests {
     #[tokio::test]
     async fn a_server_is_trusted_if_its_ca_is_that_of_the_token() {
         assert_eq!(handshake("127.0.0.1", None).await, Ok(()));
-        assert_eq!(handshake("127.0.0.1", Some(b"another")).await, Err(OTHER_CLUSTER.into()));
-        let refused = handshake("localhost", None).await.expect_err("it has another name");
+        assert_eq!(handshake("127.0.0.1", Some(b"another")).await, Err(FindCaError::OtherCluster));
+        let refused = handshake("localhost", None).await.expect_err("it has another name").to_string();
         assert!(refused.ends_with("certificate is valid for localhost, not 127.0.0.1"), "{refused}");
     }
 }

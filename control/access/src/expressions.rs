@@ -11,7 +11,7 @@ pub use facts::{Facts, Input};
 use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::admissionregistration::v1::{MatchCondition, Variable};
-use naru_cel::{self, Budget, EvalError, JSON_PATCH, OBJECT, ObjectType, Program, Type, Value};
+use naru_cel::{self, Budget, CompileError, EvalError, JSON_PATCH, OBJECT, ObjectType, Program, Type, Value};
 
 /// Cost limit of one expression, in steps.
 const CALL_STEPS: u64 = 1_000_000;
@@ -35,6 +35,15 @@ pub struct Environment {
     pub variables: Option<BTreeMap<String, Type>>,
     /// Whether the functions that build patches exist: `Object{…}`, `JSONPatch{…}` and `jsonpatch.escapeKey`.
     pub makes_patches: bool,
+}
+
+/// Why an expression is invalid in an [`Environment`], worded as in Kubernetes.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error(transparent)]
+    Compile(#[from] CompileError),
+    #[error("must evaluate to {expected} but got {found}")]
+    WrongType { expected: String, found: String },
 }
 
 impl Environment {
@@ -79,14 +88,14 @@ impl Environment {
     ///
     /// # Errors
     /// The problem with the expression, in Kubernetes' words.
-    pub fn check(&self, source: &str, wanted: &[Type]) -> Result<Program, String> {
+    pub fn check(&self, source: &str, wanted: &[Type]) -> Result<Program, CheckError> {
         let names = self.names();
         let compiled = if self.makes_patches {
             Program::compile_patch(source, &names)
         } else {
             Program::compile(source, &names)
         };
-        let program = compiled.map_err(|error| error.to_string())?;
+        let program = compiled?;
         let found = program.result();
         if wanted.is_empty() || wanted.contains(found) {
             return Ok(program);
@@ -96,7 +105,7 @@ impl Environment {
             [one] => one.clone(),
             many => format!("one of [{}]", many.join(" ")),
         };
-        Err(format!("must evaluate to {expected} but got {}", type_name(found)))
+        Err(CheckError::WrongType { expected, found: type_name(found) })
     }
 
     pub fn compile(&self, source: &str, wanted: &[Type]) -> Expression {
@@ -139,7 +148,7 @@ fn type_name(type_: &Type) -> String {
 #[derive(Debug)]
 pub struct Expression {
     source: String,
-    program: Result<Program, String>,
+    program: Result<Program, CheckError>,
     has_params: bool,
     has_authorizer: bool,
     has_variables: bool,
@@ -198,22 +207,22 @@ impl Conditions {
     ///
     /// # Errors
     /// The failures, in Kubernetes' words, if no condition is false.
-    pub fn hold(&self, input: &Input) -> Result<bool, String> {
+    pub fn hold(&self, input: &Input) -> Result<bool, ExpressionError> {
         let mut budget = Budget::new(CONDITION_STEPS);
         let mut failures = Vec::new();
         for condition in &self.0 {
             match condition.evaluate(input, &mut budget) {
                 Ok(Value::Bool(true)) => (),
                 Ok(_) => return Ok(false),
-                Err(failure @ ExpressionError::OutOfBudget) => return Err(failure.to_string()),
+                Err(failure @ ExpressionError::OutOfBudget) => return Err(failure),
                 Err(ExpressionError::Failed(text)) => failures.push(text),
             }
         }
         failures.dedup();
         match failures.as_slice() {
             [] => Ok(true),
-            [one] => Err(one.clone()),
-            many => Err(format!("[{}]", many.join(", "))),
+            [one] => Err(ExpressionError::Failed(one.clone())),
+            many => Err(ExpressionError::Failed(format!("[{}]", many.join(", ")))),
         }
     }
 }
@@ -305,7 +314,8 @@ mod tests {
     #[test]
     fn cel_compile_errors_are_worded_as_in_kubernetes() {
         let environment = Environment::of_policy(false);
-        let problem = |source: &str, wanted: &[Type]| environment.check(source, wanted).expect_err(source);
+        let problem =
+            |source: &str, wanted: &[Type]| environment.check(source, wanted).expect_err(source).to_string();
         assert!(problem("params.x == 1", &[]).starts_with(
             "compilation failed: ERROR: <input>:1:1: undeclared reference to 'params' (in container '')"
         ));
@@ -333,7 +343,9 @@ mod tests {
         assert_eq!(hold(&["object.missing == 1", "false"]), Ok(false));
         assert_eq!(
             hold(&["object.missing == 1", "true"]),
-            Err("expression 'object.missing == 1' resulted in error: no such key: missing".into())
+            Err(ExpressionError::Failed(
+                "expression 'object.missing == 1' resulted in error: no such key: missing".into()
+            ))
         );
     }
 

@@ -55,6 +55,16 @@ struct Connection {
     sender: SendRequest<Full<Bytes>>,
 }
 
+/// Why a [`WebhookAddress`] is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct WebhookAddressError(String);
+
+/// Why a call failed: `Post "https://…": …`, as Kubernetes words it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct WebhookCallError(String);
+
 /// An error from one HTTP request to the webhook.
 struct ExchangeError {
     problem: String,
@@ -99,18 +109,23 @@ pub struct ExternalServer {
 impl Webhook {
     /// # Errors
     /// If `address` is invalid.
-    pub fn new(address: &WebhookAddress<'_>, timeout: Duration, store: Store) -> Result<Self, String> {
+    pub fn new(
+        address: &WebhookAddress<'_>,
+        timeout: Duration,
+        store: Store,
+    ) -> Result<Self, WebhookAddressError> {
         let text = match (&address.url, &address.service) {
             (Some(url), _) => (*url).to_owned(),
             (None, Some(service)) => {
                 let (name, namespace, port) = (service.name, service.namespace, service.port);
                 format!("https://{name}.{namespace}.svc:{port}/{}", service.path.trim_start_matches('/'))
             }
-            (None, None) => return Err("neither a URL nor a service is given".into()),
+            (None, None) => return Err(WebhookAddressError("neither a URL nor a service is given".into())),
         };
-        let uri: Uri = text.parse().map_err(|error| format!("{text:?} is no URL: {error}"))?;
+        let uri: Uri =
+            text.parse().map_err(|error| WebhookAddressError(format!("{text:?} is no URL: {error}")))?;
         let config = client_tls(address.ca)
-            .map_err(|problem| format!("unable to load root certificates: {problem}"))?
+            .map_err(|problem| WebhookAddressError(format!("unable to load root certificates: {problem}")))?
             .with_no_client_auth();
         Ok(Self {
             uri,
@@ -139,23 +154,20 @@ impl Webhook {
     }
 
     /// Sends `review` and returns the response.
-    ///
-    /// # Errors
-    /// `Post "https://…": …`, as Kubernetes words it.
-    pub async fn call(&self, review: &Value) -> Result<Value, String> {
-        self.attempt(review).await.map_err(|failure| failure.problem)
+    pub async fn call(&self, review: &Value) -> Result<Value, WebhookCallError> {
+        self.attempt(review).await.map_err(|failure| WebhookCallError(failure.problem))
     }
 
     /// Like [`Webhook::call`], but retries on transient errors.
     ///
     /// # Errors
     /// The error of the last attempt.
-    pub async fn call_with_retries(&self, review: &Value) -> Result<Value, String> {
+    pub async fn call_with_retries(&self, review: &Value) -> Result<Value, WebhookCallError> {
         let mut backoff = INITIAL_BACKOFF;
         for _ in 1..ATTEMPTS {
             match self.attempt(review).await {
                 Err(failure) if failure.is_busy || failure.is_hangup => (),
-                outcome => return outcome.map_err(|failure| failure.problem),
+                outcome => return outcome.map_err(|failure| WebhookCallError(failure.problem)),
             }
             tokio::time::sleep(backoff).await;
             backoff = backoff * 3 / 2;

@@ -25,6 +25,11 @@ use super::{
     quantities,
 };
 
+/// Why stored objects cannot be converted to the version that is served.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ConversionError(pub String);
+
 /// An API object of some kind.
 pub trait AnyObject: Any + Send + Sync {
     fn meta(&self) -> &ObjectMeta;
@@ -120,7 +125,7 @@ pub trait ErasedKind: Send + Sync {
         true
     }
     /// Called before many entries are served, to convert them in batches.
-    async fn prepare(&self, _entries: &[Arc<Entry>]) -> Result<(), String> {
+    async fn prepare(&self, _entries: &[Arc<Entry>]) -> Result<(), ConversionError> {
         Ok(())
     }
     /// Converts stored JSON to this version.

@@ -45,11 +45,13 @@ pub trait MetricsApis: Send + Sync {
     fn usages(&self) -> BoxFuture<'_, Arc<Usages>>;
 
     /// Queries an aggregated API server. `None` if no server provides these metrics.
-    ///
-    /// # Errors
-    /// The server's error message, or that of Go's client if there is none.
-    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>>;
+    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, MetricQueryError>>;
 }
+
+/// Why a [`MetricQuery`] failed: the server's error message, or that of Go's client if there is none.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct MetricQueryError(pub String);
 
 /// A metrics query to an aggregated API server.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

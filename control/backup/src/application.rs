@@ -37,7 +37,12 @@ pub struct ApplicationData {
     filter: Filter,
 }
 
-/// The namespace of a running cluster that gets an application's data. Errors are sentences.
+/// Why an [`ApplicationTarget`] did not change a key-value store.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct WriteValuesError(pub String);
+
+/// The namespace of a running cluster that gets an application's data.
 pub trait ApplicationTarget: Sync {
     fn data(&self) -> &dyn DataService;
     /// Deletes all keys of a key-value store but `kept`.
@@ -45,7 +50,7 @@ pub trait ApplicationTarget: Sync {
         &'a self,
         store: &'a str,
         kept: &'a BTreeSet<String>,
-    ) -> BoxFuture<'a, Result<(), String>>;
+    ) -> BoxFuture<'a, Result<(), WriteValuesError>>;
     /// Sets a key. If it has expired since the snapshot, it is absent afterwards.
     fn set<'a>(
         &'a self,
@@ -53,7 +58,7 @@ pub trait ApplicationTarget: Sync {
         key: &'a str,
         value: Bytes,
         attributes: ValueAttributes<'a>,
-    ) -> BoxFuture<'a, Result<(), String>>;
+    ) -> BoxFuture<'a, Result<(), WriteValuesError>>;
 }
 
 /// Selects the records and values of an application.

@@ -33,6 +33,11 @@ const MAX_KEY_FILE_BYTES: u64 = 1024;
 #[derive(Clone)]
 pub struct SnapshotKey([u8; KEY_BYTES]);
 
+/// Why a key file cannot be used. The text names the file, and the command that makes a key.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ReadKeyError(String);
+
 /// Why a snapshot cannot be decrypted. The text continues the snapshot's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptionError {
@@ -73,10 +78,7 @@ struct Cipher {
 
 impl SnapshotKey {
     /// Reads a file with 32 random bytes in base64.
-    ///
-    /// # Errors
-    /// A sentence that names the file, and the command that makes a key.
-    pub fn read(path: &Path) -> Result<Self, String> {
+    pub fn read(path: &Path) -> Result<Self, ReadKeyError> {
         let (file, mut text) = (path.display(), Vec::new());
         let advice = format!(
             "copy the cluster's key there, or make a new one with `(umask 077; head -c 32 /dev/urandom | base64 > {file})` \
@@ -84,9 +86,10 @@ impl SnapshotKey {
         );
         File::open(path)
             .and_then(|opened| opened.take(MAX_KEY_FILE_BYTES).read_to_end(&mut text))
-            .map_err(|error| format!("cannot read the key file {file}: {error}; {advice}"))?;
-        Self::parse(&text)
-            .ok_or_else(|| format!("the key file {file} does not have 32 random bytes in base64; {advice}"))
+            .map_err(|error| ReadKeyError(format!("cannot read the key file {file}: {error}; {advice}")))?;
+        Self::parse(&text).ok_or_else(|| {
+            ReadKeyError(format!("the key file {file} does not have 32 random bytes in base64; {advice}"))
+        })
     }
 
     /// Refuses patterns and passwords. Fewer than one in 10^12 random keys look like either.
@@ -311,11 +314,13 @@ mod tests {
     fn a_missing_or_weak_key_is_refused_with_the_command_for_a_good_one() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
-        assert!(SnapshotKey::read(&path).unwrap_err().contains("head -c 32 /dev/urandom | base64"));
+        assert!(
+            SnapshotKey::read(&path).unwrap_err().to_string().contains("head -c 32 /dev/urandom | base64")
+        );
         let weak = [&[0; 32][..], &key(200).0[..16], &b"The quick brown fox jumps over a"[..]];
         for text in weak.map(|bytes| BASE64.encode(bytes)).into_iter().chain(["hunter2".into()]) {
             std::fs::write(&path, &text).unwrap();
-            let error = SnapshotKey::read(&path).unwrap_err();
+            let error = SnapshotKey::read(&path).unwrap_err().to_string();
             assert!(error.contains("/dev/urandom") && !error.contains(&text), "{error}");
         }
         std::fs::write(&path, BASE64.encode(key(200).0) + "\n").unwrap();

@@ -31,13 +31,13 @@ mod tests;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use application::{ApplicationData, ApplicationTarget};
+pub use application::{ApplicationData, ApplicationTarget, WriteValuesError};
 pub use bucket::{Bucket, BucketError};
 pub use contents::Contents;
-pub use encryption::{DecryptionError, SnapshotKey};
+pub use encryption::{DecryptionError, ReadKeyError, SnapshotKey};
 pub use read::{OnProgress, RestoreError, SnapshotSource, Summary};
 pub use restore::{Restored, finish_restore};
-pub use save::{Backup, BackupSources, ClusterState};
+pub use save::{Backup, BackupSources, ClusterState, CollectError};
 pub use stream::Pieces;
 
 /// The version of the format. Increase it when earlier builds could no longer read what this one writes.

@@ -8,12 +8,12 @@ use std::{
 };
 
 use naru_data_client::Record;
-use naru_store::StoreError;
+use naru_store::{EncryptionConfigError, StoreError};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
     ABOUT, About, CHECKSUM, CONTENTS, Contents, DecryptionError, FILES, FORMAT, OBJECTS, PIECE_BYTES,
-    SnapshotKey, TAIL_BYTES, VALUES,
+    SnapshotKey, TAIL_BYTES, VALUES, WriteValuesError,
     encryption::MAGIC,
     records::{Namespace, Records},
 };
@@ -49,14 +49,12 @@ pub enum RestoreError {
     Unwritable { path: PathBuf, source: io::Error },
     #[error("cannot restore the cluster's state")]
     Store(#[from] StoreError),
-    /// Has the problem with the keys for encryption at rest.
     #[error("cannot restore the objects: {0}")]
-    Encryption(String),
+    Encryption(EncryptionConfigError),
     #[error("cannot write the data of the namespace {namespace}")]
     Data { namespace: String, source: naru_data_client::Error },
-    /// Has the error of an [`crate::ApplicationTarget`].
     #[error("cannot write a key-value store: {0}")]
-    Values(String),
+    Values(WriteValuesError),
 }
 
 /// Called with the number of bytes that were read, also with 0 while none arrive. An error aborts the work.

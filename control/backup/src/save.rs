@@ -8,7 +8,9 @@ use std::{
 };
 
 use jiff::Timestamp;
-use naru_store::{DataView, Encryptor, Export, Scope, Snapshot, StoreError, ValueAttributes};
+use naru_store::{
+    DataView, EncryptionConfigError, Encryptor, Export, Scope, Snapshot, StoreError, ValueAttributes,
+};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -17,6 +19,19 @@ use crate::{
 };
 
 const CLAIMS: &str = "persistentvolumeclaims";
+
+/// Why the contents of a snapshot cannot be collected.
+#[derive(Debug, thiserror::Error)]
+pub enum CollectError {
+    #[error("cannot read {}: {error}", path.display())]
+    Unreadable { path: PathBuf, error: io::Error },
+    #[error("{} is not in the data directory {}", path.display(), root.display())]
+    OutsideDataDir { path: PathBuf, root: PathBuf },
+    #[error("cannot read the data store: {0}")]
+    DataStore(StoreError),
+    #[error(transparent)]
+    Encryption(#[from] EncryptionConfigError),
+}
 
 /// The files that a snapshot has beside objects and images.
 #[derive(Debug, Clone, Default)]
@@ -31,24 +46,21 @@ pub struct BackupSources {
 
 impl BackupSources {
     /// The files that all members of a control plane share, by path below the data directory.
-    ///
-    /// # Errors
-    /// A sentence that names the file that cannot be read.
-    pub fn shared_files(&self) -> Result<BTreeMap<String, Vec<u8>>, String> {
+    pub fn shared_files(&self) -> Result<BTreeMap<String, Vec<u8>>, CollectError> {
         let mut shared = BTreeMap::new();
         for path in &self.paths {
-            for path in files(&self.root.join(path)).map_err(|error| unreadable(path, &error))? {
+            for path in files(&self.root.join(path)).map_err(|error| unreadable(path, error))? {
                 // Each member has a server certificate of its own.
                 if path.file_stem().is_some_and(|name| name == "server") {
                     continue;
                 }
-                let text = fs::read(&path).map_err(|error| unreadable(&path, &error))?;
+                let text = fs::read(&path).map_err(|error| unreadable(&path, error))?;
                 let name = name(&self.root, &path)?;
                 shared.insert(name.trim_start_matches(FILES).trim_start_matches('/').to_owned(), text);
             }
         }
         if let Some(path) = &self.encryption {
-            shared.insert(ENCRYPTION.into(), fs::read(path).map_err(|error| unreadable(path, &error))?);
+            shared.insert(ENCRYPTION.into(), fs::read(path).map_err(|error| unreadable(path, error))?);
         }
         Ok(shared)
     }
@@ -89,14 +101,14 @@ struct Member {
 
 impl Backup {
     /// Collects the snapshot's contents.
-    ///
-    /// # Errors
-    /// A sentence that names the file that cannot be saved.
-    pub fn collect(sources: &BackupSources, state: ClusterState, created: Timestamp) -> Result<Self, String> {
+    pub fn collect(
+        sources: &BackupSources,
+        state: ClusterState,
+        created: Timestamp,
+    ) -> Result<Self, CollectError> {
         let created = Timestamp::from_second(created.as_second()).unwrap_or(created);
         let in_use = state.data.as_ref().map(|view| namespaces_with_data(&state.objects, view)).transpose();
-        let (namespaces, data_bytes) =
-            in_use.map_err(|error| format!("cannot read the data store: {error}"))?.unwrap_or_default();
+        let (namespaces, data_bytes) = in_use.map_err(CollectError::DataStore)?.unwrap_or_default();
         let values = Export::new(&state.values);
         let has_attributes = state
             .values
@@ -113,15 +125,15 @@ impl Backup {
         let about = serde_json::to_vec_pretty(&about).expect("it serializes");
         let mut members = vec![Member::of_bytes(ABOUT.into(), about)];
         for path in &sources.paths {
-            for path in files(&sources.root.join(path)).map_err(|error| unreadable(path, &error))? {
-                let text = fs::read(&path).map_err(|error| unreadable(&path, &error))?;
+            for path in files(&sources.root.join(path)).map_err(|error| unreadable(path, error))? {
+                let text = fs::read(&path).map_err(|error| unreadable(&path, error))?;
                 members.push(Member::of_bytes(name(&sources.root, &path)?, text));
             }
         }
         if let Some(path) = &sources.encryption {
             // The server keeps using the old keys if the file is broken, but a restored cluster could not.
             Encryptor::open(path)?;
-            let text = fs::read(path).map_err(|error| unreadable(path, &error))?;
+            let text = fs::read(path).map_err(|error| unreadable(path, error))?;
             members.push(Member::of_bytes(format!("{FILES}/{ENCRYPTION}"), text));
         }
         for (path, size) in &state.images {
@@ -273,13 +285,13 @@ fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The name in the archive of a file below `root`.
-fn name(root: &Path, path: &Path) -> Result<String, String> {
+fn name(root: &Path, path: &Path) -> Result<String, CollectError> {
     let below = path.strip_prefix(root).ok().and_then(Path::to_str);
     below
         .map(|below| format!("{FILES}/{below}"))
-        .ok_or_else(|| format!("{} is not in the data directory {}", path.display(), root.display()))
+        .ok_or_else(|| CollectError::OutsideDataDir { path: path.into(), root: root.into() })
 }
 
-fn unreadable(path: impl AsRef<Path>, error: &io::Error) -> String {
-    format!("cannot read {}: {error}", path.as_ref().display())
+fn unreadable(path: impl AsRef<Path>, error: io::Error) -> CollectError {
+    CollectError::Unreadable { path: path.as_ref().to_owned(), error }
 }

@@ -26,40 +26,42 @@ const INVALID_ESCAPE: &str = "invalid escape sequence";
 const INVALID_NAME: &str = "invalid named capture";
 const INVALID_RANGE: &str = "invalid character class range";
 
+/// Why a regex is invalid or too large, in a single line.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct PatternError(String);
+
 /// A regex syntax error, worded as in Go.
 type Problem = &'static str;
 
 /// Compiles `text` as an unanchored regex.
-///
-/// # Errors
-/// The expression is invalid. The message is a single line.
-pub fn compile(text: &str) -> Result<Regex, String> {
+pub fn compile(text: &str) -> Result<Regex, PatternError> {
     compile_within(SIZE_LIMIT_BYTES, text)
 }
 
 /// Like [`compile`], with a memory limit of `bytes` for the result.
-///
-/// # Errors
-/// The expression is invalid or too large. The message is a single line.
-pub fn compile_within(bytes: usize, text: &str) -> Result<Regex, String> {
-    RegexBuilder::new(&rewrite(text)?).size_limit(bytes).build().map_err(|error| in_a_line(&error))
+pub fn compile_within(bytes: usize, text: &str) -> Result<Regex, PatternError> {
+    RegexBuilder::new(&rewrite(text).map_err(|problem| PatternError(problem.into()))?)
+        .size_limit(bytes)
+        .build()
+        .map_err(|error| in_a_line(&error))
 }
 
 /// Checks the syntax of `text` without compiling it, which can be slow even for short expressions.
-///
-/// # Errors
-/// The expression is invalid. The message is a single line.
-pub fn check(text: &str) -> Result<(), String> {
+pub fn check(text: &str) -> Result<(), PatternError> {
     // With a limit of zero, compiling stops right after the syntax check.
-    match RegexBuilder::new(&rewrite(text)?).size_limit(0).build() {
+    match RegexBuilder::new(&rewrite(text).map_err(|problem| PatternError(problem.into()))?)
+        .size_limit(0)
+        .build()
+    {
         Err(error @ regex::Error::Syntax(_)) => Err(in_a_line(&error)),
         _ => Ok(()),
     }
 }
 
-fn in_a_line(error: &regex::Error) -> String {
+fn in_a_line(error: &regex::Error) -> PatternError {
     let text = error.to_string();
-    text.lines().last().unwrap_or_default().trim_start_matches("error: ").trim().to_owned()
+    PatternError(text.lines().last().unwrap_or_default().trim_start_matches("error: ").trim().to_owned())
 }
 
 fn rewrite(text: &str) -> Result<String, Problem> {

@@ -63,7 +63,7 @@ pub fn check_pattern(text: &str) -> Result<(), EvalError> {
     pattern::check(text).map_err(|problem| no_pattern(&problem))
 }
 
-fn no_pattern(problem: &str) -> EvalError {
+fn no_pattern(problem: &pattern::PatternError) -> EvalError {
     EvalError::Failed(format!("error parsing regexp: {problem}"))
 }
 

@@ -66,7 +66,7 @@ use naru_tasks::Supervisor;
 pub use certificates::Certificates;
 pub use framework::{Event, Recorder, WorkQueueMetrics};
 pub use gateway::DefaultGatewayPort;
-pub use volumes::ImageStore;
+pub use volumes::{ImageStore, ImportImageError};
 
 use framework::{Controller, Hub, Runner, RunnerSettings, Typed};
 use idle_workloads::{IdleWorkloads, Traffic};

@@ -43,15 +43,20 @@ pub enum DeliveryOutcome {
     Unreachable(String),
 }
 
+/// Why a target has no pod for a delivery, as a sentence for the Queue's status.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NoConsumerError(pub String);
+
 /// The pods of all Queues' targets.
 pub trait Consumers: Send + Sync + 'static {
     /// Chooses one of the target's ready pods in `namespace`, taking them in turn and avoiding those that were just
-    /// unreachable. Without one, it wakes the Service and waits for a few seconds. The error is a sentence for the Queue's status.
+    /// unreachable. Without one, it wakes the Service and waits for a few seconds.
     fn choose<'a>(
         &'a self,
         namespace: &'a str,
         target: &'a Target,
-    ) -> BoxFuture<'a, Result<Consumer, String>>;
+    ) -> BoxFuture<'a, Result<Consumer, NoConsumerError>>;
 
     /// Makes the request on the consumer's node. Returns within the delivery's timeout and a second, and within a few seconds
     /// if that node is lost.

@@ -16,7 +16,7 @@ mod rows; // Access to the store, for all kinds of data.
 mod service; // Pods, the API and other members as clients; the leader's tasks.
 mod tenant;
 
-pub use consumers::{Consumer, Consumers, Delivery, DeliveryOutcome};
+pub use consumers::{Consumer, Consumers, Delivery, DeliveryOutcome, NoConsumerError};
 pub use executor::{Executor, LocalService, export};
 pub use queues::QueueMetrics;
 pub use rows::Clock;

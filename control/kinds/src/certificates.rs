@@ -137,7 +137,7 @@ impl Kind for SigningRequests {
         let (spec, path) = (&request.spec, Path::new("spec"));
         let checked = CertificateSigningRequestDer::from_pem_slice(&spec.request.0)
             .map_err(|_| "PEM block type must be CERTIFICATE REQUEST".to_owned())
-            .and_then(|der| check_request(&der));
+            .and_then(|der| check_request(&der).map_err(|error| error.to_string()));
         if let Err(detail) = checked {
             errors.invalid(&path.child("request"), json!(spec.request), &detail);
         }

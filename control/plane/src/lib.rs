@@ -26,9 +26,10 @@ use std::{
 };
 
 use naru_access::{
-    audit::{Audit, AuditSettings},
+    audit::{Audit, AuditSettings, OpenAuditError},
     auth::{
-        AuthenticationSettings, Authenticator, Authorizer, TokenIssuer,
+        AuthenticationConfigError, AuthenticationSettings, Authenticator, AuthorizationConfigError,
+        Authorizer, TokenIssuer,
         pki::{Pki, PkiError},
     },
 };
@@ -51,7 +52,7 @@ use naru_keyvalue::{KeyValue, UpgradeCheck};
 use naru_kinds::CustomResources;
 use naru_model::{ApiError, ClusterSettings, version::Build};
 use naru_routing::{EXCLUSIVE_HOSTS, entrance::Entrance};
-use naru_store::{Encryptor, MemberSettings, Store, StoreError};
+use naru_store::{EncryptionConfigError, Encryptor, MemberSettings, Store, StoreError};
 
 use naru_tasks::Supervisor;
 use tokio::net::TcpListener;
@@ -154,14 +155,14 @@ pub enum StartError {
     Refused(String),
     #[error(transparent)]
     Pki(#[from] PkiError),
-    #[error("{0}")]
-    Authentication(String),
-    #[error("{0}")]
-    Authorization(String),
-    #[error("{0}")]
-    Audit(String),
-    #[error("{0}")]
-    Encryption(String),
+    #[error(transparent)]
+    Authentication(#[from] AuthenticationConfigError),
+    #[error(transparent)]
+    Authorization(#[from] AuthorizationConfigError),
+    #[error(transparent)]
+    Audit(#[from] OpenAuditError),
+    #[error(transparent)]
+    Encryption(#[from] EncryptionConfigError),
     #[error("TLS cannot be set up: {0}")]
     Tls(String),
     #[error("cannot write the first objects of the cluster: {0}")]
@@ -181,10 +182,9 @@ impl ControlPlane {
     /// Starts all tasks; the API is serving once this returns.
     pub async fn start(settings: PlaneSettings) -> Result<Self, StartError> {
         let data_dir = &settings.data_dir;
-        let audit = settings.audit.as_ref().map(Audit::open).transpose().map_err(StartError::Audit)?;
+        let audit = settings.audit.as_ref().map(Audit::open).transpose()?;
         let encryptor =
-            settings.encryption.as_deref().map_or_else(|| Ok(Encryptor::default()), Encryptor::open);
-        let encryptor = encryptor.map_err(StartError::Encryption)?;
+            settings.encryption.as_deref().map_or_else(|| Ok(Encryptor::default()), Encryptor::open)?;
         naru_files::data_dir::create(data_dir)
             .map_err(|source| StartError::DataDir { path: data_dir.clone(), source })?;
         // Opening the store takes its lock, so that a second process fails before it changes anything.
@@ -223,8 +223,7 @@ impl ControlPlane {
         let pki = Arc::new(Pki::open(&pki_dir, &server_names(settings))?);
         let issuer = TokenIssuer::open(&pki_dir, &settings.cluster.domain)?;
         let issuer = Arc::new(issuer);
-        let authenticator = Authenticator::new(&settings.authentication, issuer.clone());
-        let authenticator = authenticator.map_err(StartError::Authentication)?;
+        let authenticator = Authenticator::new(&settings.authentication, issuer.clone())?;
         transport.use_certificates(&pki).map_err(StartError::Tls)?;
         let tls = Arc::new(tls::Tls::new(&pki).map_err(StartError::Tls)?);
         let speaking = |protocol: &'static [u8]| Arc::new(ProtocolTransport(transport.clone(), protocol));
@@ -268,7 +267,7 @@ impl ControlPlane {
         let images = Arc::new(images.with_copies(others.clone()));
 
         let authorizer = Authorizer::new(store.clone()).configured_by(settings.authorization.as_deref());
-        let authorizer = Arc::new(authorizer.map_err(StartError::Authorization)?);
+        let authorizer = Arc::new(authorizer?);
         let mut kinds = naru_kinds::builtin();
         naru_apiserver::resource_metrics::add_kinds(&mut kinds);
         let registry = Registry::new(store.clone(), kinds, settings.cluster.clone(), authorizer.clone());
@@ -344,7 +343,7 @@ impl ControlPlane {
             &pki,
             supervisor.clone(),
         )
-        .map_err(StartError::Tls)?
+        .map_err(|error| StartError::Tls(error.to_string()))?
         .with_backup(settings.backup.clone())
         .with_key_value(key_value.clone())
         .with_data(data.clone())

@@ -41,7 +41,7 @@ use raft::{AllowedWriter, Member, MembersChange, Peer};
 pub use attributes::ValueAttributes;
 pub use data::{Condition, DataBatch, DataError, DataOp, DataRow, DataRows, DataView, DataWrite, Usage};
 pub use data_store::{DataLeader, DataStore};
-pub use encryption::{DecryptionError, Encryptor};
+pub use encryption::{DecryptionError, EncryptionConfigError, Encryptor};
 pub use entry::{Draft, Entry, Meta};
 pub use export::{Export, restore, restore_secondary};
 pub use key::{Key, Scope};

@@ -41,6 +41,11 @@ pub struct AuditSettings {
     pub log: LogSettings,
 }
 
+/// Why the audit policy or the log cannot be used. The text names the file.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct OpenAuditError(String);
+
 /// Records requests as the policy says.
 pub struct Audit {
     policy: Policy,
@@ -49,11 +54,10 @@ pub struct Audit {
 
 impl Audit {
     /// Reads the policy and opens the log.
-    ///
-    /// # Errors
-    /// A sentence that names the file and what is wrong with it.
-    pub fn open(settings: &AuditSettings) -> Result<Self, String> {
-        Ok(Self { policy: Policy::read(&settings.policy)?, log: Log::open(settings.log.clone())? })
+    pub fn open(settings: &AuditSettings) -> Result<Self, OpenAuditError> {
+        let policy = Policy::read(&settings.policy).map_err(OpenAuditError)?;
+        let log = Log::open(settings.log.clone()).map_err(OpenAuditError)?;
+        Ok(Self { policy, log })
     }
 
     /// Begins the record of a request that came over HTTP from `address`.

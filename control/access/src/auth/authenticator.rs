@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     User,
     tokens::{
-        AuthenticatedToken, OidcSettings, Providers, TokenFile, TokenIssuer, TokenReviewSettings,
+        AuthenticatedToken, OidcSettings, Providers, TokenError, TokenFile, TokenIssuer, TokenReviewSettings,
         TokenReviews, bootstrap_user, jwt::Token,
     },
 };
@@ -42,6 +42,11 @@ pub struct AuthenticationSettings {
 /// The error for missing or invalid credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unauthenticated;
+
+/// Why the [`AuthenticationSettings`], or a file that they name, cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct AuthenticationConfigError(String);
 
 pub struct Authenticator {
     anonymous: Option<Anonymous>,
@@ -96,7 +101,14 @@ pub enum ClientCertificate {
 impl Authenticator {
     /// # Errors
     /// If the settings are invalid.
-    pub fn new(settings: &AuthenticationSettings, issuer: Arc<TokenIssuer>) -> Result<Self, String> {
+    pub fn new(
+        settings: &AuthenticationSettings,
+        issuer: Arc<TokenIssuer>,
+    ) -> Result<Self, AuthenticationConfigError> {
+        Self::from_settings(settings, issuer).map_err(AuthenticationConfigError)
+    }
+
+    fn from_settings(settings: &AuthenticationSettings, issuer: Arc<TokenIssuer>) -> Result<Self, String> {
         let token_file = match &settings.token_file {
             None => TokenFile::default(),
             Some(path) => {
@@ -195,15 +207,15 @@ impl Authenticator {
         text: &str,
         audiences: &[String],
         store: &Store,
-    ) -> Result<AuthenticatedToken, String> {
+    ) -> Result<AuthenticatedToken, TokenError> {
         match (self.authenticate_without_webhook(text, audiences, store).await, &self.reviews) {
             (Err(why), Some(reviews)) => {
                 // Boxed, to keep the futures of other requests small.
                 let own = self.issuer.api_audiences();
                 let accepted = Box::pin(reviews.authenticate(text, audiences, &own)).await;
-                accepted.map_err(|more| format!("[{why}, {more}]"))
+                accepted.map_err(|more| TokenError(format!("[{why}, {more}]")))
             }
-            (accepted, _) => accepted,
+            (accepted, _) => accepted.map_err(TokenError),
         }
     }
 

@@ -27,14 +27,17 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 use tokio::sync::Semaphore;
 
 pub use attributes::{Attributes, rejection};
-pub use authenticator::{AuthenticationSettings, Authenticator, ClientCertificate, Unauthenticated};
+pub use authenticator::{
+    AuthenticationConfigError, AuthenticationSettings, Authenticator, ClientCertificate, Unauthenticated,
+};
 pub use chain::{AuthorizationDecision, Decision};
 use naru_model::ApiError;
 use naru_store::Store;
 pub use tokens::{
-    Binding, JoinAttempt, JoinPurpose, JoinToken, LAST_USED, OidcSettings, QUEUE_AUDIENCE, Reference,
-    SignedToken, StoredToken, TokenIssuer, TokenReviewSettings, TokenSpec, TokenUse, TokenUses,
-    bootstrap_expiration, bootstrap_secret_key, bound_to_pod,
+    Binding, JoinAttempt, JoinPurpose, JoinToken, LAST_USED, OidcSettings, ParseJoinPurposeError,
+    ParseJoinTokenError, QUEUE_AUDIENCE, Reference, SignedToken, StoredToken, TokenError, TokenIssuer,
+    TokenReviewSettings, TokenSpec, TokenUse, TokenUsedError, TokenUses, bootstrap_expiration,
+    bootstrap_secret_key, bound_to_pod,
 };
 pub use user::{
     ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, Extra, MASTERS, NODES, UNAUTHENTICATED, User, account_of,
@@ -49,6 +52,11 @@ const NODE_RULES: &str = "node authorizer does not support user rule resolution"
 /// Permits for threads that block on an authorization webhook. If all threads of the runtime blocked, none would be
 /// left to receive the responses.
 static BLOCKING_PERMITS: Semaphore = Semaphore::const_new(64);
+
+/// Why a file with an `AuthorizationConfiguration` cannot be used. The text names the file.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct AuthorizationConfigError(String);
 
 /// Decides whether a user may do something.
 #[derive(Default)]
@@ -75,8 +83,8 @@ impl Authorizer {
     ///
     /// # Errors
     /// The problem with the file.
-    pub fn configured_by(self, file: Option<&Path>) -> Result<Self, String> {
-        Ok(Self { chain: file.map(Chain::open).transpose()?, ..self })
+    pub fn configured_by(self, file: Option<&Path>) -> Result<Self, AuthorizationConfigError> {
+        Ok(Self { chain: file.map(Chain::open).transpose().map_err(AuthorizationConfigError)?, ..self })
     }
 
     /// Reloads the configuration file whenever it changes. Returns immediately if there is no file; otherwise never

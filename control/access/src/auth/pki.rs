@@ -22,7 +22,10 @@ use rcgen::{
 use rustls::{
     SignatureScheme,
     client::ResolvesClientCert,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{
+        CertificateDer, PrivateKeyDer,
+        pem::{self, PemObject},
+    },
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
@@ -189,11 +192,10 @@ pub fn kubeconfig(server: &str, ca: &str, user: &str, identity: &Identity) -> St
 
 impl Identity {
     /// Certificate chain and key in the types of rustls.
-    pub fn to_rustls(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
-        let certificates = CertificateDer::pem_slice_iter(self.certificate.as_bytes())
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| error.to_string())?;
-        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|error| error.to_string())?;
+    pub fn to_rustls(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), pem::Error> {
+        let certificates =
+            CertificateDer::pem_slice_iter(self.certificate.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes())?;
         Ok((certificates, key))
     }
 }
@@ -254,7 +256,7 @@ struct Current {
 
 impl Current {
     fn new(identity: Identity) -> Result<Self, String> {
-        let (chain, key) = identity.to_rustls()?;
+        let (chain, key) = identity.to_rustls().map_err(|error| error.to_string())?;
         let key = CertifiedKey::from_der(chain, key, &naru_trust::crypto_provider());
         Ok(Self { key: Arc::new(key.map_err(|error| error.to_string())?), identity })
     }

@@ -22,6 +22,16 @@ const BACKDATED: SignedDuration = SignedDuration::from_mins(5);
 /// choose the subject.
 const NODE_KEY_URI: &str = "urn:naru:node-key:";
 
+/// Why a signing request is malformed or forged, worded as in Kubernetes.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidRequestError(String);
+
+/// Why no certificate is issued for a [`SigningRequest`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct SignError(String);
+
 /// A parsed signing request with a valid signature.
 pub struct SigningRequest {
     pub name: String,
@@ -69,9 +79,10 @@ impl SigningRequest {
     ///
     /// # Errors
     /// If the digest is not ASCII.
-    pub fn bind_to_node_key(&mut self, digest: &str) -> Result<(), String> {
+    pub fn bind_to_node_key(&mut self, digest: &str) -> Result<(), SignError> {
         let uri = format!("{NODE_KEY_URI}{digest}");
-        let name = alternative(&GeneralName::URI(&uri)).ok_or("the digest of the node's key is invalid")?;
+        let name = alternative(&GeneralName::URI(&uri));
+        let name = name.ok_or_else(|| SignError("the digest of the node's key is invalid".into()))?;
         self.names.push(name);
         Ok(())
     }
@@ -100,9 +111,10 @@ impl SigningRequest {
 ///
 /// # Errors
 /// The problem with the request.
-pub fn check_request(der: &[u8]) -> Result<(), String> {
-    let (_, request) = X509CertificationRequest::from_der(der).map_err(|error| format!("asn1: {error}"))?;
-    request.verify_signature().map_err(|error| format!("x509: {error}"))
+pub fn check_request(der: &[u8]) -> Result<(), InvalidRequestError> {
+    let (_, request) = X509CertificationRequest::from_der(der)
+        .map_err(|error| InvalidRequestError(format!("asn1: {error}")))?;
+    request.verify_signature().map_err(|error| InvalidRequestError(format!("x509: {error}")))
 }
 
 /// The digest of the node key to which a certificate (in DER) is bound, if any.
@@ -146,7 +158,7 @@ impl CertificateAuthority {
         usages: &[String],
         now: Timestamp,
         validity: SignedDuration,
-    ) -> Result<String, String> {
+    ) -> Result<String, SignError> {
         // A subject may have several groups, but rcgen allows only one value per type. So the certificate is
         // made for a unique placeholder, which is then replaced by the real subject.
         let placeholder = uuid::Uuid::new_v4().to_string();
@@ -161,17 +173,20 @@ impl CertificateAuthority {
                 "key encipherment" => params.key_usages.push(KeyUsagePurpose::KeyEncipherment),
                 "client auth" => params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth),
                 "server auth" => params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth),
-                other => return Err(format!("the usage {other:?} is not granted")),
+                other => return Err(SignError(format!("the usage {other:?} is not granted"))),
             }
         }
         params.use_authority_key_identifier_extension = true;
         let (first, last) = (RcgenTime::of(now - BACKDATED), RcgenTime::of(now + validity));
         params.not_before = rcgen::date_time_ymd(first.year, first.month, first.day) + first.within;
         params.not_after = rcgen::date_time_ymd(last.year, last.month, last.day) + last.within;
-        let certificate = params.signed_by(&requested.key, &*self.0).map_err(|error| error.to_string())?;
-        let (_, parsed) = X509Certificate::from_der(certificate.der()).map_err(|error| error.to_string())?;
+        let certificate =
+            params.signed_by(&requested.key, &*self.0).map_err(|error| SignError(error.to_string()))?;
+        let (_, parsed) =
+            X509Certificate::from_der(certificate.der()).map_err(|error| SignError(error.to_string()))?;
         let placeholder = parsed.subject().as_raw();
-        let der = der::signed_anew(certificate.der(), placeholder, &requested.subject, self.0.key())?;
+        let der = der::signed_anew(certificate.der(), placeholder, &requested.subject, self.0.key())
+            .map_err(SignError)?;
         Ok(der::to_pem("CERTIFICATE", &der))
     }
 }

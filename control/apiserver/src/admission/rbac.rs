@@ -57,7 +57,10 @@ pub(super) fn admit(
         causes: Vec::new(),
     };
     let confirm = |rules: &[PolicyRule]| {
-        authorizer.rbac.confirm_no_escalation(call.user, call.namespace, rules).map_err(refuse)
+        authorizer
+            .rbac
+            .confirm_no_escalation(call.user, call.namespace, rules)
+            .map_err(|error| refuse(error.to_string()))
     };
     match rights {
         GrantedRights::Role { rules, aggregates } => {

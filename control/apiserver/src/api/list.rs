@@ -241,7 +241,7 @@ pub async fn list(
     let filter = Filter::new(served, call, query)?;
     let view = view(registry.store(), served, &options).await?;
     let page = Page::read(&view, &filter, &options, served);
-    served.kind.prepare(&page.entries).await.map_err(ApiError::Internal)?;
+    served.kind.prepare(&page.entries).await.map_err(|error| ApiError::Internal(error.to_string()))?;
     let since = options.token.as_ref().and_then(|token| token.since);
     let metadata = page.metadata(since.unwrap_or_else(|| Timestamp::now().as_second()));
     handle(served, (form, encoding), page.entries, metadata).await

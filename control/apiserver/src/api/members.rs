@@ -63,7 +63,7 @@ pub async fn handle(exchange: Exchange<'_>, name: Option<&str>) -> Result<Respon
             let candidate: Candidate =
                 serde_json::from_slice(&body).map_err(|error| ApiError::BadRequest(error.to_string()))?;
             check(&candidate)?;
-            let files = state.backup.shared_files().map_err(ApiError::Internal)?;
+            let files = state.backup.shared_files().map_err(|error| ApiError::Internal(error.to_string()))?;
             // Clusters from before there were two modes have no file.
             let network =
                 files.get(NETWORK_FILE).map_or("loopback".into(), |text| String::from_utf8_lossy(text));
@@ -121,7 +121,8 @@ async fn use_up_token(
         |entry: Arc<Entry>| entry.typed::<Secret>().map_err(|error| ApiError::Internal(error.to_string()));
     client.store().read_index().await?;
     let secret = decode(client.store().snapshot().get(&key).ok_or(ApiError::Unauthorized)?)?;
-    let used = candidate.attempt.use_up(&secret, &candidate.name).map_err(ApiError::Forbidden)?;
+    let used = candidate.attempt.use_up(&secret, &candidate.name);
+    let used = used.map_err(|error| ApiError::Forbidden(error.to_string()))?;
     let Some(used) = used else { return Ok(None) };
     // Fails by its resourceVersion if another host was faster.
     let written = decode(client.update(&used).await?)?;

@@ -64,5 +64,5 @@ mod zpages; // Pages about the server.
 pub use body::Body;
 pub use handler::{Caller, handle};
 pub use metrics::CertificateExpiry;
-pub use state::ServerState;
+pub use state::{NodeTlsError, ServerState};
 pub use storage_drivers::NodeStorageDrivers;

@@ -97,7 +97,7 @@ async fn token_status(state: &ServerState, review: &TokenReview) -> TokenReviewS
         // An empty user, as Kubernetes' type always has this field.
         Err(error) => TokenReviewStatus {
             user: Some(UserInfo::default()),
-            error: Some(error),
+            error: Some(error.to_string()),
             ..TokenReviewStatus::default()
         },
     }

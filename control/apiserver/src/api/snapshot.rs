@@ -63,7 +63,7 @@ impl ServerState {
             has_layers: frozen.has_layers,
             images_guard: Box::new(frozen),
         };
-        Backup::collect(&self.backup, state, created).map_err(ApiError::Internal)
+        Backup::collect(&self.backup, state, created).map_err(|error| ApiError::Internal(error.to_string()))
     }
 }
 

@@ -48,6 +48,11 @@ pub struct ServerState {
     pub(super) supervisor: Supervisor,
 }
 
+/// Why the cluster's certificates cannot be used for connections to node agents.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NodeTlsError(String);
+
 impl ServerState {
     /// `fairness` gives requests their seats. `pki` secures the connections to node agents. The shutdown
     /// of `supervisor` ends long-running responses.
@@ -62,8 +67,8 @@ impl ServerState {
         aggregator: Arc<Aggregator>,
         pki: &Pki,
         supervisor: Supervisor,
-    ) -> Result<Self, String> {
-        let nodes = NodeClient::new(pki)?;
+    ) -> Result<Self, NodeTlsError> {
+        let nodes = NodeClient::new(pki).map_err(NodeTlsError)?;
         let resource_metrics = ResourceMetrics::new(registry.store().clone(), nodes.clone());
         let shutdown = supervisor.shutdown().clone();
         let traffic = NodeTraffic::new(registry.store().clone(), nodes.clone(), shutdown.clone());

@@ -17,7 +17,7 @@ use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::api::core::v1::Node;
 use naru_access::auth::TokenIssuer;
 use naru_application::queue::Target;
-use naru_data::{Consumer, Consumers, Delivery, DeliveryOutcome};
+use naru_data::{Consumer, Consumers, Delivery, DeliveryOutcome, NoConsumerError};
 use naru_model::{Object as _, pod::is_node_ready};
 use naru_store::{Scope, Store};
 use parking_lot::Mutex;
@@ -195,8 +195,8 @@ impl Consumers for NodeConsumers {
         &'a self,
         namespace: &'a str,
         target: &'a Target,
-    ) -> BoxFuture<'a, Result<Consumer, String>> {
-        Box::pin(self.choose_reachable(namespace, target))
+    ) -> BoxFuture<'a, Result<Consumer, NoConsumerError>> {
+        Box::pin(async move { self.choose_reachable(namespace, target).await.map_err(NoConsumerError) })
     }
 
     fn deliver<'a>(&'a self, consumer: &'a Consumer, delivery: Delivery) -> BoxFuture<'a, DeliveryOutcome> {

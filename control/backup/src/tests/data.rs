@@ -16,7 +16,10 @@ use naru_store::{Change, DataStore, Key, Op, Precondition, Quota, Store, ValueAt
 use tokio::sync::mpsc;
 
 use super::{go_on, key, put};
-use crate::{ApplicationTarget, Backup, BackupSources, ClusterState, Contents, FORMAT, SnapshotSource};
+use crate::{
+    ApplicationTarget, Backup, BackupSources, ClusterState, Contents, FORMAT, SnapshotSource,
+    WriteValuesError,
+};
 
 /// A namespace, with a log of the writes to its key-value stores.
 struct Target {
@@ -33,7 +36,7 @@ impl ApplicationTarget for Target {
         &'a self,
         store: &'a str,
         kept: &'a BTreeSet<String>,
-    ) -> BoxFuture<'a, Result<(), String>> {
+    ) -> BoxFuture<'a, Result<(), WriteValuesError>> {
         self.log.send(format!("{store} keeps {kept:?}")).unwrap();
         std::future::ready(Ok(())).boxed()
     }
@@ -44,7 +47,7 @@ impl ApplicationTarget for Target {
         key: &'a str,
         value: Bytes,
         attributes: ValueAttributes<'a>,
-    ) -> BoxFuture<'a, Result<(), String>> {
+    ) -> BoxFuture<'a, Result<(), WriteValuesError>> {
         let (value, ValueAttributes { expires_at, metadata }) = (String::from_utf8_lossy(&value), attributes);
         self.log.send(format!("{store}: {key}={value} {expires_at:?} {metadata:?}")).unwrap();
         std::future::ready(Ok(())).boxed()

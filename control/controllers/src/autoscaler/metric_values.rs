@@ -72,7 +72,9 @@ impl Effect for FetchMetricValues {
                 .queries
                 .others
                 .iter()
-                .map(|query| async move { (query.clone(), self.apis.query(query).await) })
+                .map(|query| async move {
+                    (query.clone(), self.apis.query(query).await.map_err(|error| error.to_string()))
+                })
                 .collect();
             let (usages, others) = futures::join!(usages, others.collect());
             self.memories.keep(&self.uid, self.memory.clone(), Some(MetricValues { usages, others }));

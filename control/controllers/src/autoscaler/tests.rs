@@ -11,7 +11,7 @@ use k8s_openapi::{
     jiff::SignedDuration,
 };
 use naru_apimachinery::{
-    other_servers::{MetricQuery, MetricsApis},
+    other_servers::{MetricQuery, MetricQueryError, MetricsApis},
     resource_usage::{Amounts, ContainerUsage, Measured, Usages},
 };
 use naru_model::{Object, condition};
@@ -39,7 +39,7 @@ impl MetricsApis for Meters {
         Box::pin(async { self.usages.lock().clone() })
     }
 
-    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>> {
+    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, MetricQueryError>> {
         self.received.lock().push(format!("{}/{}", query.group, query.path));
         Box::pin(async { Ok(self.result.lock().clone()) })
     }

@@ -140,10 +140,10 @@ impl Certificates {
             if signer == KUBELET_CLIENT
                 && let Some(digest) = key_to_bind(&requester(request), &requested)
             {
-                requested.bind_to_node_key(&digest)?;
+                requested.bind_to_node_key(&digest).map_err(|error| error.to_string())?;
             }
             let usages = request.spec.usages.as_deref().unwrap_or_default();
-            self.ca.sign(requested, usages, now, validity)
+            self.ca.sign(requested, usages, now, validity).map_err(|error| error.to_string())
         };
         Some(issue())
     }

@@ -154,7 +154,7 @@ impl Steps {
     async fn convert(&self, due: &[Arc<Entry>]) -> Result<(), String> {
         let served = self.client.catalog().kinds().named(&self.resource).cloned();
         match served {
-            Some(served) => served.kind.prepare(due).await,
+            Some(served) => served.kind.prepare(due).await.map_err(|error| error.to_string()),
             None => Ok(()),
         }
     }

@@ -23,7 +23,7 @@ mod tests;
 pub use attachment::Attachments;
 pub use ephemeral::EphemeralVolumes;
 pub use expansion::Expansion;
-pub use recycling::ImageStore;
+pub use recycling::{ImageStore, ImportImageError};
 
 use std::{sync::Arc, time::Duration};
 

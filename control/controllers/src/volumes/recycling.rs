@@ -38,9 +38,18 @@ const DEADLINE_SECONDS: i64 = 300;
 const INITIAL_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 const MAX_BACKOFF: SignedDuration = SignedDuration::from_mins(30);
 
+/// Why an [`ImageStore`] did not import an image.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ImportImageError(pub String);
+
 /// The cluster's image store, to which the recycler image is added on first use.
 pub trait ImageStore: Send + Sync {
-    fn import(&self, name: &'static str, module: &'static [u8]) -> BoxFuture<'_, Result<(), String>>;
+    fn import(
+        &self,
+        name: &'static str,
+        module: &'static [u8],
+    ) -> BoxFuture<'_, Result<(), ImportImageError>>;
 }
 
 struct Import(Arc<dyn ImageStore>);
@@ -56,7 +65,7 @@ impl Effect for Import {
         async {
             // Without the image the pod fails, and its volume says so.
             if let Err(error) = self.0.import(IMAGE, SCRUB).await {
-                tracing::warn!(error, "cannot import the program that empties volumes");
+                tracing::warn!(%error, "cannot import the program that empties volumes");
             }
         }
         .boxed()

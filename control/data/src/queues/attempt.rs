@@ -41,7 +41,8 @@ pub async fn prepare(
         let permit = share.take(state.body_bytes.max(MIN_DELIVERY_BYTES).into());
         let permit = if prepared.is_empty() { Some(permit.await) } else { permit.now_or_never() };
         let Some(permit) = permit else { break };
-        let consumer = context.consumers.choose(key.namespace(), &settings.spec.target).await?;
+        let consumer = context.consumers.choose(key.namespace(), &settings.spec.target).await;
+        let consumer = consumer.map_err(|error| error.to_string())?;
         prepared.push(Prepared { state, consumer, permit });
     }
     Ok(prepared)

@@ -73,6 +73,6 @@ pub fn pod_tenant<T, E: ServiceError>(
     find: impl FnOnce(&str) -> Option<T>,
 ) -> Result<T, E> {
     let namespace = issuer.pod_namespace(token, TOKEN_AUDIENCE, objects, Timestamp::now());
-    let tenant = find(&namespace.map_err(E::unauthorized)?);
+    let tenant = find(&namespace.map_err(|error| E::unauthorized(error.to_string()))?);
     tenant.ok_or_else(|| E::unauthorized("the pod's namespace was deleted".into()))
 }

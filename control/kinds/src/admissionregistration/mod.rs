@@ -20,7 +20,10 @@ use super::{
     Kinds,
     podspec::{OrEmpty as _, check},
 };
-use crate::{cel::Type, expressions::Environment};
+use crate::{
+    cel::{CompileError, Type},
+    expressions::{CheckError, Environment},
+};
 
 const FAILURE_POLICIES: &[&str] = &["Fail", "Ignore"];
 const REINVOCATION_POLICIES: &[&str] = &["IfNeeded", "Never"];
@@ -45,11 +48,11 @@ fn validate_expression(
 ) {
     if text.trim().is_empty() {
         errors.required(path, detail);
-    } else if let Err(problem) = environment.check(text, wanted) {
-        if problem.starts_with("program instantiation failed") {
-            errors.internal(path, &problem);
+    } else if let Err(error) = environment.check(text, wanted) {
+        if matches!(error, CheckError::Compile(CompileError::Constant(_))) {
+            errors.internal(path, &error.to_string());
         } else {
-            errors.invalid(path, text, &problem);
+            errors.invalid(path, text, &error.to_string());
         }
     }
 }

@@ -88,7 +88,7 @@ impl Conversion {
                 type_name,
                 cache: Mutex::default(),
             })),
-            Err(problem) => Self::Broken(problem),
+            Err(error) => Self::Broken(error.to_string()),
         }
     }
 
@@ -190,7 +190,7 @@ impl Converter {
             "kind": "ConversionReview",
             "request": { "uid": uid, "desiredAPIVersion": to, "objects": objects },
         });
-        let mut reply = self.webhook.call(&review).await.map_err(&failed)?;
+        let mut reply = self.webhook.call(&review).await.map_err(|error| failed(error.to_string()))?;
         let response = reply["response"].take();
         if response["uid"] != uid.as_str() {
             return Err(failed(format!("expected response.uid={uid:?}, got {}", response["uid"])));

@@ -24,7 +24,7 @@ use serde_json::{Map, Value, json, value::RawValue};
 use super::{conversion::Conversion, jsonpath::JsonPath, rules::Rules, schema::Schema};
 use crate::{
     AnyObject, Behavior, Context, ErasedKind, Scale,
-    erased::OnUnknown,
+    erased::{ConversionError, OnUnknown},
     kind::ColumnOf,
     store::{Draft, Entry, Revision},
     table,
@@ -264,7 +264,7 @@ impl ErasedKind for CustomKind {
                 && entry.written.0 > self.since.load(Ordering::Acquire))
     }
 
-    async fn prepare(&self, entries: &[Arc<Entry>]) -> Result<(), String> {
+    async fn prepare(&self, entries: &[Arc<Entry>]) -> Result<(), ConversionError> {
         if self.is_uniform {
             return Ok(());
         }
@@ -272,7 +272,7 @@ impl ErasedKind for CustomKind {
             (&self.identity, entries.iter().filter(|entry| !self.is_served_as_stored(entry)));
         let stored = due.map(|entry| entry.json.clone()).collect();
         let read = |object: &mut Value| identity.normalize(object, true);
-        identity.conversion.prepare(stored, &identity.api_version, &read).await
+        identity.conversion.prepare(stored, &identity.api_version, &read).await.map_err(ConversionError)
     }
 
     fn as_served(&self, json: &Bytes) -> Result<Bytes, serde_json::Error> {

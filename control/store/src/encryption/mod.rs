@@ -70,19 +70,23 @@ pub struct Stamp(Option<(SystemTime, u64)>);
 #[error("{0}")]
 pub struct DecryptionError(String);
 
+/// Why the encryption configuration cannot be used. The text names the file, and never has a key.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct EncryptionConfigError(String);
+
 impl Encryptor {
     /// Reads the configuration file at `path`.
-    ///
-    /// # Errors
-    /// A sentence that names the file and says what is wrong with it.
-    pub fn open(path: &Path) -> Result<Self, String> {
-        Ok(Self { file: Some(Source::new(path.to_owned(), Keyring::read(path)?)) })
+    pub fn open(path: &Path) -> Result<Self, EncryptionConfigError> {
+        Ok(Self {
+            file: Some(Source::new(path.to_owned(), Keyring::read(path).map_err(EncryptionConfigError)?)),
+        })
     }
 
     /// Reads the file again. If it is invalid, the old keys stay in use.
-    pub fn reload(&self) -> Result<(), String> {
+    pub fn reload(&self) -> Result<(), EncryptionConfigError> {
         if let Some(file) = &self.file {
-            let keyring = Keyring::read(&file.path)?;
+            let keyring = Keyring::read(&file.path).map_err(EncryptionConfigError)?;
             file.retired.lock().push(file.keyring.load_full());
             file.keyring.store(keyring.into());
         }

@@ -30,7 +30,7 @@ pub async fn reencrypt_on_key_change(member: &Member, encryptor: &Encryptor) {
         }
         seen = encryptor.stamp();
         if let Err(error) = encryptor.reload() {
-            tracing::error!(error, "the previous keys stay in use");
+            tracing::error!(%error, "the previous keys stay in use");
         }
     }
 }

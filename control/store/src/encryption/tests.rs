@@ -212,6 +212,6 @@ fn errors_about_the_encryption_file_do_not_show_keys() {
         assert!(!error.contains("hush"), "{error}");
     }
     assert!(refused("apiVersion: v1\nkind: Pod\nresources: []\n").contains("it is a Pod of v1"));
-    let missing = Encryptor::open(Path::new("/nonexistent/keys")).expect_err("no file");
+    let missing = Encryptor::open(Path::new("/nonexistent/keys")).expect_err("no file").to_string();
     assert!(missing.contains("/nonexistent/keys"), "{missing}");
 }

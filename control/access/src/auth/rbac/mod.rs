@@ -29,6 +29,11 @@ const CLUSTER_ROLES: &str = "clusterroles.rbac.authorization.k8s.io";
 const CLUSTER_ROLE_BINDINGS: &str = "clusterrolebindings.rbac.authorization.k8s.io";
 const RETRY: Duration = Duration::from_millis(100);
 
+/// A user tries to grant permissions that they do not have. The text lists those, worded as in Kubernetes.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct EscalationError(String);
+
 /// The compiled roles and bindings.
 #[derive(Debug, Default)]
 pub struct Rbac {
@@ -101,18 +106,18 @@ impl Rbac {
         user: &User,
         namespace: &str,
         wanted: &[PolicyRule],
-    ) -> Result<(), String> {
+    ) -> Result<(), EscalationError> {
         let held = self.rules(user, namespace);
         let missing = rules::missing(held.iter(), wanted);
         if missing.is_empty() {
             return Ok(());
         }
-        Err(format!(
+        Err(EscalationError(format!(
             "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
             user.name,
             rules::quoted(&user.groups),
             rules::describe(&missing)
-        ))
+        )))
     }
 
     /// Compiles the whole policy from `view`.

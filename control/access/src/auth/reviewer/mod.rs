@@ -35,7 +35,8 @@ impl Reviewer {
     /// Why the call failed.
     pub async fn review(&self, spec: &Value) -> Result<Value, String> {
         let review = json!({ "apiVersion": self.version, "kind": self.kind, "metadata": {}, "spec": spec });
-        let mut response = self.webhook.call_with_retries(&review).await?;
+        let mut response =
+            self.webhook.call_with_retries(&review).await.map_err(|error| error.to_string())?;
         if response["kind"] != self.kind || response["apiVersion"] != self.version.as_str() {
             let (kind, version) = (&response["kind"], &response["apiVersion"]);
             return Err(format!(

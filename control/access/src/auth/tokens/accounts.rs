@@ -124,6 +124,11 @@ struct LegacyClaims {
     sub: String,
 }
 
+/// Why a bearer token is rejected.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct TokenError(pub(crate) String);
+
 /// The user of a valid token, and the audiences that it is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthenticatedToken {
@@ -265,7 +270,7 @@ impl TokenIssuer {
     ///
     /// # Errors
     /// Why the token is rejected.
-    pub fn authenticate(
+    pub(crate) fn authenticate(
         &self,
         token: &Token<'_>,
         text: &str,
@@ -293,15 +298,15 @@ impl TokenIssuer {
         audience: &str,
         view: &Snapshot,
         now: Timestamp,
-    ) -> Result<String, String> {
+    ) -> Result<String, TokenError> {
         let claims = Token::parse(&token.0).and_then(|token| token.claims::<Claims>());
         let claims = claims.filter(|claims| claims.kubernetes.binding.pod.is_some());
-        let claims = claims.ok_or("the token is not bound to a pod")?;
+        let claims = claims.ok_or_else(|| TokenError("the token is not bound to a pod".into()))?;
         if !claims.aud.as_slice().iter().any(|claimed| claimed == audience) {
-            return Err(format!("the token is not for the audience {audience}"));
+            return Err(TokenError(format!("the token is not for the audience {audience}")));
         }
         let namespace = claims.kubernetes.namespace.clone();
-        self.authenticate_bound(claims, view, now).map(|_| namespace)
+        self.authenticate_bound(claims, view, now).map(|_| namespace).map_err(TokenError)
     }
 
     fn authenticate_bound(

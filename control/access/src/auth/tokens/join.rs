@@ -19,13 +19,28 @@ use sha2::{Digest as _, Sha256};
 use super::bootstrap::{self, ID_LENGTH, NAME_PREFIX, SECRET_LENGTH, is_word, text};
 use crate::auth::User;
 
-const INCOMPLETE: &str =
-    "the token is not complete: it has three parts, ID.SECRET.PIN, as `naru token create` prints them";
 /// The Secret key that limits a token to one member. The next two keys hold that member's name and the digest of its
 /// join attempt.
 const FOR_ONE: &str = "naru-for-one-member";
 const USED_BY: &str = "naru-used-by";
 const USED_IN: &str = "naru-used-in";
+
+/// The text is not the name of a [`JoinPurpose`].
+#[derive(Debug, thiserror::Error)]
+#[error("must be node or member")]
+pub struct ParseJoinPurposeError;
+
+/// The text is not a [`JoinToken`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the token is not complete: it has three parts, ID.SECRET.PIN, as `naru token create` prints them")]
+pub struct ParseJoinTokenError;
+
+/// Another host has joined with a token for one member.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this token was for one member, and {member} has used it; `naru member add` makes another")]
+pub struct TokenUsedError {
+    member: String,
+}
 
 /// The role of a host that joins with a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,11 +72,11 @@ impl fmt::Display for JoinPurpose {
 }
 
 impl FromStr for JoinPurpose {
-    type Err = String;
+    type Err = ParseJoinPurposeError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let purpose = Self::ALL.into_iter().find(|purpose| purpose.to_string() == text);
-        purpose.ok_or_else(|| "must be node or member".to_owned())
+        purpose.ok_or(ParseJoinPurposeError)
     }
 }
 
@@ -141,14 +156,14 @@ impl fmt::Debug for JoinToken {
 }
 
 impl FromStr for JoinToken {
-    type Err = String;
+    type Err = ParseJoinTokenError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parts: Vec<&str> = text.split('.').collect();
-        let &[id, secret, pin] = parts.as_slice() else { return Err(INCOMPLETE.into()) };
+        let &[id, secret, pin] = parts.as_slice() else { return Err(ParseJoinTokenError) };
         let is_pin = URL_SAFE_NO_PAD.decode(pin).is_ok_and(|digest| digest.len() == Sha256::output_size());
         if !is_word(id, ID_LENGTH) || !is_word(secret, SECRET_LENGTH) || !is_pin {
-            return Err(INCOMPLETE.into());
+            return Err(ParseJoinTokenError);
         }
         Ok(Self { id: id.into(), secret: secret.into(), pin: pin.into() })
     }
@@ -167,8 +182,8 @@ impl JoinAttempt {
     /// update.
     ///
     /// # Errors
-    /// A sentence for the user if another host has used the token up.
-    pub fn use_up(&self, secret: &Secret, name: &str) -> Result<Option<Secret>, String> {
+    /// If another host has used the token up.
+    pub fn use_up(&self, secret: &Secret, name: &str) -> Result<Option<Secret>, TokenUsedError> {
         if text(secret, FOR_ONE).is_none() {
             return Ok(None);
         }
@@ -177,9 +192,7 @@ impl JoinAttempt {
             if !self.0.is_empty() && text(secret, USED_IN) == Some(&digest) {
                 return Ok(None);
             }
-            return Err(format!(
-                "this token was for one member, and {member} has used it; `naru member add` makes another"
-            ));
+            return Err(TokenUsedError { member: member.into() });
         }
         let mut used = secret.clone();
         let record = [(USED_BY, name), (USED_IN, &digest)];
@@ -287,7 +300,7 @@ mod tests {
         let for_one = stored(token.to_secret_for_one_member(Timestamp::MAX));
         let used = attempt.use_up(&for_one, "birch").expect("it is free").expect("a record");
         assert_eq!(attempt.use_up(&used, "birch"), Ok(None));
-        let rejection = JoinAttempt::random().use_up(&used, "birch").expect_err("another host");
+        let rejection = JoinAttempt::random().use_up(&used, "birch").expect_err("another host").to_string();
         assert!(rejection.contains("birch has used it"), "{rejection}");
         // Requests without an attempt cannot be told apart.
         let used = JoinAttempt::default().use_up(&for_one, "birch").expect("it is free").expect("a record");
@@ -302,7 +315,7 @@ mod tests {
         assert!(token.is_of(b"ours") && !token.is_of(b"theirs"));
         let bearer = token.bearer();
         for bad in ["", &bearer, &text[..text.len() - 1], &text.to_uppercase(), &format!("{text}.more")] {
-            assert_eq!(bad.parse::<JoinToken>(), Err(INCOMPLETE.to_owned()), "{bad}");
+            assert_eq!(bad.parse::<JoinToken>(), Err(ParseJoinTokenError), "{bad}");
         }
     }
 }

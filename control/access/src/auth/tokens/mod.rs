@@ -13,10 +13,14 @@ mod reviews; // Tokens that a webhook reviews.
 mod uses; // Records when tokens of Secrets were last used.
 
 pub use accounts::{
-    AuthenticatedToken, Binding, QUEUE_AUDIENCE, Reference, SignedToken, TokenIssuer, TokenSpec, bound_to_pod,
+    AuthenticatedToken, Binding, QUEUE_AUDIENCE, Reference, SignedToken, TokenError, TokenIssuer, TokenSpec,
+    bound_to_pod,
 };
 pub use bootstrap::{expiration as bootstrap_expiration, secret_key as bootstrap_secret_key};
-pub use join::{JoinAttempt, JoinPurpose, JoinToken, StoredToken};
+pub use join::{
+    JoinAttempt, JoinPurpose, JoinToken, ParseJoinPurposeError, ParseJoinTokenError, StoredToken,
+    TokenUsedError,
+};
 pub use oidc::OidcSettings;
 pub use reviews::TokenReviewSettings;
 pub use uses::{LAST_USED, TokenUse, TokenUses};

@@ -178,8 +178,8 @@ pub(in crate::admission) fn mutate(
         match policy.conditions.hold(&input) {
             Ok(true) => (),
             Ok(false) => continue,
-            Err(problem) => {
-                misbehaves(problem);
+            Err(error) => {
+                misbehaves(error.to_string());
                 continue;
             }
         }

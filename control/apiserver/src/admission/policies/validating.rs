@@ -175,7 +175,9 @@ pub(in crate::admission) fn validate(
             Ok(true) => (rules.violations(&input, policy.is_optional), rules.annotations(&input)),
             Ok(false) => continue,
             Err(_) if policy.is_optional => continue,
-            Err(message) => (vec![Violation { message, reason: None, index: 0 }], Vec::new()),
+            Err(error) => {
+                (vec![Violation { message: error.to_string(), reason: None, index: 0 }], Vec::new())
+            }
         };
         for violation in violations {
             if binding.has_action("Deny") {

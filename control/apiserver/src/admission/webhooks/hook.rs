@@ -15,7 +15,7 @@ use super::{
 };
 use naru_access::{
     expressions::{Conditions, Input},
-    webhook::{ServiceAddress, Webhook, WebhookAddress},
+    webhook::{ServiceAddress, Webhook, WebhookAddress, WebhookAddressError},
 };
 use naru_apimachinery::Served;
 use naru_model::ApiError;
@@ -82,7 +82,7 @@ pub(in crate::admission) struct Hook {
     pub(super) configuration: String,
     pub name: String,
     criteria: Result<Criteria, String>,
-    client: Result<Webhook, String>,
+    client: Result<Webhook, WebhookAddressError>,
     conditions: Conditions,
     /// `failurePolicy: Ignore`: requests proceed if the webhook cannot be called.
     is_optional: bool,
@@ -155,10 +155,10 @@ impl Hook {
         match self.conditions.hold(&Input::new(&facts, request.call.user, request.authorizer)) {
             Ok(holds) => Ok(holds),
             Err(_) if self.is_optional => Ok(false),
-            Err(message) => Err(ApiError::Refused {
+            Err(error) => Err(ApiError::Refused {
                 resource: request.call.served.qualified.clone(),
                 name: request.name.clone(),
-                message,
+                message: error.to_string(),
                 causes: Vec::new(),
             }),
         }
@@ -216,7 +216,7 @@ fn review_version(versions: &[String]) -> &'static str {
     versions.iter().find_map(known).unwrap_or("v1")
 }
 
-fn client(spec: &Spec<'_>, store: &Store) -> Result<Webhook, String> {
+fn client(spec: &Spec<'_>, store: &Store) -> Result<Webhook, WebhookAddressError> {
     let seconds = spec.timeout_seconds.and_then(|seconds| u64::try_from(seconds).ok());
     let timeout = seconds.map_or(DEFAULT_TIMEOUT, Duration::from_secs);
     let client = spec.client;

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Aggregator, fetch::RemoteRequest, namespaces::rejection};
 use naru_access::auth::User;
 use naru_apimachinery::{
-    other_servers::{MetricQuery, MetricsApis},
+    other_servers::{MetricQuery, MetricQueryError, MetricsApis},
     resource_usage::Usages,
 };
 
@@ -35,12 +35,12 @@ pub struct Metrics {
 
 impl Metrics {
     /// Serves a query from the built-in metrics.
-    async fn own(&self, query: &MetricQuery) -> Result<Option<Value>, String> {
+    async fn own(&self, query: &MetricQuery) -> Result<Option<Value>, MetricQueryError> {
         let Some(version) = query.versions.first() else { return Ok(None) };
         let (path, parameters) = query.path.split_once('?').unwrap_or((&query.path, ""));
         let path = format!("/apis/{}/{version}/{path}", query.group);
         let found = traffic_metrics::find(&self.registry, &self.traffic, &path, Some(parameters)).await;
-        found.map(Some).map_err(|error| error.to_string())
+        found.map(Some).map_err(|error| MetricQueryError(error.to_string()))
     }
 }
 
@@ -49,7 +49,7 @@ impl MetricsApis for Metrics {
         Box::pin(self.usages.usages())
     }
 
-    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, String>> {
+    fn query<'a>(&'a self, query: &'a MetricQuery) -> BoxFuture<'a, Result<Option<Value>, MetricQueryError>> {
         Box::pin(async move {
             let mut versions = query.versions.iter();
             let remote = versions.find_map(|version| self.aggregator.find(query.group, version));
@@ -63,12 +63,19 @@ impl MetricsApis for Metrics {
             let response = remote.fetch(request, self.registry.store(), &self.shutdown).await;
             let response = response.map_err(|why| {
                 tracing::debug!(service = %remote.name, why = why.message, "no response about metrics");
-                rejection(StatusCode::SERVICE_UNAVAILABLE, &[], "get", &query.resource)
+                MetricQueryError(rejection(StatusCode::SERVICE_UNAVAILABLE, &[], "get", &query.resource))
             })?;
             if !response.status.is_success() {
-                return Err(rejection(response.status, &response.body, "get", &query.resource));
+                return Err(MetricQueryError(rejection(
+                    response.status,
+                    &response.body,
+                    "get",
+                    &query.resource,
+                )));
             }
-            serde_json::from_slice(&response.body).map(Some).map_err(|error| error.to_string())
+            serde_json::from_slice(&response.body)
+                .map(Some)
+                .map_err(|error| MetricQueryError(error.to_string()))
         })
     }
 }

@@ -32,7 +32,7 @@ use super::{
     worker::{Idle, Worker},
 };
 use crate::{
-    consumers::{Consumer, Consumers, Delivery, DeliveryOutcome},
+    consumers::{Consumer, Consumers, Delivery, DeliveryOutcome, NoConsumerError},
     rows::{Clock, Rows},
     tenant::Tenant,
 };
@@ -72,10 +72,13 @@ impl Consumers for Handlers {
         &'a self,
         _namespace: &'a str,
         _target: &'a Target,
-    ) -> BoxFuture<'a, Result<Consumer, String>> {
+    ) -> BoxFuture<'a, Result<Consumer, NoConsumerError>> {
         let consumer = Consumer { node: "amber".into(), pod: "web-0".into(), pod_uid: "1".into(), port: 80 };
-        let chosen =
-            if self.has_no_pod.load(SeqCst) { Err("no pod is ready".to_owned()) } else { Ok(consumer) };
+        let chosen = if self.has_no_pod.load(SeqCst) {
+            Err(NoConsumerError("no pod is ready".to_owned()))
+        } else {
+            Ok(consumer)
+        };
         Box::pin(std::future::ready(chosen))
     }
 

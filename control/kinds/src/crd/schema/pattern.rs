@@ -29,7 +29,8 @@ impl Pattern {
         if let Some(known) = known {
             return Ok(known);
         }
-        let pattern = Arc::new(Self { text: text.to_owned(), regex: naru_cel::pattern::compile(text)? });
+        let regex = naru_cel::pattern::compile(text).map_err(|error| error.to_string())?;
+        let pattern = Arc::new(Self { text: text.to_owned(), regex });
         IN_USE.lock().insert(text.to_owned(), Arc::downgrade(&pattern));
         Ok(pattern)
     }

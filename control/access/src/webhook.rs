@@ -20,6 +20,7 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use serde_json::Value;
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{dialing, trust::client_tls};
 
@@ -53,6 +54,8 @@ struct Connection {
     /// The host that was dialled. A Service may get another address later.
     host: String,
     sender: SendRequest<Full<Bytes>>,
+    /// Reads and writes the socket.
+    _task: AbortOnDropHandle<hyper::Result<()>>,
 }
 
 /// Why a [`WebhookAddress`] is invalid.
@@ -234,9 +237,7 @@ impl Webhook {
         let name = ServerName::try_from(name.to_owned())?;
         let stream = self.tls.connect(name, stream).await.map_err(|error| dialing::tls_error(&error))?;
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // The task ends when `sender` is dropped.
-        tokio::spawn(connection);
-        Ok(Connection { host, sender })
+        Ok(Connection { host, sender, _task: AbortOnDropHandle::new(tokio::spawn(connection)) })
     }
 
     async fn send(&self, mut connection: Connection, body: Bytes) -> Result<Value, ExchangeError> {

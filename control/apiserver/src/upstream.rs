@@ -116,6 +116,7 @@ where
 {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(UpstreamError::Failed)?;
     let shutdown = shutdown.clone();
+    // The task must outlive `sender`, for the response's body. It stops when both are dropped.
     tokio::spawn(async move {
         if let Some(Err(error)) = shutdown.run_until_cancelled(connection.with_upgrades()).await {
             tracing::debug!(%error, "a connection to another server ended early");

@@ -76,6 +76,8 @@ pub(super) struct Server {
     tasks: TaskTracker,
     /// Cancelled to stop serving other members' connections, once those are no longer needed.
     members: CancellationToken,
+    /// The tasks of those connections. They outlive `tasks`, whose requests may need the other members.
+    member_tasks: TaskTracker,
 }
 
 impl Server {
@@ -91,6 +93,7 @@ impl Server {
             error_counts,
             tasks,
             members: CancellationToken::new(),
+            member_tasks: TaskTracker::new(),
         }
     }
 
@@ -119,6 +122,8 @@ impl Server {
         }
         self.refuse();
         self.members.cancel();
+        self.member_tasks.close();
+        self.member_tasks.wait().await;
     }
 
     /// Accepts connections. Never returns.
@@ -158,7 +163,7 @@ impl Server {
         let Some(connection) = connection else { return };
         let (tls, stores, mut state) = (self.tls.clone(), self.stores.clone(), self.state.subscribe());
         let (error_counts, shutdown) = (self.error_counts.clone(), shutdown.clone());
-        let members = self.members.clone();
+        let (members, member_tasks) = (self.members.clone(), self.member_tasks.clone());
         self.tasks.spawn(async move {
             let Some(stream) = handshake(stream, &tls, &error_counts).await else { return };
             let protocol = stream.get_ref().1.alpn_protocol().unwrap_or_default();
@@ -174,8 +179,7 @@ impl Server {
                         .boxed()
                         .await;
                 }
-                // Spawned separately from the tasks that stop before the store.
-                tokio::spawn(async move {
+                member_tasks.spawn(async move {
                     let served = members.run_until_cancelled(stores.serve_raft(protocol, stream)).await;
                     tracing::debug!(?served, %address, "the connection of another member has ended");
                 });

@@ -12,10 +12,8 @@ use k8s_openapi::{
 };
 use naru_model::{condition, pod::DEFAULT_SCHEDULER};
 use serde_json::json;
-use tokio::{
-    sync::mpsc,
-    task::{JoinHandle, JoinSet},
-};
+use tokio::{sync::mpsc, task::JoinSet};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{Cluster, Footprint, PodInfo};
 
@@ -40,9 +38,9 @@ pub struct Reporter {
 
 impl Reporter {
     /// Starts the task. It stops when all handles are dropped and all reports are written.
-    pub fn spawn<C: Cluster>(cluster: Arc<C>) -> (Self, JoinHandle<()>) {
+    pub fn spawn<C: Cluster>(cluster: Arc<C>) -> (Self, AbortOnDropHandle<()>) {
         let (sender, receiver) = mpsc::channel(QUEUE);
-        (Self { sender }, tokio::spawn(write_all(cluster, receiver)))
+        (Self { sender }, AbortOnDropHandle::new(tokio::spawn(write_all(cluster, receiver))))
     }
 
     /// Queues a report without waiting. If the queue is too full, the report is dropped.

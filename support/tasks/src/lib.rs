@@ -4,8 +4,8 @@
 //! early, the [`Supervisor`] logs and counts the failure and restarts it, after a back-off that grows while it keeps
 //! failing. A task that cannot be restarted stops the process instead: see [`Supervisor::failed`].
 //!
-//! **Invariant:** a restarted task relies on nothing that its last run may have left half done. Not here: tasks that
-//! handle one request or serve one connection. If they fail, only that request does.
+//! **Invariant:** a restarted task relies on nothing that its last run may have left half done. Tasks that handle one
+//! request or serve one connection are not restarted. If they fail, only that request does.
 
 mod test_panics; // Panics on request, for tests.
 
@@ -96,6 +96,12 @@ impl Supervisor {
                 shutdown.run_until_cancelled(work).await;
             }
         });
+    }
+
+    /// Spawns a task that runs once, such as that of a connection. It is dropped at the shutdown, which
+    /// [`Supervisor::stopped`] waits for. A panic stops only this task.
+    pub fn spawn_until_shutdown(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.0.tasks.spawn(self.0.shutdown.clone().run_until_cancelled_owned(work));
     }
 
     /// Runs a future to completion on the caller's task, and restarts it if it panics. For tasks that have another
@@ -232,6 +238,19 @@ mod tests {
         section.rely_on("store", async { "never started".into() });
         supervisor.rely_on("store", async { "the log is gone".into() });
         assert_eq!(section.failed().await, "store failed: the log is gone");
+    }
+
+    #[tokio::test]
+    async fn a_task_that_runs_once_is_dropped_before_the_supervisor_has_stopped() {
+        let (supervisor, resource) = (Supervisor::default(), Arc::new(()));
+        let held = resource.clone();
+        supervisor.spawn_until_shutdown(async move {
+            std::future::pending::<()>().await;
+            drop(held);
+        });
+        supervisor.shutdown().cancel();
+        supervisor.stopped().await;
+        assert_eq!(Arc::strong_count(&resource), 1);
     }
 
     #[tokio::test]

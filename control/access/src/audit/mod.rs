@@ -17,6 +17,7 @@ use log::Log;
 use parking_lot::{Mutex, MutexGuard};
 use policy::{AuditDecision, Policy};
 use serde_json::{Value, json};
+use tokio_util::task::TaskTracker;
 
 use crate::{
     auth::{self, Attributes, Authorizer, User},
@@ -50,6 +51,8 @@ pub struct OpenAuditError(String);
 pub struct Audit {
     policy: Policy,
     log: Log,
+    /// The tasks of dropped [`EndRecorder`]s.
+    end_records: TaskTracker,
 }
 
 impl Audit {
@@ -57,7 +60,7 @@ impl Audit {
     pub fn open(settings: &AuditSettings) -> Result<Self, OpenAuditError> {
         let policy = Policy::read(&settings.policy).map_err(OpenAuditError)?;
         let log = Log::open(settings.log.clone()).map_err(OpenAuditError)?;
-        Ok(Self { policy, log })
+        Ok(Self { policy, log, end_records: TaskTracker::new() })
     }
 
     /// Begins the record of a request that came over HTTP from `address`.
@@ -92,6 +95,9 @@ impl Audit {
 
     /// Waits until everything recorded so far is in the file.
     pub async fn flush(&self) {
+        // A closed tracker still takes tasks.
+        self.end_records.close();
+        self.end_records.wait().await;
         self.log.flush().await;
     }
 }
@@ -336,9 +342,11 @@ impl Drop for EndRecorder {
         let Some(record) = self.record.take() else { return };
         let code = self.code;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move {
+            let tasks = record.audit.end_records.clone();
+            let write = async move {
                 record.record_response(AuditedResponse { code, body: None }, false).await;
-            });
+            };
+            tasks.spawn_on(write, &runtime);
         }
     }
 }

@@ -73,9 +73,8 @@ pub async fn handle(exchange: &Exchange<'_>) -> Result<Response<Body>, ApiError>
     let pieces = state.collect_backup(exchange.query.flag("allowStale")).await?.into_pieces(None);
     let (sender, receiver) = mpsc::channel(1);
     // The body is not polled while the client stalls, so a task has the timeout. It ends when the client disconnects.
-    let shutdown = state.shutdown.clone();
-    tokio::spawn(async move {
-        if let Some(Err(error)) = shutdown.run_until_cancelled(forward(pieces, sender)).await {
+    state.supervisor.spawn_until_shutdown(async move {
+        if let Err(error) = forward(pieces, sender).await {
             tracing::warn!(%error, "a snapshot was not completed");
         }
     });

@@ -147,7 +147,7 @@ impl ServerState {
     /// The handlers of Queues, for the dispatcher. Each result has its own connections to nodes.
     pub fn consumers(&self) -> NodeConsumers {
         let (store, issuer) = (self.registry.store().clone(), self.authenticator.issuer().clone());
-        NodeConsumers::new(store, self.nodes.clone(), issuer, self.shutdown.clone())
+        NodeConsumers::new(store, self.nodes.clone(), issuer, self.supervisor.clone())
     }
 
     /// The request counts of pods and Services, as reported by nodes.

@@ -77,7 +77,7 @@ pub async fn handle(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(forwarding::rejection(response).await);
     }
-    Ok(forwarding::tunnel(client, response, state.shutdown.clone()))
+    Ok(forwarding::tunnel(client, response, &state.supervisor))
 }
 
 fn negotiation(headers: &HeaderMap) -> HeaderMap {

@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts}
 use http_body_util::BodyDataStream;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use naru_tasks::Supervisor;
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{
@@ -20,7 +21,6 @@ use tokio_tungstenite::{
         protocol::{CloseFrame, Role, WebSocketConfig, frame::coding::CloseCode},
     },
 };
-use tokio_util::sync::CancellationToken;
 
 use super::{body::Body, body_piece::Piece, encoding::Encoding, forwarding};
 use naru_model::ApiError;
@@ -44,7 +44,7 @@ pub fn carry(
     parts: &Parts,
     http_response: Response<Body>,
     content: Content,
-    shutdown: &CancellationToken,
+    supervisor: &Supervisor,
 ) -> Result<Response<Body>, ApiError> {
     let protocol = parts.headers.get(header::UPGRADE);
     let is_requested = protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
@@ -54,9 +54,7 @@ pub fn carry(
     // `passed_on` removes the token that browsers send as a protocol.
     let (protocol, headers) = agree(&forwarding::passed_on(&parts.headers), content)?;
     let format = Format { content, is_base64: protocol == BASE64 };
-    let serving =
-        shutdown.clone().run_until_cancelled_owned(serve(client, http_response.into_body(), format));
-    tokio::spawn(serving);
+    supervisor.spawn_until_shutdown(serve(client, http_response.into_body(), format));
     let mut response = Response::new(Body::Full(None));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;

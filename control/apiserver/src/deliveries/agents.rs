@@ -10,12 +10,12 @@ use http_body_util::Full;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use naru_store::Store;
+use naru_tasks::Supervisor;
 use parking_lot::Mutex;
 use tokio::{
     sync::OnceCell,
     time::{Instant, timeout},
 };
-use tokio_util::sync::CancellationToken;
 
 use super::request;
 use crate::node_client::NodeClient;
@@ -37,7 +37,7 @@ pub type Sender = http2::SendRequest<Full<Bytes>>;
 pub struct Agents {
     store: Store,
     nodes: NodeClient,
-    shutdown: CancellationToken,
+    supervisor: Supervisor,
     /// The latest check of each node. This lock and the next are held only briefly.
     checks: Mutex<HashMap<String, Arc<Check>>>,
     failed_at: Mutex<HashMap<String, Instant>>,
@@ -61,8 +61,8 @@ impl Check {
 }
 
 impl Agents {
-    pub fn new(store: Store, nodes: NodeClient, shutdown: CancellationToken) -> Self {
-        Self { store, nodes, shutdown, checks: Mutex::default(), failed_at: Mutex::default() }
+    pub fn new(store: Store, nodes: NodeClient, supervisor: Supervisor) -> Self {
+        Self { store, nodes, supervisor, checks: Mutex::default(), failed_at: Mutex::default() }
     }
 
     /// The connection to a node whose agent and runtime have responded within the last second.
@@ -128,7 +128,10 @@ impl Agents {
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         let opened = builder.handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await;
         let (sender, connection) = opened.map_err(|error| error.to_string())?;
-        tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(connection));
+        self.supervisor.spawn_until_shutdown(async move {
+            // Requests on the connection report its failure.
+            let _ = connection.await;
+        });
         Ok(sender)
     }
 }

@@ -20,9 +20,9 @@ use naru_application::queue::Target;
 use naru_data::{Consumer, Consumers, Delivery, DeliveryOutcome, NoConsumerError};
 use naru_model::{Object as _, pod::is_node_ready};
 use naru_store::{Scope, Store};
+use naru_tasks::Supervisor;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use self::{
     agents::{Agents, Sender},
@@ -59,10 +59,10 @@ impl NodeConsumers {
         store: Store,
         nodes: NodeClient,
         issuer: Arc<TokenIssuer>,
-        shutdown: CancellationToken,
+        supervisor: Supervisor,
     ) -> Self {
         Self {
-            agents: Agents::new(store.clone(), nodes, shutdown),
+            agents: Agents::new(store.clone(), nodes, supervisor),
             store,
             pods: TargetPods::default(),
             tokens: Tokens::new(issuer),

@@ -273,6 +273,7 @@ impl Proposer {
             return Vec::new();
         }
         let turn = self.in_flight.begin(batch.replies.len(), len);
+        // Detached, so that callers learn the outcome of a proposed batch even if the proposer stops.
         tokio::spawn(async move {
             // After this timeout, the batch's callers have given up. Later batches must not wait any longer.
             let _ = timeout(WRITE_TIMEOUT, batch.finish(written)).await;
@@ -334,6 +335,7 @@ impl Proposer {
         }
         // Clients must be able to read their own writes on this member, too. If it lags, it refuses their reads.
         let (state_machine, log) = (self.state_machine.clone(), self.log.clone());
+        // Detached, so that callers learn of their committed writes even if the proposer stops.
         tokio::spawn(async move {
             let _ = timeout(WRITE_TIMEOUT, applied_unless_lagging(&state_machine, &log, applied)).await;
             let view = state_machine.view();

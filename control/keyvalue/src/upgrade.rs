@@ -1,8 +1,10 @@
-//! Refuses expiry and metadata until all members are upgraded.
+//! Finds members of earlier releases, by a connection that only later releases accept.
 //!
-//! A member of an earlier release replicates a value with attributes correctly, but would serve its header as a part of it.
-//! So each member must have accepted a connection that only later releases accept. A record in the cluster's store says
-//! that they have, and from then on a lost member changes nothing.
+//! - A member without value attributes replicates them correctly, but would serve their header as a part of the value. So
+//!   [`UpgradeCheck`] refuses expiry and metadata until each member has accepted the connection. A record in the cluster's
+//!   store says that they have, and from then on a lost member changes nothing.
+//! - A member without a data store gives applications temporary databases and blobs whenever it runs the controllers. So
+//!   that store's first use waits while there is an [`older_member`].
 
 use std::{io::ErrorKind, sync::Arc, time::Duration};
 
@@ -28,6 +30,14 @@ pub struct UpgradeCheck {
     transport: Arc<dyn Transport>,
     /// Locked during a check.
     last_refusal: Mutex<Option<(Instant, Error)>>,
+}
+
+/// The release of a member, compared with the one that introduced a protocol.
+enum Release {
+    Current,
+    Older,
+    /// The member does not respond.
+    Unknown,
 }
 
 impl UpgradeCheck {
@@ -87,15 +97,35 @@ impl UpgradeCheck {
     }
 
     async fn check_member(&self, member: MemberStatus) -> Result<(), Error> {
-        let reason = match timeout(CONNECT_TIMEOUT, self.transport.connect(member.address)).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) if error.kind() == ErrorKind::Unsupported => "runs an earlier release: upgrade it",
-            Ok(Err(_)) | Err(_) => "does not respond: start it, or remove it with `naru member rm`",
+        let reason = match probe(&*self.transport, member.address).await {
+            Release::Current => return Ok(()),
+            Release::Older => "runs an earlier release: upgrade it",
+            Release::Unknown => "does not respond: start it, or remove it with `naru member rm`",
         };
         Err(Error::Invalid(format!(
             "expiry and metadata need all members of the control plane to be upgraded, but {} {reason}",
             member.name
         )))
+    }
+}
+
+/// The name of a member that refuses the protocol of `transport`. Members that do not respond are passed over: a lost host
+/// must not keep a store from starting.
+pub async fn older_member(members: Vec<MemberStatus>, transport: &dyn Transport) -> Option<String> {
+    if members.len() < 2 {
+        return None;
+    }
+    let probes = members.into_iter().filter(|member| member.is_reachable).map(|member| async move {
+        matches!(probe(transport, member.address).await, Release::Older).then_some(member.name)
+    });
+    join_all(probes).await.into_iter().flatten().next()
+}
+
+async fn probe(transport: &dyn Transport, address: String) -> Release {
+    match timeout(CONNECT_TIMEOUT, transport.connect(address)).await {
+        Ok(Ok(_)) => Release::Current,
+        Ok(Err(error)) if error.kind() == ErrorKind::Unsupported => Release::Older,
+        Ok(Err(_)) | Err(_) => Release::Unknown,
     }
 }
 
@@ -108,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    /// Each address tells how its member behaves.
+    /// Each address states how its member behaves.
     struct ByAddress;
 
     impl Transport for ByAddress {
@@ -116,21 +146,28 @@ mod tests {
             let stream: Box<dyn MemberStream> = Box::new(tokio::io::duplex(1).0);
             match address.as_str() {
                 "current" => future::ready(Ok(stream)).boxed(),
+                "silent" => future::pending().boxed(),
                 "older" => future::ready(Err(ErrorKind::Unsupported.into())).boxed(),
                 _ => future::ready(Err(ErrorKind::ConnectionRefused.into())).boxed(),
             }
         }
     }
 
+    fn member(name: &str) -> MemberStatus {
+        MemberStatus { name: name.into(), address: name.into(), role: Role::Voter, is_reachable: true }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_member_that_refuses_the_protocol_is_older() {
+        let members = ["current", "silent", "stopped"].map(member);
+        assert_eq!(older_member(members.into(), &ByAddress).await, None);
+        let members = ["current", "silent", "older"].map(member);
+        assert_eq!(older_member(members.into(), &ByAddress).await.as_deref(), Some("older"));
+    }
+
     #[tokio::test]
     async fn every_other_member_must_accept_the_protocol() {
         let upgrade = UpgradeCheck::new("own".into(), Arc::new(ByAddress));
-        let member = |name: &str| MemberStatus {
-            name: name.into(),
-            address: name.into(),
-            role: Role::Voter,
-            is_reachable: true,
-        };
         assert_eq!(upgrade.check_members(vec![member("own"), member("current")]).await, Ok(()));
         for (name, reason) in [("older", "older runs an earlier release"), ("lost", "lost does not respond")]
         {

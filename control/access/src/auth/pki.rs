@@ -469,7 +469,7 @@ fn params(common_name: &str, days: i32) -> CertificateParams {
     params
 }
 
-fn der(pem: &str) -> Result<CertificateDer<'static>, rustls::pki_types::pem::Error> {
+fn der(pem: &str) -> Result<CertificateDer<'static>, pem::Error> {
     CertificateDer::from_pem_slice(pem.as_bytes())
 }
 

@@ -7,7 +7,7 @@ use naru_data_client::Error;
 use naru_keyvalue::shared::{Group, GroupKind};
 use naru_store::{DataStore, InitialVoters, Store, StoreError, Transport};
 
-use super::releases::{self, ReleaseFence};
+use super::releases::ReleaseFence;
 use crate::rows;
 
 pub struct DataGroup {
@@ -40,8 +40,9 @@ impl GroupKind for DataGroup {
 
 /// The name of a member whose release has no data store.
 pub async fn older_member(group: &Group<DataGroup>) -> Option<String> {
-    let find =
-        async { releases::older_member(group.objects.all_members().await, &*group.kind.transport).await };
+    let find = async {
+        naru_keyvalue::older_member(group.objects.all_members().await, &*group.kind.transport).await
+    };
     Box::pin(find).await
 }
 

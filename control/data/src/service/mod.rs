@@ -12,7 +12,7 @@ mod group;
 mod orphans; // The rows of deleted namespaces and owners.
 mod rate; // The write rate of a namespace.
 mod received; // A request and its cost.
-mod releases; // Members that are not upgraded yet.
+mod releases; // Keeps out members that are not upgraded yet.
 mod router; // The current leader.
 mod server; // The connections of pods and of other members.
 #[cfg(test)]

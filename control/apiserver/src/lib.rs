@@ -12,6 +12,8 @@
 //! - `images` is the cluster's image store. A namespace's images are entries of it, told apart by their names, and the leader
 //!   collects them (docs/concepts/decisions/namespaced-images.md).
 //! - Metrics have no global registry: `naru-plane` makes one, and this crate serves it.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/using-api/api-concepts/>
 
 mod admission;
 pub mod api;

@@ -6,6 +6,10 @@
 //!
 //! We wrote our own because the crate `cel` neither checks types at compile time nor limits the cost of
 //! evaluation, and because we need source positions and Kubernetes' error texts.
+//!
+//! Specifications:
+//! - <https://github.com/google/cel-spec/blob/master/doc/langdef.md>
+//! - <https://kubernetes.io/docs/reference/using-api/cel/>
 
 mod ast;
 mod authorization; // The `authorizer` variable.

@@ -3,6 +3,8 @@
 //! Each is rewritten for the crate `regex`, which reads some parts differently: without that, `\d` would
 //! match digits of all scripts, `\<` the beginning of a word, and a lone `{` would be an error. Expressions
 //! that Go refuses are refused, too.
+//!
+//! Specification: <https://github.com/google/re2/wiki/Syntax>
 
 use regex::{Regex, RegexBuilder};
 

@@ -1,4 +1,6 @@
 //! Semantic versions: `1.2.3-rc.1+build`.
+//!
+//! Specification: <https://semver.org/spec/v2.0.0.html>
 
 use std::{cmp::Ordering, fmt};
 

@@ -4,6 +4,8 @@
 //! On each node, all pods of lower priority are taken out of the cache. If the pod then fits, they are put back one by one,
 //! and those with which it no longer fits are the victims. The filters decide, so every rule counts. **Invariant:** the cache
 //! is unchanged afterwards.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/scheduling-eviction/pod-priority-preemption/>
 
 use std::{cmp::Reverse, sync::Arc};
 

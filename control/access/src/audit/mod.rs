@@ -3,6 +3,8 @@
 //! `policy` decides what is recorded, `target` extracts verb and object from the URL, `log` writes the file.
 //! One [`Record`] accompanies each request. **Invariant:** without a policy there is no [`Audit`], and a
 //! request costs one comparison.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/config-api/apiserver-audit.v1/>
 
 mod log;
 mod policy;

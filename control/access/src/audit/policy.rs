@@ -1,5 +1,7 @@
 //! The audit policy: decides how much of each request is recorded, by a file of `audit.k8s.io/v1`, as in
 //! kube-apiserver.
+//!
+//! Specification: <https://kubernetes.io/docs/tasks/debug/debug-cluster/audit/#audit-policy>
 
 use std::path::Path;
 

@@ -1,4 +1,6 @@
 //! The few functions for DER that the certificate libraries lack.
+//!
+//! Specification: <https://www.itu.int/rec/T-REC-X.690>
 
 use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{KeyPair, SigningKey as _};

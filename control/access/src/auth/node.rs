@@ -4,6 +4,8 @@
 //! A node can read a Secret, ConfigMap or service account while a pod bound to it refers to that object. This
 //! is looked up for each request; there are few, as agents cache what they read. Requests for tokens are
 //! allowed here, and the token handler checks the pod that they name. `admission` restricts writes further.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/node/>
 
 use std::sync::{Arc, LazyLock};
 

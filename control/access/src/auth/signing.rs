@@ -1,4 +1,6 @@
 //! Signs certificate signing requests with the cluster's CA.
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc2986>
 
 use std::{sync::Arc, time::Duration};
 

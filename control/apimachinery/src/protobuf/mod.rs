@@ -5,6 +5,10 @@
 //! `tools/protobuf-types.py`. Protobuf bodies have zero values that JSON leaves out; they are dropped if the
 //! field is no pointer in Go, also from JSON that has them ([`drop_redundant`]). Not here: custom resources
 //! and tables, which have no messages.
+//!
+//! Specifications:
+//! - <https://kubernetes.io/docs/reference/using-api/api-concepts/#protobuf-encoding>
+//! - <https://protobuf.dev/programming-guides/encoding/>
 
 mod decode;
 mod encode;

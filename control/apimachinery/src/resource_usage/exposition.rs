@@ -1,4 +1,6 @@
 //! Parses a node's `/metrics/resource`: Prometheus' text format with the kubelet's metric names.
+//!
+//! Specification: <https://prometheus.io/docs/instrumenting/exposition_formats/>
 
 use std::collections::HashMap;
 

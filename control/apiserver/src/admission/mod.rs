@@ -12,6 +12,8 @@
 //! The usage of a namespace's quotas is written in the same transaction as the object (`quota`).
 //!
 //! **Boundary:** admission reads the store and the catalog of kinds. It never gets the registry, so it starts no request of its own.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/admission-controllers/>
 
 mod annotations;
 mod application_hosts;

@@ -1,5 +1,7 @@
 //! API discovery, in both forms: a list of resources per group version, and all of them at once
 //! ("aggregated").
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/overview/kubernetes-api/#discovery-api>
 
 use std::{cmp::Reverse, collections::BTreeSet};
 

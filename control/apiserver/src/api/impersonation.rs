@@ -5,6 +5,8 @@
 //! one who may only `impersonate:user-info` another user can do as that user what
 //! `impersonate-on:user-info:VERB` allows. The constrained verbs are tried first; service accounts and nodes
 //! have their own.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/authentication/#user-impersonation>
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -3,6 +3,8 @@
 //! Watchers read the store's shared history. An event in the plain form is encoded only once for all of them,
 //! and events that wait are sent together. A watcher that falls behind the history gets an error (410) and is
 //! ended; events are never buffered for it.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes>
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

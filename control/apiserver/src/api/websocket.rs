@@ -2,6 +2,8 @@
 //!
 //! Each message is one event of a watch or one chunk of a log. Messages from the client are ignored, except for its
 //! close frame.
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc6455>
 
 use std::{pin::pin, time::Duration};
 

@@ -20,6 +20,8 @@
 //! their own (`workload-high`, `leader-election`), so that nobody can crowd them out. Here they are a few
 //! tasks of this process that each work on one thing at a time. Seats would not bound anything, and would let
 //! a flood of requests stop the garbage collector that cleans up after it.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/cluster-administration/flow-control/>
 
 mod classify;
 mod counts;

@@ -1,5 +1,7 @@
 //! Server-side apply: merges a partial object into the stored one, and tracks which manager owns which
 //! fields.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/using-api/server-side-apply/>
 
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::StatusCause, jiff::Timestamp};
 use naru_model::{

@@ -1,4 +1,6 @@
 //! Evicts pods: deletes them if their PodDisruptionBudgets allow it.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/scheduling-eviction/api-eviction/>
 
 use std::time::Duration;
 

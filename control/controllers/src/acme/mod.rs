@@ -7,6 +7,8 @@
 //! **Invariant:** a call is made only from a state that is stored, so a new leader repeats one call at most. Only the
 //! response to that call is kept in memory. Keys are random, which is the one impurity of the reconciles.
 //! Not here: responses to challenges, and who owns a host (`naru-routing`).
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc8555>
 
 mod account; // The settings, and the account's key.
 mod ca; // The calls to the CA.

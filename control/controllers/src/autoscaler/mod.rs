@@ -13,6 +13,8 @@
 //! **Deliberately absent:** measuring. Resource usage comes from `naru_apiserver::resource_metrics`, which queries
 //! nodes only when needed, and other metrics from the servers of `custom.metrics.k8s.io` and
 //! `external.metrics.k8s.io`.
+//!
+//! Specification: <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/>
 
 mod calculator; // Computes replicas from values.
 mod decision; // Decides the size and the status.

@@ -3,6 +3,8 @@
 //! A node reads the Secrets of its pods. So a bootstrap token, which many hosts share, gets the certificate of a Node that exists
 //! only for the key that this Node names. k3s has its node password for that, but all who join can read each other's requests.
 //! For a name that no Node has, the certificate is bound to its key, and is of no use once another host registers the name.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/certificate-signing-requests/>
 
 mod serving; // Decides on the serving certificates of nodes.
 

@@ -6,6 +6,8 @@
 //!
 //! **Invariant:** before a driver is called, an object with a finalizer records the intent, and all calls are
 //! idempotent. So a volume neither leaks nor gets lost, no matter which process exits when.
+//!
+//! Specification: <https://github.com/container-storage-interface/spec/blob/master/spec.md>
 
 mod attacher; // Attaches volumes to nodes.
 mod calls; // Calls to drivers, and their responses.

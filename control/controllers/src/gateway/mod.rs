@@ -5,6 +5,8 @@
 //! ports of that Service: these are reserved cluster-wide, so no other program uses them. Not here: the requests
 //! (`node/gateway`). Unlike most controllers, this one has state: it remembers which problems of Ingresses it has
 //! reported in events.
+//!
+//! Specification: <https://gateway-api.sigs.k8s.io/reference/spec/>
 
 mod default_gateway;
 mod host_records; // The owners of host names.

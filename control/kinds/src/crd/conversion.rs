@@ -1,4 +1,6 @@
 //! Converts custom resources between versions: by changing `apiVersion`, or with a webhook.
+//!
+//! Specification: <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definition-versioning/>
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,5 +1,7 @@
 //! JSONPath for printer columns, selectable fields and scales:
 //! `.status.conditions[?(@.type=="Ready")].status`.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/kubectl/jsonpath/>
 
 use std::{collections::HashSet, ptr};
 

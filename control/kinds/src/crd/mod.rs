@@ -2,6 +2,8 @@
 //!
 //! A definition is a kind like any other (`definition`). What it defines is served by [`CustomKind`], which works on
 //! JSON by the definition's schema; `serving` keeps the list of served resources in step with the definitions.
+//!
+//! Specification: <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/>
 
 mod check; // Validates definitions.
 mod check_rules; // Validates their rules.

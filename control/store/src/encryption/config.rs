@@ -1,5 +1,7 @@
 //! Reads the file of `--encryption-provider-config`, an `EncryptionConfiguration` of
 //! `apiserver.config.k8s.io/v1`.
+//!
+//! Specification: <https://kubernetes.io/docs/tasks/administer-cluster/encrypt-data/>
 
 use std::{collections::BTreeSet, fmt::Write as _, path::Path};
 

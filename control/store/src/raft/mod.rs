@@ -23,6 +23,8 @@
 //! - A member that loses contact with the leader queries the others, and exits if it is no longer a member (`standing`).
 //! - The key-value store and the data store are further groups on the same members (`secondary`, `data`).
 //! - The store gets streams to the other members, and knows neither TLS nor certificates (docs/concepts/decisions/members.md).
+//!
+//! Specification: <https://raft.github.io/raft.pdf>
 
 mod checkpoint;
 mod codec;

@@ -3,6 +3,8 @@
 //!
 //! **Invariant:** requests of `system:masters` and of the control plane itself never come here. So no file
 //! can stop the cluster from working, or administrators from repairing the file.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/authorization/>
 
 mod conditions; // The `matchConditions` of webhooks.
 mod config;

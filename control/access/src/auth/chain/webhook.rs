@@ -1,4 +1,6 @@
 //! An authorization webhook: gets a `SubjectAccessReview` if its conditions are true. Its responses are cached.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/webhook/>
 
 use std::time::{Duration, Instant};
 

@@ -3,6 +3,8 @@
 //! **Invariant:** a decision only reads memory. As in Kubernetes, a change counts shortly after it was
 //! written, when its watch event arrives. Not here: the contents of the objects (`registry`) and who may
 //! write them (`admission`).
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/rbac/>
 
 mod defaults;
 mod policy;

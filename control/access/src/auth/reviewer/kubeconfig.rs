@@ -1,5 +1,7 @@
 //! Address and credentials of a webhook, from the current context of a kubeconfig. `exec`, `tokenFile`,
 //! `proxy-url` and the like are refused.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/config-api/kubeconfig.v1/>
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,6 @@
 //! Bootstrap tokens: Secrets in `kube-system` with which new nodes and administrators authenticate.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/>
 
 use k8s_openapi::{api::core::v1::Secret, jiff::Timestamp};
 use naru_store::{Key, Snapshot};

@@ -1,5 +1,7 @@
 //! The file of `--authentication-config`: trusted identity providers, and how their claims become users. The
 //! `--oidc-*` flags are converted to the same structures.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/config-api/apiserver-config.v1/>
 
 use naru_model::validation::{FieldErrors, Path, domain_prefixed_path, summary};
 use serde::Deserialize;

@@ -3,6 +3,11 @@
 //! Built on `ring`, which TLS needs anyway, while crates for JWTs would each bring another crypto library.
 //! Only asymmetric algorithms are supported, so that nobody can forge a token by using a public key as an
 //! HMAC secret.
+//!
+//! Specifications:
+//! - <https://www.rfc-editor.org/rfc/rfc7519>
+//! - <https://www.rfc-editor.org/rfc/rfc7515>
+//! - <https://www.rfc-editor.org/rfc/rfc7517>
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
 use rcgen::{KeyPair, PublicKeyData as _};

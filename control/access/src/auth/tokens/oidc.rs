@@ -2,6 +2,10 @@
 //!
 //! The provider's keys are fetched over HTTPS when no known key has signed a token. That happens at most
 //! every few seconds, so that clients cannot make the server flood the provider.
+//!
+//! Specifications:
+//! - <https://openid.net/specs/openid-connect-core-1_0.html>
+//! - <https://openid.net/specs/openid-connect-discovery-1_0.html>
 
 use std::{path::PathBuf, time::Duration};
 

@@ -1,5 +1,7 @@
 //! Tokens that a webhook reviews (`--authentication-token-webhook-config-file`). It is called last, for tokens that
 //! nothing else accepts, and its responses are cached.
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/authentication/#webhook-token-authentication>
 
 use std::{
     path::PathBuf,

@@ -2,6 +2,8 @@
 //!
 //! Pods that violate the enforced level are refused. Writers of pods, and of workloads that create pods, are
 //! warned.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/security/pod-security-standards/>
 
 mod baseline;
 mod common;

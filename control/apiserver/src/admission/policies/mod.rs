@@ -4,6 +4,10 @@
 //! request, and for each object that the binding names as a parameter. Policies are compiled when they
 //! change, so requests pay for two look-ups if there are none, and a policy applies to every write after its
 //! own. Not here: matching requests (`matching`) and the values that expressions read (`expressions`).
+//!
+//! Specifications:
+//! - <https://kubernetes.io/docs/reference/access-authn-authz/validating-admission-policy/>
+//! - <https://kubernetes.io/docs/reference/access-authn-authz/mutating-admission-policy/>
 
 mod hook;
 mod mutating;

@@ -4,6 +4,8 @@
 //! webhooks are called one after the other, since each sees the changes of those before it; some are called
 //! again if others change the object after them. Validating webhooks are called at the same time. Not here:
 //! matching requests (`matching`) and the connection (`naru_access::webhook`).
+//!
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/extensible-admission-controllers/>
 
 mod annotations; // Audit annotations.
 mod hook;

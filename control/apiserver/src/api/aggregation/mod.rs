@@ -3,6 +3,8 @@
 //! Requests are authenticated and authorized here. They are forwarded with headers that name the user, which the other
 //! server trusts because of our client certificate. [`Follower`] keeps the list of servers, and checks which are
 //! available. Other requests only pay for one check of an empty list.
+//!
+//! Specification: <https://kubernetes.io/docs/concepts/extend-kubernetes/api-extension/apiserver-aggregation/>
 
 mod discovery; // Adds other servers to discovery.
 mod documents; // OpenAPI v2 documents.

@@ -2,6 +2,10 @@
 //!
 //! `kubectl explain` shows them, `kubectl apply` merges lists by them, and clients are generated from them.
 //! They are made on first use, as most clusters never need them. Not here: HTTP and caching.
+//!
+//! Specifications:
+//! - <https://spec.openapis.org/oas/v2.0>
+//! - <https://spec.openapis.org/oas/v3.0.0>
 
 mod connect;
 pub mod merge;

@@ -17,6 +17,7 @@ mod javascript_interpreter;
 mod javascript_projects;
 mod key_value;
 mod legacy;
+mod links;
 mod project_file;
 mod python_projects;
 mod queues;

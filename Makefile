@@ -22,7 +22,7 @@ TEST_STEPS := setup-test tools stand-ins lint deny samples guests test-binaries 
 SYSTEM_STEPS := setup-system tools clients samples guests test-binaries nextest
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist dist-test test test-system unit e2e soak vm-test \
-  fresh-host torture fuzz bench bench-quick lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging \
+  fresh-host torture fuzz bench bench-quick docs lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging \
   stand-ins vendored demo-with-kubectl previous-build
 # A target's set-up is its first prerequisite, and has to finish before the others start.
 .NOTPARALLEL:
@@ -141,6 +141,9 @@ bench: setup-bench samples guests tools ## benchmarks beside their peers; rewrit
 GIVEN_NARU := $(if $(filter command line,$(origin NARU)),$(abspath $(NARU)))
 bench-quick: setup-bench-quick $(if $(GIVEN_NARU),,release) samples guests tools ## the main figures of `make install`, in five minutes
 	NARU_BIN=$(or $(GIVEN_NARU),$(abspath $(CARGO_TARGET_DIR))/release/naru) NARU_SAMPLES=$(SAMPLES) cargo test $(DEV) --bench quick
+
+docs: setup-docs ## the documentation as a site with search, in build/docs
+	@tools/docs.sh
 
 lint: setup-lint ## formatting and clippy, without a warning
 	cargo fmt --all --check

@@ -222,7 +222,7 @@ declare_needs() {
         need python3 python3
         ;;
       # See `install_tools`.
-      deny | nextest | wasmtime | zig) declare_needs build ;;
+      deny | docs | nextest | wasmtime | zig) declare_needs build ;;
       # Marks the uses whose packages come with services.
       servers) ;;
       *) stop "no use is named $use" ;;
@@ -281,6 +281,13 @@ install_tools() {
       micromamba create --yes --quiet --prefix "$tools/cargo-deny" --override-channels --channel conda-forge cargo-deny=$version \
         >/dev/null 2>&1 || cargo_install --version $version --root "$tools/cargo-deny" cargo-deny
     fi
+  fi
+  version=0.5.2
+  if [ -n "${uses[docs]:-}" ] && [ "$("$tools/mdbook/bin/mdbook" --version 2>/dev/null)" != "mdbook v$version" ]; then
+    say "fetching mdBook $version"
+    rm -rf "$tools/mdbook"
+    micromamba create --yes --quiet --prefix "$tools/mdbook" --override-channels --channel conda-forge mdbook=$version \
+      >/dev/null 2>&1 || cargo_install --version $version --root "$tools/mdbook" --no-default-features --features search mdbook
   fi
   # The peer of the benchmarks, and so optimised. Without the other default features, it is built in half the time.
   version=48.0.8

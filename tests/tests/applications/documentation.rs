@@ -1,4 +1,4 @@
-//! The README and the tutorial, word for word.
+//! The README and the tutorials, word for word.
 
 use naru_tests::{checkout, rust_template, walkthrough::Walkthrough};
 
@@ -20,6 +20,16 @@ async fn the_readme_works_for_an_ordinary_user() {
 #[tokio::test]
 async fn the_readme_works_for_root() {
     follow_the_readme(0).await;
+}
+
+#[tokio::test]
+async fn getting_started_works() {
+    Walkthrough::new(NOBODY).follow(&page("docs/tutorial/getting-started.md")).await;
+}
+
+#[tokio::test]
+async fn the_tutorial_of_kubectl_works() {
+    Walkthrough::new(NOBODY).follow(&page("docs/tutorial/kubectl.md")).await;
 }
 
 /// As root, since the toolchain may be in a directory that only root can enter.

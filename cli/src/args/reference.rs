@@ -1,6 +1,6 @@
 //! Generates `docs/reference/commands.md` from the definitions of the commands.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use clap::{Arg, Command, CommandFactory as _};
 
@@ -26,8 +26,9 @@ fn page() -> String {
         let rows: Vec<_> = commands.into_iter().map(row).collect();
         blocks.push(format!("| {heading} | |\n| --- | --- |\n{}", rows.join("\n")));
     }
+    let mut described = BTreeMap::new();
     for command in groups(&cli).flat_map(|(_, commands)| commands) {
-        describe(command, "naru", &mut blocks);
+        describe(command, "naru", &mut blocks, &mut described);
     }
     blocks.join("\n\n") + "\n"
 }
@@ -37,7 +38,14 @@ fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
 }
 
 /// Adds the sections of `command` and of its subcommands. `parent` is the command line before it.
-fn describe(command: &Command, parent: &str, blocks: &mut Vec<String>) {
+///
+/// Each flag is described once. `described` has the first command for each row so far, to which later ones link.
+fn describe(
+    command: &Command,
+    parent: &str,
+    blocks: &mut Vec<String>,
+    described: &mut BTreeMap<String, String>,
+) {
     let name = format!("{parent} {}", command.get_name());
     blocks.push(format!("{} {name}", if parent == "naru" { "##" } else { "###" }));
     blocks.extend(command.get_long_about().or(command.get_about()).map(ToString::to_string));
@@ -48,11 +56,25 @@ fn describe(command: &Command, parent: &str, blocks: &mut Vec<String>) {
     let flags: Vec<_> = command.get_arguments().filter(is_shown).collect();
     for group in flags.chunk_by(|one, other| one.get_help_heading() == other.get_help_heading()) {
         blocks.extend(group[0].get_help_heading().map(|heading| format!("**{heading}**")));
-        let rows: Vec<_> = group.iter().copied().map(flag_row).collect();
-        blocks.push(format!("| argument | meaning |\n| --- | --- |\n{}", rows.join("\n")));
+        let (mut rows, mut repeated) = (Vec::new(), BTreeMap::<String, Vec<String>>::new());
+        for flag in group {
+            let row = flag_row(flag);
+            if let (Some(long), Some(first)) = (flag.get_long(), described.get(&row)) {
+                repeated.entry(first.clone()).or_default().push(format!("`--{long}`"));
+            } else {
+                described.insert(row.clone(), name.clone());
+                rows.push(row);
+            }
+        }
+        if !rows.is_empty() {
+            blocks.push(format!("| argument | meaning |\n| --- | --- |\n{}", rows.join("\n")));
+        }
+        for (first, flags) in repeated {
+            blocks.push(format!("As for [`{first}`](#{}): {}.", first.replace(' ', "-"), flags.join(", ")));
+        }
     }
     for subcommand in subcommands(command) {
-        describe(subcommand, &name, blocks);
+        describe(subcommand, &name, blocks, described);
     }
 }
 

@@ -27,6 +27,7 @@ pub fn tokens<const N: usize>() -> anyhow::Result<[CancellationToken; N]> {
         hangup,
     };
     let cancelled: [CancellationToken; N] = tokens.clone();
+    // The process owns this task: a last signal must terminate it even while everything else is being dropped.
     tokio::spawn(async move {
         for token in cancelled {
             signals.next().await;
@@ -48,6 +49,7 @@ pub fn tokens<const N: usize>() -> anyhow::Result<[CancellationToken; N]> {
 pub fn down_token(shutdown: &CancellationToken) -> anyhow::Result<CancellationToken> {
     let (token, mut signals) = (CancellationToken::new(), signal(SignalKind::user_defined1())?);
     let (down, shutdown) = (token.clone(), shutdown.clone());
+    // The process owns this task, as that of `tokens`.
     tokio::spawn(async move {
         if signals.recv().await.is_some() {
             down.cancel();

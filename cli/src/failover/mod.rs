@@ -14,7 +14,7 @@ mod tests;
 use std::{
     io,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
@@ -29,6 +29,7 @@ use hyper_util::client::legacy;
 use kube::client::{Body, ConfigExt as _};
 use naru_tasks::first_success;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use dialer::Dialer;
 
@@ -59,6 +60,8 @@ struct ServerList {
     current: AtomicUsize,
     http: legacy::Client<HttpsConnector<Dialer>, Payload>,
     dialer: Dialer,
+    /// The task of [`monitor`], if there are several servers.
+    monitor: OnceLock<AbortOnDropHandle<()>>,
 }
 
 struct Server {
@@ -90,9 +93,15 @@ impl Servers {
         let dialer = Dialer::default();
         let http =
             naru_http_client::builder().build(config.rustls_https_connector_with_connector(dialer.clone())?);
-        let list = Arc::new(ServerList { servers, current: AtomicUsize::new(0), http, dialer });
+        let list = Arc::new(ServerList {
+            servers,
+            current: AtomicUsize::new(0),
+            http,
+            dialer,
+            monitor: OnceLock::new(),
+        });
         if list.has_several() {
-            tokio::spawn(monitor(Arc::downgrade(&list)));
+            _ = list.monitor.set(AbortOnDropHandle::new(tokio::spawn(monitor(Arc::downgrade(&list)))));
         }
         Ok(Self(list))
     }
@@ -223,7 +232,7 @@ impl ServerList {
         let Ok(Ok(response)) = timeout(PROBE_TIMEOUT, self.http.request(request)).await else {
             return Health::Silent;
         };
-        // A server that refuses requests without a token does not tell more.
+        // A server that refuses requests without a token reveals no more.
         let health = if response.status().is_server_error() { Health::Responding } else { Health::Ready };
         // The connection is only used again after the whole body.
         let _ = timeout(PROBE_TIMEOUT, response.into_body().collect()).await;

@@ -116,6 +116,7 @@ impl<C: Poolable> Pool<C> {
         idle.queue.push_back((connection, Instant::now() + C::IDLE_TIMEOUT));
         if !std::mem::replace(&mut idle.has_expiry_task, true) {
             let pool = self.clone();
+            // The container owns this task through `killed`, which empties the queue.
             runtime.spawn(async move {
                 while let Some(next) = pool.close_expired() {
                     pool.context.killed.run_until_cancelled(sleep_until(next)).await;

@@ -143,6 +143,7 @@ impl ModuleTiers {
     fn move_to(self: &Arc<Self>, tier: NextTier) {
         let (engine, module, tiers) = (self.engine.clone(), self.module().clone(), Arc::downgrade(self));
         let (code_source, namespace) = (self.code_source.clone(), self.context.namespace.clone());
+        // Not aborted with the container, since others may wait for the same code.
         tokio::spawn(async move {
             let loaded = match code_source {
                 Some(source) => {

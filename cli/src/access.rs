@@ -108,7 +108,10 @@ impl Grant<'_> {
         let account = json!({ "metadata": metadata, "automountServiceAccountToken": false });
         let account = create_if_missing(&accounts, account).await?;
         ensure!(
-            account.owner_references().iter().any(|of| Some(&of.uid) == owner.metadata.uid.as_ref()),
+            account
+                .owner_references()
+                .iter()
+                .any(|reference| Some(&reference.uid) == owner.metadata.uid.as_ref()),
             "{who} has a grant for an earlier namespace {namespace}: run `naru access revoke {who} -n {namespace}` first"
         );
         let role = self.bind(client, role).await?;

@@ -235,30 +235,30 @@ async fn find(kubeconfig: Option<&Path>, if_unknown: IfUnknown) -> anyhow::Resul
             "no cluster found: start one with `naru up`, or set its kubeconfig with --kubeconfig or KUBECONFIG".into(),
         )),
     };
-    let of_extensions = current_cluster(&kubeconfig).map(members::of_extensions).unwrap_or_default();
+    let in_kubeconfig = current_cluster(&kubeconfig).map(members::of_extensions).unwrap_or_default();
     let config = client_config(kubeconfig).await?;
-    let known = members::cached(&config).unwrap_or(of_extensions);
+    let known = members::cached(&config).unwrap_or(in_kubeconfig);
     let cluster = connect(config.clone(), &known).await?;
-    let of = format!("the cluster of the kubeconfig {}", file.display());
+    let subject = format!("the cluster of the kubeconfig {}", file.display());
     let response = tokio::time::timeout(RESPONSE_DEADLINE, cluster.client.apiserver_version()).await;
     let why = match response {
         Ok(Ok(version)) if version.git_version.contains("naru") => {
             return learn_members(cluster, config, &known).await;
         }
         Ok(Ok(version)) => bail!(
-            "{of} is not Naru but Kubernetes {}; name that of a Naru cluster with --kubeconfig, such as {}",
+            "{subject} is not Naru but Kubernetes {}; name that of a Naru cluster with --kubeconfig, such as {}",
             version.git_version,
             own.display()
         ),
         Ok(Err(kube::Error::Api(status))) => {
-            return Err(kube::Error::Api(status)).with_context(|| format!("{of} refused the request"));
+            return Err(kube::Error::Api(status)).with_context(|| format!("{subject} refused the request"));
         }
         Ok(Err(error)) => anyhow::Error::from(error).root_cause().to_string(),
         Err(_) => format!("no reply within {RESPONSE_DEADLINE:?}"),
     };
     // `naru kubeconfig --merge` copies the cluster of `own` to another file.
-    let of_own = open(&own).await.ok().map(|own| own.config.root_cert);
-    let is_own = of_own.is_some_and(|cas| cas == cluster.config.root_cert);
+    let own_cas = open(&own).await.ok().map(|own| own.config.root_cert);
+    let is_own = own_cas.is_some_and(|cas| cas == cluster.config.root_cert);
     let url = &config.cluster_url;
     let advice = advice(url, &why, is_own);
     let others = if known.is_empty() { "" } else { ", nor does another member" };

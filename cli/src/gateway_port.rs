@@ -52,8 +52,9 @@ impl GatewayPort {
         requested: Option<u16>,
     ) -> anyhow::Result<Self> {
         let saved = Self::saved(data_dir);
-        let of_block = [0, 10_000, 20_000].map(|offset| PREFERRED_PORT + offset + u16::from(block.number()));
-        let candidates = saved.into_iter().chain([PREFERRED_PORT]).chain(of_block).collect();
+        let block_ports =
+            [0, 10_000, 20_000].map(|offset| PREFERRED_PORT + offset + u16::from(block.number()));
+        let candidates = saved.into_iter().chain([PREFERRED_PORT]).chain(block_ports).collect();
         let port = Self { file: data_dir.join(PORT_FILE), candidates, others, chosen: OnceLock::new() };
         if let Some(requested) = requested {
             let reservation = Reservation::new(requested).with_context(|| {

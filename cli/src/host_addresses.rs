@@ -42,13 +42,13 @@ pub async fn external(cluster: Option<Block>) -> Vec<Ipv4Addr> {
 async fn update(node: Ipv4Addr, addresses: watch::Sender<Vec<String>>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if let Ok(of_host) = naru_host_network::host_addresses(node).await {
-            let new = with_localhost(of_host);
+        if let Ok(host_addresses) = naru_host_network::host_addresses(node).await {
+            let new = with_localhost(host_addresses);
             addresses.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
         }
     }
 }
 
-fn with_localhost(of_host: impl IntoIterator<Item = Ipv4Addr>) -> Vec<String> {
-    std::iter::once(Ipv4Addr::LOCALHOST).chain(of_host).map(|address| address.to_string()).collect()
+fn with_localhost(host_addresses: impl IntoIterator<Item = Ipv4Addr>) -> Vec<String> {
+    std::iter::once(Ipv4Addr::LOCALHOST).chain(host_addresses).map(|address| address.to_string()).collect()
 }

@@ -162,11 +162,11 @@ async fn stop_pods_with_host(pods: PodShutdown, period: Duration, is_down: bool)
     }
     systemd::stopping_within(period + EXIT_TIME);
     pods.announce();
-    let tell = |line: &str| {
+    let report = |line: &str| {
         systemd::status(line);
         let _ = output::say(line); // The journal may have stopped.
     };
-    pod_shutdown::with_progress(pods.run(period), std::slice::from_ref(&pods), tell).await;
+    pod_shutdown::with_progress(pods.run(period), std::slice::from_ref(&pods), report).await;
 }
 
 /// Waits until this host has lost the address `old`, and reaches the API server from another.
@@ -387,7 +387,7 @@ fn addresses_for(block: Block, name: &str) -> impl Iterator<Item = Ipv4Addr> {
 
 fn internal_address(node: &Node) -> Option<String> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    addresses.iter().find(|of| of.type_ == "InternalIP").map(|of| of.address.clone())
+    addresses.iter().find(|address| address.type_ == "InternalIP").map(|address| address.address.clone())
 }
 
 #[cfg(test)]

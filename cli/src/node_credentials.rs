@@ -223,7 +223,7 @@ impl NodeCredentials {
             return Ok(());
         }
         let new = load(&self.kubeconfig).await?;
-        let tokens = [&old, &new].map(|of| serde_json::json!(of.config.auth_info)["token"].take());
+        let tokens = [&old, &new].map(|cluster| serde_json::json!(cluster.config.auth_info)["token"].take());
         if new.config.root_cert != old.config.root_cert || tokens[0] != tokens[1] {
             let path = self.kubeconfig.display();
             tracing::warn!("{path} has another CA or token; restart the node to use it");

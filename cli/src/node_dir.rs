@@ -89,7 +89,7 @@ pub fn save_name(dir: &Path, name: &str) {
 }
 
 /// The name and the directory of the node of `naru up`, if it runs one.
-pub fn of_up(cluster_dir: &Path) -> (String, PathBuf) {
+pub fn up_dir(cluster_dir: &Path) -> (String, PathBuf) {
     let first = cluster_dir.join(NODES).join(FIRST_NAME);
     let is_own = |dir: &PathBuf| !is_used(&first) && is_of_cluster(dir, cluster_dir);
     let dir = main_node(cluster_dir).filter(is_own).unwrap_or(first);
@@ -144,7 +144,7 @@ fn is_of_cluster(dir: &Path, cluster_dir: &Path) -> bool {
         CertificateDer::from_pem_slice(&BASE64.decode(data).ok()?).ok()
     };
     match ca(dir) {
-        Some(of_node) => ca(cluster_dir) == Some(of_node),
+        Some(node_ca) => ca(cluster_dir) == Some(node_ca),
         // A node with --kubeconfig has no file of its own.
         None => settings_dir(dir) == cluster_dir,
     }
@@ -166,13 +166,13 @@ mod tests {
     #[test]
     fn the_unit_continues_with_the_node_of_naru_up() {
         let root = tempfile::tempdir().unwrap();
-        let of_unit = root.path().join(NODES).join(host_name().unwrap());
-        assert_eq!(choose(Some(of_unit.clone()), None).unwrap(), of_unit);
-        let of_up = node(root.path(), FIRST_NAME);
-        assert_eq!(choose(Some(of_unit.clone()), None).unwrap(), of_up);
-        assert_eq!(name(&of_up, None).unwrap(), FIRST_NAME);
-        assert!(name(&of_up, Some("amber")).unwrap_err().to_string().contains("belongs to the node naru"));
-        assert_eq!(choose(Some(of_unit.clone()), Some("amber")).unwrap(), of_unit);
+        let unit_dir = root.path().join(NODES).join(host_name().unwrap());
+        assert_eq!(choose(Some(unit_dir.clone()), None).unwrap(), unit_dir);
+        let up_dir = node(root.path(), FIRST_NAME);
+        assert_eq!(choose(Some(unit_dir.clone()), None).unwrap(), up_dir);
+        assert_eq!(name(&up_dir, None).unwrap(), FIRST_NAME);
+        assert!(name(&up_dir, Some("amber")).unwrap_err().to_string().contains("belongs to the node naru"));
+        assert_eq!(choose(Some(unit_dir.clone()), Some("amber")).unwrap(), unit_dir);
     }
 
     #[test]
@@ -188,8 +188,8 @@ mod tests {
         save_name(&dir, "amber");
         write_kubeconfig(root.path(), "own");
         write_kubeconfig(&dir, "other");
-        assert_eq!(of_up(root.path()).0, FIRST_NAME);
+        assert_eq!(up_dir(root.path()).0, FIRST_NAME);
         write_kubeconfig(&dir, "own");
-        assert_eq!(of_up(root.path()), ("amber".to_owned(), dir));
+        assert_eq!(up_dir(root.path()), ("amber".to_owned(), dir));
     }
 }

@@ -9,17 +9,17 @@ use tokio::time::{Instant, interval_at};
 const PROGRESS_AFTER: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs `stopping`, and meanwhile passes `tell` a line about the pods of `nodes` that still run.
-pub async fn with_progress(stopping: impl Future, nodes: &[PodShutdown], tell: impl Fn(&str)) {
+/// Runs `stopping`, and meanwhile passes `report` a line about the pods of `nodes` that still run.
+pub async fn with_progress(stopping: impl Future, nodes: &[PodShutdown], report: impl Fn(&str)) {
     let progress = async {
         let mut ticks = interval_at(Instant::now() + PROGRESS_AFTER, PROGRESS_INTERVAL);
         loop {
             ticks.tick().await;
             match &nodes.iter().flat_map(PodShutdown::running_pods).collect::<Vec<_>>()[..] {
                 [] => {}
-                [pod] => tell(&format!("waiting for the pod {pod} to stop")),
+                [pod] => report(&format!("waiting for the pod {pod} to stop")),
                 [pod, others @ ..] => {
-                    tell(&format!("waiting for the pod {pod} and {} more to stop", others.len()));
+                    report(&format!("waiting for the pod {pod} and {} more to stop", others.len()));
                 }
             }
         }

@@ -117,7 +117,7 @@ async fn serve(
     let mut others = member.plane.client().store().members();
     others.retain(|other| other.name != contact.name);
     let _clocks = AbortOnDropHandle::new(tokio::spawn(compare_clocks(member.kubeconfig.clone(), others)));
-    shutdown.run_until_cancelled(token::tell_how_to_join(&member.kubeconfig, contact.listen)).await;
+    shutdown.run_until_cancelled(token::print_how_to_join(&member.kubeconfig, contact.listen)).await;
     let failure = tokio::select! {
         () = shutdown.cancelled() => None,
         failure = member.plane.failed() => Some(failure),
@@ -135,7 +135,7 @@ fn check_floating_addresses(addresses: &[IpAddr], block: Block, contact: &Contac
             );
         }
         if *address == own
-            || naru_model::loopback::ipv4(*address).is_some_and(|of| block.range().contains(&of))
+            || naru_model::loopback::ipv4(*address).is_some_and(|ipv4| block.range().contains(&ipv4))
         {
             bail!(
                 "the floating address {address} belongs to this server or to pods and Services; choose an unused one"

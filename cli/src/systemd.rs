@@ -1,4 +1,6 @@
 //! Talks to systemd when it has started this process as a service with `Type=notify` (see `sd_notify(3)`).
+//!
+//! Specification: <https://www.freedesktop.org/software/systemd/man/latest/sd_notify.html>
 
 use std::{
     os::{

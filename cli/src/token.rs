@@ -79,11 +79,11 @@ pub async fn print_member_command(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Prints the commands with which other hosts join the cluster of a server that has just started, unless it is on a
 /// loopback address. Failures are logged, since the server works without this.
-pub async fn tell_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
+pub async fn print_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
     if listen.ip().is_loopback() {
         return;
     }
-    let telling = async {
+    let printing = async {
         let tokens = Tokens::of(&cluster::open(kubeconfig).await?).await?;
         let member = tokens.command(JoinPurpose::Member, &tokens.of_server(JoinPurpose::Member).await?);
         let node = tokens.command(JoinPurpose::Node, &tokens.of_server(JoinPurpose::Node).await?);
@@ -91,8 +91,8 @@ pub async fn tell_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
             "to add a member of the control plane, run on another host:\n  {member}\nto add a node:\n  {node}"
         ))
     };
-    let told = tokio::time::timeout(SERVER_DEADLINE, telling).await;
-    let error = match told {
+    let printed = tokio::time::timeout(SERVER_DEADLINE, printing).await;
+    let error = match printed {
         Ok(Ok(())) => return,
         Ok(Err(error)) => output::sentence(&error),
         Err(_) => format!("no response within {SERVER_DEADLINE:?}"),

@@ -63,7 +63,7 @@ pub async fn run(args: UpArgs, mut settings: Settings) -> anyhow::Result<ExitCod
     }
     let [shutdown, hurry] = signals::tokens()?;
     let mut log_rotation = None;
-    let tell = |kubeconfig: &Path, text: &str| {
+    let report = |kubeconfig: &Path, text: &str| {
         if !args.in_background {
             return output::say(text);
         }
@@ -71,20 +71,20 @@ pub async fn run(args: UpArgs, mut settings: Settings) -> anyhow::Result<ExitCod
         log_rotation = Some(background::report_ready(data_dir, text)?);
         Ok(())
     };
-    serve_with(&args, &mut settings, &shutdown, &hurry, tell).await?;
+    serve_with(&args, &mut settings, &shutdown, &hurry, report).await?;
     drop(log_rotation);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs a cluster until `shutdown`. When it is ready, `tell` gets its kubeconfig and a message for the user.
+/// Runs a cluster until `shutdown`. When it is ready, `report` gets its kubeconfig and a message for the user.
 /// After `hurry`, the shutdown no longer waits for the grace periods of pods.
 pub async fn serve(
     args: &UpArgs,
     shutdown: &CancellationToken,
     hurry: &CancellationToken,
-    tell: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
+    report: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    serve_with(args, &mut Settings::default(), shutdown, hurry, tell).await
+    serve_with(args, &mut Settings::default(), shutdown, hurry, report).await
 }
 
 /// As [`serve`], and saves `settings` when the cluster is ready.
@@ -93,7 +93,7 @@ async fn serve_with(
     settings: &mut Settings,
     shutdown: &CancellationToken,
     hurry: &CancellationToken,
-    tell: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
+    report: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let data_dir = args.data_dir.clone().map_or_else(cluster::default_data_dir, Ok)?;
     // Containers and users of the kubeconfig have other working directories.
@@ -110,7 +110,7 @@ async fn serve_with(
     let _lock = lock(&data_dir)?;
     let mut running = Running::default();
     let outcome = tokio::select! {
-        outcome = running.start_and_serve(args, settings, &data_dir, shutdown, tell) => outcome,
+        outcome = running.start_and_serve(args, settings, &data_dir, shutdown, report) => outcome,
         () = shutdown.cancelled() => Ok(()),
     };
     // After a failure, statuses may not be writable.
@@ -153,7 +153,7 @@ impl Running {
         saved_settings: &mut Settings,
         data_dir: &Path,
         shutdown: &CancellationToken,
-        tell: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
+        report: impl FnOnce(&Path, &str) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         loopback::repair(data_dir, args.api.encryption_provider_config.as_deref()).await?;
         let others = OtherClusters::register(data_dir);
@@ -255,7 +255,7 @@ impl Running {
         if let Some(advice) = entrance::dns_advice(&member.plane, member.claim.block, &[]).await {
             text = format!("{text}\n{advice}");
         }
-        tell(kubeconfig, &text)?;
+        report(kubeconfig, &text)?;
         self.watch_over(shutdown).await
     }
 
@@ -314,7 +314,7 @@ impl Running {
         tokio::select! {
             () = shutdown.cancelled() => Ok(()),
             failure = plane.failed() => bail!("the control plane cannot go on: {failure}"),
-            Some(ended) = self.agents.join_next() => match ended {
+            Some(joined) = self.agents.join_next() => match joined {
                 Ok(Ok(())) => bail!("a node agent exited unexpectedly"),
                 Ok(Err(error)) => Err(error).context("a node agent cannot go on"),
                 Err(error) => Err(error).context("a node agent failed"),
@@ -333,8 +333,8 @@ impl Running {
                 () = runtime.exited() => {}
             }
         }));
-        let tell = |line: &str| drop(output::say(format_args!("{line}; press Ctrl-C again to hurry")));
-        pod_shutdown::with_progress(stopped, &self.pod_shutdowns, tell).await;
+        let report = |line: &str| drop(output::say(format_args!("{line}; press Ctrl-C again to hurry")));
+        pod_shutdown::with_progress(stopped, &self.pod_shutdowns, report).await;
     }
 
     /// Stops the agents first, so that they do not report the rest as failures, then the runtimes, then the
@@ -463,7 +463,7 @@ async fn wait_for_new_heartbeat_time(store: &Store) {
     let has_current_time = |node: Arc<Node>| {
         let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
         conditions
-            .filter_map(|of| of.last_heartbeat_time.as_ref())
+            .filter_map(|condition| condition.last_heartbeat_time.as_ref())
             .any(|time| time.0.as_second() == now.as_second())
     };
     if store
@@ -479,5 +479,7 @@ async fn wait_for_new_heartbeat_time(store: &Store) {
 
 fn is_ready(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    conditions.is_some_and(|all| all.iter().any(|of| of.type_ == "Ready" && of.status == "True"))
+    conditions.is_some_and(|all| {
+        all.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    })
 }

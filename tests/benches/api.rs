@@ -115,7 +115,7 @@ impl Server {
     async fn that_responds(target: &Target, clients: usize) -> Self {
         let (method, path, content_type, body) = Request::Get.parts(clients, 0);
         let (_, response) = target.connect().await.read(method, &path, content_type, body).await;
-        let (tell, told) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Runtime::new().expect("a runtime");
             runtime.block_on(async move {
@@ -123,11 +123,11 @@ impl Server {
                     let response = Full::new(response.clone());
                     async move { http::Response::new(response) }
                 };
-                let _ = tell.send(HttpsServer::start("127.0.0.1", None, response).await);
+                let _ = sender.send(HttpsServer::start("127.0.0.1", None, response).await);
                 std::future::pending::<()>().await;
             });
         });
-        let server = told.await.expect("a server");
+        let server = receiver.await.expect("a server");
         Self { target: Target::of_server(&server), cluster: None }
     }
 

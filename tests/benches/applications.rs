@@ -74,7 +74,9 @@ async fn many_applications(cluster: &Cluster, table: &mut Table) {
     eventually_within(Duration::from_mins(5), "all are ready", async || {
         tokio::time::sleep(Duration::from_secs(1)).await; // Lists would take the cluster's CPU time.
         let all = applications.list(&ListParams::default()).await.expect("a list");
-        let conditions = all.iter().map(|of| of.status.as_ref().and_then(|status| status.condition(READY)));
+        let conditions = all
+            .iter()
+            .map(|application| application.status.as_ref().and_then(|status| status.condition(READY)));
         let waiting = conditions.filter(|ready| ready.is_none_or(|ready| ready.status != "True")).count();
         if waiting == 0 { Ok(()) } else { Err(waiting) }
     })

@@ -218,8 +218,8 @@ async fn fill(fixture: &Fixture, databases: usize) {
 }
 
 fn compare(table: &mut Table, name: &str, figures: [&LoadFigures; 2], target: &str) {
-    let mut row = |what: &str, of: fn(&LoadFigures) -> &Samples, decimals: usize, target: &str| {
-        let [ours, peer] = figures.map(|figures| of(figures).median());
+    let mut row = |what: &str, select: fn(&LoadFigures) -> &Samples, decimals: usize, target: &str| {
+        let [ours, peer] = figures.map(|figures| select(figures).median());
         table.row(&[
             what,
             &format!("{ours:.decimals$}"),

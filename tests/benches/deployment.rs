@@ -102,7 +102,7 @@ async fn crowd() -> Crowd {
     let idle = private_of_all(&cluster);
     let mut crowd = Crowd::default();
     let seen = roll_out(&cluster, CROWD).await;
-    let ready = seen.values().filter_map(|of| of.ready).max().expect("all are ready");
+    let ready = seen.values().filter_map(|times| times.ready).max().expect("all are ready");
     crowd.ready.push(ready.as_secs_f64() * 1000.0);
     crowd.responding.push(count_responding(&cluster).await as f64);
     tokio::time::sleep(REST).await;
@@ -140,18 +140,20 @@ async fn roll_out(cluster: &Cluster, pods: usize) -> HashMap<String, Seen> {
             next.expect("pods become ready in time").expect("the watch goes on").expect("it does not end");
         let (WatchEvent::Added(pod) | WatchEvent::Modified(pod)) = event else { continue };
         let now = started.elapsed();
-        let of = seen.entry(pod.metadata.name.clone().unwrap_or_default()).or_default();
-        of.created.get_or_insert(now);
+        let times = seen.entry(pod.metadata.name.clone().unwrap_or_default()).or_default();
+        times.created.get_or_insert(now);
         if pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
-            of.bound.get_or_insert(now);
+            times.bound.get_or_insert(now);
         }
         let status = pod.status.unwrap_or_default();
         if status.phase.as_deref() == Some("Running") {
-            of.running.get_or_insert(now);
+            times.running.get_or_insert(now);
         }
         let conditions = status.conditions.unwrap_or_default();
-        if of.ready.is_none() && conditions.iter().any(|of| of.type_ == "Ready" && of.status == "True") {
-            of.ready = Some(now);
+        if times.ready.is_none()
+            && conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+        {
+            times.ready = Some(now);
             ready += 1;
         }
     }

@@ -172,12 +172,12 @@ fn measure(servers: &[(&str, String)], connections: usize, table: &mut Table) {
 
 /// The upper bound: hyper with the same response and no wasm, on threads of its own.
 fn plain_hyper() -> SocketAddr {
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         runtime.block_on(async move {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-            tell.send(listener.local_addr().expect("an address")).expect("somebody asked");
+            sender.send(listener.local_addr().expect("an address")).expect("somebody asked");
             loop {
                 let Ok((stream, _)) = listener.accept().await else { continue };
                 let _ = stream.set_nodelay(true);
@@ -188,7 +188,7 @@ fn plain_hyper() -> SocketAddr {
             }
         });
     });
-    told.recv().expect("the server starts")
+    receiver.recv().expect("the server starts")
 }
 
 async fn hello(_request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {

@@ -93,7 +93,8 @@ impl Bench {
                 self.load(&format!("kv | {label} | {operation}"), measurements).await;
             }
         }
-        let medians = |of: fn(&LoadFigures) -> &Samples| results.each_ref().map(|result| of(result).median());
+        let medians =
+            |select: fn(&LoadFigures) -> &Samples| results.each_ref().map(|result| select(result).median());
         row(table, &format!("{name} per second"), medians(|result| &result.per_second), 0, target);
         row(table, "… their p99, ms", medians(|result| &result.p99), 2, "");
         row(table, "… p99 of API writes meanwhile, ms", medians(|result| &result.api_p99), 2, "≤ 2 ×");

@@ -91,32 +91,34 @@ async fn at_zero_replicas(table: &mut Table) {
     kubectl.apply(&names.iter().map(|name| manifest(name) + "---\n").collect::<String>());
     let addresses = sleeping(&kubectl, RUNS).await;
     let steps = Steps::default();
-    watch::<Deployment>(&client, &steps, |of| {
-        let is_scaled = of.spec.replicas == Some(1);
-        let name = of.metadata.name.clone().unwrap_or_default();
+    watch::<Deployment>(&client, &steps, |deployment| {
+        let is_scaled = deployment.spec.replicas == Some(1);
+        let name = deployment.metadata.name.clone().unwrap_or_default();
         is_scaled.then_some((name, "1 scaled")).into_iter().collect()
     });
-    watch::<ReplicaSet>(&client, &steps, |of| {
-        let is_scaled = of.spec.replicas == Some(1);
-        is_scaled.then(|| (app(of.metadata.labels.as_ref()), "2 ReplicaSet scaled")).into_iter().collect()
+    watch::<ReplicaSet>(&client, &steps, |replica_set| {
+        let is_scaled = replica_set.spec.replicas == Some(1);
+        is_scaled
+            .then(|| (app(replica_set.metadata.labels.as_ref()), "2 ReplicaSet scaled"))
+            .into_iter()
+            .collect()
     });
     watch::<Pod>(&client, &steps, |pod| {
         let name = app(pod.metadata.labels.as_ref());
         let is_bound = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
         let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-        let is_ready =
-            conditions.is_some_and(|all| all.iter().any(|of| of.type_ == "Ready" && of.status == "True"));
+        let is_ready = conditions.is_some_and(|all| {
+            all.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+        });
         let seen = [(true, "3 pod made"), (is_bound, "4 pod scheduled"), (is_ready, "5 pod ready")];
         seen.into_iter().filter(|(is_so, _)| *is_so).map(|(_, step)| (name.clone(), step)).collect()
     });
     watch::<EndpointSlice>(&client, &steps, |slice| {
         let service =
             slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"));
-        let is_ready = slice
-            .endpoints
-            .iter()
-            .flatten()
-            .any(|of| of.conditions.as_ref().is_some_and(|of| of.ready == Some(true)));
+        let is_ready = slice.endpoints.iter().flatten().any(|endpoint| {
+            endpoint.conditions.as_ref().is_some_and(|conditions| conditions.ready == Some(true))
+        });
         service
             .filter(|_| is_ready)
             .map(|service| (service.clone(), "6 endpoint known"))
@@ -135,7 +137,7 @@ async fn at_zero_replicas(table: &mut Table) {
         let took = began.elapsed();
         total.push(took.as_secs_f64() * 1000.0);
         tokio::time::sleep(Duration::from_millis(100)).await; // Wait for the last events.
-        for ((_, step), at) in steps.lock().iter().filter(|((of, _), _)| of == name) {
+        for ((_, step), at) in steps.lock().iter().filter(|((application, _), _)| application == name) {
             by_step.entry(step).or_default().push(at.saturating_duration_since(began).as_secs_f64() * 1000.0);
         }
     }

@@ -111,14 +111,19 @@ async fn handle(
 fn decode(message: &[u8], headers: &HeaderMap) -> Vec<CollectedSpan> {
     let mut spans = Vec::new();
     for source in TracesData::decode(message).expect("a message of OTLP").resource_spans {
-        let of_resource = source.resource.unwrap_or_default().attributes;
+        let resource_attributes = source.resource.unwrap_or_default().attributes;
         spans.extend(source.scope_spans.into_iter().flat_map(|scope| scope.spans).map(|span| {
             CollectedSpan {
                 trace_id: hex::encode(span.trace_id),
                 id: hex::encode(span.span_id),
                 parent_id: hex::encode(span.parent_span_id),
                 name: span.name,
-                attributes: span.attributes.into_iter().chain(of_resource.clone()).map(attribute).collect(),
+                attributes: span
+                    .attributes
+                    .into_iter()
+                    .chain(resource_attributes.clone())
+                    .map(attribute)
+                    .collect(),
                 headers: headers.clone(),
             }
         }));

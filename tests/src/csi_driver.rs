@@ -217,10 +217,12 @@ impl v1::identity_server::Identity for DriverState {
         &self,
         _: Request<v1::GetPluginCapabilitiesRequest>,
     ) -> RpcResult<v1::GetPluginCapabilitiesResponse> {
-        use v1::plugin_capability::{Service, Type, service::Type as Of};
-        let service =
-            |of: Of| v1::PluginCapability { r#type: Some(Type::Service(Service { r#type: of.into() })) };
-        let capabilities = vec![service(Of::ControllerService), service(Of::VolumeAccessibilityConstraints)];
+        use v1::plugin_capability::{Service, Type, service::Type as Kind};
+        let service = |kind: Kind| v1::PluginCapability {
+            r#type: Some(Type::Service(Service { r#type: kind.into() })),
+        };
+        let capabilities =
+            vec![service(Kind::ControllerService), service(Kind::VolumeAccessibilityConstraints)];
         Ok(Response::new(v1::GetPluginCapabilitiesResponse { capabilities }))
     }
 
@@ -249,8 +251,10 @@ impl v1::controller_server::Controller for DriverState {
             if !files.exists() {
                 fs::create_dir_all(&files)?;
                 let source = match request.volume_content_source.clone().and_then(|source| source.r#type) {
-                    Some(Content::Snapshot(of)) => Some(self.dir.join("snapshots").join(of.snapshot_id)),
-                    Some(Content::Volume(of)) => Some(self.known(&of.volume_id)?.join("files")),
+                    Some(Content::Snapshot(source)) => {
+                        Some(self.dir.join("snapshots").join(source.snapshot_id))
+                    }
+                    Some(Content::Volume(source)) => Some(self.known(&source.volume_id)?.join("files")),
                     None => None,
                 };
                 if let Some(source) = source {
@@ -322,17 +326,18 @@ impl v1::controller_server::Controller for DriverState {
         &self,
         _: Request<v1::ControllerGetCapabilitiesRequest>,
     ) -> RpcResult<v1::ControllerGetCapabilitiesResponse> {
-        use v1::controller_service_capability::{Rpc, Type, rpc::Type as Of};
-        let attaches = self.abilities.attaches.then_some(Of::PublishUnpublishVolume);
+        use v1::controller_service_capability::{Rpc, Type, rpc::Type as Kind};
+        let attaches = self.abilities.attaches.then_some(Kind::PublishUnpublishVolume);
         let rpcs = [
-            Of::CreateDeleteVolume,
-            Of::GetCapacity,
-            Of::CreateDeleteSnapshot,
-            Of::CloneVolume,
-            Of::ExpandVolume,
+            Kind::CreateDeleteVolume,
+            Kind::GetCapacity,
+            Kind::CreateDeleteSnapshot,
+            Kind::CloneVolume,
+            Kind::ExpandVolume,
         ];
-        let capability =
-            |of: Of| v1::ControllerServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: of.into() })) };
+        let capability = |kind: Kind| v1::ControllerServiceCapability {
+            r#type: Some(Type::Rpc(Rpc { r#type: kind.into() })),
+        };
         let capabilities = rpcs.into_iter().chain(attaches).map(capability).collect();
         Ok(Response::new(v1::ControllerGetCapabilitiesResponse { capabilities }))
     }
@@ -433,8 +438,8 @@ impl v1::node_server::Node for DriverState {
             let source = if is_inline {
                 let volume = self.volume(&request.volume_id);
                 fs::create_dir_all(volume.join("files"))?;
-                let told: BTreeMap<_, _> = request.volume_context.iter().collect();
-                fs::write(volume.join("files/context.json"), serde_json::to_vec(&told).expect("texts"))?;
+                let context: BTreeMap<_, _> = request.volume_context.iter().collect();
+                fs::write(volume.join("files/context.json"), serde_json::to_vec(&context).expect("texts"))?;
                 fs::write(volume.join("inline"), "")?;
                 volume.join("files")
             } else {
@@ -484,11 +489,11 @@ impl v1::node_server::Node for DriverState {
         &self,
         _: Request<v1::NodeGetCapabilitiesRequest>,
     ) -> RpcResult<v1::NodeGetCapabilitiesResponse> {
-        use v1::node_service_capability::{Rpc, Type, rpc::Type as Of};
+        use v1::node_service_capability::{Rpc, Type, rpc::Type as Kind};
         let capability =
-            |of: Of| v1::NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: of.into() })) };
+            |kind: Kind| v1::NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: kind.into() })) };
         let capabilities =
-            [Of::StageUnstageVolume, Of::GetVolumeStats, Of::ExpandVolume].map(capability).into();
+            [Kind::StageUnstageVolume, Kind::GetVolumeStats, Kind::ExpandVolume].map(capability).into();
         Ok(Response::new(v1::NodeGetCapabilitiesResponse { capabilities }))
     }
 

@@ -732,7 +732,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_told_with_what_happened_to_the_object() {
+    fn a_fault_is_reported_with_what_happened_to_the_object() {
         let mut history = sound();
         history.operations[3].response = Response::NotFound;
         let text = history.check().expect_err("a fault").to_string();

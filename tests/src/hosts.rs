@@ -138,7 +138,7 @@ impl Network {
     /// both. Replaces an earlier partition.
     pub fn partition(&self, one: &[&Host], other: &[&Host]) {
         let [one, other] =
-            [one, other].map(|group| group.iter().map(|of| of.link()).collect::<Vec<_>>().join(", "));
+            [one, other].map(|group| group.iter().map(|host| host.link()).collect::<Vec<_>>().join(", "));
         let rule = "add rule bridge partition forward";
         run(
             "nft",
@@ -364,7 +364,7 @@ impl Host {
         };
         // A worker is the first process of a PID namespace of its own.
         let is_here = |pid: &u32| {
-            [Some(*pid), parent(*pid)].into_iter().flatten().filter_map(namespace).any(|of| of == own)
+            [Some(*pid), parent(*pid)].into_iter().flatten().filter_map(namespace).any(|found| found == own)
         };
         let entries = std::fs::read_dir("/proc").expect("/proc is mounted").flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());

@@ -252,8 +252,8 @@ pub fn leftovers(dir: &Path) -> BTreeSet<String> {
     let links = run("ip", &["-brief", "link"]);
     let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo").expect("mounts");
     let monitors = found("pgrep", &["-af", &format!("container-monitor {dir}")]);
-    let of_pods = ".*/linux/(sandboxes|containers/(containers|namespaces|oci/[^/]*))/[^/]*";
-    let dirs = found("find", &[&dir, "-regextype", "egrep", "-regex", of_pods, "-print", "-prune"]);
+    let pod_dirs = ".*/linux/(sandboxes|containers/(containers|namespaces|oci/[^/]*))/[^/]*";
+    let dirs = found("find", &[&dir, "-regextype", "egrep", "-regex", pod_dirs, "-print", "-prune"]);
     let links = links.lines().filter(|line| !line.starts_with("lo "));
     let mounts = mounts.lines().filter(|line| line.contains(&*dir));
     links.chain(mounts).chain(monitors.lines()).chain(dirs.lines()).map(str::to_owned).collect()
@@ -262,8 +262,9 @@ pub fn leftovers(dir: &Path) -> BTreeSet<String> {
 /// Waits until nothing is left of the pods that the namespace `default` ever had: no [`leftovers`], and no cgroup or
 /// directory with a pod's uid. The kernel keeps a cgroup as long as a process is in it.
 pub async fn leaves_nothing(kubectl: &Kubectl, dir: &Path) {
-    let of_pods = ["get", "events", "--field-selector", "involvedObject.kind=Pod"];
-    let uids = kubectl.run(&[&of_pods[..], &["-o", "jsonpath={.items[*].involvedObject.uid}"]].concat()).ok();
+    let pod_events = ["get", "events", "--field-selector", "involvedObject.kind=Pod"];
+    let uids =
+        kubectl.run(&[&pod_events[..], &["-o", "jsonpath={.items[*].involvedObject.uid}"]].concat()).ok();
     let uids: BTreeSet<_> = uids.split_whitespace().collect();
     assert!(!uids.is_empty(), "there were no pods");
     eventually("nothing is left of the pods", async || {

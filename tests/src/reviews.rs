@@ -51,7 +51,7 @@ impl ReviewServer {
     /// The requests to `path` since the last call. Query strings are ignored.
     pub fn take(&self, path: &str) -> Vec<Value> {
         let mut received = self.received.lock();
-        let (these, others) = received.drain(..).partition(|(of, _)| of == path);
+        let (these, others) = received.drain(..).partition(|(received_path, _)| received_path == path);
         *received = others;
         let these: Vec<(String, Value)> = these;
         these.into_iter().map(|(_, mut review)| review["request"].take()).collect()

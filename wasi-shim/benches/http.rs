@@ -248,11 +248,11 @@ struct Load {
 }
 
 async fn load(address: SocketAddr, connections: usize, time: Duration) -> Load {
-    let ended = Arc::new(AtomicBool::new(false));
-    let clients: Vec<_> = (0..connections).map(|_| tokio::spawn(client(address, ended.clone()))).collect();
+    let is_over = Arc::new(AtomicBool::new(false));
+    let clients: Vec<_> = (0..connections).map(|_| tokio::spawn(client(address, is_over.clone()))).collect();
     let started = Instant::now();
     tokio::time::sleep(time).await;
-    ended.store(true, Relaxed);
+    is_over.store(true, Relaxed);
     let mut latencies = Vec::new();
     for client in clients {
         latencies.extend(client.await.expect("a client"));
@@ -263,14 +263,14 @@ async fn load(address: SocketAddr, connections: usize, time: Duration) -> Load {
     Load { rate, median: at(0.5), percentile_99: at(0.99) }
 }
 
-async fn client(address: SocketAddr, ended: Arc<AtomicBool>) -> Vec<Duration> {
+async fn client(address: SocketAddr, is_over: Arc<AtomicBool>) -> Vec<Duration> {
     let stream = TcpStream::connect(address).await.expect("a connection");
     stream.set_nodelay(true).expect("an option");
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.expect("a handshake");
     tokio::spawn(connection);
     let mut latencies = Vec::new();
-    while !ended.load(Relaxed) {
+    while !is_over.load(Relaxed) {
         let started = Instant::now();
         let request =
             Request::get("/").header("host", "hello").body(Empty::<Bytes>::new()).expect("a request");

@@ -298,7 +298,7 @@ impl Plan {
             retry(|| applications.create(&params, wanted)).await
         };
         match outcome {
-            // The write itself tells a new status from another client's spec.
+            // The write itself distinguishes a new status from another client's spec.
             Err(error) if status_code(&error) != CONFLICT => {
                 Err(error.context(format!("cannot deploy {}", wanted.name())))
             }

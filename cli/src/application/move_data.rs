@@ -43,7 +43,7 @@ pub async fn run(target: &DataTarget) -> anyhow::Result<()> {
             api.write(&application).await?;
         }
         eprintln!("naru: {name} serves no requests until its data is copied");
-        application = rollout::watch(&api, ended(&api)).await?;
+        application = rollout::watch(&api, finished(&api)).await?;
     }
 
     let attempt = application.status.as_ref().and_then(|status| status.data_move.clone()).unwrap_or_default();
@@ -78,7 +78,7 @@ pub async fn run(target: &DataTarget) -> anyhow::Result<()> {
 }
 
 /// Waits until the move is done or has failed, with progress on stderr. The controller has the deadline.
-async fn ended(api: &ApplicationApi) -> anyhow::Result<Application> {
+async fn finished(api: &ApplicationApi) -> anyhow::Result<Application> {
     let (name, started) = (&api.application.name, Instant::now());
     let (mut shown, mut reported_at) = (String::new(), started);
     loop {

@@ -100,7 +100,7 @@ pub async fn settled(
     let timeout = timeout.unwrap_or_else(|| default_timeout(goal.written));
     let (mut reporter, mut reported_at) = (Reporter::new(api, goal.written), started);
     loop {
-        let obstacle = match api.stored().await {
+        let reason = match api.stored().await {
             Err(error) if is_transient(&error) => Some(output::sentence(&error)),
             Err(error) => bail!("{}; {}", output::sentence(&error), carries_on(api)),
             Ok(live) => {
@@ -120,16 +120,16 @@ pub async fn settled(
                 }
             }
         };
-        if let Some(obstacle) = obstacle.as_ref().filter(|obstacle| progress::demands_limits(obstacle)) {
-            bail!("{name} cannot start: {obstacle}");
+        if let Some(reason) = reason.as_ref().filter(|reason| progress::demands_limits(reason)) {
+            bail!("{name} cannot start: {reason}");
         }
         if started.elapsed() > timeout {
-            let obstacle = obstacle.as_deref().unwrap_or("its controller has not seen the change");
-            bail!("{name} is not ready after {timeout:?}: {obstacle}; {}", carries_on(api));
+            let reason = reason.as_deref().unwrap_or("its controller has not seen the change");
+            bail!("{name} is not ready after {timeout:?}: {reason}; {}", carries_on(api));
         }
         if reported_at.elapsed() > REPORT_INTERVAL {
-            if let Some(obstacle) = obstacle {
-                reporter.show(format!("waiting for {name}: {obstacle}"));
+            if let Some(reason) = reason {
+                reporter.show(format!("waiting for {name}: {reason}"));
             }
             reporter.show_warnings().await;
             reported_at = Instant::now();

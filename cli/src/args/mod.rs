@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_told_with_their_defaults() {
+    fn flags_are_shown_with_their_defaults() {
         let line = ["naru", "server", "--listen", "127.0.0.1:0", "--oidc-signing-algs", "RS256,ES256"];
         let flags = flags_of(line.map(OsString::from));
         assert_eq!(flags["listen"], "127.0.0.1:0");

@@ -185,8 +185,8 @@ impl Versions<'_> {
     }
 
     async fn until_output_closes(&mut self) {
-        while let Some(ended) = self.logs.join_next().await {
-            if ended.unwrap_or(false) {
+        while let Some(outcome) = self.logs.join_next().await {
+            if outcome.unwrap_or(false) {
                 return;
             }
         }

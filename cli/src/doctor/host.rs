@@ -105,7 +105,7 @@ pub async fn clock() -> Finding {
     query.args(["show", "--property=NTPSynchronized", "--value"]).kill_on_drop(true);
     let response = tokio::time::timeout(QUERY_TIMEOUT, query.output()).await.ok().and_then(Result::ok);
     let is_synchronized =
-        response.filter(|of| of.status.success()).map(|of| of.stdout.trim_ascii() == b"yes");
+        response.filter(|output| output.status.success()).map(|output| output.stdout.trim_ascii() == b"yes");
     judge_clock(Timestamp::now(), output::build().date.parse().ok(), is_synchronized)
 }
 

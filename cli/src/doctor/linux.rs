@@ -10,7 +10,7 @@ use super::finding::Finding;
 use crate::{args::NetworkMode, loopback};
 
 /// Why the cluster in `data_dir` will not have the network mode `host`.
-pub async fn mode_obstacle(data_dir: &Path) -> Option<Finding> {
+pub async fn mode_problem(data_dir: &Path) -> Option<Finding> {
     const CHECK: &str = "Linux containers";
     match (loopback::saved_mode(data_dir), HostNetwork::is_possible().await) {
         (Some(NetworkMode::Loopback), _) => {
@@ -29,9 +29,9 @@ pub async fn mode_obstacle(data_dir: &Path) -> Option<Finding> {
     }
 }
 
-pub async fn check(data_dir: &Path, mode_obstacle: Option<Finding>) -> Vec<Finding> {
-    if let Some(obstacle) = mode_obstacle {
-        return vec![obstacle];
+pub async fn check(data_dir: &Path, mode_problem: Option<Finding>) -> Vec<Finding> {
+    if let Some(problem) = mode_problem {
+        return vec![problem];
     }
     let tables = Tables::list().await;
     let nftables = match &tables {

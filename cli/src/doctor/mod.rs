@@ -18,11 +18,11 @@ pub async fn run(args: DoctorArgs) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(args.data_dir.map_or_else(cluster::default_data_dir, Ok)?)?;
     let owner = data_lock::owner(&data_dir);
     let is_running = !matches!(owner, Ok(None));
-    let obstacle = linux::mode_obstacle(&data_dir).await;
+    let problem = linux::mode_problem(&data_dir).await;
     let mut findings = vec![host::data_dir(&data_dir, owner)];
     findings.extend(host::disk(&data_dir));
-    findings.extend(ports::check(&data_dir, is_running, obstacle.is_none()));
-    findings.extend(linux::check(&data_dir, obstacle).await);
+    findings.extend(ports::check(&data_dir, is_running, problem.is_none()));
+    findings.extend(linux::check(&data_dir, problem).await);
     findings.extend(host::limits());
     findings.push(host::seccomp());
     findings.push(host::clock().await);

@@ -25,7 +25,7 @@ struct MemberList {
     items: Vec<MemberStatus>,
 }
 
-/// The URLs of the members that have an address for other hosts, reachable ones first. `None` if the server does not tell.
+/// The URLs of the members that have an address for other hosts, reachable ones first. `None` if the server does not list them.
 pub async fn list(client: &kube::Client) -> Option<Vec<Uri>> {
     let request = Request::get("/naru/v1/members").body(Vec::new()).ok()?;
     let listed = tokio::time::timeout(LIST_TIMEOUT, client.request::<MemberList>(request)).await;

@@ -90,7 +90,7 @@ async fn carry_out(args: ImageArgs) -> anyhow::Result<()> {
                 let names = if name.is_some() { name.as_slice() } else { &image.names };
                 for name in names {
                     let name = image_name::short(name);
-                    tell("imported", &local.upload(image, name, &cluster).await?)?;
+                    report("imported", &local.upload(image, name, &cluster).await?)?;
                 }
             }
             Ok(())
@@ -98,13 +98,13 @@ async fn carry_out(args: ImageArgs) -> anyhow::Result<()> {
         ImageCommand::Import { file, name } => {
             let bytes = read_wasm(&file)?;
             let name = name.map_or_else(|| name_of(&file), Ok)?;
-            tell("imported", &upload(&cluster().await?.client, &name, bytes).await?)
+            report("imported", &upload(&cluster().await?.client, &name, bytes).await?)
         }
         ImageCommand::Pull { image, login } => {
             let auth = login.auth(&image)?;
             let (cluster, local) = (cluster().await?, LocalImages::open()?);
             let pulled = local.pull(&image, auth).await?;
-            tell("pulled", &local.upload(&pulled, image_name::short(&image), &cluster).await?)
+            report("pulled", &local.upload(&pulled, image_name::short(&image), &cluster).await?)
         }
         ImageCommand::Push { name, image, login } => {
             let auth = login.auth(&image)?;
@@ -161,7 +161,7 @@ async fn copy_of_pipe(pipe: &Path, has_name: bool) -> anyhow::Result<tempfile::T
     Ok(path)
 }
 
-fn tell(what: &str, image: &StoredImage) -> anyhow::Result<()> {
+fn report(what: &str, image: &StoredImage) -> anyhow::Result<()> {
     if let Some(warning) = &image.warning {
         eprintln!("naru: {}: {warning}", image.name);
     }

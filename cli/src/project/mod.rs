@@ -36,7 +36,7 @@ use crate::program::service_name;
 use file::{Build, FILE_NAME, ProjectFile};
 pub use kind::Built;
 use kind::Kind;
-use kinds::Found;
+use kinds::ChosenKind;
 use output::MissingOutput;
 use toolchain::Toolchain;
 
@@ -70,11 +70,14 @@ impl Project {
         }
         let mut file = ProjectFile::read(dir)?;
         let found = if is_manifest && !DIRECTORY_MANIFESTS.iter().any(|name| path.ends_with(name)) {
-            Some(Found { kind: kinds::spin::with_manifest(dir, path.clone(), file.as_ref()), refusal: None })
+            Some(ChosenKind {
+                kind: kinds::spin::with_manifest(dir, path.clone(), file.as_ref()),
+                refusal: None,
+            })
         } else {
             kinds::detect(dir, file.as_ref())?
         };
-        let Some(Found { kind, refusal }) = found else { return Ok(None) };
+        let Some(ChosenKind { kind, refusal }) = found else { return Ok(None) };
         if file.as_ref().is_some_and(|file| file.assets.is_some()) {
             ensure!(
                 !kind.is_spin(),

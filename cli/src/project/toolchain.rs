@@ -18,7 +18,8 @@ impl Toolchain {
         let words: Vec<_> = line.split([' ', '=']).collect();
         match words[..] {
             ["cargo", "build", ..] => {
-                let target = ["wasm32-wasip1", "wasm32-wasip2"].into_iter().find(|of| words.contains(of))?;
+                let target =
+                    ["wasm32-wasip1", "wasm32-wasip2"].into_iter().find(|target| words.contains(target))?;
                 Some(Self::Rust { target })
             }
             ["npm" | "npx", ..] => Some(Self::Node),

@@ -30,7 +30,7 @@ const IDLE_STREAMS: usize = 2;
 /// The most connections at a time. The runtime allows 128 streams.
 const MAX_CONNECTIONS: usize = 100;
 const RETRY: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(50), Duration::from_secs(2));
-/// The number of failures in a row at which the user is told. The first ones may come from a pod that is exiting.
+/// The number of failures in a row at which the user is notified. The first ones may come from a pod that is exiting.
 const REPORTED_FAILURES: u32 = 8;
 
 /// The tunnel of one pod.
@@ -49,7 +49,7 @@ pub struct LocalhostTunnel {
 }
 
 impl LocalhostTunnel {
-    /// Tells the user about the named ports, before their first use.
+    /// Notifies the user of the named ports, before their first use.
     pub fn announce(&self) {
         for address in self.named.addresses() {
             self.notices.print(&format!("forwarding {address} to this host"));
@@ -110,7 +110,7 @@ impl LocalhostTunnel {
         Ok(())
     }
 
-    /// Connects to a port of this host if the program may, and tells the user.
+    /// Connects to a port of this host if the program may, and notifies the user.
     async fn connect(&self, port: u16) -> Option<TcpStream> {
         let program = &self.program;
         if port == self.own_port {

@@ -182,7 +182,7 @@ impl Session {
         launch: Launch,
     ) -> anyhow::Result<ProgramPod> {
         let data_use = self.data_use(source, program).await;
-        let needs = Needs::of_session(source, program, &data_use, &self.settings.program)?;
+        let needs = Needs::session_pods(source, program, &data_use, &self.settings.program)?;
         for note in &needs.notes {
             self.notices.print(note);
         }
@@ -364,8 +364,8 @@ impl Session {
     /// Removes all versions except `kept`. They finish the requests that they have.
     pub async fn retire_all_but(&self, kept: Option<&ProgramPod>) -> anyhow::Result<()> {
         let failure = || format!("cannot remove the old pods of {}", self.name);
-        let of_session = ListParams::default().labels(&self.objects.selector());
-        for pod in self.pods.list(&of_session).await.with_context(failure)? {
+        let session_pods = ListParams::default().labels(&self.objects.selector());
+        for pod in self.pods.list(&session_pods).await.with_context(failure)? {
             let name = pod.name_any();
             let seconds = match PodState::of(&pod) {
                 _ if kept.is_some_and(|kept| kept.name() == name) => continue,
@@ -385,8 +385,8 @@ impl Session {
         let config_maps: Api<ConfigMap> = Api::default_namespaced(self.cluster.client.clone());
         let removal = async {
             // Pods first, so that they do not write to stores that are gone.
-            let of_session = ListParams::default().labels(&self.objects.selector());
-            let pods = self.pods.delete_collection(&params, &of_session).await.map(drop);
+            let session_pods = ListParams::default().labels(&self.objects.selector());
+            let pods = self.pods.delete_collection(&params, &session_pods).await.map(drop);
             unless_absent(config_maps.delete(name, &params).await).and(pods)
         };
         let removed = async {

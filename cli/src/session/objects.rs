@@ -269,7 +269,7 @@ fn host_access(patch: &Value) -> Option<&str> {
     let confines = |value: &Value| {
         *value == false
             || value["type"] == "RuntimeDefault"
-            || value.as_object().is_some_and(|of| of.keys().eq(["drop"]))
+            || value.as_object().is_some_and(|fields| fields.keys().eq(["drop"]))
     };
     match patch {
         Value::Array(items) => items.iter().find_map(host_access),

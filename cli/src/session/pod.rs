@@ -89,7 +89,7 @@ impl ProgramPod {
         }
     }
 
-    /// How the program has ended, if it does so within [`END_DEADLINE`].
+    /// How the program has exited, if it does so within [`END_DEADLINE`].
     async fn end(&self) -> Option<LogEnd> {
         let is_over = |state: &PodState| matches!(state, PodState::Exited(_) | PodState::Deleted);
         match tokio::time::timeout(END_DEADLINE, self.until(is_over)).await.ok()?.ok()? {
@@ -154,7 +154,7 @@ impl ProgramPod {
             let params = AttachParams::default().container(CONTAINER).stdin(true).stdout(false).stderr(false);
             let mut attached = self.pods.attach(&self.name, &params.max_stdin_buf_size(stdin::CHUNK)).await?;
             let mut input = attached.stdin().context("the cluster offers no input")?;
-            let mut ended = pin!(attached.join());
+            let mut joined = pin!(attached.join());
             let copy = async {
                 let mut chunks = stdin::chunks();
                 while let Some(chunk) = chunks.recv().await {
@@ -163,10 +163,10 @@ impl ProgramPod {
                 input.shutdown().await
             };
             tokio::select! {
-                ended = &mut ended => return Ok(ended?),
+                joined = &mut joined => return Ok(joined?),
                 copied = copy => copied?,
             }
-            anyhow::Ok(ended.await?)
+            anyhow::Ok(joined.await?)
         };
         match forward.await {
             // A program may exit without reading its input.

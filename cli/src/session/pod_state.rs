@@ -59,8 +59,8 @@ impl PodState {
         }
         let is_start = |reason: &str| matches!(reason, "ContainerCreating" | "PodInitializing");
         let waiting = container.waiting.filter(|waiting| !waiting.reason.as_deref().is_none_or(is_start));
-        let unscheduled =
-            condition("PodScheduled").filter(|of| of.reason.as_deref() == Some("Unschedulable"));
+        let unscheduled = condition("PodScheduled")
+            .filter(|scheduled| scheduled.reason.as_deref() == Some("Unschedulable"));
         let rejection = match (waiting, unscheduled) {
             (Some(waiting), _) => waiting.message.or(waiting.reason),
             (None, Some(condition)) => condition.message.clone(),
@@ -83,8 +83,8 @@ mod tests {
             PodState::of(&pod)
         };
         let container = |state: serde_json::Value| {
-            let of = json!({ "name": "main", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state });
-            json!({ "containerStatuses": [of] })
+            let status = json!({ "name": "main", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state });
+            json!({ "containerStatuses": [status] })
         };
         assert_eq!(state(json!({})), PodState::Starting);
         assert_eq!(

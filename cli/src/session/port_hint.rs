@@ -1,4 +1,4 @@
-//! Tells the user if a program listens on another port than the expected one.
+//! Notifies the user if a program listens on another port than the expected one.
 
 use std::{
     convert::Infallible,

@@ -60,9 +60,9 @@ async fn serve(
 ) -> anyhow::Result<ExitCode> {
     // A token of its own: after Ctrl-C, the cluster must run until the work has returned.
     let stop = CancellationToken::new();
-    let (tell, ready) = oneshot::channel();
+    let (notify, ready) = oneshot::channel();
     let mut cluster = pin!(up::serve(args, &stop, hurry, |kubeconfig, _| {
-        let _ = tell.send(kubeconfig.to_owned());
+        let _ = notify.send(kubeconfig.to_owned());
         Ok(())
     }));
     let work = async {
@@ -76,8 +76,8 @@ async fn serve(
     };
     tokio::select! {
         biased;
-        ended = &mut cluster => {
-            ended.context("the temporary cluster failed")?;
+        outcome = &mut cluster => {
+            outcome.context("the temporary cluster failed")?;
             bail!("the temporary cluster exited unexpectedly")
         }
         outcome = work => {

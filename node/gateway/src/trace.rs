@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, Method};
 use naru_records::{
-    Arrival, Failure, GatewayHop, Period, RequestRecord, Timestamp, TraceContext, TraceId, Trigger,
+    Arrival, GatewayHop, Period, RequestFailure, RequestRecord, Timestamp, TraceContext, TraceId, Trigger,
     failure_line, method_name, truncated,
 };
 use naru_telemetry::{Telemetry, Tracer};
@@ -81,7 +81,7 @@ impl<'a> RequestTrace<'a> {
             path: truncated(path, MAX_PATH).to_owned(),
             status: self.status.get().copied().unwrap_or_default(),
             period: Period::until_now(self.hop.started_at),
-            failure: Some(Box::new(Failure::new("gateway", &reason, ""))),
+            failure: Some(Box::new(RequestFailure::new("gateway", &reason, ""))),
             wake_up: self.wake_up.get().copied(),
             ..RequestRecord::default()
         };

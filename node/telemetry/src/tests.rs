@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Empty};
 use naru_model::telemetry::{self as api, EntryRange, TelemetryQuery};
-use naru_records::{Arrival, Failure, Period, Recording, Timestamp};
+use naru_records::{Arrival, Period, Recording, RequestFailure, Timestamp};
 use opentelemetry_proto::tonic::trace::v1::TracesData;
 use prost::Message as _;
 use serde::de::DeserializeOwned;
@@ -82,7 +82,7 @@ fn a_failure_outlives_its_pod_and_any_number_of_distinct_paths() {
     let telemetry = Telemetry::default();
     let web = container(&telemetry, "shop", WEB);
     assert_eq!(telemetry.store.used(), 0);
-    serve(&web, "/trap", 500).fail(Failure::new("unreachable", "boom", "0: main"));
+    serve(&web, "/trap", 500).fail(RequestFailure::new("unreachable", "boom", "0: main"));
     for number in 0..20_000 {
         serve(&web, &format!("/{number}"), 200);
     }

@@ -1,4 +1,6 @@
 //! Translates a container's spec into the OCI runtime specification.
+//!
+//! Specification: <https://github.com/opencontainers/runtime-spec/blob/main/config.md>
 
 use std::{
     collections::BTreeSet,

@@ -1,6 +1,10 @@
 //! Control groups of version 1, 2 and hybrid: limits of whole sandboxes, usage, and killing all processes in a cgroup.
 //!
 //! The limits of a single container are the OCI runtime's job.
+//!
+//! Specifications:
+//! - <https://docs.kernel.org/admin-guide/cgroup-v2.html>
+//! - <https://docs.kernel.org/admin-guide/cgroup-v1/>
 
 use std::{
     fs, io,

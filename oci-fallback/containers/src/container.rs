@@ -468,7 +468,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_are_told_as_oci_runtimes_know_them() {
+    fn signals_are_named_as_oci_runtimes_know_them() {
         for (signal, expected) in
             [("SIGTERM", "TERM"), ("quit", "QUIT"), ("15", "15"), ("SIGRTMIN+3", "37"), ("RTMAX-1", "63")]
         {

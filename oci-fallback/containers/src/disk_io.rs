@@ -18,7 +18,7 @@ pub struct DiskIo {
 impl DiskIo {
     /// Parses `io.stat`, with lines such as `8:0 rbytes=512 wbytes=0 rios=1 wios=0`.
     pub(crate) fn of_v2(stat: &str) -> Vec<Self> {
-        let of_line = |line: &str| {
+        let parse_line = |line: &str| {
             let (number, fields) = line.split_once(' ')?;
             let field = |name| fields.split(' ').find_map(|field| field.strip_prefix(name)?.parse().ok());
             Some(Self {
@@ -29,12 +29,12 @@ impl DiskIo {
                 device: device_path(number),
             })
         };
-        stat.lines().filter_map(of_line).collect()
+        stat.lines().filter_map(parse_line).collect()
     }
 
     /// Parses the files with bytes and with operations, which have lines such as `8:0 Read 512`.
     pub(crate) fn of_v1(bytes: &str, operations: &str) -> Vec<Self> {
-        let of_device = |number: &str| {
+        let device_io = |number: &str| {
             let field = |text: &str, kind: &str| -> Option<u64> {
                 let start = format!("{number} {kind} ");
                 text.lines().find_map(|line| line.strip_prefix(&start)?.parse().ok())
@@ -50,7 +50,7 @@ impl DiskIo {
             })
         };
         let numbers: BTreeSet<_> = operations.lines().filter_map(|line| line.split(' ').next()).collect();
-        numbers.into_iter().filter_map(of_device).collect()
+        numbers.into_iter().filter_map(device_io).collect()
     }
 }
 

@@ -42,7 +42,8 @@ impl ImageVolumes {
         }
         let mounted = spec.mounts.iter().map(|mount| normalized(&mount.destination));
         let taken: Vec<_> = mounted.chain(SYSTEM_DIRS.map(PathBuf::from)).collect();
-        let is_free = |path: &Path| path.parent().is_some() && !taken.iter().any(|of| path.starts_with(of));
+        let is_free =
+            |path: &Path| path.parent().is_some() && !taken.iter().any(|mounted| path.starts_with(mounted));
         let (mut volumes, mut mounts) = (Self { mounted: Vec::new() }, Vec::new());
         for path in spec.image_volumes.iter().map(|path| normalized(path)).filter(|path| is_free(path)) {
             let what = || format!("make the image's volume {}", path.display());
@@ -61,18 +62,18 @@ impl ImageVolumes {
     }
 
     /// Creates `source` to match the image's directory, if the image has one.
-    fn make(&mut self, of_image: Option<&OwnedFd>, source: &Path) -> io::Result<()> {
+    fn make(&mut self, image_dir: Option<&OwnedFd>, source: &Path) -> io::Result<()> {
         fs::create_dir_all(source)?;
-        let Some(of_image) = of_image.map(path_of) else {
+        let Some(image_dir) = image_dir.map(path_of) else {
             return fs::set_permissions(source, fs::Permissions::from_mode(0o755));
         };
-        if fs::read_dir(&of_image)?.next().is_some() {
+        if fs::read_dir(&image_dir)?.next().is_some() {
             // The OCI runtime must not get a path into the root file system: it would resolve symlinks there against
             // the host's root.
-            mount(&of_image, source, "", libc::MS_BIND, "")?;
+            mount(&image_dir, source, "", libc::MS_BIND, "")?;
             self.mounted.push(source.to_owned());
         } else {
-            let metadata = fs::metadata(&of_image)?;
+            let metadata = fs::metadata(&image_dir)?;
             std::os::unix::fs::chown(source, Some(metadata.uid()), Some(metadata.gid()))?;
             fs::set_permissions(source, metadata.permissions())?;
         }

@@ -19,7 +19,7 @@
 //! let container = containers.create(spec).await?;
 //! container.start().await?;
 //! let exit = container.wait().await?;
-//! println!("ended with {}", exit.code);
+//! println!("exited with {}", exit.code);
 //! container.remove().await
 //! # }
 //! ```

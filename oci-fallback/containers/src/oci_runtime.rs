@@ -1,4 +1,6 @@
 //! The command line that `runc` defined and other OCI runtimes adopted.
+//!
+//! Specification: <https://github.com/opencontainers/runtime-spec/blob/main/runtime.md>
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,6 @@
 //! Imports and writes images as files: OCI layouts, and what `docker save` and `docker load` use.
+//!
+//! Specification: <https://github.com/opencontainers/image-spec/blob/v1.1.1/image-layout.md>
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -265,7 +267,7 @@ impl Import<'_> {
         let draft = Draft::new(self.store.clone(), shown.clone(), &found.manifest, manifest, names)?;
         self.leases.push(self.store.lease_all(draft.diff_ids()));
         for layer in draft.linux_layers() {
-            if self.store.unpack_obstacle().is_none() {
+            if self.store.cannot_unpack_reason().is_none() {
                 self.store.unpack_layer(&shown, layer)?;
             } else {
                 // A damaged archive must not replace a good image of the same name.

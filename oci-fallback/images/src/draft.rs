@@ -150,14 +150,14 @@ impl Draft {
         Ok(Some(file))
     }
 
-    /// Whether only its archives can tell that an image for this host is not WebAssembly.
+    /// Whether only its archives can show that an image for this host is not WebAssembly.
     fn needs_survey(&self, linux: &LinuxConfig) -> bool {
         // A stored image keeps its kind, because containers may be using its layers.
         let is_known = self.store.record(&self.record.digest).is_ok_and(|known| known.linux.is_some());
         if is_known || self.record.size > MAX_WASM {
             return false;
         }
-        self.store.unpack_obstacle().is_some()
+        self.store.cannot_unpack_reason().is_some()
             || may_be_wasm(&LinuxImage::new(linux, self.store.dirs()).layers, &self.record.run)
     }
 

@@ -48,7 +48,7 @@ struct ImageStoreInner {
     /// One lock per layer that is being unpacked.
     unpacking: Turns<Mutex<()>>,
     /// The cached result of probing whether layers can be unpacked here: the reason if they can't.
-    unpack_obstacle: OnceLock<Option<String>>,
+    cannot_unpack_reason: OnceLock<Option<String>>,
 }
 
 #[derive(Default)]
@@ -112,7 +112,7 @@ impl ImageStore {
             index: Mutex::new(index),
             downloads: Turns::default(),
             unpacking: Turns::default(),
-            unpack_obstacle: OnceLock::new(),
+            cannot_unpack_reason: OnceLock::new(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -193,14 +193,14 @@ impl ImageStore {
 
     /// Why Linux images can't be unpacked here; `None` where they can. They can be pulled, saved and pushed
     /// all the same.
-    pub fn unpack_obstacle(&self) -> Option<&str> {
+    pub fn cannot_unpack_reason(&self) -> Option<&str> {
         let probe = || {
             if self.settings().keeps_layers_packed {
                 return Some("this store keeps layers packed".to_owned());
             }
             unpack::probe(&self.shared.dirs.temporary()).err()
         };
-        self.shared.unpack_obstacle.get_or_init(probe).as_deref()
+        self.shared.cannot_unpack_reason.get_or_init(probe).as_deref()
     }
 
     /// Makes sure that all layer directories of a Linux image exist, and remain while the lease is held. Blocks; quick
@@ -397,7 +397,7 @@ impl ImageStore {
         if dir.exists() {
             return self.check_layer(image, layer);
         }
-        if let Some(reason) = self.unpack_obstacle() {
+        if let Some(reason) = self.cannot_unpack_reason() {
             return Err(PullError::Unsupported { image: image.to_owned(), reason: reason.to_owned() });
         }
         let temporary = dirs.temporary();

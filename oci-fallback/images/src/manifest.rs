@@ -1,5 +1,9 @@
 //! Interprets manifests, indexes and configs: decides what an image is and what of it runs. Pure: no network,
 //! no files.
+//!
+//! Specifications:
+//! - <https://github.com/opencontainers/image-spec/blob/v1.1.1/manifest.md>
+//! - <https://tag-runtime.cncf.io/wgs/wasm/deliverables/wasm-oci-artifact/>
 
 use std::collections::BTreeMap;
 
@@ -190,7 +194,7 @@ pub(crate) fn foreign_linux(entries: &[Descriptor]) -> Option<&Descriptor> {
     entries.iter().find(|entry| entry.platform.as_ref().is_some_and(|platform| platform.os == "linux"))
 }
 
-/// The kind of an image, as far as its manifest and config tell.
+/// The kind of an image, as far as its manifest and config show it.
 #[derive(Debug)]
 pub(crate) enum Content {
     /// The layer with this digest is the Wasm file.

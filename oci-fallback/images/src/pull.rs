@@ -38,7 +38,7 @@ pub(crate) async fn pull(
     let mut hosts = Host::of(&reference, &store.settings().registries).map_err(refused)?;
     hosts.retain(|host| host.resolves || reference.digest().is_some());
     let mut result = Err(refused("the settings of its registry have no host to pull from".to_owned()));
-    let mut of_mirrors = String::new();
+    let mut mirror_errors = String::new();
     for host in hosts {
         // Credentials are for the registry, not for its mirrors.
         let auth = if host.is_mirror { PullAuth::Anonymous } else { auth.clone() };
@@ -65,7 +65,7 @@ pub(crate) async fn pull(
             Err(error) if host.is_mirror => {
                 tracing::warn!(image = name, mirror = host.url, %error, "a mirror failed");
                 if let PullError::Registry { reason, .. } | PullError::Unreachable { reason, .. } = error {
-                    of_mirrors = format!("{of_mirrors}the mirror {} failed: {reason}; ", host.url);
+                    mirror_errors = format!("{mirror_errors}the mirror {} failed: {reason}; ", host.url);
                 }
             }
             _ => break,
@@ -78,7 +78,7 @@ pub(crate) async fn pull(
     }
     // If only mirrors are reachable, their errors are the helpful ones.
     if let Err(PullError::Registry { reason, .. } | PullError::Unreachable { reason, .. }) = &mut result {
-        reason.insert_str(0, &of_mirrors);
+        reason.insert_str(0, &mirror_errors);
     }
     result
 }
@@ -152,7 +152,7 @@ impl Pull<'_> {
 
     /// Downloads layers, and unpacks those of Linux images as soon as they are here.
     async fn fetch_layers(&self, manifest: &Manifest, unpacked: &[Layer]) -> Result<(), PullError> {
-        let unpacked = if self.store.unpack_obstacle().is_none() { unpacked } else { &[] };
+        let unpacked = if self.store.cannot_unpack_reason().is_none() { unpacked } else { &[] };
         let layers = manifest.layers.iter().enumerate().map(|(at, layer)| async move {
             fetch(self.store, (&self.registry, &self.source), layer, self.name, self.progress).await?;
             let Some(layer) = unpacked.get(at).cloned() else { return Ok(()) };

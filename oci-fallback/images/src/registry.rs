@@ -3,6 +3,8 @@
 //! Every response has a limit in size and time, because images name their registries, and anyone who may create a pod
 //! names images. That is why this isn't a client library: those read manifests, tokens and errors of any length into
 //! memory.
+//!
+//! Specification: <https://github.com/opencontainers/distribution-spec/blob/v1.1.1/spec.md>
 
 use std::time::Duration;
 

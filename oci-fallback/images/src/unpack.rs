@@ -4,6 +4,8 @@
 //! root (`RESOLVE_IN_ROOT`), so that links resolve inside it; the last component of a path is newly created and never
 //! followed. Removals of files in lower layers become overlayfs' own whiteouts: a character device 0/0, or an opaque
 //! directory. Not here: other layers. An archive can't change them, or link to their files.
+//!
+//! Specification: <https://github.com/opencontainers/image-spec/blob/v1.1.1/layer.md>
 
 use std::{
     borrow::Cow,
@@ -104,7 +106,7 @@ pub(crate) fn probe(dir: &Path) -> Result<(), String> {
     result
 }
 
-/// The error for a layer that cannot be unpacked. It tells whether the archive or this host is at fault.
+/// The error for a layer that cannot be unpacked. It says whether the archive or this host is at fault.
 pub(crate) fn describe(image: &str, layer: &str, error: io::Error) -> PullError {
     use io::ErrorKind::{NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
@@ -466,8 +468,8 @@ struct Attributes<'a> {
 
 impl<'a> Attributes<'a> {
     fn of(header: &Header, records: &'a PaxRecords<'a>) -> io::Result<Self> {
-        let id = |key: &str, of_header: io::Result<u64>| {
-            let id = records.text(key).and_then(|text| text.parse().ok()).map_or(of_header, Ok)?;
+        let id = |key: &str, header_id: io::Result<u64>| {
+            let id = records.text(key).and_then(|text| text.parse().ok()).map_or(header_id, Ok)?;
             u32::try_from(id)
                 .ok()
                 .filter(|id| *id != u32::MAX)

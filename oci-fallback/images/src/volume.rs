@@ -43,7 +43,7 @@ impl ImageStore {
     fn fill_volume(&self, image: &Image, dir: &Path) -> io::Result<()> {
         fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
         if let ImageKind::Linux(linux) = &image.kind
-            && self.unpack_obstacle().is_none()
+            && self.cannot_unpack_reason().is_none()
         {
             let _lease = self.unpack(image).map_err(io::Error::other)?;
             let layers: Vec<_> = linux.layers.iter().rev().cloned().collect();

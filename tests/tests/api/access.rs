@@ -19,11 +19,11 @@ use serde_json::{Value, json};
 
 /// kubectl with these credentials, given as the lines under `user:` in a kubeconfig.
 fn kubectl_as(cluster: &Cluster, name: &str, credentials: &str) -> Kubectl {
-    let of = |path: &str| {
+    let cluster_field = |path: &str| {
         let template = format!("jsonpath={{.clusters[0].cluster.{path}}}");
         cluster.kubectl().run(&["config", "view", "--raw", "-o", &template]).ok()
     };
-    let (server, ca) = (of("server"), of("certificate-authority-data"));
+    let (server, ca) = (cluster_field("server"), cluster_field("certificate-authority-data"));
     let text = format!(
         "apiVersion: v1\nkind: Config\nclusters:\n- name: c\n  cluster:\n    server: {server}\n    \
          certificate-authority-data: {ca}\nusers:\n- name: u\n  user:\n    {credentials}\ncontexts:\n- name: c\n  \
@@ -211,12 +211,12 @@ async fn a_pod_has_a_mounted_service_account_token() {
     make_namespace(&kubectl, "shop");
     kubectl.run(&["-n", "shop", "run", "web", "--image=hello:v1", "--image-pull-policy=IfNotPresent"]).ok();
     kubectl.run(&["-n", "shop", "wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]).ok();
-    let of = |path: &str| {
+    let pod_field = |path: &str| {
         kubectl.run(&["-n", "shop", "get", "pod", "web", "-o", &format!("jsonpath={{{path}}}")]).ok()
     };
-    let (uid, volume) = (of(".metadata.uid"), of(".spec.volumes[0].name"));
+    let (uid, volume) = (pod_field(".metadata.uid"), pod_field(".spec.volumes[0].name"));
     assert_eq!(
-        of(".spec.containers[0].volumeMounts[0].mountPath"),
+        pod_field(".spec.containers[0].volumeMounts[0].mountPath"),
         "/var/run/secrets/kubernetes.io/serviceaccount"
     );
     let dir = find(

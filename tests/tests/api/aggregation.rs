@@ -39,13 +39,13 @@ impl Extension {
     async fn start(ca: &str) -> Self {
         let (works, working) = watch::channel(true);
         let (document, documents) = watch::channel(Document::none());
-        let (tell, received) = watch::channel(Vec::new());
-        let tell = std::sync::Arc::new(tell);
+        let (sender, received) = watch::channel(Vec::new());
+        let sender = std::sync::Arc::new(sender);
         let https = HttpsServer::start("shop.default.svc", Some(ca), move |request| {
-            let (works, document, tell) = (*working.borrow(), documents.borrow().clone(), tell.clone());
+            let (works, document, sender) = (*working.borrow(), documents.borrow().clone(), sender.clone());
             async move {
                 match request.uri().path() {
-                    "/openapi/v2" if works => describe(&request, document, &tell),
+                    "/openapi/v2" if works => describe(&request, document, &sender),
                     path if works && document.has_v3 && path.starts_with("/openapi/v3") => {
                         Response::new(Full::from(v3(path).to_string()))
                     }
@@ -105,7 +105,7 @@ spec:
 fn describe(
     request: &Request<Incoming>,
     document: Document,
-    tell: &watch::Sender<Vec<(u16, String)>>,
+    sender: &watch::Sender<Vec<(u16, String)>>,
 ) -> Response<Full<Bytes>> {
     let header = |name: &str| {
         let value = request.headers().get(name).and_then(|value| value.to_str().ok());
@@ -119,7 +119,7 @@ fn describe(
     if !document.etag.is_empty() {
         response.headers_mut().insert(header::ETAG, document.etag.parse().expect("a tag"));
     }
-    tell.send_modify(|received| received.push((status.as_u16(), header("x-remote-user"))));
+    sender.send_modify(|received| received.push((status.as_u16(), header("x-remote-user"))));
     response
 }
 
@@ -258,8 +258,9 @@ async fn an_aggregated_api_group_works_like_a_built_in_one() {
         |path: &str| serde_json::from_str::<Value>(&kubectl.run(&["get", "--raw", path]).ok()).expect("JSON");
     assert_eq!(raw("/apis/shop.example.com")["versions"][0]["groupVersion"], "shop.example.com/v1");
     let groups = raw("/apis");
-    let named =
-        |name: &str| groups["groups"].as_array().is_some_and(|all| all.iter().any(|of| of["name"] == name));
+    let named = |name: &str| {
+        groups["groups"].as_array().is_some_and(|all| all.iter().any(|group| group["name"] == name))
+    };
     assert!(named("shop.example.com") && named("apps"), "{groups}");
 
     // The server has no OpenAPI document, so none is listed.
@@ -342,10 +343,10 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
     let known = api.send("GET", V2, &[("if-none-match", &tag)], "").await;
     assert_eq!((known.status, known.bytes.len()), (304, 0));
     for kubectl in cluster.kubectls() {
-        let told = kubectl.run(&["explain", "carts", "--output=plaintext-openapiv2"]).ok();
-        assert!(told.contains("A cart.") && told.contains("What is in the cart."), "{told}");
-        let told = kubectl.run(&["explain", "deployments.spec", "--output=plaintext-openapiv2"]).ok();
-        assert!(told.contains("replicas"), "{told}");
+        let printed = kubectl.run(&["explain", "carts", "--output=plaintext-openapiv2"]).ok();
+        assert!(printed.contains("A cart.") && printed.contains("What is in the cart."), "{printed}");
+        let printed = kubectl.run(&["explain", "deployments.spec", "--output=plaintext-openapiv2"]).ok();
+        assert!(printed.contains("replicas"), "{printed}");
     }
 
     // The server's OpenAPI v3 document is converted from v2 while it has none of its own.
@@ -360,8 +361,8 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
     let response = &document["paths"][CARTS]["get"]["responses"]["200"]["content"]["application/json"];
     assert_eq!(response["schema"]["$ref"], "#/components/schemas/com.example.shop.v1.Cart");
     for kubectl in cluster.kubectls() {
-        let told = kubectl.run(&["explain", "carts.items"]).ok();
-        assert!(told.contains("What is in the cart."), "{told}");
+        let printed = kubectl.run(&["explain", "carts.items"]).ok();
+        assert!(printed.contains("What is in the cart."), "{printed}");
     }
     extension.document.send_modify(|document| document.has_v3 = true);
     called_again();
@@ -371,8 +372,8 @@ async fn openapi_v2_of_an_aggregated_server_is_merged() {
     })
     .await;
     for kubectl in cluster.kubectls() {
-        let told = kubectl.run(&["explain", "carts"]).ok();
-        assert!(told.contains("A cart, newly told."), "{told}");
+        let printed = kubectl.run(&["explain", "carts"]).ok();
+        assert!(printed.contains("A cart, newly told."), "{printed}");
     }
 
     // Requests have the ETag of the server's last document. A changed document is merged automatically.

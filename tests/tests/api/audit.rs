@@ -224,8 +224,8 @@ async fn the_audit_log_has_annotations_of_webhooks() {
         let what = format!("the event of {resource} {name}");
         let event = eventually(&what, async || {
             let found = events(&dir).into_iter().find(|event| {
-                let of = &event["objectRef"];
-                event["verb"] == "create" && of["resource"] == resource && of["name"] == name
+                let object = &event["objectRef"];
+                event["verb"] == "create" && object["resource"] == resource && object["name"] == name
             });
             found.ok_or("there is none yet")
         });
@@ -265,10 +265,10 @@ async fn the_audit_log_has_annotations_of_webhooks() {
     kubectl.run_with(&["-n", "shop", "create", "-f", "-"], &pod("lax", "")).ok();
     kubectl.run_with(&["-n", "shop", "create", "-f", "-"], &pod("host", "hostPID: true\n  ")).refused();
     for name in ["lax", "host"] {
-        let of = annotations("pods", name).await;
-        assert_eq!(of["pod-security.kubernetes.io/enforce-policy"], "baseline:latest", "{of:#}");
-        let audited = of["pod-security.kubernetes.io/audit-violations"].as_str().unwrap_or_default();
-        assert!(audited.starts_with("would violate PodSecurity \"restricted:latest\": "), "{of:#}");
+        let recorded = annotations("pods", name).await;
+        assert_eq!(recorded["pod-security.kubernetes.io/enforce-policy"], "baseline:latest", "{recorded:#}");
+        let audited = recorded["pod-security.kubernetes.io/audit-violations"].as_str().unwrap_or_default();
+        assert!(audited.starts_with("would violate PodSecurity \"restricted:latest\": "), "{recorded:#}");
     }
 
     // The deprecated watch paths are recorded with the verb `watch`.
@@ -278,9 +278,9 @@ async fn the_audit_log_has_annotations_of_webhooks() {
     eventually("the watch is recorded", async || {
         let found = events(&dir).into_iter().find(|event| event["requestURI"] == path);
         let event = found.ok_or("it is not".to_owned())?;
-        let of = &event["objectRef"];
+        let object = &event["objectRef"];
         let is_right =
-            event["verb"] == "watch" && of["resource"] == "configmaps" && of["namespace"] == "shop";
+            event["verb"] == "watch" && object["resource"] == "configmaps" && object["namespace"] == "shop";
         if is_right { Ok(()) } else { Err(event.to_string()) }
     })
     .await;

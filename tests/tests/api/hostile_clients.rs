@@ -54,7 +54,7 @@ async fn idle_connections_are_limited_and_closed() {
     assert_serves(&cluster);
 
     // The server closes all connections, whether they began a handshake or finished it.
-    let ended = async {
+    let closed = async {
         for mut stream in silent {
             let _ = stream.read(&mut [0; 64]).await;
         }
@@ -62,7 +62,7 @@ async fn idle_connections_are_limited_and_closed() {
             while stream.read(&mut [0; 4096]).await.is_ok_and(|read| read > 0) {}
         }
     };
-    tokio::time::timeout(Duration::from_secs(90), ended).await.expect("every connection is ended");
+    tokio::time::timeout(Duration::from_secs(90), closed).await.expect("every connection is ended");
     let log = cluster.log();
     let complaints =
         log.lines().filter(|line| line.contains("handshakes failed") || line.contains("were closed"));

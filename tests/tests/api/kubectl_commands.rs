@@ -407,15 +407,15 @@ fn nodes_are_tainted_labelled_cordoned_and_drained() {
     cluster.import_samples(&["hello"]);
     let kubectl = cluster.kubectl();
     let node = field(&kubectl, "nodes", ".items[0].metadata.name");
-    let of_node = |path: &str| field(&kubectl, &format!("node/{node}"), path);
+    let node_field = |path: &str| field(&kubectl, &format!("node/{node}"), path);
     ok(&kubectl, &format!("taint node {node} color=red:NoSchedule size=big:PreferNoSchedule"));
-    assert_eq!(of_node(".spec.taints[*].key"), "color size");
+    assert_eq!(node_field(".spec.taints[*].key"), "color size");
     assert!(
         refused(&kubectl, &format!("taint node {node} color=blue:NoSchedule")).contains("already has color")
     );
     ok(&kubectl, &format!("taint node {node} color=blue:NoSchedule --overwrite"));
     ok(&kubectl, &format!("taint node {node} color- size:PreferNoSchedule-"));
-    assert_eq!(of_node(".spec.taints"), "");
+    assert_eq!(node_field(".spec.taints"), "");
     ok(&kubectl, &format!("label node {node} disk=fast node-role.kubernetes.io/edge="));
     assert!(ok(&kubectl, "get nodes -l disk=fast").contains("edge"));
     ok(&kubectl, "create deployment web --image=hello:v1 --replicas=2");

@@ -400,7 +400,7 @@ async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
     assert_eq!(pod.containers[0].ports[0].protocol.as_deref(), Some("TCP"));
     assert_eq!(
         pod.containers[0].resources,
-        wanted.template.and_then(|of| of.spec).expect("a pod").containers[0].resources
+        wanted.template.and_then(|template| template.spec).expect("a pod").containers[0].resources
     );
 
     // The watcher has received the same object.

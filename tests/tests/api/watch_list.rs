@@ -59,8 +59,8 @@ async fn a_list_shows_the_state_that_is_requested() {
     assert!(version(&newer) >= two);
     assert_eq!(names(&list(&format!("resourceVersion={one}")).await.expect(200)), ["a", "b"]);
     assert_eq!(names(&list(&format!("resourceVersion={one}&limit=5")).await.expect(200)), ["a"]);
-    let of_one = api.get(&format!("{MAPS}/a?resourceVersion={two}")).await.expect(200);
-    assert_eq!(version(&of_one), one);
+    let single = api.get(&format!("{MAPS}/a?resourceVersion={two}")).await.expect(200);
+    assert_eq!(version(&single), one);
 
     let invalid = |detail: &str| format!("ListOptions.meta.k8s.io \"\" is invalid: {detail}");
     for (query, why) in [

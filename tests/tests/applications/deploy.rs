@@ -318,8 +318,8 @@ async fn an_image_gets_no_claim_for_its_blobs_and_a_warning_if_it_cannot_be_read
     shop.cluster.import(&guest("wasmcloud"), "blobs:v1");
     let plan = |image| shop.cluster.naru(&["deploy", image, "--dry-run", "-o", "yaml"]).ok();
     assert!(plan("blobs:v1").contains("program: Stateless") && !plan("blobs:v1").contains("storage:"));
-    let of_tenant = shop.naru("deploy blobs:v1 --dry-run -o yaml");
-    assert!(of_tenant.stderr.contains("cannot tell whether the image stores data"), "{of_tenant:?}");
+    let tenant_output = shop.naru("deploy blobs:v1 --dry-run -o yaml");
+    assert!(tenant_output.stderr.contains("cannot tell whether the image stores data"), "{tenant_output:?}");
 }
 
 #[tokio::test]

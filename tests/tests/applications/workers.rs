@@ -79,8 +79,8 @@ async fn a_worker_that_is_killed_or_hangs_takes_only_its_own_pods_along() {
     kubectl.run(&["label", "namespace", "default", "naru.dev/isolation=process"]).ok();
     let pod = |name: &str| Pod::new(name, "spin5:v1").env("NAME", name);
     let (first, _) = (fixture.run(pod("first")).await, fixture.run(pod("second")).await);
-    let of_namespace = Vec::from_iter(workers_of(cluster));
-    assert_eq!(of_namespace.len(), 1);
+    let namespace_workers = Vec::from_iter(workers_of(cluster));
+    assert_eq!(namespace_workers.len(), 1);
     let alone = fixture.run(isolated(pod("alone"))).await;
     assert_eq!(workers_of(cluster).len(), 2);
     first.eventually("fetch | http://second:8080/ | env | NAME", "200 second").await;
@@ -89,11 +89,14 @@ async fn a_worker_that_is_killed_or_hangs_takes_only_its_own_pods_along() {
     kubectl.run(&["annotate", "pod", "first", "naru.dev/isolation-"]).ok();
     assert_eq!(kubectl.pod_field("first", r".metadata.annotations.naru\.dev/isolation"), "process");
 
-    signal(of_namespace[0], Signal::KILL);
+    signal(namespace_workers[0], Signal::KILL);
     for name in ["first", "second"] {
         kubectl.eventually_field(name, ".status.containerStatuses[0].restartCount", "1").await;
-        let ended = kubectl.pod_field(name, ".status.containerStatuses[0].lastState.terminated");
-        assert!(ended.contains("worker process has ended: signal: 9") && ended.contains("137"), "{ended}");
+        let terminated = kubectl.pod_field(name, ".status.containerStatuses[0].lastState.terminated");
+        assert!(
+            terminated.contains("worker process has ended: signal: 9") && terminated.contains("137"),
+            "{terminated}"
+        );
     }
     alone.eventually("fetch | http://first:8080/ | env | NAME", "200 first").await;
     assert_eq!(kubectl.pod_field("alone", ".status.containerStatuses[0].restartCount"), "0");
@@ -103,8 +106,11 @@ async fn a_worker_that_is_killed_or_hangs_takes_only_its_own_pods_along() {
     }
     for (name, restarts) in [("first", "2"), ("alone", "1")] {
         kubectl.eventually_field(name, ".status.containerStatuses[0].restartCount", restarts).await;
-        let ended = kubectl.pod_field(name, ".status.containerStatuses[0].lastState.terminated");
-        assert!(ended.contains("stopped by a signal") && ended.contains("WorkerLost"), "{ended}");
+        let terminated = kubectl.pod_field(name, ".status.containerStatuses[0].lastState.terminated");
+        assert!(
+            terminated.contains("stopped by a signal") && terminated.contains("WorkerLost"),
+            "{terminated}"
+        );
     }
     alone.eventually("fetch | http://first:8080/ | env | NAME", "200 first").await;
 
@@ -143,7 +149,7 @@ async fn a_guest_that_escapes_into_its_worker_gets_nothing_of_others() {
         "/etc/passwd".to_owned(),
     ];
     let socket = find(&cluster.data_dir(), &["-name", "runtime.sock"]);
-    let of_neighbour = workers_of(cluster);
+    let neighbour_workers = workers_of(cluster);
     let attacker = |name: &str| Pod::new(name, "spin5:v1").mount("/own", json!({ "emptyDir": {} }));
     for pod in [isolated(attacker("alone")), attacker("shares")] {
         let guest = fixture.run(pod).await;
@@ -163,7 +169,7 @@ async fn a_guest_that_escapes_into_its_worker_gets_nothing_of_others() {
     if !cfg!(target_arch = "x86_64") {
         return naru_test_needs::skip_checks("an x86-64 processor");
     }
-    for worker in all.difference(&of_neighbour) {
+    for worker in all.difference(&neighbour_workers) {
         let mut python = std::process::Command::new("python3");
         python.args(["-c", include_str!("escape.py"), &worker.to_string(), &runtime_of(cluster).to_string()]);
         let output = python.arg(&socket).args(&files).output().unwrap();

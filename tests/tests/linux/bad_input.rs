@@ -448,10 +448,10 @@ async fn a_full_disk_stops_only_what_needs_space_until_there_is_some() {
         // The store may have had space for the pod, but not for its event. Applying it again then writes nothing.
         let changed =
             kubectl.run(&["annotate", "pod/late", "--overwrite", &format!("try={}", rand::random::<u32>())]);
-        let is_told = started.stderr.contains("disk")
+        let is_reported = started.stderr.contains("disk")
             || changed.stderr.contains("disk")
             || events.contains("No space left on device");
-        if is_told { Ok(()) } else { Err(started.stderr + &events) }
+        if is_reported { Ok(()) } else { Err(started.stderr + &events) }
     })
     .await;
     kubectl.run(&["delete", "pod", "fills", "--grace-period=1", "--timeout=60s"]).ok();
@@ -485,8 +485,8 @@ async fn an_almost_full_disk_costs_the_pod_that_fills_it_and_no_other() {
     eventually("the node says so", async || {
         let condition = node("{.status.conditions[?(@.type==\"DiskPressure\")].status}");
         let taints = node("{.spec.taints[*].key}");
-        let is_told = condition == "True" && taints.contains("node.kubernetes.io/disk-pressure");
-        if is_told { Ok(()) } else { Err(condition + &taints) }
+        let is_reported = condition == "True" && taints.contains("node.kubernetes.io/disk-pressure");
+        if is_reported { Ok(()) } else { Err(condition + &taints) }
     })
     .await;
     kubectl.eventually_field("fills", ".status.reason", "Evicted").await;

@@ -69,7 +69,7 @@ async fn the_runtime_handles_every_call() {
     runtime.changes_containers(&pod).await;
     runtime.measures(&pod).await;
     runtime.removes(&pod).await;
-    has_told_of_each_step(&mut events, &pod).await;
+    has_reported_each_step(&mut events, &pod).await;
     runtime.removes_images().await;
 }
 
@@ -97,7 +97,10 @@ impl Runtime {
         call!(self.pods, update_runtime_config, UpdateRuntimeConfigRequest { runtime_config: config });
         let conditions = call!(self.pods, status, StatusRequest {}).status.expect("a status").conditions;
         for name in ["RuntimeReady", "NetworkReady"] {
-            assert!(conditions.iter().any(|of| of.r#type == name && of.status), "{conditions:?}");
+            assert!(
+                conditions.iter().any(|condition| condition.r#type == name && condition.status),
+                "{conditions:?}"
+            );
         }
     }
 
@@ -186,8 +189,11 @@ impl Runtime {
     }
 
     async fn streams(&self, pod: &Pod) {
-        let ended = self.exec(&pod.linux, "hostname; echo error >&2; exit 3").await;
-        assert_eq!((&*ended.stdout, &*ended.stderr, ended.exit_code), (&b"mixed\n"[..], &b"error\n"[..], 3));
+        let exited = self.exec(&pod.linux, "hostname; echo error >&2; exit 3").await;
+        assert_eq!(
+            (&*exited.stdout, &*exited.stderr, exited.exit_code),
+            (&b"mixed\n"[..], &b"error\n"[..], 3)
+        );
 
         let exec = call!(
             self.pods,
@@ -263,10 +269,15 @@ impl Runtime {
         assert_eq!(both.iter().map(|stats| stats.containers.len()).collect::<Vec<_>>(), [2, 2]);
 
         let known = call!(self.pods, list_metric_descriptors, ListMetricDescriptorsRequest {}).descriptors;
-        let of_pod =
+        let pod_metrics =
             call!(self.pods, list_pod_sandbox_metrics, ListPodSandboxMetricsRequest {}).pod_metrics.remove(0);
-        assert_eq!(of_pod.container_metrics.len(), 2);
-        for metrics in of_pod.container_metrics.iter().map(|of| &of.metrics).chain([&of_pod.metrics]) {
+        assert_eq!(pod_metrics.container_metrics.len(), 2);
+        for metrics in pod_metrics
+            .container_metrics
+            .iter()
+            .map(|container| &container.metrics)
+            .chain([&pod_metrics.metrics])
+        {
             assert!(!metrics.is_empty());
             for metric in metrics {
                 let descriptor =
@@ -344,7 +355,7 @@ impl Drop for Runtime {
     }
 }
 
-async fn has_told_of_each_step(events: &mut Streaming<cri::ContainerEventResponse>, pod: &Pod) {
+async fn has_reported_each_step(events: &mut Streaming<cri::ContainerEventResponse>, pod: &Pod) {
     use ContainerEventType as Step;
     let mut steps = HashMap::<String, Vec<Step>>::new();
     let is_gone =

@@ -128,17 +128,17 @@ async fn a_container_is_resized(kubectl: &Kubectl, kubelet: &Kubelet) {
 }
 
 async fn usage_is_reported(kubectl: &Kubectl) {
-    let of_node =
+    let node_metrics =
         |path: &str| kubectl.run(&["get", "--raw", &format!("/api/v1/nodes/{NODE}/proxy/{path}")]).ok();
     let value = |metrics: &str, name: &str, label: &str| {
-        let of_pod = metrics.lines().filter(|line| line.contains("pod=\"mixed\"") && line.contains(label));
+        let pod_lines = metrics.lines().filter(|line| line.contains("pod=\"mixed\"") && line.contains(label));
         let mut values =
-            of_pod.filter_map(|line| line.strip_prefix(name)?.split_once("} ")?.1.split(' ').next());
+            pod_lines.filter_map(|line| line.strip_prefix(name)?.split_once("} ")?.1.split(' ').next());
         values.next()?.parse::<f64>().ok().map(|value| value as u64)
     };
     let main = "container=\"main\"";
     let metrics = eventually("the container's files are measured", async || {
-        let metrics = of_node("metrics/cadvisor");
+        let metrics = node_metrics("metrics/cadvisor");
         if value(&metrics, "container_fs_usage_bytes", main).is_some() { Ok(metrics) } else { Err(metrics) }
     })
     .await;
@@ -152,7 +152,7 @@ async fn usage_is_reported(kubectl: &Kubectl) {
     ] {
         assert!(value(&metrics, name, label) > Some(0), "{name}: {metrics}");
     }
-    let summary: Value = serde_json::from_str(&of_node("stats/summary")).expect("JSON");
+    let summary: Value = serde_json::from_str(&node_metrics("stats/summary")).expect("JSON");
     let mut pods = summary["pods"].as_array().expect("pods").iter();
     let pod = pods.find(|pod| pod["podRef"]["name"] == "mixed").expect("the pod");
     for path in ["/memory/workingSetBytes", "/network/rxBytes", "/process_stats/process_count"] {

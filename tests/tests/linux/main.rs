@@ -184,8 +184,9 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
     })
     .await;
     eventually("each has read the other's line", async || {
-        let told = shell("cat /data/journal").ok() + &kubectl.run(&["logs", "mixed", "-c", "journal"]).ok();
-        if told == "made by Linux\nstarted\nstart number 2\n" { Ok(()) } else { Err(told) }
+        let printed =
+            shell("cat /data/journal").ok() + &kubectl.run(&["logs", "mixed", "-c", "journal"]).ok();
+        if printed == "made by Linux\nstarted\nstart number 2\n" { Ok(()) } else { Err(printed) }
     })
     .await;
 
@@ -340,8 +341,12 @@ async fn security_contexts_and_limits_act_on_linux_containers() {
         "id; touch /file; touch /shared/file && ls -ln /shared; grep -E CapEff\\|Seccomp:\\|NoNew /proc/self/status; df /memory | tail -1; echo bye > /dev/termination-log; exit 3",
     );
     start("greedy", "tail /dev/zero");
-    let told = terminated("told").await;
-    assert_eq!((told["exitCode"].as_i64(), told["message"].as_str()), (Some(3), Some("bye\n")), "{told}");
+    let printed = terminated("told").await;
+    assert_eq!(
+        (printed["exitCode"].as_i64(), printed["message"].as_str()),
+        (Some(3), Some("bye\n")),
+        "{printed}"
+    );
     let log = kubectl.run(&["logs", "told"]).ok();
     for expected in [
         "uid=1000 gid=2000 groups=2000,3000",

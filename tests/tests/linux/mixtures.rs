@@ -171,13 +171,23 @@ async fn each_kind_prepares_for_the_other_and_says_why_it_failed(kubectl: &Kubec
         "volumes": [{"name": "data", "emptyDir": {}}],
     });
     create_pod(kubectl, "failing", &spec, &json!({}));
-    let of =
+    let status_path =
         |container: &str, path: &str| format!(".status.containerStatuses[?(@.name=='{container}')].{path}");
     for (container, code, message) in [("linux", "3", "new"), ("wasm", "1", "that was all")] {
-        kubectl.eventually_field("failing", &of(container, "lastState.terminated.exitCode"), code).await;
-        assert_eq!(kubectl.pod_field("failing", &of(container, "lastState.terminated.message")), message);
-        kubectl.eventually_field("failing", &of(container, "state.waiting.reason"), "CrashLoopBackOff").await;
-        assert_eq!(kubectl.pod_field("failing", &of(&format!("{container}-done"), "restartCount")), "0");
+        kubectl
+            .eventually_field("failing", &status_path(container, "lastState.terminated.exitCode"), code)
+            .await;
+        assert_eq!(
+            kubectl.pod_field("failing", &status_path(container, "lastState.terminated.message")),
+            message
+        );
+        kubectl
+            .eventually_field("failing", &status_path(container, "state.waiting.reason"), "CrashLoopBackOff")
+            .await;
+        assert_eq!(
+            kubectl.pod_field("failing", &status_path(&format!("{container}-done"), "restartCount")),
+            "0"
+        );
     }
     eventually("the guest has read what Linux copied", async || {
         let log = kubectl.run(&["logs", "failing", "-c", "wasm"]);

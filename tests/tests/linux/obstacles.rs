@@ -21,32 +21,32 @@ use crate::{create_pod, own_mounts_for_crun, ready};
 const DIR: &str = "nodes/naru/runtime/linux";
 
 #[tokio::test]
-async fn the_reason_is_told_and_wasm_runs_until_linux_containers_can_run_too() {
+async fn the_reason_is_reported_and_wasm_runs_until_linux_containers_can_run_too() {
     own_mounts_for_crun();
     let mut linux = LinuxCluster::start_with(&["--oci-runtime", "crun"], put_on_overlay).await;
     let cluster = &mut linux.cluster;
     cluster.import_samples(&["hello"]);
     create_pod(&cluster.kubectl(), "linux", &json!({}), &json!({}));
     cluster.kubectl().run(&["run", "wasm", "--image=hello:v1"]).ok();
-    is_told(cluster, "cannot mount an overlay file system").await;
+    is_reported(cluster, "cannot mount an overlay file system").await;
     ready(&cluster.kubectl(), "wasm");
 
     cluster.stop(); // Stopping unmounts the overlay, too.
     remount_cgroups("ro");
     cluster.up();
-    is_told(cluster, "Read-only file system").await;
+    is_reported(cluster, "Read-only file system").await;
 
     cluster.stop();
     remount_cgroups("rw");
     cluster.up();
     ready(&cluster.kubectl(), "linux");
     assert_eq!(output(cluster).lines().count(), 1, "{}", output(cluster));
-    let of_crun = fs::read_dir(cluster.data_dir().join(DIR).join("containers/oci/crun"));
-    assert!(of_crun.expect("crun was called").next().is_some(), "crun has no container");
+    let crun_entries = fs::read_dir(cluster.data_dir().join(DIR).join("containers/oci/crun"));
+    assert!(crun_entries.expect("crun was called").next().is_some(), "crun has no container");
 }
 
 #[tokio::test]
-async fn without_root_the_reason_is_told_and_wasm_runs() {
+async fn without_root_the_reason_is_reported_and_wasm_runs() {
     const NOBODY: u32 = 65_534;
     leave_network();
     own_mounts(MsFlags::MS_PRIVATE);
@@ -72,7 +72,7 @@ async fn without_root_the_reason_is_told_and_wasm_runs() {
     cluster.import_samples(&["hello"]);
     create_pod(&cluster.kubectl(), "linux", &json!({}), &json!({"image": "busybox:v1"}));
     cluster.kubectl().run(&["run", "wasm", "--image=hello:v1"]).ok();
-    is_told(&cluster, "root").await;
+    is_reported(&cluster, "root").await;
     ready(&cluster.kubectl(), "wasm");
     drop(up);
     run("umount", &["--lazy", &program]);
@@ -113,7 +113,7 @@ fn output(cluster: &Cluster) -> String {
 }
 
 /// Waits until the reason appears in the output of `naru up`, and in a condition and an event of the pod `linux`.
-async fn is_told(cluster: &Cluster, reason: &str) {
+async fn is_reported(cluster: &Cluster, reason: &str) {
     eventually("naru up says why", async || {
         let output = output(cluster);
         let line =

@@ -23,12 +23,13 @@ const MESH: &str = "table inet mesh {
 
 /// Creates a pod whose guest serves on `ports`, with a Service whose ports are lower by 8000.
 fn create_guest(kubectl: &Kubectl, name: &str, ports: &[u16], spec: &Value) {
-    let of_pod: Vec<_> = ports.iter().map(|port| json!({"containerPort": port})).collect();
-    create_pod(kubectl, name, spec, &json!({"image": "service:v1", "command": null, "ports": of_pod}));
+    let pod_ports: Vec<_> = ports.iter().map(|port| json!({"containerPort": port})).collect();
+    create_pod(kubectl, name, spec, &json!({"image": "service:v1", "command": null, "ports": pod_ports}));
     kubectl.run(&["label", "pod", name, &format!("app={name}")]).ok();
-    let of_service =
+    let service_ports =
         |port: &u16| json!({"name": format!("p{port}"), "port": port - 8000, "targetPort": port});
-    let spec = json!({"selector": {"app": name}, "ports": ports.iter().map(of_service).collect::<Vec<_>>()});
+    let spec =
+        json!({"selector": {"app": name}, "ports": ports.iter().map(service_ports).collect::<Vec<_>>()});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec});
     kubectl.apply(&service.to_string());
 }

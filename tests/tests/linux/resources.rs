@@ -121,9 +121,9 @@ async fn classes_have_weights_and_oom_scores(kubectl: &Kubectl) {
 }
 
 fn processes_and_files_are_limited(kubectl: &Kubectl) {
-    let of_host = fs::read_to_string("/proc/sys/kernel/pid_max").expect("a limit");
-    let of_pods = number("pids", "naru", ["pids.max"; 2]).expect("all pods have a limit");
-    assert!(of_pods < of_host.trim().parse().expect("a number"), "{of_pods}");
+    let host_limit = fs::read_to_string("/proc/sys/kernel/pid_max").expect("a limit");
+    let pods_limit = number("pids", "naru", ["pids.max"; 2]).expect("all pods have a limit");
+    assert!(pods_limit < host_limit.trim().parse().expect("a number"), "{pods_limit}");
     let own = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     let files = own.unwrap_or(u64::MAX).min(1 << 20);
     assert_eq!(in_pod(kubectl, "modest", "ulimit -Sn; ulimit -Hn"), format!("{files}\n{files}\n"));

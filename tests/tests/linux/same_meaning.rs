@@ -30,7 +30,7 @@ struct Row {
     container: Value,
     outcome: Outcome,
     /// An image whose outcome may differ, and the reason of the event that it then has.
-    told: Option<(&'static str, &'static str)>,
+    reported: Option<(&'static str, &'static str)>,
 }
 
 enum Outcome {
@@ -44,7 +44,7 @@ enum Outcome {
 
 impl Row {
     fn new(name: &'static str, container: Value, outcome: Outcome) -> Self {
-        Self { name, images: CONTAINERS, spec: json!({}), container, outcome, told: None }
+        Self { name, images: CONTAINERS, spec: json!({}), container, outcome, reported: None }
     }
 
     fn pod(&self, kind: &str) -> Value {
@@ -93,7 +93,7 @@ fn rows() -> Vec<Row> {
             Logs("migrate up"),
         ),
         Row {
-            told: Some(("wasm", "WorkingDirIgnored")),
+            reported: Some(("wasm", "WorkingDirIgnored")),
             ..Row::new(
                 "working-dir",
                 json!({"command": ["show", "size"], "workingDir": "/settings", "volumeMounts": mounts}),
@@ -103,7 +103,7 @@ fn rows() -> Vec<Row> {
         // Mounts.
         Row {
             images: ALL,
-            told: Some(("spin", "VolumeNotVisible")),
+            reported: Some(("spin", "VolumeNotVisible")),
             ..Row::new(
                 "mount",
                 json!({"command": ["show", "/settings/size"], "volumeMounts": mounts}),
@@ -148,7 +148,7 @@ async fn a_pod_spec_means_the_same_for_every_kind_of_container() {
             let pod = format!("{}-{kind}", row.name);
             eventually(&format!("{pod} has its outcome"), async || {
                 let events = kubectl.events(&pod);
-                if row.told.is_some_and(|(image, reason)| image == *kind && events.contains(reason)) {
+                if row.reported.is_some_and(|(image, reason)| image == *kind && events.contains(reason)) {
                     return Ok(());
                 }
                 row.outcome.check(&kubectl, &pod).map_err(|found| format!("{found}\n{events}"))

@@ -46,8 +46,10 @@ async fn the_cluster_survives_panics_in_its_tasks() {
         let page = kubectl.run(&["get", "--raw", path]).ok();
         for task in tasks {
             let line = format!("naru_task_failures_total{{task=\"{task}\"");
-            let line =
-                page.lines().find(|of| of.starts_with(&line)).unwrap_or_else(|| panic!("{line} in {page}"));
+            let line = page
+                .lines()
+                .find(|candidate| candidate.starts_with(&line))
+                .unwrap_or_else(|| panic!("{line} in {page}"));
             assert!(line.ends_with(" 1"), "{line}");
         }
     }

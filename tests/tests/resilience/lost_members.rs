@@ -13,9 +13,9 @@ async fn shows(members: &[Api], line: &str) {
         for member in members {
             let page = member.get("/metrics").await.bytes;
             let page = String::from_utf8_lossy(&page);
-            seen.extend(page.lines().filter(|of| of.starts_with("naru_")).map(str::to_owned));
+            seen.extend(page.lines().filter(|candidate| candidate.starts_with("naru_")).map(str::to_owned));
         }
-        if seen.iter().any(|of| of == line) { Ok(()) } else { Err(seen.join("\n")) }
+        if seen.iter().any(|candidate| candidate == line) { Ok(()) } else { Err(seen.join("\n")) }
     })
     .await;
 }

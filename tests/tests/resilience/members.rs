@@ -307,8 +307,8 @@ async fn a_member_goes_on_alone_when_all_others_are_lost() {
     cedar.start_again("server");
     eventually("the old member waits for others, and says that they go on without it", async || {
         let log = cedar.log("server");
-        let is_told = waits(cedar) > before && log.contains("goes on without this server");
-        if is_told { Ok(()) } else { Err(log) }
+        let is_reported = waits(cedar) > before && log.contains("goes on without this server");
+        if is_reported { Ok(()) } else { Err(log) }
     })
     .await;
     let lines = members(birch).expect("a list");
@@ -434,8 +434,8 @@ async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
     const REPLICAS: usize = 1000;
     let (_network, mut hosts) = three_members().await;
     let old = leader_among(&hosts).await;
-    let (of_old, of_other) = (hosts[old].kubeconfig(), hosts[(old + 1) % NAMES.len()].kubeconfig());
-    let (of_old, of_other) = (Api::with(&of_old).await, Api::with(&of_other).await);
+    let (old_config, other_config) = (hosts[old].kubeconfig(), hosts[(old + 1) % NAMES.len()].kubeconfig());
+    let (old_api, other_api) = (Api::with(&old_config).await, Api::with(&other_config).await);
     let spec = json!({ "containers": [{ "name": "web", "image": "hello:v1" }] });
     let labels = json!({ "app": "web" });
     let template = json!({ "metadata": { "labels": labels }, "spec": spec });
@@ -445,15 +445,15 @@ async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
     });
 
     // The leader is suspended while it creates pods: writes without a precondition, which nothing else would reject.
-    let mut events = of_old.watch(&format!("{PODS}?watch=1"), JSON).await;
-    of_other.post("/apis/apps/v1/namespaces/default/replicasets", &set).await.expect(201);
+    let mut events = old_api.watch(&format!("{PODS}?watch=1"), JSON).await;
+    other_api.post("/apis/apps/v1/namespaces/default/replicasets", &set).await.expect(201);
     events.event().await;
     hosts[old].pause("server");
-    let so_far = of_other.get(&format!("{PODS}?resourceVersion=0")).await.expect(200);
+    let so_far = other_api.get(&format!("{PODS}?resourceVersion=0")).await.expect(200);
     println!("the leader was paused after {} of {REPLICAS} pods", names(&so_far).len());
     let version = eventually("another leader has created the other pods", async || {
         let path = "/apis/apps/v1/namespaces/default/replicasets/web";
-        let set = of_other.get(path).await.json();
+        let set = other_api.get(path).await.json();
         if set["status"]["replicas"] != REPLICAS {
             return Err(set["status"].to_string());
         }
@@ -461,10 +461,10 @@ async fn controllers_of_a_leader_that_was_paused_write_nothing_afterwards() {
     })
     .await;
 
-    let mut events = of_other.watch(&format!("{PODS}?watch=1&resourceVersion={version}"), JSON).await;
+    let mut events = other_api.watch(&format!("{PODS}?watch=1&resourceVersion={version}"), JSON).await;
     hosts[old].resume("server");
-    eventually("the old leader passes writes on", async || create(&of_old, "resumed").await).await;
-    of_old.post(PODS, &json!({ "metadata": { "name": "last" }, "spec": spec })).await.expect(201);
+    eventually("the old leader passes writes on", async || create(&old_api, "resumed").await).await;
+    old_api.post(PODS, &json!({ "metadata": { "name": "last" }, "spec": spec })).await.expect(201);
     loop {
         let line = events.line().await;
         if line == "ADDED last" {
@@ -483,13 +483,13 @@ async fn join_with_token_for_one(first: &Host, new: &mut Host, next: &Host) {
     assert!(error.contains("already"), "{error}");
 
     // The host has received the keys, and cannot store them.
-    let obstacle = new.dir().join("server/server");
+    let blocking_path = new.dir().join("server/server");
     std::fs::create_dir(new.dir().join("server"))
-        .and_then(|()| std::fs::write(&obstacle, ""))
+        .and_then(|()| std::fs::write(&blocking_path, ""))
         .expect("a file");
     let error = new.naru(&new.server_arguments(&join)).refused();
     assert!(error.contains("cannot use the data directory"), "{error}");
-    std::fs::remove_file(obstacle).expect("it is there");
+    std::fs::remove_file(blocking_path).expect("it is there");
     new.start(&new.server_arguments(&join));
     new.server_is_ready().await;
 

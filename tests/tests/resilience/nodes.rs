@@ -211,9 +211,9 @@ async fn a_node_joins_with_a_token_and_needs_it_only_once() {
     let (dir, kubeconfig) = (cluster.dir.path().to_owned(), cluster.kubeconfig());
     // Standard output, or standard error of a command that fails.
     let naru = |args: &[&str]| {
-        let ended = naru_command().args(args).current_dir(&dir).env("HOME", &dir).output().unwrap();
+        let exited = naru_command().args(args).current_dir(&dir).env("HOME", &dir).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        if ended.status.success() { Ok(text(ended.stdout)) } else { Err(text(ended.stderr)) }
+        if exited.status.success() { Ok(text(exited.stdout)) } else { Err(text(exited.stderr)) }
     };
     // The flags in the command that Naru prints for other hosts.
     let create = |purpose: &str| {
@@ -356,10 +356,10 @@ async fn connections_wait_while_a_runtime_is_killed_or_replaced_by_the_agent_s_b
     let mount = "volumeMounts: [{name: scratch, mountPath: /scratch}], ports: [{containerPort";
     kubectl.apply(&web(1).replace("      containers:", volume).replace("ports: [{containerPort", mount));
     kubectl.apply(INGRESS);
-    let of_gateway = ["service/ingress-naru", "-n", "kube-system"];
-    kubectl.run(&[&["wait", "--for=create", "--timeout=60s"][..], &of_gateway].concat()).ok();
+    let gateway_args = ["service/ingress-naru", "-n", "kube-system"];
+    kubectl.run(&[&["wait", "--for=create", "--timeout=60s"][..], &gateway_args].concat()).ok();
     let port = kubectl
-        .run(&[&["get", "-o", "jsonpath={.spec.ports[?(@.port==80)].nodePort}"][..], &of_gateway].concat());
+        .run(&[&["get", "-o", "jsonpath={.spec.ports[?(@.port==80)].nodePort}"][..], &gateway_args].concat());
     let address = kubectl.field("node/amber", r#".status.addresses[?(@.type=="InternalIP")].address"#);
     let (client, url) = (new_client().build().unwrap(), format!("http://{address}:{}/", port.ok()));
     eventually("the gateway serves", async || get(&client, &url).await).await;
@@ -456,10 +456,10 @@ spec:
         ));
     };
     lead_to("one");
-    let of_gateway = ["service/ingress-naru", "-n", "kube-system"];
-    kubectl.run(&[&["wait", "--for=create", "--timeout=30s"][..], &of_gateway].concat()).ok();
+    let gateway_args = ["service/ingress-naru", "-n", "kube-system"];
+    kubectl.run(&[&["wait", "--for=create", "--timeout=30s"][..], &gateway_args].concat()).ok();
     let port = "jsonpath={.spec.ports[?(@.port==443)].nodePort}";
-    let port = kubectl.run(&[&["get", "-o", port][..], &of_gateway].concat()).ok().parse().unwrap();
+    let port = kubectl.run(&[&["get", "-o", port][..], &gateway_args].concat()).ok().parse().unwrap();
     let address = "jsonpath={.status.addresses[?(@.type==\"InternalIP\")].address}";
     let address = kubectl.run(&["get", "node", "amber", "-o", address]).ok().parse().unwrap();
     let client = new_client()
@@ -614,7 +614,7 @@ async fn a_silent_node_is_tainted_and_its_pods_are_replaced_elsewhere() {
     let (name, address) = &lost[0];
 
     cluster.kill_node("amber");
-    let of_amber =
+    let amber_pods =
         |path: &str| kubectl.run(&["get", "node", "amber", "-o", &format!("jsonpath={path}")]).ok();
     eventually("the node is not ready", async || {
         let nodes = kubectl.run(&["get", "nodes", "--no-headers"]).ok();
@@ -625,10 +625,10 @@ async fn a_silent_node_is_tainted_and_its_pods_are_replaced_elsewhere() {
         }
     })
     .await;
-    let ready = of_amber("{.status.conditions[?(@.type==\"Ready\")]['status', 'reason', 'message']}");
+    let ready = amber_pods("{.status.conditions[?(@.type==\"Ready\")]['status', 'reason', 'message']}");
     assert_eq!(ready, "Unknown NodeStatusUnknown Kubelet stopped posting node status.");
     eventually("the taints", async || {
-        let taints = of_amber("{range .spec.taints[*]}{.key}:{.effect} {end}");
+        let taints = amber_pods("{range .spec.taints[*]}{.key}:{.effect} {end}");
         let expected = "node.kubernetes.io/unreachable:NoSchedule node.kubernetes.io/unreachable:NoExecute ";
         if taints == expected { Ok(()) } else { Err(taints) }
     })
@@ -665,7 +665,7 @@ async fn a_silent_node_is_tainted_and_its_pods_are_replaced_elsewhere() {
     cluster.wait_for_nodes(2).await;
     kubectl.run(&["wait", "--for=delete", &format!("pod/{name}"), "--timeout=60s"]).ok();
     kubectl.run(&["wait", "--for=condition=Ready", "pod/usual", "pod/endless", "--timeout=60s"]).ok();
-    assert_eq!(of_amber("{.spec.taints}"), "");
+    assert_eq!(amber_pods("{.spec.taints}"), "");
 }
 
 #[tokio::test]

@@ -100,11 +100,11 @@ async fn a_pod_with_both_kinds_of_containers_goes_on_in_the_same_sandbox() {
     eventually("the container exits", async || life.is_over()).await;
     node.start_runtime();
     client = node.client().await;
-    let ended = async || match status(&mut client.clone(), &sleeper).await {
+    let exited = async || match status(&mut client.clone(), &sleeper).await {
         status if status.exit_code == 137 => Ok(()),
         status => Err(format!("{status:?}")),
     };
-    eventually("the end is known", ended).await;
+    eventually("the end is known", exited).await;
     node.remove_pods().await;
     node.stop().await;
 }

@@ -194,7 +194,7 @@ fn sentence(response: CommandOutput) -> String {
 }
 
 #[tokio::test]
-async fn whoever_may_not_join_is_told_why_and_nothing_changes() {
+async fn whoever_may_not_join_gets_the_reason_and_nothing_changes() {
     let mut network = Network::start();
     let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
     let namesake = network.host("amber");
@@ -249,7 +249,7 @@ fn network_of(host: &Host) -> String {
 }
 
 #[tokio::test]
-async fn a_host_with_a_wrong_clock_or_network_is_told_so_and_nothing_changes() {
+async fn a_host_with_a_wrong_clock_or_network_gets_the_reason_and_nothing_changes() {
     naru_test_needs::programs(&["faketime"]);
     let mut network = Network::start();
     let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
@@ -470,15 +470,15 @@ async fn check_hosts_as_clients(kubectl: &Kubectl, from: &Host, to: &Host) {
         let service = format!("service/{service}-{}", to.name);
         let field = |path: &str| kubectl.run(&["get", &service, "-o", &format!("jsonpath={{{path}}}")]).ok();
         let port = field(".spec.ports[0].nodePort");
-        let of_nodes = [from, to].map(|node| format!("{}:{port}", node.address));
-        for authority in of_nodes.iter().chain([&field(".spec.clusterIP")]) {
+        let node_addresses = [from, to].map(|node| format!("{}:{port}", node.address));
+        for authority in node_addresses.iter().chain([&field(".spec.clusterIP")]) {
             eventually(&format!("{} reaches {service} at {authority}", from.name), async || {
                 let response = from.get(authority)?;
                 if response.contains(expected) { Ok(()) } else { Err(response) }
             })
             .await;
         }
-        for authority in &of_nodes {
+        for authority in &node_addresses {
             eventually(&format!("a stranger reaches {service} at {authority}"), async || {
                 let response = stranger.get(format!("http://{authority}/")).send().await;
                 let response = response.map_err(|error| format!("{error:?}"))?.text().await;

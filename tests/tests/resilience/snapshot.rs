@@ -60,9 +60,9 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     let may = kubectl.run(&["auth", "can-i", "get", "/naru/v1/snapshot", "--as=jane"]);
     assert_eq!(may.stdout.trim(), "no");
     let before = objects(&kubectl);
-    let told = cluster.naru(&["snapshot", "save", path]).ok();
-    assert!(told.contains("it contains all Secrets and keys"), "{told}");
-    assert!(told.contains("the cluster had no claims"), "{told}");
+    let printed = cluster.naru(&["snapshot", "save", path]).ok();
+    assert!(printed.contains("it contains all Secrets and keys"), "{printed}");
+    assert!(printed.contains("the cluster had no claims"), "{printed}");
     assert_eq!(fs::metadata(&file).expect("a file").permissions().mode() & 0o777, 0o600);
 
     // Later writes are lost with the disk.
@@ -77,9 +77,12 @@ async fn a_cluster_comes_back_from_a_snapshot_after_its_disk_is_lost() {
     let error = cluster.naru(&restore).refused();
     assert!(error.contains("is not empty") && error.lines().count() == 1, "{error}");
     fs::remove_dir_all(&data).expect("it is ours");
-    let told = cluster.naru(&restore).ok();
+    let printed = cluster.naru(&restore).ok();
     let restored_keys = data.join("encryption.yaml");
-    assert!(told.contains(&format!("--encryption-provider-config {}", restored_keys.display())), "{told}");
+    assert!(
+        printed.contains(&format!("--encryption-provider-config {}", restored_keys.display())),
+        "{printed}"
+    );
     assert_eq!(fs::read_to_string(restored_keys).expect("the keys"), encryption);
     cluster.up();
 
@@ -138,14 +141,14 @@ async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_tha
     fixture.cluster.naru(&["queue", "send", "mail", "hello", "--app", "shop"]).ok();
     let contents = "it has 2 SQLite databases, 1 blob, 1 message and 1 key-value pair\n\
                     it leaves out the data of volumes, which need a backup of their own: default/uploads\n";
-    let told = fixture.cluster.naru(&["snapshot", "save", &file]).ok();
-    assert!(told.contains(contents), "{told}");
+    let printed = fixture.cluster.naru(&["snapshot", "save", &file]).ok();
+    assert!(printed.contains(contents), "{printed}");
 
     fixture.cluster.stop();
     let data = fixture.cluster.data_dir().display().to_string();
     fs::remove_dir_all(&data).expect("it is ours");
-    let told = fixture.cluster.naru(&["snapshot", "restore", &file, "--data-dir", &data]).ok();
-    assert!(told.contains(contents), "{told}");
+    let printed = fixture.cluster.naru(&["snapshot", "restore", &file, "--data-dir", &data]).ok();
+    assert!(printed.contains(contents), "{printed}");
     fixture.cluster.restore_modules();
     fixture.cluster.up();
     // The node's directory is new, so the pods have other addresses, which their status shows a moment later.
@@ -194,7 +197,9 @@ async fn snapshots_are_saved_on_a_schedule_and_the_newest_are_kept() {
     let dir = cluster.data_dir().join("snapshots");
     let saved = || {
         let files = fs::read_dir(&dir).into_iter().flatten().flatten().map(|file| file.path());
-        files.filter(|path| path.extension().is_some_and(|of| of == "snapshot")).collect::<BTreeSet<_>>()
+        files
+            .filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"))
+            .collect::<BTreeSet<_>>()
     };
     let first = eventually("a snapshot is saved", async || saved().pop_first().ok_or("none")).await;
     eventually("two later snapshots replace it", async || {

@@ -213,8 +213,8 @@ fn store_writer() {
             writers.spawn(async move { write(&store, writer, head).await });
         }
         let mut failure = None;
-        while let Some(ended) = writers.join_next().await {
-            failure = Some(ended.unwrap());
+        while let Some(joined) = writers.join_next().await {
+            failure = Some(joined.unwrap());
         }
         failure
     });

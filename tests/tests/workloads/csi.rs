@@ -272,9 +272,9 @@ async fn an_inline_volume_is_made_for_its_pod_and_goes_with_it() {
     let storage = Storage::start(Abilities::default()).await;
     storage.pod("web", &format!("csi: {{driver: {DRIVER}, volumeAttributes: {{colour: red}}}}"));
     storage.is_ready("web");
-    let told = storage.send_request("web", "/read-file/data/context.json").await;
+    let body = storage.send_request("web", "/read-file/data/context.json").await;
     for part in [r#""colour":"red""#, r#""csi.storage.k8s.io/pod.name":"web""#] {
-        assert!(told.contains(part), "{told}");
+        assert!(body.contains(part), "{body}");
     }
     storage.delete("pod/web");
     assert_eq!((storage.driver.volumes(), storage.mounts()), (vec![], vec![]));
@@ -299,7 +299,7 @@ async fn pods_go_where_the_driver_has_space_and_capacity_for_their_volumes() {
 }
 
 #[tokio::test]
-async fn a_driver_that_hangs_refuses_lies_or_dies_is_told_of_and_tried_again() {
+async fn a_driver_that_hangs_refuses_lies_or_dies_is_reported_and_tried_again() {
     let mut storage = Storage::start(Abilities::default()).await;
     storage.kubectl.run(&["annotate", "csidriver", DRIVER, "naru.dev/csi-timeout=1s"]).ok();
     storage.driver.fail("CreateVolume", Fault::Hang);

@@ -118,7 +118,7 @@ async fn pods_are_placed_by_rules_about_other_pods() {
         let nodes: BTreeSet<_> = pods.iter().map(|[_, _, node, _]| node.as_str()).collect();
         nodes.len() == pods.len() && nodes.contains("")
     };
-    let is_told = async |rejection: &str| {
+    let is_reported = async |rejection: &str| {
         let waiting = pods(&kubectl).into_iter().find(|[_, _, node, _]| node.is_empty());
         let [waiting, ..] = waiting.expect("a pod without a node");
         let message = ".status.conditions[?(@.type==\"PodScheduled\")].message";
@@ -129,7 +129,7 @@ async fn pods_are_placed_by_rules_about_other_pods() {
     let apart = format!("podAntiAffinity: {{requiredDuringSchedulingIgnoredDuringExecution: [{{{term}}}]}}");
     apply(3, &format!("affinity: {{{apart}}}"));
     until_pods(&kubectl, "two pods have a node", |pods| pods.len() == 3 && one_waits(pods)).await;
-    is_told("0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules.").await;
+    is_reported("0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules.").await;
     let placed = pods(&kubectl).into_iter().find(|[_, _, node, _]| !node.is_empty());
     let [placed, ..] = placed.expect("a pod with a node");
     kubectl.run(&["delete", "pod", &placed, "--timeout=60s"]).ok();
@@ -143,7 +143,7 @@ async fn pods_are_placed_by_rules_about_other_pods() {
     apply(2, &format!("topologySpreadConstraints: [{even}]"));
     until_pods(&kubectl, "one pod has a node", |pods| pods.len() == 2 && one_waits(pods)).await;
     let (uneven, cordoned) = ("didn't match pod topology spread constraints", "were unschedulable");
-    is_told(&format!("0/2 nodes are available: 1 node(s) {uneven}, 1 node(s) {cordoned}.")).await;
+    is_reported(&format!("0/2 nodes are available: 1 node(s) {uneven}, 1 node(s) {cordoned}.")).await;
     kubectl.run(&["uncordon", "naru-1"]).ok();
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     let nodes: BTreeSet<_> = pods(&kubectl).into_iter().map(|[_, _, node, _]| node).collect();
@@ -339,11 +339,11 @@ async fn a_drain_moves_the_pods_of_a_deployment_one_by_one() {
         let rows: Vec<Vec<&str>> = table.lines().map(|row| row.split_whitespace().collect()).collect();
         assert_eq!(rows[0].join(" "), "NAME MIN AVAILABLE MAX UNAVAILABLE ALLOWED DISRUPTIONS AGE");
         assert_eq!(rows[1][..4], ["web", "N/A", "1", "1"]);
-        let told = kubectl.run(&["describe", "pdb", "web"]).ok();
-        let told: Vec<String> =
-            told.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+        let printed = kubectl.run(&["describe", "pdb", "web"]).ok();
+        let printed: Vec<String> =
+            printed.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         for line in ["Allowed disruptions: 1", "Current: 3", "Desired: 2", "Total: 3"] {
-            assert!(told.iter().any(|other| other == line), "{told:?}");
+            assert!(printed.iter().any(|other| other == line), "{printed:?}");
         }
     }
     let path =
@@ -438,11 +438,11 @@ spec:
     })
     .await;
     eventually("an event says so, too", async || {
-        let told = kubectl.run(&["events", "--for=pdb/web"]).ok();
-        if told.contains("CalculateExpectedPodCountFailed") && told.contains(problem) {
+        let printed = kubectl.run(&["events", "--for=pdb/web"]).ok();
+        if printed.contains("CalculateExpectedPodCountFailed") && printed.contains(problem) {
             Ok(())
         } else {
-            Err(told)
+            Err(printed)
         }
     })
     .await;

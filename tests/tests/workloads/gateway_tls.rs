@@ -237,10 +237,10 @@ async fn secure_service(
 async fn tls_routes_are_terminated_here_or_passed_on(site: &Site) {
     secure_service(site, "passed", &site.ca.issue("passed.org"), None).await;
     let listener = |host: &str, tls: Value| json!({ "name": host, "port": 443, "protocol": "TLS", "hostname": host, "tls": tls });
-    let ended = listener(WEB, json!({ "mode": "Terminate", "certificateRefs": [{ "name": "any" }] }));
+    let terminating = listener(WEB, json!({ "mode": "Terminate", "certificateRefs": [{ "name": "any" }] }));
     site.gateway(
         "streams",
-        json!([ended, listener("passed.org", json!({ "mode": "Passthrough" }))]),
+        json!([terminating, listener("passed.org", json!({ "mode": "Passthrough" }))]),
         json!({}),
     );
     site.route("TLSRoute", &["streams"], WEB, "echo");

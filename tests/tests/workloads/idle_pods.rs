@@ -65,15 +65,15 @@ async fn wait_until_probes_pause(kubectl: &Kubectl) {
     let mut at_last_probe = (0, 0);
     eventually("the probes of the idle pod pause", async || {
         let metrics = kubectl.run(&["get", "--raw", "/api/v1/nodes/naru/proxy/metrics/probes"]).ok();
-        let [of_web, of_caller] = ["pod=\"web\"", "pod=\"caller\""].map(|label| {
+        let [web_probes, caller_probes] = ["pod=\"web\"", "pod=\"caller\""].map(|label| {
             let lines =
                 metrics.lines().filter(|line| line.starts_with("prober_probe_total") && line.contains(label));
             lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>()
         });
-        if of_web != at_last_probe.0 {
-            at_last_probe = (of_web, of_caller);
+        if web_probes != at_last_probe.0 {
+            at_last_probe = (web_probes, caller_probes);
         }
-        if of_web > 0 && of_caller >= at_last_probe.1 + 3 { Ok(()) } else { Err(metrics) }
+        if web_probes > 0 && caller_probes >= at_last_probe.1 + 3 { Ok(()) } else { Err(metrics) }
     })
     .await;
 }

@@ -41,23 +41,27 @@ async fn eventually_has(kubectl: &Kubectl, pod: &str, expected: &str) {
 }
 
 /// Waits until a condition of the pod has this `REASON: MESSAGE`, or is absent if that is empty.
-async fn eventually_told(kubectl: &Kubectl, pod: &str, kind: &str, reason: &str, message: &str) {
+async fn eventually_has_condition(kubectl: &Kubectl, pod: &str, kind: &str, reason: &str, message: &str) {
     let path = |field: &str| format!("{{.status.conditions[?(@.type=='{kind}')].{field}}}");
     let path = format!("jsonpath={}: {}", path("reason"), path("message"));
     eventually(&format!("{kind} of {pod} says {reason}"), async || {
-        let told = kubectl.run(&["get", "pod", pod, "-o", &path]).ok();
-        if told.starts_with(&format!("{reason}: ")) && told.contains(message) { Ok(()) } else { Err(told) }
+        let printed = kubectl.run(&["get", "pod", pod, "-o", &path]).ok();
+        if printed.starts_with(&format!("{reason}: ")) && printed.contains(message) {
+            Ok(())
+        } else {
+            Err(printed)
+        }
     })
     .await;
 }
 
 /// Waits for an event of the pod.
-async fn eventually_told_of(kubectl: &Kubectl, pod: &str, reason: &str, message: &str) {
+async fn eventually_has_event(kubectl: &Kubectl, pod: &str, reason: &str, message: &str) {
     let selector = format!("involvedObject.name={pod},reason={reason}");
     let path = "jsonpath={range .items[*]}{.type} {.message}{\"\\n\"}{end}";
     eventually(&format!("{reason} of {pod}"), async || {
-        let told = kubectl.run(&["get", "events", "--field-selector", &selector, "-o", path]).ok();
-        if told.lines().any(|line| line == message) { Ok(()) } else { Err(told) }
+        let printed = kubectl.run(&["get", "events", "--field-selector", &selector, "-o", path]).ok();
+        if printed.lines().any(|line| line == message) { Ok(()) } else { Err(printed) }
     })
     .await;
 }
@@ -82,7 +86,7 @@ async fn a_running_container_is_resized_in_place() {
         eventually_has(kubectl, pod, "300m 16Mi 0").await;
         let sizes = r#"{"containers":[{"name":"fire","resources":{"limits":{"cpu":"300m","memory":"16Mi"},"requests":{"cpu":"300m","memory":"16Mi"}}}],"generation":2}"#;
         for (reason, what) in [("ResizeStarted", "started"), ("ResizeCompleted", "completed")] {
-            eventually_told_of(kubectl, pod, reason, &format!("Normal Pod resize {what}: {sizes}")).await;
+            eventually_has_event(kubectl, pod, reason, &format!("Normal Pod resize {what}: {sizes}")).await;
         }
         resize(kubectl, pod, "memory", "32Mi");
         eventually_has(kubectl, pod, "300m 32Mi 1").await;
@@ -92,22 +96,22 @@ async fn a_running_container_is_resized_in_place() {
         // A size above the node's capacity is refused, and the request can be taken back.
         resize(kubectl, pod, "cpu", "1000");
         let why = "Node didn't have enough capacity: cpu, requested: 1000000, capacity: ";
-        eventually_told(kubectl, pod, "PodResizePending", "Infeasible", why).await;
+        eventually_has_condition(kubectl, pod, "PodResizePending", "Infeasible", why).await;
         eventually_has(kubectl, pod, "300m 32Mi 1").await;
         resize(kubectl, pod, "cpu", "200m");
-        eventually_told(kubectl, pod, "PodResizePending", "", "").await;
+        eventually_has_condition(kubectl, pod, "PodResizePending", "", "").await;
         eventually_has(kubectl, pod, "200m 32Mi 1").await;
 
         // A memory limit cannot be set below the current use. The container keeps its limit, and the reason
         // is reported.
         resize(kubectl, &stays, "memory", "4Mi");
         let why = "the memory limit cannot be 4194304 bytes: the container uses 10485760";
-        eventually_told(kubectl, &stays, "PodResizeInProgress", "Error", why).await;
+        eventually_has_condition(kubectl, &stays, "PodResizeInProgress", "Error", why).await;
         let limit = kubectl.pod_field(&stays, ".status.containerStatuses[0].resources.limits.memory");
         assert_eq!(limit, "32Mi");
         resize(kubectl, &stays, "memory", "64Mi");
         eventually_has(kubectl, &stays, "100m 64Mi 0").await;
-        eventually_told(kubectl, &stays, "PodResizeInProgress", "", "").await;
+        eventually_has_condition(kubectl, &stays, "PodResizeInProgress", "", "").await;
 
         // A size that does not fit beside another pod is granted when that pod is gone.
         let capacity =
@@ -115,7 +119,7 @@ async fn a_running_container_is_resized_in_place() {
         let nearly_all = format!("{}m", capacity.parse::<u32>().expect("whole CPUs") * 1000 - 50);
         resize(kubectl, pod, "cpu", &nearly_all);
         let why = "Node didn't have enough resource: cpu, requested: ";
-        eventually_told(kubectl, pod, "PodResizePending", "Deferred", why).await;
+        eventually_has_condition(kubectl, pod, "PodResizePending", "Deferred", why).await;
         eventually_has(kubectl, pod, "200m 32Mi 1").await;
         kubectl.run(&["delete", "pod", &stays, "--timeout=60s"]).ok();
         eventually_has(kubectl, pod, &format!("{nearly_all} 32Mi 1")).await;

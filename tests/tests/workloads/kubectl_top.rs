@@ -134,7 +134,9 @@ async fn check_api(kubectl: &Kubectl, api: &Api) {
     assert_eq!(service, "100 Local");
     let about = api.get(METRICS).await.expect(200);
     let resources: Vec<_> = about["resources"].as_array().expect("resources").iter().collect();
-    let facts = |of: &Value| format!("{} {} {} {}", of["name"], of["kind"], of["namespaced"], of["verbs"]);
+    let facts = |object: &Value| {
+        format!("{} {} {} {}", object["name"], object["kind"], object["namespaced"], object["verbs"])
+    };
     assert_eq!(
         resources.into_iter().map(facts).collect::<Vec<_>>(),
         [r#""nodes" "NodeMetrics" false ["get","list"]"#, r#""pods" "PodMetrics" true ["get","list"]"#]

@@ -130,12 +130,12 @@ async fn the_host_s_own_address_has_the_ports_of_the_cluster_and_keeps_all_other
     let kubectl = cluster.kubectl();
     cluster.import_samples(&["hello"]);
     kubectl.apply(ENTRY_POINTS);
-    let of_ingress = eventually("the Ingresses have a node port", async || {
+    let ingress_port = eventually("the Ingresses have a node port", async || {
         let path = "jsonpath={.spec.ports[?(@.port==80)].nodePort}";
         kubectl.run(&["get", "service/ingress-naru", "-n", "kube-system", "-o", path]).stdout.parse::<u16>()
     })
     .await;
-    for port in [8088, 30_080, of_ingress, 80] {
+    for port in [8088, 30_080, ingress_port, 80] {
         let authority = format!("10.0.0.254:{port}");
         eventually(&format!("the neighbour reaches {authority}"), async || {
             let response = neighbour.get(&authority)?;

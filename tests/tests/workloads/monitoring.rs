@@ -156,9 +156,9 @@ async fn prometheus_finds_all_targets_and_what_rules_and_dashboards_query() {
 
     let groups = prometheus.get("rules", &[]).await;
     let rules = items(&groups["groups"]).flat_map(|group| items(&group["rules"]));
-    let of_rules: Vec<_> = rules.flat_map(|rule| metric_names(rule["query"].as_str().unwrap())).collect();
-    assert!(of_rules.contains(&"naru_member_reachable"), "{groups}");
-    let mut queries: BTreeSet<_> = of_rules.into_iter().map(str::to_owned).collect();
+    let rule_metrics: Vec<_> = rules.flat_map(|rule| metric_names(rule["query"].as_str().unwrap())).collect();
+    assert!(rule_metrics.contains(&"naru_member_reachable"), "{groups}");
+    let mut queries: BTreeSet<_> = rule_metrics.into_iter().map(str::to_owned).collect();
     queries.extend(dashboard_queries().into_iter().chain(mixin_selectors()));
     queries.extend(
         [

@@ -91,7 +91,7 @@ async fn the_first_request_wakes_a_deployment_which_then_sleeps_again() {
     let failed: Vec<_> = join_all(requests)
         .await
         .into_iter()
-        .filter(|of| !matches!(of, Ok(code) if code.is_success()))
+        .filter(|outcome| !matches!(outcome, Ok(code) if code.is_success()))
         .collect();
     assert!(failed.is_empty(), "{} of 1000 failed: {:?}", failed.len(), failed[0]);
 }
@@ -264,12 +264,12 @@ async fn a_gateway_wakes_a_stateful_set_and_counts_the_request(cluster: &Cluster
     };
     // The next pod stays, and with it its counter.
     kubectl.run(&["annotate", "--overwrite", "statefulset/web", "autoscaling.naru.dev/idle-timeout=1h"]).ok();
-    let [of_route, of_service, _] = counts();
+    let [route_count, service_count, _] = counts();
     let greeting = get().await.expect("a response from zero");
     assert!(greeting.contains("web-0"), "{greeting}");
     eventually("the request is counted once", async || match counts() {
-        counts if counts == [of_route + 1, of_service + 1, 1] => Ok(()),
-        counts => Err(format!("{counts:?} after {of_route} and {of_service}")),
+        counts if counts == [route_count + 1, service_count + 1, 1] => Ok(()),
+        counts => Err(format!("{counts:?} after {route_count} and {service_count}")),
     })
     .await;
 }

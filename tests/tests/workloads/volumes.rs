@@ -324,7 +324,7 @@ async fn files_of_a_stateful_set_outlive_pods_crashes_and_restarts() {
 }
 
 #[tokio::test]
-async fn a_disk_that_is_too_small_or_full_is_told_of_and_another_node_tried() {
+async fn a_disk_that_is_too_small_or_full_is_reported_and_another_node_tried() {
     own_mounts(MsFlags::MS_PRIVATE);
     let cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });
     cluster.import_samples(&["hello"]);
@@ -354,8 +354,9 @@ spec:
         .eventually_event("greedy", "0/2 nodes are available: 2 node(s) did not have enough free storage")
         .await;
     let events = kubectl.events("large");
-    let told = events.lines().filter(|event| event.contains("but the node's disk has only 1048576")).count();
-    assert_eq!(told, 2, "each node is tried once: {events}");
+    let reported =
+        events.lines().filter(|event| event.contains("but the node's disk has only 1048576")).count();
+    assert_eq!(reported, 2, "each node is tried once: {events}");
 
     // One node gets a larger disk. Whichever node is tried first, the pod is scheduled to that one.
     umount(&dir(nodes[1], "volumes")).expect("unmounted");

@@ -2,6 +2,10 @@
 //!
 //! A component of a Spin application has the variables that its manifest gives it. Any other has its environment, which a pod
 //! fills from ConfigMaps and Secrets.
+//!
+//! Specifications:
+//! - <https://github.com/WebAssembly/wasi-config>
+//! - <https://spinframework.dev/v3/variables>
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! `wasi:logging`. Each record is a line in the container's log: `LEVEL context: message`.
+//!
+//! Specification: <https://github.com/WebAssembly/wasi-logging>
 
 use std::sync::Arc;
 

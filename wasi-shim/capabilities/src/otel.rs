@@ -2,6 +2,8 @@
 //!
 //! Spans always belong to the request's trace, so that a guest cannot write into others. Not here: metrics, links between
 //! spans, and spans outside of requests.
+//!
+//! Specification: <https://github.com/WebAssembly/wasi-otel>
 
 use std::sync::Arc;
 

@@ -517,7 +517,7 @@ impl EngineInner {
         }
         let loaded = self.load(path, &key, namespace, cancelled);
         if let Err(LoadError::CompilerLimit(limit)) = &loaded {
-            tracing::warn!(digest = key.digest, namespace, limit, "a compiler was ended at its limit");
+            tracing::warn!(digest = key.digest, namespace, limit, "a compiler was stopped at its limit");
             let mut over_limit = self.over_limit.lock();
             if over_limit.len() == capacity {
                 over_limit.pop_front();

@@ -1,4 +1,6 @@
 //! `fermyon:spin/http`: the outgoing requests of Spin's first ABI. Bodies are not streamed.
+//!
+//! Specification: <https://github.com/spinframework/spin/tree/main/wit>
 
 use std::{sync::Arc, time::Duration};
 

@@ -82,7 +82,7 @@ pub struct RequestRecord {
     pub instantiated_at: Option<Timestamp>,
     pub cpu_time: Duration,
     pub peak_memory_bytes: u64,
-    pub failure: Option<Box<Failure>>,
+    pub failure: Option<Box<RequestFailure>>,
     pub gateway: Option<GatewayHop>,
     /// How long the request waited for its workload to get a pod.
     pub wake_up: Option<Period>,
@@ -101,7 +101,7 @@ pub enum Trigger {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Failure {
+pub struct RequestFailure {
     /// One of [`CAUSES`].
     #[serde(deserialize_with = "known_cause")]
     pub cause: Word,
@@ -127,7 +127,7 @@ pub fn method_name(method: &Method) -> &'static str {
     KNOWN.into_iter().find(|known| *known == method.as_str()).unwrap_or("_OTHER")
 }
 
-impl Failure {
+impl RequestFailure {
     pub fn new(cause: &'static str, message: &str, backtrace: &str) -> Self {
         debug_assert!(CAUSES.contains(&cause), "{cause} is missing from CAUSES");
         let (message, backtrace) = (truncated(message, MAX_MESSAGE), truncated(backtrace, MAX_BACKTRACE));
@@ -150,10 +150,11 @@ impl RequestRecord {
 
     /// The memory that the record has allocated, in bytes.
     pub fn heap_size(&self) -> usize {
-        let of_failure =
-            |failure: &Failure| size_of::<Failure>() + failure.message.len() + failure.backtrace.len();
+        let failure_bytes = |failure: &RequestFailure| {
+            size_of::<RequestFailure>() + failure.message.len() + failure.backtrace.len()
+        };
         self.path.len()
-            + self.failure.as_deref().map_or(0, of_failure)
+            + self.failure.as_deref().map_or(0, failure_bytes)
             + self.calls.iter().map(Span::size).sum::<usize>()
     }
 
@@ -204,7 +205,7 @@ impl RequestRecord {
         }
         span.set("naru.cpu_time_us", self.cpu_time.as_micros() as u64);
         span.set("naru.peak_memory_bytes", self.peak_memory_bytes);
-        if let Some(Failure { cause, message, backtrace }) = self.failure.as_deref() {
+        if let Some(RequestFailure { cause, message, backtrace }) = self.failure.as_deref() {
             span.error = Some(message.clone());
             span.set("error.type", *cause);
             let attributes = vec![

@@ -6,8 +6,8 @@ use http::{HeaderName, HeaderValue, Request};
 use parking_lot::Mutex;
 
 use crate::{
-    Failure, GatewayHop, Period, RecordSink, RequestRecord, Span, SpanId, SpanKind, Timestamp, TraceContext,
-    Trigger, method_name, truncated,
+    GatewayHop, Period, RecordSink, RequestFailure, RequestRecord, Span, SpanId, SpanKind, Timestamp,
+    TraceContext, Trigger, method_name, truncated,
 };
 
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -118,7 +118,7 @@ impl Recording {
     }
 
     /// Only the first failure counts.
-    pub fn fail(&self, failure: Failure) {
+    pub fn fail(&self, failure: RequestFailure) {
         self.state.lock().record.failure.get_or_insert_with(|| Box::new(failure));
     }
 
@@ -260,10 +260,14 @@ mod tests {
     }
 
     /// The `traceparent` of an outgoing request, with `CALL` for the ID of the call's span.
-    fn onward(sampler: Option<Sampler>, incoming: Option<&str>, of_guest: Option<&str>) -> Option<String> {
+    fn onward(
+        sampler: Option<Sampler>,
+        incoming: Option<&str>,
+        guest_header: Option<&str>,
+    ) -> Option<String> {
         let sink = Arc::new(Sink(sampler, Mutex::default()));
         let call = Recording::of_request(sink, &request(incoming), Arrival::default()).begin_call("GET");
-        let mut outgoing = request(of_guest);
+        let mut outgoing = request(guest_header);
         call.propagate(&mut outgoing);
         Some(
             outgoing
@@ -312,7 +316,7 @@ mod tests {
         recording.end();
         let responded_at = Timestamp::now();
         while Timestamp::now() == responded_at {}
-        recording.fail(Failure::new("timeout", "too long", ""));
+        recording.fail(RequestFailure::new("timeout", "too long", ""));
         recording.end();
         drop(recording);
         let record = sink.1.lock().pop().unwrap();

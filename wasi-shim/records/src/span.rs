@@ -54,19 +54,19 @@ impl Span {
     /// The memory that the span takes, in bytes.
     pub fn size(&self) -> usize {
         let texts = self.error.iter().chain(&self.scope).map(String::len).sum::<usize>() + self.name.len();
-        let of_event = |event: &SpanEvent| {
+        let event_bytes = |event: &SpanEvent| {
             size_of::<SpanEvent>() + event.name.len() + size_of_attributes(&event.attributes)
         };
         size_of::<Self>()
             + texts
             + size_of_attributes(&self.attributes)
-            + self.events.iter().map(of_event).sum::<usize>()
+            + self.events.iter().map(event_bytes).sum::<usize>()
     }
 }
 
 fn size_of_attributes(attributes: &[Attribute]) -> usize {
-    let of_value = |value: &Value| if let Value::Text(text) = value { text.len() } else { 0 };
-    attributes.iter().map(|(key, value)| size_of::<Attribute>() + key.len() + of_value(value)).sum()
+    let value_bytes = |value: &Value| if let Value::Text(text) = value { text.len() } else { 0 };
+    attributes.iter().map(|(key, value)| size_of::<Attribute>() + key.len() + value_bytes(value)).sum()
 }
 
 /// The start of `text`, of at most `max` bytes.

@@ -1,4 +1,6 @@
 //! A span's place in a trace, the header `traceparent` that carries it, and the choice of the traces to export.
+//!
+//! Specification: <https://www.w3.org/TR/trace-context/>
 
 use std::fmt;
 
@@ -76,8 +78,9 @@ impl TraceContext {
     /// The context of a new span below `parent`, or at the root of a new trace.
     pub fn below(parent: Option<Self>, sampler: Option<Sampler>) -> Self {
         let trace_id = parent.map_or_else(TraceId::random, |parent| parent.trace_id);
-        let of_parent = parent.and_then(|parent| parent.is_sampled);
-        let is_sampled = sampler.map(|sampler| sampler.samples(trace_id, of_parent)).or(of_parent);
+        let is_parent_sampled = parent.and_then(|parent| parent.is_sampled);
+        let is_sampled =
+            sampler.map(|sampler| sampler.samples(trace_id, is_parent_sampled)).or(is_parent_sampled);
         Self { trace_id, span_id: SpanId::random(), is_sampled }
     }
 
@@ -103,10 +106,10 @@ impl TraceContext {
 }
 
 impl Sampler {
-    fn samples(self, trace_id: TraceId, of_parent: Option<bool>) -> bool {
+    fn samples(self, trace_id: TraceId, is_parent_sampled: Option<bool>) -> bool {
         let range = 1_u64 << RANDOM_BITS;
         let by_ratio = || trace_id.0 as u64 % range < (self.ratio * range as f64) as u64;
-        of_parent.filter(|_| self.is_parent_based).unwrap_or_else(by_ratio)
+        is_parent_sampled.filter(|_| self.is_parent_based).unwrap_or_else(by_ratio)
     }
 }
 

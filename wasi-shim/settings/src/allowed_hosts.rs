@@ -1,4 +1,6 @@
 //! Lists of hosts that guests may connect to, in the notation of Spin's `allowed_outbound_hosts`.
+//!
+//! Specification: <https://spinframework.dev/v3/http-outbound#granting-http-permissions-to-components>
 
 use std::{net::IpAddr, ops::Range};
 

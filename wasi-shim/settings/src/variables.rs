@@ -1,4 +1,6 @@
 //! Spin's conventions for variables.
+//!
+//! Specification: <https://spinframework.dev/v3/variables>
 
 /// Whether `name` consists of lower-case words of letters and digits, joined by underscores, and starts with a letter.
 pub fn is_variable_name(name: &str) -> bool {

@@ -11,7 +11,7 @@ use crate::{error::ManifestError, locked::LockedApplication};
 
 /// The most bytes of an expression.
 const MAX_EXPRESSION: usize = 200;
-/// The most characters of a name, without the number that tells equal ones apart.
+/// The most characters of a name, without the number that distinguishes equal ones.
 const MAX_NAME: usize = 40;
 
 const MONTHS: &str = "january february march april may june july august september october november december";

@@ -59,9 +59,9 @@ impl<'a> Dependency<'a> {
 
     /// Whether it satisfies this import of its component. A name without an interface or a version stands for all of them.
     pub fn satisfies(&self, import: &str) -> bool {
-        let ([package, interface, version], of_import) = (parts(self.name), parts(import));
-        package == of_import[0]
-            && [(interface, of_import[1]), (version, of_import[2])]
+        let ([package, interface, version], imported) = (parts(self.name), parts(import));
+        package == imported[0]
+            && [(interface, imported[1]), (version, imported[2])]
                 .iter()
                 .all(|(own, wanted)| own.is_empty() || own == wanted)
     }
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn a_dependency_inherits_only_what_one_of_two_keys_grants() {
         let sources = BTreeMap::new();
-        for (own, of_component, expected) in [
+        for (own, inherits_all, expected) in [
             (json!(null), None, Some(Inheritance::Only(vec![]))),
             (json!(null), Some(false), Some(Inheritance::Only(vec![]))),
             (json!(null), Some(true), Some(Inheritance::All)),
@@ -110,7 +110,7 @@ mod tests {
             (json!("yes"), None, None),
         ] {
             let entry = json!({"path": "a.wasm", "inherit_configuration": own});
-            let dependency = Dependency::parse("a", &entry, of_component, &sources);
+            let dependency = Dependency::parse("a", &entry, inherits_all, &sources);
             assert_eq!(dependency.ok().map(|dependency| dependency.inherits), expected, "{entry}");
         }
     }

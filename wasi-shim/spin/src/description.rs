@@ -63,7 +63,8 @@ impl Description {
             http.filter_map(|trigger| trigger.route.as_ref()).map(String::len)
         };
         let triggers = application.triggers.as_ref();
-        let triggers = triggers.map_or(0, |of| of.http.len() + of.messages.len() + of.crons.len());
+        let triggers = triggers
+            .map_or(0, |triggers| triggers.http.len() + triggers.messages.len() + triggers.crons.len());
         // A route is joined to the application's base.
         let has_long_route = routes().any(|length| length > 2 * MAX_SETTING + 1);
         if application.components.len() > MAX_COMPONENTS || triggers > MAX_TRIGGERS || has_long_route {

@@ -164,9 +164,13 @@ impl LockedApplication {
         if self.components.len() > MAX_COMPONENTS || self.triggers.len() > MAX_TRIGGERS {
             return Err(format!("it has more than {MAX_COMPONENTS} components or {MAX_TRIGGERS} triggers"));
         }
-        let of_components = self.components.iter().flat_map(|component| &component.host_requirements);
-        let required =
-            self.host_requirements.iter().chain(of_components).filter(|(_, level)| *level != "optional");
+        let component_requirements =
+            self.components.iter().flat_map(|component| &component.host_requirements);
+        let required = self
+            .host_requirements
+            .iter()
+            .chain(component_requirements)
+            .filter(|(_, level)| *level != "optional");
         let unsupported =
             required.map(|(name, _)| name).filter(|name| !SUPPORTED_REQUIREMENTS.contains(&name.as_str()));
         let unknown = self.must_understand.iter().filter(|name| !name.ends_with("host_requirements"));
@@ -178,12 +182,12 @@ impl LockedApplication {
             return Err(format!("it has two components named \"{}\"", twice.id));
         }
         // Without its middleware, a component might run without its authentication.
-        let of_components = self
+        let component_dependencies = self
             .components
             .iter()
             .flat_map(|component| [&component.dependencies, &component.trigger_dependencies]);
         let dependencies =
-            of_components.chain(self.triggers.iter().map(|trigger| &trigger.trigger_dependencies));
+            component_dependencies.chain(self.triggers.iter().map(|trigger| &trigger.trigger_dependencies));
         if let Some((name, _)) = dependencies.flatten().next() {
             return Err(format!(
                 "its dependency {name} is not composed: push it with `spin registry push` of Spin 3.2 or newer"

@@ -1,4 +1,6 @@
 //! `spin.toml`, versions 1 and 2. It is turned into a locked application, as Spin does.
+//!
+//! Specification: <https://spinframework.dev/v3/manifest-reference>
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,6 @@
 //! `runtime-config.toml`, in which an operator names the backends of a container.
+//!
+//! Specification: <https://spinframework.dev/v3/dynamic-configuration>
 
 use std::collections::BTreeMap;
 

@@ -124,7 +124,7 @@ async fn a_mount_that_does_not_exist_is_an_error_at_the_start() {
 }
 
 #[tokio::test]
-async fn a_command_that_waits_exits_at_once_when_told_to() {
+async fn a_command_that_waits_exits_at_once_when_stopped() {
     let node = Node::new();
     let (container, _) = node.start(node.wat(SLEEPS).await, |_| {}).await;
     let started = Instant::now();

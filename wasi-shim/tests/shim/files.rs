@@ -328,8 +328,8 @@ async fn a_container_has_a_limit_of_open_files_and_its_log_says_so() {
                 "{name}: {response}"
             );
         }
-        let told = log.text();
-        assert_eq!(told.matches("as many files and sockets open as it may").count(), 1, "{told}");
+        let logged = log.text();
+        assert_eq!(logged.matches("as many files and sockets open as it may").count(), 1, "{logged}");
     }
     let text = r#"(module
         (import "wasi_snapshot_preview1" "path_open"

@@ -21,11 +21,11 @@ async fn check(
     let (neighbour, _) = node.start(node.guest("service02").await, |_| {}).await;
     let (hostile, _) = node.start(node.wat(text).await, change).await;
     let status = {
-        let mut ended = std::pin::pin!(end(&hostile));
+        let mut exit = std::pin::pin!(end(&hostile));
         loop {
             tokio::select! {
                 biased;
-                status = &mut ended => break status,
+                status = &mut exit => break status,
                 response = get(&neighbour, "/") => assert_eq!(response, (200, "hello".into())),
             }
         }

@@ -21,6 +21,6 @@ fn building_a_crate_without_cdylib_is_refused_with_a_hint() {
         .env_remove("RUSTFLAGS")
         .output()
         .unwrap();
-    let told = String::from_utf8_lossy(&built.stderr);
-    assert!(!built.status.success() && told.contains(r#"crate-type = ["cdylib"]"#), "{told}");
+    let stderr = String::from_utf8_lossy(&built.stderr);
+    assert!(!built.status.success() && stderr.contains(r#"crate-type = ["cdylib"]"#), "{stderr}");
 }

@@ -52,8 +52,8 @@ async fn until_exited<F: Future<Output = Termination> + Send>(
         if killed.as_mut().poll(context).is_ready() {
             return Poll::Ready(Termination::Killed);
         }
-        let told_to_end = container.stopping.is_cancelled() || stopping.as_mut().poll(context).is_ready();
-        if told_to_end && !guest.run().is_waiting() {
+        let must_stop = container.stopping.is_cancelled() || stopping.as_mut().poll(context).is_ready();
+        if must_stop && !guest.run().is_waiting() {
             return Poll::Ready(Termination::Stopped);
         }
         Poll::Pending

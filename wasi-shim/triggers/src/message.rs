@@ -2,11 +2,13 @@
 //!
 //! Messages of one channel are handled in order. Redis delivers each at most once, so those published while the connection is
 //! down are lost.
+//!
+//! Specification: <https://spinframework.dev/v3/redis-trigger>
 
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
-use naru_records::{Failure, Recording};
+use naru_records::{Recording, RequestFailure};
 use naru_tasks::BackoffSchedule;
 use naru_wasm_engine::{
     Admission, ContainerContext, Lease, Metered, ModuleKind, RequestEvent, SubscriptionError, failure_of,
@@ -103,7 +105,7 @@ async fn handle(container: Arc<Lifecycle>, source: usize, channel: &str, message
         Ok(lease) => lease,
         Err(error) => {
             container.context.log_line_for(record.as_ref(), &format!("{name} was dropped: {error}"));
-            return end(record, Some(Failure::new("overloaded", &error.to_string(), "")));
+            return end(record, Some(RequestFailure::new("overloaded", &error.to_string(), "")));
         }
     };
     lease.admit(record.as_ref());
@@ -121,7 +123,7 @@ async fn handle(container: Arc<Lifecycle>, source: usize, channel: &str, message
                 container
                     .context
                     .log_line_for(record.as_ref(), &format!("{name}: the guest failed: {error:.1000}"));
-                Some(Failure::new("guest_error", &error, ""))
+                Some(RequestFailure::new("guest_error", &error, ""))
             }
             Some(Err(error)) => {
                 container.report(&error, |text| {
@@ -129,7 +131,7 @@ async fn handle(container: Arc<Lifecycle>, source: usize, channel: &str, message
                 });
                 Some(failure_of(&error))
             }
-            None => Some(Failure::new("killed", "the container was stopped", "")),
+            None => Some(RequestFailure::new("killed", "the container was stopped", "")),
         };
         end(record, failure);
         drop(running);
@@ -138,7 +140,7 @@ async fn handle(container: Arc<Lifecycle>, source: usize, channel: &str, message
     let _ = finished.await;
 }
 
-fn end(record: Option<Arc<Recording>>, failure: Option<Failure>) {
+fn end(record: Option<Arc<Recording>>, failure: Option<RequestFailure>) {
     let Some(record) = record else { return };
     if let Some(failure) = failure {
         record.fail(failure);

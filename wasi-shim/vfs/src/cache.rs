@@ -47,7 +47,7 @@ struct Entry {
     is_used: bool,
 }
 
-/// Tells whether a page that was read at an older version is still current.
+/// Decides whether a page that was read at an older version is still current.
 #[derive(Default)]
 struct RecentChanges {
     latest: Position,

@@ -14,7 +14,7 @@ use crate::{
     cache::{DatabaseCache, PageCache},
     changes::Changes,
     host::{Host, Unlimited},
-    protocol::{Access, Effect, Failure, Protocol, Snapshot, TICK, Ticket},
+    protocol::{Access, Effect, Protocol, Snapshot, TICK, Ticket, TransactionError},
     requests::Requests,
 };
 
@@ -35,8 +35,8 @@ pub struct Database {
 struct Transactions {
     protocol: Protocol,
     last_ticket: Ticket,
-    grants: HashMap<Ticket, oneshot::Sender<Result<Snapshot, Failure>>>,
-    submissions: HashMap<Ticket, oneshot::Sender<Result<(), Failure>>>,
+    grants: HashMap<Ticket, oneshot::Sender<Result<Snapshot, TransactionError>>>,
+    submissions: HashMap<Ticket, oneshot::Sender<Result<(), TransactionError>>>,
 }
 
 /// The permission for a transaction.
@@ -54,7 +54,7 @@ pub struct Turn {
 }
 
 /// The outcome of a submitted transaction. Dropping it does not stop the commit.
-pub type Submission = oneshot::Receiver<Result<(), Failure>>;
+pub type Submission = oneshot::Receiver<Result<(), TransactionError>>;
 
 impl Database {
     /// A client without limits. It sends nothing until it is used. Must be called inside a tokio runtime.
@@ -172,7 +172,7 @@ impl Database {
 }
 
 impl Turn {
-    /// Tells whether the transaction is between two statements.
+    /// Reports whether the transaction is between two statements.
     pub fn set_paused(&self, is_paused: bool) {
         self.database.update(|transactions, now| {
             transactions.protocol.set_paused(self.ticket, is_paused.then_some(now));

@@ -1,4 +1,6 @@
 //! All calls of and from SQLite's C interface: the VFS, and the functions that return a connection's counters.
+//!
+//! Specification: <https://www.sqlite.org/vfs.html>
 
 #![allow(unsafe_code, reason = "rusqlite has no interface for file systems")]
 

@@ -15,7 +15,7 @@ use crate::{
     connection::{Counters, PagedConnection},
     database::Grant,
     pager::End,
-    protocol::{Access, Failure},
+    protocol::{Access, TransactionError},
 };
 
 /// The time for which a statement waits for other writers, and begins again. Its own attempts do not count.
@@ -106,7 +106,7 @@ impl Session {
                 End::Complete | End::Lacked(_) => {}
                 End::Submitted(submission) => match submission.await.map_err(|_| VfsError::Interrupted)? {
                     Ok(()) => {}
-                    Err(Failure::Refused) if may_begin_again && Instant::now() < deadline => {
+                    Err(TransactionError::Refused) if may_begin_again && Instant::now() < deadline => {
                         access = Some(Access::Write);
                         continue;
                     }

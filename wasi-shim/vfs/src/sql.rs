@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_words_tell_the_intent() {
+    fn the_first_words_show_the_intent() {
         for (sql, intent) in [
             (" /* a */ -- b\n insert INTO t VALUES (1)", Intent::Write),
             ("BEGIN/**/immediate", Intent::Transaction),

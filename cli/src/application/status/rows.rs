@@ -169,7 +169,7 @@ fn observe(
         let problem =
             format!("it has pods on nodes that do not respond: {}", Vec::from_iter(silent_nodes).join(", "));
         (if ready_replicas > 0 { "degraded" } else { "failing" }, Some(problem))
-    } else if let Some(problem) = obstacle(deployment, &pods).or(failed_requests) {
+    } else if let Some(problem) = waiting_reason(deployment, &pods).or(failed_requests) {
         ("failing", Some(problem))
     } else if replicas == 0 {
         (if scales_to_zero(deployment) { "asleep" } else { "stopped" }, None)
@@ -208,7 +208,7 @@ fn count_pods<'a>(pods: &[&'a Pod], unreachable_nodes: &[String]) -> (usize, BTr
 }
 
 /// The reason for which a pod of the Deployment crashes, is refused, or has no node.
-fn obstacle(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
+fn waiting_reason(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
     let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let rejection = conditions.find(|condition| {
         condition.type_.as_deref() == Some("ReplicaFailure") && condition.status.as_deref() == Some("True")
@@ -218,8 +218,8 @@ fn obstacle(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
         conditions.find(|condition| condition.reason.as_deref() == Some("Unschedulable"))?.message.clone()
     };
     let mut starting = pods.iter().copied().filter(|pod| !is_ready(pod));
-    let of_pod = starting.find_map(|pod| is_failure(pod).or_else(|| unschedulable(pod)));
-    of_pod.or_else(|| rejection?.message.as_deref().map(progress::with_hint))
+    let pod_problem = starting.find_map(|pod| is_failure(pod).or_else(|| unschedulable(pod)));
+    pod_problem.or_else(|| rejection?.message.as_deref().map(progress::with_hint))
 }
 
 #[cfg(test)]

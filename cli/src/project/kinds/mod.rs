@@ -46,12 +46,12 @@ const DETECTORS: &[Detector] = &[
 ];
 
 /// The kind of the project in `dir`. With a Linux kind, also the reason for which an earlier kind was refused, if any.
-pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> anyhow::Result<Option<Found>> {
+pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> anyhow::Result<Option<ChosenKind>> {
     let mut refusal = None;
     for detector in DETECTORS {
         match detector(dir, file) {
             Ok(Some(kind)) if refusal.is_none() || kind.is_linux() => {
-                return Ok(Some(Found { kind, refusal }));
+                return Ok(Some(ChosenKind { kind, refusal }));
             }
             Ok(_) => {}
             Err(error) => refusal = refusal.or(Some(error)),
@@ -61,7 +61,7 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> anyhow::Result<Option<F
 }
 
 /// The kind that was chosen for a project.
-pub struct Found {
+pub struct ChosenKind {
     pub kind: Box<dyn Kind>,
     /// The error of a kind that would have been preferred.
     pub refusal: Option<anyhow::Error>,

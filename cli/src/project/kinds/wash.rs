@@ -74,9 +74,9 @@ impl Kind for Wash {
     }
 
     fn declared_name(&self) -> anyhow::Result<Option<String>> {
-        let of_cargo = read_toml(&self.dir.join("Cargo.toml")).ok();
-        let of_npm = || package_name(&read_json(&self.dir.join("package.json")).ok()?);
-        Ok(of_cargo.and_then(|manifest| text_at(&manifest, &["package", "name"])).or_else(of_npm))
+        let cargo_manifest = read_toml(&self.dir.join("Cargo.toml")).ok();
+        let npm_name = || package_name(&read_json(&self.dir.join("package.json")).ok()?);
+        Ok(cargo_manifest.and_then(|manifest| text_at(&manifest, &["package", "name"])).or_else(npm_name))
     }
 
     fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {

@@ -8,7 +8,7 @@ use std::{
 
 use k8s_cri::v1::ContainerState;
 use naru_protocol::dataplane::{TrafficRequest, WarningsRequest};
-use naru_records::{Backend, Failure, Period, RequestRecord, Span, Timestamp, Trigger};
+use naru_records::{Backend, Period, RequestFailure, RequestRecord, Span, Timestamp, Trigger};
 use naru_wasi_shim::{EngineKind, ExitReason, ExitStatus, LogStream, NextTier, Stats};
 use naru_worker_protocol::{
     self as protocol, Counter, Counts, FromWorker, MAX_CALLS, MAX_MESSAGE, MAX_OUTPUT, MAX_OUTPUT_LINES,
@@ -152,7 +152,7 @@ async fn absurd_and_damaged_reports_cause_no_panic() {
         admitted_at: Some(never),
         cpu_time: Duration::MAX,
         peak_memory_bytes: u64::MAX,
-        failure: Some(Box::new(Failure::new("exit", "a", "b"))),
+        failure: Some(Box::new(RequestFailure::new("exit", "a", "b"))),
         wake_up: Some(backwards),
         calls: vec![Span { period: backwards, ..Span::default() }],
         dropped_spans: u64::MAX,

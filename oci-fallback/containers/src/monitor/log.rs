@@ -1,4 +1,6 @@
 //! A log file in CRI's format: `TIME STREAM F|P TEXT`, where `P` is a line that continues in the next entry.
+//!
+//! Specification: <https://github.com/kubernetes/design-proposals-archive/blob/main/node/kubelet-cri-logging.md>
 
 use std::{
     fs::File,

@@ -42,7 +42,7 @@ async fn a_container_exits_with_its_code_and_its_log() {
 }
 
 #[tokio::test]
-async fn what_cannot_run_is_told_and_leaves_nothing() {
+async fn what_cannot_run_is_reported_and_leaves_nothing() {
     let world = World::open().await;
     let mut missing = world.script("a", "");
     missing.args = vec!["/bin/missing".into()];
@@ -158,7 +158,7 @@ async fn input_ends_with_the_first_user_who_attached() {
 }
 
 #[tokio::test]
-async fn too_much_memory_is_told_from_other_exits() {
+async fn too_much_memory_is_distinguished_from_other_exits() {
     let world = World::open().await;
     let mut spec = world.script("one", "tail /dev/zero");
     spec.resources.memory_limit = Some(16 << 20);

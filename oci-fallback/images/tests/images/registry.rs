@@ -190,8 +190,8 @@ async fn manifests_of_docker_are_pulled_and_so_is_its_list_of_platforms() {
     let chosen = store.pull(&list, PullAuth::Anonymous).await.unwrap();
     assert_eq!((chosen.digest, chosen.names.len()), (pulled.digest, 2));
     // The image is found by both digests, as on other nodes.
-    let of_list = format!("{}@{}", registry.name("web"), digest(index.to_string().as_bytes()));
-    assert!(chosen.repo_digests.contains(&of_list) && store.get(&of_list).is_some());
+    let index_reference = format!("{}@{}", registry.name("web"), digest(index.to_string().as_bytes()));
+    assert!(chosen.repo_digests.contains(&index_reference) && store.get(&index_reference).is_some());
 }
 
 #[tokio::test]

@@ -124,8 +124,8 @@ pub fn store(dir: &Path) -> ImageStore {
 /// Whether layers can be unpacked here. If not, the test is reported as partly skipped.
 pub fn is_able_to_unpack(store: &ImageStore) -> bool {
     store
-        .unpack_obstacle()
-        .inspect(|obstacle| naru_test_needs::skip_checks(&format!("to unpack layers ({obstacle})")))
+        .cannot_unpack_reason()
+        .inspect(|reason| naru_test_needs::skip_checks(&format!("to unpack layers ({reason})")))
         .is_none()
 }
 

@@ -73,7 +73,7 @@ fn handle(request: &Request<Incoming>, shop: &watch::Sender<Shop>) -> (StatusCod
 }
 
 /// Waits until the namespace has this condition with status true and the message `expected`.
-async fn until_told(kubectl: &Kubectl, namespace: &str, condition: &str, expected: &str) {
+async fn until_reported(kubectl: &Kubectl, namespace: &str, condition: &str, expected: &str) {
     let path = format!(
         "jsonpath={{.status.phase}} {{range .status.conditions[?(@.type=='{condition}')]}}{{.status}} {{.reason}}: {{.message}}{{end}}"
     );
@@ -126,10 +126,10 @@ async fn a_namespace_waits_for_its_objects_on_aggregated_servers() {
     kubectl.run(&["delete", "namespace", "fair", "--wait=false"]).ok();
     let remain =
         "SomeResourcesRemain: Some resources are remaining: carts.shop.example.com has 1 resource instances";
-    until_told(&kubectl, "fair", "NamespaceContentRemaining", remain).await;
+    until_reported(&kubectl, "fair", "NamespaceContentRemaining", remain).await;
     let finalizers = "SomeFinalizersRemain: Some content in the namespace has finalizers remaining: \
                       shop.example.com/checkout in 1 resource instances";
-    until_told(&kubectl, "fair", "NamespaceFinalizersRemaining", finalizers).await;
+    until_reported(&kubectl, "fair", "NamespaceFinalizersRemaining", finalizers).await;
     let heard = news.borrow_and_update().heard.clone();
     let carts = format!("{SHOP}/namespaces/fair/carts");
     assert_eq!(heard[0], (CONTROLLER.into(), Method::DELETE, carts.clone()));
@@ -146,7 +146,7 @@ async fn a_namespace_waits_for_its_objects_on_aggregated_servers() {
     kubectl.run(&["delete", "namespace", "closed", "--wait=false"]).ok();
     let undiscovered = "DiscoveryFailed: Discovery failed for some groups, 1 failing: unable to retrieve the complete \
                         list of server APIs: shop.example.com/v1: stale GroupVersion discovery: shop.example.com/v1";
-    until_told(&kubectl, "closed", "NamespaceDeletionDiscoveryFailure", undiscovered).await;
+    until_reported(&kubectl, "closed", "NamespaceDeletionDiscoveryFailure", undiscovered).await;
     kubectl.run(&["delete", "apiservice", "v1.shop.example.com"]).ok();
     until_gone(&kubectl, "closed").await;
 }

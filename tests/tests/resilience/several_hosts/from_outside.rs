@@ -62,8 +62,9 @@ async fn check_taken_ports(client: &Host, one: &Host, other: &Host) {
             eventually(&format!("{name} is told why it has an address of the cluster"), async || {
                 let (events, address) =
                     (kubectl.events(name), addresses(&kubectl, &format!("service/{name}")));
-                let is_told = events.contains(&format!("port {port}/TCP of the nodes belongs to {owner}"));
-                if is_told && address.contains(".128.") { Ok(address) } else { Err(events + &address) }
+                let is_reported =
+                    events.contains(&format!("port {port}/TCP of the nodes belongs to {owner}"));
+                if is_reported && address.contains(".128.") { Ok(address) } else { Err(events + &address) }
             })
             .await;
         responds(one, &format!("{address}:{port}")).await;

@@ -16,12 +16,12 @@ const RECOVERY: Duration = Duration::from_secs(10);
 
 /// Waits until each Service responds to each node.
 async fn services_respond(limit: Duration, kubectl: &Kubectl, nodes: &[Host]) {
-    let of_node = |node: &Host| {
+    let node_services = |node: &Host| {
         [("linux", OF_LINUX), ("wasm", OF_WASM)].map(|(kind, text)| {
             (kubectl.field(&format!("service/{kind}-{}", node.name), ".spec.clusterIP"), text)
         })
     };
-    let services: Vec<_> = nodes.iter().flat_map(of_node).collect();
+    let services: Vec<_> = nodes.iter().flat_map(node_services).collect();
     eventually_within(limit, "every Service responds", async || {
         for (node, (address, text)) in nodes.iter().flat_map(|node| services.iter().map(move |to| (node, to)))
         {

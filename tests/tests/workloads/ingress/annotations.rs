@@ -161,7 +161,7 @@ async fn cors_protocols_and_redirects_apply(fixture: &Fixture<'_>) {
             let request = fixture.request(method.clone(), "cors", "/").header("origin", origin);
             let response = request.header("access-control-request-method", "PUT").send().await.unwrap();
             let allowed =
-                response.headers().get("access-control-allow-origin").map(|of| of.to_str().unwrap());
+                response.headers().get("access-control-allow-origin").map(|value| value.to_str().unwrap());
             assert_eq!((response.status().as_u16(), allowed), (status, is_allowed.then_some(origin)));
         }
     }
@@ -197,13 +197,13 @@ async fn the_default_backend_comes_last_and_is_not_rewritten(fixture: &Fixture<'
 async fn the_status_has_the_address(kubectl: &Kubectl) {
     let path = "jsonpath={.status.loadBalancer.ingress[*].ip}";
     eventually("the Ingress has the address of the Service", async || {
-        let of_service =
+        let service_events =
             kubectl.run(&["get", "service", "ingress-naru", "-n", "kube-system", "-o", path]).ok();
         let own = kubectl.run(&["get", "ingress", "stable", "-o", path]).ok();
-        if !own.is_empty() && own == of_service {
+        if !own.is_empty() && own == service_events {
             Ok(())
         } else {
-            Err(format!("{own:?}, not {of_service:?}"))
+            Err(format!("{own:?}, not {service_events:?}"))
         }
     })
     .await;

@@ -1,5 +1,7 @@
 //! Outgoing wasi:http requests, 0.2 and 0.3. They are sent by the pod's network, or go to a component of the same
 //! application, to a queue, or to the container's static files.
+//!
+//! Specification: <https://github.com/WebAssembly/wasi-http>
 
 mod host_memory;
 mod queues; // `queue.naru.internal`.
@@ -190,10 +192,10 @@ async fn route_counted(
     request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NetworkError> {
     let hold = |bytes: u64| environment.memory.hold(bytes).ok_or(NetworkError::OUT_OF_MEMORY);
-    let of_request = hold(host_memory::weight_of_request(&request))?;
+    let request_memory = hold(host_memory::weight_of_request(&request))?;
     let response = route(environment, depth, request).await?;
-    let of_response = hold(host_memory::weight_of_response(&response))?;
-    Ok(response.map(|body| BodyWith::new(body, (of_request, of_response)).boxed_unsync()))
+    let response_memory = hold(host_memory::weight_of_response(&response))?;
+    Ok(response.map(|body| BodyWith::new(body, (request_memory, response_memory)).boxed_unsync()))
 }
 
 /// Sends a request, if the guest's lists of allowed hosts permit that. Within an application, `NAME.spin.internal` is a

@@ -33,7 +33,7 @@ pub struct Name {
 
 impl Name {
     /// Translates `real`, the socket's local or remote address, for the guest.
-    pub fn told(self, pod: IpAddr, real: SocketAddr) -> SocketAddr {
+    pub fn guest_address(self, pod: IpAddr, real: SocketAddr) -> SocketAddr {
         let is_localhost = real.ip() == Ipv4Addr::LOCALHOST || self.is_localhost && real.ip() == pod;
         let ip = match real.ip() {
             _ if is_localhost && self.is_ipv6 => Ipv6Addr::LOCALHOST.into(),
@@ -71,7 +71,7 @@ mod tests {
     #[track_caller]
     fn check(name: Name, real: &str, expected: &str) {
         let pod = IpAddr::from([127, 5, 0, 9]);
-        assert_eq!(name.told(pod, real.parse().unwrap()).to_string(), expected);
+        assert_eq!(name.guest_address(pod, real.parse().unwrap()).to_string(), expected);
     }
 
     #[test]

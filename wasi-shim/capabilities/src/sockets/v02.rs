@@ -261,8 +261,8 @@ fn bind_as<S: Socket>(
     Ok(())
 }
 
-fn told(name: Name, guest: &Guest, real: IpSocketAddress) -> IpSocketAddress {
-    name.told(guest.environment().network.address(), real.into()).into()
+fn guest_address(name: Name, guest: &Guest, real: IpSocketAddress) -> IpSocketAddress {
+    name.guest_address(guest.environment().network.address(), real.into()).into()
 }
 
 fn of_both_kinds<S: Socket>(linker: &mut LinkerInstance<'_, Guest>, kind: &str) -> wasmtime::Result<()> {
@@ -284,12 +284,12 @@ fn of_both_kinds<S: Socket>(linker: &mut LinkerInstance<'_, Guest>, kind: &str) 
     linker.func_wrap(&method("local-address"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let guest = store.data_mut();
         let (name, real) = (name_of(guest, &socket), S::local(guest, &socket));
-        to_guest(real.map(|real| told(name, guest, real)))
+        to_guest(real.map(|real| guest_address(name, guest, real)))
     })?;
     linker.func_wrap(&method("remote-address"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let guest = store.data_mut();
         let (name, real) = (name_of(guest, &socket), S::remote(guest, &socket));
-        to_guest(real.map(|real| told(name, guest, real)))
+        to_guest(real.map(|real| guest_address(name, guest, real)))
     })?;
     linker.func_wrap(&method("address-family"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let is_ipv6 = is_ipv6(store.data_mut(), &socket)?;
@@ -380,7 +380,7 @@ fn udp(udp: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
             let name = guest.state::<Sockets>().of(Key::Datagrams(stream.rep()));
             let mut received = HostIncomingDatagramStream::receive(&mut guest.sockets(), stream, most);
             for datagram in received.iter_mut().flatten() {
-                datagram.remote_address = told(name, guest, datagram.remote_address);
+                datagram.remote_address = guest_address(name, guest, datagram.remote_address);
             }
             to_guest(received)
         },

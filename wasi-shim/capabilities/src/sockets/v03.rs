@@ -224,13 +224,13 @@ fn bind_source<S: Socket>(guest: &mut Guest, socket: &Resource<S>, remote: Socke
 }
 
 /// Translates an address for the guest.
-fn told<S: Socket>(
+fn guest_address<S: Socket>(
     guest: &mut Guest,
     socket: &Resource<S>,
     real: SocketResult<IpSocketAddress>,
 ) -> HostResult<IpSocketAddress> {
     let (name, pod) = (S::name(guest, socket), guest.environment().network.address());
-    to_guest(real.map(|real| name.told(pod, real.into()).into()))
+    to_guest(real.map(|real| name.guest_address(pod, real.into()).into()))
 }
 
 fn of_both_kinds<S: Socket>(types: &mut LinkerInstance<'_, Guest>, kind: &str) -> wasmtime::Result<()> {
@@ -243,11 +243,11 @@ fn of_both_kinds<S: Socket>(types: &mut LinkerInstance<'_, Guest>, kind: &str) -
     )?;
     types.func_wrap(&method("get-local-address"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let real = S::local(store.data_mut(), &socket);
-        told(store.data_mut(), &socket, real)
+        guest_address(store.data_mut(), &socket, real)
     })?;
     types.func_wrap(&method("get-remote-address"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let real = S::remote(store.data_mut(), &socket);
-        told(store.data_mut(), &socket, real)
+        guest_address(store.data_mut(), &socket, real)
     })?;
     types.func_wrap(&method("get-address-family"), |mut store: Context<'_>, (socket,): (Resource<S>,)| {
         let is_ipv6 = is_ipv6(store.data_mut(), &socket)?;
@@ -417,7 +417,7 @@ fn udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
                     Ok(received) => received,
                     Err(error) => return to_guest(Err(error)),
                 };
-                let (from,) = accessor.with(|mut guest| told(guest.get(), &socket, Ok(from)))?;
+                let (from,) = accessor.with(|mut guest| guest_address(guest.get(), &socket, Ok(from)))?;
                 Ok((from.map(|from| (data, from)),))
             })
         },

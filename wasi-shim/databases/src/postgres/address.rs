@@ -1,4 +1,6 @@
 //! PostgreSQL connection strings.
+//!
+//! Specification: <https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING>
 
 use std::{fmt, net::IpAddr};
 

@@ -1,4 +1,6 @@
 //! `fermyon:spin/postgres` without a version and at 2.0.0, and `spin:postgres/postgres` from 3.0.0 to 4.2.0.
+//!
+//! Specification: <https://github.com/spinframework/spin/tree/main/wit>
 
 use std::sync::Arc;
 

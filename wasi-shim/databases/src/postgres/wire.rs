@@ -1,4 +1,6 @@
 //! Sends and receives the messages of PostgreSQL's protocol.
+//!
+//! Specification: <https://www.postgresql.org/docs/current/protocol.html>
 
 use std::{io, sync::Arc};
 

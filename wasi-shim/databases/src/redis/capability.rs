@@ -1,4 +1,6 @@
 //! `fermyon:spin/redis` without a version and at 2.0.0, and `spin:redis/redis@3.0.0`.
+//!
+//! Specification: <https://github.com/spinframework/spin/tree/main/wit>
 
 use std::sync::Arc;
 

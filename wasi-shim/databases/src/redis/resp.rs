@@ -1,4 +1,6 @@
 //! Version 2 of Redis' wire protocol.
+//!
+//! Specification: <https://redis.io/docs/latest/develop/reference/protocol-spec/>
 
 use std::io::{self, Write as _};
 

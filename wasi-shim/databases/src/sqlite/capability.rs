@@ -1,4 +1,6 @@
 //! `fermyon:spin/sqlite` without a version and at 2.0.0, and `spin:sqlite/sqlite` at 3.0.0 and 3.1.0.
+//!
+//! Specification: <https://github.com/spinframework/spin/tree/main/wit>
 
 use std::{collections::HashMap, sync::Arc};
 

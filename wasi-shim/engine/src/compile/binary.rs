@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn core_modules_and_components_are_told_apart() {
+    fn core_modules_and_components_are_distinguished() {
         assert_eq!(Format::of(b"\0asm\x01\0\0\0").unwrap(), Format::Core);
         assert_eq!(Format::of(b"\0asm\x0d\0\x01\0").unwrap(), Format::Component);
     }

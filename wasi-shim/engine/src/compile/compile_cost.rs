@@ -154,10 +154,10 @@ impl Cost {
                 }
             }
             Payload::End(_) => {
-                let ended = frames.pop()?;
-                self.definitions = self.definitions.max(ended.definitions);
-                if let Some(outer) = frames.last_mut().filter(|_| ended.is_component) {
-                    outer.components.push(ended.definitions);
+                let closed = frames.pop()?;
+                self.definitions = self.definitions.max(closed.definitions);
+                if let Some(outer) = frames.last_mut().filter(|_| closed.is_component) {
+                    outer.components.push(closed.definitions);
                 }
             }
             _ => {}

@@ -17,7 +17,7 @@ pub struct Inspection {
     /// The interfaces that a component imports, or `MODULE::NAME` for each import of a core module.
     pub imports: Vec<String>,
     pub exports: Vec<String>,
-    /// `None` if the imports come so late in the file that only compiling it can tell.
+    /// `None` if the imports come so late in the file that only compiling it can find them.
     pub missing: Option<MissingImports>,
 }
 

@@ -93,7 +93,7 @@ impl Linkers {
         Ok(self.missing_imports(binary)?.unwrap_or_default())
     }
 
-    /// The imports that are not provided. `None` if there are no imports, or if only compiling `binary` can tell.
+    /// The imports that are not provided. `None` if there are no imports, or if only compiling `binary` can find them.
     pub(crate) fn missing_imports(&self, binary: &Binary) -> Result<Option<MissingImports>, LoadError> {
         Compiled::head(self.core.engine(), binary)?.map(|head| Ok(self.link_imports(&head)?.1)).transpose()
     }

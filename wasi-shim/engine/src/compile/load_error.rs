@@ -17,7 +17,7 @@ pub enum LoadError {
     /// One instance would take too much of the instance pool, or compiling would take too much time and memory.
     #[error("the WebAssembly file is too large to run here: {0}")]
     TooLarge(String),
-    /// Compiling was ended at a limit, such as `300 MiB of memory`.
+    /// Compiling was stopped at a limit, such as `300 MiB of memory`.
     #[error("compiling the WebAssembly file takes more than {0}, which is the limit for a file of its size")]
     CompilerLimit(String),
     /// Not the file's fault, as far as is known.

@@ -37,8 +37,8 @@ pub struct Egress {
     network: Arc<dyn PodNetwork>,
     host: Arc<dyn PodHost>,
     open_files: Arc<OpenFiles>,
-    of_pod: Option<AllowedHosts>,
-    of_component: Option<AllowedHosts>,
+    pod_hosts: Option<AllowedHosts>,
+    component_hosts: Option<AllowedHosts>,
     /// Addresses with the names that guests looked up to get them, the latest first. Sockets connect by address.
     resolved: Mutex<VecDeque<(IpAddr, String)>>,
 }
@@ -54,16 +54,20 @@ impl Egress {
         network: Arc<dyn PodNetwork>,
         host: Arc<dyn PodHost>,
         open_files: Arc<OpenFiles>,
-        of_pod: Option<AllowedHosts>,
+        pod_hosts: Option<AllowedHosts>,
     ) -> Self {
-        Self { network, host, open_files, of_pod, of_component: None, resolved: Mutex::default() }
+        Self { network, host, open_files, pod_hosts, component_hosts: None, resolved: Mutex::default() }
     }
 
     /// The same access, also limited by a component's list.
-    pub(crate) fn narrowed(&self, of_component: AllowedHosts) -> Self {
-        let of_pod =
-            Self::new(self.network.clone(), self.host.clone(), self.open_files.clone(), self.of_pod.clone());
-        Self { of_component: Some(of_component), ..of_pod }
+    pub(crate) fn narrowed(&self, component_hosts: AllowedHosts) -> Self {
+        let pod_egress = Self::new(
+            self.network.clone(),
+            self.host.clone(),
+            self.open_files.clone(),
+            self.pod_hosts.clone(),
+        );
+        Self { component_hosts: Some(component_hosts), ..pod_egress }
     }
 
     /// Checks a destination against the lists. Call it before each use of a pooled connection.
@@ -101,7 +105,7 @@ impl Egress {
         let is_allowed = |list: &AllowedHosts| {
             if sibling.is_some() { list.allows(scheme, host, port) } else { list.allows_self() }
         };
-        if self.of_component.as_ref().is_none_or(is_allowed) {
+        if self.component_hosts.as_ref().is_none_or(is_allowed) {
             return Ok(());
         }
         Err(self.deny(format!("{scheme}://{host}"), COMPONENT_LIST))
@@ -109,7 +113,7 @@ impl Egress {
 
     /// Resolves a name for a guest's sockets.
     pub async fn resolve(&self, name: &str) -> Result<Vec<IpAddr>, NetworkError> {
-        if parse_address(name).is_some() || self.of_pod.is_none() && self.of_component.is_none() {
+        if parse_address(name).is_some() || self.pod_hosts.is_none() && self.component_hosts.is_none() {
             return self.addresses(name).await;
         }
         self.require(|list| list.allows_lookup(name), || name.to_owned())?;
@@ -200,7 +204,7 @@ impl Egress {
         is_allowed: impl Fn(&AllowedHosts) -> bool,
         destination: impl FnOnce() -> String,
     ) -> Result<(), NetworkError> {
-        let lists = [(&self.of_component, COMPONENT_LIST), (&self.of_pod, POD_LIST)];
+        let lists = [(&self.component_hosts, COMPONENT_LIST), (&self.pod_hosts, POD_LIST)];
         let denying = lists.into_iter().find(|(list, _)| !list.as_ref().is_none_or(&is_allowed));
         denying.map_or(Ok(()), |(_, name)| Err(self.deny(destination(), name)))
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use naru_records::Failure;
+use naru_records::RequestFailure;
 use wasmtime::{Error, Trap, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
@@ -53,7 +53,7 @@ impl Termination {
 }
 
 /// The error of a guest's call, for the record of its request.
-pub fn failure_of(error: &Error) -> Failure {
+pub fn failure_of(error: &Error) -> RequestFailure {
     let cause = match error.downcast_ref::<Trap>() {
         Some(Trap::UnreachableCodeReached) => "unreachable",
         Some(Trap::StackOverflow) => "stack_overflow",
@@ -71,7 +71,7 @@ pub fn failure_of(error: &Error) -> Failure {
     let backtrace = error.downcast_ref::<WasmBacktrace>().map(ToString::to_string).unwrap_or_default();
     // The first line is a heading.
     let frames = backtrace.split_once('\n').map_or("", |(_, frames)| frames.trim_end());
-    Failure::new(cause, &error.root_cause().to_string(), frames)
+    RequestFailure::new(cause, &error.root_cause().to_string(), frames)
 }
 
 /// Formats an error with its cause first, because status messages are often truncated after a few lines.

@@ -158,7 +158,7 @@ pub struct CpuAccount {
     long_in_a_row: AtomicU32,
     /// The [`Moment`] until which the container's last long request is recent. 0 if it had none.
     long_until: AtomicU64,
-    of_namespace: Arc<LongRequests>,
+    namespace_long_requests: Arc<LongRequests>,
     throttle: Mutex<Throttle>,
 }
 
@@ -186,7 +186,7 @@ impl CpuAccount {
         let now = Instant::now();
         let account = Self {
             id: cpu.containers.fetch_add(1, Relaxed),
-            of_namespace: cpu.long_requests.get_or_insert_with(namespace, LongRequests::default),
+            namespace_long_requests: cpu.long_requests.get_or_insert_with(namespace, LongRequests::default),
             cpu,
             shares: AtomicU64::new(shares),
             quota_nanos: AtomicU64::new(0),
@@ -235,7 +235,7 @@ impl CpuAccount {
         let now = Moment::now();
         self.long_in_a_row.fetch_add(1, Relaxed);
         self.long_until.store(now.0 + long_requests::MEMORY, Relaxed);
-        self.of_namespace.record(now, event_loops::count());
+        self.namespace_long_requests.record(now, event_loops::count());
     }
 
     /// Whether the container's next request starts on the guest threads.
@@ -247,7 +247,7 @@ impl CpuAccount {
         let now = Moment::now();
         self.long_in_a_row.load(Relaxed) >= LONG_IN_A_ROW
             || now.0 < long_until
-                && self.of_namespace.is_over_rate(now)
+                && self.namespace_long_requests.is_over_rate(now)
                 && self.cpu.long_requests.has_several()
     }
 

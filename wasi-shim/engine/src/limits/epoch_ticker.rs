@@ -34,7 +34,7 @@ pub struct EpochTicker {
     /// The number of running guests, by event loop.
     running: [Count; 8],
     asleep: AtomicBool,
-    ended: AtomicBool,
+    is_stopped: AtomicBool,
     thread: OnceLock<Thread>,
 }
 
@@ -79,7 +79,7 @@ impl EpochTicker {
 
     /// Stops the thread.
     pub fn stop(&self) {
-        self.ended.store(true, SeqCst);
+        self.is_stopped.store(true, SeqCst);
         self.wake();
     }
 
@@ -91,7 +91,7 @@ impl EpochTicker {
 
     fn run(&self) {
         let mut idle = 0;
-        while !self.ended.load(SeqCst) {
+        while !self.is_stopped.load(SeqCst) {
             thread::sleep(TICK);
             for engine in &*self.engines.lock() {
                 engine.increment_epoch();
@@ -108,7 +108,7 @@ impl EpochTicker {
     /// `asleep` was set.
     fn sleep_until_needed(&self) {
         self.asleep.store(true, SeqCst);
-        while !self.is_needed() && !self.ended.load(SeqCst) {
+        while !self.is_needed() && !self.is_stopped.load(SeqCst) {
             thread::park();
         }
         self.asleep.store(false, SeqCst);

@@ -197,14 +197,14 @@ mod tests {
                 *slice += 1;
                 computed[*guest] += 1;
                 outcome.computed[guests[*guest].container] += 1;
-                let ended = computed[*guest] == guests[*guest].computes;
-                if ended {
+                let is_finished = computed[*guest] == guests[*guest].computes;
+                if is_finished {
                     outcome.took[*guest] = Some(now + 1 - guests[*guest].comes_at);
                 }
-                let goes_on = !ended && *slice < SLICE;
+                let goes_on = !is_finished && *slice < SLICE;
                 if !goes_on {
                     queue.charge(weight(*guest), *slice * MILLI);
-                    if !ended {
+                    if !is_finished {
                         queue.push(weight(*guest), computed[*guest] * MILLI, *guest);
                     }
                     queue.release_slot();

@@ -48,15 +48,15 @@ pub struct PoolShares(Mutex<Vec<PoolShare>>);
 /// A container's share of one pool, in slots.
 #[derive(Clone)]
 pub struct PoolShare {
-    of_container: Arc<Semaphore>,
-    of_namespace: Share,
+    container_slots: Arc<Semaphore>,
+    namespace_slots: Share,
     pool: Pool,
 }
 
 /// Permission to create one instance. Returned when dropped.
 pub struct InstancePermit {
-    _of_container: Option<OwnedSemaphorePermit>,
-    _of_namespace: Permit,
+    _container_slots: Option<OwnedSemaphorePermit>,
+    _namespace_slots: Permit,
 }
 
 /// Why a request got no instance.
@@ -79,12 +79,12 @@ pub enum NoInstance {
 impl PoolShares {
     pub fn of(&self, pool: &InstancePool, namespace: &str) -> PoolShare {
         let mut shares = self.0.lock();
-        if let Some(share) = shares.iter().find(|share| share.of_namespace.is_of(&pool.shared)) {
+        if let Some(share) = shares.iter().find(|share| share.namespace_slots.is_of(&pool.shared)) {
             return share.clone();
         }
         let share = PoolShare {
-            of_container: Arc::new(Semaphore::new(pool.share() as usize)),
-            of_namespace: pool.shared.share(namespace),
+            container_slots: Arc::new(Semaphore::new(pool.share() as usize)),
+            namespace_slots: pool.shared.share(namespace),
             pool: pool.shared.clone(),
         };
         shares.push(share.clone());
@@ -95,20 +95,20 @@ impl PoolShares {
 impl PoolShare {
     /// Whether an idle instance may keep its slots: no request waits for them, and half of the pool is free.
     pub fn has_spare(&self, slots: u32) -> bool {
-        self.of_container.available_permits() >= slots as usize
+        self.container_slots.available_permits() >= slots as usize
             && self.pool.free() >= self.pool.capacity() / 2
     }
 
     /// Whether a request of any container waits for the pool.
     pub fn is_contended(&self) -> bool {
-        self.of_namespace.is_contended()
+        self.namespace_slots.is_contended()
     }
 
     /// Returns a permit if an instance is free.
     pub fn try_permit(&self, slots: u32) -> Option<InstancePermit> {
         Some(InstancePermit {
-            _of_container: Some(self.of_container.clone().try_acquire_many_owned(slots).ok()?),
-            _of_namespace: self.of_namespace.try_take(slots.into()).ok()?,
+            _container_slots: Some(self.container_slots.clone().try_acquire_many_owned(slots).ok()?),
+            _namespace_slots: self.namespace_slots.try_take(slots.into()).ok()?,
         })
     }
 
@@ -118,9 +118,10 @@ impl PoolShare {
     /// No instance became free in time.
     pub async fn permit(&self, slots: u32) -> Result<InstancePermit, NoInstance> {
         let deadline = Instant::now() + TIMEOUT;
-        let of_container = timeout_at(deadline, self.of_container.clone().acquire_many_owned(slots)).await;
-        let of_container = of_container.ok().and_then(Result::ok).ok_or(NoInstance::ShareInUse)?;
-        self.take_from_namespace(Some(of_container), slots, deadline).await
+        let container_slots =
+            timeout_at(deadline, self.container_slots.clone().acquire_many_owned(slots)).await;
+        let container_slots = container_slots.ok().and_then(Result::ok).ok_or(NoInstance::ShareInUse)?;
+        self.take_from_namespace(Some(container_slots), slots, deadline).await
     }
 
     /// As [`Self::permit`], but within the namespace's share only: for a call whose callers may have all of the container's.
@@ -130,14 +131,14 @@ impl PoolShare {
 
     async fn take_from_namespace(
         &self,
-        of_container: Option<OwnedSemaphorePermit>,
+        container_slots: Option<OwnedSemaphorePermit>,
         slots: u32,
         deadline: Instant,
     ) -> Result<InstancePermit, NoInstance> {
         // Boxed, so that the future of a request that does not wait stays small.
-        match Box::pin(timeout_at(deadline, self.of_namespace.take(slots.into()))).await {
-            Ok(of_namespace) => {
-                Ok(InstancePermit { _of_container: of_container, _of_namespace: of_namespace })
+        match Box::pin(timeout_at(deadline, self.namespace_slots.take(slots.into()))).await {
+            Ok(namespace_slots) => {
+                Ok(InstancePermit { _container_slots: container_slots, _namespace_slots: namespace_slots })
             }
             Err(_) if self.pool.free() < u64::from(slots) => Err(NoInstance::PoolInUse),
             Err(_) => Err(NoInstance::NamespaceShareInUse),

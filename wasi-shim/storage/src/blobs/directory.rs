@@ -48,7 +48,7 @@ type NameOf = fn(&fs::DirEntry) -> Option<String>;
 pub struct DirectoryBackend {
     root: Arc<File>,
     threads: Arc<Semaphore>,
-    of_namespace: Share,
+    namespace_threads: Share,
 }
 
 /// A name in [`UPLOADS`]. Its file is removed on drop, unless it has become an object.
@@ -70,7 +70,7 @@ impl DirectoryBackend {
         Ok(Self {
             root: Arc::new(root),
             threads: Arc::new(Semaphore::new(MAX_THREADS)),
-            of_namespace: THREADS.share(namespace),
+            namespace_threads: THREADS.share(namespace),
         })
     }
 
@@ -121,9 +121,9 @@ impl DirectoryBackend {
 
     /// A task waits for the thread, because a guest can stop polling a stream, whose permit would then go unused.
     fn spawn(&self, work: Box<dyn FnOnce(&File) + Send>) -> AbortOnDropHandle<()> {
-        let Self { root, threads, of_namespace } = self.clone();
+        let Self { root, threads, namespace_threads } = self.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let permit = (threads.acquire_owned().await, of_namespace.take(1).await);
+            let permit = (threads.acquire_owned().await, namespace_threads.take(1).await);
             spawn_blocking(move || {
                 work(&root);
                 drop(permit);

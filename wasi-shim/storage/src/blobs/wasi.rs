@@ -1,4 +1,6 @@
 //! `wasi:blobstore@0.2.0-draft`.
+//!
+//! Specification: <https://github.com/WebAssembly/wasi-blobstore>
 
 use std::sync::Arc;
 
@@ -135,7 +137,7 @@ async fn finish(guest: &mut Guest, (value,): (Resource<Upload>,)) -> BlobResult<
 }
 
 /// Discards the value, as the interface specifies. But some guests, such as wasmCloud's example `blobby`, never call
-/// `finish`, and expect this to write the object. Only a trap can tell them of a failure.
+/// `finish`, and expect this to write the object. Only a trap can notify them of a failure.
 async fn drop_outgoing_value(guest: &mut Guest, value: Resource<Upload>) -> wasmtime::Result<()> {
     let upload = guest.table().delete(value)?;
     if upload.is_named_and_written() && !guest.has_import(TYPES, FINISH) {

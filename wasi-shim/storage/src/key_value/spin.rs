@@ -1,4 +1,6 @@
 //! `fermyon:spin/key-value@2.0.0`.
+//!
+//! Specification: <https://github.com/spinframework/spin/tree/main/wit>
 
 use naru_wasm_engine::Guest;
 use wasmtime::component::{ComponentType, Lift, Linker, Lower, Resource};

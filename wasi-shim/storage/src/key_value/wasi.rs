@@ -1,4 +1,6 @@
 //! `wasi:keyvalue` at `0.2.0-draft` and `0.2.0-draft2`.
+//!
+//! Specification: <https://github.com/WebAssembly/wasi-keyvalue>
 
 use std::sync::Arc;
 

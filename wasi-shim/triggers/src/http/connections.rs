@@ -58,7 +58,7 @@ impl Connections {
         self.accepted.token()
     }
 
-    /// The token that tells a new connection to close.
+    /// The token that signals a new connection to close.
     pub fn closing(&self) -> CancellationToken {
         self.state.lock().closing.child_token()
     }
@@ -68,7 +68,7 @@ impl Connections {
         self.state.lock().idle_time
     }
 
-    /// Tells all connections to close, and new ones until [`Self::keep_new`].
+    /// Signals all connections to close, and new ones until [`Self::keep_new`].
     pub fn close_all(&self, idle_time: Duration) {
         let mut state = self.state.lock();
         state.idle_time = idle_time;

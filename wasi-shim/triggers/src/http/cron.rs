@@ -1,4 +1,6 @@
 //! `fermyon:spin-cron@2.0.0`. The cluster keeps the time, and each tick arrives as the delivery of a Queue.
+//!
+//! Specification: <https://github.com/spinframework/spin-trigger-cron>
 
 use std::time::SystemTime;
 

@@ -8,8 +8,8 @@ use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpC
 
 /// The authority of a request. HTTP/1.1 has it in a header that guests cannot see.
 pub fn authority<B>(request: &Request<B>) -> Option<Authority> {
-    let of_header = || Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok();
-    request.uri().authority().cloned().or_else(of_header)
+    let from_header = || Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok();
+    request.uri().authority().cloned().or_else(from_header)
 }
 
 /// Whether a request has a valid authority. Guests join it with the path to a URL, so with a slash in it, or without one,

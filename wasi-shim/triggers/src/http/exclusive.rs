@@ -117,9 +117,9 @@ async fn call(
     }
     let mut http = exchange::view(lease.store.data_mut());
     let request = http.new_incoming_request(Scheme::Http, request.map(exchange::into_guest))?;
-    let (of_guest, report) = (respond.clone(), report.clone());
+    let (guest_respond, report) = (respond.clone(), report.clone());
     let out = http.new_response_outparam_from_callback(move |response| {
-        send(&of_guest, response.unwrap_or_else(|code| report.fail(&RequestError::ErrorCode(&code))));
+        send(&guest_respond, response.unwrap_or_else(|code| report.fail(&RequestError::ErrorCode(&code))));
     })?;
     lease.call::<_, ()>(kind, (request, out)).await?;
     // The guest may have kept the `response-outparam`. The client would then wait as long as the instance exists.

@@ -13,7 +13,9 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header::RETRY_AFTER};
 use http_body_util::combinators::UnsyncBoxBody;
-use naru_records::{Arrival, Failure, Recording, TraceContext, TraceId, failure_line, failure_response};
+use naru_records::{
+    Arrival, Recording, RequestFailure, TraceContext, TraceId, failure_line, failure_response,
+};
 use naru_wasm_engine::{MemoryShortage, NoInstance, OutOfMemory, failure_of};
 
 use super::{client::Client, exchange::full};
@@ -136,22 +138,24 @@ impl RequestError<'_> {
         }
     }
 
-    fn for_record(&self) -> Option<Failure> {
+    fn for_record(&self) -> Option<RequestFailure> {
         Some(match *self {
             Self::Refused(..) => return None,
-            Self::NoInstance(error) => Failure::new("overloaded", &error.to_string(), ""),
-            Self::ErrorCode(code) => Failure::new("guest_error", &format!("the guest failed: {code:?}"), ""),
+            Self::NoInstance(error) => RequestFailure::new("overloaded", &error.to_string(), ""),
+            Self::ErrorCode(code) => {
+                RequestFailure::new("guest_error", &format!("the guest failed: {code:?}"), "")
+            }
             Self::Terminated(error) if error.is::<TimedOut>() || error.is::<OutOfTime>() => {
-                Failure { cause: "timeout", ..failure_of(error) }
+                RequestFailure { cause: "timeout", ..failure_of(error) }
             }
             Self::Terminated(error) => failure_of(error),
             Self::SharedInstance(error) => {
-                let Failure { message, backtrace, .. } = failure_of(error);
+                let RequestFailure { message, backtrace, .. } = failure_of(error);
                 let message =
                     format!("one of the requests that shared the instance has terminated it: {message}");
-                Failure::new("shared_instance", &message, &backtrace)
+                RequestFailure::new("shared_instance", &message, &backtrace)
             }
-            Self::Killed => Failure::new("killed", "the container was stopped", ""),
+            Self::Killed => RequestFailure::new("killed", "the container was stopped", ""),
         })
     }
 }

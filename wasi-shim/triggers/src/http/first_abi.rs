@@ -1,4 +1,6 @@
 //! `fermyon:spin/inbound-http`. It has no streams, so both bodies count as the container's memory.
+//!
+//! Specification: <https://github.com/spinframework/spin/tree/main/wit>
 
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;

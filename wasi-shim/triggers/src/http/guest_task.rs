@@ -23,7 +23,7 @@ pub struct GuestTask {
 
 enum GuestTaskState {
     Inline(Guest),
-    /// The guest has a task of its own. Dropping the sender tells it that nobody reads the response any more.
+    /// The guest has a task of its own. Dropping the sender notifies it that nobody reads the response any more.
     Detached {
         _reader: oneshot::Sender<Infallible>,
     },

@@ -1,4 +1,6 @@
 //! The routes of a Spin application, and the `spin-*` headers that tell a component how its request matched.
+//!
+//! Specification: <https://spinframework.dev/v3/http-trigger>
 
 use std::{
     collections::BTreeMap,

@@ -25,7 +25,7 @@ use naru_data_client::{
 
 use crate::changes::Changes;
 
-pub use types::{Access, BeginRequest, CommitRequest, Effect, Failure, Position, Snapshot, Ticket};
+pub use types::{Access, BeginRequest, CommitRequest, Effect, Position, Snapshot, Ticket, TransactionError};
 
 pub const TICK: Duration = Duration::from_millis(100);
 /// The interval at which an active holder renews the lock. Commits do not count: a new leader may have given the lock to another
@@ -151,7 +151,7 @@ impl Protocol {
     /// A writer ends its turn with these changes, which may be empty.
     pub fn submit(&mut self, ticket: Ticket, changes: Changes) {
         let Some(Turn { request, .. }) = self.turn.take_if(|turn| turn.ticket == ticket) else {
-            self.effects.push(Effect::Settle(ticket, Err(Failure::Refused)));
+            self.effects.push(Effect::Settle(ticket, Err(TransactionError::Refused)));
             return;
         };
         let is_pipelined = !self.batches.is_empty();
@@ -191,10 +191,10 @@ impl Protocol {
             // The holder's id stays, and with it the place in the queue.
             Err(Error::Conflict(_)) if is_for_writers => {
                 self.lock = None;
-                self.fail_batches(&Failure::Refused);
+                self.fail_batches(&TransactionError::Refused);
             }
             Err(error) if is_for_writers => {
-                self.fail_batches(&Failure::Store(error.clone()));
+                self.fail_batches(&TransactionError::Store(error.clone()));
                 fail_waiters(&mut self.writers, &mut self.effects, request.number, &error, now);
                 self.unlock();
             }
@@ -275,7 +275,7 @@ impl Protocol {
         while self.batches.front().is_some_and(|batch| batch.changes.is_empty() && batch.request <= verified)
         {
             if self.head != self.base {
-                return self.fail_batches(&Failure::Refused);
+                return self.fail_batches(&TransactionError::Refused);
             }
             let tickets = self.batches.pop_front().into_iter().flat_map(|batch| batch.tickets);
             self.effects.extend(tickets.map(|ticket| Effect::Settle(ticket, Ok(()))));
@@ -308,7 +308,7 @@ impl Protocol {
         }
         self.writers.retain(|writer| {
             if now >= writer.deadline {
-                self.effects.push(Effect::Grant(writer.ticket, Err(Failure::Busy)));
+                self.effects.push(Effect::Grant(writer.ticket, Err(TransactionError::Busy)));
             }
             now < writer.deadline
         });
@@ -361,25 +361,29 @@ impl Protocol {
             Error::Unavailable(_) | Error::Unauthorized(_) => Some(error.clone()),
             _ => None,
         };
-        let failure =
-            if matches!(error, Error::Conflict(_)) { Failure::Refused } else { Failure::Store(error) };
+        let failure = if matches!(error, Error::Conflict(_)) {
+            TransactionError::Refused
+        } else {
+            TransactionError::Store(error)
+        };
         for (index, &ticket) in batch.tickets.iter().enumerate() {
             // A transaction that fits into the quota must not fail for being merged with one that does not.
-            let failure = if index == 0 || outage.is_some() { failure.clone() } else { Failure::Refused };
+            let failure =
+                if index == 0 || outage.is_some() { failure.clone() } else { TransactionError::Refused };
             self.effects.push(Effect::Settle(ticket, Err(failure)));
         }
         if let Some(error) = &outage {
             fail_waiters(&mut self.writers, &mut self.effects, number, error, now);
         }
         self.turn = None;
-        self.fail_batches(&outage.map_or(Failure::Refused, Failure::Store));
+        self.fail_batches(&outage.map_or(TransactionError::Refused, TransactionError::Store));
         if self.lock.is_some() {
             self.unlock();
         }
     }
 
     /// None of the batches may be in flight. The turn's transaction has built on them, and will be refused.
-    fn fail_batches(&mut self, failure: &Failure) {
+    fn fail_batches(&mut self, failure: &TransactionError) {
         if !self.batches.is_empty() {
             self.turn = None;
         }
@@ -419,6 +423,6 @@ fn fail_waiters(
     while let Some(waiter) =
         waiters.pop_front_if(|waiter| waiter.request <= number || now >= waiter.arrived + SHARED_FAILURE)
     {
-        effects.push(Effect::Grant(waiter.ticket, Err(Failure::Store(error.clone()))));
+        effects.push(Effect::Grant(waiter.ticket, Err(TransactionError::Store(error.clone()))));
     }
 }

@@ -25,12 +25,12 @@ fn down() -> Error {
     Error::Unavailable("down".into())
 }
 
-fn reason(failure: &Failure) -> &'static str {
+fn reason(failure: &TransactionError) -> &'static str {
     match failure {
-        Failure::Busy => "busy",
-        Failure::Refused => "refused",
-        Failure::Store(Error::OutcomeUnknown) => "unknown",
-        Failure::Store(_) => "failed",
+        TransactionError::Busy => "busy",
+        TransactionError::Refused => "refused",
+        TransactionError::Store(Error::OutcomeUnknown) => "unknown",
+        TransactionError::Store(_) => "failed",
     }
 }
 

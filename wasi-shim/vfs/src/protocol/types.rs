@@ -42,7 +42,7 @@ pub struct Snapshot {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Failure {
+pub enum TransactionError {
     /// The turn did not come in time.
     Busy,
     /// The transaction is not committed and never will be, and may succeed if it begins again.
@@ -77,9 +77,9 @@ pub enum Effect {
     Commit(CommitRequest),
     Unlock(Id),
     /// The reply to `Protocol::arrive`.
-    Grant(Ticket, Result<Snapshot, Failure>),
+    Grant(Ticket, Result<Snapshot, TransactionError>),
     /// The reply to `Protocol::submit`.
-    Settle(Ticket, Result<(), Failure>),
+    Settle(Ticket, Result<(), TransactionError>),
     /// `Protocol::ticked` is due after `TICK`.
     Tick,
 }
@@ -90,12 +90,12 @@ impl Snapshot {
     }
 }
 
-impl From<Failure> for VfsError {
-    fn from(failure: Failure) -> Self {
+impl From<TransactionError> for VfsError {
+    fn from(failure: TransactionError) -> Self {
         match failure {
-            Failure::Busy => Self::Busy,
-            Failure::Refused => Self::Refused,
-            Failure::Store(error) => Self::Store(error),
+            TransactionError::Busy => Self::Busy,
+            TransactionError::Refused => Self::Refused,
+            TransactionError::Store(error) => Self::Store(error),
         }
     }
 }

@@ -71,8 +71,8 @@ pub struct InjectedFault {
 impl Fault {
     /// Whether the gateway of the host with the fault goes on serving.
     pub fn spares_gateway(self) -> bool {
-        let of_runtime = matches!(self, Self::Kill(Process::Runtime) | Self::Freeze(Process::Runtime));
-        !of_runtime && !matches!(self, Self::PowerLoss | Self::QuickReboot | Self::Partition { .. })
+        let affects_runtime = matches!(self, Self::Kill(Process::Runtime) | Self::Freeze(Process::Runtime));
+        !affects_runtime && !matches!(self, Self::PowerLoss | Self::QuickReboot | Self::Partition { .. })
     }
 
     pub fn fails_no_stateless_request(self) -> bool {

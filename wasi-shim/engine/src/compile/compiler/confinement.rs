@@ -64,7 +64,7 @@ pub fn enter(limits: &ProcessLimits, has_seccomp: bool) -> io::Result<()> {
     // This fails if the runtime's own priority is lower already.
     let _ = setpriority_process(None, limits.niceness);
     lower(Resource::Data, limits.memory_bytes, limits.memory_bytes)?;
-    // SIGXCPU at the soft limit tells the runtime why the process has ended.
+    // SIGXCPU at the soft limit shows the runtime why the process has exited.
     lower(Resource::Cpu, limits.cpu_seconds, limits.cpu_seconds + 2)?;
     drop_root()?;
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;

@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 use wasmtime::CacheStore as _;
 
 use self::{
-    protocol::{Channel, Job, ProcessLimits, Refusal, Tag, Task},
+    protocol::{Channel, Job, JobError, ProcessLimits, Tag, Task},
     queue::{CompileQueue, Lane},
 };
 use super::{
@@ -156,7 +156,7 @@ impl Compiler {
         channel: &mut Channel,
         job: &Job,
         wasm: &[u8],
-    ) -> io::Result<Result<Vec<u8>, Refusal>> {
+    ) -> io::Result<Result<Vec<u8>, JobError>> {
         channel.send(Tag::Job, &[&serde_json::to_vec(job)?])?;
         channel.send(Tag::Wasm, &[wasm])?;
         let shares_functions = matches!(job.task, Task::Compile { shares_functions: true, .. });
@@ -177,7 +177,7 @@ impl Compiler {
                     }
                 }
                 (Tag::Output, bytes) => return Ok(Ok(bytes)),
-                (Tag::Refusal, json) => return Ok(Err(Refusal::parse(&json)?)),
+                (Tag::JobError, json) => return Ok(Err(JobError::parse(&json)?)),
                 (tag, _) => return Err(io::Error::other(format!("it has sent an unexpected {tag:?}"))),
             }
         }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_says_how_a_compiler_has_ended() {
+    fn the_error_says_how_a_compiler_has_exited() {
         assert!(error_of("ulimit -c 0; kill -XCPU $$").contains("more than 30 s of CPU time"));
         assert!(error_of("echo no luck >&2; exit 3").ends_with("exit status: 3 no luck"));
     }

@@ -12,7 +12,7 @@ use wasmtime::CacheStore;
 
 use super::{
     confinement,
-    protocol::{Channel, Job, ProcessLimits, Refusal, Tag, Task},
+    protocol::{Channel, Job, JobError, ProcessLimits, Tag, Task},
 };
 use crate::compile::{
     binary::Binary, compile_cost, compiled::Compiled, engine_config, engine_kind::EngineKind,
@@ -48,7 +48,7 @@ pub fn serve(
     let mut channel = runtime.0.lock();
     match result {
         Ok(output) => channel.send(Tag::Output, &[&output]),
-        Err(error) => channel.send(Tag::Refusal, &[&serde_json::to_vec(&Refusal::from(error))?]),
+        Err(error) => channel.send(Tag::JobError, &[&serde_json::to_vec(&JobError::from(error))?]),
     }
 }
 

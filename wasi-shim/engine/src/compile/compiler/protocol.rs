@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::compile::{engine_config::Target, load_error::LoadError};
 
-/// The most characters of each text in a [`Refusal`].
+/// The most characters of each text in a [`JobError`].
 const MAX_TEXT: usize = 2000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,12 +29,12 @@ pub enum Tag {
     PutFunction,
     /// From the compiler, last: the component, the machine code, or the response for a manifest.
     Output,
-    /// From the compiler, last: a [`Refusal`] in JSON.
-    Refusal,
+    /// From the compiler, last: a [`JobError`] in JSON.
+    JobError,
 }
 
 const TAGS: [Tag; 7] =
-    [Tag::Job, Tag::Wasm, Tag::GetFunction, Tag::Function, Tag::PutFunction, Tag::Output, Tag::Refusal];
+    [Tag::Job, Tag::Wasm, Tag::GetFunction, Tag::Function, Tag::PutFunction, Tag::Output, Tag::JobError];
 
 #[derive(Serialize, Deserialize)]
 pub struct Job {
@@ -63,7 +63,7 @@ pub struct ProcessLimits {
 
 /// The kinds of [`LoadError`] that a compiler finds.
 #[derive(Serialize, Deserialize)]
-pub enum Refusal {
+pub enum JobError {
     Invalid(String),
     Unlinkable { import: String, reason: String },
     NothingToRun { is_module: bool },
@@ -71,13 +71,13 @@ pub enum Refusal {
     CompilerLimit(String),
 }
 
-impl Refusal {
+impl JobError {
     pub fn parse(json: &[u8]) -> io::Result<Self> {
         serde_json::from_slice(json).map_err(|_| malformed())
     }
 }
 
-impl From<LoadError> for Refusal {
+impl From<LoadError> for JobError {
     fn from(error: LoadError) -> Self {
         match error {
             LoadError::Invalid(text) => Self::Invalid(text),
@@ -90,19 +90,19 @@ impl From<LoadError> for Refusal {
     }
 }
 
-impl From<Refusal> for LoadError {
-    fn from(refusal: Refusal) -> Self {
+impl From<JobError> for LoadError {
+    fn from(error: JobError) -> Self {
         let short = |text: String| format!("{text:.MAX_TEXT$}");
-        match refusal {
-            Refusal::Invalid(text) => Self::Invalid(short(text)),
-            Refusal::Unlinkable { import, reason } => {
+        match error {
+            JobError::Invalid(text) => Self::Invalid(short(text)),
+            JobError::Unlinkable { import, reason } => {
                 Self::Unlinkable { import: short(import), reason: short(reason) }
             }
-            Refusal::NothingToRun { is_module } => {
+            JobError::NothingToRun { is_module } => {
                 Self::NothingToRun(if is_module { "module" } else { "component" })
             }
-            Refusal::TooLarge(text) => Self::TooLarge(short(text)),
-            Refusal::CompilerLimit(text) => Self::CompilerLimit(short(text)),
+            JobError::TooLarge(text) => Self::TooLarge(short(text)),
+            JobError::CompilerLimit(text) => Self::CompilerLimit(short(text)),
         }
     }
 }

@@ -37,7 +37,7 @@ pub struct ManifestReader {
     compiler: Arc<Compiler>,
     cancelled: CancellationToken,
     _permit: OwnedSemaphorePermit,
-    _of_namespace: OwnedMutexGuard<()>,
+    _namespace_turn: OwnedMutexGuard<()>,
 }
 
 impl Default for ManifestQueue {
@@ -49,11 +49,11 @@ impl Default for ManifestQueue {
 impl ManifestQueue {
     /// Waits for the turn of `namespace`. Dropping the guard makes all reads fail within a second.
     pub async fn wait(&self, compiler: Arc<Compiler>, namespace: &str) -> (ManifestReader, DropGuard) {
-        let of_namespace = self.namespaces.get_or_insert_with(namespace, Mutex::default).lock_owned().await;
+        let namespace_turn = self.namespaces.get_or_insert_with(namespace, Mutex::default).lock_owned().await;
         let permit = self.permits.clone().acquire_owned().await.expect("never closed");
         let cancelled = CancellationToken::new();
         let guard = cancelled.clone().drop_guard();
-        (ManifestReader { compiler, cancelled, _permit: permit, _of_namespace: of_namespace }, guard)
+        (ManifestReader { compiler, cancelled, _permit: permit, _namespace_turn: namespace_turn }, guard)
     }
 }
 
@@ -101,12 +101,12 @@ mod tests {
         let first = wait("a").await;
         let mut second = pin!(wait("a"));
         assert!(poll!(&mut second).is_pending());
-        let _of_b = wait("b").now_or_never().expect("the second manifest of a takes no permit");
-        let mut of_c = pin!(wait("c"));
-        assert!(poll!(&mut of_c).is_pending());
+        let _turn_b = wait("b").now_or_never().expect("the second manifest of a takes no permit");
+        let mut turn_c = pin!(wait("c"));
+        assert!(poll!(&mut turn_c).is_pending());
         drop(first);
         assert!(poll!(&mut second).is_pending());
-        drop(of_c.await);
+        drop(turn_c.await);
         drop(second.await);
     }
 

@@ -1,6 +1,8 @@
 //! Evaluates the conditions, range and accepted encodings of a request (RFC 9110, sections 12.5.3, 13 and 14). Pure.
 //!
 //! Images keep no times, so dates are ignored.
+//!
+//! Specification: <https://www.rfc-editor.org/rfc/rfc9110>
 
 use std::ops::Range;
 

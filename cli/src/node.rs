@@ -101,7 +101,7 @@ async fn serve(
     };
     ensure_runtime(&runtime).await?;
     if addresses.on_host.is_some() {
-        tell_linux_obstacle(&socket).await?;
+        report_linux_error(&socket).await?;
     }
     let mut settings = AgentSettings::new(config, name, data_dir, socket);
     settings.api_servers = credentials.servers();
@@ -223,7 +223,7 @@ async fn wait_for_cluster(credentials: &NodeCredentials) -> anyhow::Result<(kube
 }
 
 /// Prints why Linux containers cannot run, if so. The agent reports a runtime that does not respond.
-async fn tell_linux_obstacle(runtime: &Path) -> anyhow::Result<()> {
+async fn report_linux_error(runtime: &Path) -> anyhow::Result<()> {
     match tokio::time::timeout(INFO_TIMEOUT, naru_runtime::linux_unavailable_reason(runtime)).await {
         Ok(Ok(Some(reason))) => output::say(Error::Unavailable(reason)),
         _ => Ok(()),

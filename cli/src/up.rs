@@ -246,11 +246,11 @@ impl Running {
             manifests::apply(&client, manifest).await?;
         }
         let (url, kubeconfig) = (member.plane.url(), &member.kubeconfig);
-        let obstacle = linux_obstacle(args, member.claim.block, &nodes[0].socket()).await;
+        let error = linux_error(args, member.claim.block, &nodes[0].socket()).await;
         let nodes = count(nodes.len());
         let mut text = format!("naru is ready: {url} serves {nodes}; KUBECONFIG={}", kubeconfig.display());
-        if let Some(obstacle) = obstacle {
-            text = format!("{text}\n{obstacle}");
+        if let Some(error) = error {
+            text = format!("{text}\n{error}");
         }
         if let Some(advice) = entrance::dns_advice(&member.plane, member.claim.block, &[]).await {
             text = format!("{text}\n{advice}");
@@ -375,7 +375,7 @@ impl Running {
 
 /// Why the cluster cannot run Linux containers, unless the user chose that. `runtime` is the socket of one of its
 /// nodes.
-async fn linux_obstacle(args: &UpArgs, block: Block, runtime: &Path) -> Option<Error> {
+async fn linux_error(args: &UpArgs, block: Block, runtime: &Path) -> Option<Error> {
     if args.network == Some(NetworkMode::Loopback) {
         return None;
     }

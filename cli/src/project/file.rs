@@ -273,7 +273,10 @@ impl<'de> Deserialize<'de> for Text {
 
 type Check = fn(&str) -> Result<String, String>;
 
-fn one<'de, D: Deserializer<'de>>(input: D, check: Check) -> Result<Option<String>, D::Error> {
+fn one<'de, D: Deserializer<'de>, E: fmt::Display>(
+    input: D,
+    check: fn(&str) -> Result<String, E>,
+) -> Result<Option<String>, D::Error> {
     let Text(text) = Text::deserialize(input)?;
     check(&text).map(Some).map_err(|reason| D::Error::custom(format!("{text:?}: {reason}")))
 }
@@ -294,15 +297,15 @@ macro_rules! checked {
 }
 
 checked! {
-    name: one(|text| ApplicationName::new("default", text).map(|application| application.name).map_err(|error| error.to_string())) -> String;
-    image: one(|text| Program::of_image(text).map(|_| text.to_owned()).map_err(|error| error.to_string())) -> String;
+    name: one(|text| ApplicationName::new("default", text).map(|application| application.name)) -> String;
+    image: one(|text| Program::of_image(text).map(|_| text.to_owned())) -> String;
     object_name: one(checks::object_name) -> String;
     url_path: one(checks::url_path) -> String;
     size: one(checks::size) -> String;
     cores: one(checks::cores) -> String;
     timeout: one(checks::timeout) -> String;
     idle_timeout: one(checks::idle_timeout) -> String;
-    time_zone: one(|text| check_schedule("* * * * *", Some(text)).map(|()| text.to_owned()).map_err(|error| error.to_string())) -> String;
+    time_zone: one(|text| check_schedule("* * * * *", Some(text)).map(|()| text.to_owned())) -> String;
     fallback: one(check_fallback) -> String;
     hosts: each(checks::host) -> Vec<String>;
     directories: each(container_dir) -> Vec<String>;
@@ -348,8 +351,7 @@ fn label<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
 }
 
 fn cron<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
-    one(input, |text| check_schedule(text, None).map(|()| text.to_owned()).map_err(|error| error.to_string()))
-        .map(Option::unwrap_or_default)
+    one(input, |text| check_schedule(text, None).map(|()| text.to_owned())).map(Option::unwrap_or_default)
 }
 
 fn variables<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {

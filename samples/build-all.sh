@@ -26,7 +26,7 @@ build() { # name, crate directory, flag of build-wasm.sh (or nothing), further i
 if [ "${2:-}" = --guests ]; then
   guests=../wasi-shim/tests/guests
   workspace=$guests
-  for name in command02 command03 relay service02 service03; do
+  for name in command02 command03 front relay service02 service03; do
     build guest-$name $guests/$name --component
   done
   build guest-wasmcloud $guests/wasmcloud --http $guests/script ../wasi-shim/storage/wit
@@ -43,9 +43,8 @@ fi
 
 workspace=.
 build counter counter --http
+build expenses expenses --http
 build hello hello --http
 build hello-p3 hello-p3 --http
-build shop-front shop/front --http
-build shop-back shop/back --http
 build worker worker
 build worker-component worker --component

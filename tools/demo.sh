@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Starts a cluster in a temporary directory, applies the samples, and shows their responses.
+# Starts a cluster in a temporary directory, applies the manifests, deploys the application `expenses`, and shows their responses.
 # It needs only curl, but also shows kubectl at work if there is one. KUBECTL names that program; if empty, none is used.
 set -euo pipefail
 naru=${1:?naru binary}
@@ -79,7 +79,7 @@ setting client-key-data | base64 -d >"$work/client.key"
 
 say "naru image import"
 manifests=("$here"/samples/manifests/*.yaml)
-for image in counter hello hello-p3 shop-front shop-back worker; do
+for image in counter hello hello-p3 worker; do
   "$naru" image import "$samples/$image.wasm" --name "$image:v1"
 done
 if [ -n "${NARU_DEMO:-}" ]; then
@@ -101,9 +101,6 @@ else
 fi
 wait_for_replicas default hello 3
 wait_for_replicas default hello-p3 1
-wait_for_replicas shop back 2
-wait_for_replicas shop front 2
-wait_for_pod pair
 wait_for $pods/worker '"phase":"Succeeded"'
 [ -z "${NARU_DEMO:-}" ] || wait_for_pod mixed
 [ -z "$kubectl" ] || "$kubectl" get nodes,deployments,pods,services -A -o wide
@@ -134,9 +131,6 @@ say "the responses"
 expect_response "hello by its Service" "Hello from WebAssembly, served by hello-" cluster_ip default hello
 expect_response "hello by its node port" "Hello from WebAssembly, served by hello-" node_port default hello
 expect_response "hello-p3 (WASI 0.3)" "Hello from WASI 0.3" cluster_ip default hello-p3
-expect_response "shop front, which calls the back" 'Welcome to The Ferry Landing! In stock: [{"item":"oar"' cluster_ip shop front
-expect_response "shop front by its node port" 'Welcome to The Ferry Landing!' node_port shop front
-expect_response "two containers of one pod" 'Welcome to The Pair! In stock: [{"item":"oar"' cluster_ip default pair
 if [ -z "${NARU_DEMO:-}" ]; then
   echo "Linux containers need root: they are left out"
 else
@@ -164,6 +158,28 @@ api /apis/apps/v1/namespaces/default/deployments/sleeper/scale --request PATCH -
 wait_for "$pods?labelSelector=app%3Dsleeper" '"items":[]'
 expect_response "a service at zero, through a Gateway" "served by sleeper-" fetch "http://$(field $gateway value):8080/"
 
+say "naru deploy samples/expenses"
+# `make samples` has built the program, with whichever toolchain this host has. It is put where cargo would have put it.
+install -D "$samples/expenses.wasm" "$work/target/wasm32-wasip2/release/expenses.wasm"
+url=$(CARGO_TARGET_DIR=$work/target "$naru" deploy --no-build "$here/samples/expenses")
+echo "$url"
+# Older versions of curl do not resolve names below .localhost.
+expenses() { curl -sS --noproxy '*' --max-time 10 --connect-to ::127.0.0.1: "$url$1" "${@:2}"; }
+title() { expenses / | grep -o '<title>.*'; }
+# The import takes a moment, and so does the application's start after that of the cluster.
+totals() {
+  local deadline=$((SECONDS + 120)) response
+  until response=$(expenses /api/overview 2>&1) && [[ $response = *'"state":"imported"'* ]]; do
+    ((SECONDS < deadline)) || { echo "nothing was imported: $response" >&2; exit 1; }
+    sleep 0.2
+  done
+  grep -o '"categories":[^]]*]' <<<"$response"
+}
+expect_response "its page" "<title>Expenses" title
+expect_response "an upload" "will be imported" expenses /api/statements/ --upload-file "$here/samples/expenses/public/example.csv"
+expect_response "the queue has imported it into SQLite" '"Home","cents":71135' totals
+"$naru" queue ls --app expenses
+
 say "a counter that replicas share"
 wait_for_replicas default counter 2
 counters="$pods?labelSelector=app%3Dcounter"
@@ -176,5 +192,7 @@ start_cluster >/dev/null
 count_again() { count 1 2>/dev/null || count 1 2>/dev/null || count 1; }
 wait_for_replicas default counter 2
 expect_response "after a restart of the whole cluster" "Visit number 3," count_again
+expect_response "... which the expenses have survived, too" '"Home","cents":71135' totals
 
 say "the demo is over; stopping the cluster"
+echo "To use the application in a browser: $naru dev $here/samples/expenses"

@@ -22,8 +22,8 @@ async fn a_stock_kubelet_runs_both_kinds_of_containers() {
     let linux = LinuxCluster::start_with(&["--node-api-port=10260"], |_| route("add")).await;
     route("delete");
     let (cluster, kubectl) = (&linux.cluster, linux.cluster.kubectl());
-    cluster.import_samples(&["hello", "shop-front", "worker"]);
-    for name in ["shop-front", "worker"] {
+    cluster.import_samples(&["hello", "guest-front", "worker"]);
+    for name in ["guest-front", "worker"] {
         cluster.naru(&["image", "push", &format!("{name}:v1"), &image(name)]).ok();
     }
     let name_server = kubectl.field("node/naru", ".status.addresses[0].address");
@@ -74,7 +74,7 @@ fn create_pods(kubectl: &Kubectl) {
     });
     let front = json!({
         "name": "front",
-        "image": image("shop-front"),
+        "image": image("guest-front"),
         "env": [{"name": "BACK_URL", "value": "back:8080"}],
         "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1},
     });

@@ -153,7 +153,7 @@ spec:
   containers:
   - {name: wasm, image: 'hello:v1', ports: [{containerPort: 8080}]}
   - name: front
-    image: shop-front:v1
+    image: guest-front:v1
     ports: [{containerPort: 8081}]
     env: [{name: BACK_URL, value: 'localhost:8082/file'}]
   - {name: journal, image: 'worker:v1', args: [journal, /data/journal], volumeMounts: [{name: data, mountPath: /data}]}
@@ -167,7 +167,7 @@ spec:
 #[tokio::test]
 async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
     let linux = LinuxCluster::start().await;
-    linux.cluster.import_samples(&["hello", "shop-front", "worker"]);
+    linux.cluster.import_samples(&["hello", "guest-front", "worker"]);
     let kubectl = linux.cluster.kubectl();
     kubectl.apply(&MIXED.replace("BUSYBOX", &image("busybox")).replace("REDIS", &image("redis")));
     ready(&kubectl, "mixed");
@@ -180,7 +180,7 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
     assert_eq!(shell("printf 'PING\\r\\n' | nc -w 1 127.0.0.1 6379").ok(), "+PONG\r\n");
     eventually("WebAssembly reaches the Linux server", async || {
         let response = run("curl", &["-sS", "--max-time", "5", &format!("http://{address}:8081/")]);
-        if response.contains("In stock: made by Linux") { Ok(()) } else { Err(response) }
+        if response.contains("received: made by Linux") { Ok(()) } else { Err(response) }
     })
     .await;
     eventually("each has read the other's line", async || {
@@ -203,11 +203,11 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
 #[tokio::test]
 async fn with_host_network_wasm_and_linux_containers_share_the_localhost_of_the_host() {
     let linux = LinuxCluster::start().await;
-    linux.cluster.import_samples(&["shop-front"]);
+    linux.cluster.import_samples(&["guest-front"]);
     let kubectl = linux.cluster.kubectl();
     let serve = "echo made by Linux > /tmp/index.html; exec httpd -f -p 127.0.0.1:8090 -h /tmp";
     let containers = json!([
-        {"name": "front", "image": "shop-front:v1", "env": [{"name": "BACK_URL", "value": "localhost:8090"}]},
+        {"name": "front", "image": "guest-front:v1", "env": [{"name": "BACK_URL", "value": "localhost:8090"}]},
         {"name": "back", "image": image("busybox"), "command": ["sh", "-c", serve]},
     ]);
     create_pod(&kubectl, "mixed", &json!({"hostNetwork": true, "containers": containers}), &json!({}));
@@ -599,13 +599,13 @@ kind: Pod
 metadata: {name: front}
 spec:
   containers:
-  - {name: main, image: 'shop-front:v1', ports: [{containerPort: 8080}], env: [{name: BACK_URL, value: six}]}
+  - {name: main, image: 'guest-front:v1', ports: [{containerPort: 8080}], env: [{name: BACK_URL, value: six}]}
 ";
 
 #[tokio::test]
 async fn pods_and_services_have_ipv6_addresses_too() {
     let linux = LinuxCluster::start().await;
-    linux.cluster.import_samples(&["hello", "shop-front"]);
+    linux.cluster.import_samples(&["hello", "guest-front"]);
     let kubectl = linux.cluster.kubectl();
     kubectl.apply(&DUAL_STACK.replace("REDIS", &image("redis")));
     ready(&kubectl, "linux");
@@ -651,7 +651,7 @@ async fn pods_and_services_have_ipv6_addresses_too() {
 #[tokio::test]
 async fn the_host_and_both_kinds_of_pods_reach_each_other_over_ipv4_and_ipv6() {
     let linux = LinuxCluster::start().await;
-    linux.cluster.import_samples(&["hello", "shop-front"]);
+    linux.cluster.import_samples(&["hello", "guest-front"]);
     let kubectl = linux.cluster.kubectl();
     for (name, is_on_host) in [("machine", true), ("linux", false)] {
         let serve = format!("echo Hello from {name} > /tmp/index.html; exec httpd -f -p 8099 -h /tmp");
@@ -674,7 +674,7 @@ async fn the_host_and_both_kinds_of_pods_reach_each_other_over_ipv4_and_ipv6() {
         for (family, server) in [(4, format!("{four}:{port}")), (6, format!("[{six}]:{port}"))] {
             let front = format!("to-{}-{family}", name.to_lowercase());
             let env = json!([{"name": "BACK_URL", "value": server}]);
-            start_pod(&kubectl, &front, &json!({}), &guest("shop-front:v1", env));
+            start_pod(&kubectl, &front, &json!({}), &guest("guest-front:v1", env));
             let responses = [
                 get(&format!("http://{server}/")),
                 in_pod(&kubectl, "client", &format!("wget -qO- 'http://{server}/'")),

@@ -92,7 +92,7 @@ impl Runtime {
 
     async fn a_mixed_pod_shares_localhost_and_volumes_also_after_a_restart(&self) {
         let kubectl = self.kubectl();
-        self.linux.cluster.import_samples(&["shop-front"]);
+        self.linux.cluster.import_samples(&["guest-front"]);
         let mounts = json!([{"name": "data", "mountPath": "/data"}]);
         let shell = |name: &str, script: &str| json!({"name": name, "image": image("busybox"), "command": ["sh", "-c", script], "volumeMounts": mounts});
         let spec = json!({
@@ -100,7 +100,7 @@ impl Runtime {
             "containers": [
                 shell("main", "until rm /data/stop 2> /dev/null; do sleep 0.2; done"),
                 shell("back", "exec httpd -f -p 127.0.0.1:8090 -h /data"),
-                {"name": "front", "image": "shop-front:v1", "env": [{"name": "BACK_URL", "value": "localhost:8090"}]},
+                {"name": "front", "image": "guest-front:v1", "env": [{"name": "BACK_URL", "value": "localhost:8090"}]},
                 {"name": "web", "image": image("nginx")},
             ],
             "volumes": [{"name": "data", "emptyDir": {}}],

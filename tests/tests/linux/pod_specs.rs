@@ -131,7 +131,7 @@ fn serve_own_names(server: &str, address: Ipv4Addr) {
 
 async fn guests_query_the_name_servers_of_their_pod(cluster: &Cluster) {
     let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello", "shop-front"]);
+    cluster.import_samples(&["hello", "guest-front"]);
     kubectl.run(&["run", "back", "--image=hello:v1", "--port=8080", "--expose"]).ok();
     run("ip", &["address", "add", "172.30.0.53", "dev", "lo"]);
     let back = kubectl.field("service/back", ".spec.clusterIP").parse().expect("an address");
@@ -149,7 +149,7 @@ async fn guests_query_the_name_servers_of_their_pod(cluster: &Cluster) {
         ("asks-machine", &on_host, "printer", "Hello from WebAssembly"),
     ] {
         let env = json!([{"name": "BACK_URL", "value": format!("{name}:8080")}]);
-        let main = json!({"image": "shop-front:v1", "command": null, "env": env});
+        let main = json!({"image": "guest-front:v1", "command": null, "env": env});
         start_pod(&kubectl, pod, spec, &main);
         let url = format!("http://{}:8080/", kubectl.pod_field(pod, ".status.podIP"));
         eventually(&format!("{pod} says {expected:?}"), async || {

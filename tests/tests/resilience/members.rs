@@ -372,17 +372,17 @@ fn is_import_copied(member: &Host, name: &str) -> bool {
     !imported.stderr.contains("have not copied this image yet")
 }
 
-/// Only `holder` has the content of `shop-front:v1`.
+/// Only `holder` has the content of `guest-front:v1`.
 fn check_only_copy_is_kept(holder: &Host, other: &Host) {
     for queried in [holder, other] {
         let error = queried.naru(&["member", "rm", &holder.name]).refused();
-        assert!(error.contains("has the content of the image shop-front:v1"), "{error}");
+        assert!(error.contains("has the content of the image guest-front:v1"), "{error}");
     }
     let [blobs, hidden] = ["server/server/images/blobs", "hidden"].map(|path| holder.dir().join(path));
     std::fs::rename(&blobs, &hidden).expect("it is there");
     let saved = other.naru(&["snapshot", "save", &other.dir().join("snapshot").display().to_string()]);
     assert!(
-        saved.code == 0 && saved.stderr.contains("lacks the content of the image shop-front:v1"),
+        saved.code == 0 && saved.stderr.contains("lacks the content of the image guest-front:v1"),
         "{saved:?}"
     );
     std::fs::rename(&hidden, &blobs).expect("it is there");
@@ -398,7 +398,7 @@ async fn an_image_outlives_the_host_through_which_it_was_imported() {
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("a directory");
         std::fs::write(path, "").expect("nothing was uploaded yet");
     }
-    assert!(!is_import_copied(cedar, "shop-front"));
+    assert!(!is_import_copied(cedar, "guest-front"));
     check_only_copy_is_kept(cedar, amber);
     for path in &uploads {
         std::fs::remove_file(path).expect("it is there");

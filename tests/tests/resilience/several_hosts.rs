@@ -330,7 +330,7 @@ fn pods_are_ready(kubectl: &Kubectl) {
 
 /// Imports the images of the servers and clients below.
 fn import_images(member: &Host) {
-    member.import_samples(&["hello", "shop-front"]);
+    member.import_samples(&["hello", "guest-front"]);
     import_linux_image(member, "nginx");
 }
 
@@ -376,7 +376,7 @@ metadata: {name: NAME}
 spec:
   nodeName: NODE
   containers:
-  - {name: web, image: 'shop-front:v1', ports: [{containerPort: 8080}], env: [{name: BACK_URL, value: 'TARGET'}]}
+  - {name: web, image: 'guest-front:v1', ports: [{containerPort: 8080}], env: [{name: BACK_URL, value: 'TARGET'}]}
 ---
 ";
 

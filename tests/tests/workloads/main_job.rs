@@ -3,9 +3,63 @@
 use naru_tests::{Cluster, Options, eventually};
 
 const HELLO: &str = include_str!("../../../samples/manifests/hello.yaml");
-const SHOP: &str = include_str!("../../../samples/manifests/shop.yaml");
-const PAIR: &str = include_str!("../../../samples/manifests/pair.yaml");
 const WORKER: &str = include_str!("../../../samples/manifests/worker.yaml");
+
+/// A front end that finds the name of its back end in a ConfigMap.
+const SHOP: &str = "\
+apiVersion: v1
+kind: Namespace
+metadata: {name: shop}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: shop, namespace: shop}
+data: {FRONT_NAME: the shop, BACK_URL: back}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: back, namespace: shop}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: back}}
+  template:
+    metadata: {labels: {app: back}}
+    spec:
+      containers:
+      - {name: back, image: 'hello:v1', ports: [{containerPort: 8080}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: back, namespace: shop}
+spec: {selector: {app: back}, ports: [{port: 80, targetPort: 8080}]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: front, namespace: shop}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: front}}
+  template:
+    metadata: {labels: {app: front}}
+    spec:
+      containers:
+      - {name: front, image: 'guest-front:v1', ports: [{containerPort: 8080}], envFrom: [{configMapRef: {name: shop}}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: front, namespace: shop}
+spec: {selector: {app: front}, ports: [{port: 80, targetPort: 8080}]}
+";
+
+const PAIR: &str = "\
+apiVersion: v1
+kind: Pod
+metadata: {name: pair}
+spec:
+  containers:
+  - {name: front, image: 'guest-front:v1', ports: [{containerPort: 8080}], env: [{name: BACK_URL, value: 'localhost:8081'}]}
+  - {name: back, image: 'hello:v1', ports: [{containerPort: 8081}]}
+";
 
 async fn body(cluster: &Cluster, url: &str) -> Result<String, String> {
     let response = cluster.http().get(url).send().await.map_err(|error| format!("{error:?}"))?;
@@ -56,13 +110,13 @@ async fn a_wasm_front_end_calls_its_back_end_by_service_name() {
     naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
-    cluster.import_samples(&["shop-front", "shop-back"]);
+    cluster.import_samples(&["guest-front", "hello"]);
     kubectl.apply(SHOP);
     kubectl.run(&["-n", "shop", "rollout", "status", "deployment/front", "--timeout=60s"]).ok();
     kubectl.run(&["-n", "shop", "rollout", "status", "deployment/back", "--timeout=60s"]).ok();
     let ip = kubectl.run(&["-n", "shop", "get", "svc", "front", "-o", "jsonpath={.spec.clusterIP}"]).ok();
 
-    let expected = "Welcome to The Ferry Landing! In stock: [{\"item\":\"oar\",\"count\":12}";
+    let expected = "the shop received: Hello from WebAssembly";
     for name in ["back", "back.shop", "back.shop.svc.cluster.local"] {
         let patch = format!("{{\"data\":{{\"BACK_URL\":\"{name}\"}}}}");
         kubectl.run(&["-n", "shop", "patch", "configmap", "shop", "--type=merge", "-p", &patch]).ok();
@@ -85,15 +139,15 @@ async fn a_wasm_front_end_calls_its_back_end_by_service_name() {
 async fn two_containers_of_a_pod_share_an_address() {
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
-    cluster.import_samples(&["shop-front", "shop-back"]);
+    cluster.import_samples(&["guest-front", "hello"]);
     kubectl.apply(PAIR);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/pair", "--timeout=60s"]).ok();
     let ip = kubectl.run(&["get", "pod", "pair", "-o", "jsonpath={.status.podIP}"]).ok();
     let front =
         eventually("the front responds", async || body(&cluster, &format!("http://{ip}:8080/")).await).await;
-    assert!(front.starts_with("Welcome to The Pair! In stock: ["), "{front}");
+    assert!(front.starts_with("front received: Hello from WebAssembly"), "{front}");
     let back = body(&cluster, &format!("http://{ip}:8081/")).await.unwrap();
-    assert!(back.starts_with("[{\"item\":\"oar\""), "{back}");
+    assert_eq!(back, "Hello from WebAssembly\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

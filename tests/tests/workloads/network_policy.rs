@@ -106,7 +106,7 @@ kind: Pod
 metadata: {name: NAME, labels: {app: client}}
 spec:
   containers:
-  - {name: main, image: 'shop-front:v1', ports: [{containerPort: 8080}], env: [{name: BACK_URL, value: 'SERVER'}]}
+  - {name: main, image: 'guest-front:v1', ports: [{containerPort: 8080}], env: [{name: BACK_URL, value: 'SERVER'}]}
 ";
 
 /// A client, a server, and how to make the client call the server.
@@ -161,7 +161,7 @@ fn wasm_client(kubectl: &Kubectl, name: &'static str, server: &str) -> Pair<'sta
     let url = format!("http://{}:8080/", address(kubectl, name));
     let probe = move || {
         let response = output(Command::new("curl").args(["-sS", "--max-time", "15", &url]))?;
-        if response.contains("In stock") { Ok(response) } else { Err(response) }
+        if response.contains(" received: ") { Ok(response) } else { Err(response) }
     };
     Pair { name, probe: Box::new(probe) }
 }
@@ -205,7 +205,7 @@ async fn check(cluster: &Cluster, pairs: &[Pair<'_>], clients: &[&str], servers:
 #[tokio::test]
 async fn policies_hold_between_webassembly_pods_on_loopback_addresses() {
     let cluster = Cluster::start();
-    cluster.import_samples(&["hello", "shop-front"]);
+    cluster.import_samples(&["hello", "guest-front"]);
     let kubectl = cluster.kubectl();
     kubectl.apply(WASM_SERVER);
     ready(&kubectl, &["wasm-server"]);
@@ -230,7 +230,7 @@ spec:
 async fn policies_hold_between_linux_and_webassembly_pods() {
     let linux = LinuxCluster::start().await;
     let cluster = &linux.cluster;
-    cluster.import_samples(&["hello", "shop-front"]);
+    cluster.import_samples(&["hello", "guest-front"]);
     let kubectl = cluster.kubectl();
     kubectl.apply(WASM_SERVER);
     kubectl.apply(&LINUX_PODS.replace("NGINX", &image("nginx")).replace("BUSYBOX", &image("busybox")));

@@ -100,21 +100,21 @@ async fn the_first_request_wakes_a_deployment_which_then_sleeps_again() {
 async fn a_request_that_takes_longer_than_the_timeout_keeps_its_pod() {
     naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
-    cluster.import_samples(&["shop-front"]);
+    cluster.import_samples(&["guest-front"]);
     let kubectl = cluster.kubectl();
     // The front end responds when its back end does, after five seconds, and includes its pod's name.
     let back = Echo::start("back").await;
     kubectl.apply(&back.service("back"));
-    let env = format!("{{name: BACK_URL, value: back/slow}}, {}", pod_name("SHOP_NAME"));
-    kubectl.apply(&sleeping_web_with(&env).replace("hello:v1", "shop-front:v1"));
+    let env = format!("{{name: BACK_URL, value: back/slow}}, {}", pod_name("FRONT_NAME"));
+    kubectl.apply(&sleeping_web_with(&env).replace("hello:v1", "guest-front:v1"));
     let url = url(&kubectl, "web").await;
     let http = cluster.http();
     let get = async || {
         let response = http.get(&url).timeout(Duration::from_mins(1)).send().await;
         let text =
             response.map_err(|error| error.to_string())?.text().await.map_err(|error| error.to_string())?;
-        // `Welcome to POD! In stock: …`
-        text.split_once(" In stock: ").map(|(pod, _)| pod.to_owned()).ok_or(text)
+        // `POD received: …`
+        text.split_once(" received: ").map(|(pod, _)| pod.to_owned()).ok_or(text)
     };
     let first = eventually("the front responds from zero", get).await;
     assert_eq!(get().await.expect("a response"), first);
@@ -230,7 +230,7 @@ async fn an_autoscaler_follows_the_requests_of_a_service() {
 async fn requests_wake_workloads_and_show_in_metrics() {
     naru_test_needs::privileged_ports();
     let cluster = Cluster::start();
-    cluster.import_samples(&["hello", "shop-front"]);
+    cluster.import_samples(&["hello", "guest-front"]);
     a_gateway_wakes_a_stateful_set_and_counts_the_request(&cluster).await;
     an_autoscaler_follows_active_requests_down_to_zero(&cluster).await;
 }
@@ -280,7 +280,7 @@ async fn an_autoscaler_follows_active_requests_down_to_zero(cluster: &Cluster) {
     // remove pods.
     let back = Echo::start("back").await;
     kubectl.apply(&back.service("back"));
-    let front = sleeping_web_with("{name: BACK_URL, value: back/slow}").replace("hello:v1", "shop-front:v1");
+    let front = sleeping_web_with("{name: BACK_URL, value: back/slow}").replace("hello:v1", "guest-front:v1");
     kubectl.apply(&front.replace("web", "front").replace("idle-timeout: 2s", "idle-timeout: 1h"));
     let (http, url) = (cluster.http(), url(&kubectl, "front").await);
     let mut load = tokio::task::JoinSet::<()>::new();

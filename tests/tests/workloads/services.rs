@@ -61,9 +61,9 @@ metadata: {{name: {name}}}
 spec:
   containers:
   - name: front
-    image: shop-front:v1
+    image: guest-front:v1
     ports: [{{containerPort: 8080}}]
-    env: [{{name: BACK_URL, value: '{authority}'}}, {{name: SHOP_NAME, value: {name}}}]
+    env: [{{name: BACK_URL, value: '{authority}'}}, {{name: FRONT_NAME, value: {name}}}]
 ---
 "
     )
@@ -78,7 +78,7 @@ async fn body(client: &reqwest::Client, url: &str) -> Result<String, String> {
 async fn a_headless_service_resolves_to_its_ready_pods() {
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello", "shop-front"]);
+    cluster.import_samples(&["hello", "guest-front"]);
     kubectl.apply(PODS);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/one", "pod/two", "pod/three", "--timeout=60s"]).ok();
     assert_eq!(kubectl.field("svc/pods", ".spec.clusterIP"), "None");

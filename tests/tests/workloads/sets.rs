@@ -57,7 +57,7 @@ spec:
 /// A cluster with `hello:v1` and `hello:v2`.
 fn cluster(nodes: u32) -> Cluster {
     let cluster = Cluster::start_with(Options { nodes, ..Options::default() });
-    cluster.import_samples(&["hello", "shop-front"]);
+    cluster.import_samples(&["hello", "guest-front"]);
     cluster.import(&naru_tests::sample("hello"), "hello:v2");
     cluster
 }
@@ -178,7 +178,7 @@ metadata: {{name: {name}}}
 spec:
   containers:
   - name: front
-    image: shop-front:v1
+    image: guest-front:v1
     ports: [{{containerPort: 8080}}]
     env: [{{name: BACK_URL, value: '{pod}.db:8080'}}]
 "

@@ -1,7 +1,6 @@
-//! The shop's front end: requests the stock from the back end by Service name and shows it.
+//! A WASI 0.2 service that calls a back end for each request, and responds with `NAME received: BODY`, or with 502.
 //!
-//! `BACK_URL` says where the back end is (`back.shop`, without the scheme), `SHOP_NAME` what the shop is called; the
-//! manifest takes both from a ConfigMap.
+//! `BACK_URL` is the back end's URL without the scheme, such as `back:8080/slow`. `FRONT_NAME` is the name.
 
 use std::{error::Error, io::Read as _};
 
@@ -16,11 +15,11 @@ wasip2::http::proxy::export!(Front);
 
 impl wasip2::exports::http::incoming_handler::Guest for Front {
     fn handle(_request: IncomingRequest, response_out: ResponseOutparam) {
-        let shop = std::env::var("SHOP_NAME").unwrap_or_else(|_| "a shop without a name".into());
+        let name = std::env::var("FRONT_NAME").unwrap_or_else(|_| "front".into());
         let back = std::env::var("BACK_URL").unwrap_or_else(|_| "back".into());
-        let (status, text) = match stock(&back) {
-            Ok(stock) => (200, format!("Welcome to {shop}! In stock: {stock}\n")),
-            Err(why) => (502, format!("{shop} is closed: {back} does not respond: {why}\n")),
+        let (status, text) = match get(&back) {
+            Ok(body) => (200, format!("{name} received: {body}\n")),
+            Err(why) => (502, format!("{name}: {back} does not respond: {why}\n")),
         };
         // Usually the client has disconnected.
         if let Err(error) = respond(response_out, status, text.as_bytes()) {
@@ -30,7 +29,7 @@ impl wasip2::exports::http::incoming_handler::Guest for Front {
 }
 
 /// The back end's response, or why there is none.
-fn stock(back: &str) -> Result<String, String> {
+fn get(back: &str) -> Result<String, String> {
     let (authority, path) = back.split_once('/').unwrap_or((back, ""));
     let request = OutgoingRequest::new(Fields::new());
     request.set_scheme(Some(&Scheme::Http)).map_err(|()| "bad scheme")?;

@@ -23,6 +23,7 @@ mod python_projects;
 mod queues;
 mod replicated_sqlite;
 mod requests;
+mod sample;
 mod sites;
 mod spin;
 mod team;

@@ -6,7 +6,9 @@ use std::{error::Error, io::Read as _};
 
 use wasip2::http::{
     outgoing_handler,
-    types::{Fields, IncomingRequest, OutgoingBody, OutgoingRequest, OutgoingResponse, ResponseOutparam, Scheme},
+    types::{
+        Fields, IncomingRequest, OutgoingBody, OutgoingRequest, OutgoingResponse, ResponseOutparam, Scheme,
+    },
 };
 
 struct Front;

@@ -188,10 +188,7 @@ impl Controller for IdleWorkloads {
         let Some(scale) = self.scale(entry).filter(|_| entry.meta.deletion_timestamp.is_none()) else {
             return plan;
         };
-        let services = || {
-            let services = view.cache.list::<Service>(Some(key.namespace()));
-            services.filter(|service| sleeper.is_behind(service))
-        };
+        let services = || view.cache.services_selecting(key.namespace(), &sleeper.pod_labels).into_iter();
         let is_wanted = self.traffic.is_any_wanted(services());
         let scale_to = |replicas, event| {
             let action = Action::Scale { key: key.clone(), uid: entry.meta.uid.clone(), replicas };

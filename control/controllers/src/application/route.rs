@@ -99,15 +99,11 @@ impl<'a> Route<'a> {
     /// A refusal if another route of the namespace takes all requests for a host that this one does not have yet. One of
     /// the two would get none. The API refuses the hosts of other namespaces.
     fn taken_host(&self, live_hosts: &[String]) -> Option<NotReady> {
-        let new: Vec<_> = self.hosts.iter().filter(|host| !live_hosts.contains(host)).collect();
-        if new.is_empty() {
-            return None;
-        }
-        let name = &self.inputs.name;
-        let routes = self.inputs.cache.entries(ROUTES, Some(name.namespace.as_str()));
-        routes.filter(|other| other.key.name() != name.name).find_map(|other| {
-            let brief = other.brief::<HttpRoute>().ok()?;
-            let host = new.iter().find(|host| brief.spec.hostnames.contains(host))?;
+        let (name, cache) = (&self.inputs.name, self.inputs.cache);
+        let new = self.hosts.iter().filter(|host| !live_hosts.contains(host));
+        let rivals = new
+            .flat_map(|host| cache.routes_with_host(&name.namespace, host).map(move |other| (host, other)));
+        rivals.filter(|(_, other)| other.key.name() != name.name).find_map(|(host, other)| {
             route::is_catch_all(&parsed(other)?).then(|| {
                 let other = other.key.name();
                 NotReady::refused(format!(

@@ -81,13 +81,9 @@ pub fn concerned_services(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn 
     if !change.is::<Pod>() || !change.states().any(has_address) {
         return;
     }
-    for service in cache.list::<Service>(Some(change.entry.key.namespace())) {
-        let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        let Some(selector) = selector.filter(|selector| !selector.is_empty()) else { continue };
-        let is_selected = |labels: &BTreeMap<String, String>| {
-            selector.iter().all(|(label, value)| labels.get(label) == Some(value))
-        };
-        if change.states().any(|pod| is_selected(&pod.meta.labels)) {
+    let relabelled = change.previous.filter(|previous| previous.meta.labels != change.entry.meta.labels);
+    for pod in std::iter::once(change.entry).chain(relabelled) {
+        for service in cache.services_selecting(pod.key.namespace(), &pod.meta.labels) {
             enqueue(key_of::<Service>(service.namespace(), service.name()));
         }
     }
@@ -102,8 +98,8 @@ pub fn services_of_sleepers(change: &Change<'_>, cache: &Cache, enqueue: &mut dy
     if labels(&old) == labels(&new) {
         return;
     }
-    for service in cache.list::<Service>(Some(change.entry.key.namespace())) {
-        if [&old, &new].into_iter().flatten().any(|sleeper| sleeper.is_behind(&service)) {
+    for sleeper in [old, new].into_iter().flatten() {
+        for service in cache.services_selecting(change.entry.key.namespace(), &sleeper.pod_labels) {
             enqueue(key_of::<Service>(service.namespace(), service.name()));
         }
     }

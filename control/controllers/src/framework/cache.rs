@@ -21,13 +21,21 @@ use k8s_openapi::{
 };
 use naru_apimachinery::{Kinds, Served};
 use naru_model::{Object, PodBrief, ResourceInfo};
+use naru_routing::HttpRoute;
 use naru_store::{Entry, Key, Meta, Revision};
 
-use super::{Sleeper, brief, countdowns::Countdowns, decoded, key_of, resource_of};
-
-type Entries = BTreeMap<Key, Arc<Entry>>;
+use super::{
+    Sleeper, brief,
+    countdowns::Countdowns,
+    decoded,
+    index::{Entries, drop_from, label_key},
+    key_of, resource_of,
+    selectors::ServiceSelectors,
+    sleepers::selects,
+};
 
 const BUDGETS: &str = "poddisruptionbudgets.policy";
+const HTTP_ROUTES: &str = "httproutes.gateway.networking.k8s.io";
 const LEASES: &str = "leases.coordination.k8s.io";
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
@@ -149,8 +157,11 @@ pub struct Cache {
     /// Objects without a controlling owner, which can be adopted.
     uncontrolled: Resources,
     pods_by_node: HashMap<String, Entries>,
-    /// Pods by namespace, label and value. The key is one string, with NUL as separator.
+    /// Pods by [`label_key`].
     pods_by_label: HashMap<String, Entries>,
+    service_selectors: ServiceSelectors,
+    /// HTTPRoutes by [`host_key`].
+    routes_by_host: HashMap<String, Entries>,
     /// PodDisruptionBudgets by namespace, because every change of a pod needs them.
     budgets: HashMap<String, Entries>,
     /// The entries of each budget's `status.disruptedPods`, by pod name.
@@ -252,6 +263,7 @@ impl Cache {
         match entry.key.resource() {
             "pods" => self.countdowns.set_pod(&entry, now),
             "nodes" => self.record_taints(entry.key.name(), decoded::<Node>(&entry).as_deref(), now),
+            "services" => self.service_selectors.put(&entry),
             BUDGETS => self.record_evictions(&entry),
             _ => (),
         }
@@ -268,6 +280,7 @@ impl Cache {
             self.record_taints(key.name(), None, now);
         }
         self.countdowns.remove_pod(key);
+        self.service_selectors.remove(key);
         self.evictions.remove(key);
         self.rescheduled.remove(key);
         self.record_sleeper(key, None);
@@ -434,9 +447,28 @@ impl Cache {
             .filter_map(Member::of)
     }
 
+    /// The Services that select pods with these labels, sorted by name.
+    pub fn services_selecting(
+        &self,
+        namespace: &str,
+        pod_labels: &BTreeMap<String, String>,
+    ) -> Vec<Arc<Service>> {
+        let candidates = self.service_selectors.candidates(namespace, pod_labels).into_iter();
+        candidates.filter_map(decoded::<Service>).filter(|service| selects(service, pod_labels)).collect()
+    }
+
     /// All pods in a namespace.
     pub fn pods_in(&self, namespace: &str) -> impl Iterator<Item = Member> + use<'_> {
         self.objects.in_scope(&resource_of::<Pod>(), Some(namespace)).filter_map(Member::of)
+    }
+
+    /// The HTTPRoutes of a namespace that list this hostname, sorted by name.
+    pub fn routes_with_host(
+        &self,
+        namespace: &str,
+        host: &str,
+    ) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
+        self.routes_by_host.get(&host_key(namespace, host)).into_iter().flat_map(BTreeMap::values)
     }
 
     /// Whether there are any PodDisruptionBudgets.
@@ -500,6 +532,9 @@ impl Cache {
         if !entry.meta.uid.is_empty() && self.by_uid.get(&entry.meta.uid) != Some(key) {
             self.by_uid.insert(entry.meta.uid.clone(), key.clone());
         }
+        for host in host_keys(entry) {
+            self.routes_by_host.entry(host).or_default().insert(key.clone(), entry.clone());
+        }
         if key.resource() == BUDGETS {
             self.budgets.entry(key.namespace().into()).or_default().insert(key.clone(), entry.clone());
         }
@@ -530,6 +565,9 @@ impl Cache {
         }
         if new.is_none_or(|new| new.meta.uid != old.meta.uid) {
             self.by_uid.remove(&old.meta.uid);
+        }
+        for host in host_keys(old) {
+            drop_from(&mut self.routes_by_host, &host, key);
         }
         if key.resource() == BUDGETS && new.is_none() {
             drop_from(&mut self.budgets, key.namespace(), key);
@@ -594,17 +632,17 @@ fn node_of(pod: &Arc<Entry>) -> Option<String> {
     brief(pod)?.node_name.as_deref().map(Into::into)
 }
 
-fn label_key(namespace: &str, label: &str, value: &str) -> String {
-    [namespace, "\0", label, "\0", value].concat()
+fn host_key(namespace: &str, host: &str) -> String {
+    [namespace, "/", host].concat()
 }
 
-fn drop_from(index: &mut HashMap<String, Entries>, bucket: &str, key: &Key) {
-    if let Some(entries) = index.get_mut(bucket) {
-        entries.remove(key);
-        if entries.is_empty() {
-            index.remove(bucket);
-        }
+/// The [`host_key`] of each hostname, if the entry is an HTTPRoute.
+fn host_keys(entry: &Entry) -> Vec<String> {
+    if entry.key.resource() != HTTP_ROUTES {
+        return Vec::new();
     }
+    let Ok(route) = entry.brief::<HttpRoute>() else { return Vec::new() };
+    route.spec.hostnames.iter().map(|host| host_key(entry.key.namespace(), host)).collect()
 }
 
 /// The entries whose keys start with `prefix`. They are adjacent, because keys are sorted as text.

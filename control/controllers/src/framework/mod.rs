@@ -12,10 +12,12 @@ mod cache;
 mod countdowns;
 mod events;
 mod hub;
+mod index;
 mod metrics;
 mod plan;
 mod queue;
 mod runner;
+mod selectors;
 mod sleepers;
 #[cfg(test)]
 mod tests;

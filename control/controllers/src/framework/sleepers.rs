@@ -86,7 +86,8 @@ pub fn leads_to_pods_of(service: &Service, workload: &Entry, served: &Served) ->
     }
 }
 
-fn selects(service: &Service, pod_labels: &BTreeMap<String, String>) -> bool {
+/// Whether the Service selects pods with these labels. One without a selector selects none.
+pub fn selects(service: &Service, pod_labels: &BTreeMap<String, String>) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     selector.is_some_and(|selector| {
         !selector.is_empty() && selector.iter().all(|(label, value)| pod_labels.get(label) == Some(value))

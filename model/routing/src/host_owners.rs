@@ -21,7 +21,7 @@ mod records; // The stored owners.
 mod tests;
 
 pub use changes::{ClaimChange, HostError};
-pub use claimants::{ClaimSource, claiming_http_routes};
+pub use claimants::{ClaimSource, claiming_http_routes, have_given_hosts};
 pub use domains::Domains;
 pub use records::{OWNED_HOSTS, RecordChanges, record_changes};
 

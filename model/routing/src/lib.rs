@@ -39,7 +39,7 @@ pub use certificate::{ReadCertificateError, read_ca_certs, read_certificate};
 pub use expressions::{Expression, ExpressionError};
 pub use host_owners::{
     ClaimChange, ClaimSource, Domains, EXCLUSIVE_HOSTS, HostError, OWNED_HOSTS, RecordChanges,
-    claiming_http_routes, record_changes,
+    claiming_http_routes, have_given_hosts, record_changes,
 };
 pub use hostnames::{covers, is_wildcard};
 pub use ingress::{

@@ -6,9 +6,10 @@
 //! (`node/gateway`). Unlike most controllers, this one has state: it remembers which problems of Ingresses it has
 //! reported in events.
 //!
-//! Specification: <https://gateway-api.sigs.k8s.io/reference/spec/>
+//! Specification: <https://gateway-api.sigs.k8s.io/reference/spec/>, and which changes it has deferred.
 
 mod default_gateway;
+mod deferral; // Clusters with many routes.
 mod host_records; // The owners of host names.
 mod kinds; // The definitions of the Gateway API.
 mod objects; // The inputs for routing, from the cache.
@@ -30,6 +31,7 @@ use naru_store::Key;
 use parking_lot::Mutex;
 use serde_json::json;
 
+use self::deferral::Deferral;
 use super::{
     common::{emit_event, until},
     framework::{Action, Cache, Change, ClusterView, Controller, Event, Plan, Write},
@@ -40,6 +42,7 @@ pub use objects::{CachedCluster, from_cache as routing_objects};
 
 const GATEWAY_CLASSES: &str = "gatewayclasses.gateway.networking.k8s.io";
 const GATEWAYS: &str = "gateways.gateway.networking.k8s.io";
+const HTTP_ROUTES: &str = "httproutes.gateway.networking.k8s.io";
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 /// Changes within this interval are batched into one reconcile.
 const PACE: Duration = Duration::from_millis(20);
@@ -53,6 +56,8 @@ pub struct Gateways {
     /// The uids of Ingresses with their problems at the last reconcile. Ingresses have no conditions, so an event
     /// reports each problem when it first appears. Locked briefly.
     reported: Mutex<BTreeSet<(String, String)>>,
+    /// `None` if the next reconcile must be complete. Not locked during such a reconcile.
+    deferral: Mutex<Option<Deferral>>,
     default_port: Option<Arc<dyn DefaultGatewayPort>>,
 }
 
@@ -75,7 +80,7 @@ impl Controller for Gateways {
         let may_matter = change.is::<Service>()
             || change.is::<Secret>()
             || change.is::<Namespace>()
-            || change.is::<Node>()
+            || change.is::<Node>() && services::is_endpoint_changed(change)
             || change.is::<ConfigMap>()
             || change.is::<EndpointSlice>() && services::is_own(change.entry);
         if is_of_group
@@ -86,6 +91,7 @@ impl Controller for Gateways {
             || change.is::<IngressClass>()
             || (may_matter && has_gateways(cache))
         {
+            self.deferral.lock().take_if(|deferral| !deferral.record(change));
             enqueue(everything());
         }
     }
@@ -95,6 +101,13 @@ impl Controller for Gateways {
     }
 
     fn reconcile(&self, _: &Key, view: &ClusterView<'_>) -> Plan {
+        {
+            let mut deferral = self.deferral.lock();
+            if let Some(plan) = deferral.as_mut().and_then(|deferral| deferral.plan(view)) {
+                return plan;
+            }
+            *deferral = None;
+        }
         let mut plan = Plan::nothing();
         let missing = kinds::missing(view.cache);
         if !missing.is_empty() {
@@ -124,6 +137,7 @@ impl Controller for Gateways {
         writes.extend(services::writes(&routing.statuses.services, view));
         writes.extend(self.warnings(&objects, &routing.statuses, view, &mut plan));
         writes.extend(statuses::writes(&objects, routing.statuses, view));
+        *self.deferral.lock() = Deferral::new(&objects, routing.budgets);
         // In one stage, so that a Service that is refused stops nothing else.
         plan.then(writes);
         plan

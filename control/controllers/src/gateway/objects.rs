@@ -10,19 +10,27 @@ use crate::framework::{Cache, key_of};
 
 pub fn from_cache(cache: &Cache) -> Objects {
     Objects {
-        gateway_classes: all(cache, "gatewayclasses"),
-        gateways: all(cache, "gateways"),
-        listener_sets: all(cache, "listenersets"),
         http_routes: all(cache, "httproutes"),
         grpc_routes: all(cache, "grpcroutes"),
         tls_routes: all(cache, "tlsroutes"),
         tcp_routes: all(cache, "tcproutes"),
         udp_routes: all(cache, "udproutes"),
+        ingresses: cache.list(None).collect(),
+        ..without_routes(cache)
+    }
+}
+
+/// All objects but the routes and the Ingresses.
+pub fn without_routes(cache: &Cache) -> Objects {
+    Objects {
+        gateway_classes: all(cache, "gatewayclasses"),
+        gateways: all(cache, "gateways"),
+        listener_sets: all(cache, "listenersets"),
         reference_grants: all(cache, "referencegrants"),
         backend_tls_policies: all(cache, "backendtlspolicies"),
         ingress_classes: cache.list(None).collect(),
-        ingresses: cache.list(None).collect(),
         namespaces: cache.list(None).collect(),
+        ..Objects::default()
     }
 }
 

@@ -11,7 +11,7 @@ use naru_routing::{GatewayPort, GatewayService, MANAGED_BY, Transport};
 use naru_store::{Entry, Key};
 use serde_json::{Value, json};
 
-use crate::framework::{Action, Cache, ClusterView, Write, key_of};
+use crate::framework::{Action, Cache, Change, ClusterView, Write, decoded, key_of};
 
 const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = MANAGED_BY.1;
@@ -25,6 +25,12 @@ const MAX_LABEL: usize = 63;
 /// Whether this controller manages the slice.
 pub fn is_own(slice: &Entry) -> bool {
     slice.meta.labels.get(SLICE_MANAGED_BY).is_some_and(|manager| manager == MANAGER)
+}
+
+/// Whether the change of a Node changes its endpoint. Most are heartbeats.
+pub fn is_endpoint_changed(change: &Change<'_>) -> bool {
+    let endpoint_in = |node: &Arc<Entry>| decoded::<Node>(node).and_then(endpoint);
+    change.is_deleted || change.previous.and_then(endpoint_in) != endpoint_in(change.entry)
 }
 
 /// Creates and updates the wanted Services with their endpoints, and deletes those that nobody needs any more.

@@ -1,6 +1,6 @@
 //! Writes the statuses of Gateways, routes and Ingresses, if they have changed.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::{
     api::{core::v1::Service, networking::v1::Ingress},
@@ -93,7 +93,7 @@ impl Writer<'_> {
             parent
         });
         let parents: Vec<_> = others.into_iter().chain(new).collect();
-        self.write_if(parents != old, plural, key, &json!({ "parents": parents }));
+        self.write_if(parents != old, plural, key, &BTreeMap::from([("parents", &parents)]));
     }
 
     fn policy(&mut self, key: &ObjectKey, old: &[PolicyAncestorStatus], new: &[PolicyAncestorStatus]) {

@@ -240,3 +240,104 @@ fn a_host_is_recorded_in_its_namespace_until_an_hour_after_its_ingress() {
     cluster.advance(3600);
     assert_eq!(record(&mut cluster), "");
 }
+
+/// A cluster with enough routes on the default Gateway for reconciles to be deferred.
+struct ManyRoutes {
+    cluster: SimulatedCluster,
+    controller: Gateways,
+}
+
+impl ManyRoutes {
+    fn new() -> Self {
+        let mut fixture = Self { cluster: cluster_with("edge"), controller: Gateways::default() };
+        for index in 0..deferral::MIN_ROUTES {
+            fixture.add_route(&format!("old{index}"), &format!("old{index}.shop.localhost"));
+        }
+        fixture.cluster.settle(&fixture.controller, &everything());
+        fixture
+    }
+
+    fn add_route(&mut self, name: &str, host: &str) {
+        let object = json!({
+            "metadata": { "name": name, "namespace": "shop" },
+            "spec": { "parentRefs": [{ "name": "default", "namespace": "kube-system" }], "hostnames": [host] },
+        });
+        write(&mut self.cluster, Action::CreateResource { resource: HTTP_ROUTES, object }.into());
+        self.notify(&Key::new(HTTP_ROUTES, "shop", name));
+    }
+
+    /// Reports the object as a new one.
+    fn notify(&self, key: &Key) {
+        let change =
+            Change { entry: self.cluster.cache.entry(key).unwrap(), previous: None, is_deleted: false };
+        self.controller.concerns(&change, &self.cluster.cache, &mut |_| ());
+    }
+
+    fn reconcile(&mut self) -> Plan {
+        self.cluster.reconcile(&self.controller, &everything())
+    }
+
+    fn status(&self, key: &Key) -> Value {
+        serde_json::from_slice::<Value>(&self.cluster.cache.entry(key).unwrap().json).unwrap()["status"]
+            .take()
+    }
+
+    /// The number of added routes that the last complete reconcile has seen.
+    fn counted(&self) -> usize {
+        let status = self.status(&Key::new(GATEWAYS, "kube-system", "default"));
+        status["listeners"][0]["attachedRoutes"].as_u64().unwrap() as usize - deferral::MIN_ROUTES
+    }
+}
+
+#[test]
+fn a_route_beside_many_others_is_accepted_alone_and_counted_later() {
+    let mut fixture = ManyRoutes::new();
+    fixture.add_route("first", "first.shop.localhost");
+    assert_eq!(fixture.reconcile().again, Some(deferral::MAX_DELAY));
+    let key = Key::new(HTTP_ROUTES, "shop", "first");
+    let status = fixture.status(&key);
+    assert_eq!(status["parents"][0]["conditions"][0]["reason"], "Accepted");
+    assert_eq!(fixture.counted(), 0);
+
+    // Further changes do not postpone the complete reconcile.
+    fixture.cluster.advance(deferral::MAX_DELAY.as_secs() as i64);
+    fixture.add_route("second", "second.shop.localhost");
+    fixture.reconcile();
+    assert_eq!(fixture.counted(), 2);
+    assert_eq!(fixture.status(&key), status);
+}
+
+#[test]
+fn a_change_that_may_affect_other_routes_is_not_deferred() {
+    let mut fixture = ManyRoutes::new();
+    fixture.add_route("first", "shop.example.com");
+    fixture.reconcile();
+    assert_eq!(fixture.counted(), 1);
+
+    fixture.add_route("second", "second.shop.localhost");
+    fixture.notify(&Key::new(GATEWAYS, "shop", "edge"));
+    fixture.reconcile();
+    assert_eq!(fixture.counted(), 2);
+}
+
+#[test]
+fn only_a_node_with_another_endpoint_needs_a_reconcile() {
+    let mut cluster = cluster_with("edge");
+    let mut is_needed = |status: Value| {
+        let key = Key::new("nodes", "", "amber");
+        let previous = cluster.cache.entry(&key).unwrap().clone();
+        write(&mut cluster, Write::merge_patch(key.clone(), "status", json!({ "status": status })));
+        let change = Change {
+            entry: cluster.cache.entry(&key).unwrap(),
+            previous: Some(&previous),
+            is_deleted: false,
+        };
+        let mut is_enqueued = false;
+        Gateways::default().concerns(&change, &cluster.cache, &mut |_| is_enqueued = true);
+        is_enqueued
+    };
+    let ready = |time: &str| json!({ "conditions": [{ "type": "Ready", "status": "True", "lastHeartbeatTime": time }] });
+    assert!(is_needed(ready("2026-01-01T00:00:00Z")));
+    assert!(!is_needed(ready("2026-01-01T00:05:00Z")));
+    assert!(is_needed(json!({ "addresses": [{ "type": "InternalIP", "address": "10.0.0.2" }] })));
+}

@@ -11,7 +11,7 @@ use naru_model::Object as _;
 use super::{Domains, EXCLUSIVE_HOSTS, SHARED_WITH};
 use crate::{
     GrpcRoute, HttpRoute, Meta, ObjectKey, Objects, ParentReference, default_gateway,
-    entrance::CertificateSource, ingress,
+    entrance::CertificateSource, ingress, is_wildcard,
 };
 
 /// The label of the objects of `naru deploy`. Anybody may set it: it gives no more than naming a certificate does.
@@ -169,6 +169,17 @@ pub fn claiming_http_routes(objects: &Objects) -> BTreeSet<ObjectKey> {
             || Claimant::new(&objects.ingress_classes, &domains, ClaimSource::HttpRoute(route)).is_some()
     };
     objects.http_routes.iter().filter(|route| has_claims(route)).map(|route| route.key()).collect()
+}
+
+/// Whether all HTTPRoutes claim nothing, and name only hosts that belong to their namespaces without a claim. Apart from the
+/// budgets, their statuses then depend on no other route or Ingress, and the other way round.
+pub fn have_given_hosts(objects: &Objects) -> bool {
+    let domains = Domains::new(objects);
+    let has_given_hosts = |route: &Arc<HttpRoute>| {
+        let (hosts, namespace) = (&route.spec.hostnames, &route.metadata.namespace);
+        !hosts.is_empty() && hosts.iter().all(|host| !is_wildcard(host) && domains.is_given(host, namespace))
+    };
+    objects.http_routes.iter().all(has_given_hosts) && claiming_http_routes(objects).is_empty()
 }
 
 pub(super) fn rule_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {

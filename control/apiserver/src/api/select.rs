@@ -18,6 +18,8 @@ pub struct Filter {
     labels: Selector,
     fields: FieldSelector,
     is_everything: bool,
+    /// A text that the JSON of each matching object contains.
+    required_text: Option<String>,
     pub scope: Scope,
 }
 
@@ -49,7 +51,8 @@ impl Filter {
             name: named.map(Into::into),
         };
         let is_everything = labels.is_everything() && fields.is_everything();
-        Ok(Self { served: served.clone(), labels, fields, is_everything, scope })
+        let required_text = required_text(&served.storage, &fields);
+        Ok(Self { served: served.clone(), labels, fields, is_everything, required_text, scope })
     }
 
     /// Whether all objects in the range match.
@@ -60,12 +63,28 @@ impl Filter {
     pub fn matches(&self, entry: &Entry) -> bool {
         self.is_everything
             || (self.labels.matches(&*entry.meta.labels)
+                && self.required_text.as_deref().is_none_or(|text| contains(entry, text))
                 && self.fields.matches(|field| match field {
                     "metadata.name" => entry.meta.name.clone(),
                     "metadata.namespace" => entry.meta.namespace.clone(),
                     other => self.served.field(entry, other),
                 }))
     }
+}
+
+/// The longest value that the selector requires of an event, if JSON has it unescaped.
+///
+/// Events are the most numerous objects, and `naru deploy` and `kubectl describe` select a few. A search for the value saves
+/// decoding the others. Other kinds have computed fields, whose values need not be in their JSON.
+fn required_text(resource: &str, fields: &FieldSelector) -> Option<String> {
+    let is_plain =
+        |value: &&String| value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    let terms = fields.terms().iter().filter(|term| term.is_equal && resource == "events");
+    terms.map(|term| &term.value).filter(is_plain).max_by_key(|value| value.len()).cloned()
+}
+
+fn contains(entry: &Entry, text: &str) -> bool {
+    str::from_utf8(&entry.json).is_ok_and(|json| json.contains(text))
 }
 
 /// Restricts `fields` to the object `name`. Rejects any selector other than one for this name.
@@ -95,4 +114,18 @@ fn check_fields(served: &Served, fields: &FieldSelector) -> Result<(), ApiError>
         }));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_values_that_events_must_have_are_searched_for() {
+        let text = |resource, selector| required_text(resource, &FieldSelector::parse(selector).unwrap());
+        assert_eq!(text("events", "type=Warning,involvedObject.kind=Pod").as_deref(), Some("Warning"));
+        assert_eq!(text("events", "type!=Warning"), None);
+        assert_eq!(text("events", "reason=say \"no\""), None);
+        assert_eq!(text("pods", "spec.hostNetwork=false"), None);
+    }
 }

@@ -6,6 +6,7 @@
 //! that affect the table.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -40,6 +41,7 @@ use super::{
     acme_certificates::{AcmeCertificates, certificate_of, secret_key},
     port_events::PortEvents,
     single_objects::{SingleObjects, apply_event},
+    used_services::{Lookups, UsedServices},
 };
 use crate::{
     cluster::{self, Kind, KubeClient, WatchEvent},
@@ -80,6 +82,8 @@ enum Change {
 #[derive(Default)]
 struct PendingChanges {
     http_routes: BTreeSet<ObjectKey>,
+    /// Whether any Service has changed. Most are not in the table.
+    has_services: bool,
     is_anything: bool,
 }
 
@@ -93,7 +97,7 @@ impl PendingChanges {
     }
 
     fn is_empty(&self) -> bool {
-        !self.is_anything && self.http_routes.is_empty()
+        !self.is_anything && !self.has_services && self.http_routes.is_empty()
     }
 }
 
@@ -115,6 +119,7 @@ pub struct GatewayFeed {
     budgets: Budgets,
     /// The HTTPRoutes that claimed host names when all routes were last computed.
     claiming_routes: BTreeSet<ObjectKey>,
+    used_services: UsedServices,
     runtime: RuntimeStream,
     port_events: PortEvents,
 }
@@ -181,6 +186,7 @@ impl GatewayFeed {
             parts: BTreeMap::new(),
             budgets: Budgets::default(),
             claiming_routes: BTreeSet::new(),
+            used_services: UsedServices::default(),
             runtime: RuntimeStream::default(),
             port_events: PortEvents::default(),
         }
@@ -225,7 +231,7 @@ impl GatewayFeed {
                     self.apply(std::mem::take(&mut changes)).await;
                     update_at = Instant::now() + (started.elapsed() * REST_FACTOR).min(MAX_REST);
                 }
-                Ok(()) = service_changes.changed(), if self.objects.has_gateways() => changes.add(Change::Anything),
+                Ok(()) = service_changes.changed(), if self.objects.has_gateways() => changes.has_services = true,
                 Ok(()) = unavailable_ports.changed() => self.report_ports(&self.objects.to_routing()),
                 Some(secret) = self.certificates.changed() => {
                     let update = certificate_update(&secret, self.certificates.get(&secret));
@@ -347,7 +353,13 @@ impl GatewayFeed {
         apply_events(self.client.watch_custom(&resource, config()), list, entry, change)
     }
 
-    async fn apply(&mut self, changes: PendingChanges) {
+    async fn apply(&mut self, mut changes: PendingChanges) {
+        if changes.has_services && !changes.is_anything {
+            match self.used_services.take_outdated_routes(&self.network.services) {
+                Some(routes) => changes.http_routes.extend(routes),
+                None => changes.is_anything = true,
+            }
+        }
         if changes.is_anything {
             self.update().await;
         } else if !changes.http_routes.is_empty() {
@@ -365,7 +377,8 @@ impl GatewayFeed {
         let client = &self.single_object_client;
         let config_maps = naru_routing::ca_config_maps(&objects);
         self.ca_certs.follow(config_maps, |key| client.watch_one(&key.namespace, &key.name));
-        let Routing { table, budgets, .. } = self.routing(&objects);
+        let (Routing { table, budgets, .. }, lookups) = self.routing(&objects);
+        self.used_services = UsedServices::new(lookups);
         self.budgets = budgets;
         self.claiming_routes = naru_routing::claiming_http_routes(&objects);
         let (ordered, secrets): (BTreeSet<_>, BTreeSet<_>) =
@@ -407,10 +420,12 @@ impl GatewayFeed {
         {
             return self.update().await;
         }
-        let Routing { mut table, budgets, .. } = self.routing(&objects);
+        let (Routing { mut table, budgets, .. }, lookups) = self.routing(&objects);
+        self.used_services.add(lookups, changed);
         self.budgets.add(budgets);
         // Beyond its budget, the routes of a namespace depend on each other.
-        if changed.iter().any(|key| self.budgets.is_exceeded(&key.namespace)) {
+        if changed.iter().any(|key| self.budgets.is_exceeded(&key.namespace)) || self.used_services.is_full()
+        {
             return self.update().await;
         }
         if table.secrets().into_iter().any(is_acme_secret) {
@@ -436,10 +451,15 @@ impl GatewayFeed {
         self.port_events.report(&ports, &self.network.services, objects, &self.context.events);
     }
 
-    fn routing(&self, objects: &Objects) -> Routing {
-        let cluster =
-            WatchedCluster { objects: &self.objects, ca_certs: &self.ca_certs, network: &self.network };
-        naru_routing::route(objects, &cluster)
+    fn routing(&self, objects: &Objects) -> (Routing, Lookups) {
+        let cluster = WatchedCluster {
+            objects: &self.objects,
+            ca_certs: &self.ca_certs,
+            network: &self.network,
+            lookups: RefCell::default(),
+        };
+        let routing = naru_routing::route(objects, &cluster);
+        (routing, cluster.lookups.into_inner())
     }
 
     /// Sends the full state at the start of a new stream.
@@ -550,11 +570,14 @@ struct WatchedCluster<'a> {
     objects: &'a RouteObjects,
     ca_certs: &'a SingleObjects<ConfigMap, String>,
     network: &'a NetworkState,
+    lookups: RefCell<Lookups>,
 }
 
 impl Cluster for WatchedCluster<'_> {
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
-        self.network.services.get(namespace, name)
+        let mut lookups = self.lookups.borrow_mut();
+        let lookup = lookups.entry(ObjectKey::new(namespace, name));
+        lookup.or_insert_with(|| self.network.services.get(namespace, name)).clone()
     }
 
     fn namespace_labels(&self, name: &str) -> BTreeMap<String, String> {

@@ -15,6 +15,7 @@ mod port_events; // Events for ports that cannot be served.
 mod single_objects; // Secrets and ConfigMaps, watched one by one.
 mod stale_feeds; // Feeds that keep failing.
 mod stub_domains; // DNS servers for domains outside the cluster.
+mod used_services; // The Services that the routes depend on.
 
 pub use data_plane_feed::{DataPlaneFeed, reset_of};
 pub use environment::join_host_port;

@@ -27,6 +27,7 @@ use crate::{
         resize,
     },
     runtime::{Runtime, RuntimeResult},
+    volumes,
 };
 
 /// The interval between full relists of the runtime, in case an event was missed.
@@ -197,7 +198,7 @@ impl PodManager {
         let is_new = !self.is_taken(&pod) && !pod.is_over() && !pod.is_being_deleted();
         let identity = pod.identity.clone();
         let sandbox_ids = self.adopted.remove(&identity.uid).map(|(_, _, ids)| ids).unwrap_or_default();
-        let inbox = Arc::new(Inbox::default());
+        let inbox = Arc::new(Inbox::new(pod.spec().volumes.iter().flatten().any(volumes::may_change)));
         self.workers.insert(identity.clone(), inbox.clone());
         self.context.storage.limits.watch(&pod, &inbox);
         let mut worker = Worker::new(self.context.clone(), inbox.clone(), pod, sandbox_ids);
@@ -300,9 +301,7 @@ impl PodManager {
         let inboxes = self.workers.inboxes();
         let spread = Duration::from_secs(inboxes.len() as u64 / REFRESHES_PER_SECOND);
         for inbox in &inboxes {
-            if includes_idle || !inbox.observed().is_some_and(|(_, observed)| observed.is_idle()) {
-                inbox.push_refresh();
-            }
+            inbox.push_refresh(includes_idle);
         }
         Instant::now() + REFRESH_AT_LEAST.max(spread)
     }

@@ -19,11 +19,10 @@ const MAX_FILES: usize = 5;
 pub async fn run(context: Arc<NodeContext>, shutdown: CancellationToken) {
     while shutdown.run_until_cancelled(tokio::time::sleep(CHECK_EVERY)).await.is_some() {
         for (pod, observed) in context.workers.observed() {
-            let directory = context.logs.of_pod(&pod);
             let running =
                 observed.containers.iter().filter(|record| record.is_running() && !record.is_idle());
             for record in running {
-                if let Err(error) = rotate(&context, &directory, record).await {
+                if let Err(error) = rotate(&context, &context.logs.of_pod(&pod), record).await {
                     tracing::warn!(%error, container = record.id, "log file could not be rotated");
                 }
             }

@@ -88,6 +88,8 @@ pub struct Inbox {
     report: RwLock<Option<Stored>>,
     /// The lock is held only briefly.
     probe_stats: Mutex<Vec<Arc<ProbeStats>>>,
+    /// Whether the pod has a volume whose content or size can change.
+    has_changing_volumes: bool,
 }
 
 #[derive(Default)]
@@ -101,6 +103,10 @@ struct InboxState {
 }
 
 impl Inbox {
+    pub fn new(has_changing_volumes: bool) -> Self {
+        Self { has_changing_volumes, ..Self::default() }
+    }
+
     pub fn push_pod(&self, pod: PodView) {
         let interrupts = pod.is_being_deleted();
         let grace_seconds = pod.grace_seconds();
@@ -149,7 +155,13 @@ impl Inbox {
         self.probe_stats.lock().clone()
     }
 
-    pub fn push_refresh(&self) {
+    /// Makes the worker refresh the pod's volumes. An idle pod, which would have to be unpacked, is left alone unless
+    /// `includes_idle` is set and it has something to refresh.
+    pub fn push_refresh(&self, includes_idle: bool) {
+        let is_needed_when_idle = includes_idle && self.has_changing_volumes;
+        if !is_needed_when_idle && self.observed().is_some_and(|(_, observed)| observed.is_idle()) {
+            return;
+        }
         self.notify(|state| {
             state.updates.refresh_volumes = true;
             false
@@ -275,10 +287,13 @@ impl Inbox {
 mod tests {
     use std::time::Duration;
 
+    use k8s_cri::v1 as cri;
     use k8s_openapi::api::core::v1::Pod;
+    use naru_protocol::IDLE;
     use serde_json::json;
 
     use super::*;
+    use crate::pod::ContainerRecord;
 
     fn deleted(grace_seconds: i64) -> PodView {
         let pod: Pod = serde_json::from_value(json!({
@@ -308,6 +323,27 @@ mod tests {
         assert!(!is_interrupted(&inbox).await);
         inbox.push_pod(deleted(5));
         assert!(is_interrupted(&inbox).await);
+    }
+
+    #[test]
+    fn an_idle_pod_is_refreshed_only_for_its_volumes() {
+        let is_refreshed = |reason: &str, has_changing_volumes, includes_idle| {
+            let state = cri::ContainerState::ContainerRunning as i32;
+            let status = cri::ContainerStatus { state, reason: reason.into(), ..Default::default() };
+            let observed = ObservedPod::new(Vec::new(), vec![ContainerRecord::from_status(&status, "")], 0);
+            let inbox = Inbox::new(has_changing_volumes);
+            inbox.set_report(Report {
+                pod: deleted(30),
+                status: Arc::default(),
+                observed: Arc::new(observed),
+            });
+            inbox.push_refresh(includes_idle);
+            inbox.take().refresh_volumes
+        };
+        assert!(is_refreshed("", false, false));
+        assert!(is_refreshed(IDLE, true, true));
+        assert!(!is_refreshed(IDLE, true, false));
+        assert!(!is_refreshed(IDLE, false, true));
     }
 
     #[tokio::test]

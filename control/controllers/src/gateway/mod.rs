@@ -4,9 +4,9 @@
 //! Gateway, and all Ingresses together, have a Service of type `LoadBalancer`. Its endpoints are the nodes, on the node
 //! ports of that Service: these are reserved cluster-wide, so no other program uses them. Not here: the requests
 //! (`node/gateway`). Unlike most controllers, this one has state: it remembers which problems of Ingresses it has
-//! reported in events.
+//! reported in events, and which changes it has deferred.
 //!
-//! Specification: <https://gateway-api.sigs.k8s.io/reference/spec/>, and which changes it has deferred.
+//! Specification: <https://gateway-api.sigs.k8s.io/reference/spec/>
 
 mod default_gateway;
 mod deferral; // Clusters with many routes.

@@ -4,11 +4,13 @@ mod chart;
 mod load;
 mod peer;
 mod rollout;
+mod simulated_nodes;
 
 pub use chart::ratio_chart;
 pub use load::{LoadFigures, Target, wrk, wrk_script};
 pub use peer::Peer;
 pub use rollout::Rollout;
+pub use simulated_nodes::SimulatedNodes;
 
 use std::{
     fmt::{self, Write as _},
@@ -91,12 +93,16 @@ impl fmt::Display for Table {
 
 /// Prints a section's table and puts it into `docs/reference/performance.md`, between the marks of that section.
 pub fn report(section: &str, command: &str, table: &Table) {
+    report_on("docs/reference/performance.md", section, command, table);
+}
+
+/// As [`report`], for the page at this path in the checkout.
+pub fn report_on(path: &str, section: &str, command: &str, table: &Table) {
     let text = format!("`{command}`\n\n{}", table.text);
     println!("\n{text}");
-    let page = crate::checkout("docs/reference/performance.md");
+    let page = crate::checkout(path);
     let old = std::fs::read_to_string(&page).unwrap_or_else(|_| "# Performance\n".into());
-    std::fs::write(&page, replaced(&old, section, &text))
-        .expect("docs/reference/performance.md can be written");
+    std::fs::write(&page, replaced(&old, section, &text)).expect("the page can be written");
 }
 
 /// `page` with the text between a section's marks replaced; a new section goes to the end.

@@ -138,13 +138,17 @@ impl Cache {
         Some(found)
     }
 
-    /// Drops old events (see [`History::age`]).
+    /// Drops old events (see [`History::age`]), and the cached data of those from before the last call.
     pub fn age(&self, now: Instant) {
         let mut state = self.state.write();
         let old: Vec<_> = state.histories.values_mut().map(|history| history.age(now)).collect();
+        let idle: Vec<_> = state.histories.values_mut().flat_map(History::idle_events).collect();
         // Free the events only after the lock is released, since that may take a while.
         drop(state);
         drop(old);
+        for event in idle {
+            event.drop_unneeded();
+        }
     }
 
     /// Applies transactions in order, each completely or not at all, and notifies watchers.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -31,6 +32,8 @@ pub(super) struct History {
     bytes: usize,
     /// For each earlier call of `age`, oldest first: its time and the next event's sequence number.
     marks: VecDeque<(Instant, u64)>,
+    /// The sequence numbers of the events that the next call of `idle_events` returns.
+    next_idle: Range<u64>,
     notifier: Arc<WatchNotifier>,
 }
 
@@ -43,6 +46,7 @@ impl History {
             complete_after: revision,
             bytes: 0,
             marks: VecDeque::new(),
+            next_idle: first..first,
             notifier: Arc::default(),
         }
     }
@@ -77,6 +81,16 @@ impl History {
             self.events.shrink_to_fit();
         }
         old
+    }
+
+    /// Returns each event once, at the second call after it was added, for [`Event::drop_unneeded`].
+    ///
+    /// `WARM_EVENTS` alone would leave the last events of every resource decoded for ever.
+    pub fn idle_events(&mut self) -> Vec<Arc<Event>> {
+        let Range { start, end } = self.next_idle;
+        self.next_idle = end..self.first + self.events.len() as u64;
+        let index = |number: u64| number.saturating_sub(self.first) as usize;
+        self.events.range(index(start)..index(end)).cloned().collect()
     }
 
     fn pop_first(&mut self) -> Option<Arc<Event>> {
@@ -127,14 +141,21 @@ fn size(event: &Event) -> usize {
 impl Event {
     /// Drops the cached data that only readers of recent events need.
     fn drop_cached(&self) {
+        self.drop_unneeded();
+        // When many objects are written in a row, most of them are not read again soon.
+        if self.kind != EventKind::Deleted {
+            self.entry.drop_decoded();
+        }
+    }
+
+    /// Drops the frames, and the decoded objects of states that this event has replaced or deleted.
+    pub(super) fn drop_unneeded(&self) {
         self.forget_frames();
         if let Some(previous) = &self.previous {
             previous.stop_keeping_decoded();
         }
-        match self.kind {
-            EventKind::Deleted => self.entry.stop_keeping_decoded(),
-            // When many objects are written in a row, most of them are not read again soon.
-            EventKind::Added | EventKind::Modified => self.entry.drop_decoded(),
+        if self.kind == EventKind::Deleted {
+            self.entry.stop_keeping_decoded();
         }
     }
 }
@@ -195,6 +216,26 @@ mod tests {
             Arc::ptr_eq(&again, &first.entry.typed().expect("a map")),
             "what many request is shared again"
         );
+    }
+
+    #[test]
+    fn each_event_that_is_still_kept_becomes_idle_once() {
+        let idle = |history: &mut History| -> Vec<u64> {
+            history.idle_events().iter().map(|event| event.revision.0).collect()
+        };
+        let mut history = History::new(Revision(0), 7);
+        (1..=2).for_each(|revision| history.push(event(revision, "x")));
+        assert_eq!(idle(&mut history), [0_u64; 0]);
+        (3..=4).for_each(|revision| history.push(event(revision, "x")));
+        assert_eq!(idle(&mut history), [1, 2]);
+        history.push(event(5, "x"));
+        for _ in 1..=3 {
+            history.pop_first();
+        }
+        assert_eq!(idle(&mut history), [4]);
+        history.pop_first();
+        history.pop_first();
+        assert_eq!(idle(&mut history), [0_u64; 0]);
     }
 
     #[test]

@@ -388,3 +388,23 @@ async fn a_precondition_can_name_a_previous_write_by_its_content() {
     let absent = store.transact(vec![put("none", "1", like_first)]).await;
     assert!(matches!(absent, Err(StoreError::Precondition { index: 0, current: None })));
 }
+
+#[test]
+fn the_history_of_a_quiet_resource_keeps_only_current_objects_decoded() {
+    let cache = cache::Cache::new(Snapshot::default());
+    let write = |op: Op| {
+        let mut entries = cache.apply([std::slice::from_ref(&op)]).remove(0).unwrap();
+        entries.remove(0).unwrap().typed::<ConfigMap>().unwrap()
+    };
+    let replaced = write(put("a", "1", Precondition::Any));
+    let last = write(put("a", "2", Precondition::Any));
+    let deleted = write(delete("a", Precondition::Any));
+    let current = write(put("b", "1", Precondition::Any));
+    let are_kept = || [&replaced, &last, &deleted, &current].map(|object| Arc::strong_count(object) > 1);
+
+    cache.age(std::time::Instant::now());
+    assert_eq!(are_kept(), [true; 4], "watchers may still read new events");
+    cache.age(std::time::Instant::now());
+    assert_eq!(are_kept(), [false, false, false, true]);
+    assert_eq!(cache.scan(RESOURCE, 0, 10, |_| true).unwrap().events.len(), 4);
+}

@@ -86,7 +86,9 @@ impl Traffic {
     /// Records a node's report of the Services that have pending connections.
     fn set_wanted(&self, node: String, services: HashSet<String>, now: Timestamp) {
         let mut wanted = self.wanted.lock();
-        let old = wanted.insert(node, services).unwrap_or_default();
+        // The last report of a deleted node is empty.
+        let old = if services.is_empty() { wanted.remove(&node) } else { wanted.insert(node, services) };
+        let old = old.unwrap_or_default();
         let is_wanted = |service: &String| wanted.values().any(|node_wanted| node_wanted.contains(service));
         let mut until = self.wanted_until.lock();
         until.retain(|_, time| now.duration_since(*time) < REMEMBER);
@@ -465,6 +467,7 @@ mod tests {
         cluster.advance(60);
         node.0.lock().1 = 1000;
         controller.traffic.set_wanted("amber".into(), HashSet::new(), cluster.now);
+        assert!(controller.traffic.wanted.lock().is_empty());
         assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         cluster.advance(30);
         assert_eq!(reconcile(&mut cluster), (Some(0), None));

@@ -17,7 +17,7 @@ use k8s_openapi::{
         policy::v1::PodDisruptionBudget,
     },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
-    jiff::Timestamp,
+    jiff::{SignedDuration, Timestamp},
 };
 use naru_apimachinery::{Kinds, Served};
 use naru_model::{Object, PodBrief, ResourceInfo};
@@ -38,6 +38,8 @@ const BUDGETS: &str = "poddisruptionbudgets.policy";
 const HTTP_ROUTES: &str = "httproutes.gateway.networking.k8s.io";
 const LEASES: &str = "leases.coordination.k8s.io";
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
+/// How long the time of a node's deletion is remembered. Controllers wait for less than a minute after it.
+const VANISHED_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
 
 /// A change of an object. If `is_deleted`, `entry` has the last state.
 #[derive(Debug, Clone)]
@@ -276,6 +278,7 @@ impl Cache {
         self.unindex(&previous, None);
         if key.resource() == "nodes" {
             self.heartbeats.remove(key.name());
+            self.vanished.retain(|_, seen| now.duration_since(*seen) < VANISHED_LIFETIME);
             self.vanished.insert(key.name().into(), now);
             self.record_taints(key.name(), None, now);
         }
@@ -511,7 +514,7 @@ impl Cache {
         self.started
     }
 
-    /// Since when a node has been missing: the time its deletion was seen, or else the cache's start time.
+    /// Since when a node has been missing: the time its recent deletion was seen, or else the cache's start time.
     pub fn missing_since(&self, node: &str) -> Option<Timestamp> {
         self.vanished.get(node).copied().or(self.started)
     }

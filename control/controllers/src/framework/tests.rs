@@ -469,3 +469,17 @@ async fn a_long_decision_stops_no_other_task() {
     writing.await.unwrap().unwrap();
     following.abort();
 }
+
+#[test]
+fn deleted_nodes_are_forgotten_when_others_follow_much_later() {
+    let mut cache = Cache::default();
+    let at = |second: i64| Timestamp::from_second(second).unwrap();
+    for (name, second) in [("amber", 60), ("birch", 3600), ("cedar", 3660)] {
+        let key = Key::new("nodes", "", name);
+        let draft = Draft::from_value(&serde_json::json!({ "metadata": { "name": name } })).unwrap();
+        cache.put(Arc::new(Entry::new(key.clone(), Revision(1), &draft)), at(0));
+        cache.remove(&key, at(second));
+    }
+    assert_eq!(cache.missing_since("amber"), Some(at(0)), "as for a node that was never seen");
+    assert_eq!(cache.missing_since("birch"), Some(at(3600)));
+}

@@ -1,5 +1,6 @@
 //! Clusters of several processes and hosts, under crashes and partitions.
 
+mod churn;
 mod failing_tasks;
 mod first_week;
 mod lost_members;

@@ -60,7 +60,7 @@ async fn main() {
         }
     }
     if texts.is_empty() {
-        report("api", "cargo bench -p naru-tests --bench api", &table);
+        report("api", "make bench PARTS=api", &table);
     } else {
         println!("{table}");
     }

@@ -24,7 +24,7 @@ async fn main() {
     cluster.import_samples(&["hello"]);
     new_versions(&cluster, &mut table);
     many_applications(&cluster, &mut table).await;
-    report("applications", "cargo bench -p naru-tests --bench applications", &table);
+    report("applications", "make bench PARTS=applications", &table);
 }
 
 fn new_versions(cluster: &Cluster, table: &mut Table) {

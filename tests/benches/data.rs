@@ -61,7 +61,7 @@ fn main() {
     if is_quick {
         println!("{table}");
     } else {
-        report("data", "cargo bench -p naru-tests --bench data", &table);
+        report("data", "make bench PARTS=data", &table);
     }
 }
 

@@ -78,7 +78,7 @@ async fn main() {
     row("memory of all processes that a pod adds, private, at rest", &crowd.per_pod, "KiB", "< 64 KiB");
     row("control plane and agent, resident, at rest", &crowd.control, "MiB", "");
     row("runtime, resident, at rest", &crowd.runtime, "MiB", "");
-    report("deployment", "cargo bench -p naru-tests --bench deployment", &table);
+    report("deployment", "make bench PARTS=deployment", &table);
 }
 
 fn private_of_all(cluster: &Cluster) -> f64 {

@@ -108,7 +108,7 @@ async fn main() {
         format!("{:.0} ms", changes.quantile(0.99)),
         String::new(),
     ]);
-    report("gateway", "cargo bench -p naru-tests --bench gateway", &table);
+    report("gateway", "make bench PARTS=gateway", &table);
 }
 
 /// A route for the host `name` to a Service.

@@ -22,7 +22,7 @@ const SECONDS: u64 = 4;
 const COLUMNS: [&str; 7] =
     ["server", "connections", "requests/s", "p50", "p99", "× `wasmtime serve`", "× hyper"];
 const REUSE: &str = "wasm.naru.dev/max-requests-per-instance";
-const COMMAND: &str = "cargo bench -p naru-tests --bench http";
+const COMMAND: &str = "make bench PARTS=http";
 
 fn main() {
     let cluster = Cluster::start();

@@ -39,7 +39,7 @@ async fn main() {
     if is_quick {
         println!("{table}");
     } else {
-        report("keyvalue", "cargo bench -p naru-tests --bench keyvalue", &table);
+        report("keyvalue", "make bench PARTS=keyvalue", &table);
     }
 }
 

@@ -78,7 +78,7 @@ async fn main() {
     row("the same with containerd", &containerd.containers, "ms", "≥ 1.5 × Naru's");
     row("CRI: a pod's life with one container", &naru.pods, "ms", "");
     row("the same with containerd", &containerd.pods, "ms", "");
-    report("linux", "cargo bench -p naru-tests --bench linux", &table);
+    report("linux", "make bench PARTS=linux", &table);
 }
 
 /// The times from a pod's creation until a watch says that it is Ready, for one pod after another.

@@ -56,7 +56,7 @@ async fn measure(mut network: Network) {
     let [p50, p99] = [0.5, 0.99].map(|q| format!("{:.0} ms", interruptions.quantile(q)));
     let what = format!("leader killed {KILLS} times: until the next write is acknowledged");
     table.row(&[&*what, "", &p50, &p99, "p99 < 1,000 ms"]);
-    report("members", "cargo bench -p naru-tests --bench members", &table);
+    report("members", "make bench PARTS=members", &table);
 }
 
 struct Load {

@@ -38,5 +38,5 @@ fn main() {
     table.row(&row("idle: control plane and agent, resident", &control, "MiB", ""));
     table.row(&row("idle: runtime, resident", &runtime, "MiB", ""));
     table.row(&row("idle: in all, the binary's shared pages counted once", &all, "MiB", "< 80 MiB"));
-    report("startup", "cargo bench -p naru-tests --bench startup", &table);
+    report("startup", "make bench PARTS=startup", &table);
 }

@@ -80,7 +80,7 @@ async fn main() {
     let mut table = Table::new(&["what", "p50", "p99", "target"]);
     at_zero_replicas(&mut table).await;
     in_place(&mut table).await;
-    report("wake", "cargo bench -p naru-tests --bench wake", &table);
+    report("wake", "make bench PARTS=wake", &table);
 }
 
 async fn at_zero_replicas(table: &mut Table) {

@@ -178,5 +178,5 @@ async fn main() {
         &cells[1],
         "≤ 2",
     ]);
-    report("workers", "cargo bench -p naru-tests --bench workers", &table);
+    report("workers", "make bench PARTS=workers", &table);
 }

@@ -182,7 +182,7 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 /// Whether `output` has the `expected` lines in their order. The width of columns does not matter.
-fn has_lines(output: &str, expected: &[String]) -> bool {
+pub fn has_lines(output: &str, expected: &[String]) -> bool {
     let plain = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut lines = output.lines().map(plain);
     expected.iter().map(|pattern| plain(pattern)).all(|pattern| lines.any(|line| matches(&pattern, &line)))

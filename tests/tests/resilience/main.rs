@@ -3,6 +3,7 @@
 mod churn;
 mod failing_tasks;
 mod first_week;
+mod guides;
 mod lost_members;
 mod members;
 mod nodes;

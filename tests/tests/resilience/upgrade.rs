@@ -48,7 +48,7 @@ async fn data_directories_of_earlier_builds_are_opened() {
     }
 }
 
-/// Follows the steps of docs/reference/operations.md.
+/// Upgrades the servers first, and drains each node: docs/reference/operations.md has both under "Upgrade".
 #[tokio::test]
 async fn three_hosts_are_upgraded_under_load_in_soak() {
     let mut network = Network::start();

@@ -4,6 +4,11 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export NARU_TOOLS ?= $(HOME)/.cache/naru/tools
 SAMPLES := $(CURDIR)/build/samples
 NARU := $(CARGO_TARGET_DIR)/debug/naru
+# Long runs take a binary that is built already with NARU=path. Otherwise, they build that of `make install`.
+GIVEN_NARU := $(if $(filter command line,$(origin NARU)),$(abspath $(NARU)))
+OPTIMISED_NARU := $(or $(GIVEN_NARU),$(abspath $(CARGO_TARGET_DIR))/release/naru)
+BUILD_OPTIMISED := $(if $(GIVEN_NARU),,release)
+BUILD_DEV := $(if $(GIVEN_NARU),,build)
 
 # Development builds use the C library's allocator: that of the release takes a minute to build. They always select the whole
 # workspace with its tests or examples: otherwise cargo would choose other features, and build most crates again.
@@ -12,18 +17,18 @@ DEV := --locked --no-default-features --workspace
 TESTS := all()
 # A profile of .config/nextest.toml. Its reports have a directory of their own. Only the first tier may use `default`.
 export NEXTEST_PROFILE ?= default
-NEXTEST = NARU_BIN=$(NARU) NARU_SAMPLES=$(SAMPLES) cargo nextest run $(DEV) --profile $(NEXTEST_PROFILE) $(NEXTEST_FLAGS)
+NEXTEST = NARU_BIN=$(abspath $(NARU)) NARU_SAMPLES=$(SAMPLES) cargo nextest run $(DEV) --profile $(NEXTEST_PROFILE) $(NEXTEST_FLAGS)
 # The default filter chooses the first tier. The second is all the rest, apart from the tests that only `make soak` runs.
 BOTH_TIERS := NEXTEST_FLAGS=--ignore-default-filter
 GATE_TESTS := not test(/_in_soak/) & ($(TESTS))
 
 # The steps of the two tiers. Both begin with what can be missing on a host.
-TEST_STEPS := setup-test tools stand-ins lint deny samples guests test-binaries nextest doctests
+TEST_STEPS := setup-test tools stand-ins parts-test lint deny samples guests test-binaries nextest doctests
 SYSTEM_STEPS := setup-system tools clients samples guests test-binaries nextest
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist dist-test test test-system unit e2e soak vm-test \
-  fresh-host torture fuzz bench bench-quick docs lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging \
-  stand-ins vendored demo-with-kubectl previous-build
+  fresh-host torture fuzz bench bench-quick release-check docs lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging \
+  stand-ins parts-test vendored demo-with-kubectl previous-build
 # A target's set-up is its first prerequisite, and has to finish before the others start.
 .NOTPARALLEL:
 
@@ -91,22 +96,20 @@ unit: ## unit tests of both tiers; choose some with TESTS='test(NAME)'
 e2e: ## end-to-end tests of both tiers, with the real binary and real clients; choose some with TESTS='test(NAME)'
 	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='package(naru-tests) & $(GATE_TESTS)' $(SYSTEM_STEPS)
 
-soak: setup-system ## the end-to-end tests at their full lengths, on an optimised binary; then vm-test and fresh-host
-	@NARU_SOAK=1 NEXTEST_PROFILE=soak tools/gate.sh $(BOTH_TIERS) NARU=$(CARGO_TARGET_DIR)/release/naru \
-	  TESTS='package(naru-tests) & ($(TESTS))' release previous-build $(SYSTEM_STEPS) schemathesis vm-test fresh-host
-
 previous-build: setup
 	@tools/previous-build.sh $(NARU_TOOLS)
 
-# `make soak` has built its own binary.
-vm-test: $(if $(NARU_SOAK),,build) samples tools ## the .deb on an emulated Debian with systemd, cgroup v2 and firewalls; needs root
-	@tests/vm/run.sh $(NARU) $(SAMPLES)/hello.wasm $(NARU_TOOLS)
+vm-test: $(BUILD_DEV) samples tools ## the .deb on an emulated Debian with systemd, cgroup v2 and firewalls; needs root
+	@tests/vm/run.sh $(abspath $(NARU)) $(SAMPLES)/hello.wasm $(NARU_TOOLS)
 
 fresh-host: ## `make demo` and `make test` on a Debian with only make and Rust, as root and as a user without sudo; needs root
 	@tests/setup/fresh-host.sh TESTS='$(TESTS)' TEST_STEPS='$(TEST_STEPS)'
 
 stand-ins:
 	@tests/setup/stand-ins.sh
+
+parts-test:
+	@tests/setup/parts.sh
 
 test-binaries: setup
 	@tools/rustc-test.sh
@@ -118,8 +121,8 @@ nextest:
 doctests:
 	cargo test $(DEV) --doc --quiet
 
-schemathesis: build
-	@tools/schemathesis.sh $(NARU) $(NARU_TOOLS) $(if $(NARU_SOAK),300,40)
+schemathesis: $(BUILD_DEV)
+	@tools/schemathesis.sh $(NARU) $(NARU_TOOLS) 40
 
 packaging: build samples
 	@packaging/test.sh $(SAMPLES)/hello.wasm $(NARU)
@@ -127,20 +130,8 @@ packaging: build samples
 demo-with-kubectl: setup-demo tools build samples
 	@PATH="$(NARU_TOOLS):$$PATH" env -u KUBECTL tools/demo.sh $(NARU) $(SAMPLES)
 
-torture: setup-system build samples guests ## applications under each fault; then clients of three members, for an hour or NARU_TORTURE_SECONDS
-	NARU_BIN=$(NARU) NARU_TORTURE_SECONDS=$(or $(NARU_TORTURE_SECONDS),3600) \
-	  cargo test $(DEV) --test resilience torture:: -- --nocapture --test-threads=1
-
 fuzz: setup-fuzz ## fuzzes each parser for a minute, or FUZZ_SECONDS; choose some with FUZZ_TARGETS
 	@tools/fuzz.sh $(or $(FUZZ_SECONDS),60) $(FUZZ_TARGETS)
-
-bench: setup-bench samples guests tools ## benchmarks beside their peers; rewrites the tables of docs/reference/performance.md
-	tools/bench.sh
-
-# A binary that is built already is taken with NARU=path. The benchmark only starts other programs, so it needs no optimisation.
-GIVEN_NARU := $(if $(filter command line,$(origin NARU)),$(abspath $(NARU)))
-bench-quick: setup-bench-quick $(if $(GIVEN_NARU),,release) samples guests tools ## the main figures of `make install`, in five minutes
-	NARU_BIN=$(or $(GIVEN_NARU),$(abspath $(CARGO_TARGET_DIR))/release/naru) NARU_SAMPLES=$(SAMPLES) cargo test $(DEV) --bench quick
 
 docs: setup-docs ## the documentation as a site with search, in build/docs
 	@tools/docs.sh
@@ -161,3 +152,89 @@ vendored:
 clean: ## removes what was built
 	cargo clean
 	rm -rf build dist
+
+# Long runs are lists of parts. A part is a target, and tools/parts.sh skips it once it has passed with the same binary.
+
+# The tests of each part of `make soak`. `api` and `long` take all that the others leave, so that no new test is missed.
+LONG := test(/_in_soak/)
+FAULTS := test(applications_with_default_settings_stay_up)
+SOAK_applications := binary(=applications) & not $(LONG)
+SOAK_workloads := binary(=workloads) & not $(LONG)
+SOAK_linux := binary(=linux) & not $(LONG)
+SOAK_resilience := binary(=resilience) & not $(LONG) & not $(FAULTS)
+SOAK_api := not binary(/^(applications|workloads|linux|resilience)$$/) & not $(LONG)
+SOAK_upgrade := test(/^upgrade::/) & $(LONG)
+SOAK_churn := test(/^churn::/) & $(LONG)
+SOAK_long := $(LONG) & not test(/^(upgrade|churn)::/)
+SOAK_TESTS := $(addprefix soak-,api applications workloads linux resilience long upgrade churn)
+
+# These only start other programs, and need no optimisation.
+DEV_BENCHES := $(addprefix bench-,startup keyvalue data)
+# These are clients or peers themselves. The last four measure a crate in their own process, and only print their tables.
+OPTIMISED_BENCHES := $(addprefix bench-,deployment applications api http gateway wake workers linux members \
+  raft_log scheduler fairness admission)
+SIZE_BENCHES := bench-size-applications bench-size-nodes
+BENCH_ENV = NARU_BIN=$(OPTIMISED_NARU) NARU_SAMPLES=$(SAMPLES)
+# Always the same packages: with others, cargo would choose other features and build most crates again. None needs Wasmtime.
+CARGO_BENCH := cargo bench --locked --profile release -p naru-tests -p naru-store -p naru-scheduler -p naru-apiserver
+
+TORTURE_PARTS := torture-applications torture-members
+SOAK_PARTS := $(SOAK_TESTS) torture-applications soak-schemathesis soak-vm-test soak-fresh-host
+BENCH_PARTS := bench-quick $(DEV_BENCHES) $(OPTIMISED_BENCHES) $(SIZE_BENCHES)
+.PHONY: $(SOAK_PARTS) $(TORTURE_PARTS) $(BENCH_PARTS)
+
+# A run that these variables shorten must not count as a full one, so it has records of its own.
+CHOSEN_TESTS := $(filter-out all(),$(TESTS))
+SHORTENED := $(CHOSEN_TESTS)$(NARU_TORTURE_SECONDS)$(NARU_TORTURE_FAULTS)$(NARU_CHURN_SECONDS)$(VM_CHECKS)$(FRESH_HOST_USERS)$(PODS)
+RUN_PARTS := $(if $(SHORTENED),AGAIN=1 tools/parts.sh build/parts/shortened,tools/parts.sh build/parts)
+
+soak: $(BUILD_OPTIMISED) ## the end-to-end tests at their full lengths, vm-test and fresh-host; resumes, and takes PARTS= and NARU=
+	@$(RUN_PARTS) $(OPTIMISED_NARU) $(SOAK_PARTS)
+
+torture: $(BUILD_OPTIMISED) ## applications under each fault; clients of three members for an hour or NARU_TORTURE_SECONDS; likewise
+	@$(RUN_PARTS) $(OPTIMISED_NARU) $(TORTURE_PARTS)
+
+bench: $(BUILD_OPTIMISED) ## all benchmarks beside their peers, which rewrite the tables in docs/; likewise
+	@$(RUN_PARTS) $(OPTIMISED_NARU) $(BENCH_PARTS)
+
+bench-quick: setup-bench-quick $(BUILD_OPTIMISED) samples guests tools ## the main figures of `make install` or NARU=path, in five minutes
+	$(BENCH_ENV) cargo test $(DEV) --bench quick
+
+# Packages that exist are not built again: another commit or date would make another binary, and all parts would start anew.
+TARBALL := dist/naru-*-$(shell uname -m)-linux.tar.gz
+release-check: $(if $(wildcard $(TARBALL)),,dist) ## dist-test, soak, torture and bench with the binary in dist/; none may be skipped
+	@mkdir -p build/release && tar -C build/release --strip-components 1 -xzf $(TARBALL)
+	@build/release/naru version --json
+	@CI=true $(RUN_PARTS) $(CURDIR)/build/release/naru dist-test $(SOAK_PARTS) torture-members $(BENCH_PARTS)
+
+$(SOAK_TESTS) torture-applications: export NEXTEST_PROFILE := soak
+$(SOAK_TESTS) torture-applications: export NARU_SOAK := 1
+$(SOAK_TESTS) $(TORTURE_PARTS): NEXTEST_FLAGS := --ignore-default-filter $(if $(CHOSEN_TESTS),--no-tests=pass)
+torture-members: export NEXTEST_PROFILE := torture
+soak-upgrade: previous-build
+
+$(SOAK_TESTS): soak-%: setup-system tools clients samples guests
+	@rm -rf $(CARGO_TARGET_DIR)/tmp/prepared
+	$(NEXTEST) $(if $(filter churn,$*),--no-capture) -E 'package(naru-tests) & $(SOAK_$*) & ($(TESTS))'
+
+torture-applications: setup-system tools samples guests
+	$(NEXTEST) --no-capture -E '$(FAULTS) & ($(TESTS))'
+
+torture-members: setup-system tools samples guests
+	NARU_TORTURE_SECONDS=$(or $(NARU_TORTURE_SECONDS),3600) \
+	  $(NEXTEST) --no-capture -E 'test(/^torture::/) & not $(FAULTS) & ($(TESTS))'
+
+soak-schemathesis: setup-system
+	@tools/schemathesis.sh $(NARU) $(NARU_TOOLS) 300
+
+soak-vm-test: vm-test
+soak-fresh-host: fresh-host
+
+$(DEV_BENCHES): bench-%: setup-bench samples guests tools
+	$(BENCH_ENV) cargo test $(DEV) --bench $*
+
+$(OPTIMISED_BENCHES): bench-%: setup-bench samples guests tools
+	$(BENCH_ENV) $(CARGO_BENCH) --bench $*
+
+$(SIZE_BENCHES): bench-size-%: setup-bench samples tools
+	$(BENCH_ENV) $(CARGO_BENCH) --bench size -- $*

@@ -13,12 +13,14 @@ if ! git -C "$root" cat-file -e "$revision^{commit}" 2>/dev/null; then
   echo "previous-build: this checkout lacks the commit $revision; run \`git fetch --unshallow\`, or set NARU_PREVIOUS_BIN" >&2
   exit 1
 fi
-echo "building Naru at $revision, which takes about an hour of CPU time, once"
+echo "building Naru at $revision, which takes about half an hour of CPU time, once"
 # The directory stays after a failure or an interruption, so that the next attempt goes on from there.
 work=$out-$revision
 mkdir -p "$work"
 git -C "$root" archive "$revision" | tar -x -C "$work"
-(cd "$work" && CARGO_TARGET_DIR=$work/target cargo build --locked --release -p naru)
-mv "$work/target/release/naru" "$out"
+# The upgrade depends on its formats and protocols, not on its speed: a development build takes a third of the time.
+(cd "$work" && CARGO_TARGET_DIR=$work/target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+  cargo build --locked --no-default-features --workspace --bins --examples)
+mv "$work/target/debug/naru" "$out"
 echo "$revision" >"$out.version"
 rm -rf "$work"

@@ -196,7 +196,8 @@ declare_needs() {
         need nginx nginx-light nginx
         ;;
       bench)
-        declare_needs bench-quick
+        # The benchmarks share PostgreSQL, simulated hosts and Linux containers with the tests.
+        declare_needs bench-quick system
         need redis-server redis-server valkey-compat-redis
         need haproxy haproxy
         need etcd etcd-server etcd

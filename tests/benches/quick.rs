@@ -11,8 +11,8 @@ use std::{
 
 use naru_tests::{
     Cluster, DEADLINE, REQUEST_TIMEOUT,
-    bench::{Peer, Rollout, Samples, Table, Target, cpu_seconds, idle_mib, ratio_chart, report},
-    checkout, eventually, external_service, guest,
+    bench::{Peer, Rollout, Samples, Table, Target, cpu_seconds, idle_mib, ratio_chart, report, result_file},
+    eventually, external_service, guest,
     https::tls_secret,
     sample,
 };
@@ -112,7 +112,7 @@ async fn main() {
     requests(&mut table).await;
     footprint(&mut table).await;
     report("quick", "make bench-quick", &table);
-    std::fs::write(checkout("docs/ratios.svg"), ratio_chart(&table.to_string()))
+    std::fs::write(result_file("docs/ratios.svg"), ratio_chart(&table.to_string()))
         .expect("the chart can be written");
     eprintln!("measured in {} s", started.elapsed().as_secs());
 }

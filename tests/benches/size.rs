@@ -64,7 +64,7 @@ fn main() {
             other => panic!("there is no part {other:?}: choose applications or nodes"),
         };
         if max_size.is_none() {
-            let command = format!("cargo bench -p naru-tests --bench size -- {part}");
+            let command = format!("make bench PARTS=size-{part}");
             report_on(PAGE, &format!("size-{part}"), &command, &table);
         } else {
             println!("{table}");

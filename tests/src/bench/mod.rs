@@ -14,6 +14,7 @@ pub use simulated_nodes::SimulatedNodes;
 
 use std::{
     fmt::{self, Write as _},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -100,9 +101,18 @@ pub fn report(section: &str, command: &str, table: &Table) {
 pub fn report_on(path: &str, section: &str, command: &str, table: &Table) {
     let text = format!("`{command}`\n\n{}", table.text);
     println!("\n{text}");
-    let page = crate::checkout(path);
+    let page = result_file(path);
     let old = std::fs::read_to_string(&page).unwrap_or_else(|_| "# Performance\n".into());
     std::fs::write(&page, replaced(&old, section, &text)).expect("the page can be written");
+}
+
+/// The file at this path in the checkout, for a benchmark's results. `.ci/run` works in a copy that it overwrites at each run, and
+/// names the original in `NARU_ORIGINAL_CHECKOUT`.
+pub fn result_file(path: &str) -> PathBuf {
+    match std::env::var_os("NARU_ORIGINAL_CHECKOUT") {
+        Some(dir) => PathBuf::from(dir).join(path),
+        None => crate::checkout(path),
+    }
 }
 
 /// `page` with the text between a section's marks replaced; a new section goes to the end.

@@ -1,7 +1,8 @@
 //! Follows a page of the documentation as a reader would, on a host of its own. Needs root.
 //!
 //! In a `console` block, each `$ COMMAND` must succeed and print the lines below it, in their order. There, `…` stands for any
-//! text, and a last line `^C` interrupts the command. A `rust` block is saved as the file that the paragraph before it ends with.
+//! text, and a last line `^C` interrupts the command. A block of code is saved as the file that the paragraph before it ends with,
+//! or appended if the word before that name is "to".
 
 use std::{
     fs::{self, File},
@@ -39,6 +40,7 @@ current-context: work
 enum Step {
     Run { command: String, expected: Vec<String> },
     Save { path: String, text: String },
+    Append { path: String, text: String },
 }
 
 /// A user's shell, with the kubeconfig of another cluster. It starts in an unpacked release.
@@ -78,7 +80,8 @@ impl Walkthrough {
         Self { home, user, running: None }
     }
 
-    fn home(&self) -> &Path {
+    /// The user's home directory, which only this thread and its children see.
+    pub fn home(&self) -> &Path {
         self.home.path()
     }
 
@@ -90,7 +93,11 @@ impl Walkthrough {
             match step {
                 Step::Run { command, expected } => self.run(&command, &expected).await,
                 Step::Save { path, text } => {
-                    self.run(&format!("cat >{path} <<'END'\n{text}END"), &[]).await;
+                    let command = format!("mkdir -p $(dirname {path}); cat >{path} <<'END'\n{text}END");
+                    self.run(&command, &[]).await;
+                }
+                Step::Append { path, text } => {
+                    self.run(&format!("cat >>{path} <<'END'\n{text}END"), &[]).await;
                 }
             }
         }
@@ -158,6 +165,16 @@ impl Drop for Walkthrough {
     }
 }
 
+/// The page without the sections for other languages than `language`, which must have one.
+pub fn in_language(page: &str, language: &str) -> String {
+    assert!(page.contains(&format!("\n### {language}\n")), "the page has no section for {language}");
+    let is_for_another = |section: &str| {
+        let heading = section.lines().next().unwrap_or_default().trim_start_matches(['#', ' ']);
+        heading != language && ["Rust", "JavaScript", "Python"].contains(&heading)
+    };
+    page.split("\n##").filter(|section| !is_for_another(section)).collect::<Vec<_>>().join("\n##")
+}
+
 fn steps(page: &str) -> Vec<Step> {
     let (parts, mut steps) = (page.split("```").collect::<Vec<_>>(), Vec::new());
     for [before, block] in parts.as_chunks().0 {
@@ -171,9 +188,12 @@ fn steps(page: &str) -> Vec<Step> {
                     });
                 }
             }
-            Some(("rust", text)) => {
-                let path = before.trim_end().strip_suffix("`:").and_then(|rest| rest.rsplit('`').next());
-                steps.push(Step::Save { path: path.expect("a file's name").into(), text: text.into() });
+            Some(("rust" | "js" | "python" | "sql" | "toml" | "yaml", text)) => {
+                let named = before.trim_end().strip_suffix("`:").and_then(|rest| rest.rsplit_once('`'));
+                let (sentence, path) = named.expect("the paragraph before code ends with a file's name");
+                let (path, text) = (path.to_owned(), text.to_owned());
+                let is_added = sentence.ends_with(" to ");
+                steps.push(if is_added { Step::Append { path, text } } else { Step::Save { path, text } });
             }
             _ => {}
         }
@@ -207,6 +227,19 @@ mod tests {
         };
         let save = Step::Save { path: "a.rs".into(), text: "fn a() {}\n".into() };
         assert_eq!(steps(page), [save, run("one", &["1"]), run("two", &[])]);
+    }
+
+    #[test]
+    fn code_that_is_added_to_a_file_is_appended() {
+        let append = Step::Append { path: "a.toml".into(), text: "b = 1\n".into() };
+        assert_eq!(steps("Add this to `a.toml`:\n\n```toml\nb = 1\n```"), [append]);
+    }
+
+    #[test]
+    fn a_reader_skips_the_sections_of_other_languages() {
+        let page = "# Task\n### Rust\n#[a]\n### Python\nb\n## Deploy\nc";
+        assert_eq!(in_language(page, "Rust"), "# Task\n### Rust\n#[a]\n## Deploy\nc");
+        assert_eq!(in_language(page, "Python"), "# Task\n### Python\nb\n## Deploy\nc");
     }
 
     #[test]

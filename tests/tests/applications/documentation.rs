@@ -1,5 +1,7 @@
 //! The README and the tutorials, word for word.
 
+mod guides;
+
 use naru_tests::{checkout, rust_template, walkthrough::Walkthrough};
 
 const NOBODY: u32 = 65_534;
@@ -32,9 +34,8 @@ async fn the_tutorial_of_kubectl_works() {
     Walkthrough::new(NOBODY).follow(&page("docs/tutorial/kubectl.md")).await;
 }
 
-/// As root, since the toolchain may be in a directory that only root can enter.
-#[tokio::test]
-async fn the_tutorial_works() {
+/// A reader who can build Rust. It is root, since the toolchain may be in a directory that only root can enter.
+async fn reader_with_cargo() -> Walkthrough {
     let variables = rust_template::variables();
     let mut reader = Walkthrough::new(0);
     for (name, value) in variables {
@@ -43,6 +44,12 @@ async fn the_tutorial_works() {
     }
     // The reader's network has no registry. Cargo then takes the newest versions that it has downloaded.
     reader.run("export CARGO_NET_OFFLINE=true", &[]).await;
+    reader
+}
+
+#[tokio::test]
+async fn the_tutorial_works() {
+    let mut reader = reader_with_cargo().await;
     let tutorial = page("docs/tutorial/two-services.md");
     let (until_the_trace, rest) = tutorial.split_once("## 5.").unwrap();
     reader.follow(until_the_trace).await;

@@ -206,6 +206,9 @@ fn config(kind: EngineKind) -> Config {
         .max_wasm_stack(wasm_stack)
         .async_stack_size(wasm_stack + HOST_STACK)
         .wasm_backtrace_details(WasmBacktraceDetails::Enable)
+        // Only native debuggers and profilers need these tables. Releases have LLVM's unwinder, which searches those of
+        // all loaded modules once for each function of a module that is unloaded.
+        .native_unwind_info(false)
         .wasm_component_model(true)
         .concurrency_support(kind.is_concurrent())
         .wasm_component_model_async(kind.is_concurrent());

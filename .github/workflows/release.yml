@@ -1,5 +1,5 @@
 # A tag vVERSION builds and tests the packages, and attaches them to a draft release. A run by hand only keeps them as artifacts.
-# Nothing is uploaded to a package registry.
+# Nothing is uploaded to a package registry. The long runs are too long for it: CONTRIBUTING.md has the steps before the tag.
 name: Release
 
 on:

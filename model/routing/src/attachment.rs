@@ -137,7 +137,7 @@ fn attach_one(
     let mut parents = Vec::new();
     for reference in route.parents {
         let Some(parent) = parent(reference, &key.namespace) else { continue };
-        let Some(own) = listeners.parent_listeners(&parent) else { continue };
+        let Some(own) = listeners.of_parent(&parent) else { continue };
         parents.push((reference, find(&route, reference, own, listeners, cluster)));
     }
     let selected = parents.iter().filter_map(|(_, found)| found.as_ref().ok()).flatten();

@@ -74,7 +74,7 @@ impl LockedApplication {
 
     fn resolve_triggers(&self, triggers: &[&Trigger], variables: &Variables<'_>) -> Result<Triggers, String> {
         let info = json!({"name": self.metadata.name, "version": self.metadata.version}).to_string();
-        let mut crons = self.cron_triggers()?;
+        let mut crons = self.cron_triggers().map_err(|error| error.0)?;
         crons.retain(|cron| triggers.iter().any(|trigger| trigger.component() == Some(&cron.component)));
         let mut resolved = Triggers { info, crons, ..Triggers::default() };
         for trigger in triggers {

@@ -89,7 +89,7 @@ pub fn save_name(dir: &Path, name: &str) {
 }
 
 /// The name and the directory of the node of `naru up`, if it runs one.
-pub fn up_dir(cluster_dir: &Path) -> (String, PathBuf) {
+pub fn of_up(cluster_dir: &Path) -> (String, PathBuf) {
     let first = cluster_dir.join(NODES).join(FIRST_NAME);
     let is_own = |dir: &PathBuf| !is_used(&first) && is_of_cluster(dir, cluster_dir);
     let dir = main_node(cluster_dir).filter(is_own).unwrap_or(first);
@@ -188,8 +188,8 @@ mod tests {
         save_name(&dir, "amber");
         write_kubeconfig(root.path(), "own");
         write_kubeconfig(&dir, "other");
-        assert_eq!(up_dir(root.path()).0, FIRST_NAME);
+        assert_eq!(of_up(root.path()).0, FIRST_NAME);
         write_kubeconfig(&dir, "own");
-        assert_eq!(up_dir(root.path()), ("amber".to_owned(), dir));
+        assert_eq!(of_up(root.path()), ("amber".to_owned(), dir));
     }
 }

@@ -182,7 +182,7 @@ impl Session {
         launch: Launch,
     ) -> anyhow::Result<ProgramPod> {
         let data_use = self.data_use(source, program).await;
-        let needs = Needs::session_pods(source, program, &data_use, &self.settings.program)?;
+        let needs = Needs::of_session(source, program, &data_use, &self.settings.program)?;
         for note in &needs.notes {
             self.notices.print(note);
         }

@@ -108,7 +108,7 @@ impl BackendMounts {
                 ["runtime-config.toml"] if settings.copy_data_to.is_some() => {}
                 ["runtime-config.toml"] => {
                     config =
-                        RuntimeConfig::parse(&read(mount, MAX_TEXT)?).map_err(|error| error.to_string())?
+                        RuntimeConfig::parse(&read(mount, MAX_TEXT)?).map_err(|error| error.to_string())?;
                 }
                 [_, "sqlite"] => (settings.sqlite.dir, settings.sqlite.owner) = (data_dir(mount)?, None),
                 [_, "blobs"] => settings.blob_store = BlobStore::Directory(data_dir(mount)?),

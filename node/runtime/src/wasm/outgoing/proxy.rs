@@ -57,9 +57,10 @@ impl Proxies {
         let variable = |name| {
             let builder = |url: &str| Matcher::builder().all(url);
             let url = value(name)?;
-            let proxy = builder(url).build().intercept(&Uri::from_static("http://example.com/"));
+            let proxy = builder(url).build_lossy().intercept(&Uri::from_static("http://example.com/"));
             let is_valid = proxy.is_some_and(|proxy| proxy.uri().scheme_str() == Some("http"));
-            let matcher = is_valid.then(|| builder(url).no(value("NO_PROXY").unwrap_or_default()).build());
+            let matcher =
+                is_valid.then(|| builder(url).no(value("NO_PROXY").unwrap_or_default()).build_lossy());
             Some(Box::new(ProxyVariable { name, matcher }))
         };
         Self { http: variable("HTTP_PROXY"), https: variable("HTTPS_PROXY") }

@@ -9,9 +9,9 @@ use k8s_openapi::api::admissionregistration::v1::{
     ExpressionWarning, NamedRuleWithOperations, TypeChecking, ValidatingAdmissionPolicy,
     ValidatingAdmissionPolicySpec, ValidatingAdmissionPolicyStatus,
 };
-use naru_access::expressions::Environment;
+use naru_access::expressions::{CheckError, Environment};
 use naru_apimachinery::{Catalog, Kinds, Served};
-use naru_cel::{ObjectType, Type};
+use naru_cel::{CompileError, ObjectType, Type};
 use naru_model::apply::Outline;
 
 use super::framework::{ClusterView, Plan, Reconciler, Write};
@@ -86,8 +86,10 @@ fn warnings(spec: &ValidatingAdmissionPolicySpec, kinds: &Kinds) -> Vec<Expressi
         ] {
             let Some(source) = source.filter(|source| !source.is_empty()) else { continue };
             let problem = |(name, environment): &(String, Environment)| {
-                let problem = environment.check(source, &[]).err()?;
-                let problem = problem.strip_prefix("compilation failed: ").unwrap_or(&problem);
+                let problem = match environment.check(source, &[]).err()? {
+                    CheckError::Compile(CompileError::Source(problem)) => problem,
+                    error => error.to_string(),
+                };
                 Some(format!("{name}: {problem}\n"))
             };
             let problems: Vec<String> = environments.iter().filter_map(problem).collect();

@@ -118,7 +118,7 @@ impl Kind for Applications {
 
     fn warnings(&self, application: &Application, old: Option<&Application>) -> Vec<String> {
         let template_warnings =
-            template(application).map(|template| warnings::template_warnings(&template, &template_path()));
+            template(application).map(|template| warnings::of_template(&template, &template_path()));
         let mut all = template_warnings.unwrap_or_default();
         if old.is_none() && application.spec.storage.as_ref().is_some_and(|storage| storage.has_stores()) {
             all.push(

@@ -18,7 +18,10 @@ use naru_files::durable::{self, Flush};
 
 use crate::{Listen, Network, Protocol};
 
-const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between scans grows with the sockets: each pod listens, and the kernel takes over 10 µs to list one.
+const INTERVAL_PER_SOCKET: Duration = Duration::from_millis(5);
+const MIN_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a port stays reserved after a program was last seen on it.
 const LIFETIME: Duration = Duration::from_hours(1);
 /// UDP sockets from this port on are mostly those of clients.
@@ -55,6 +58,8 @@ pub struct PortScanner {
     /// The sockets on single addresses in the last scan. One counts from its second scan on, because a socket of this process may
     /// close between the scan and the check whose it is.
     candidates: BTreeSet<Listen>,
+    /// The time until the next scan.
+    interval: Duration,
 }
 
 impl PortScanner {
@@ -63,14 +68,15 @@ impl PortScanner {
         let saved = fs::read_to_string(&file).unwrap_or_default();
         let last_seen =
             saved.lines().filter_map(parse_saved).map(|listen| (listen, Instant::now())).collect();
-        let mut scanner = Self { network, file, last_seen, candidates: BTreeSet::new() };
+        let mut scanner =
+            Self { network, file, last_seen, candidates: BTreeSet::new(), interval: MIN_INTERVAL };
         scanner.scan().await;
         scanner
     }
 
     pub async fn run(mut self) -> std::convert::Infallible {
         loop {
-            tokio::time::sleep(SCAN_INTERVAL).await;
+            tokio::time::sleep(self.interval).await;
             self.scan().await;
         }
     }
@@ -78,6 +84,7 @@ impl PortScanner {
     async fn scan(&mut self) {
         let (sockets, now) =
             (tokio::task::spawn_blocking(listening_sockets).await.unwrap_or_default(), Instant::now());
+        self.interval = interval_for(sockets.len());
         let addresses = self.network.table().settings.node_addresses.clone();
         let (everywhere, mut single): (BTreeSet<_>, BTreeSet<_>) =
             sockets.into_iter().partition(|listen| listen.address.ip() == ANY);
@@ -119,6 +126,10 @@ impl Network {
         settings.reserved.is_on_all_addresses(protocol, port)
             || protocol == Protocol::Tcp && settings.api_address.is_some_and(|api| api.port() == port)
     }
+}
+
+fn interval_for(sockets: usize) -> Duration {
+    (INTERVAL_PER_SOCKET * sockets as u32).clamp(MIN_INTERVAL, MAX_INTERVAL)
 }
 
 fn save(file: &Path, ports: &BTreeSet<Listen>) -> io::Result<()> {
@@ -194,6 +205,11 @@ mod tests {
             reserved(&PortScanner::start(Network::default(), file.path().into()).await),
             [true, false]
         );
+    }
+
+    #[test]
+    fn thousands_of_sockets_are_scanned_less_often() {
+        assert_eq!([10, 1000, 4000, 50_000].map(|sockets| interval_for(sockets).as_secs()), [5, 5, 20, 60]);
     }
 
     #[test]

@@ -465,7 +465,7 @@ fn missing_pods_are_an_error_only_for_metrics_that_need_them() {
 fn an_autoscaler_scales_to_zero_without_work_and_back() {
     let mut test = AutoscalerTest::new(1, &queue(&json!({ "type": "AverageValue", "averageValue": "10" })));
     test.cluster.edit::<HorizontalPodAutoscaler>("default", "web", |autoscaler| {
-        autoscaler.spec.min_replicas = Some(0)
+        autoscaler.spec.min_replicas = Some(0);
     });
     test.have_jobs(Some(0));
     test.reconcile();

@@ -345,7 +345,7 @@ mod tests {
         assert_eq!(attached(&cluster), ["amber"]);
         let name = cluster.list::<VolumeAttachment>()[0].name().to_owned();
         cluster.report::<VolumeAttachment>("", &name, |attachment| {
-            attachment.status.get_or_insert_default().attached = true
+            attachment.status.get_or_insert_default().attached = true;
         });
         reconcile(&mut cluster, "amber");
         let status = cluster.get::<Node>("", "amber").status.clone().expect("a status");

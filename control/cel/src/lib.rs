@@ -8,7 +8,7 @@
 //! evaluation, and because we need source positions and Kubernetes' error texts.
 //!
 //! Specifications:
-//! - <https://github.com/google/cel-spec/blob/master/doc/langdef.md>
+//! - <https://github.com/cel-expr/cel-spec/blob/master/doc/langdef.md>
 //! - <https://kubernetes.io/docs/reference/using-api/cel/>
 
 mod ast;

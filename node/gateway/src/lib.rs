@@ -10,7 +10,7 @@
 //! Not here: which route has an effect where, and why (`naru-routing`); finding dead and frozen endpoints (`naru-network`).
 //!
 //! Specifications:
-//! - <https://gateway-api.sigs.k8s.io/reference/spec/>
+//! - <https://gateway-api.sigs.k8s.io/reference/api-spec/main/spec/>
 //! - <https://kubernetes.io/docs/concepts/services-networking/ingress/>
 
 mod access_log;

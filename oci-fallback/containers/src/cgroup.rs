@@ -4,7 +4,7 @@
 //!
 //! Specifications:
 //! - <https://docs.kernel.org/admin-guide/cgroup-v2.html>
-//! - <https://docs.kernel.org/admin-guide/cgroup-v1/>
+//! - <https://docs.kernel.org/admin-guide/cgroup-v1/index.html>
 
 use std::{
     fs, io,

@@ -1,6 +1,6 @@
 //! The command line that `runc` defined and other OCI runtimes adopted.
 //!
-//! Specification: <https://github.com/opencontainers/runtime-spec/blob/main/runtime.md>
+//! Specification: <https://github.com/opencontainers/runtime-tools/blob/master/docs/command-line-interface.md>
 
 use std::{
     fs::{self, File},

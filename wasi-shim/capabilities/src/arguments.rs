@@ -1,7 +1,7 @@
 //! `wasi:cli/environment` 0.2 and 0.3. Arguments and environment variables are copied when a guest requests them, and
 //! not for each instance.
 //!
-//! Specification: <https://github.com/WebAssembly/wasi-cli>
+//! Specification: <https://github.com/WebAssembly/WASI/tree/main/proposals/cli>
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@
 //! `impersonate-on:user-info:VERB` allows. The constrained verbs are tried first; service accounts and nodes
 //! have their own.
 //!
-//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/authentication/#user-impersonation>
+//! Specification: <https://kubernetes.io/docs/reference/access-authn-authz/user-impersonation/>
 
 use std::{collections::BTreeMap, sync::Arc};
 

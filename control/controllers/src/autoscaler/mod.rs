@@ -14,7 +14,7 @@
 //! nodes only when needed, and other metrics from the servers of `custom.metrics.k8s.io` and
 //! `external.metrics.k8s.io`.
 //!
-//! Specification: <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/>
+//! Specification: <https://kubernetes.io/docs/concepts/workloads/autoscaling/horizontal-pod-autoscale/>
 
 mod calculator; // Computes replicas from values.
 mod decision; // Decides the size and the status.

@@ -6,7 +6,7 @@
 //! (`node/gateway`). Unlike most controllers, this one has state: it remembers which problems of Ingresses it has
 //! reported in events, and which changes it has deferred.
 //!
-//! Specification: <https://gateway-api.sigs.k8s.io/reference/spec/>
+//! Specification: <https://gateway-api.sigs.k8s.io/reference/api-spec/main/spec/>
 
 mod default_gateway;
 mod deferral; // Clusters with many routes.

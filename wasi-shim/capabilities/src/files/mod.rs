@@ -13,7 +13,7 @@
 //! - Operations block on the namespace's [`FileThreads`](naru_wasm_engine::FileThreads). For that, every function of
 //!   0.2 and 0.3 that can block is defined here again. A core module is in their scope as a whole.
 //!
-//! Specification: <https://github.com/WebAssembly/wasi-filesystem>
+//! Specification: <https://github.com/WebAssembly/WASI/tree/main/proposals/filesystem>
 
 /// Defines the conversions of flags and errors. WASI 0.2 and 0.3 have the same names for them, but distinct types.
 macro_rules! define_conversions {

@@ -1,7 +1,7 @@
 //! Outgoing wasi:http requests, 0.2 and 0.3. They are sent by the pod's network, or go to a component of the same
 //! application, to a queue, or to the container's static files.
 //!
-//! Specification: <https://github.com/WebAssembly/wasi-http>
+//! Specification: <https://github.com/WebAssembly/WASI/tree/main/proposals/http>
 
 mod host_memory;
 mod queues; // `queue.naru.internal`.

@@ -13,7 +13,7 @@
 //! - A pod with a network namespace of its own has a real `0.0.0.0` and `127.0.0.1`, which guests get when they request
 //!   them. Their sockets are created inside the namespace.
 //!
-//! Specification: <https://github.com/WebAssembly/wasi-sockets>
+//! Specification: <https://github.com/WebAssembly/WASI/tree/main/proposals/sockets>
 
 mod names;
 mod v02;

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -108,16 +107,9 @@ impl ImageLibrary {
             verifier: Verifier::default(),
         };
         let _ = std::fs::remove_dir_all(library.uploads_dir()); // Unfinished uploads of an earlier process.
-        match library.adopt_index().await {
-            // A member that does not know the latest names must not remove anything.
-            Ok(()) if library.store.read_index().await.is_err() => (),
-            Ok(()) => library.remove_unnamed_blobs(),
-            Err(error) => {
-                tracing::error!(
-                    %error,
-                    "cannot move image names from index.json to the store; the next start tries again"
-                );
-            }
+        // A member that does not know the latest names must not remove anything.
+        if library.store.read_index().await.is_ok() {
+            library.remove_unnamed_blobs();
         }
         library
     }
@@ -599,8 +591,7 @@ impl ImageLibrary {
 
     /// Removes all blobs without a name, also those of an import or a removal that was cut off.
     fn remove_unnamed_blobs(&self) {
-        // Names in an index that could not be adopted may need any blob.
-        if self.is_frozen() || self.dir.join("index.json").exists() {
+        if self.is_frozen() {
             return;
         }
         let named: BTreeSet<_> =
@@ -611,44 +602,6 @@ impl ImageLibrary {
             }
         }
     }
-
-    /// Moves the names that earlier versions kept in `index.json` into the store.
-    async fn adopt_index(&self) -> Result<(), LibraryError> {
-        let path = self.dir.join("index.json");
-        let at = |source| LibraryError::Io { path: path.clone(), source };
-        let text = match std::fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            read => read.map_err(at)?,
-        };
-        let (mut images, is_whole) = read_index(&text);
-        if !is_whole {
-            tracing::warn!(
-                path = %path.display(),
-                found = images.len(),
-                "the index of images is damaged: images that are not in `naru image ls` have to be imported again"
-            );
-        }
-        images.retain(|image| self.find(&image.name).is_none());
-        // Names such as `web` and `web:latest` are one now; the newer image stays.
-        images.sort_by_key(|image| image.created);
-        if !images.is_empty() {
-            self.store.transact(images.iter().map(put).collect()).await?;
-        }
-        std::fs::remove_file(&path).map_err(at)
-    }
-}
-
-/// Parses the legacy index. Returns the readable images, and whether all were readable. Entries are not nested, so each
-/// ends at the next closing brace.
-fn read_index(text: &[u8]) -> (Vec<LibraryImage>, bool) {
-    if let Ok(images) = serde_json::from_slice(text) {
-        return (images, true);
-    }
-    let entry = |piece: &[u8]| {
-        let start = piece.iter().rposition(|byte| *byte == b'{')?;
-        serde_json::from_slice(&piece[start..]).ok()
-    };
-    (text.split_inclusive(|byte| *byte == b'}').filter_map(entry).collect(), false)
 }
 
 fn check_name(name: &str) -> Result<(), LibraryError> {

@@ -194,54 +194,6 @@ async fn listing_images_from_a_known_revision_waits_for_changes() {
     assert_eq!(library.images.changes(known, Duration::ZERO).await.unwrap().items.unwrap().len(), 1);
 }
 
-/// Writes `index.json` as earlier versions did.
-fn write_index(library: &Library, images: &[(&str, &str)]) -> String {
-    let images = images.iter().enumerate().map(|(second, (name, text))| {
-        let digest = format!("sha256:{}", hex::encode(Sha256::digest(text)));
-        std::fs::create_dir_all(library.images.blobs_dir()).unwrap();
-        std::fs::write(library.images.blob_path(&digest), text).unwrap();
-        let created = Timestamp::from_second(second as i64).unwrap();
-        LibraryImage {
-            name: (*name).into(),
-            digest,
-            archive: None,
-            layers: Vec::new(),
-            size: text.len() as u64,
-            created,
-            namespace_uid: None,
-        }
-    });
-    let text = serde_json::to_string_pretty(&images.collect::<Vec<_>>()).unwrap();
-    std::fs::write(library.dir.path().join("index.json"), &text).unwrap();
-    text
-}
-
-#[tokio::test]
-async fn the_image_index_of_earlier_versions_is_readable() {
-    let library = Library::new().await;
-    write_index(&library, &[("a:v1", "a"), ("b:latest", "b"), ("b", "newer")]);
-    let library = library.reopened().await;
-    assert_eq!(library.names(), ["a:v1", "b"]);
-    assert_eq!(library.images.find("b").unwrap().size, 5);
-    assert_eq!(library.count("blobs/sha256"), 2);
-    library.images.remove("a:v1").await.unwrap();
-    assert_eq!(library.reopened().await.names(), ["b"]);
-}
-
-#[tokio::test]
-async fn images_before_the_damaged_part_of_the_index_survive() {
-    let library = Library::new().await;
-    let text = write_index(&library, &[("a", "a"), ("b", "b"), ("c", "c")]);
-    let cut = text.rfind("\"digest\"").unwrap();
-    std::fs::write(library.dir.path().join("index.json"), &text[..cut]).unwrap();
-    let library = library.reopened().await;
-    assert_eq!((library.names(), library.count("blobs/sha256")), (vec!["a".to_owned(), "b".to_owned()], 2));
-    std::fs::write(library.dir.path().join("index.json"), [0; 100]).unwrap();
-    let library = library.reopened().await;
-    assert_eq!(library.names(), ["a", "b"]);
-    library.import("c", b"\0asm").await.unwrap();
-}
-
 #[tokio::test]
 async fn blob_paths_are_only_built_from_valid_digests() {
     let library = Library::new().await;

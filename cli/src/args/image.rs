@@ -58,9 +58,6 @@ pub enum ImageCommand {
         /// The output format.
         #[arg(short, long, value_name = "FORMAT", default_value = "table")]
         output: OutputFormat,
-        /// The same as `-o json`.
-        #[arg(long, hide = true)]
-        json: bool,
     },
     /// Remove images from the cluster by name.
     Rm {

@@ -126,8 +126,8 @@ async fn carry_out(args: ImageArgs) -> anyhow::Result<()> {
                 output::say(format_args!("saved {name} as {}", file.display()))
             }
         }
-        ImageCommand::Ls { output, json } => {
-            list(&cluster().await?.client, json || matches!(output, OutputFormat::Json)).await
+        ImageCommand::Ls { output } => {
+            list(&cluster().await?.client, matches!(output, OutputFormat::Json)).await
         }
         ImageCommand::Rm { names } => {
             let client = cluster().await?.client;

@@ -106,7 +106,7 @@ fn a_container_image_goes_from_an_archive_to_the_cluster_and_through_a_registry(
     let file = |name: &str| dir.join(name).display().to_string();
     let naru = |args: &[&str]| cluster.naru(&[&["image"], args].concat()).ok();
     let digests = || {
-        let list: serde_json::Value = serde_json::from_str(&naru(&["ls", "--json"])).unwrap();
+        let list: serde_json::Value = serde_json::from_str(&naru(&["ls", "-o", "json"])).unwrap();
         let images = list.as_array().unwrap().iter();
         images.map(|image| image["digest"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };

@@ -28,7 +28,7 @@ SYSTEM_STEPS := setup-system tools clients samples guests test-binaries nextest
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist dist-test test test-system unit e2e soak vm-test \
   fresh-host torture fuzz bench bench-quick release-check docs lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging \
-  stand-ins parts-test vendored demo-with-kubectl previous-build
+  stand-ins parts-test vendored demo-with-kubectl previous-build youki
 # A target's set-up is its first prerequisite, and has to finish before the others start.
 .NOTPARALLEL:
 
@@ -59,7 +59,7 @@ clients: setup-system ## for test-system: Python and JavaScript clients and gues
 	@tools/seaweedfs.sh $(NARU_TOOLS)
 	@tools/prometheus.sh $(NARU_TOOLS)
 	@# Only tests that need root use these.
-	@[ "$$(id -u)" != 0 ] || { tools/kubelet.sh $(NARU_TOOLS) && tools/youki.sh $(NARU_TOOLS); }
+	@[ "$$(id -u)" != 0 ] || tools/kubelet.sh $(NARU_TOOLS)
 
 demo: setup-demo build samples ## a cluster, the samples in it, and their responses; with kubectl if there is one, unless KUBECTL=
 	@tools/demo.sh $(NARU) $(SAMPLES)
@@ -98,6 +98,9 @@ e2e: ## end-to-end tests of both tiers, with the real binary and real clients; c
 
 previous-build: setup
 	@tools/previous-build.sh $(NARU_TOOLS)
+
+youki: setup-system
+	@[ "$$(id -u)" != 0 ] || tools/youki.sh $(NARU_TOOLS)
 
 vm-test: $(BUILD_DEV) samples tools ## the .deb on an emulated Debian with systemd, cgroup v2 and firewalls; needs root
 	@tests/vm/run.sh $(abspath $(NARU)) $(SAMPLES)/hello.wasm $(NARU_TOOLS)
@@ -212,6 +215,7 @@ $(SOAK_TESTS) torture-applications: export NARU_SOAK := 1
 $(SOAK_TESTS) $(TORTURE_PARTS): NEXTEST_FLAGS := --ignore-default-filter $(if $(CHOSEN_TESTS),--no-tests=pass)
 torture-members: export NEXTEST_PROFILE := torture
 soak-upgrade: previous-build
+soak-long: youki
 
 $(SOAK_TESTS): soak-%: setup-system tools clients samples guests
 	@rm -rf $(CARGO_TARGET_DIR)/tmp/prepared

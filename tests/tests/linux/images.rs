@@ -284,7 +284,7 @@ async fn images_run_from_oci_layouts_and_archives_and_others_read_what_is_saved(
 }
 
 #[tokio::test]
-async fn unused_images_go_when_the_disk_is_85_percent_full_and_those_that_run_stay() {
+async fn unused_images_go_when_the_disk_is_85_percent_full_and_those_that_run_stay_in_soak() {
     let mut disk = None;
     let mut linux = LinuxCluster::start_with(&["--eviction-hard", "nodefs.available<10%"], |cluster| {
         disk = Some(SmallDisk::mount(&cluster.data_dir(), "size=2000m,mode=0755"));

@@ -40,7 +40,7 @@ async fn runsc_runs_the_pods_of_its_class() {
 }
 
 #[tokio::test]
-async fn youki_runs_pods_where_the_node_is_set_up_for_it() {
+async fn youki_runs_pods_where_the_node_is_set_up_for_it_in_soak() {
     naru_tests::needs_tools(&["youki/bin/youki"]);
     let program = tool("youki/bin/youki");
     let linux = LinuxCluster::start_with(&["--oci-runtime", &program.to_string_lossy()], |_| ()).await;

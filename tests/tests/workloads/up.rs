@@ -244,7 +244,7 @@ fn create_large(kubectl: &Kubectl, name: &str, kib: usize) -> naru_tests::Comman
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_store_is_reported_in_a_sentence_and_left_alone() {
+async fn a_damaged_store_is_reported_in_a_sentence_and_left_alone_in_soak() {
     let mut cluster = Cluster::start();
     // Enough for a checkpoint, so that there is a database beside the log.
     let (kubectl, store) = (cluster.kubectl(), cluster.data_dir().join("server/store"));

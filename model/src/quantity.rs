@@ -4,7 +4,7 @@
 //! express up to about 1.7e29. Larger values are capped, and fractions of a nano-unit are rounded away from
 //! zero, as in Kubernetes.
 //!
-//! Specification: <https://kubernetes.io/docs/reference/kubernetes-api/common-definitions/quantity/>
+//! Specification: <https://kubernetes.io/docs/reference/kubernetes-api/definitions/quantity-resource/>
 
 use std::{
     cmp::Ordering,

@@ -7,7 +7,7 @@
 //! Not here: the choice of a route for one request, and connections (`node/gateway`).
 //!
 //! Specifications:
-//! - <https://gateway-api.sigs.k8s.io/reference/spec/>
+//! - <https://gateway-api.sigs.k8s.io/reference/api-spec/main/spec/>
 //! - <https://kubernetes.io/docs/concepts/services-networking/ingress/>
 
 mod attachment; // Attaches routes to listeners.

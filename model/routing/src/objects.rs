@@ -1,6 +1,6 @@
 //! The kinds of the Gateway API, `gateway.networking.k8s.io`: the fields that decide about routes.
 //!
-//! Specification: <https://gateway-api.sigs.k8s.io/reference/spec/>
+//! Specification: <https://gateway-api.sigs.k8s.io/reference/api-spec/main/spec/>
 
 use std::{collections::BTreeMap, fmt};
 

@@ -1,8 +1,8 @@
-//! JSON patch (RFC 6902) and merge patch (RFC 7386).
+//! JSON patch (RFC 6902) and merge patch (RFC 7396).
 //!
 //! Specifications:
 //! - <https://www.rfc-editor.org/rfc/rfc6902>
-//! - <https://www.rfc-editor.org/rfc/rfc7386>
+//! - <https://www.rfc-editor.org/rfc/rfc7396>
 
 use json_patch::{AddOperation, Patch, PatchErrorKind, PatchOperation};
 use serde_json::Value;

@@ -7,7 +7,7 @@
 //!
 //! Items are looked up in hash maps, since lists may have hundreds of thousands of them.
 //!
-//! Specification: <https://github.com/kubernetes/community/blob/master/contributors/devel/sig-api-machinery/strategic-merge-patch.md>
+//! Specification: <https://github.com/kubernetes/community/blob/main/contributors/devel/sig-api-machinery/strategic-merge-patch.md>
 
 use std::collections::{HashMap, HashSet};
 

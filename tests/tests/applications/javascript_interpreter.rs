@@ -29,7 +29,7 @@ async fn status(site: &Site, path: &str) -> reqwest::StatusCode {
 
 async fn check_probes(site: &Site) {
     let names: Vec<String> = serde_json::from_str(&site.get("/").await).unwrap();
-    assert_eq!(names.len(), 58);
+    assert_eq!(names.len(), 59);
     let mut errors = BTreeMap::new();
     for name in &names {
         let result = site.get(name).await;

@@ -11,6 +11,7 @@ import { readFile } from "./files.js";
 import { process } from "./node/process.js";
 import { startClock } from "./timers.js";
 import { decodeUtf8 } from "./web/encoding.js";
+import { fetchInternal } from "./web/fetch.js";
 
 const BUNDLE = "/app/bundle.js";
 
@@ -43,7 +44,13 @@ export async function loadApplication() {
   }
   let handler;
   const serve = (value) => void (handler = value);
-  globalThis[Symbol.for("naru.host")] = { keyValue, sqlite, blobstore: { blobstore, container, types }, serve };
+  globalThis[Symbol.for("naru.host")] = {
+    keyValue,
+    sqlite,
+    blobstore: { blobstore, container, types },
+    fetchInternal,
+    serve,
+  };
   // The wrapper allows `await` at the top level. It has no line of its own, so stack traces have the bundle's numbers.
   const source = decodeUtf8(readFile(BUNDLE)).replace(/^#!/, "//");
   await (0, eval)(`(async function () { "use strict"; ${source}\n})`)();

@@ -1,5 +1,7 @@
 // The application's static files, which the host serves: https://developers.cloudflare.com/workers/static-assets/binding/
 
+import { host } from "./host.js";
+
 /** The headers that select a response. Without `Accept-Encoding`, a handler gets a body that it can read. */
 const FORWARDED = [
   "accept",
@@ -19,7 +21,8 @@ export const assets = {
     const given = new Headers(init?.headers ?? (isRequest ? input.headers : {}));
     const headers = FORWARDED.filter((name) => given.has(name)).map((name) => [name, given.get(name)]);
     const method = init?.method ?? (isRequest ? input.method : "GET");
-    return fetch(`http://assets.naru.internal${pathname}${search}`, { method, headers, redirect: "manual" });
+    const url = `http://assets.naru.internal${pathname}${search}`;
+    return host().fetchInternal(url, { method, headers, redirect: "manual" });
   },
 };
 

@@ -5,7 +5,7 @@ const DISPOSE = Symbol.dispose ?? Symbol.for("dispose");
 export const encoder = new TextEncoder();
 export const decoder = new TextDecoder();
 
-/** The bindings that the interpreter provides: `keyValue`, `sqlite`, `blobstore` and `serve`. */
+/** The bindings that the interpreter provides: `keyValue`, `sqlite`, `blobstore`, `fetchInternal` and `serve`. */
 export function host() {
   return globalThis[Symbol.for("naru.host")];
 }

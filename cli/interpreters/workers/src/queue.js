@@ -1,7 +1,7 @@
 // Sends and receives messages with the methods of Cloudflare's Queues:
 // https://developers.cloudflare.com/queues/configuration/javascript-apis/
 
-import { bytesOf, checkOptions, decoder, unsupported } from "./host.js";
+import { bytesOf, checkOptions, decoder, host, unsupported } from "./host.js";
 
 const MEDIA_TYPES = new Map([
   ["json", "application/json"],
@@ -46,7 +46,7 @@ export class Queue {
   }
 
   async #post(request) {
-    const response = await fetch(`http://queue.naru.internal/${this.#name}`, request);
+    const response = await host().fetchInternal(`http://queue.naru.internal/${this.#name}`, request);
     const text = await response.text();
     if (!response.ok) throw new Error(`Queue send: status ${response.status}: ${text.trim()}`);
   }

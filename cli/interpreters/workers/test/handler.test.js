@@ -4,6 +4,7 @@ import { test } from "node:test";
 
 import { createEnv } from "../src/env.js";
 import { createHandler, createWaitUntil } from "../src/handler.js";
+import { install } from "./fakes.js";
 
 const CONFIG = {
   hasWranglerFile: false,
@@ -37,7 +38,8 @@ test("env has variables, which an undeclared binding does not hide", () => {
 });
 
 test("a message is sent with its type and delay", async (t) => {
-  const fetch = t.mock.method(globalThis, "fetch", async () => new Response("{}", { status: 202 }));
+  const fetch = t.mock.fn(async () => new Response("{}", { status: 202 }));
+  install({ fetchInternal: fetch });
   const { MAIL } = createEnv(CONFIG, {});
   await MAIL.sendBatch([{ body: { a: 1 } }, { body: "b", contentType: "text", delaySeconds: 0 }]);
   const sent = fetch.mock.calls.map(({ arguments: [url, { body, headers }] }) => [
@@ -96,12 +98,9 @@ test("a tick calls scheduled, or else fetch", async () => {
   assert.equal(await status({ fetch }, "/.naru/schedules/cron-1"), 202);
 });
 
-test("no spelling of a path passes the patterns of run_worker_first", async (t) => {
-  t.mock.method(
-    globalThis,
-    "fetch",
-    async (url) => new Response("file", { status: url.endsWith("absent") ? 404 : 200 }),
-  );
+test("no spelling of a path passes the patterns of run_worker_first", async () => {
+  const fetchInternal = async (url) => new Response("file", { status: url.endsWith("absent") ? 404 : 200 });
+  install({ fetchInternal });
   const config = { ...CONFIG, workerFirst: ["/admin/*", "/report.html", "!/admin/logo.png"] };
   const handle = createHandler({ fetch: () => new Response("handler") }, {}, config);
   const text = async (path) => (await handle(new Request(`http://shop${path}`), {})).text();

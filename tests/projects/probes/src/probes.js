@@ -177,6 +177,10 @@ export const probes = {
   },
   "web.redirect": async () => equal(await (await upstream("/upstream/redirect")).text(), "ok"),
   "web.redirectInward": () => fails(() => upstream("/upstream/inward"), "cannot follow a redirect"),
+  async "web.fetchInward"() {
+    await fails(() => fetch("http://%41ssets.NARU.internal.:80/"), "env.ASSETS.fetch");
+    await fails(() => fetch(new Request("http://queue.naru.internal/mail", { method: "POST" })), "env.MAIL.send");
+  },
   "web.fetchGzip": async () => equal(await (await upstream("/upstream/gzip")).text(), "ok"),
   "web.fetch": async () => equal(await (await upstream("/upstream/plain")).text(), "ok"),
 };

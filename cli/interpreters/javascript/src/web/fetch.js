@@ -15,8 +15,13 @@ const MAX_REDIRECTS = 20;
 const STANDARD_METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
 const BODY_HEADERS = ["content-encoding", "content-language", "content-length", "content-location", "content-type"];
 const CREDENTIAL_HEADERS = ["authorization", "cookie"];
-/** The hosts of the application's queues and guarded files, to which another server must not redirect. */
+/** The hosts of the application's queues and guarded files, which neither a visitor's URL nor a redirect may reach. */
 const INTERNAL_HOST = /\.naru\.internal\.*$/;
+/** The binding that replaces each of these hosts, by its first label. */
+const BINDINGS = new Map([
+  ["assets", "the binding of the assets, such as env.ASSETS.fetch(request)"],
+  ["queue", "the binding of the queue, such as env.MAIL.send(body)"],
+]);
 const COMPRESSIONS = new Map([
   ["gzip", "gzip"],
   ["x-gzip", "gzip"],
@@ -25,9 +30,24 @@ const COMPRESSIONS = new Map([
 
 export async function fetch(input, init) {
   const request = new Request(input, init);
+  const url = new URL(request.url);
+  if (INTERNAL_HOST.test(url.hostname)) {
+    const binding = BINDINGS.get(url.hostname.split(".")[0]) ?? "a binding in env";
+    throw new TypeError(`fetch cannot reach ${url.hostname}: use ${binding}`);
+  }
+  return follow(request, url);
+}
+
+/** `fetch` for the bindings in `env`, which also reaches the internal hosts. */
+export async function fetchInternal(input, init) {
+  const request = new Request(input, init);
+  return follow(request, new URL(request.url));
+}
+
+/** Sends `request` to `url`, and follows its redirects. */
+async function follow(request, url) {
   const { headers, signal } = request;
   let { method } = request;
-  let url = new URL(request.url);
   let source = takeBody(request);
   if (!headers.has("accept")) headers.set("accept", "*/*");
   // Cloudflare refuses requests with this header, which each incoming request has.

@@ -4,16 +4,20 @@
 //! with the kubelet ("Node Shutdowns" in Kubernetes' documentation), pods that restart their containers stay bound, and
 //! continue when the node is back.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::pod::Workers;
+use crate::pod::{Inbox, Workers};
 
 /// The time beyond its grace period for a pod to be killed, and for its status to be written.
 const KILL_TIME: Duration = Duration::from_secs(5);
+/// The time to wait for the next status to be written, once no container runs. A control plane without a majority takes none.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between checks for running containers.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handle that stops the pods of one agent. Clones share it.
 #[derive(Clone, Default)]
@@ -43,7 +47,7 @@ impl PodShutdown {
             let groups = by_priority.len() as u32 + 1;
             let grace = deadline.saturating_duration_since(Instant::now()) / groups;
             let seconds = grace.as_secs_f64().round() as i64;
-            let stopped = join_all(inboxes.into_iter().map(|inbox| inbox.push_shutdown(seconds)));
+            let stopped = stop(&inboxes, seconds, STATUS_TIMEOUT);
             let _ = timeout(grace + KILL_TIME, stopped).await; // The runtime kills what is left.
         }
     }
@@ -56,5 +60,58 @@ impl PodShutdown {
         let mut names: Vec<_> = running.map(|(pod, _)| format!("{}/{}", pod.namespace, pod.name)).collect();
         names.sort();
         names
+    }
+}
+
+/// Stops pods, and waits for their last statuses. Gives up after `status_timeout` in which no container has run, and no pod has
+/// finished.
+async fn stop(inboxes: &[Arc<Inbox>], grace_seconds: i64, status_timeout: Duration) {
+    let mut stopping: FuturesUnordered<_> = inboxes.iter().map(|inbox| inbox.push_shutdown(grace_seconds)).collect();
+    let mut deadline = Instant::now() + status_timeout;
+    loop {
+        match timeout(POLL_INTERVAL, stopping.next()).await {
+            Ok(None) => return,
+            Ok(Some(_)) => deadline = Instant::now() + status_timeout,
+            Err(_) if has_running(inboxes) => deadline = Instant::now() + status_timeout,
+            Err(_) if Instant::now() >= deadline => return,
+            Err(_) => {}
+        }
+    }
+}
+
+fn has_running(inboxes: &[Arc<Inbox>]) -> bool {
+    inboxes.iter().any(|inbox| inbox.observed().is_some_and(|(_, observed)| observed.has_running()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use k8s_cri::v1 as cri;
+    use serde_json::json;
+
+    use super::*;
+    use crate::pod::{ContainerRecord, ObservedPod, PodView, Report};
+
+    fn report(state: cri::ContainerState) -> Report {
+        let pod = json!({ "metadata": { "name": "web" }, "spec": { "containers": [] } });
+        let status = cri::ContainerStatus { state: state as i32, ..Default::default() };
+        let containers = vec![ContainerRecord::from_status(&status, "")];
+        Report {
+            pod: PodView::new(Arc::new(serde_json::from_value(pod).unwrap())).unwrap(),
+            status: Arc::default(),
+            observed: Arc::new(ObservedPod::new(Vec::new(), containers, 0)),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_shutdown_waits_for_containers_but_not_for_a_status_that_is_never_written() {
+        // No worker takes the request, so the pod never finishes.
+        let inboxes = [Arc::new(Inbox::default())];
+        inboxes[0].set_report(report(cri::ContainerState::ContainerRunning));
+        let mut stopped = pin!(stop(&inboxes, 3600, Duration::ZERO));
+        timeout(POLL_INTERVAL * 3, &mut stopped).await.expect_err("its container still runs");
+        inboxes[0].set_report(report(cri::ContainerState::ContainerExited));
+        timeout(Duration::from_mins(1), stopped).await.expect("nothing runs any more");
     }
 }

@@ -46,6 +46,8 @@ const REPORT_EVERY: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const UNREADY_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// The time that a report in flight may delay the shutdown.
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a status could not be written.
 const REPORT_RETRY: Duration = Duration::from_secs(1);
 const LEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -150,7 +152,14 @@ impl NodeStatus {
         loop {
             let was_shutting_down = host_shutdown.is_cancelled();
             let is_due = Instant::now() >= report_at;
-            let delay = self.report(is_due).await;
+            let abandoned = async {
+                shutdown.cancelled().await;
+                tokio::time::sleep(LAST_REPORT_TIMEOUT).await;
+            };
+            let delay = tokio::select! {
+                delay = self.report(is_due) => delay,
+                () = abandoned => return,
+            };
             if is_due {
                 report_at = Instant::now() + REPORT_EVERY;
             }

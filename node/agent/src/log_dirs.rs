@@ -9,7 +9,8 @@
 //!
 //! Other nodes of the host use that directory, too. **Invariant:** a node removes only what it has a state record of. The
 //! record of a pod is a directory in the node's data, with one link to each thing that the pod has in the shared directory.
-//! A pod without a record has its logs in the node's data.
+//! A pod without a record has its logs in the node's data. The pod's directory names the path of its record, so a node that is
+//! restored at the same path takes over the logs of its predecessor.
 //!
 //! All functions block. Not here: reading and rotating logs (`logs`).
 
@@ -18,7 +19,7 @@ use std::{
     ffi::OsStr,
     fs::{self, DirBuilder},
     io,
-    os::unix::fs::{DirBuilderExt as _, symlink},
+    os::unix::{ffi::OsStrExt as _, fs::{DirBuilderExt as _, symlink}},
     path::{Path, PathBuf},
 };
 
@@ -28,6 +29,8 @@ use crate::identity::{Directories, PodIdentity};
 
 /// The link in a pod's record that leads to its log directory. The other links are named after container ids.
 const POD_LINK: &str = "pod";
+/// The file in a pod's shared directory with the path of its record. No container can have this name.
+const OWNER_FILE: &str = ".owner";
 /// Logs may have secrets, so other users of the host must not read them.
 const POD_DIR_MODE: u32 = 0o750;
 /// The longest name of a file, in bytes.
@@ -62,13 +65,20 @@ impl LogDirs {
         let Some(shared) = &self.shared else { return Ok(()) };
         let name = name_of(pod);
         let (record, private) = (self.records.join(&name), self.private.join(&name));
+        forget_if_taken_over(&record)?;
         let dir = match fs::read_link(record.join(POD_LINK)) {
-            Ok(dir) if dir.exists() => return Ok(()),
+            Ok(dir) if dir.exists() => {
+                set_owner(&dir, &record);
+                return Ok(());
+            }
             Ok(dir) => dir,
             Err(_) => {
                 fs::create_dir_all(shared.join("containers"))?;
                 let dir = shared.join("pods").join(&name);
                 // A copy of this cluster, restored on the same host, has pods with the same uids.
+                if owner(&dir).is_some_and(|owner| owner == record) && !private.exists() {
+                    return take_over(&dir, &record, &shared.join("containers"));
+                }
                 if dir.exists() {
                     return Err(io::Error::other(format!("{} belongs to another node", dir.display())));
                 }
@@ -79,7 +89,9 @@ impl LogDirs {
         };
         let made = DirBuilder::new().recursive(true).mode(POD_DIR_MODE).create(&dir);
         let moved = made.and_then(|()| if private.exists() { move_dir(&private, &dir) } else { Ok(()) });
-        if moved.is_err() {
+        if moved.is_ok() {
+            set_owner(&dir, &record);
+        } else {
             self.remove_shared(name.as_ref())?;
         }
         moved
@@ -124,6 +136,7 @@ impl LogDirs {
 
     fn remove_shared(&self, name: &OsStr) -> io::Result<()> {
         let record = self.records.join(name);
+        forget_if_taken_over(&record)?;
         for entry in fs::read_dir(&record).into_iter().flatten().flatten() {
             if entry.file_name() != POD_LINK {
                 remove_recorded_link(&entry.path())?;
@@ -137,6 +150,38 @@ impl LogDirs {
 fn name_of(pod: &PodIdentity) -> String {
     let max_length = MAX_FILE_NAME.saturating_sub(pod.namespace.len() + pod.uid.len() + "__".len());
     format!("{}_{}_{}", pod.namespace, &pod.name[..pod.name.floor_char_boundary(max_length)], pod.uid)
+}
+
+/// The path of the record that a pod's shared directory belongs to. Earlier builds did not write it.
+fn owner(dir: &Path) -> Option<PathBuf> {
+    fs::read(dir.join(OWNER_FILE)).ok().map(|path| OsStr::from_bytes(&path).into())
+}
+
+fn set_owner(dir: &Path, record: &Path) {
+    // Without the file, only a restored node cannot use the directory.
+    let _ = fs::write(dir.join(OWNER_FILE), record.as_os_str().as_bytes());
+}
+
+/// Records a pod's directory, and the links to it in `links`, which a lost node has left.
+fn take_over(dir: &Path, record: &Path, links: &Path) -> io::Result<()> {
+    fs::create_dir_all(record)?;
+    symlink(dir, record.join(POD_LINK))?;
+    for entry in fs::read_dir(links)?.flatten() {
+        if fs::read_link(entry.path()).is_ok_and(|log| log.starts_with(dir)) {
+            symlink(entry.path(), record.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the record if this node's data was moved, and a node at its earlier path has taken over the pod's directory.
+fn forget_if_taken_over(record: &Path) -> io::Result<()> {
+    let owner = fs::read_link(record.join(POD_LINK)).ok().and_then(|dir| owner(&dir));
+    // Two paths can lead to the same record.
+    match owner.and_then(|owner| owner.canonicalize().ok()) {
+        Some(owner) if owner != record.canonicalize()? && owner.join(POD_LINK).exists() => fs::remove_dir_all(record),
+        _ => Ok(()),
+    }
 }
 
 /// Replaces the empty directory `to`, and keeps its permissions. Fails if it is on another file system.
@@ -221,6 +266,23 @@ mod tests {
         birch.remove(&db).unwrap();
         assert!(shared_names(&host).is_empty());
         assert_eq!(fs::read_dir(&birch.records).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_restored_node_takes_over_the_logs_of_its_predecessor() {
+        let host = TempDir::new().unwrap();
+        let (amber, web) = (node(&host, "amber"), pod("web"));
+        amber.share(&web).unwrap();
+        write_log(&amber, &web);
+        amber.link(&web, "c", "1", "c/0.log").unwrap();
+        fs::rename(host.path().join("amber"), host.path().join("amber.old")).unwrap();
+
+        amber.share(&web).unwrap();
+        node(&host, "amber.old").remove(&web).unwrap();
+        assert_eq!(amber.of_pod(&web), host.path().join("log/pods/shop_web_uid-3"));
+        assert_eq!(shared_names(&host), ["shop_web_uid-3", "web_shop_c-1.log"]);
+        amber.remove(&web).unwrap();
+        assert!(shared_names(&host).is_empty());
     }
 
     #[test]

@@ -2,16 +2,17 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use futures::{TryStreamExt as _, stream};
 use k8s_openapi::api::{
-    apps::v1::Deployment,
+    apps::v1::{Deployment, StatefulSet},
+    batch::v1::CronJob,
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service},
 };
 use kube::api::{ListParams, Patch, PatchParams};
 use naru_application::{Application, VersionState, claim, data_move, names::ApplicationName, queue::Queue};
 use naru_model::{Object as _, pod::is_unreachable};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{
@@ -50,7 +51,8 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     let has_run =
         has_record || exists::<Deployment>(&api).await? || application.as_ref().is_some_and(has_started);
     let has_objects = has_claim || exists::<Service>(&api).await? || exists::<Secret>(&api).await?;
-    if !(application.is_some() || has_run || has_objects) {
+    let imported = if args.data && !has_run { imported_data(&api).await? } else { ReplicatedData::default() };
+    if application.is_none() && !has_run && !has_objects && imported.databases.is_empty() {
         api.get::<Deployment>(name).await?; // Says so if the name is that of somebody else's Deployment.
         return Err(not_found(&api.application));
     }
@@ -86,7 +88,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     api.delete_all(|_: &Secret| true).await?;
     api.delete_all(|map: &ConfigMap| map.name() != record.name()).await?;
 
-    let found = interrupt.run_until_cancelled(finish(&api, has_run, args.data)).await;
+    let found = interrupt.run_until_cancelled(finish(&api, has_run, &imported, args.data)).await;
     let Outcome { mut deleted, mut kept } =
         found.unwrap_or_else(|| Err(anyhow!("interrupted"))).map_err(|error| {
             anyhow!("{name} gets no requests any more, but {}; repeat the command", output::sentence(&error))
@@ -121,7 +123,12 @@ struct Outcome {
 }
 
 /// Waits for the application's objects to go, and deletes its data on request.
-async fn finish(api: &ApplicationApi, has_run: bool, deletes_data: bool) -> anyhow::Result<Outcome> {
+async fn finish(
+    api: &ApplicationApi,
+    has_run: bool,
+    imported: &ReplicatedData,
+    deletes_data: bool,
+) -> anyhow::Result<Outcome> {
     gone(api, |_: &Deployment| true).await?;
     gone(api, |_: &Service| true).await?;
     gone(api, |_: &HttpRoute| true).await?;
@@ -153,9 +160,46 @@ async fn finish(api: &ApplicationApi, has_run: bool, deletes_data: bool) -> anyh
         outcome.kept.extend(describe_stores(stores).into_iter().chain(kinds));
     }
     if deletes_data {
+        imported.delete(&api.client, &api.application).await?;
+        outcome.deleted.extend(imported.kinds().map(String::from));
         gone(api, |_: &PersistentVolumeClaim| true).await?;
     }
     Ok(outcome)
+}
+
+/// The databases of an application that has never run, as after `naru db import`.
+///
+/// # Errors
+/// Also if they are those of another workload.
+async fn imported_data(api: &ApplicationApi) -> anyhow::Result<ReplicatedData> {
+    let databases = ReplicatedData::read(&api.client, &api.application).await?.databases;
+    if !databases.is_empty() {
+        check_unused::<Deployment>(api, "/spec/template").await?;
+        check_unused::<StatefulSet>(api, "/spec/template").await?;
+        check_unused::<CronJob>(api, "/spec/jobTemplate/spec/template").await?;
+        check_unused::<Pod>(api, "").await?;
+    }
+    Ok(ReplicatedData { databases, ..ReplicatedData::default() })
+}
+
+/// Fails if the pods of another's object have the application's databases. `template` is the JSON pointer to the pod.
+async fn check_unused<K: Kind>(api: &ApplicationApi, template: &str) -> anyhow::Result<()> {
+    let (objects, all, name) = (api.namespaced::<K>(), ListParams::default(), &api.application.name);
+    let listed = retry(|| objects.list(&all))
+        .await
+        .with_context(|| format!("cannot list the {}", K::URL_PATH_SEGMENT))?;
+    let pointer = format!("{template}/metadata/annotations/wasm.naru.dev~1sqlite");
+    for object in listed.items {
+        let json = serde_json::to_value(&object)?;
+        let has_databases = json.pointer(&pointer).and_then(Value::as_str) == Some(name.as_str());
+        ensure!(
+            !has_databases || ApplicationName::of(object.metadata()).as_ref() == Some(&api.application),
+            "the {} {} uses the databases of {name}, so nothing was deleted: leave out --data, or use `naru db rm`",
+            K::KIND,
+            object.name()
+        );
+    }
+    Ok(())
 }
 
 fn describe_stores(count: usize) -> Option<String> {

@@ -19,7 +19,10 @@ use std::{
     ffi::OsStr,
     fs::{self, DirBuilder},
     io,
-    os::unix::{ffi::OsStrExt as _, fs::{DirBuilderExt as _, symlink}},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, symlink},
+    },
     path::{Path, PathBuf},
 };
 
@@ -179,7 +182,9 @@ fn forget_if_taken_over(record: &Path) -> io::Result<()> {
     let owner = fs::read_link(record.join(POD_LINK)).ok().and_then(|dir| owner(&dir));
     // Two paths can lead to the same record.
     match owner.and_then(|owner| owner.canonicalize().ok()) {
-        Some(owner) if owner != record.canonicalize()? && owner.join(POD_LINK).exists() => fs::remove_dir_all(record),
+        Some(owner) if owner != record.canonicalize()? && owner.join(POD_LINK).exists() => {
+            fs::remove_dir_all(record)
+        }
         _ => Ok(()),
     }
 }

@@ -66,7 +66,8 @@ impl PodShutdown {
 /// Stops pods, and waits for their last statuses. Gives up after `status_timeout` in which no container has run, and no pod has
 /// finished.
 async fn stop(inboxes: &[Arc<Inbox>], grace_seconds: i64, status_timeout: Duration) {
-    let mut stopping: FuturesUnordered<_> = inboxes.iter().map(|inbox| inbox.push_shutdown(grace_seconds)).collect();
+    let mut stopping: FuturesUnordered<_> =
+        inboxes.iter().map(|inbox| inbox.push_shutdown(grace_seconds)).collect();
     let mut deadline = Instant::now() + status_timeout;
     loop {
         match timeout(POLL_INTERVAL, stopping.next()).await {

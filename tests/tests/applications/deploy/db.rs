@@ -118,6 +118,32 @@ async fn a_database_is_exported_and_imported_and_a_damaged_file_changes_nothing(
 }
 
 #[tokio::test]
+async fn a_database_that_was_only_imported_is_deleted_unless_a_workload_uses_it() {
+    let shop = Fixture::start();
+    let path = shop.cluster.temp_dir().join("notes.db");
+    Connection::open(&path).unwrap().execute_batch("CREATE TABLE notes (text)").unwrap();
+    shop.naru(&format!("db import --app notes {}", path.display())).ok();
+    shop.cluster.kubectl().apply(
+        "
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: reader, namespace: shop }
+spec:
+  replicas: 0
+  selector: { matchLabels: { app: reader } }
+  template:
+    metadata: { labels: { app: reader }, annotations: { wasm.naru.dev/sqlite: notes } }
+    spec: { containers: [{ name: reader, image: reader }] }
+",
+    );
+    assert_matches(&shop.naru("delete notes --data").refused(), "*Deployment reader uses the databases*");
+
+    shop.cluster.kubectl().run(&["delete", "deployment/reader", "-n", "shop"]).ok();
+    assert_eq!(shop.naru("delete notes --data").ok(), "deleted notes and its SQLite databases\n");
+    assert_matches(&shop.naru("delete notes --data").refused(), "*has no application notes*");
+}
+
+#[tokio::test]
 async fn every_command_says_that_the_databases_are_on_a_claim() {
     let shop = Fixture::start();
     shop.cluster.kubectl().apply(

@@ -130,7 +130,10 @@ async fn requests(table: &mut Table) {
     let files_proxy = Peer::nginx_proxy(files.address, None);
 
     let names = vec![p2.host.clone(), echo.host.clone()];
-    let identity = rcgen::generate_simple_self_signed(names).expect("a certificate");
+    // The kind of key that automatic certificates have.
+    let signing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
+    let cert = rcgen::CertificateParams::new(names).and_then(|params| params.self_signed(&signing_key));
+    let identity = rcgen::CertifiedKey { cert: cert.expect("a certificate"), signing_key };
     let [p2_tls, echo_tls] = [&p2, &echo].map(|app| Peer::nginx_proxy(app.wasmtime.address, Some(&identity)));
     let kubectl = cluster.kubectl();
     kubectl.apply(&tls_secret("secure", &identity));

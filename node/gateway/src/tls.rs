@@ -81,7 +81,7 @@ fn self_signed_certificate() -> Result<Arc<CertifiedKey>, String> {
     let make = || -> Result<_, rcgen::Error> {
         let mut params = rcgen::CertificateParams::new(["ingress.invalid".to_owned()])?;
         params.distinguished_name.push(rcgen::DnType::CommonName, "Naru default certificate");
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
     };
     let (chain, key) = make().map_err(|error| error.to_string())?;

@@ -320,7 +320,9 @@ pub struct ClientKey(KeyPair);
 impl ClientKey {
     /// `user` is for the error.
     pub fn generate(user: &str) -> Result<Self, PkiError> {
-        KeyPair::generate().map(Self).map_err(|source| PkiError::Issue { subject: user.into(), source })
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map(Self)
+            .map_err(|source| PkiError::Issue { subject: user.into(), source })
     }
 
     /// `None` if `pem` is not a key.
@@ -378,7 +380,7 @@ fn issue_by(
         ExtendedKeyUsagePurpose::ServerAuth
     }];
     params.use_authority_key_identifier_extension = true;
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = params.signed_by(&key, ca).map_err(failed)?;
     Ok(Identity { certificate: certificate.pem(), key: key.serialize_pem() })
 }
@@ -450,7 +452,7 @@ fn make_ca(name: &str) -> Result<Identity, PkiError> {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages =
         vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = params.self_signed(&key).map_err(failed)?;
     Ok(Identity { certificate: certificate.pem(), key: key.serialize_pem() })
 }

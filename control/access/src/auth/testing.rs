@@ -27,7 +27,7 @@ impl Server {
     /// Starts a server. `handler` gets the path and the JSON body and returns the JSON response, or null for status 400.
     /// The text `SERVER` in a response is replaced by the server's address.
     pub async fn start(handler: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
-        let pair = KeyPair::generate().expect("a key");
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let params = CertificateParams::new(vec!["localhost".into()]).expect("a name");
         let certificate = params.self_signed(&pair).expect("a certificate");
         let tls = rustls::ServerConfig::builder_with_provider(naru_trust::crypto_provider().into())

@@ -82,7 +82,9 @@ pub fn check_issued(chain: &str, private_key: &str, host: &str, now: Timestamp) 
 
 /// A new P-256 key, in PEM.
 pub fn new_key() -> String {
-    KeyPair::generate().expect("the system has random numbers").serialize_pem()
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .expect("the system has random numbers")
+        .serialize_pem()
 }
 
 /// A certificate signing request for one host, in DER.

@@ -152,7 +152,7 @@ impl ServingCertificate {
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, format!("system:node:{}", self.node_name));
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let spec = CertificateSigningRequestSpec {
             request: ByteString(params.serialize_request(&key)?.pem()?.into_bytes()),
             signer_name: SIGNER.into(),

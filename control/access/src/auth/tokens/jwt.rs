@@ -148,7 +148,7 @@ pub struct SigningKey {
 impl SigningKey {
     /// Generates a new key as PEM.
     pub fn generate() -> Result<String, rcgen::Error> {
-        Ok(KeyPair::generate()?.serialize_pem())
+        Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())
     }
 
     /// # Errors

@@ -28,7 +28,7 @@ SYSTEM_STEPS := setup-system tools clients samples guests test-binaries nextest
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist dist-test test test-system unit e2e soak vm-test \
   fresh-host torture fuzz bench bench-quick release-check docs lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging \
-  stand-ins parts-test vendored demo-with-kubectl previous-build youki
+  stand-ins parts-test vendored demo-with-kubectl previous-build youki client-packages
 # A target's set-up is its first prerequisite, and has to finish before the others start.
 .NOTPARALLEL:
 
@@ -52,8 +52,10 @@ guests: setup-samples
 tools: setup-tools ## kubectl (two versions) and helm, for tests
 	@tools/kubectl.sh $(NARU_TOOLS)
 
-clients: setup-system ## for test-system: Python and JavaScript clients and guests, a browser's driver, servers, a kubelet, OCI runtimes
+client-packages: setup-system
 	@tools/clients.sh $(NARU_TOOLS)
+
+clients: client-packages ## for test-system: Python and JavaScript clients and guests, a browser's driver, servers, a kubelet, OCI runtimes
 	@mkdir -p $(SAMPLES) && wasi-shim/tests/guests/build-interpreters.sh $(SAMPLES)
 	@tools/rust-template.sh $(NARU_TOOLS)
 	@tools/seaweedfs.sh $(NARU_TOOLS)
@@ -172,7 +174,7 @@ SOAK_long := $(LONG) & not test(/^(upgrade|churn)::/)
 SOAK_TESTS := $(addprefix soak-,api applications workloads linux resilience long upgrade churn)
 
 # These only start other programs, and need no optimisation.
-DEV_BENCHES := $(addprefix bench-,startup keyvalue data)
+DEV_BENCHES := $(addprefix bench-,startup projects keyvalue data)
 # These are clients or peers themselves. The last four measure a crate in their own process, and only print their tables.
 OPTIMISED_BENCHES := $(addprefix bench-,deployment applications api http gateway wake workers linux members \
   raft_log scheduler fairness admission)
@@ -236,6 +238,10 @@ soak-fresh-host: fresh-host
 
 $(DEV_BENCHES): bench-%: setup-bench samples guests tools
 	$(BENCH_ENV) cargo test $(DEV) --bench $*
+
+# Its harness declares needs, which fails in the first tier's profile.
+bench-projects: export NEXTEST_PROFILE := system
+bench-projects: client-packages
 
 $(OPTIMISED_BENCHES): bench-%: setup-bench samples guests tools
 	$(BENCH_ENV) $(CARGO_BENCH) --bench $*

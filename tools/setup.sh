@@ -199,6 +199,8 @@ declare_needs() {
         # The benchmarks share PostgreSQL, simulated hosts and Linux containers with the tests.
         declare_needs bench-quick system
         need redis-server redis-server valkey-compat-redis
+        need node nodejs
+        need npm npm nodejs-npm
         need haproxy haproxy
         need etcd etcd-server etcd
         need containerd containerd

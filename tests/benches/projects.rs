@@ -1,0 +1,175 @@
+//! JavaScript and Python projects: the cost of a request and of a new version, `naru dev`, and the first request after idling.
+
+use std::{
+    fs,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use naru_tests::{
+    Cluster, DEADLINE, Foreground,
+    bench::{Samples, Table, cpu_seconds, descendants, report, wrk},
+    checkout, eventually, eventually_within, finish,
+    javascript::{JavaScriptProject, Site, copy_into},
+    tool,
+};
+use tokio::time::sleep;
+
+const ENTRY: &str = "src/index.ts";
+const HELLO: &str = "\
+import { Hono } from 'hono';
+const app = new Hono();
+app.get('/', (c) => c.text('Hello 1'));
+export default app;
+";
+/// A row with several runs has their median.
+const RUNS: usize = 3;
+const LOAD_SECONDS: u64 = 3;
+const IDLE_TIMEOUT: &str = "--idle-timeout=2s";
+/// Longer than the idle timeout and the delay of the node's reports, so that no earlier idling is mistaken for the next.
+const IDLE_PAUSE: Duration = Duration::from_secs(15);
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let mut table = Table::new(&["what", "measured", "goal"]);
+    let project = JavaScriptProject::start("hello");
+    project.write(ENTRY, HELLO);
+    let site = project.deploy(&[]);
+    site.get("/").await;
+    settle(&project.cluster).await;
+    requests(&project.cluster, &site.url, &mut table);
+    second_version(&project, &mut table).await;
+    saves(&project, &mut table).await;
+    first_requests(&project, &mut table).await;
+    report("projects", "make bench PARTS=projects", &table);
+}
+
+fn requests(cluster: &Cluster, url: &reqwest::Url, table: &mut Table) {
+    // Not every resolver knows the names under `.localhost`.
+    let gateway = format!("http://127.0.0.1:{}/", url.port_or_known_default().expect("a port"));
+    for (connections, what) in [(1, "one connection"), (16, "16 connections")] {
+        wrk(&gateway, url.host_str(), connections, 1); // Creates the instances.
+        let mut micros = Samples::default();
+        for _ in 0..RUNS {
+            let (before, began) = (total_cpu_seconds(cluster), Instant::now());
+            let [per_second, ..] = wrk(&gateway, url.host_str(), connections, LOAD_SECONDS);
+            let count = per_second * began.elapsed().as_secs_f64();
+            micros.push((total_cpu_seconds(cluster) - before) * 1e6 / count);
+        }
+        let what = format!("Hono's hello at its URL, with {what}: CPU time a request");
+        table.row(&[what, format!("{:.0} µs", micros.median()), "≤ 800 µs".into()]);
+    }
+}
+
+async fn second_version(project: &JavaScriptProject, table: &mut Table) {
+    let cluster = &project.cluster;
+    settle(cluster).await;
+    project.edit(ENTRY, "Hello 1", "Hello 2");
+    let (cpu_before, disk_before) = (total_cpu_seconds(cluster), disk_kib(cluster));
+    let site = project.deploy(&[]);
+    wait_for_body(&site, "Hello 2").await;
+    settle(cluster).await;
+    let cpu = format!("{:.0} ms", (total_cpu_seconds(cluster) - cpu_before) * 1000.0);
+    let disk = format!("{:.0} KiB", disk_kib(cluster) - disk_before);
+    table.row(&["a second version: CPU time in the cluster", &cpu, "≤ 2 s"]);
+    table.row(&["a second version: growth of the data directory", &disk, "no copy of the interpreter"]);
+}
+
+async fn saves(project: &JavaScriptProject, table: &mut Table) {
+    let mut dev = Foreground::start(&mut project.command(&["dev", "--port", "0"]));
+    let site = Site::at(&format!("http://{}", dev.address().await));
+    let mut times = Vec::new();
+    for _ in 0..RUNS {
+        settle(&project.cluster).await;
+        let old = site.get("/").await;
+        let new = format!("{old}!");
+        let began = Instant::now();
+        project.edit(ENTRY, &old, &new);
+        wait_for_body(&site, &new).await;
+        times.push(began.elapsed());
+    }
+    assert_eq!(dev.stop(), Some(0), "{}", dev.output());
+    let median = format!("{:.0} ms", Samples::of_millis(times).median());
+    table.row(&["`naru dev`, from a save to the new response", &median, "≤ 5 s"]);
+}
+
+async fn first_requests(project: &JavaScriptProject, table: &mut Table) {
+    let cluster = &project.cluster;
+    let dir = cluster.temp_dir().join("flask");
+    fs::create_dir(&dir).expect("a directory");
+    copy_into(&checkout("tests/projects/flask"), &dir);
+    let deploy_flask = |flag: &str| {
+        let mut command = project.command(&["deploy", "--timeout=8m", "--env", "SECRET_KEY=bench", flag]);
+        command.current_dir(&dir).env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", tool("wheels"));
+        finish(&mut command).ok()
+    };
+    // The application stays loaded until the node has optimised its interpreter.
+    Site::at(&deploy_flask("--idle-timeout=1h")).get("/").await;
+    settle(cluster).await;
+
+    let mut applications = [
+        ("hello", "Hono", "≤ 150 ms", project.deploy(&[IDLE_TIMEOUT]).url.to_string(), Vec::new()),
+        ("flask", "Flask", "", deploy_flask(IDLE_TIMEOUT), Vec::new()),
+    ];
+    for _ in 0..RUNS {
+        sleep(IDLE_PAUSE).await;
+        for (name, _, _, url, times) in &mut applications {
+            wait_until_idle(cluster, name).await;
+            let site = Site::at(url);
+            let began = Instant::now();
+            site.get("/").await;
+            times.push(began.elapsed());
+        }
+    }
+    for (_, framework, goal, _, times) in applications {
+        let median = format!("{:.0} ms", Samples::of_millis(times).median());
+        table.row(&[format!("first request to {framework} after idling"), median, goal.into()]);
+    }
+}
+
+/// Polls at a fixed interval, because a back-off would add to the measured time.
+async fn wait_for_body(site: &Site, body: &str) {
+    let began = Instant::now();
+    while site.get("/").await != body {
+        assert!(began.elapsed() < DEADLINE, "{} does not respond with {body:?}", site.url);
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn wait_until_idle(cluster: &Cluster, name: &str) {
+    eventually(&format!("{name} is idle"), async || {
+        let status = cluster.naru(&["status", name, "-o", "json"]).ok();
+        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        if status[0]["state"] == "idle" { Ok(()) } else { Err(status) }
+    })
+    .await;
+}
+
+/// Waits until the cluster uses less than a tenth of a core. It optimises code in the background.
+async fn settle(cluster: &Cluster) {
+    eventually_within(Duration::from_mins(5), "the cluster is quiet", async || {
+        let before = total_cpu_seconds(cluster);
+        sleep(Duration::from_secs(2)).await;
+        let used = total_cpu_seconds(cluster) - before;
+        if used < 0.2 { Ok(()) } else { Err(format!("{used:.1} s of CPU time in 2 s")) }
+    })
+    .await;
+}
+
+/// The CPU time of all of the cluster's processes, including those that have exited, such as compilers.
+fn total_cpu_seconds(cluster: &Cluster) -> f64 {
+    let exited_ticks = |pid: u32| {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        // `cutime` and `cstime` are the 14th and 15th field after the name, in 1/100 s.
+        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(13).take(2);
+        fields.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>()
+    };
+    let pids = descendants(cluster.pid()).into_iter().chain([cluster.pid()]);
+    cpu_seconds(cluster.pid()) + pids.map(exited_ticks).sum::<f64>() / 100.0
+}
+
+fn disk_kib(cluster: &Cluster) -> f64 {
+    // `du` fails if a file vanishes meanwhile, but still prints the sum.
+    let output = finish(Command::new("du").arg("-sk").arg(cluster.data_dir())).stdout;
+    output.split_whitespace().next().and_then(|size| size.parse().ok()).expect("a size")
+}

@@ -239,8 +239,8 @@ soak-fresh-host: fresh-host
 $(DEV_BENCHES): bench-%: setup-bench samples guests tools
 	$(BENCH_ENV) cargo test $(DEV) --bench $*
 
-# Its harness declares needs, which fails in the first tier's profile.
-bench-projects: export NEXTEST_PROFILE := system
+# Parts of the harness declare needs, which fails in the first tier's profile.
+$(BENCH_PARTS): export NEXTEST_PROFILE := system
 bench-projects: client-packages
 
 $(OPTIMISED_BENCHES): bench-%: setup-bench samples guests tools

@@ -381,7 +381,7 @@ async fn accounts(request: Request<Incoming>, key: Value) -> Response<Full<Bytes
 
 #[tokio::test(flavor = "multi_thread")]
 async fn configuration_files_set_authenticators_and_authorizers() {
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let public = published(&key);
     let server =
         HttpsServer::start("localhost", None, move |request| accounts(request, public.clone())).await;

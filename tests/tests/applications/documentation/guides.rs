@@ -94,7 +94,10 @@ async fn the_guides_work_for_javascript() {
 
     let ci = guide("ci");
     let (before_the_push, rest) = ci.split_once("After a push:").unwrap();
+    // The page requires the administrator's kubeconfig. The runner must not inherit it.
+    reader.run("export KUBECONFIG=~/.naru/kubeconfig", &[]).await;
     reader.follow(before_the_push).await;
+    reader.run("unset KUBECONFIG", &[]).await;
     push(&mut reader).await;
     reader.follow(rest).await;
 

@@ -66,7 +66,7 @@ async fn start_secure_registry(linux: &mut LinuxCluster) -> String {
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(DnType::CommonName, "authority");
     let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().expect("a key")).expect("a certificate");
-    let signing_key = KeyPair::generate().expect("a key");
+    let signing_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let names = CertificateParams::new(["registry.test".to_owned()]).expect("a name");
     let cert = names.signed_by(&signing_key, &ca).expect("a certificate");
     let identity = Arc::new(CertifiedKey { cert, signing_key });

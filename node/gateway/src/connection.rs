@@ -35,7 +35,7 @@ const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that a new connection has for its first request when the gateways are drained.
 const FIRST_REQUEST_TIME: Duration = Duration::from_secs(1);
 /// The maximum size of a request's headers, in bytes.
-const MAX_HEADERS: usize = 64 << 10;
+pub(super) const MAX_HEADERS: usize = 64 << 10;
 /// The maximum number of concurrent requests on a connection.
 const MAX_STREAMS: u32 = 256;
 /// The maximum number of connections over all gateways of the node. Beyond that, idle ones are closed. Each may need

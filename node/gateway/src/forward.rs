@@ -28,7 +28,7 @@ use super::{
     backend::{BackendError, BackendSession, is_grpc},
     backend_tls::GatewayCertificate,
     changes::{Changes, Origin, Seen, empty, full, is_preflight},
-    connection::Client,
+    connection::{Client, MAX_HEADERS},
     paths::{MatchBudget, MatchedPath},
     plain_path::{has_dot_elements, plain},
     recording::Recording,
@@ -447,10 +447,14 @@ async fn join(
     }
 }
 
-/// The requested host, in lower case and without its port. Ambiguous requests are rejected.
+/// The requested host, in lower case and without its port. Ambiguous and oversized requests are rejected.
 fn host_of(request: &Request<Incoming>) -> Result<String, RouteError> {
     let bad = |text| RouteError(StatusCode::BAD_REQUEST, text);
     let headers = request.headers();
+    // hyper checks its limit only while a head is incomplete, so a larger one passes if a single read completes it.
+    if headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > MAX_HEADERS {
+        return Err(RouteError(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the headers exceed 64 KiB"));
+    }
     if !headers
         .get_all(header::TRANSFER_ENCODING)
         .iter()

@@ -37,6 +37,8 @@ async fn enter_project(reader: &mut Walkthrough, language: &str) {
     let (name, cache) = cache_home();
     export(reader, name, &cache).await;
     reader.run(&format!("naru up --detach; naru new shop --language {language}; cd shop"), &[]).await;
+    // Commands for access and data do not guess a cluster while the reader's other one is unreachable.
+    reader.run("export KUBECONFIG=~/.naru/kubeconfig", &[]).await;
     prepared::restore_modules(&node_dir(reader));
 }
 
@@ -80,7 +82,7 @@ async fn push(reader: &mut Walkthrough) {
         });
         let variables = variables.collect::<Vec<_>>().join(" ");
         let runner = "cd ~/runner/work; export RUNNER_TEMP=~/runner/temp HOME=~/runner";
-        reader.run(&format!("(export {variables}; {runner}\n{script})"), &[]).await;
+        reader.run(&format!("(unset KUBECONFIG; export {variables}; {runner}\n{script})"), &[]).await;
     }
 }
 
@@ -94,10 +96,7 @@ async fn the_guides_work_for_javascript() {
 
     let ci = guide("ci");
     let (before_the_push, rest) = ci.split_once("After a push:").unwrap();
-    // The page requires the administrator's kubeconfig. The runner must not inherit it.
-    reader.run("export KUBECONFIG=~/.naru/kubeconfig", &[]).await;
     reader.follow(before_the_push).await;
-    reader.run("unset KUBECONFIG", &[]).await;
     push(&mut reader).await;
     reader.follow(rest).await;
 

@@ -21,6 +21,9 @@ use crate::consumers::DeliveryOutcome;
 
 /// The time by which a claim outlasts its delivery's timeout. It covers the writing of the claim.
 const CLAIM_MARGIN: Duration = Duration::from_secs(5);
+/// The time for which the claims of an earlier dispatcher keep their slots, so that short handlers end before others begin.
+/// With an election before it, a queue pauses for less than five seconds.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 
 /// A Queue's spec, parsed.
 #[derive(Default)]
@@ -34,6 +37,13 @@ pub struct Settings {
     schedules: Vec<(Schedule, CronTimes)>,
 }
 
+/// The claims that a worker finds at its start. Their outcomes never arrive: a dispatcher aborts its deliveries at the end of
+/// its term, and can write in no other.
+pub struct InheritedClaims {
+    tokens: BTreeSet<Id>,
+    expires: UnixMillis,
+}
+
 pub struct Step<'a> {
     view: &'a QueueView,
     settings: &'a Settings,
@@ -43,6 +53,8 @@ pub struct Step<'a> {
     claims: BTreeMap<u16, Claim>,
     /// The slots that have a claim in the view.
     stored_slots: BTreeSet<u16>,
+    /// The time at which the inherited claims expire, if any are left.
+    takeover: Option<UnixMillis>,
     schedules: BTreeMap<String, ScheduleState>,
     stored_schedules: BTreeMap<String, ScheduleState>,
     /// The last errors of the messages that fail in this step.
@@ -87,6 +99,7 @@ impl<'a> Step<'a> {
             changes: view.changes(),
             stored_slots: claims.keys().copied().collect(),
             claims,
+            takeover: None,
             stored_schedules: schedules.clone(),
             schedules,
             failures: Vec::new(),
@@ -125,14 +138,25 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Counts the deliveries that an earlier leader has left as failed, once they cannot be running any more.
-    pub fn expire_claims(&mut self) {
-        let expired: Vec<_> =
-            self.claims.values().filter(|claim| claim.expires <= self.now).cloned().collect();
+    /// Takes all claims for those of an earlier dispatcher. Only for a worker's first step.
+    pub fn inherit_claims(&self) -> InheritedClaims {
+        InheritedClaims {
+            tokens: self.claims.values().map(|claim| claim.token).collect(),
+            expires: after(self.now, TAKEOVER_DELAY),
+        }
+    }
+
+    /// Counts the deliveries whose outcomes can no longer arrive as failed.
+    pub fn expire_claims(&mut self, inherited: &InheritedClaims) {
+        let (now, is_inherited) = (self.now, |claim: &Claim| inherited.tokens.contains(&claim.token));
+        let has_expired =
+            |claim: &&Claim| claim.expires <= now || (inherited.expires <= now && is_inherited(claim));
+        let expired: Vec<_> = self.claims.values().filter(has_expired).cloned().collect();
         for claim in &expired {
             let reason = "the outcome is unknown: the control plane was interrupted during the delivery";
             self.settle(claim, &DeliveryOutcome::Failed(reason.into()));
         }
+        self.takeover = self.claims.values().any(is_inherited).then_some(inherited.expires);
     }
 
     /// Makes the schedules' states those of the spec.
@@ -207,7 +231,8 @@ impl<'a> Step<'a> {
             }
         }
         let ticks = self.schedules.values().filter_map(|state| state.next).filter(|next| *next > self.now);
-        let deadline = self.claims.values().map(|claim| claim.expires).chain(ticks).min();
+        let deadline =
+            self.claims.values().map(|claim| claim.expires).chain(self.takeover).chain(ticks).min();
         Plan { batch: self.changes.batch, failures: self.failures, deadline }
     }
 }

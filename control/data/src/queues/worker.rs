@@ -24,7 +24,7 @@ use super::{
     decisions::{after, one_line},
     layout::{Claim, MessageState, QueueView, Spaces, stored_queues},
     roster::{Handle, StallReason},
-    step::{Plan, Settings, Step},
+    step::{InheritedClaims, Plan, Settings, Step},
 };
 use crate::{consumers::DeliveryOutcome, rows::unavailable, tenant::Tenant};
 
@@ -47,6 +47,8 @@ pub struct Worker {
     /// Those of a deleted Queue stay, for its deliveries in flight.
     settings: Arc<Settings>,
     is_deleted: bool,
+    /// `None` before the first step.
+    inherited: Option<InheritedClaims>,
     preparing: Option<BoxFuture<'static, Preparation>>,
     prepared: Vec<Prepared>,
     deliveries: JoinSet<(Claim, DeliveryOutcome)>,
@@ -81,6 +83,7 @@ impl Worker {
             writes: context.writes(key.namespace()),
             settings: Arc::default(),
             is_deleted: false,
+            inherited: None,
             preparing: None,
             prepared: Vec::new(),
             deliveries: JoinSet::new(),
@@ -171,7 +174,8 @@ impl Worker {
         for (claim, outcome) in &self.outcomes {
             step.settle(claim, outcome);
         }
-        step.expire_claims();
+        let inherited = self.inherited.get_or_insert_with(|| step.inherit_claims());
+        step.expire_claims(inherited);
         if !self.is_deleted {
             step.define_schedules();
         }

@@ -94,11 +94,11 @@ async fn a_new_leader_counts_the_old_claims_and_a_late_response_changes_nothing(
     fixture.send(1).await;
     old.run().await;
     fixture.send(2).await;
-    assert_eq!(new.run().await, Idle { deadline: Some(START + 35_000), wants_messages: false });
+    assert_eq!(new.run().await, Idle { deadline: Some(START + 2000), wants_messages: false });
     assert_eq!(fixture.handlers.count(), 1);
 
     // The claim expires. The second message goes first, and then the first has its second attempt.
-    fixture.advance(35);
+    fixture.advance(2);
     new.run().await;
     fixture.handlers.in_flight.lock().swap(0, 1);
     assert_eq!(fixture.handlers.respond(OK).message.id, id(2));
@@ -110,6 +110,32 @@ async fn a_new_leader_counts_the_old_claims_and_a_late_response_changes_nothing(
     assert_eq!(fixture.handlers.respond(OK).attempt, 2);
     new.run().await;
     assert_eq!(fixture.row_count(), 0);
+}
+
+#[tokio::test]
+async fn a_new_leader_frees_the_old_slots_long_before_their_timeout_and_keeps_its_own() {
+    let fixture = Fixture::new(QueueSpec { timeout: Some("15m".into()), ..limits(1, 10) }).await;
+    fixture.send(1).await;
+    fixture.leader().run().await;
+    assert_eq!(fixture.handlers.respond(OK).message.id, id(1));
+    fixture.send(2).await;
+
+    let mut new = fixture.leader();
+    new.run().await;
+    fixture.advance(1);
+    new.run().await;
+    assert_eq!(fixture.handlers.count(), 0);
+    fixture.advance(1);
+    new.run().await;
+    assert_eq!(fixture.handlers.count(), 1);
+
+    fixture.advance(14 * 60);
+    assert_eq!(new.run().await, Idle { deadline: Some(START + 907_000), wants_messages: false });
+    assert_eq!(fixture.handlers.count(), 1);
+    assert_eq!(fixture.handlers.respond(OK).message.id, id(2));
+    new.run().await;
+    let repeated = fixture.handlers.respond(OK);
+    assert_eq!((repeated.message.id, repeated.attempt), (id(1), 2));
 }
 
 #[tokio::test]

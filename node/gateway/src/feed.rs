@@ -1,7 +1,7 @@
 //! The table of routes, as the agent sends it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -15,11 +15,12 @@ use super::{
     Gateways,
     connection::Entrance,
     datagrams::UdpListener,
+    entries::{Entries, EntryChanges},
     router::{ReadyPart, Router},
     tls::Identity,
 };
 
-/// The maximum number of pending updates that are applied as one. The router is rebuilt once for them.
+/// The maximum number of pending updates that are applied as one. The router is replaced once for them.
 const MAX_BATCH: usize = 1024;
 
 /// Certificates as they were sent, and ready for handshakes, by their Secrets.
@@ -28,12 +29,16 @@ type Identities = HashMap<ObjectKey, (Arc<Certificate>, Arc<Identity>)>;
 /// The last table that the agent sent.
 #[derive(Default)]
 pub struct ReceivedTable {
-    parts: BTreeMap<String, ReadyPart>,
+    entries: Entries,
     identities: Identities,
+    /// The `identities`, as the router takes them.
+    usable_identities: HashMap<ObjectKey, Arc<Identity>>,
     /// The node ports that the gateways serve.
     node_ports: HashSet<u16>,
     /// The sequence number of the newest update stream; older streams are ignored.
     stream: u64,
+    /// The sequence number of the stream whose table is in force.
+    applied_stream: u64,
 }
 
 impl Gateways {
@@ -52,7 +57,8 @@ impl Gateways {
             known.stream += 1;
             known.stream
         };
-        let (mut parts, mut identities) = (BTreeMap::new(), HashMap::new());
+        let (mut changes, mut identities) = (EntryChanges::new(), HashMap::new());
+        let mut has_new_identities = true;
         // The pieces of an incomplete entry, and the names of the entries that this version cannot read.
         let (mut begun, mut unreadable) = (Vec::new(), BTreeSet::new());
         let mut stream = stream.ready_chunks(MAX_BATCH).map(with_last_sync).flat_map(futures::stream::iter);
@@ -71,21 +77,31 @@ impl Gateways {
                         Err(error) => {
                             tracing::warn!(entry = name, %error, "this runtime cannot read a change of routes");
                             unreadable.insert(name.clone());
-                            self.known().parts.get(&name).cloned()
+                            self.part(&name)
                         }
                     };
-                    parts.extend(ready.map(|ready| (name, ready)));
+                    changes.extend(ready.map(|ready| (name, Some(ready))));
                 }
                 Some(Update::Delete(name)) => {
-                    parts.remove(&name);
                     unreadable.remove(&name);
+                    // Deletions must not pile up while no sync comes.
+                    if self.part(&name).is_some() {
+                        changes.insert(name, None);
+                    } else {
+                        changes.remove(&name);
+                    }
                 }
-                Some(Update::Certificate(certificate)) => self.add(certificate, &mut identities),
+                Some(Update::Certificate(certificate)) => {
+                    self.add(certificate, &mut identities);
+                    has_new_identities = true;
+                }
                 Some(Update::DeleteCertificate(key)) => {
                     identities.remove(&ObjectKey { namespace: key.namespace, name: key.name });
+                    has_new_identities = true;
                 }
                 Some(Update::Synced(_)) => {
-                    self.apply(number, &parts, &identities)?;
+                    let new_identities = std::mem::take(&mut has_new_identities).then_some(&identities);
+                    self.apply(number, std::mem::take(&mut changes), new_identities)?;
                     self.shared.network.record_unreadable_routes(&unreadable);
                 }
                 None => {}
@@ -109,21 +125,33 @@ impl Gateways {
         }
     }
 
+    /// Applies the changes since the last sync of the stream `number`. `identities` is `None` if they are as they were.
     fn apply(
         &self,
         number: u64,
-        parts: &BTreeMap<String, ReadyPart>,
-        identities: &Identities,
+        changes: EntryChanges,
+        identities: Option<&Identities>,
     ) -> Result<(), Status> {
         let mut known = self.known();
         if known.stream != number {
             return Err(Status::aborted("a newer agent feeds the gateways"));
         }
-        parts.clone_into(&mut known.parts);
-        identities.clone_into(&mut known.identities);
-        let usable =
-            identities.iter().map(|(key, (_, identity))| (key.clone(), Arc::clone(identity))).collect();
-        let router = Router::new(parts, &usable);
+        let is_first = std::mem::replace(&mut known.applied_stream, number) != number;
+        if is_first {
+            known.entries = Entries::default();
+        }
+        let effects = known.entries.apply(changes);
+        if let Some(identities) = identities {
+            identities.clone_into(&mut known.identities);
+            known.usable_identities =
+                identities.iter().map(|(key, (_, identity))| (key.clone(), Arc::clone(identity))).collect();
+        }
+        let router = if is_first || effects.has_listener || identities.is_some() {
+            Router::new(known.entries.all(), &known.usable_identities)
+        } else {
+            let parts = known.entries.for_hosts(&effects.hosts);
+            self.shared.router.load_full().updated(&effects.hosts, &parts, &known.usable_identities)
+        };
         let wanted: HashSet<u16> = router.node_ports().collect();
         let network = &self.shared.network;
         let udp_listeners = router.udp_rules.iter().map(|(node_port, rule)| {
@@ -132,7 +160,9 @@ impl Gateways {
         });
         network.route_udp_node_ports(udp_listeners.collect());
         self.shared.router.store(Arc::new(router));
-        self.shared.routes.retain(parts.values().filter_map(ReadyPart::route));
+        if is_first || effects.has_removed_route {
+            self.shared.routes.retain(known.entries.all().values().filter_map(ReadyPart::route));
+        }
         for gone in known.node_ports.difference(&wanted) {
             network.serve_node_port(*gone, None);
         }
@@ -147,7 +177,7 @@ impl Gateways {
 
     /// An entry of the table that is in force.
     pub(super) fn part(&self, name: &str) -> Option<ReadyPart> {
-        self.known().parts.get(name).cloned()
+        self.known().entries.all().get(name).cloned()
     }
 
     fn known(&self) -> parking_lot::MutexGuard<'_, ReceivedTable> {

@@ -1,11 +1,15 @@
 //! Look-ups by hostname: the most specific one first.
 
-use ahash::AHashMap;
+use std::{collections::BTreeSet, sync::Arc};
+
+use ahash::{AHashMap, RandomState};
+use imbl::{GenericHashMap, shared_ptr::DefaultSharedPtr};
 
 /// A map by hostname, with exact, wildcard and catch-all entries.
 #[derive(Debug)]
 pub struct Hosts<T> {
-    exact: AHashMap<String, T>,
+    /// A persistent map, so that a new router shares the unchanged entries with the one before.
+    exact: GenericHashMap<String, Arc<T>, RandomState, DefaultSharedPtr>,
     /// Wildcard entries, by the suffix after the `*`: `.example.com`.
     below: AHashMap<String, T>,
     /// Wildcard entries that match exactly one more label, by suffix.
@@ -15,19 +19,24 @@ pub struct Hosts<T> {
 
 impl<T> Default for Hosts<T> {
     fn default() -> Self {
-        Self { exact: AHashMap::new(), below: AHashMap::new(), right_below: AHashMap::new(), any: None }
+        Self { exact: GenericHashMap::default(), below: AHashMap::new(), right_below: AHashMap::new(), any: None }
     }
 }
 
-impl<T: Default> Hosts<T> {
+impl<T: Clone + Default> Hosts<T> {
     /// The value for a hostname, which may be `*.example.com` or empty.
     pub fn entry(&mut self, hostname: &str, is_wildcard_narrow: bool) -> &mut T {
         match hostname.strip_prefix('*') {
             _ if hostname.is_empty() || hostname == "*" => self.any.get_or_insert_default(),
             Some(domain) if is_wildcard_narrow => self.right_below.entry(domain.to_owned()).or_default(),
             Some(domain) => self.below.entry(domain.to_owned()).or_default(),
-            None => self.exact.entry(hostname.to_owned()).or_default(),
+            None => Arc::make_mut(self.exact.entry(hostname.to_owned()).or_default()),
         }
+    }
+
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        let exact = self.exact.iter_mut().map(|(_, value)| Arc::make_mut(value));
+        exact.chain(self.below.values_mut()).chain(self.right_below.values_mut()).chain(&mut self.any)
     }
 }
 
@@ -38,7 +47,7 @@ impl<T> Hosts<T> {
     }
 
     pub fn exact(&self, host: &str) -> Option<&T> {
-        self.exact.get(host)
+        self.exact.get(host).map(Arc::as_ref)
     }
 
     /// Like [`Self::covering`], without the entry for the host itself.
@@ -51,11 +60,21 @@ impl<T> Hosts<T> {
         below.chain(&self.any)
     }
 
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        let named =
-            self.exact.values_mut().chain(self.below.values_mut()).chain(self.right_below.values_mut());
-        named.chain(&mut self.any)
+    /// Takes the exact entries of all hosts but the `changed` ones from `old`.
+    pub fn inherit(&mut self, old: &Self, changed: &BTreeSet<String>) {
+        let own = std::mem::replace(&mut self.exact, old.exact.clone());
+        for host in changed {
+            match own.get(host) {
+                Some(value) => _ = self.exact.insert(host.clone(), Arc::clone(value)),
+                None => _ = self.exact.remove(host),
+            }
+        }
     }
+}
+
+/// Whether the entry for a hostname matches only that host.
+pub fn is_exact(hostname: &str) -> bool {
+    !hostname.is_empty() && !hostname.starts_with('*')
 }
 
 #[cfg(test)]

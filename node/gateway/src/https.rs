@@ -5,11 +5,11 @@
 //! Specification: <https://www.rfc-editor.org/rfc/rfc8555#section-8.3>
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, OnceLock},
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use ahash::AHashSet;
 use http::{HeaderValue, Response, StatusCode, Uri, header};
 use naru_routing::{Certificate, entrance::is_acme_secret};
 
@@ -29,12 +29,12 @@ const MAX_TOKEN: usize = 256;
 #[derive(Debug)]
 pub struct HttpsHosts {
     certificates: Hosts<Vec<HostCertificate>>,
-    acme_hosts: AHashSet<String>,
+    acme_hosts: Hosts<bool>,
     /// The node port on which they are served.
     pub node_port: u16,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct HostCertificate {
     namespace: String,
     hostname: String,
@@ -45,13 +45,13 @@ struct HostCertificate {
 
 impl HttpsHosts {
     pub fn new(node_port: u16) -> Self {
-        Self { certificates: Hosts::default(), acme_hosts: AHashSet::new(), node_port }
+        Self { certificates: Hosts::default(), acme_hosts: Hosts::default(), node_port }
     }
 
     /// Adds a certificate of a route of `namespace`. It has no `identity` while its Secret is missing or invalid.
     pub fn add(&mut self, namespace: &str, certificate: &Certificate, identity: Option<&Arc<Identity>>) {
         if is_acme_secret(&certificate.secret) {
-            self.acme_hosts.insert(certificate.hostname.clone());
+            *self.acme_hosts.entry(&certificate.hostname, true) = true;
         }
         if let Some(identity) = identity {
             self.certificates.entry(&certificate.hostname, true).push(HostCertificate {
@@ -63,9 +63,15 @@ impl HttpsHosts {
         }
     }
 
+    /// See [`Hosts::inherit`].
+    pub fn inherit(&mut self, old: &Self, changed: &BTreeSet<String>) {
+        self.certificates.inherit(&old.certificates, changed);
+        self.acme_hosts.inherit(&old.acme_hosts, changed);
+    }
+
     /// The response to a challenge. `None` if the cluster orders no certificate for the host, so that a route may respond.
     pub fn challenge(&self, host: &str, token: &str, thumbprint: Option<&str>) -> Option<Response<Body>> {
-        if !self.acme_hosts.contains(host) {
+        if self.acme_hosts.exact(host) != Some(&true) {
             return None;
         }
         let is_token = (1..=MAX_TOKEN).contains(&token.len())

@@ -21,6 +21,7 @@ mod changes; // Applies route filters.
 mod client_certificates;
 mod connection; // Serves client connections.
 mod datagrams; // UDP listeners.
+mod entries; // The table, indexed by host.
 mod feed; // The table, as the agent sends it.
 mod forward; // Routes and forwards one request.
 #[cfg(any(test, fuzzing))]

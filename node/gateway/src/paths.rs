@@ -20,7 +20,7 @@ const QUERY_PARSER_SIZE: usize = 32;
 pub struct MatchBudget(Cell<usize>);
 
 /// The rules of a hostname.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Paths {
     exact: AHashMap<String, Vec<Candidate>>,
     regexes: Vec<(Arc<Expression>, Candidate)>,

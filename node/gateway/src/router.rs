@@ -1,7 +1,7 @@
 //! The table of routes, ready for look-ups.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -39,7 +39,7 @@ pub struct Router {
     pub udp_rules: AHashMap<u16, Arc<Rule>>,
     /// The listeners for TCP, by the names of their entries.
     pub listeners: HashMap<String, Arc<Listener>>,
-    /// `None` while no route requests a certificate.
+    /// `None` until a route requests a certificate.
     https: Option<HttpsHosts>,
 }
 
@@ -72,7 +72,7 @@ pub struct Listener {
     streams: Hosts<Option<StreamRoute>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct StreamRoute {
     /// The route's creation time and name. The lowest wins.
     order: (String, String),
@@ -150,6 +150,27 @@ impl ReadyPart {
 
 impl Router {
     pub fn new(parts: &BTreeMap<String, ReadyPart>, identities: &HashMap<ObjectKey, Arc<Identity>>) -> Self {
+        Self::build(parts, identities, None)
+    }
+
+    /// The router after a change of routes alone, which had or have the `changed` exact hosts.
+    ///
+    /// `parts` needs only the listeners, and the routes for these hosts, for wildcards and for all hosts. The listeners and
+    /// `identities` must be those of `self`.
+    pub fn updated(
+        &self,
+        changed: &BTreeSet<String>,
+        parts: &BTreeMap<String, ReadyPart>,
+        identities: &HashMap<ObjectKey, Arc<Identity>>,
+    ) -> Self {
+        Self::build(parts, identities, Some((self, changed)))
+    }
+
+    fn build(
+        parts: &BTreeMap<String, ReadyPart>,
+        identities: &HashMap<ObjectKey, Arc<Identity>>,
+        previous: Option<(&Self, &BTreeSet<String>)>,
+    ) -> Self {
         let mut listeners: HashMap<&str, (&naru_routing::Listener, Listener)> = HashMap::new();
         for (name, part) in parts {
             let (Part::Listener(spec), Ok(validator)) = (&*part.part, &part.validator) else { continue };
@@ -192,8 +213,11 @@ impl Router {
         let secure = listeners
             .values_mut()
             .find(|(spec, _)| spec.entrance.is_some() && spec.protocol == Protocol::Https);
-        let https =
+        let mut https =
             secure.and_then(|(spec, listener)| listener.add_certificates(spec.node_port, parts, identities));
+        if let Some((Self { https: Some(old), .. }, changed)) = previous {
+            https.get_or_insert_with(|| HttpsHosts::new(old.node_port)).inherit(old, changed);
+        }
         let (mut ports, mut udp_rules, mut by_name) = (AHashMap::new(), AHashMap::new(), HashMap::new());
         for (name, (spec, mut listener)) in listeners {
             if spec.protocol == Protocol::Udp {
@@ -201,6 +225,13 @@ impl Router {
                 continue;
             }
             listener.hosts.values_mut().for_each(Paths::sort);
+            if let Some((router, changed)) = previous
+                && let Some(old) = router.listeners.get(name)
+            {
+                listener.hosts.inherit(&old.hosts, changed);
+                listener.streams.inherit(&old.streams, changed);
+                listener.identities.inherit(&old.identities, changed);
+            }
             let own = spec.backend_certificate.as_ref().and_then(|secret| identities.get(secret));
             let port = ports.entry(spec.node_port).or_insert_with(|| Port {
                 number: spec.port,

@@ -1,7 +1,8 @@
 //! Tests of the entrance: the routes that its listeners share, redirects, challenges, and checks of routes.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
+use futures::StreamExt as _;
 use http::{Request, Uri, header};
 use http_body_util::BodyExt as _;
 use naru_network::{Network, Traffic};
@@ -77,6 +78,11 @@ fn certificate(secret: ObjectKey, host: &str, last_year: i32) -> Update {
 /// Gateways with the entrance's three listeners and the listener `other`, whose node ports are their ports. The namespace `shop`
 /// shares `shared.org` with everybody.
 async fn gateways(routes: Vec<Route>, certificates: Vec<Update>) -> Gateways {
+    gateways_with_changes(routes, certificates, Vec::new()).await
+}
+
+/// Like [`gateways`], after further updates on the same stream. Each is applied on its own.
+async fn gateways_with_changes(routes: Vec<Route>, certificates: Vec<Update>, changes: Vec<Update>) -> Gateways {
     let listeners = [("Ingress/http", 80), ("Ingress/https", 443), (LISTENER_PART, 8800), ("other", 9000)];
     let listeners = listeners.map(|(name, port)| {
         let protocol = if port == 443 { "Https" } else { "Http" };
@@ -89,15 +95,28 @@ async fn gateways(routes: Vec<Route>, certificates: Vec<Update>) -> Gateways {
         } });
         (name.to_owned(), listener)
     });
-    let routes = routes.into_iter().map(|route| (route.name.replace(' ', "/"), json!(Part::Route(route))));
-    let parts = listeners.into_iter().chain(routes).map(|(name, part)| {
-        Update::Upsert(wire::RoutingPart { name, json: part.to_string().into_bytes(), has_more: false })
-    });
-    let updates = parts.chain(certificates).chain([Update::Synced(wire::Synced { id: 0 })]);
+    let listeners = listeners.into_iter().map(|(name, part)| upsert(name, &part));
+    let parts = listeners.chain(routes.into_iter().map(upsert_route));
+    let sync = || Update::Synced(wire::Synced { id: 0 });
+    let changes = changes.into_iter().flat_map(|change| [change, sync()]);
+    let updates = parts.chain(certificates).chain([sync()]).chain(changes);
     let requests: Vec<_> = updates.map(|update| wire::RoutesRequest { update: Some(update) }).collect();
     let gateways = Gateways::new(Network::new(), Arc::new(NoServices), "unused".into());
-    gateways.follow(futures::stream::iter(requests.into_iter().map(Ok))).await.unwrap();
+    // Syncs that arrive together would be applied as one.
+    let one_by_one = futures::stream::iter(requests).then(|request| async move {
+        tokio::task::yield_now().await;
+        Ok::<_, tonic::Status>(request)
+    });
+    gateways.follow(Box::pin(one_by_one)).await.unwrap();
     gateways
+}
+
+fn upsert(name: String, part: &serde_json::Value) -> Update {
+    Update::Upsert(wire::RoutingPart { name, json: part.to_string().into_bytes(), has_more: false })
+}
+
+fn upsert_route(route: Route) -> Update {
+    upsert(route.name.replace(' ', "/"), &json!(Part::Route(route)))
 }
 
 /// The gateway's own response with its `Location` or body, or else the name of the route that gets the request.
@@ -189,4 +208,58 @@ async fn a_check_needs_the_current_route_its_hosts_and_its_endpoints() {
         check("unready", "2"),
         Err(RouteState::Pending("the Service shop/web has no ready endpoint".to_owned()))
     );
+}
+
+/// The outcomes of requests and handshakes for these hosts.
+async fn outcomes(gateways: &Gateways, hosts: &[&str]) -> Vec<String> {
+    let (router, mut all) = (gateways.shared.router.load_full(), Vec::new());
+    for host in hosts {
+        let has_identity = router.listeners["Ingress/https"].identity(host).is_some();
+        all.push(format!("{host}: {has_identity}"));
+        for port in [80, 443, 8800, 9000] {
+            for path in ["/", "/cart", &format!("{CHALLENGE}token")] {
+                all.push(format!("{host}:{port}{path}: {}", outcome(gateways, port, host, path).await));
+            }
+        }
+    }
+    all
+}
+
+#[tokio::test]
+async fn single_changes_of_routes_give_the_same_outcomes_as_the_whole_table() {
+    let secret = acme_secret("shop", "a.org");
+    let certificates = vec![certificate(secret.clone(), "a.org", 2999)];
+    let mut two_hosts = route("shop", "two", "b.org", "/cart", None);
+    two_hosts.attachments[0].hostnames.push("a.org".to_owned());
+    let steps = [
+        ("secure", Some(route("shop", "secure", "a.org", "/", Some(secret)))),
+        ("two", Some(two_hosts)),
+        ("plain", Some(route("shop", "plain", "b.org", "/", None))),
+        ("wild", Some(route("shop", "wild", "*.org", "/", None))),
+        ("guest", Some(route("shop", "guest", "shared.org", "/cart", None))),
+        ("any", Some(route("shop", "any", "", "/cart", None))),
+        ("earlier", Some(route("shop", "earlier", "b.org", "/", None))),
+        ("earlier", Some(route("shop", "earlier", "c.com", "/", None))),
+        ("secure", None),
+        ("wild", None),
+        ("two", None),
+        ("plain", None),
+    ];
+    let hosts = ["a.org", "b.org", "c.com", "shared.org", "other.org", "other.com"];
+    let (mut routes, mut changes, mut before) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for (name, route) in steps {
+        if let Some(route) = route {
+            changes.push(upsert_route(route.clone()));
+            routes.insert(name, route);
+        } else {
+            changes.push(Update::Delete(format!("HTTPRoute/shop/{name}")));
+            routes.remove(name);
+        }
+        let whole = gateways(routes.values().cloned().collect(), certificates.clone()).await;
+        let changed = gateways_with_changes(Vec::new(), certificates.clone(), changes.clone()).await;
+        let expected = outcomes(&whole, &hosts).await;
+        assert_eq!(outcomes(&changed, &hosts).await, expected, "after {name}");
+        assert_ne!(expected, before, "{name} has no effect");
+        before = expected;
+    }
 }

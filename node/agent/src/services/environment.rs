@@ -1,13 +1,15 @@
 //! Services as the agent last saw them: for environment variables of new containers.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
 
 use k8s_openapi::api::core::v1::Service;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 /// The number of variables after which no more are made. No container's environment has the capacity for that many.
 const MAX_VARIABLES: usize = 50_000;
+/// The maximum number of changed Services whose keys are kept.
+pub const MAX_CHANGED: usize = 1000;
 
 /// All Services of the cluster; the data plane feed keeps it up to date.
 pub struct Services {
@@ -17,11 +19,13 @@ pub struct Services {
     synced: watch::Sender<bool>,
     /// Notifies receivers whenever a Service changes.
     changes: watch::Sender<()>,
+    /// See [`Self::take_changed`]. The lock is held only briefly.
+    changed: Mutex<Option<BTreeSet<(String, String)>>>,
 }
 
 impl Default for Services {
     fn default() -> Self {
-        Self { by_key: RwLock::default(), synced: watch::Sender::new(false), changes: watch::Sender::new(()) }
+        Self { by_key: RwLock::default(), synced: watch::Sender::new(false), changes: watch::Sender::new(()), changed: Mutex::default() }
     }
 }
 
@@ -32,13 +36,27 @@ pub fn key_of(service: &Service) -> (String, String) {
 
 impl Services {
     pub fn upsert(&self, service: Arc<Service>) {
-        self.by_key.write().insert(key_of(&service), service);
-        self.changes.send_replace(());
+        let key = key_of(&service);
+        self.by_key.write().insert(key.clone(), service);
+        self.record_change(key);
     }
 
     pub fn remove(&self, key: &(String, String)) {
         self.by_key.write().remove(key);
+        self.record_change(key.clone());
+    }
+
+    fn record_change(&self, key: (String, String)) {
+        self.changed.lock().take_if(|keys| {
+            keys.insert(key);
+            keys.len() > MAX_CHANGED
+        });
         self.changes.send_replace(());
+    }
+
+    /// The keys of the Services that have changed since the last call, so there can be only one caller. `None` if any may have.
+    pub fn take_changed(&self) -> Option<BTreeSet<(String, String)>> {
+        self.changed.lock().replace(BTreeSet::new())
     }
 
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {

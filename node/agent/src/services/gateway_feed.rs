@@ -41,7 +41,7 @@ use super::{
     acme_certificates::{AcmeCertificates, certificate_of, secret_key},
     port_events::PortEvents,
     single_objects::{SingleObjects, apply_event},
-    used_services::{Lookups, UsedServices},
+    used_services::{Lookups, UsedServices, users},
 };
 use crate::{
     cluster::{self, Kind, KubeClient, WatchEvent},
@@ -355,7 +355,9 @@ impl GatewayFeed {
 
     async fn apply(&mut self, mut changes: PendingChanges) {
         if changes.has_services && !changes.is_anything {
-            match self.used_services.take_outdated_routes(&self.network.services) {
+            let outdated = self.used_services.take_outdated(&self.network.services);
+            changes.http_routes.extend(outdated.http_routes);
+            match self.dependent_http_routes(&outdated.services) {
                 Some(routes) => changes.http_routes.extend(routes),
                 None => changes.is_anything = true,
             }
@@ -365,6 +367,19 @@ impl GatewayFeed {
         } else if !changes.http_routes.is_empty() {
             self.update_http_routes(&changes.http_routes).await;
         }
+    }
+
+    /// The HTTPRoutes that depend on these Services. `None` if other parts of the table do, too.
+    fn dependent_http_routes(&self, services: &BTreeSet<ObjectKey>) -> Option<BTreeSet<ObjectKey>> {
+        if services.is_empty() {
+            return Some(BTreeSet::new());
+        }
+        let routes = users(services, self.objects.http_routes.objects().values());
+        if !self.claiming_routes.is_disjoint(&routes) {
+            return None;
+        }
+        let (_, lookups) = self.routing(&self.objects.with_http_routes(&self.claiming_routes));
+        (!services.iter().any(|service| lookups.contains_key(service))).then_some(routes)
     }
 
     /// Recomputes all routes, and sends the differences.
@@ -405,15 +420,13 @@ impl GatewayFeed {
         if !self.objects.are_complete() {
             return;
         }
-        let known = self.objects.http_routes.objects();
         let objects = Objects {
-            http_routes: changed.iter().filter_map(|key| known.get(key).cloned()).collect(),
             grpc_routes: Vec::new(),
             tls_routes: Vec::new(),
             tcp_routes: Vec::new(),
             udp_routes: Vec::new(),
             ingresses: Vec::new(),
-            ..self.objects.to_routing()
+            ..self.objects.with_http_routes(changed)
         };
         if !self.claiming_routes.is_disjoint(changed)
             || !naru_routing::claiming_http_routes(&objects).is_empty()
@@ -543,11 +556,17 @@ impl RouteObjects {
     }
 
     fn to_routing(&self) -> Objects {
+        Objects { http_routes: to_vec(&self.http_routes), ..self.with_http_routes(&BTreeSet::new()) }
+    }
+
+    /// These HTTPRoutes, and all objects of the other kinds.
+    fn with_http_routes(&self, keys: &BTreeSet<ObjectKey>) -> Objects {
+        let known = self.http_routes.objects();
         Objects {
             gateway_classes: to_vec(&self.gateway_classes),
             gateways: to_vec(&self.gateways),
             listener_sets: to_vec(&self.listener_sets),
-            http_routes: to_vec(&self.http_routes),
+            http_routes: keys.iter().filter_map(|key| known.get(key).cloned()).collect(),
             grpc_routes: to_vec(&self.grpc_routes),
             tls_routes: to_vec(&self.tls_routes),
             tcp_routes: to_vec(&self.tcp_routes),

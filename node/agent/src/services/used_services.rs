@@ -6,7 +6,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Service;
-use naru_routing::ObjectKey;
+use naru_routing::{BackendReference, HttpFilter, HttpRoute, ObjectKey};
 
 use super::environment::Services;
 
@@ -27,6 +27,15 @@ struct Lookup {
     service: Option<Arc<Service>>,
     /// The only HTTPRoutes that can depend on the Service. `None` if any part of the table can.
     routes: Option<Arc<BTreeSet<ObjectKey>>>,
+}
+
+/// The result of [`UsedServices::take_outdated`].
+#[derive(Debug, Default, PartialEq)]
+pub struct Outdated {
+    /// The HTTPRoutes that are known to depend on a changed Service.
+    pub http_routes: BTreeSet<ObjectKey>,
+    /// The changed Services on which any part of the table can depend.
+    pub services: BTreeSet<ObjectKey>,
 }
 
 impl UsedServices {
@@ -55,28 +64,62 @@ impl UsedServices {
         self.added > MAX_ADDED
     }
 
-    /// The HTTPRoutes whose Services have changed, which the caller must compute again. `None` stands for the whole table.
-    pub fn take_outdated_routes(&mut self, services: &Services) -> Option<BTreeSet<ObjectKey>> {
-        let (mut routes, mut keys) = (BTreeSet::new(), Vec::new());
-        for (key, lookup) in &self.lookups {
+    /// Forgets the Services that have changed. The caller must compute again all that depends on them.
+    pub fn take_outdated(&mut self, services: &Services) -> Outdated {
+        let keys: Vec<ObjectKey> = match services.take_changed() {
+            Some(keys) => keys.into_iter().map(|(namespace, name)| ObjectKey { namespace, name }).collect(),
+            None => self.lookups.keys().cloned().collect(),
+        };
+        let mut outdated = Outdated::default();
+        for key in keys {
+            let Some(lookup) = self.lookups.get(&key) else { continue };
             let current = services.get(&key.namespace, &key.name);
-            if current.as_ref().map(Arc::as_ptr) != lookup.service.as_ref().map(Arc::as_ptr) {
-                routes.extend(lookup.routes.as_ref()?.iter().cloned());
-                keys.push(key.clone());
+            if current.as_ref().map(Arc::as_ptr) == lookup.service.as_ref().map(Arc::as_ptr) {
+                continue;
+            }
+            match self.lookups.remove(&key).and_then(|lookup| lookup.routes) {
+                Some(routes) => outdated.http_routes.extend(routes.iter().cloned()),
+                None => _ = outdated.services.insert(key),
             }
         }
-        for key in &keys {
-            self.lookups.remove(key);
-        }
-        Some(routes)
+        outdated
     }
+}
+
+/// The routes that name one of the Services as a backend or as a mirror.
+pub fn users<'a>(
+    services: &BTreeSet<ObjectKey>,
+    routes: impl Iterator<Item = &'a Arc<HttpRoute>>,
+) -> BTreeSet<ObjectKey> {
+    let keys: BTreeSet<(&str, &str)> =
+        services.iter().map(|key| (key.namespace.as_str(), key.name.as_str())).collect();
+    let is_user = |route: &HttpRoute| {
+        let is_wanted = |backend: &BackendReference| {
+            let namespace = backend.namespace.as_deref().unwrap_or(&route.metadata.namespace);
+            keys.contains(&(namespace, backend.name.as_str()))
+        };
+        route.spec.rules.iter().any(|rule| has_backend(&rule.backend_refs, &rule.filters, &is_wanted))
+    };
+    routes.filter(|route| is_user(route)).map(|route| route.key()).collect()
+}
+
+fn has_backend(
+    backends: &[BackendReference],
+    filters: &[HttpFilter],
+    is_wanted: &dyn Fn(&BackendReference) -> bool,
+) -> bool {
+    let mirrors = filters.iter().filter_map(|filter| filter.request_mirror.as_ref());
+    let mut all = backends.iter().chain(mirrors.map(|mirror| &mirror.backend_ref));
+    all.any(|backend| is_wanted(backend) || has_backend(&[], &backend.filters, is_wanted))
 }
 
 #[cfg(test)]
 mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+    use serde_json::json;
 
     use super::*;
+    use crate::services::environment::MAX_CHANGED;
 
     fn key(name: &str) -> ObjectKey {
         ObjectKey::new("shop", name)
@@ -92,15 +135,51 @@ mod tests {
         Lookups::from([(key(name), services.get("shop", name))])
     }
 
+    fn outdated_service(name: &str) -> Outdated {
+        Outdated { services: BTreeSet::from([key(name)]), ..Outdated::default() }
+    }
+
+    #[test]
+    fn a_change_among_very_many_is_noticed() {
+        let services = Services::default();
+        let mut used = UsedServices::new(look_up(&services, "web"));
+        assert_eq!(used.take_outdated(&services), Outdated::default());
+        for number in 0..=MAX_CHANGED {
+            upsert(&services, &number.to_string());
+        }
+        upsert(&services, "web");
+        assert_eq!(used.take_outdated(&services), outdated_service("web"));
+    }
+
+    #[test]
+    fn the_users_of_a_service_include_mirrors_and_other_namespaces() {
+        let mirror = json!([{ "type": "RequestMirror", "requestMirror": { "backendRef": { "name": "web" } } }]);
+        let routes = [
+            ("shop", "backend", json!({ "backendRefs": [{ "name": "web" }] })),
+            ("shop", "mirror", json!({ "filters": mirror })),
+            ("shop", "nested", json!({ "backendRefs": [{ "name": "other", "filters": mirror }] })),
+            ("shop", "unrelated", json!({ "backendRefs": [{ "name": "other" }] })),
+            ("blog", "foreign", json!({ "backendRefs": [{ "namespace": "shop", "name": "web" }] })),
+            ("blog", "namesake", json!({ "backendRefs": [{ "name": "web" }] })),
+        ];
+        let routes = routes.map(|(namespace, name, rule)| {
+            let route = json!({ "metadata": { "namespace": namespace, "name": name }, "spec": { "rules": [rule] } });
+            Arc::new(serde_json::from_value::<HttpRoute>(route).unwrap())
+        });
+        let found = users(&BTreeSet::from([key("web")]), routes.iter());
+        let names: Vec<&str> = found.iter().map(|route| route.name.as_str()).collect();
+        assert_eq!(names, ["foreign", "backend", "mirror", "nested"]);
+    }
+
     #[test]
     fn only_a_service_of_the_table_changes_it() {
         let services = Services::default();
         upsert(&services, "web");
         let mut used = UsedServices::new(look_up(&services, "web"));
         upsert(&services, "database");
-        assert_eq!(used.take_outdated_routes(&services), Some(BTreeSet::new()));
+        assert_eq!(used.take_outdated(&services), Outdated::default());
         services.remove(&("shop".into(), "web".into()));
-        assert_eq!(used.take_outdated_routes(&services), None);
+        assert_eq!(used.take_outdated(&services), outdated_service("web"));
     }
 
     #[test]
@@ -109,9 +188,9 @@ mod tests {
         let routes = BTreeSet::from([key("route")]);
         used.add(look_up(&services, "web"), &routes);
         upsert(&services, "web");
-        assert_eq!(used.take_outdated_routes(&services), Some(routes.clone()));
+        assert_eq!(used.take_outdated(&services), Outdated { http_routes: routes.clone(), ..Outdated::default() });
         used.add(look_up(&services, "web"), &routes);
-        assert_eq!(used.take_outdated_routes(&services), Some(BTreeSet::new()));
+        assert_eq!(used.take_outdated(&services), Outdated::default());
     }
 
     #[test]
@@ -120,6 +199,6 @@ mod tests {
         used.add(look_up(&services, "web"), &BTreeSet::from([key("first")]));
         upsert(&services, "web");
         used.add(look_up(&services, "web"), &BTreeSet::from([key("second")]));
-        assert_eq!(used.take_outdated_routes(&services), None);
+        assert_eq!(used.take_outdated(&services), outdated_service("web"));
     }
 }

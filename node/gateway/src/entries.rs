@@ -44,10 +44,13 @@ impl Entries {
             self.by_host.extend(new.iter().flat_map(hosts).map(|host| (host.to_owned(), name.clone())));
             for ready in old.iter().chain(&new) {
                 effects.has_listener |= matches!(ready.part(), Part::Listener(_));
-                effects.hosts.extend(hosts(ready).into_iter().filter(|host| is_exact(host)).map(str::to_owned));
+                effects
+                    .hosts
+                    .extend(hosts(ready).into_iter().filter(|host| is_exact(host)).map(str::to_owned));
             }
             let old_route = old.as_ref().and_then(ReadyPart::route);
-            effects.has_removed_route |= old_route.is_some() && old_route != new.as_ref().and_then(ReadyPart::route);
+            effects.has_removed_route |=
+                old_route.is_some() && old_route != new.as_ref().and_then(ReadyPart::route);
             self.by_name.extend(new.map(|new| (name, new)));
         }
         effects

@@ -19,7 +19,12 @@ pub struct Hosts<T> {
 
 impl<T> Default for Hosts<T> {
     fn default() -> Self {
-        Self { exact: GenericHashMap::default(), below: AHashMap::new(), right_below: AHashMap::new(), any: None }
+        Self {
+            exact: GenericHashMap::default(),
+            below: AHashMap::new(),
+            right_below: AHashMap::new(),
+            any: None,
+        }
     }
 }
 

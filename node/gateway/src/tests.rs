@@ -82,7 +82,11 @@ async fn gateways(routes: Vec<Route>, certificates: Vec<Update>) -> Gateways {
 }
 
 /// Like [`gateways`], after further updates on the same stream. Each is applied on its own.
-async fn gateways_with_changes(routes: Vec<Route>, certificates: Vec<Update>, changes: Vec<Update>) -> Gateways {
+async fn gateways_with_changes(
+    routes: Vec<Route>,
+    certificates: Vec<Update>,
+    changes: Vec<Update>,
+) -> Gateways {
     let listeners = [("Ingress/http", 80), ("Ingress/https", 443), (LISTENER_PART, 8800), ("other", 9000)];
     let listeners = listeners.map(|(name, port)| {
         let protocol = if port == 443 { "Https" } else { "Http" };

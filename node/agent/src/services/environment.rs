@@ -1,6 +1,9 @@
 //! Services as the agent last saw them: for environment variables of new containers.
 
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use k8s_openapi::api::core::v1::Service;
 use parking_lot::{Mutex, RwLock};
@@ -25,7 +28,12 @@ pub struct Services {
 
 impl Default for Services {
     fn default() -> Self {
-        Self { by_key: RwLock::default(), synced: watch::Sender::new(false), changes: watch::Sender::new(()), changed: Mutex::default() }
+        Self {
+            by_key: RwLock::default(),
+            synced: watch::Sender::new(false),
+            changes: watch::Sender::new(()),
+            changed: Mutex::default(),
+        }
     }
 }
 

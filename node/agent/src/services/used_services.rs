@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn the_users_of_a_service_include_mirrors_and_other_namespaces() {
-        let mirror = json!([{ "type": "RequestMirror", "requestMirror": { "backendRef": { "name": "web" } } }]);
+        let mirror =
+            json!([{ "type": "RequestMirror", "requestMirror": { "backendRef": { "name": "web" } } }]);
         let routes = [
             ("shop", "backend", json!({ "backendRefs": [{ "name": "web" }] })),
             ("shop", "mirror", json!({ "filters": mirror })),
@@ -163,7 +164,8 @@ mod tests {
             ("blog", "namesake", json!({ "backendRefs": [{ "name": "web" }] })),
         ];
         let routes = routes.map(|(namespace, name, rule)| {
-            let route = json!({ "metadata": { "namespace": namespace, "name": name }, "spec": { "rules": [rule] } });
+            let route =
+                json!({ "metadata": { "namespace": namespace, "name": name }, "spec": { "rules": [rule] } });
             Arc::new(serde_json::from_value::<HttpRoute>(route).unwrap())
         });
         let found = users(&BTreeSet::from([key("web")]), routes.iter());
@@ -188,7 +190,10 @@ mod tests {
         let routes = BTreeSet::from([key("route")]);
         used.add(look_up(&services, "web"), &routes);
         upsert(&services, "web");
-        assert_eq!(used.take_outdated(&services), Outdated { http_routes: routes.clone(), ..Outdated::default() });
+        assert_eq!(
+            used.take_outdated(&services),
+            Outdated { http_routes: routes.clone(), ..Outdated::default() }
+        );
         used.add(look_up(&services, "web"), &routes);
         assert_eq!(used.take_outdated(&services), Outdated::default());
     }

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use anyhow::{Context as _, anyhow, ensure};
 use futures::{TryStreamExt as _, stream};
 use k8s_openapi::api::{
-    apps::v1::{Deployment, StatefulSet},
-    batch::v1::CronJob,
+    apps::v1::{DaemonSet, Deployment, StatefulSet},
+    batch::v1::{CronJob, Job},
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service},
 };
 use kube::api::{ListParams, Patch, PatchParams};
@@ -176,6 +176,8 @@ async fn imported_data(api: &ApplicationApi) -> anyhow::Result<ReplicatedData> {
     if !databases.is_empty() {
         check_unused::<Deployment>(api, "/spec/template").await?;
         check_unused::<StatefulSet>(api, "/spec/template").await?;
+        check_unused::<DaemonSet>(api, "/spec/template").await?;
+        check_unused::<Job>(api, "/spec/template").await?;
         check_unused::<CronJob>(api, "/spec/jobTemplate/spec/template").await?;
         check_unused::<Pod>(api, "").await?;
     }
@@ -188,10 +190,13 @@ async fn check_unused<K: Kind>(api: &ApplicationApi, template: &str) -> anyhow::
     let listed = retry(|| objects.list(&all))
         .await
         .with_context(|| format!("cannot list the {}", K::URL_PATH_SEGMENT))?;
-    let pointer = format!("{template}/metadata/annotations/wasm.naru.dev~1sqlite");
+    let pointer = format!("{template}/metadata/annotations");
     for object in listed.items {
         let json = serde_json::to_value(&object)?;
-        let has_databases = json.pointer(&pointer).and_then(Value::as_str) == Some(name.as_str());
+        let mut annotations = json.pointer(&pointer).and_then(Value::as_object).into_iter().flatten();
+        let has_databases = annotations.any(|(key, value)| {
+            names_database_owner(key) && value.as_str().map(str::trim) == Some(name.as_str())
+        });
         ensure!(
             !has_databases || ApplicationName::of(object.metadata()).as_ref() == Some(&api.application),
             "the {} {} uses the databases of {name}, so nothing was deleted: leave out --data, or use `naru db rm`",
@@ -200,6 +205,12 @@ async fn check_unused<K: Kind>(api: &ApplicationApi, template: &str) -> anyhow::
         );
     }
     Ok(())
+}
+
+/// Whether the annotation names the owner of the databases: of the whole pod or, with a suffix, of one container.
+fn names_database_owner(key: &str) -> bool {
+    key.strip_prefix("wasm.naru.dev/sqlite")
+        .is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('.'))
 }
 
 fn describe_stores(count: usize) -> Option<String> {

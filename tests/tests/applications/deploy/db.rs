@@ -139,6 +139,22 @@ spec:
     assert_matches(&shop.naru("delete notes --data").refused(), "*Deployment reader uses the databases*");
 
     shop.cluster.kubectl().run(&["delete", "deployment/reader", "-n", "shop"]).ok();
+    // The annotation of a single container counts, too.
+    shop.cluster.kubectl().apply(
+        "
+apiVersion: batch/v1
+kind: Job
+metadata: { name: report, namespace: shop }
+spec:
+  suspend: true
+  template:
+    metadata: { annotations: { wasm.naru.dev/sqlite.report: notes } }
+    spec: { restartPolicy: Never, containers: [{ name: report, image: report }] }
+",
+    );
+    assert_matches(&shop.naru("delete notes --data").refused(), "*Job report uses the databases*");
+
+    shop.cluster.kubectl().run(&["delete", "job/report", "-n", "shop"]).ok();
     assert_eq!(shop.naru("delete notes --data").ok(), "deleted notes and its SQLite databases\n");
     assert_matches(&shop.naru("delete notes --data").refused(), "*has no application notes*");
 }

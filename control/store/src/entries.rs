@@ -1,15 +1,16 @@
 //! The entries of one resource, ordered by key, with their number per namespace.
 
-use std::{ops::RangeBounds, sync::Arc};
+use std::{ops::{Bound, RangeBounds}, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{Entry, Key};
+use super::{Entry, IndexBucket, Key};
 
 /// The entries of one resource. Cheap to clone, thanks to structural sharing.
 #[derive(Clone, Default)]
 pub(super) struct Entries {
     by_key: OrdMap<Key, Arc<Entry>>,
+    by_bucket: OrdSet<(IndexBucket, Key)>,
     /// The number of entries per namespace. Cluster-scoped entries are counted under "".
     per_namespace: OrdMap<Arc<str>, usize>,
     /// The sum of [`Entry::value_size`] for each namespace that has values.
@@ -27,7 +28,9 @@ impl Entries {
     /// Inserts `entry`, and returns the one that it replaces.
     pub fn insert(&mut self, entry: Arc<Entry>) -> Option<Arc<Entry>> {
         let (key, size, expires_at) = (entry.key.clone(), entry.value_size(), entry.attributes().expires_at);
+        let bucket = IndexBucket::of(&entry);
         let previous = self.by_key.insert(key.clone(), entry);
+        self.move_bucket(&key, previous.as_deref().and_then(IndexBucket::of), bucket);
         self.move_expiry(&key, previous.as_ref().and_then(|entry| entry.attributes().expires_at), expires_at);
         self.count_value_bytes(&key, previous.as_deref().map_or(0, Entry::value_size), size);
         if previous.is_none() {
@@ -41,6 +44,7 @@ impl Entries {
 
     pub fn remove(&mut self, key: &Key) -> Option<Arc<Entry>> {
         let previous = self.by_key.remove(key)?;
+        self.move_bucket(key, IndexBucket::of(&previous), None);
         self.move_expiry(key, previous.attributes().expires_at, None);
         self.count_value_bytes(key, previous.value_size(), 0);
         if let Some(count) = self.per_namespace.get_mut(key.namespace()) {
@@ -50,6 +54,18 @@ impl Entries {
             }
         }
         Some(previous)
+    }
+
+    fn move_bucket(&mut self, key: &Key, from: Option<IndexBucket>, to: Option<IndexBucket>) {
+        if from == to {
+            return;
+        }
+        if let Some(bucket) = from {
+            self.by_bucket.remove(&(bucket, key.clone()));
+        }
+        if let Some(bucket) = to {
+            self.by_bucket.insert((bucket, key.clone()));
+        }
     }
 
     fn move_expiry(&mut self, key: &Key, from: Option<u64>, to: Option<u64>) {
@@ -87,6 +103,15 @@ impl Entries {
 
     pub fn range(&self, keys: impl RangeBounds<Key>) -> impl Iterator<Item = (&Key, &Arc<Entry>)> + Send {
         self.by_key.range(keys)
+    }
+
+    /// The entries of a bucket, ordered by key. `start` must not be unbounded.
+    pub fn range_in(&self, bucket: IndexBucket, start: Bound<Key>) -> impl Iterator<Item = (&Key, &Arc<Entry>)> + Send {
+        let bounds = (start.map(|key| (bucket, key)), Bound::<(IndexBucket, Key)>::Unbounded);
+        let indexed = self.by_bucket.range::<_, (IndexBucket, Key)>(bounds);
+        indexed
+            .take_while(move |(found, _)| *found == bucket)
+            .filter_map(move |(_, key)| Some((key, self.get(key)?)))
     }
 
     pub fn values(&self) -> impl Iterator<Item = &Arc<Entry>> {

@@ -14,6 +14,7 @@ mod entries; // The objects of one resource.
 mod entry;
 mod export; // For backups.
 mod history; // The recent events of one resource.
+mod index; // Finds the objects of one application, and warning events.
 mod key;
 mod members; // Members of a replicated store.
 mod metadata_json; // Inserts the revision into an object's JSON.
@@ -44,6 +45,7 @@ pub use data_store::{DataLeader, DataStore};
 pub use encryption::{DecryptionError, EncryptionConfigError, Encryptor};
 pub use entry::{Draft, Entry, Meta};
 pub use export::{Export, restore, restore_secondary};
+pub use index::IndexBucket;
 pub use key::{Key, Scope};
 pub use members::{MemberSettings, MemberStatus, MemberStream, Role, Term, Transport};
 pub use metadata_json::{blank, differing};

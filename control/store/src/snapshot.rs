@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use super::{Entry, Key, Revision, Scope, VALUES, entries::Entries};
+use super::{Entry, IndexBucket, Key, Revision, Scope, VALUES, entries::Entries};
 
 /// An immutable view of all objects. Cheap to create and clone, and never blocks writers.
 #[derive(Clone, Default)]
@@ -49,6 +49,16 @@ impl Snapshot {
         scope: &Scope,
         after: Option<&Key>,
     ) -> Box<dyn Iterator<Item = Arc<Entry>> + Send + 'a> {
+        self.range_in(scope, after, None)
+    }
+
+    /// As [`Self::range`], but entries outside `bucket` may be left out, which takes no time.
+    pub fn range_in<'a>(
+        &'a self,
+        scope: &Scope,
+        after: Option<&Key>,
+        bucket: Option<IndexBucket>,
+    ) -> Box<dyn Iterator<Item = Arc<Entry>> + Send + 'a> {
         let Some(entries) = self.resources.get(&*scope.resource) else {
             return Box::new(std::iter::empty());
         };
@@ -67,13 +77,10 @@ impl Snapshot {
             _ => std::ops::Bound::Included(first),
         };
         let name = scope.name.clone();
-        Box::new(
-            entries
-                .range((start, std::ops::Bound::Unbounded))
-                .take_while(move |(key, _)| key.as_str().starts_with(&prefix))
-                .filter(move |(key, _)| name.as_deref().is_none_or(|name| key.name() == name))
-                .map(|(_, entry)| entry.clone()),
-        )
+        match bucket {
+            Some(bucket) => Box::new(within(entries.range_in(bucket, start), prefix, name)),
+            None => Box::new(within(entries.range((start, std::ops::Bound::Unbounded)), prefix, name)),
+        }
     }
 
     /// The entries of all resources in one namespace.
@@ -150,4 +157,16 @@ impl Snapshot {
     pub(super) fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.resources.values().flat_map(|entries| entries.values())
     }
+}
+
+/// The first `entries` whose keys have `prefix`. With a `name`, only those that have it.
+fn within<'a>(
+    entries: impl Iterator<Item = (&'a Key, &'a Arc<Entry>)>,
+    prefix: String,
+    name: Option<Arc<str>>,
+) -> impl Iterator<Item = Arc<Entry>> {
+    entries
+        .take_while(move |(key, _)| key.as_str().starts_with(&prefix))
+        .filter(move |(key, _)| name.as_deref().is_none_or(|name| key.name() == name))
+        .map(|(_, entry)| entry.clone())
 }

@@ -7,7 +7,7 @@ use naru_model::{
     ApiError,
     selector::{FieldSelector, Selector},
 };
-use naru_store::{Entry, Scope};
+use naru_store::{Entry, IndexBucket, Scope};
 
 use super::query::Query;
 use crate::registry::ApiCall;
@@ -21,6 +21,8 @@ pub struct Filter {
     /// A text that the JSON of each matching object contains.
     required_text: Option<String>,
     pub scope: Scope,
+    /// The bucket of the store's index that has all matching objects.
+    pub bucket: Option<IndexBucket>,
 }
 
 impl Filter {
@@ -52,7 +54,8 @@ impl Filter {
         };
         let is_everything = labels.is_everything() && fields.is_everything();
         let required_text = required_text(&served.storage, &fields);
-        Ok(Self { served: served.clone(), labels, fields, is_everything, required_text, scope })
+        let bucket = IndexBucket::for_selectors(&served.storage, &labels, &fields);
+        Ok(Self { served: served.clone(), labels, fields, is_everything, required_text, scope, bucket })
     }
 
     /// Whether all objects in the range match.
@@ -74,7 +77,7 @@ impl Filter {
 
 /// The longest value that the selector requires of an event, if JSON has it unescaped.
 ///
-/// Events are the most numerous objects, and `naru deploy` and `kubectl describe` select a few. A search for the value saves
+/// Events are the most numerous objects, and `kubectl describe` selects a few. A search for the value saves
 /// decoding the others. Other kinds have computed fields, whose values need not be in their JSON.
 fn required_text(resource: &str, fields: &FieldSelector) -> Option<String> {
     let is_plain =

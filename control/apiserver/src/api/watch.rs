@@ -71,7 +71,7 @@ pub async fn watch(
         }
         let view = store.snapshot();
         if starts_with_state {
-            initial.extend(view.range(&filter.scope, None).filter(|entry| filter.matches(entry)));
+            initial.extend(view.range_in(&filter.scope, None, filter.bucket).filter(|entry| filter.matches(entry)));
         }
         view.revision()
     } else {

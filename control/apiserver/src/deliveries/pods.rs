@@ -16,11 +16,11 @@ use k8s_openapi::{
 use naru_application::queue::Target;
 use naru_data::Consumer;
 use naru_model::{Object as _, PodBrief, sleep::WAKES_UP};
-use naru_store::{Entry, Key, Scope, Snapshot};
+use naru_store::{Entry, IndexBucket, Key, Scope, Snapshot};
 use parking_lot::Mutex;
 
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// How long a list of pods is used. Making one takes a scan of the namespace.
+/// How long a list of pods is used. Making one may take a scan of the namespace.
 const MAX_AGE: Duration = Duration::from_millis(100);
 
 /// The pods of the targets that were used lately, by namespace, Service and its port. Locked only briefly.
@@ -48,7 +48,8 @@ impl TargetPods {
             Some(known) => known.turn.load(Relaxed),
             None => rand::random::<u16>().into(),
         };
-        let pods = selected(&service, port, view.range(&Scope::namespace("pods", namespace), None))?;
+        let bucket = service.spec.as_ref().and_then(|spec| IndexBucket::for_labels(spec.selector.as_ref()?));
+        let pods = selected(&service, port, view.range_in(&Scope::namespace("pods", namespace), None, bucket))?;
         let found = Arc::new(ReadyPods { pods, found_at: Instant::now(), turn: turn.into() });
         let mut all = self.0.lock();
         // Only a full map is scanned, so that this takes constant time on average.

@@ -5,6 +5,7 @@
 //! requests are decoded here, from JSON, YAML and protobuf. **Deliberately absent:** any particular kind.
 
 pub mod allocation;
+mod blocking;
 pub mod capabilities; // Traits that only some kinds implement.
 mod client;
 pub mod decode;
@@ -24,6 +25,7 @@ pub mod table; // Columns and cells that kinds share.
 mod version_conversion; // Converts between the versions of a resource.
 pub mod yaml_text; // YAML bodies, with duplicate keys.
 
+pub use blocking::on_extra_thread;
 pub use capabilities::Scale;
 pub use client::{ApiClient, ApiWriter, Subresource, Target};
 pub use erased::{AnyObject, ErasedKind};

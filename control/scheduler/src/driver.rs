@@ -10,6 +10,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
     jiff::Timestamp,
 };
+use naru_apimachinery::on_extra_thread;
 use naru_model::{ApiError, PodBrief, condition};
 use naru_store::{Event, EventKind, Lagged, Scope, Watch};
 use serde_json::json;
@@ -134,10 +135,13 @@ impl<C: Cluster> Driver<C> {
         let (mut nodes, mut pods) = (watch("nodes")?, watch("pods")?);
         let resources = [NAMESPACES, CLAIMS].into_iter().chain(VOLUME_RESOURCES);
         let mut others = resources.map(watch).collect::<Result<Vec<_>, _>>()?;
-        let (node_list, pod_list) =
-            (snapshot.list::<Node>(&Scope::all("nodes")), snapshot.list::<Pod>(&Scope::all("pods")));
+        // Decoding 50,000 pods takes seconds.
+        on_extra_thread(|| {
+            let (node_list, pod_list) =
+                (snapshot.list::<Node>(&Scope::all("nodes")), snapshot.list::<Pod>(&Scope::all("pods")));
+            self.core.resync(node_list, &pod_list, self.now());
+        });
         drop(snapshot);
-        self.core.resync(node_list, &pod_list, self.now());
         let mut old = tokio::time::interval(RETRY_OLD_EVERY);
         old.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !shutdown.is_cancelled() {

@@ -386,6 +386,11 @@ impl Cache {
         self.objects.in_scope(&resource_of::<T>(), namespace).filter_map(decoded::<T>)
     }
 
+    /// The number of all objects.
+    pub fn object_count(&self) -> usize {
+        self.objects.0.values().map(BTreeMap::len).sum()
+    }
+
     /// The keys of all objects.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.objects.keys()

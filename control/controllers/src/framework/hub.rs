@@ -18,14 +18,11 @@ use std::{
 
 use futures::{FutureExt as _, future::select_all};
 use k8s_openapi::jiff::Timestamp;
-use naru_apimachinery::{ApiClient, Catalog, Kinds};
+use naru_apimachinery::{ApiClient, Catalog, Kinds, on_extra_thread};
 use naru_store::{Entry, Event, EventKind, Key, Lagged, Revision, Scope, Store, StoreError, Watch};
 use naru_tasks::Supervisor;
 use parking_lot::{Mutex, RwLock};
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::{Notify, watch},
-};
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{Cache, Change, Controller, WorkQueueMetrics, queue::Queue};
@@ -58,7 +55,7 @@ pub struct Hub {
     catalog: Arc<Catalog>,
     /// Only `run` writes to it. Readers make decisions while holding the lock, and never wait for anything.
     cache: RwLock<Cache>,
-    /// Each running [`Self::read_long`] holds a clone.
+    /// Each running [`Self::run_long`] holds a clone.
     long_reads: Arc<()>,
     /// Set while an update is being applied. If it is still set later, the update panicked and the cache is
     /// inconsistent.
@@ -114,8 +111,13 @@ impl Hub {
     /// Like [`Self::read`], for a reconcile that takes many milliseconds, such as one over 10,000 routes. It gets an
     /// extra thread, as does each task that waits for the cache meanwhile, so that they do not stall the API server.
     pub(super) fn read_long<T>(&self, decide: impl FnOnce(&Cache) -> T) -> T {
+        self.run_long(|| self.read(decide))
+    }
+
+    /// Runs `work` that may lock the cache for many milliseconds.
+    fn run_long<T>(&self, work: impl FnOnce() -> T) -> T {
         let _running = Arc::clone(&self.long_reads);
-        on_extra_thread(|| self.read(decide))
+        on_extra_thread(work)
     }
 
     /// Waits for a lock of the cache.
@@ -178,7 +180,7 @@ impl Hub {
         let snapshot = self.store.snapshot();
         let watch = |resource: &String| self.store.watch(Scope::all(resource), snapshot.revision());
         let mut watches = names.iter().map(watch).collect::<Result<Vec<_>, _>>()?;
-        self.relist(&snapshot, &kinds, &names);
+        self.run_long(|| self.relist(&snapshot, &kinds, &names));
         self.progress.send_replace(snapshot.revision());
         // The snapshot would keep all its objects in memory, even those that are deleted or replaced later.
         drop(snapshot);
@@ -299,14 +301,6 @@ impl Hub {
             self.supervisor.count(controller);
             tracing::error!(controller, key = change.entry.key.as_str(), "a change handler panicked");
         }
-    }
-}
-
-/// Runs blocking `work`, while another thread takes over this thread's async tasks.
-fn on_extra_thread<T>(work: impl FnOnce() -> T) -> T {
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        _ => work(), // A runtime with a single thread cannot get another one.
     }
 }
 

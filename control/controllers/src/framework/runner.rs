@@ -20,6 +20,8 @@ use super::{
 
 /// If a decision takes this long, the next one about the same key gets an extra thread.
 const LONG_DECISION: Duration = Duration::from_millis(10);
+/// The number of objects from which a decision about all of a kind may be long.
+const LARGE_CLUSTER: usize = 10_000;
 
 /// The limits of a runner.
 #[derive(Debug, Clone, Copy)]
@@ -150,7 +152,10 @@ impl Runner {
             let view = ClusterView { cache, now: Timestamp::now(), last_failure: last_failure.as_deref() };
             self.controller.reconcile(key, &view)
         };
-        let is_long = self.inbox.with(|queue| queue.last_decision(key)) >= LONG_DECISION;
+        let last = self.inbox.with(|queue| queue.last_decision(key));
+        // A key without a namespace may stand for all objects of a kind.
+        let is_long = last >= LONG_DECISION
+            || (last.is_zero() && key.namespace().is_empty() && hub.read(Cache::object_count) >= LARGE_CLUSTER);
         if is_long { hub.read_long(decide) } else { hub.read(decide) }
     }
 

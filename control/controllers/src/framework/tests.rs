@@ -470,6 +470,49 @@ async fn a_long_decision_stops_no_other_task() {
     following.abort();
 }
 
+/// Blocks the hub on a ConfigMap until a message arrives.
+struct Blocking {
+    begun: tokio::sync::Notify,
+    messages: Mutex<std::sync::mpsc::Receiver<()>>,
+    has_message: Mutex<bool>,
+}
+
+impl Controller for Blocking {
+    fn name(&self) -> &'static str {
+        "blocking"
+    }
+
+    fn concerns(&self, change: &Change<'_>, _cache: &Cache, _enqueue: &mut dyn FnMut(Key)) {
+        if change.is::<ConfigMap>() {
+            self.begun.notify_one();
+            *self.has_message.lock() = self.messages.lock().recv_timeout(DEADLINE).is_ok();
+        }
+    }
+
+    fn reconcile(&self, _key: &Key, _view: &ClusterView<'_>) -> Plan {
+        Plan::nothing()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn filling_the_cache_stops_no_other_task() {
+    let client = cluster().await;
+    client.create(&map("a", "1")).await.unwrap();
+    let (resume, messages) = std::sync::mpsc::channel();
+    let (begun, messages) = (tokio::sync::Notify::new(), Mutex::new(messages));
+    let blocking = Arc::new(Blocking { begun, messages, has_message: Mutex::new(false) });
+    let mut hub = hub(&client);
+    hub.subscribe(blocking.clone());
+    let hub = Arc::new(hub);
+    let follower = Arc::clone(&hub);
+    let following = tokio::spawn(async move { follower.run(CancellationToken::new()).await });
+    blocking.begun.notified().await;
+    tokio::spawn(async move { resume.send(()) }).await.unwrap().unwrap();
+    hub.caught_up(client.store().snapshot().revision()).await;
+    assert!(*blocking.has_message.lock());
+    following.abort();
+}
+
 #[test]
 fn deleted_nodes_are_forgotten_when_others_follow_much_later() {
     let mut cache = Cache::default();

@@ -206,7 +206,9 @@ fn runs_on(pod: &Entry, node: &str) -> bool {
 
 fn is_named_by_a_pod(view: &Snapshot, node: &str, attributes: &Attributes<'_>) -> bool {
     let pods = view.range(&Scope::namespace("pods", attributes.namespace), None);
-    let own = pods.filter(|entry| runs_on(entry, node));
+    // The search saves decoding thousands of pods. JSON escapes no character of a valid name.
+    let has_name = |pod: &Entry| str::from_utf8(&pod.json).is_ok_and(|json| json.contains(attributes.name));
+    let own = pods.filter(|entry| runs_on(entry, node) && has_name(entry));
     own.filter_map(|entry| entry.typed::<Pod>().ok()).any(|pod| {
         pod.spec.as_ref().is_some_and(|spec| match attributes.resource {
             "secrets" => names_secret(spec, attributes.name),

@@ -278,12 +278,16 @@ async fn own_stores(api: &ApplicationApi) -> anyhow::Result<Vec<String>> {
 
 /// Empties the application's stores, apart from those that another application shares.
 async fn clear_stores(api: &ApplicationApi) -> anyhow::Result<()> {
+    let stores = own_stores(api).await?;
+    if stores.is_empty() {
+        return Ok(());
+    }
     let (applications, all) = (api.namespaced::<Application>(), ListParams::default());
     let mut others = retry(|| applications.list(&all)).await?.items;
     others.retain(|other| other.name() != api.application.name);
     let shared: BTreeSet<_> =
         others.iter().flat_map(|other| other.spec.version.key_value_stores.values()).collect();
-    for store in own_stores(api).await? {
+    for store in stores {
         if shared.contains(&store) {
             eprintln!("naru: warning: the key-value store {store} stays while another application uses it");
         } else {

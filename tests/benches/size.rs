@@ -12,11 +12,11 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream};
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Service};
-use kube::{Api, Client, api::PostParams, config::Kubeconfig};
+use kube::{Api, Client, config::Kubeconfig};
 use naru_application::{Application, ApplicationSpec, ProgramKind, Version, conditions::READY};
 use naru_tests::{
     api::JSON,
-    bench::{Samples, SimulatedNodes, Table, cpu_seconds, descendants, proportional_mib, report_on},
+    bench::{Samples, SimulatedNodes, Table, cpu_seconds, create_with_retries, descendants, proportional_mib, report_on},
     eventually_within,
     hosts::{Host, Network},
     members::{CONFIG_MAPS, NAMES, leader_among},
@@ -138,9 +138,7 @@ async fn start_application(api: &Api<Application>, index: usize) {
         idle_timeout: Some("1m".into()),
         ..ApplicationSpec::default()
     };
-    api.create(&PostParams::default(), &Application::new("default", &name, spec))
-        .await
-        .expect("it is accepted");
+    create_with_retries(api, &Application::new("default", &name, spec)).await;
     eventually_within(DEADLINE, &format!("{name} is ready"), async || {
         let live = api.get(&name).await.map_err(|error| error.to_string())?;
         match live.status.as_ref().and_then(|status| status.condition(READY)) {
@@ -153,17 +151,14 @@ async fn start_application(api: &Api<Application>, index: usize) {
 
 /// Creates a Deployment with a Service, and waits until its pods are ready.
 async fn start_deployment(client: &Client, index: usize) {
-    let (name, params) = (format!("web{index}"), PostParams::default());
+    let name = format!("web{index}");
     let service = json!({ "metadata": { "name": name }, "spec": { "selector": { "app": name }, "ports": [{ "port": 80 }] } });
     let service: Service = serde_json::from_value(service).expect("a Service");
-    Api::<Service>::namespaced(client.clone(), "default")
-        .create(&params, &service)
-        .await
-        .expect("it is accepted");
+    create_with_retries(&Api::<Service>::namespaced(client.clone(), "default"), &service).await;
     let api = Api::<Deployment>::namespaced(client.clone(), "default");
     let object: Deployment =
         serde_json::from_value(deployment(&name, PODS_PER_DEPLOYMENT)).expect("a Deployment");
-    api.create(&params, &object).await.expect("it is accepted");
+    create_with_retries(&api, &object).await;
     eventually_within(DEADLINE, &format!("{name} is ready"), async || {
         let live = api.get(&name).await.map_err(|error| error.to_string())?;
         let ready = live.status.and_then(|status| status.ready_replicas).unwrap_or(0) as usize;

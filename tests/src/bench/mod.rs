@@ -2,12 +2,14 @@
 
 mod chart;
 mod load;
+mod objects;
 mod peer;
 mod rollout;
 mod simulated_nodes;
 
 pub use chart::ratio_chart;
 pub use load::{LoadFigures, Target, wrk, wrk_script};
+pub use objects::create_with_retries;
 pub use peer::Peer;
 pub use rollout::Rollout;
 pub use simulated_nodes::SimulatedNodes;

@@ -20,11 +20,13 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Client, ResourceExt as _,
-    api::{DeleteParams, Patch, PatchParams, PostParams},
+    api::{DeleteParams, Patch, PatchParams},
     runtime::{WatchStreamExt as _, watcher},
 };
 use serde_json::json;
 use tokio::{task::JoinSet, time::sleep};
+
+use super::create_with_retries;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,14 +67,11 @@ async fn register(client: &Client, name: &str) {
         "status": { "capacity": resources, "allocatable": resources, "conditions": [ready] },
     });
     let node: Node = serde_json::from_value(node).expect("a Node");
-    Api::<Node>::all(client.clone())
-        .create(&PostParams::default(), &node)
-        .await
-        .expect("the Node is accepted");
+    create_with_retries(&Api::<Node>::all(client.clone()), &node).await;
     let lease = json!({ "metadata": { "name": name }, "spec": { "holderIdentity": name } });
     let lease: Lease = serde_json::from_value(lease).expect("a Lease");
     let leases = Api::<Lease>::namespaced(client.clone(), LEASE_NAMESPACE);
-    leases.create(&PostParams::default(), &lease).await.expect("the Lease is accepted");
+    create_with_retries(&leases, &lease).await;
 }
 
 async fn renew_lease(client: Client, name: String) {

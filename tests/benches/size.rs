@@ -16,7 +16,10 @@ use kube::{Api, Client, config::Kubeconfig};
 use naru_application::{Application, ApplicationSpec, ProgramKind, Version, conditions::READY};
 use naru_tests::{
     api::JSON,
-    bench::{Samples, SimulatedNodes, Table, cpu_seconds, create_with_retries, descendants, proportional_mib, report_on},
+    bench::{
+        Samples, SimulatedNodes, Table, cpu_seconds, create_with_retries, descendants, proportional_mib,
+        report_on,
+    },
     eventually_within,
     hosts::{Host, Network},
     members::{CONFIG_MAPS, NAMES, leader_among},

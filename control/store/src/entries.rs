@@ -1,6 +1,9 @@
 //! The entries of one resource, ordered by key, with their number per namespace.
 
-use std::{ops::{Bound, RangeBounds}, sync::Arc};
+use std::{
+    ops::{Bound, RangeBounds},
+    sync::Arc,
+};
 
 use imbl::{OrdMap, OrdSet};
 
@@ -106,7 +109,11 @@ impl Entries {
     }
 
     /// The entries of a bucket, ordered by key. `start` must not be unbounded.
-    pub fn range_in(&self, bucket: IndexBucket, start: Bound<Key>) -> impl Iterator<Item = (&Key, &Arc<Entry>)> + Send {
+    pub fn range_in(
+        &self,
+        bucket: IndexBucket,
+        start: Bound<Key>,
+    ) -> impl Iterator<Item = (&Key, &Arc<Entry>)> + Send {
         let bounds = (start.map(|key| (bucket, key)), Bound::<(IndexBucket, Key)>::Unbounded);
         let indexed = self.by_bucket.range::<_, (IndexBucket, Key)>(bounds);
         indexed

@@ -28,9 +28,12 @@ impl IndexBucket {
         if resource == EVENTS {
             return (fields.required("type") == Some(WARNING)).then_some(Self::WARNINGS);
         }
-        let mut requirements = labels.requirements().iter().filter(|requirement| requirement.key() == INSTANCE);
+        let mut requirements =
+            labels.requirements().iter().filter(|requirement| requirement.key() == INSTANCE);
         requirements.find_map(|requirement| match (requirement.operator(), requirement.values()) {
-            (Operator::Equals | Operator::DoubleEquals | Operator::In, [name]) => Some(Self::of_instance(name)),
+            (Operator::Equals | Operator::DoubleEquals | Operator::In, [name]) => {
+                Some(Self::of_instance(name))
+            }
             _ => None,
         })
     }
@@ -73,7 +76,12 @@ mod tests {
         IndexBucket::for_selectors(resource, &labels, &fields)
     }
 
-    fn names(view: &Snapshot, scope: &Scope, after: Option<&str>, bucket: Option<IndexBucket>) -> Vec<String> {
+    fn names(
+        view: &Snapshot,
+        scope: &Scope,
+        after: Option<&str>,
+        bucket: Option<IndexBucket>,
+    ) -> Vec<String> {
         let after = after.map(Key::from_text);
         view.range_in(scope, after.as_ref(), bucket).map(|entry| entry.key.name().to_owned()).collect()
     }
@@ -107,7 +115,10 @@ mod tests {
         }
         let (all, labels) = (Scope::all("events"), format!("{INSTANCE}=shop"));
         assert_eq!(names(&view, &all, None, bucket("events", &labels, "type=Warning")), ["failed"]);
-        assert_eq!(names(&view, &all, None, bucket("events", &labels, "type!=Warning")), ["failed", "started"]);
+        assert_eq!(
+            names(&view, &all, None, bucket("events", &labels, "type!=Warning")),
+            ["failed", "started"]
+        );
     }
 
     #[test]

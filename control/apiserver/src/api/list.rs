@@ -300,7 +300,8 @@ struct Page {
 impl Page {
     fn read(view: &Snapshot, filter: &Filter, options: &ListOptions, served: &Served) -> Self {
         let after = options.token.as_ref().map(|token| token.after(&served.storage));
-        let mut matching = view.range_in(&filter.scope, after.as_ref(), filter.bucket).filter(|entry| filter.matches(entry));
+        let mut matching =
+            view.range_in(&filter.scope, after.as_ref(), filter.bucket).filter(|entry| filter.matches(entry));
         let limit = if options.limit == 0 { usize::MAX } else { options.limit };
         let entries: Vec<_> = matching.by_ref().take(limit).collect();
         let has_more = entries.len() == limit && matching.next().is_some();

@@ -71,7 +71,9 @@ pub async fn watch(
         }
         let view = store.snapshot();
         if starts_with_state {
-            initial.extend(view.range_in(&filter.scope, None, filter.bucket).filter(|entry| filter.matches(entry)));
+            initial.extend(
+                view.range_in(&filter.scope, None, filter.bucket).filter(|entry| filter.matches(entry)),
+            );
         }
         view.revision()
     } else {

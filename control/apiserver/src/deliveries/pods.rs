@@ -49,7 +49,8 @@ impl TargetPods {
             None => rand::random::<u16>().into(),
         };
         let bucket = service.spec.as_ref().and_then(|spec| IndexBucket::for_labels(spec.selector.as_ref()?));
-        let pods = selected(&service, port, view.range_in(&Scope::namespace("pods", namespace), None, bucket))?;
+        let pods =
+            selected(&service, port, view.range_in(&Scope::namespace("pods", namespace), None, bucket))?;
         let found = Arc::new(ReadyPods { pods, found_at: Instant::now(), turn: turn.into() });
         let mut all = self.0.lock();
         // Only a full map is scanned, so that this takes constant time on average.

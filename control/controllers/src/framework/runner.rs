@@ -155,7 +155,9 @@ impl Runner {
         let last = self.inbox.with(|queue| queue.last_decision(key));
         // A key without a namespace may stand for all objects of a kind.
         let is_long = last >= LONG_DECISION
-            || (last.is_zero() && key.namespace().is_empty() && hub.read(Cache::object_count) >= LARGE_CLUSTER);
+            || (last.is_zero()
+                && key.namespace().is_empty()
+                && hub.read(Cache::object_count) >= LARGE_CLUSTER);
         if is_long { hub.read_long(decide) } else { hub.read(decide) }
     }
 

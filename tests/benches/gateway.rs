@@ -4,7 +4,7 @@
 //!
 //! All servers are measured in turn, in one run on one host, as the host's speed drifts. The load comes from wrk.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kube::{
@@ -12,7 +12,7 @@ use kube::{
     api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams},
 };
 use naru_tests::{
-    Cluster,
+    Cluster, DEADLINE,
     bench::{Peer, Samples, Table, Target, children, report},
     eventually, external_service, web,
 };
@@ -22,6 +22,8 @@ const ROUNDS: usize = 3;
 const SECONDS: u64 = 4;
 const MANY_ROUTES: usize = 10_000;
 const CHANGES: usize = 20;
+/// The controller defers the statuses of many routes by up to ten seconds, and then writes them.
+const SETTLING_TIME: Duration = Duration::from_secs(20);
 
 const GATEWAY: &str = "
 apiVersion: gateway.networking.k8s.io/v1
@@ -86,6 +88,7 @@ async fn main() {
     made.expect("all routes");
     let last = format!("r{}", MANY_ROUTES - 1);
     eventually("the last route is served", async || served_by(&last).await.ok_or("no response")).await;
+    tokio::time::sleep(SETTLING_TIME).await;
     let mut many = Target::new(url.clone(), Some(&last), &[runtime]);
     for _ in 0..ROUNDS {
         many.run(SECONDS);
@@ -98,7 +101,9 @@ async fn main() {
         let patch = Patch::Merge(json!({ "spec": route_spec("native", service) }));
         let began = Instant::now();
         routes.patch("native", &PatchParams::default(), &patch).await.expect("a change");
-        while !served_by("native").await.is_some_and(|response| response.contains(text)) {}
+        while !served_by("native").await.is_some_and(|response| response.contains(text)) {
+            assert!(began.elapsed() < DEADLINE, "the change has no effect within {DEADLINE:?}");
+        }
         changes.push(began.elapsed().as_secs_f64() * 1000.0);
     }
     table.row(&[

@@ -20,11 +20,11 @@ use kube::{
     api::{DeleteParams, PostParams, WatchEvent, WatchParams},
 };
 use naru_tests::{
-    Cluster,
+    ANY_DISK, Cluster,
     bench::{Samples, Table, report, wrk},
     eventually,
     linux::{LinuxCluster, image, run},
-    naru_binary,
+    naru_binary, prepared,
 };
 use tonic::transport::Channel;
 
@@ -50,7 +50,7 @@ async fn main() {
     let (time, responding) = crowd(&linux).await;
     linux.cluster.stop();
     let dir = linux.cluster.temp_dir().join("cri");
-    push_pause_image(&linux, &dir);
+    push_pause_image(&dir);
     // The engines alternate, so that noise on the host affects both equally.
     let mut naru = Lives::of(Engine::naru(&dir)).await;
     let mut containerd = Lives::of(Engine::containerd(&dir)).await;
@@ -166,7 +166,7 @@ impl Engine {
         let socket = dir.join("naru.sock");
         let mut command = Command::new(naru_binary());
         command.arg("runtime").arg("--socket").arg(&socket).arg("--data-dir").arg(dir.join("naru"));
-        Self::start(command.args(["--host-address", "127.0.0.1"]), dir, socket)
+        Self::start(command.args(["--host-address", "127.0.0.1"]).args(ANY_DISK), dir, socket)
     }
 
     fn containerd(dir: &Path) -> Self {
@@ -288,15 +288,15 @@ impl Lives {
 }
 
 /// Pushes a busybox image that sleeps, for containerd's sandboxes and for the containers of both runtimes.
-fn push_pause_image(linux: &LinuxCluster, dir: &Path) {
+fn push_pause_image(dir: &Path) {
     fs::create_dir_all(dir).expect("a directory");
     let script = format!(
         "set -e; buildah() {{ command buildah --storage-driver vfs --root {0}/images --runroot {0}/run \"$@\"; }}
-        container=$(buildah from docker-archive:{1}/images/busybox.tar)
+        container=$(buildah from docker-archive:{1})
         buildah config --cmd '[\"sleep\",\"infinity\"]' $container
         buildah commit --quiet --tls-verify=false $container docker://{2}",
         dir.display(),
-        linux.cluster.temp_dir().display(),
+        prepared::linux_image("busybox").display(),
         image(PAUSE)
     );
     run("sh", &["-c", &script]);

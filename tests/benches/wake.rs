@@ -29,6 +29,8 @@ const RUNS: usize = 40;
 const SLEEPING: usize = 1000;
 /// The number of different applications that idle in place, with a small component and with a larger one.
 const IDLE: (usize, usize) = (2000, 200);
+/// A namespace may have 1,000 images, and each application has its own.
+const APPLICATIONS_PER_NAMESPACE: usize = 500;
 /// The time over which their CPU time is measured. The agent's periodic work repeats within it.
 const CPU_WINDOW: Duration = Duration::from_mins(2);
 
@@ -181,13 +183,17 @@ async fn in_place(table: &mut Table) {
     let memory =
         || descendants(cluster.pid()).into_iter().chain([cluster.pid()]).map(private_mib).sum::<f64>();
     // The first application starts the gateway and the engines.
-    deploy_and_call(&cluster, &sample("hello"), "first").await;
+    deploy_and_call(&cluster, &sample("hello"), "default", "first").await;
     let (mut urls, mut count) = (Vec::new(), 1);
     wait_until_idle(&kubectl, count).await;
     for (name, file, number) in [("small", sample("hello"), IDLE.0), ("larger", guest("spin7"), IDLE.1)] {
         let before = memory();
         for index in 0..number {
-            urls.push(deploy_and_call(&cluster, &file, &format!("{name}{index}")).await);
+            let namespace = format!("{name}-{}", index / APPLICATIONS_PER_NAMESPACE);
+            if index.is_multiple_of(APPLICATIONS_PER_NAMESPACE) {
+                kubectl.run(&["create", "namespace", &namespace]).ok();
+            }
+            urls.push(deploy_and_call(&cluster, &file, &namespace, &format!("{name}{index}")).await);
         }
         count += number;
         wait_until_idle(&kubectl, count).await;
@@ -230,13 +236,13 @@ async fn in_place(table: &mut Table) {
 }
 
 /// Deploys a component that differs from `file` by a custom section, and sends it a request. Returns its URL.
-async fn deploy_and_call(cluster: &Cluster, file: &Path, name: &str) -> String {
+async fn deploy_and_call(cluster: &Cluster, file: &Path, namespace: &str, name: &str) -> String {
     let length = u8::try_from(name.len()).expect("a short name");
     let section = [&[0, length + 1, length][..], name.as_bytes()].concat();
     let copy = cluster.temp_dir().join("application.wasm");
     std::fs::write(&copy, [std::fs::read(file).expect("it is built"), section].concat()).expect("a file");
     let copy = copy.to_string_lossy();
-    let output = cluster.naru(&["deploy", &copy, "--name", name, "--idle-timeout=5s"]).ok();
+    let output = cluster.naru(&["deploy", &copy, "-n", namespace, "--name", name, "--idle-timeout=5s"]).ok();
     let url = output.lines().last().expect("a URL").to_owned();
     request(&cluster.http(), &url).send().await.expect("a response");
     url

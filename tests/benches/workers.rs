@@ -6,7 +6,7 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, Options,
+    Cluster, DEADLINE, Options,
     attack::{self, Attack},
     bench::{Samples, Table, children, private_mib, report, wrk},
     eventually, guest, signal, web,
@@ -60,6 +60,15 @@ fn workers(cluster: &Cluster) -> Vec<u32> {
     children(children(cluster.pid())[0])
 }
 
+/// The worker of the default trust group. A dedicated one outlives its last container by 30 seconds.
+fn shared_worker(cluster: &Cluster) -> u32 {
+    let is_shared = |pid: &u32| {
+        let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        arguments.contains(r#""group":"shared""#)
+    };
+    workers(cluster).into_iter().find(is_shared).expect("the shared worker runs")
+}
+
 /// Four pods of another namespace, whose clients keep them computing, allocating, and opening sockets and requests.
 async fn start_attack(cluster: &Cluster, labels: &str) -> Vec<Child> {
     let kubectl = cluster.kubectl();
@@ -74,7 +83,8 @@ async fn start_attack(cluster: &Cluster, labels: &str) -> Vec<Child> {
         kubectl.run(&["-n", "hostile", "get", "service/hostile", "-o=jsonpath={.spec.clusterIP}"]).ok();
     let attack = |path| {
         let mut wrk = Command::new("wrk");
-        wrk.args(["-t1", "-c32", "-d1h", &format!("http://{address}/{path}")]).stdout(Stdio::null());
+        // If this benchmark fails, the load must not disturb the next one for long.
+        wrk.args(["-t1", "-c32", "-d20s", &format!("http://{address}/{path}")]).stdout(Stdio::null());
         wrk.spawn().expect("wrk is installed")
     };
     let attacks = ["spin", "fill/4000000", "sockets", "get/nobody.invalid"].map(attack).into();
@@ -121,10 +131,11 @@ async fn main() {
         table.row(&[&format!("p99 beside a hostile tenant in {place}"), &cells[0], &cells[1], "≤ 2"]);
     }
 
-    let (kubectl, http, began) = (cluster.kubectl(), cluster.http(), Instant::now());
-    // The first is the shared one.
-    signal(workers(cluster)[0], Signal::KILL);
+    let (kubectl, http, worker) = (cluster.kubectl(), cluster.http(), shared_worker(cluster));
+    let began = Instant::now();
+    signal(worker, Signal::KILL);
     while !http.get(url).send().await.is_ok_and(|response| response.status().is_success()) {
+        assert!(began.elapsed() < DEADLINE, "no worker responds within {DEADLINE:?}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     table.row(&["from the kill of a worker to a response", &format!("{:.0?}", began.elapsed()), "", "< 1 s"]);

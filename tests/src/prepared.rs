@@ -44,10 +44,15 @@ pub fn linux_image(name: &str) -> PathBuf {
     once(name, build).join(format!("{name}.tar"))
 }
 
+/// Benchmarks must not depend on what ran before them, nor leave thousands of modules to the tests.
+fn shares_modules() -> bool {
+    std::env::var_os("NEXTEST").is_some()
+}
+
 /// Links the modules that earlier tests have compiled into the cache of the node with this data directory.
 pub fn restore_modules(node_dir: &Path) {
-    if std::env::var_os("NEXTEST").is_none() {
-        return; // Benchmarks must not depend on what ran before them.
+    if !shares_modules() {
+        return;
     }
     let cache = node_dir.join("runtime/modules");
     fs::create_dir_all(&cache).expect("the data directory is writable");
@@ -59,6 +64,9 @@ pub fn restore_modules(node_dir: &Path) {
 
 /// Keeps the modules that the node with this data directory has compiled, for [`restore_modules`].
 pub fn save_modules(node_dir: &Path) {
+    if !shares_modules() {
+        return;
+    }
     let files = fs::read_dir(node_dir.join("runtime/modules")).into_iter().flatten().flatten();
     for seal in files.map(|file| file.path()).filter(|path| path.extension() == Some("seal".as_ref())) {
         let saved = root().join("modules").join(seal.file_stem().expect("a name"));

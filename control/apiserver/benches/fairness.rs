@@ -29,7 +29,7 @@ struct Request {
 }
 
 fn main() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let fairness = Arc::new(runtime.block_on(default_configuration()));
     println!("| request | one thread | each of two threads |\n| --- | --- | --- |");
     for request in requests() {

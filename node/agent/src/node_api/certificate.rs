@@ -76,7 +76,7 @@ impl ServingCertificate {
     /// Uses the certificate in `file` if it is still valid for the node's address and the cluster's CA.
     pub(super) fn open(settings: &AgentSettings, file: PathBuf) -> Result<Self, String> {
         let names: Vec<_> = settings.node_addresses.iter().chain([&settings.node_name]).cloned().collect();
-        let own = rcgen::generate_simple_self_signed(names).map_err(|error| error.to_string())?;
+        let own = self_signed(names).map_err(|error| error.to_string())?;
         let mut cas = RootCertStore::empty();
         cas.add_parsable_certificates(
             settings.api.root_cert.iter().flatten().map(|der| CertificateDer::from(&der[..])),
@@ -87,7 +87,7 @@ impl ServingCertificate {
             file,
             cluster_cas: Arc::new(cas),
             client: ClientCertificate::of(settings),
-            self_signed: parse(&(own.cert.pem() + &own.signing_key.serialize_pem()))?,
+            self_signed: parse(&own)?,
             issued: RwLock::default(),
             renewal_errors: AtomicU64::new(0),
         };
@@ -231,6 +231,13 @@ async fn wait_for_outcome(client: &KubeClient, name: &str) -> ClusterResult<Stri
         }
     }
     Err(failed("it was deleted"))
+}
+
+/// A certificate for these names and its key, as PEM. P-256 signs handshakes faster than rcgen's default curve.
+fn self_signed(names: Vec<String>) -> Result<String, rcgen::Error> {
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = rcgen::CertificateParams::new(names)?.self_signed(&key)?;
+    Ok(certificate.pem() + &key.serialize_pem())
 }
 
 #[cfg(test)]

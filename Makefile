@@ -86,7 +86,7 @@ dist-test: setup-dist-test ## installs, runs and removes the packages in dist/
 	@packaging/test.sh dist
 
 test: ## lint, dependency checks, and the tests that need no root, browser or third party's server
-	@tools/gate.sh $(TEST_STEPS)
+	@tools/gate.sh TESTS='$(GATE_TESTS)' $(TEST_STEPS)
 
 test-system: ## all other tests; installs the servers and clients that they use
 	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='not default() & $(GATE_TESTS)' \

@@ -50,7 +50,8 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     // An Application whose name was taken has never had the store of that name.
     let has_run =
         has_record || exists::<Deployment>(&api).await? || application.as_ref().is_some_and(has_started);
-    let has_objects = has_claim || exists::<Service>(&api).await? || exists::<Secret>(&api).await?;
+    let secrets = api.list::<Secret>().await?;
+    let has_objects = has_claim || exists::<Service>(&api).await? || !secrets.is_empty();
     let imported = if args.data && !has_run { imported_data(&api).await? } else { ReplicatedData::default() };
     if application.is_none() && !has_run && !has_objects && imported.databases.is_empty() {
         api.get::<Deployment>(name).await?; // Says so if the name is that of somebody else's Deployment.
@@ -101,6 +102,9 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
         deleted.extend(claim);
     } else {
         kept.extend(claim);
+    }
+    if secrets.iter().any(|secret| secret.name() == api.application.secrets()) {
+        deleted.push("secrets".into());
     }
     let and_data =
         if deleted.is_empty() { String::new() } else { format!(" and its {}", deleted.join(" and ")) };

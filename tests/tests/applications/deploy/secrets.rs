@@ -93,6 +93,6 @@ async fn an_application_of_an_earlier_release_is_adopted_with_its_secrets_and_da
     shop.url("rollback notes");
     assert_eq!(call(&url, read).await, "$(A)\nfresh\nother\nkept");
 
-    shop.naru("delete notes --data").ok();
+    assert_eq!(shop.naru("delete notes --data").ok(), "deleted notes and its key-value store and secrets\n");
     assert_eq!(shop.objects(), [""; 0]);
 }

@@ -42,11 +42,13 @@ def update_packages(sandbox, target):
     record.write_text(inputs)
 
 
-def compile_application(sandbox, dir):
-    # `check_import` fails if the application needs such a file.
-    if errors := sandbox.compile_sources(dir, "/app"):
+def warn_of_syntax_errors(errors):
+    if errors:
         others = f", and {len(errors) - 1} more files have errors" if len(errors) > 1 else ""
         warn(f"{errors[0]}{others}; such a file cannot be imported")
+
+
+def warn_of_sqlite3(dir):
     for file in sorted(dir.rglob("*.py")):
         if file.is_file() and re.search(
             rb"(import|from) sqlite3|backends\.sqlite3|sqlite:///(?!:memory:)", file.read_bytes()
@@ -58,9 +60,9 @@ def compile_application(sandbox, dir):
             return
 
 
-def check_import(sandbox, build_dir, entry):
+def check_import(sandbox, build_dir, entry, syntax_errors):
     """Imports the application once, so that a missing module does not first show in production."""
-    timer = threading.Timer(IMPORT_TIMEOUT_SECONDS, give_up_import)
+    timer = threading.Timer(IMPORT_TIMEOUT_SECONDS, give_up_import, [syntax_errors])
     timer.start()
     try:
         dirs = {"/app": build_dir / "app", "/packages": build_dir / "packages"}
@@ -75,7 +77,8 @@ def check_import(sandbox, build_dir, entry):
         warn(f"without its variables, the application cannot be imported: {problem.message}")
 
 
-def give_up_import():
+def give_up_import(syntax_errors):
+    warn_of_syntax_errors(syntax_errors)
     warn(f"the application was not imported after {IMPORT_TIMEOUT_SECONDS} s: a new instance may take as long")
     os._exit(0)  # The guest cannot be interrupted while it sleeps.
 
@@ -84,8 +87,11 @@ def main(build_dir, entry):
     sandbox = Sandbox(ROOT)
     try:
         update_packages(sandbox, build_dir / "packages")
-        compile_application(sandbox, build_dir / "app")
-        check_import(sandbox, build_dir, entry)
+        syntax_errors = sandbox.compile_sources(build_dir / "app", "/app")
+        warn_of_sqlite3(build_dir / "app")
+        check_import(sandbox, build_dir, entry, syntax_errors)
+        # An error in a file that the application needs has ended the build, so it is not printed twice.
+        warn_of_syntax_errors(syntax_errors)
     except BuildError as error:
         (build_dir / "refusal").write_text(str(error), encoding="utf-8")
         sys.exit(1)

@@ -33,6 +33,9 @@ pub const TICK: Duration = Duration::from_millis(100);
 const RENEWAL: Duration = Duration::from_millis(300);
 /// The time after which a holder that has not heard of other writers releases the lock. Only commits report them.
 const MAX_UNINFORMED: Duration = Duration::from_millis(500);
+/// The time for which a contended lock still serves the writers that were waiting when it was taken. Passing it on takes several
+/// round trips. If each transaction paid for them, a backlog on slow hosts would never drain.
+const MAX_CONTENDED: Duration = Duration::from_millis(500);
 /// The time between two statements after which a waiting writer of this client takes the turn.
 const TURN_SILENCE: Duration = Duration::from_secs(3);
 /// A request that takes longer waits for the store, and not for another writer.
@@ -85,6 +88,7 @@ struct Turn {
 
 /// The lock, as far as this client knows.
 struct Lock {
+    taken: Instant,
     renewed: Instant,
     informed: Instant,
     is_contended: bool,
@@ -184,8 +188,8 @@ impl Protocol {
                 self.learn(request.since, head, changed);
                 self.verified = self.verified.max(request.number);
                 if is_for_writers {
-                    let taken = Lock { renewed: now, informed: now, is_contended: false };
-                    self.lock.get_or_insert(taken).renewed = now;
+                    let new = Lock { taken: now, renewed: now, informed: now, is_contended: false };
+                    self.lock.get_or_insert(new).renewed = now;
                 }
             }
             // The holder's id stays, and with it the place in the queue.
@@ -397,7 +401,10 @@ impl Protocol {
     }
 
     fn may_keep_lock(&self, now: Instant) -> bool {
-        self.lock.as_ref().is_some_and(|lock| !lock.is_contended && now < lock.informed + MAX_UNINFORMED)
+        let Some(lock) = &self.lock else { return false };
+        let has_backlog = self.writers.front().is_some_and(|writer| writer.arrived <= lock.taken);
+        (has_backlog && now < lock.taken + MAX_CONTENDED)
+            || (!lock.is_contended && now < lock.informed + MAX_UNINFORMED)
     }
 
     /// Whether the turn's transaction has worked since the lock was renewed. The lock of one that hangs runs out.

@@ -209,6 +209,31 @@ fn a_contended_lock_is_released_although_writers_wait() {
 }
 
 #[test]
+fn a_contended_lock_serves_the_writers_that_waited_for_it_and_no_later_one() {
+    let mut client = Fixture::new();
+    assert_eq!([1, 2, 3].map(|ticket| client.arrive(ticket, Write)), ["lock", "", ""]);
+    client.locked(Ok(head(1)));
+    client.wait(1);
+    client.arrive(4, Write);
+    assert_eq!(client.submit(1, &[1]), "commit [1] on 1 keeping");
+    assert_eq!(client.committed(Ok((2, true))), "done 1, grant 2 at 2+0");
+    assert_eq!(client.submit(2, &[1]), "commit [1] on 2 keeping");
+    assert_eq!(client.committed(Ok((3, true))), "done 2, grant 3 at 3+0");
+    assert_eq!(client.submit(3, &[1]), "commit [1] on 3 releasing");
+    assert_eq!(client.committed(Ok((4, true))), "done 3, lock");
+}
+
+#[test]
+fn a_backlog_keeps_a_contended_lock_for_a_limited_time() {
+    let mut client = Fixture::new();
+    assert_eq!([1, 2].map(|ticket| client.arrive(ticket, Write)), ["lock", ""]);
+    client.locked(Ok(head(1)));
+    client.submit(1, &[1]);
+    client.wait(500);
+    assert_eq!(client.committed(Ok((2, true))), "done 1, unlock, lock");
+}
+
+#[test]
 fn a_working_writer_keeps_the_lock_and_a_hanging_one_loses_it_and_its_turn() {
     let mut client = Fixture::new();
     client.arrive(1, Write);

@@ -34,7 +34,7 @@ const RENEWAL: Duration = Duration::from_millis(300);
 /// The time after which a holder that has not heard of other writers releases the lock. Only commits report them.
 const MAX_UNINFORMED: Duration = Duration::from_millis(500);
 /// The time for which a contended lock still serves the writers that were waiting when it was taken. Passing it on takes several
-/// round trips. If each transaction paid for them, a backlog on slow hosts would never drain.
+/// round trips, which a backlog should share.
 const MAX_CONTENDED: Duration = Duration::from_millis(500);
 /// The time between two statements after which a waiting writer of this client takes the turn.
 const TURN_SILENCE: Duration = Duration::from_secs(3);

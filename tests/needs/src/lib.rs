@@ -34,6 +34,8 @@ pub fn skip(what: &str) -> ! {
 }
 
 /// Reports that the running test continues without some checks, which need `what`.
+///
+/// Call [`system_tier`] as well, on every host: otherwise only a host that lacks `what` notices the wrong tier.
 pub fn skip_checks(what: &str) {
     record(&format!("needs {what} for some of its checks"));
 }

@@ -75,20 +75,18 @@ async fn access_is_for_one_namespace_and_ends_when_it_is_revoked() {
 #[tokio::test]
 async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
     let cluster = Cluster::start();
-    let (kubectl, program) = (cluster.kubectl(), guest("spin7").display().to_string());
+    let program = guest("spin7").display().to_string();
     assert!(cluster.naru(&["tenant", "create", "default"]).refused().contains("is no tenant's"));
     cluster.naru(&["tenant", "create", "shop"]).ok();
     cluster.naru(&["tenant", "create", "shop"]).ok();
     cluster.naru(&["deploy", &program, "--name", "ledger", "--expose", "private"]).ok();
     let stranger = Teammate::grant(&cluster, "stranger", &["-n", "shop"]);
     stranger.can_list_pods().await;
-    for name in ["front", "back"] {
-        stranger.naru(&["deploy", &program, "--name", name]).ok();
-    }
+    let [url, _] = ["front", "back"].map(|name| stranger.naru(&["deploy", &program, "--name", name]).ok());
 
-    let address =
-        kubectl.run(&["get", "service/front", "-n", "shop", "-o", "jsonpath={.spec.clusterIP}"]).ok();
-    let front = Guest::at(&format!("{address}:80"));
+    let url: reqwest::Url = url.trim_end().parse().unwrap();
+    let gateway = format!("127.0.0.1:{}", url.port().unwrap());
+    let front = Guest::at(&gateway).header("host", url.host_str().unwrap());
     front.eventually("fetch | http://back | path", "200 /").await;
     front
         .check(&[("kv | default | set | a | 1", "ok"), ("fetch | http://ledger.default | path", "error: *")])

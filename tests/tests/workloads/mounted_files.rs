@@ -129,6 +129,8 @@ spec:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_that_opens_many_files_is_stopped_and_a_node_short_of_descriptors_says_so() {
+    // A worker is not dumpable, so only root can list its descriptors.
+    naru_test_needs::root();
     let (cluster, kubectl) = cluster();
     kubectl.apply(
         "\

@@ -431,6 +431,7 @@ const OPENS_ANOTHER: &str = r#"(module
 
 #[tokio::test]
 async fn guests_open_no_fifos_and_devices() {
+    naru_test_needs::system_tier("root for devices");
     let node = Node::new();
     let volume = volume(&node);
     let make = |name: &str, kind, device| mknodat(CWD, volume.join(name), kind, Mode::RUSR, device);

@@ -123,6 +123,7 @@ pub fn store(dir: &Path) -> ImageStore {
 
 /// Whether layers can be unpacked here. If not, the test is reported as partly skipped.
 pub fn is_able_to_unpack(store: &ImageStore) -> bool {
+    naru_test_needs::system_tier("to unpack layers");
     store
         .cannot_unpack_reason()
         .inspect(|reason| naru_test_needs::skip_checks(&format!("to unpack layers ({reason})")))

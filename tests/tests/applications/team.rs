@@ -84,6 +84,7 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
     stranger.can_list_pods().await;
     let [url, _] = ["front", "back"].map(|name| stranger.naru(&["deploy", &program, "--name", name]).ok());
 
+    // Only root could reach port 80 of the cluster IP, and not every resolver knows names under `.localhost`.
     let url: reqwest::Url = url.trim_end().parse().unwrap();
     let gateway = format!("127.0.0.1:{}", url.port().unwrap());
     let front = Guest::at(&gateway).header("host", url.host_str().unwrap());

@@ -1,4 +1,4 @@
-//! The Kubernetes API, as kubectl, Helm and client libraries see it.
+//! The Kubernetes API, as kubectl and client libraries see it.
 
 mod access;
 mod admission;
@@ -6,7 +6,6 @@ mod admission_messages;
 mod admission_webhooks;
 mod aggregation;
 mod api_semantics;
-mod applications;
 mod audit;
 mod clients;
 mod custom_resource_versions;

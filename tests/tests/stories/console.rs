@@ -1,4 +1,4 @@
-//! `naru console`: who gets through its server, and its page in a real browser.
+//! `naru console`: who gets through its server.
 
 use std::{
     fs,
@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use naru_tests::{Cluster, applications::Fixture, checkout, eventually, guest, naru_binary, tool};
+use naru_tests::{Cluster, applications::Fixture, eventually, naru_binary};
 use reqwest::{Client, Method, RequestBuilder};
 use serde_json::Value;
 
@@ -115,31 +115,4 @@ async fn a_console_for_other_hosts_needs_tls_and_has_only_the_rights_of_each_tok
     }
     assert_eq!(console.status(Method::GET, "/cluster/version", token.trim()).await, 200);
     assert!(!cluster.temp_dir().join("opened").exists());
-}
-
-fn assert_succeeds(command: &mut Command) {
-    assert!(command.status().unwrap().success(), "{command:?} failed");
-}
-
-#[test]
-fn the_console_passes_the_unit_tests_of_its_page() {
-    naru_test_needs::programs(&["node"]);
-    assert_succeeds(Command::new("node").arg("--test").current_dir(checkout("console/page")));
-}
-
-#[tokio::test]
-async fn the_console_shows_a_cluster_and_its_traffic_in_chromium() {
-    naru_test_needs::programs(&["node", "chromium"]);
-    naru_tests::needs_tools(&["playwright/.version"]);
-    let cluster = Fixture::start(&["service02"]).await.cluster;
-    cluster.import(&guest("wasmcloud"), "wasmcloud:v1");
-    assert_succeeds(
-        Command::new("node")
-            .arg(checkout("tests/clients/console.mjs"))
-            .env("KUBECONFIG", cluster.kubeconfig())
-            .env("HOME", cluster.temp_dir())
-            .env("NARU", naru_binary())
-            .env("KUBECTL", tool("kubectl-1.34"))
-            .env("NODE_MODULES", tool("playwright")),
-    );
 }

@@ -57,46 +57,54 @@ async fn a_directory_of_html_is_deployed_and_then_gets_a_handler_behind_it() {
     assert_eq!(get(&url, "/index.html").await, "404 nothing at /index.html");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vite_project_is_developed_and_deployed() {
-    naru_test_needs::programs(&["node", "npm"]);
-    needs_tools(&["vite/.version"]);
-    let cluster = Cluster::start();
-    let dir = cluster.temp_dir().join("shop");
-    let page =
-        |title: &str| format!(r#"<title>{title}</title><script type="module" src="/src/main.js"></script>"#);
-    write(
-        &dir,
-        &[
-            ("package.json", r#"{"name": "shop", "type": "module", "scripts": {"build": "vite build"}}"#),
-            ("index.html", &page("one")),
-            ("src/main.js", "document.body.append('from the script');"),
-            ("public/robots.txt", "robots"),
-        ],
-    );
-    let path =
-        format!("{}:{}", tool("vite").join("node_modules/.bin").display(), std::env::var("PATH").unwrap());
-    let mut command = naru_command();
-    command.args(["dev", "--port", "0"]).current_dir(&dir).env("KUBECONFIG", cluster.kubeconfig());
-    let mut dev = Foreground::start(command.env("PATH", path).env("npm_config_offline", "true"));
-    let url = format!("http://{}", dev.address().await);
-    assert!(get(&url, "/").await.contains("<title>one"));
+mod system {
+    use super::*;
 
-    write(&dir, &[("index.html", &page("two"))]);
-    dev.address().await;
-    assert!(get(&url, "/").await.contains("<title>two"));
-    assert_eq!(dev.stop(), Some(0));
-    // No .gitignore names dist, whose changes must start no build all the same.
-    let output = dev.output();
-    assert!(
-        output.matches("naru: building shop").count() == 2 && !output.contains("naru: warning"),
-        "{output}"
-    );
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_vite_project_is_developed_and_deployed() {
+        naru_test_needs::programs(&["node", "npm"]);
+        needs_tools(&["vite/.version"]);
+        let cluster = Cluster::start();
+        let dir = cluster.temp_dir().join("shop");
+        let page = |title: &str| {
+            format!(r#"<title>{title}</title><script type="module" src="/src/main.js"></script>"#)
+        };
+        write(
+            &dir,
+            &[
+                ("package.json", r#"{"name": "shop", "type": "module", "scripts": {"build": "vite build"}}"#),
+                ("index.html", &page("one")),
+                ("src/main.js", "document.body.append('from the script');"),
+                ("public/robots.txt", "robots"),
+            ],
+        );
+        let path = format!(
+            "{}:{}",
+            tool("vite").join("node_modules/.bin").display(),
+            std::env::var("PATH").unwrap()
+        );
+        let mut command = naru_command();
+        command.args(["dev", "--port", "0"]).current_dir(&dir).env("KUBECONFIG", cluster.kubeconfig());
+        let mut dev = Foreground::start(command.env("PATH", path).env("npm_config_offline", "true"));
+        let url = format!("http://{}", dev.address().await);
+        assert!(get(&url, "/").await.contains("<title>one"));
 
-    let url = cluster.naru(&["deploy", dir.to_str().unwrap(), "--no-build"]).ok();
-    let page = get(&url, "/cart/7").await;
-    assert!(page.starts_with("200 ") && page.contains("<title>two"), "{page}");
-    let script = page.split('"').find(|text| text.starts_with("/assets/")).unwrap();
-    assert!(get(&url, script).await.contains("from the script"));
-    assert_eq!(get(&url, "/robots.txt").await, "200 robots");
+        write(&dir, &[("index.html", &page("two"))]);
+        dev.address().await;
+        assert!(get(&url, "/").await.contains("<title>two"));
+        assert_eq!(dev.stop(), Some(0));
+        // No .gitignore names dist, whose changes must start no build all the same.
+        let output = dev.output();
+        assert!(
+            output.matches("naru: building shop").count() == 2 && !output.contains("naru: warning"),
+            "{output}"
+        );
+
+        let url = cluster.naru(&["deploy", dir.to_str().unwrap(), "--no-build"]).ok();
+        let page = get(&url, "/cart/7").await;
+        assert!(page.starts_with("200 ") && page.contains("<title>two"), "{page}");
+        let script = page.split('"').find(|text| text.starts_with("/assets/")).unwrap();
+        assert!(get(&url, script).await.contains("from the script"));
+        assert_eq!(get(&url, "/robots.txt").await, "200 robots");
+    }
 }

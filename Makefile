@@ -152,6 +152,7 @@ deny: setup-deny ## licences, sources, bans and advisories of all dependencies
 	@tools/deny.sh
 
 vendored:
+	tools/api-schemas.py | cmp - model/src/schemas/kubernetes.txt
 	@! command -v npm >/dev/null || console/vendor.sh check
 
 clean: ## removes what was built

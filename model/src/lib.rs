@@ -35,6 +35,7 @@ pub mod registry_credentials;
 mod request;
 pub mod resource;
 pub mod rfc3339;
+pub mod schemas;
 pub mod selector;
 pub mod sleep;
 pub mod spread;

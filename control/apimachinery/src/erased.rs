@@ -257,7 +257,7 @@ impl<K: Kind> ErasedKind for Erase<K> {
     }
 
     fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
-        generator.subschema_for::<K::Object>();
+        self.0.add_schema(generator);
     }
 
     fn decode(&self, json: &[u8], unknown: OnUnknown<'_>) -> Result<Box<dyn AnyObject>, DecodeError> {

@@ -93,9 +93,16 @@ impl Default for Behavior {
 /// The last methods, from `scaling` on, are for kinds with [capabilities](super::capabilities) that most do not
 /// have.
 pub trait Kind: Send + Sync + 'static {
-    type Object: Object + schemars::JsonSchema;
+    type Object: Object;
 
     fn resource(&self) -> &'static ResourceInfo;
+
+    /// Adds the schema of the object's type, and of all types in it, to `generator`. The default is Kubernetes' schema.
+    fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
+        let info = self.resource();
+        let name = naru_model::patch::merge_keys::type_name(info.group, info.version, info.kind);
+        naru_model::schemas::add(&name, generator);
+    }
 
     fn behavior(&self) -> Behavior {
         Behavior::default()

@@ -46,8 +46,6 @@ pub struct Conversion {
     /// checks.
     pub to_stored: fn(Value, OnUnknown<'_>) -> Result<Value, DecodeError>,
     pub to_served: fn(Value) -> Value,
-    /// Adds the served type, as in [`ErasedKind::add_schema`].
-    pub add_schema: fn(&mut schemars::SchemaGenerator),
     /// Selectable fields whose names differ: the served name and the stored one.
     pub fields: &'static [(&'static str, &'static str)],
     /// Extra validation for objects written in this version. On create there is no old object.
@@ -146,8 +144,7 @@ impl Kinds {
     /// Adds a kind.
     pub fn add<K: Kind>(&mut self, kind: K) {
         let erased: Arc<dyn ErasedKind> = Arc::new(Erase(kind));
-        let type_name = <K::Object as schemars::JsonSchema>::schema_name().into_owned();
-        self.insert(Arc::new(Served { type_name, ..Served::new(erased.resource(), erased, None) }));
+        self.insert(Arc::new(Served::new(erased.resource(), erased, None)));
     }
 
     /// Adds a kind whose objects are never stored.

@@ -129,6 +129,10 @@ impl Kind for Applications {
         all
     }
 
+    fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
+        generator.subschema_for::<Application>();
+    }
+
     fn object_type(&self) -> Option<ObjectType> {
         let settings = SchemaSettings::openapi3().with(|settings| settings.inline_subschemas = true);
         let schema = settings.into_generator().into_root_schema_for::<Application>();

@@ -2,7 +2,7 @@
 //! which some fields have other names.
 
 use k8s_openapi::{
-    api::{core::v1::Event, events},
+    api::core::v1::Event,
     apimachinery::pkg::apis::meta::v1::{MicroTime, Time},
     jiff::Timestamp,
 };
@@ -30,7 +30,6 @@ pub(super) static EVENTS_V1: ResourceInfo =
 pub(super) const AS_EVENTS_V1: Conversion = Conversion {
     to_stored: |value, _| Ok(event_to_core(value)),
     to_served: event_to_v1,
-    add_schema: |generator| drop(generator.subschema_for::<events::v1::Event>()),
     fields: &[
         ("regarding.kind", "involvedObject.kind"),
         ("regarding.namespace", "involvedObject.namespace"),

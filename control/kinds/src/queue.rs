@@ -89,6 +89,10 @@ impl Kind for Queues {
         new.spec != old.spec
     }
 
+    fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
+        generator.subschema_for::<Queue>();
+    }
+
     fn object_type(&self) -> Option<ObjectType> {
         let settings = SchemaSettings::openapi3().with(|settings| settings.inline_subschemas = true);
         let schema = settings.into_generator().into_root_schema_for::<Queue>();

@@ -8,6 +8,7 @@ use k8s_openapi::{
     NamespaceResourceScope,
     apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta, runtime::RawExtension},
 };
+use naru_model::schemas;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,7 @@ pub struct Application {
     #[serde(deserialize_with = "decode::kind")]
     pub kind: String,
     /// The standard metadata. The name is also that of the Deployment, the Service, the route, and the owner of its data.
+    #[schemars(with = "schemas::ObjectMeta")]
     pub metadata: ObjectMeta,
     /// The desired state. The cluster never changes it.
     pub spec: ApplicationSpec,
@@ -117,6 +119,7 @@ pub struct Version {
     /// A strategic merge patch of the pod template, for all else. The program's container is called `main`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true, "x-kubernetes-map-type" = "atomic"))]
+    #[schemars(with = "Option<schemas::RawExtension>")]
     pub pod_template_patch: Option<RawExtension>,
     /// The commit of the source code, for the history.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -165,9 +168,11 @@ pub enum Exposure {
 pub struct Limits {
     /// Memory, such as `128Mi`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::Quantity>")]
     pub memory: Option<Quantity>,
     /// Cores, such as `500m`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::Quantity>")]
     pub cpu: Option<Quantity>,
     /// The time in which a WebAssembly guest must begin a response, such as `30s`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -199,6 +204,7 @@ pub struct Tls {
 pub struct Storage {
     /// The size of a new claim. The default is `1Gi`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::Quantity>")]
     pub size: Option<Quantity>,
     /// Keeps the SQLite databases of WebAssembly, instead of the data store. The application can then have one replica only.
     /// Only a new application can set it, and only `move` ends it.

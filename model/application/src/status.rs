@@ -1,6 +1,7 @@
 //! The status of an application, with its history. The docstrings of fields are the texts of `kubectl explain`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use naru_model::schemas;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +44,7 @@ pub struct ApplicationStatus {
     /// `Ready`, and with HTTPS `CertificateReady`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    #[schemars(with = "Vec<schemas::Condition>")]
     pub conditions: Vec<Condition>,
     /// The URL of the first host. For an application that is not public, its address in the cluster, if it has a port.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,6 +85,7 @@ pub struct VersionRecord {
     pub number: i64,
     /// The time at which the cluster first saw the version.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::Time>")]
     pub time: Option<Time>,
     /// The user who wrote it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,6 +114,7 @@ pub struct DataMove {
     pub id: String,
     /// The time at which it began.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::Time>")]
     pub time: Option<Time>,
     /// Its progress.
     pub state: MoveState,

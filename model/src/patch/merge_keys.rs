@@ -85,6 +85,7 @@ pub fn type_name(group: &str, version: &str, kind: &str) -> String {
             format!("io.k8s.kube-aggregator.pkg.apis.apiregistration.{version}.{kind}")
         }
         "metrics.k8s.io" => format!("io.k8s.metrics.pkg.apis.metrics.{version}.{kind}"),
+        "naru.dev" => format!("dev.naru.{version}.{kind}"),
         "internal.apiserver.k8s.io" => format!("{API}apiserverinternal.{version}.{kind}"),
         group => format!("{API}{}.{version}.{kind}", group.split('.').next().unwrap_or(group)),
     }
@@ -320,27 +321,24 @@ mod tests {
 
     #[test]
     fn types_and_fields_are_those_of_the_schemas() {
-        use k8s_openapi::schemars::{JsonSchema, SchemaGenerator};
-        fn properties<T: JsonSchema>() -> (String, serde_json::Value) {
-            let schema = T::json_schema(&mut SchemaGenerator::default());
-            (T::schema_name().into_owned(), schema.as_value()["properties"].clone())
-        }
-        use k8s_openapi::api::{apps::v1 as apps, core::v1 as core};
-        for (name, properties) in [
-            properties::<core::PodSpec>(),
-            properties::<core::PodStatus>(),
-            properties::<core::Container>(),
-            properties::<core::EphemeralContainer>(),
-            properties::<core::NodeSpec>(),
-            properties::<core::NodeStatus>(),
-            properties::<core::ServiceSpec>(),
-            properties::<core::ServiceAccount>(),
-            properties::<core::NamespaceStatus>(),
-            properties::<apps::DeploymentSpec>(),
-            properties::<apps::StatefulSetSpec>(),
-            properties::<apps::ReplicaSetStatus>(),
+        let mut generator = schemars::SchemaGenerator::default();
+        for short in [
+            "core.v1.PodSpec",
+            "core.v1.PodStatus",
+            "core.v1.Container",
+            "core.v1.EphemeralContainer",
+            "core.v1.NodeSpec",
+            "core.v1.NodeStatus",
+            "core.v1.ServiceSpec",
+            "core.v1.ServiceAccount",
+            "core.v1.NamespaceStatus",
+            "apps.v1.DeploymentSpec",
+            "apps.v1.StatefulSetSpec",
+            "apps.v1.ReplicaSetStatus",
         ] {
-            let short = name.strip_prefix(API).expect("an API type");
+            let name = format!("{API}{short}");
+            crate::schemas::add(&name, &mut generator);
+            let properties = &generator.definitions()[&name]["properties"];
             let listed: Vec<_> =
                 STRATEGIES.iter().filter(|(name, ..)| *name == short).map(|row| row.1).collect();
             let ways = FIELDS.iter().filter(|(name, ..)| *name == short).map(|row| row.1);

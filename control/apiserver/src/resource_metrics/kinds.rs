@@ -14,7 +14,7 @@ use k8s_openapi::{
     jiff::{SignedDuration, Timestamp},
 };
 use naru_apimachinery::{Column, Kind, table};
-use naru_model::{ResourceInfo, duration, quantity};
+use naru_model::{ResourceInfo, duration, quantity, schemas};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -32,6 +32,7 @@ pub struct ContainerMetrics {
     /// Container name corresponding to the one from pod.spec.containers.
     pub name: String,
     /// The memory usage is the memory working set.
+    #[schemars(with = "BTreeMap<String, schemas::Quantity>")]
     pub usage: Usage,
 }
 
@@ -63,8 +64,10 @@ macro_rules! metrics {
             pub api_version: String,
             /// Standard object's metadata, with the labels of what was measured.
             #[serde(default)]
+            #[schemars(with = "schemas::ObjectMeta")]
             pub metadata: ObjectMeta,
             /// The end of the window in which the usage was measured.
+            #[schemars(with = "schemas::Time")]
             pub timestamp: Time,
             /// The length of the measurement window.
             pub window: String,
@@ -120,6 +123,10 @@ macro_rules! metrics {
                 &INFO
             }
 
+            fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
+                generator.subschema_for::<$object>();
+            }
+
             fn columns(&self) -> &'static [Column] {
                 COLUMNS
             }
@@ -136,6 +143,7 @@ metrics! {
     NodeMetrics as "io.k8s.metrics.pkg.apis.metrics.v1beta1.NodeMetrics",
     of NodeUsages: "nodes", ClusterResourceScope, namespaced false;
     /// The memory usage is the memory working set.
+    #[schemars(with = "BTreeMap<String, schemas::Quantity>")]
     usage: Usage
 }
 

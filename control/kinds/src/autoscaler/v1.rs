@@ -15,13 +15,7 @@ use crate::{Conversion, erased::OnUnknown};
 
 pub(crate) static V1: ResourceInfo = resource("v1");
 
-pub(crate) const AS_V1: Conversion = Conversion {
-    to_stored,
-    to_served,
-    add_schema: |generator| drop(generator.subschema_for::<HorizontalPodAutoscaler>()),
-    fields: &[],
-    validate: |_, _, _| (),
-};
+pub(crate) const AS_V1: Conversion = Conversion { to_stored, to_served, fields: &[], validate: |_, _, _| () };
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";

@@ -232,7 +232,7 @@ impl ErasedKind for CustomKind {
     }
 
     fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
-        generator.subschema_for::<ObjectMeta>();
+        generator.subschema_for::<naru_model::schemas::ObjectMeta>();
         let is_v2 = generator.settings().definitions_path.contains("definitions");
         let mut schema = super::openapi::document(self.parsed_props(), is_v2);
         super::openapi::add_selectable(&mut schema, &self.field_names());

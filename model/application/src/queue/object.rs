@@ -10,6 +10,7 @@ use k8s_openapi::{
     },
 };
 use naru_model::duration::parse_go;
+use naru_model::schemas;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -35,6 +36,7 @@ pub struct Queue {
     #[serde(deserialize_with = "kind")]
     pub kind: String,
     /// The standard metadata.
+    #[schemars(with = "schemas::ObjectMeta")]
     pub metadata: ObjectMeta,
     /// The handler, and the rules of delivery.
     pub spec: QueueSpec,
@@ -76,6 +78,7 @@ pub struct Target {
     pub service: String,
     /// The number or name of the Service's port. The default is its first.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::IntOrString>")]
     pub port: Option<IntOrString>,
     /// The default is `/.naru/queues/NAME`. Gateways and WebAssembly containers refuse paths below `/.naru/` to clients.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -114,6 +117,7 @@ pub struct QueueStatus {
     /// `Delivering`, which is false with the reason while messages are due and cannot be delivered.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    #[schemars(with = "Vec<schemas::Condition>")]
     pub conditions: Vec<Condition>,
     /// The last and the next run of each schedule.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -129,12 +133,14 @@ pub struct ScheduleStatus {
     pub name: String,
     /// The time of the last tick.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::Time>")]
     pub last_run: Option<Time>,
     /// The outcome of the last tick so far: `Succeeded`, `Running`, `Purged`, or the error of its last attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_result: Option<String>,
     /// The time of the next tick.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::Time>")]
     pub next_run: Option<Time>,
 }
 

@@ -3,14 +3,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use k8s_openapi::{
-    apimachinery::pkg::{
-        apis::meta::v1::{APIGroup, APIGroupList, APIResourceList, APIVersions, WatchEvent},
-        runtime::RawExtension,
-        version::Info,
-    },
-    schemars::SchemaGenerator,
-};
+use naru_model::schemas;
+use schemars::SchemaGenerator;
 use serde_json::{Value, json};
 
 use super::{Dialect, group_version_path, names, operations::content};
@@ -144,14 +138,14 @@ pub(super) fn group_version(resource: &Served, dialect: Dialect) -> (String, Val
 
 /// Adds the response types of the group versions' discovery paths.
 pub(super) fn add_group_version_types(generator: &mut SchemaGenerator) {
-    generator.subschema_for::<APIResourceList>();
-    generator.subschema_for::<WatchEvent<RawExtension>>();
+    schemas::add("io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList", generator);
+    schemas::add("io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent", generator);
 }
 
 /// Adds the response types of the discovery paths above the group versions.
 pub(super) fn add_types(generator: &mut SchemaGenerator) {
-    generator.subschema_for::<APIVersions>();
-    generator.subschema_for::<APIGroup>();
-    generator.subschema_for::<APIGroupList>();
-    generator.subschema_for::<Info>();
+    schemas::add("io.k8s.apimachinery.pkg.apis.meta.v1.APIVersions", generator);
+    schemas::add("io.k8s.apimachinery.pkg.apis.meta.v1.APIGroup", generator);
+    schemas::add("io.k8s.apimachinery.pkg.apis.meta.v1.APIGroupList", generator);
+    schemas::add("io.k8s.apimachinery.pkg.version.Info", generator);
 }

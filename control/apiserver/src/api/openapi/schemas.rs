@@ -2,10 +2,6 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::{
-    api::{authentication, autoscaling, core, policy},
-    apimachinery::pkg::apis::meta::v1::{DeleteOptions, Status},
-};
 use naru_apimachinery::{
     Served,
     protobuf::{Kind, Shape, fields_of_type},
@@ -13,6 +9,7 @@ use naru_apimachinery::{
 use naru_model::{
     apply::{self, Extension},
     patch::merge_keys,
+    schemas,
 };
 use schemars::{SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
@@ -23,8 +20,8 @@ use super::{Dialect, operations::PATCH, roots};
 pub(super) fn of(served: &[Arc<Served>], dialect: Dialect) -> Map<String, Value> {
     let mut generator = generator(dialect);
     let mut schemas = Map::new();
-    generator.subschema_for::<DeleteOptions>();
-    generator.subschema_for::<Status>();
+    schemas::add("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", &mut generator);
+    schemas::add("io.k8s.apimachinery.pkg.apis.meta.v1.Status", &mut generator);
     roots::add_group_version_types(&mut generator);
     for resource in served {
         add_types(resource, &mut generator);
@@ -32,7 +29,7 @@ pub(super) fn of(served: &[Arc<Served>], dialect: Dialect) -> Map<String, Value>
             add_list(resource, dialect, &mut schemas);
         }
     }
-    generator.subschema_for::<k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta>();
+    schemas::add("io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta", &mut generator);
     finish(generator, &mut schemas, dialect);
     for resource in served {
         if let Some(schema) = schemas.get_mut(&resource.type_name) {
@@ -87,14 +84,14 @@ fn finish(mut generator: SchemaGenerator, schemas: &mut Map<String, Value>, dial
 fn add_types(resource: &Served, generator: &mut SchemaGenerator) {
     match resource.conversion {
         None => resource.kind.add_schema(generator),
-        Some(conversion) => (conversion.add_schema)(generator),
+        Some(_) => schemas::add(&resource.type_name, generator),
     }
     for subresource in resource.info.subresources {
         match *subresource {
-            "scale" => drop(generator.subschema_for::<autoscaling::v1::Scale>()),
-            "eviction" => drop(generator.subschema_for::<policy::v1::Eviction>()),
-            "binding" => drop(generator.subschema_for::<core::v1::Binding>()),
-            "token" => drop(generator.subschema_for::<authentication::v1::TokenRequest>()),
+            "scale" => schemas::add("io.k8s.api.autoscaling.v1.Scale", generator),
+            "eviction" => schemas::add("io.k8s.api.policy.v1.Eviction", generator),
+            "binding" => schemas::add("io.k8s.api.core.v1.Binding", generator),
+            "token" => schemas::add("io.k8s.api.authentication.v1.TokenRequest", generator),
             _ => {}
         }
     }

@@ -4,6 +4,7 @@
 //! once for each implementation, and for the hundreds of types of the API that was most of the control
 //! plane's code. serde_json still parses unusual strings and numbers, and skips unknown fields.
 
+mod common_kinds;
 mod error;
 mod writer;
 
@@ -261,9 +262,30 @@ impl<'de, 'u> Reader<'de, 'u> {
         visitor.visit_seq(Items { reader: self, next: Some(0) })
     }
 
-    fn map<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, DecodeError> {
-        self.enter(Step::Field(Cow::Borrowed("")))?;
-        visitor.visit_map(Fields { reader: self, is_first: true, is_over: false })
+    /// Enters the map at the current position. `null` is a map without fields.
+    fn fields(
+        &mut self,
+        mode: FieldsMode,
+        expected: &dyn Expected,
+    ) -> Result<Fields<'_, 'de, 'u>, DecodeError> {
+        match self.begin()? {
+            Begin::Map => {
+                self.enter(Step::Field(Cow::Borrowed("")))?;
+                Ok(Fields { reader: self, mode, is_first: true, is_over: false })
+            }
+            Begin::Null => {
+                Ok(Fields { reader: self, mode: FieldsMode::Plain, is_first: false, is_over: true })
+            }
+            other => Err(other.instead_of(expected)),
+        }
+    }
+
+    fn mode_of(&self, struct_name: &str, fields: &[&str]) -> FieldsMode {
+        match struct_name {
+            "Condition" if fields.contains(&TRANSITION_TIME) => FieldsMode::NeedsTime,
+            "PersistentVolumeClaim" if !self.steps.is_empty() => FieldsMode::Embedded,
+            _ => FieldsMode::Plain,
+        }
     }
 }
 
@@ -332,7 +354,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
             Begin::Text(Cow::Borrowed(text)) => visitor.visit_str(text),
             Begin::Text(Cow::Owned(text)) => visitor.visit_string(text),
             Begin::List => self.list(visitor),
-            Begin::Map => self.map(visitor),
+            Begin::Map => self.deserialize_map(visitor),
         }
     }
 
@@ -388,11 +410,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        match self.begin()? {
-            Begin::Map => self.map(visitor),
-            Begin::Null => visitor.visit_map(Fields { reader: self, is_first: false, is_over: true }),
-            other => Err(other.instead_of(&visitor)),
-        }
+        let fields = self.fields(FieldsMode::Plain, &visitor)?;
+        visitor.visit_map(fields)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -401,20 +420,9 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        if name == "Condition" && fields.contains(&TRANSITION_TIME) && self.peek() == Some(b'{') {
-            self.enter(Step::Field(Cow::Borrowed("")))?;
-            let fields = Fields { reader: self, is_first: true, is_over: false };
-            return visitor.visit_map(ConditionFields { fields, has_time: false });
-        }
-        if name == "PersistentVolumeClaim" && !self.steps.is_empty() && self.peek() == Some(b'{') {
-            self.enter(Step::Field(Cow::Borrowed("")))?;
-            return visitor.visit_map(EmbeddedFields(Fields {
-                reader: self,
-                is_first: true,
-                is_over: false,
-            }));
-        }
-        self.deserialize_map(visitor)
+        let mode = self.mode_of(name, fields);
+        let fields = self.fields(mode, &visitor)?;
+        visitor.visit_map(fields)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -480,23 +488,38 @@ impl Items<'_, '_, '_> {
     }
 }
 
+/// The only [`MapAccess`]: serde would generate every type's decoder again for a second one.
 struct Fields<'a, 'de, 'u> {
     reader: &'a mut Reader<'de, 'u>,
+    mode: FieldsMode,
     is_first: bool,
     is_over: bool,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum FieldsMode {
+    Plain,
+    /// A `metav1.Condition` before its `lastTransitionTime`. The Rust type requires one, so an absent one is read as null.
+    NeedsTime,
+    /// An object inside another one, such as a StatefulSet's claim template. Its `apiVersion` and `kind` are skipped:
+    /// Kubernetes ignores them, and the Rust type would refuse all but its own.
+    Embedded,
 }
 
 impl<'de> MapAccess<'de> for Fields<'_, 'de, '_> {
     type Error = DecodeError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
-        match self.next_key()? {
+        match self.advance()? {
             Some(key) => seed.deserialize(key.into_deserializer()).map(Some),
             None => Ok(None),
         }
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
+        if self.is_over {
+            return seed.deserialize(&mut Reader::new(b"null", &mut *self.reader.unknown)?);
+        }
         if !self.reader.pass(b':') {
             return Err(malformed());
         }
@@ -505,73 +528,43 @@ impl<'de> MapAccess<'de> for Fields<'_, 'de, '_> {
 }
 
 impl Fields<'_, '_, '_> {
-    fn next_key(&mut self) -> Result<Option<&str>, DecodeError> {
+    /// Moves to the next field that the Rust type gets, and returns its name.
+    fn advance(&mut self) -> Result<Option<&str>, DecodeError> {
+        while self.read_key()? {
+            match (self.mode, self.key()) {
+                (FieldsMode::Embedded, "apiVersion" | "kind") => {
+                    self.next_value::<String>()?;
+                    continue;
+                }
+                (FieldsMode::NeedsTime, TRANSITION_TIME) => self.mode = FieldsMode::Plain,
+                _ => (),
+            }
+            return Ok(Some(self.key()));
+        }
+        let mode = std::mem::replace(&mut self.mode, FieldsMode::Plain);
+        Ok((mode == FieldsMode::NeedsTime).then_some(TRANSITION_TIME))
+    }
+
+    /// Reads the next key into the path, and returns whether there was one.
+    fn read_key(&mut self) -> Result<bool, DecodeError> {
         self.is_over = self.is_over || !self.reader.has_next(self.is_first, b'}')?;
         self.is_first = false;
         if self.is_over {
-            return Ok(None);
+            return Ok(false);
         }
         if self.reader.peek() != Some(b'"') {
             return Err(malformed());
         }
         let key = self.reader.string()?;
-        match self.reader.steps.last_mut() {
-            Some(Step::Field(name)) => {
-                *name = key;
-                Ok(Some(name))
-            }
+        *self.reader.steps.last_mut().expect("the map was entered") = Step::Field(key);
+        Ok(true)
+    }
+
+    fn key(&self) -> &str {
+        match self.reader.steps.last() {
+            Some(Step::Field(name)) => name,
             _ => unreachable!("a map is entered with a field"),
         }
-    }
-}
-
-/// The fields of a `metav1.Condition`. Its Rust type requires a `lastTransitionTime`, so an absent one is read as null.
-struct ConditionFields<'a, 'de, 'u> {
-    fields: Fields<'a, 'de, 'u>,
-    has_time: bool,
-}
-
-impl<'de> MapAccess<'de> for ConditionFields<'_, 'de, '_> {
-    type Error = DecodeError;
-
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
-        let key = match self.fields.next_key()? {
-            Some(key) => key,
-            None if self.has_time => return Ok(None),
-            None => TRANSITION_TIME,
-        };
-        self.has_time |= key == TRANSITION_TIME;
-        seed.deserialize(StrDeserializer::<DecodeError>::new(key)).map(Some)
-    }
-
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
-        if self.fields.is_over {
-            let mut null = Reader::new(b"null", &mut *self.fields.reader.unknown)?;
-            return seed.deserialize(&mut null);
-        }
-        self.fields.next_value_seed(seed)
-    }
-}
-
-/// The fields of an object inside another one, such as a StatefulSet's claim template. Its `apiVersion` and `kind` are
-/// skipped: Kubernetes ignores them, and the Rust type would refuse all but its own.
-struct EmbeddedFields<'a, 'de, 'u>(Fields<'a, 'de, 'u>);
-
-impl<'de> MapAccess<'de> for EmbeddedFields<'_, 'de, '_> {
-    type Error = DecodeError;
-
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
-        while let Some(key) = self.0.next_key()? {
-            if !matches!(key, "apiVersion" | "kind") {
-                return seed.deserialize(StrDeserializer::<DecodeError>::new(key)).map(Some);
-            }
-            self.0.next_value::<String>()?;
-        }
-        Ok(None)
-    }
-
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
-        self.0.next_value_seed(seed)
     }
 }
 

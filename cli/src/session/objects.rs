@@ -244,7 +244,7 @@ fn mount_data(pod: &mut PodSpec, storage: &Storage, claim: Option<&String>) {
 }
 
 fn typed<T: DeserializeOwned>(object: Value) -> T {
-    serde_json::from_value(object).expect("the objects above match their schemas")
+    naru_model::json::from_value(&object).expect("the objects above match their schemas")
 }
 
 /// The first field in a patch with which a pod can leave its sandbox. A project may be somebody else's, and the cluster's

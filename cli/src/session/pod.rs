@@ -9,10 +9,10 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use futures::AsyncBufReadExt as _;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 use kube::{
     Api,
-    api::{AttachParams, LogParams},
+    api::{ApiResource, AttachParams, LogParams, Object},
     runtime::wait::await_condition,
 };
 use naru_application::names::CONTAINER;
@@ -76,12 +76,23 @@ impl ProgramPod {
     /// # Errors
     /// If the pod cannot start or was deleted, unless that is awaited.
     pub(super) async fn until(&self, is_awaited: impl Fn(&PodState) -> bool) -> anyhow::Result<PodState> {
-        let state = |pod: Option<&Pod>| pod.map_or(PodState::Deleted, PodState::of);
-        let is_reached = |pod: Option<&Pod>| {
+        // A watch of whole pods would compile a further decoder for all types of a pod's spec.
+        type WatchedPod = Object<serde_json::Value, PodStatus>;
+        let pods =
+            Api::default_namespaced_with(self.pods.clone().into_client(), &ApiResource::erase::<Pod>(&()));
+        let state = |pod: Option<&WatchedPod>| match pod.cloned() {
+            Some(Object { metadata, spec, status, .. }) => {
+                let spec =
+                    PodSpec { node_name: spec["nodeName"].as_str().map(Into::into), ..PodSpec::default() };
+                PodState::of(&Pod { metadata, spec: Some(spec), status })
+            }
+            None => PodState::Deleted,
+        };
+        let is_reached = |pod: Option<&WatchedPod>| {
             let state = state(pod);
             matches!(state, PodState::Failed(_) | PodState::Deleted) || is_awaited(&state)
         };
-        let reached = await_condition(self.pods.clone(), &self.name, is_reached).await;
+        let reached = await_condition(pods, &self.name, is_reached).await;
         match state(reached.with_context(|| format!("cannot watch the pod {}", self.name))?.as_ref()) {
             state if is_awaited(&state) => Ok(state),
             PodState::Failed(why) => bail!("cannot run {}: {why}", self.program),

@@ -11,7 +11,7 @@ use crate::names::CONTAINER;
 
 /// Converts a manifest that this crate has written.
 pub fn typed<T: DeserializeOwned>(manifest: Value) -> T {
-    serde_json::from_value(manifest).expect("the manifest matches its type")
+    naru_model::json::from_value(&manifest).expect("the manifest matches its type")
 }
 
 pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> Option<&'a str> {

@@ -219,7 +219,7 @@ fn patched(template: &PodTemplateSpec, patch: &Value) -> Result<PodTemplateSpec,
     let mut document = json!(template);
     apply_strategic(&mut document, patch, &merge_keys::type_name("", "v1", "PodTemplateSpec"))
         .map_err(|error| TemplatePatchError::DoesNotApply(error.to_string()))?;
-    serde_json::from_value(document).map_err(|error| TemplatePatchError::NoTemplate(error.to_string()))
+    naru_model::json::from_value(&document).map_err(|error| TemplatePatchError::NoTemplate(error.to_string()))
 }
 
 /// Makes the containers that have no security context meet the Pod Security Standard `restricted`.

@@ -54,5 +54,5 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
             _ = replacement.recv() => Shutdown::Replacement,
         }
     };
-    serve(settings, shutdown).await.context("the runtime cannot run")
+    serve(settings, Box::pin(shutdown)).await.context("the runtime cannot run")
 }

@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use http::Request;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -26,7 +27,20 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves `console` until the future is dropped, which closes all connections.
-pub async fn serve(console: Console, listener: TcpListener, tls: Option<rustls::ServerConfig>) -> Infallible {
+pub fn serve(
+    console: Console,
+    listener: TcpListener,
+    tls: Option<rustls::ServerConfig>,
+) -> BoxFuture<'static, Infallible> {
+    // Boxed, because an `async fn` is compiled again in each crate that awaits it.
+    Box::pin(accept_connections(console, listener, tls))
+}
+
+async fn accept_connections(
+    console: Console,
+    listener: TcpListener,
+    tls: Option<rustls::ServerConfig>,
+) -> Infallible {
     let console = Arc::new(console);
     let tls = tls.map(|config| TlsAcceptor::from(Arc::new(config)));
     let connections = Connections::with_limit(MAX_CONNECTIONS);

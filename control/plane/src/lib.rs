@@ -25,6 +25,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use naru_access::{
     audit::{Audit, AuditSettings, OpenAuditError},
     auth::{
@@ -180,7 +181,12 @@ pub struct ControlPlane {
 
 impl ControlPlane {
     /// Starts all tasks; the API is serving once this returns.
-    pub async fn start(settings: PlaneSettings) -> Result<Self, StartError> {
+    pub fn start(settings: PlaneSettings) -> BoxFuture<'static, Result<Self, StartError>> {
+        // Boxed, because an `async fn` is compiled again in each crate that awaits it.
+        Box::pin(Self::start_tasks(settings))
+    }
+
+    async fn start_tasks(settings: PlaneSettings) -> Result<Self, StartError> {
         let data_dir = &settings.data_dir;
         let audit = settings.audit.as_ref().map(Audit::open).transpose()?;
         let encryptor =

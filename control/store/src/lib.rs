@@ -35,7 +35,7 @@ use std::{
 };
 
 use cache::Cache;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use naru_model::ApiError;
 use raft::{AllowedWriter, Member, MembersChange, Peer};
 
@@ -214,14 +214,17 @@ impl Store {
         Self::open_with(dir, encryptor, Some(settings)).await
     }
 
-    async fn open_with(
+    // Boxed, because an `async fn` is compiled again in each crate that awaits it.
+    fn open_with(
         dir: &Path,
         encryptor: Encryptor,
         settings: Option<MemberSettings>,
-    ) -> Result<Self, StoreError> {
-        let encryptor = Arc::new(encryptor);
-        let (member, cache) = Member::open(dir, encryptor.clone(), settings, None).await?;
-        Ok(Self { cache, member: Some(Arc::new(member)), encryptor, writer: AllowedWriter::AnyLeader })
+    ) -> BoxFuture<'_, Result<Self, StoreError>> {
+        Box::pin(async move {
+            let encryptor = Arc::new(encryptor);
+            let (member, cache) = Member::open(dir, encryptor.clone(), settings, None).await?;
+            Ok(Self { cache, member: Some(Arc::new(member)), encryptor, writer: AllowedWriter::AnyLeader })
+        })
     }
 
     /// The current voters, for [`Store::open_secondary`].
@@ -233,15 +236,17 @@ impl Store {
     /// subdirectory. Call it once, after this store has caught up.
     ///
     /// From then on, this store's handover, closing, re-encryption and removal of members include the secondary one.
-    pub async fn open_secondary(
+    pub fn open_secondary(
         &self,
         initial: InitialVoters,
         transport: Arc<dyn Transport>,
-    ) -> Result<Self, StoreError> {
-        let Some(primary) = &self.member else { return Ok(Self::in_memory()) };
-        let encryptor = self.encryptor.clone();
-        let (member, cache) = primary.open_secondary(initial, encryptor.clone(), transport).await?;
-        Ok(Self { cache, member: Some(member), encryptor, writer: AllowedWriter::AnyLeader })
+    ) -> BoxFuture<'_, Result<Self, StoreError>> {
+        Box::pin(async move {
+            let Some(primary) = &self.member else { return Ok(Self::in_memory()) };
+            let encryptor = self.encryptor.clone();
+            let (member, cache) = primary.open_secondary(initial, encryptor.clone(), transport).await?;
+            Ok(Self { cache, member: Some(member), encryptor, writer: AllowedWriter::AnyLeader })
+        })
     }
 
     /// As [`Store::open_secondary`], for the data store.
@@ -251,16 +256,18 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Unusable`] if this member has had data that is missing or damaged now, or an encryption key is missing.
-    pub async fn open_data(
+    pub fn open_data(
         &self,
         initial: InitialVoters,
         transport: Arc<dyn Transport>,
         dir: Option<PathBuf>,
-    ) -> Result<DataStore, StoreError> {
-        let Some(primary) = &self.member else { return Ok(DataStore::in_memory()) };
-        let (member, state_machine) =
-            primary.open_data(initial, self.encryptor.clone(), transport, dir).await?;
-        Ok(DataStore::replicated(member, state_machine))
+    ) -> BoxFuture<'_, Result<DataStore, StoreError>> {
+        Box::pin(async move {
+            let Some(primary) = &self.member else { return Ok(DataStore::in_memory()) };
+            let (member, state_machine) =
+                primary.open_data(initial, self.encryptor.clone(), transport, dir).await?;
+            Ok(DataStore::replicated(member, state_machine))
+        })
     }
 
     /// Whether this member has ever called [`Store::open_data`]. Unlike its objects, that is known right after a crash.
@@ -289,8 +296,11 @@ impl Store {
 
     /// Makes the member in `dir`, which must not be running, the only one of a new control plane with the same objects.
     /// Returns the directory that has the old data now; `None` if there was no other member.
-    pub async fn leave_others(dir: &Path, encryptor: Encryptor) -> Result<Option<PathBuf>, StoreError> {
-        raft::leave_others(dir, Arc::new(encryptor)).await
+    pub fn leave_others(
+        dir: &Path,
+        encryptor: Encryptor,
+    ) -> BoxFuture<'_, Result<Option<PathBuf>, StoreError>> {
+        Box::pin(async move { raft::leave_others(dir, Arc::new(encryptor)).await })
     }
 
     /// A store without files, for unit tests of other modules.

@@ -54,6 +54,7 @@ mod volumes;
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc};
 
+use futures::future::BoxFuture;
 use naru_files::memory_dir;
 use naru_tasks::Supervisor;
 use tokio::sync::watch;
@@ -88,7 +89,12 @@ use volumes::{NodeStorage, disk_pressure, provisioner, storage_limits};
 /// # Errors
 /// Only errors that retrying cannot fix: an unusable kubeconfig, data directory or listen address. Tasks that have
 /// already started stop with the shutdown of `supervisor`.
-pub async fn run(settings: AgentSettings, supervisor: Supervisor) -> Result<(), AgentError> {
+pub fn run(settings: AgentSettings, supervisor: Supervisor) -> BoxFuture<'static, Result<(), AgentError>> {
+    // Boxed, because an `async fn` is compiled again in each crate that awaits it.
+    Box::pin(run_node(settings, supervisor))
+}
+
+async fn run_node(settings: AgentSettings, supervisor: Supervisor) -> Result<(), AgentError> {
     make_directories(&settings.data_dir)?;
     KubeletDir::new(settings.kubelet_dir.clone())
         .create()

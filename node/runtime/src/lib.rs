@@ -66,6 +66,7 @@ use std::{
 use cri_images::CriImages;
 use cri_pods::CriPods;
 use data_plane::DataPlaneService;
+use futures::future::BoxFuture;
 use host_state::HostState;
 use ipnet::Ipv4Net;
 use k8s_cri::v1::{image_service_server::ImageServiceServer, runtime_service_server::RuntimeServiceServer};
@@ -125,9 +126,17 @@ pub enum Shutdown {
 /// Linux containers keep running, and the next call with the same directory adopts them. They are only stopped by
 /// [`Shutdown::Node`], or by [`Shutdown::Process`] of a runtime that belongs to its parent process: it will not come back.
 /// Otherwise, listening sockets stay open if a [`ListenerKeeper`] has them, and requests in flight get time to finish.
-pub async fn serve(
+pub fn serve(
     settings: RuntimeSettings,
-    shutdown: impl Future<Output = Shutdown> + Send + 'static,
+    shutdown: BoxFuture<'static, Shutdown>,
+) -> BoxFuture<'static, Result<(), RuntimeError>> {
+    // Boxed, because an `async fn` is compiled again in each crate that awaits it.
+    Box::pin(serve_until(settings, shutdown))
+}
+
+async fn serve_until(
+    settings: RuntimeSettings,
+    shutdown: BoxFuture<'static, Shutdown>,
 ) -> Result<(), RuntimeError> {
     process::raise_file_limit();
     process::hide_inherited_descriptors();

@@ -64,6 +64,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use openraft::{
     Config, EntryPayload, Raft, RaftLogReader as _, RaftMetrics, ServerState, SnapshotPolicy, error::Fatal,
 };
@@ -261,7 +262,17 @@ impl Member {
         Ok((Self::start(dir, storage, settings, primary).await?, cache))
     }
 
-    async fn start(
+    fn start(
+        dir: &Path,
+        storage: Storage,
+        settings: Option<MemberSettings>,
+        primary: Option<Primary>,
+    ) -> BoxFuture<'_, Result<Self, StoreError>> {
+        // Boxed, because an `async fn` is compiled again in each crate that awaits it.
+        Box::pin(Self::launch(dir, storage, settings, primary))
+    }
+
+    async fn launch(
         dir: &Path,
         storage: Storage,
         settings: Option<MemberSettings>,

@@ -611,11 +611,11 @@ async fn a_second_runtime_on_the_same_files_is_refused() {
     let node = Node::start().await;
     let mut settings =
         super::RuntimeSettings::new(node.dir.path().join("naru.sock"), node.dir.path().join("other"));
-    let error = super::serve(settings.clone(), std::future::pending()).await.unwrap_err();
+    let error = super::serve(settings.clone(), Box::pin(std::future::pending())).await.unwrap_err();
     assert!(error.to_string().starts_with("another runtime serves"), "{error}");
     settings.socket = node.dir.path().join("other.sock");
     settings.data_dir = node.dir.path().join("data");
-    let error = super::serve(settings, std::future::pending()).await.unwrap_err();
+    let error = super::serve(settings, Box::pin(std::future::pending())).await.unwrap_err();
     assert!(error.to_string().starts_with("another runtime serves"), "{error}");
     node.run_sandbox("one").await;
 }

@@ -59,7 +59,7 @@ impl Node {
         edit(&mut settings);
         let stop = CancellationToken::new();
         let shutdown = futures::FutureExt::map(stop.clone().cancelled_owned(), |()| Shutdown::Process);
-        let task = tokio::spawn(serve(settings.clone(), shutdown));
+        let task = tokio::spawn(serve(settings.clone(), Box::pin(shutdown)));
         let channel = connect(settings.socket).await;
         Self {
             pods: RuntimeServiceClient::new(channel.clone()),

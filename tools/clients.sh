@@ -17,7 +17,7 @@ if [ "$(cat "$out/python/.version" 2>/dev/null)" != "$python $operators" ]; then
 fi
 
 # Wheels for the Python projects of the tests, and the tools that build their interpreter: the tests install without a network.
-interpreter=$(dirname "$0")/../cli/interpreters/python/requirements.txt
+interpreter=$(dirname "$0")/../cli/project/interpreters/python/requirements.txt
 wheels='flask==3.1.3 starlette==1.11.2 pydantic==2.14.4'
 if [ "$(cat "$out/wheels/.version" 2>/dev/null)" != "$wheels $(cat "$interpreter")" ]; then
   echo "fetching $wheels"

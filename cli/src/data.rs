@@ -44,7 +44,7 @@ impl DataTarget {
 
     /// The value of `--app`, or the name of the project in the current directory.
     pub fn application(&self) -> anyhow::Result<String> {
-        self.app.clone().map_or_else(crate::project::default_application_name, Ok)
+        self.app.clone().map_or_else(naru_project::default_application_name, Ok)
     }
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::{
     args::{InspectArgs, OutputFormat},
-    output, program,
+    output,
     progress::human_size,
 };
 
@@ -40,7 +40,7 @@ struct Import {
 
 pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
     anyhow::ensure!(!args.file.is_dir(), "{} is a directory: give a .wasm file", args.file.display());
-    let wasm = program::read_file(&args.file)?;
+    let wasm = naru_project::read_file(&args.file)?;
     let inspection =
         naru_wasi_shim::inspect(&wasm).with_context(|| format!("cannot inspect {}", args.file.display()))?;
     let report = Report::new(&wasm, inspection);

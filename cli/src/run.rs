@@ -3,11 +3,10 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
+use naru_project::{Program, Source};
 
 use crate::{
     args::RunArgs,
-    needs::Source,
-    program::Program,
     session::{ClusterNeeds, Launch, LogEnd, Session, Settings, with_session},
 };
 

@@ -17,6 +17,7 @@ use naru_model::{
     Object as _,
     validation::{FieldErrors, summary},
 };
+use naru_project::{Existing, Inputs, Needs, Project, Source, Target};
 use serde_json::{Value, json};
 
 use super::{
@@ -28,10 +29,7 @@ use crate::{
     args::{DeployArgs, ManifestFormat},
     cluster::NotRunning,
     data::ApiService,
-    needs::{Existing, Inputs, Needs, Source, Target},
-    output,
-    project::Project,
-    signals,
+    image, output, signals,
 };
 
 const CONFLICT: Option<u16> = Some(409);
@@ -62,7 +60,7 @@ pub async fn deploy(args: DeployArgs) -> anyhow::Result<()> {
 async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
     // Everything that can be checked without a build comes first.
     let mut source = open(args)?;
-    let inputs = Inputs::of_deployment(&source, args)?;
+    let inputs = Inputs::of_deployment(&source, &args.settings)?;
     if let Some(name) = &args.name {
         application_name("default", name)?;
     }
@@ -73,16 +71,19 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         }
         Err(error) => return Err(error),
     };
-    if let Some(cluster) = &cluster {
-        source.fit_to_nodes(cluster).await;
+    if let Some(cluster) = &cluster
+        && let Some(project) = source.linux_project()
+        && let Some(architecture) = image::node_architecture(cluster).await
+    {
+        project.set_architecture(architecture);
     }
     // The build may write files that Git does not ignore.
     let commit = match source.project() {
         Some(project) => project.commit().await,
         None => None,
     };
-    let program = source.load(!args.no_build, &args.program).await?;
-    let data_use = program.data_use(cluster.as_ref()).await;
+    let program = source.load(!args.no_build, &args.settings.program).await?;
+    let data_use = image::data_use(&program, cluster.as_ref()).await;
     let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| source.name(&program)))?;
 
     let api = cluster.as_ref().map(|cluster| ApplicationApi::new(cluster, name.clone()));
@@ -111,7 +112,7 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         check_data_store(&api).await?;
     }
     plan.check_admission(&api).await?;
-    program.upload(&cluster, &namespace).await?;
+    image::upload_program(&program, &cluster, &namespace).await?;
     if let Some(migrations) = &plan.migrations {
         create_migrations(&api, migrations).await?;
     }
@@ -124,7 +125,7 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
 fn open(args: &DeployArgs) -> anyhow::Result<Source> {
     if let Some(name) = &args.name
         && args.source == "."
-        && !args.program.secret.is_empty()
+        && !args.settings.program.secret.is_empty()
         && Project::detect(Path::new("."))?.is_none()
     {
         bail!(
@@ -135,9 +136,9 @@ fn open(args: &DeployArgs) -> anyhow::Result<Source> {
 }
 
 async fn read_existing(api: &ApplicationApi, args: &DeployArgs) -> anyhow::Result<Existing> {
-    let environment = &args.program.environment;
+    let environment = &args.settings.program.environment;
     let changes_variables =
-        !(args.unset.is_empty() && environment.env.is_empty() && environment.env_file.is_empty());
+        !(args.settings.unset.is_empty() && environment.env.is_empty() && environment.env_file.is_empty());
     let application = match api.read().await? {
         // The secrets of an application of an earlier release are in its Secret only after its adoption.
         Some(unsaved) if unsaved.metadata.uid.is_none() && changes_variables && !args.dry_run => {

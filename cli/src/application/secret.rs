@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
 use naru_application::{Application, conditions::SECRETS_FAILED};
+use naru_project::EnvironmentArgs;
 use tokio::time::Instant;
 
 use super::{
@@ -13,7 +14,7 @@ use super::{
     rollout, secret_input,
 };
 use crate::{
-    args::{EnvironmentArgs, SecretCommand, SecretTargetArgs},
+    args::{SecretCommand, SecretTargetArgs},
     output,
 };
 

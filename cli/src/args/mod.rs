@@ -3,9 +3,7 @@
 mod admin;
 mod api;
 mod application;
-pub mod checks;
 mod console;
-mod container;
 mod data;
 mod db;
 mod deploy;
@@ -38,7 +36,6 @@ pub use admin::*;
 pub use api::*;
 pub use application::*;
 pub use console::*;
-pub use container::*;
 pub use data::*;
 pub use db::*;
 pub use deploy::*;

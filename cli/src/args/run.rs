@@ -2,9 +2,8 @@
 
 use std::{path::PathBuf, str::FromStr};
 
-use clap::{Args, ValueEnum};
-
-use super::ProgramArgs;
+use clap::Args;
+use naru_project::{Language, ProgramArgs};
 
 #[derive(Debug, Args)]
 pub struct RunArgs {
@@ -52,17 +51,6 @@ pub struct NewArgs {
     /// The programming language.
     #[arg(short, long, value_enum, default_value_t = Language::Rust)]
     pub language: Language,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Language {
-    Rust,
-    #[value(alias = "javascript")]
-    Js,
-    #[value(alias = "typescript")]
-    Ts,
-    #[value(alias = "py")]
-    Python,
 }
 
 /// The value of `--port`.

@@ -3,26 +3,29 @@
 //! WebAssembly files are sent as they are. Container images pass through a temporary directory (`local`), so that the
 //! cluster gets each as an archive of the same form, wherever it came from.
 
+mod architecture; // The processor of the nodes.
+mod data_use;
 mod local; // Temporary storage for container images.
 mod login; // Credentials for registries.
+mod upload; // Uploads a program to its namespace.
 
 use std::{io::IsTerminal as _, os::unix::fs::FileTypeExt as _, path::Path};
 
 use anyhow::{Context as _, bail};
 use http::Request;
 use naru_model::image_name;
-use naru_oci_fallback::{Image, ImageKind};
 use serde::Deserialize;
 
 use crate::{
-    args::{ImageArgs, ImageCommand, Login, OutputFormat},
-    cluster::{self, Cluster},
-    output,
+    args::{ImageArgs, ImageCommand, OutputFormat},
+    cluster, output,
     progress::human_size,
     signals,
 };
-pub use local::LocalImages;
-use local::is_stdout;
+pub use architecture::node_architecture;
+pub use data_use::data_use;
+use local::{LocalImages, is_stdout};
+pub use upload::upload_program;
 
 /// An image, as the API lists it.
 #[derive(Debug, Clone, Deserialize, serde::Serialize)]
@@ -201,54 +204,6 @@ async fn stored(client: &kube::Client) -> anyhow::Result<Vec<StoredImage>> {
 async fn find(client: &kube::Client, name: &str) -> anyhow::Result<StoredImage> {
     let image = stored(client).await?.into_iter().find(|image| image.is_called(name));
     image.with_context(|| format!("the cluster has no image {name}; `naru image ls` lists those that it has"))
-}
-
-/// An image, as far as a deployment has to know it.
-pub enum ImageContent {
-    /// The `VOLUME`s of a Linux image.
-    Linux { volumes: Vec<String> },
-    /// A WebAssembly image with its files.
-    Whole(LocalImages, Box<Image>),
-    /// An image that a command has uploaded to a namespace, usually WebAssembly. Its users cannot download it.
-    OfNamespace,
-}
-
-impl ImageContent {
-    fn of(local: LocalImages, image: Image) -> Self {
-        match image.kind {
-            ImageKind::Linux(_) => Self::Linux { volumes: image.volumes },
-            ImageKind::Wasm { .. } => Self::Whole(local, Box::new(image)),
-        }
-    }
-}
-
-/// Reads the image that a pod would get for `name`. Like a node, it looks in the cluster's store first.
-pub async fn content(cluster: Option<&Cluster>, name: &str) -> anyhow::Result<ImageContent> {
-    if image_name::namespace(name).is_some() {
-        return Ok(ImageContent::OfNamespace);
-    }
-    let local = LocalImages::open()?;
-    if let Some(cluster) = cluster {
-        let images = match stored(&cluster.client).await {
-            // Only administrators may list them. An imported `web` is unrelated to the default registry's.
-            Err(_) if !has_registry(name) => bail!("you may not read the cluster's images"),
-            images => images.unwrap_or_default(),
-        };
-        if let Some(image) = images.iter().find(|image| image.is_called(name)) {
-            let image = local.download(image, cluster).await?;
-            return Ok(ImageContent::of(local, image));
-        }
-    }
-    let auth = Login::default().auth(name)?;
-    if let Some(volumes) = local.linux_volumes(name, auth.clone()).await? {
-        return Ok(ImageContent::Linux { volumes });
-    }
-    let image = local.pull(name, auth).await?;
-    Ok(ImageContent::of(local, image))
-}
-
-fn has_registry(name: &str) -> bool {
-    name.split_once('/').is_some_and(|(first, _)| first.contains(['.', ':']) || first == "localhost")
 }
 
 async fn list(client: &kube::Client, json: bool) -> anyhow::Result<()> {

@@ -34,6 +34,7 @@ use kube::{
     api::{DeleteParams, ListParams, Patch, PatchParams, PostParams},
 };
 use naru_application::{ApplicationSpec, TemplateContext, names::RUNTIME_CONFIG_KEY, queue::Queue};
+use naru_project::{DataUse, Needs, Program, Source};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::OnceCell;
@@ -41,10 +42,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::{self, Cluster, NotRunning},
-    needs::{Needs, Source},
-    output,
-    program::{DataUse, Program},
-    signals,
+    image, output, signals,
 };
 use local_port::{LocalPort, Target};
 use localhost::LocalhostTunnel;
@@ -220,7 +218,7 @@ impl Session {
         let is_for_wasm =
             flags.migrations.is_some() || flags.runtime_config.is_some() || flags.request_timeout.is_some();
         if program.serves_http().is_some() || source.project().is_some() || is_for_wasm {
-            program.data_use(Some(&self.cluster)).await
+            image::data_use(program, Some(&self.cluster)).await
         } else {
             DataUse::Unknown { reason: "it was not read".into() }
         }
@@ -248,7 +246,8 @@ impl Session {
         let mut secrets = needs.secrets.clone();
         secrets.extend(needs.runtime_config.clone().map(|text| (RUNTIME_CONFIG_KEY.to_owned(), text)));
         let mut parts = PodParts {
-            image: program.upload(&self.cluster, self.cluster.client.default_namespace()).await?,
+            image: image::upload_program(program, &self.cluster, self.cluster.client.default_namespace())
+                .await?,
             port: settings.container_port.unwrap_or(default_port),
             needs_probe: !is_component,
             has_stdin: launch == Launch::Only && !is_component && stdin::is_readable(),

@@ -17,11 +17,12 @@ use naru_application::{
     queue_specs,
 };
 use naru_keyvalue::OWNED_STORE_PREFIX;
+use naru_project::service_name;
 use naru_streaming::tunnel;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::{args::Volume, program::service_name};
+use crate::args::Volume;
 
 /// The grace period for a program to exit after SIGTERM.
 pub const GRACE_SECONDS: u32 = 5;

@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::Context as _;
+use naru_project::ProgramArgs;
 
-use crate::args::{ProgramArgs, SessionArgs, Volume};
+use crate::args::{SessionArgs, Volume};
 
 #[derive(Debug, Clone, Default)]
 pub struct Settings {

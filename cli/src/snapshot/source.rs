@@ -5,9 +5,10 @@ use std::{io, path::Path, sync::Arc};
 use anyhow::{Context as _, ensure};
 use naru_backup::{Bucket, OnProgress, RestoreError, SnapshotKey, SnapshotSource, Summary};
 use naru_oci_fallback::Progress;
+use naru_project::dotenv;
 use tokio_util::sync::CancellationToken;
 
-use crate::{args::RestoreArgs, dotenv, progress::shown};
+use crate::{args::RestoreArgs, progress::shown};
 
 /// The bucket of the flags. A file of variables replaces the environment, so that two sets of credentials never mix.
 pub fn bucket(url: &str, key_file: &Path, env_file: Option<&Path>) -> anyhow::Result<Bucket> {

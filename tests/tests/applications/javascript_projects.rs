@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 #[test]
 fn the_adapter_passes_its_unit_tests() {
     naru_test_needs::programs(&["node"]);
-    finish(Command::new("node").arg("--test").current_dir(checkout("cli/interpreters/workers"))).ok();
+    finish(Command::new("node").arg("--test").current_dir(checkout("cli/project/interpreters/workers"))).ok();
 }
 
 async fn eventually_responds(site: &Site, path: &str, expected: &str) {

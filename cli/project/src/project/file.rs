@@ -16,7 +16,8 @@ use serde::{
 
 use super::manifest::read_toml;
 use crate::{
-    args::{Expose, checks, container_dir},
+    checks,
+    flags::Expose,
     program::{Fallback, Program},
 };
 
@@ -308,7 +309,7 @@ checked! {
     time_zone: one(|text| check_schedule("* * * * *", Some(text)).map(|()| text.to_owned())) -> String;
     fallback: one(check_fallback) -> String;
     hosts: each(checks::host) -> Vec<String>;
-    directories: each(container_dir) -> Vec<String>;
+    directories: each(checks::container_dir) -> Vec<String>;
     patterns: each(|text| glob::Pattern::new(text).map(|_| text.to_owned()).map_err(|error| error.msg.to_owned())) -> Vec<String>;
 }
 

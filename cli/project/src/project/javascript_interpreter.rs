@@ -1,4 +1,4 @@
-//! The fixed JavaScript interpreter, which evaluates `/app/bundle.js`. Its sources are in `cli/interpreters/javascript`.
+//! The fixed JavaScript interpreter, which evaluates `/app/bundle.js`. Its sources are in `cli/project/interpreters/javascript`.
 
 use std::path::{Path, PathBuf};
 

@@ -2,9 +2,11 @@
 //! API has it.
 
 use jiff::SignedDuration;
-use naru_model::{duration::go, quantity::Quantity, validation::names::is_dns1123_subdomain};
-
-use super::values;
+use naru_model::{
+    duration::{go, parse_go},
+    quantity::Quantity,
+    validation::names::is_dns1123_subdomain,
+};
 
 pub fn host(text: &str) -> Result<String, String> {
     let host = text.to_ascii_lowercase();
@@ -15,15 +17,17 @@ pub fn host(text: &str) -> Result<String, String> {
 }
 
 pub fn object_name(text: &str) -> Result<String, String> {
-    values::name(text)
+    is_dns1123_subdomain(text)
+        .then(|| text.to_owned())
+        .ok_or_else(|| "must be lower-case letters, digits, '-' and '.'".into())
 }
 
 pub fn timeout(text: &str) -> Result<String, String> {
-    Ok(go(SignedDuration::try_from(values::duration(text)?).unwrap_or(SignedDuration::MAX)))
+    Ok(go(positive_duration(text)?))
 }
 
 pub fn idle_timeout(text: &str) -> Result<String, String> {
-    if values::duration(text)?.as_secs() == 0 { Err("must be at least 1s".into()) } else { timeout(text) }
+    if positive_duration(text)?.as_secs() == 0 { Err("must be at least 1s".into()) } else { timeout(text) }
 }
 
 /// The minimum catches `128` and `128m` for `128Mi`.
@@ -40,4 +44,18 @@ pub fn cores(text: &str) -> Result<String, String> {
 
 pub fn url_path(text: &str) -> Result<String, String> {
     text.starts_with('/').then(|| text.to_owned()).ok_or_else(|| "must begin with /".into())
+}
+
+/// Parses the path of a directory in a container. Returns it without needless slashes and dots.
+pub fn container_dir(text: &str) -> Result<String, String> {
+    let names: Vec<_> = text.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    let is_valid = text.starts_with('/') && !names.is_empty() && !names.contains(&"..");
+    is_valid
+        .then(|| format!("/{}", names.join("/")))
+        .ok_or_else(|| "must be an absolute path, such as /data".into())
+}
+
+fn positive_duration(text: &str) -> Result<SignedDuration, String> {
+    let duration = parse_go(text).map_err(|error| error.to_string())?;
+    if duration.is_positive() { Ok(duration) } else { Err("must be above zero".into()) }
 }

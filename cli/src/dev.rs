@@ -3,9 +3,6 @@
 //! The version that serves is removed only after the local port leads to the next one. A version that does not build or
 //! start changes nothing.
 
-mod sources; // Notices changed files.
-mod watched;
-
 use std::{
     path::Path,
     pin::pin,
@@ -14,19 +11,14 @@ use std::{
 };
 
 use anyhow::Context as _;
+use naru_project::{Program, Project, Source, Sources, Watched, service_name};
 use tokio::task::JoinSet;
 
 use crate::{
-    args::{DevArgs, ProgramArgs},
-    dotenv,
-    needs::Source,
+    args::DevArgs,
     output,
-    program::{Program, service_name},
-    project::{Project, file::FILE_NAME},
     session::{ClusterNeeds, Exit, Launch, LogEnd, ProgramPod, Session, Settings, with_session},
 };
-use sources::Sources;
-use watched::Watched;
 
 /// The time for a command to listen. Then the old version is removed all the same, since it may not be a server.
 const LISTEN_DEADLINE: Duration = Duration::from_secs(1);
@@ -37,10 +29,10 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     let (project, stem) = (input.source.project(), args.dir.file_stem().unwrap_or_default());
     if let Some(project) = project {
         project.check_tools().await?;
-        add_local_secrets(project, &mut settings.program)?;
+        project.add_local_secrets(&mut settings.program)?;
     }
     let name = project.map_or_else(|| service_name(&stem.to_string_lossy()), |project| project.name());
-    let has_image = project.and_then(|project| project.file()).is_some_and(|file| file.image.is_some());
+    let has_image = project.and_then(Project::image).is_some();
     let needs = ClusterNeeds { linux: has_image, lasting_cache: false };
     let mut sources = Sources::default();
     sources.watch(input.watched(&settings)?).await?;
@@ -48,21 +40,11 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
         .await
 }
 
-/// Adds the entries of [`Project::local_secrets`] to the secrets, apart from those that a flag names.
-fn add_local_secrets(project: &Project, flags: &mut ProgramArgs) -> anyhow::Result<()> {
-    let Some(path) = project.local_secrets().filter(|path| path.is_file()) else { return Ok(()) };
-    let variables = flags.environment.variables()?;
-    let secrets = dotenv::read(&path)?.into_iter().filter(|(name, _)| !variables.contains_key(name));
-    // Of two secrets with one name, the later counts.
-    flags.secret.splice(..0, secrets.map(|(name, value)| format!("{name}={value}")));
-    Ok(())
-}
-
 /// A project, or a WebAssembly file that another tool builds.
 struct Input<'a> {
     path: &'a Path,
     source: Source,
-    /// See [`read_manifests`], when `source` was opened.
+    /// See [`Source::read_manifests`], when `source` was opened.
     manifests: [Option<Vec<u8>>; 2],
 }
 
@@ -74,13 +56,13 @@ impl<'a> Input<'a> {
         if let Some(project) = source.project() {
             project.check_runs_locally("`naru dev`")?;
         }
-        Ok(Self { path, manifests: read_manifests(&source), source })
+        Ok(Self { path, manifests: source.read_manifests(), source })
     }
 
     /// Builds the program with the current manifests, and watches the files that the current settings name.
     async fn build(&mut self, settings: &Settings, sources: &mut Sources) -> anyhow::Result<Program> {
         // A project that is opened again searches for its tools again, which takes time.
-        if read_manifests(&self.source) != self.manifests {
+        if self.source.read_manifests() != self.manifests {
             *self = Self::open(self.path)?;
         }
         sources.watch(self.watched(settings)?).await?;
@@ -88,35 +70,12 @@ impl<'a> Input<'a> {
     }
 
     fn watched(&self, settings: &Settings) -> anyhow::Result<Watched> {
-        let mut watched = Watched::default();
+        let mut watched = self.source.watched(&settings.program)?;
         // The program's writes to its volumes are no reason to build it again.
         let written = settings.volumes.iter().filter(|volume| !volume.is_read_only);
         watched.excluded.extend(written.map(|volume| volume.source.clone()));
-        for path in settings.program.files() {
-            watched.add(path);
-        }
-        let Some(project) = self.source.project() else {
-            watched.add(self.path);
-            return Ok(watched);
-        };
-        let dir = project.dir();
-        match self.source.watch_patterns() {
-            Some(patterns) => patterns.iter().try_for_each(|pattern| watched.add_pattern(dir, pattern))?,
-            None => watched.add(dir),
-        }
-        watched.excluded.extend(project.outputs());
-        // Git may ignore these.
-        for path in project.named_inputs() {
-            watched.add(&path);
-        }
         Ok(watched)
     }
-}
-
-/// The content of a project's `naru.toml` and of its own manifest, which decide its kind and its settings.
-fn read_manifests(source: &Source) -> [Option<Vec<u8>>; 2] {
-    let Some(project) = source.project() else { return [None, None] };
-    [project.dir().join(FILE_NAME), project.manifest().to_owned()].map(|path| std::fs::read(path).ok())
 }
 
 async fn develop(

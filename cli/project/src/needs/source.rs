@@ -6,13 +6,13 @@ use std::{
 };
 
 use anyhow::Context as _;
+use futures::future::LocalBoxFuture;
 
-use super::architecture;
 use crate::{
-    args::ProgramArgs,
-    cluster::Cluster,
+    flags::ProgramArgs,
     program::Program,
     project::{Built, Project, file::FILE_NAME},
+    watch::Watched,
 };
 
 /// The origin of a program, with its `naru.toml` as it was when it was opened.
@@ -37,25 +37,29 @@ impl Source {
         self.project.as_ref()
     }
 
-    /// Has a Linux image built for the cluster's nodes, instead of this host.
-    pub async fn fit_to_nodes(&mut self, cluster: &Cluster) {
-        if let Some(project) = self.project.as_mut().filter(|project| project.is_linux())
-            && let Some(architecture) = architecture::of_nodes(cluster).await
-        {
-            project.set_architecture(architecture);
-        }
+    /// The project, if it is built to a Linux image and so depends on the nodes' processor.
+    pub fn linux_project(&mut self) -> Option<&mut Project> {
+        self.project.as_mut().filter(|project| project.is_linux())
     }
 
     /// Reads the program. With `build`, builds a project first, and says so on stderr. Dropping the future stops the build.
     /// The files that `flags` name are never published as assets.
-    pub async fn load(&self, build: bool, flags: &ProgramArgs) -> anyhow::Result<Program> {
+    pub fn load<'a>(
+        &'a self,
+        build: bool,
+        flags: &'a ProgramArgs,
+    ) -> LocalBoxFuture<'a, anyhow::Result<Program>> {
+        Box::pin(self.build_and_pack(build, flags))
+    }
+
+    async fn build_and_pack(&self, build: bool, flags: &ProgramArgs) -> anyhow::Result<Program> {
         let _lock = match &self.project {
             Some(project) => project.lock_build().await,
             None => None,
         };
         let built = match &self.project {
             None => Built::File(PathBuf::from(&self.text)),
-            Some(project) => match project.file().and_then(|file| file.image.as_deref()) {
+            Some(project) => match project.image() {
                 Some(image) => return Program::of_image(image),
                 None if build => {
                     eprintln!("naru: building {}", project.name());
@@ -86,9 +90,33 @@ impl Source {
         self.project.as_ref().map_or_else(|| program.name(), Project::name)
     }
 
-    /// See [`Project::watch_patterns`].
-    pub fn watch_patterns(&self) -> Option<Vec<String>> {
-        self.project.as_ref()?.watch_patterns()
+    /// The files whose change needs a new build, including those that `flags` name.
+    pub fn watched(&self, flags: &ProgramArgs) -> anyhow::Result<Watched> {
+        let mut watched = Watched::default();
+        for path in flags.files() {
+            watched.add(path);
+        }
+        let Some(project) = self.project() else {
+            watched.add(Path::new(&self.text));
+            return Ok(watched);
+        };
+        let dir = project.dir();
+        match project.watch_patterns() {
+            Some(patterns) => patterns.iter().try_for_each(|pattern| watched.add_pattern(dir, pattern))?,
+            None => watched.add(dir),
+        }
+        watched.excluded.extend(project.outputs());
+        // Git may ignore these.
+        for path in project.named_inputs() {
+            watched.add(&path);
+        }
+        Ok(watched)
+    }
+
+    /// The content of a project's `naru.toml` and of its own manifest, which decide its kind and its settings.
+    pub fn read_manifests(&self) -> [Option<Vec<u8>>; 2] {
+        let Some(project) = self.project() else { return [None, None] };
+        [project.dir().join(FILE_NAME), project.manifest().to_owned()].map(|path| std::fs::read(path).ok())
     }
 
     /// A sentence for each setting beside the program that has no effect.

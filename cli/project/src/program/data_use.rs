@@ -2,18 +2,12 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use anyhow::anyhow;
-use naru_oci_fallback::{Image, ImageArchive, ImageKind, WasmLayout};
+use naru_oci_fallback::{Image, ImageArchive, ImageFiles, ImageKind, WasmLayout};
 use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_sqlite};
-use naru_wasm_spin::CronTrigger;
+use naru_wasm_spin::{CronTrigger, LockedApplication};
 
 use super::read_file;
-use crate::{
-    args::container_dir,
-    cluster::Cluster,
-    image::{self, ImageContent, LocalImages},
-    output,
-};
+use crate::checks::container_dir;
 
 /// Where a program may write data that must last.
 #[derive(Debug)]
@@ -37,7 +31,7 @@ pub enum DataUse {
     Unknown { reason: String },
 }
 
-/// The cause for which WebAssembly is called.
+/// What calls a WebAssembly program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trigger {
     Http,
@@ -72,20 +66,8 @@ impl Trigger {
 }
 
 impl DataUse {
-    /// Reads the image from the cluster's store, or from its registry.
-    pub async fn of_image(cluster: Option<&Cluster>, name: &str) -> Self {
-        let found = match image::content(cluster, name).await {
-            Ok(ImageContent::Linux { volumes }) => {
-                Ok(Self::Linux { volumes: absolute(&volumes), ports: Vec::new() })
-            }
-            Ok(ImageContent::OfNamespace) => Ok(Self::WasmImage),
-            Ok(ImageContent::Whole(local, image)) => {
-                let reading = tokio::task::spawn_blocking(move || Self::of_wasm_image(&local, &image));
-                reading.await.unwrap_or_else(|error| Err(anyhow!(error)))
-            }
-            Err(error) => Err(error),
-        };
-        found.unwrap_or_else(|error| Self::Unknown { reason: output::sentence(&error) })
+    pub fn of_linux_image(volumes: &[String]) -> Self {
+        Self::Linux { volumes: absolute(volumes), ports: Vec::new() }
     }
 
     pub(super) fn of_archive(image: &ImageArchive) -> Self {
@@ -94,7 +76,11 @@ impl DataUse {
         Self::Linux { volumes: absolute(&image.volumes), ports: ports.into_iter().collect() }
     }
 
-    fn of_wasm_image(local: &LocalImages, image: &Image) -> anyhow::Result<Self> {
+    /// `read_spin` is called for a Spin application, with the image's file and layout. Blocks.
+    pub fn of_wasm_image(
+        image: &Image,
+        read_spin: impl FnOnce(&Path, WasmLayout) -> anyhow::Result<(LockedApplication, ImageFiles)>,
+    ) -> anyhow::Result<Self> {
         let ImageKind::Wasm { file, layout } = &image.kind else { anyhow::bail!("it has changed meanwhile") };
         let inspect = |file: &Path| anyhow::Ok(naru_wasi_shim::inspect(&read_file(file)?)?);
         if matches!(layout, WasmLayout::Program | WasmLayout::ProgramWithFiles) {
@@ -119,8 +105,7 @@ impl DataUse {
             });
         }
         anyhow::ensure!(*layout != WasmLayout::Files, "its entrypoint is not one of its WebAssembly files");
-        let files = local.files(image)?;
-        let locked = naru_runtime::locked_application(&files, file, *layout)?;
+        let (locked, files) = read_spin(file, *layout)?;
         let mut blobs = false;
         for digest in locked.component_digests().collect::<BTreeSet<_>>() {
             blobs |= imports_blobs(&inspect(&files.content(digest)?)?);

@@ -1,16 +1,19 @@
 use std::fs;
 
-use clap::Parser as _;
+use clap::Parser;
 use naru_application::names::FILE_KEYS;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::*;
-use crate::{
-    args::{Cli, Command},
-    output::sentence,
-    program::Trigger,
-};
+use crate::{flags::DeploymentArgs, program::Trigger};
+
+#[derive(Parser)]
+struct CommandLine {
+    source: String,
+    #[command(flatten)]
+    settings: DeploymentArgs,
+}
 
 /// An application `web`, and the directory of its project.
 struct Fixture {
@@ -45,10 +48,8 @@ impl Fixture {
         if let Some(text) = file {
             self.write("naru.toml", text);
         }
-        let line = format!("naru deploy @ {flags}").replace('@', self.dir.path().to_str().unwrap());
-        let Command::Deploy(args) = Cli::try_parse_from(line.split_whitespace()).unwrap().command else {
-            unreachable!()
-        };
+        let line = format!("deploy @ {flags}").replace('@', self.dir.path().to_str().unwrap());
+        let args = CommandLine::try_parse_from(line.split_whitespace()).unwrap();
         let name = ApplicationName::new("shop", "web").unwrap();
         let target = Target {
             name: &name,
@@ -56,9 +57,11 @@ impl Fixture {
             data_use: &self.data_use,
             existing: Some(&self.existing),
         };
-        let inputs = Source::open(&args.source).and_then(|source| Inputs::of_deployment(&source, &args));
-        let needs =
-            inputs.and_then(|inputs| Needs::derive(&inputs, &target)).map_err(|error| sentence(&error))?;
+        let inputs =
+            Source::open(&args.source).and_then(|source| Inputs::of_deployment(&source, &args.settings));
+        let needs = inputs
+            .and_then(|inputs| Needs::derive(&inputs, &target))
+            .map_err(|error| format!("{error:#}"))?;
 
         let mut spec = json!(needs.spec);
         spec.as_object_mut().unwrap().retain(|key, _| key != "image" && key != "program");

@@ -5,7 +5,6 @@ use naru_wasm_spin::{FileContent, LockedApplication};
 use tempfile::TempDir;
 
 use super::*;
-use crate::output::sentence;
 
 /// A core module whose `_start` does nothing.
 const COMMAND: &[u8] =
@@ -22,7 +21,7 @@ fn dir_with(files: &[(&str, &[u8])]) -> TempDir {
 }
 
 fn load(dir: &TempDir, path: &str) -> Result<Program, String> {
-    Program::load(dir.path().join(path).to_str().unwrap()).map_err(|error| sentence(&error))
+    Program::load(dir.path().join(path).to_str().unwrap()).map_err(|error| format!("{error:#}"))
 }
 
 /// A Spin application in `app`, whose component is built outside of it, as in a Cargo workspace.

@@ -1,6 +1,6 @@
 //! JavaScript or TypeScript with `export default { fetch }`, as for Cloudflare Workers or Hono, with or without a wrangler file.
 //!
-//! The image has the fixed interpreter, and one bundle of the project's code with the adapter in `cli/interpreters/workers`.
+//! The image has the fixed interpreter, and one bundle of the project's code with the adapter in `cli/project/interpreters/workers`.
 //! Variables go to the Application, never into the bundle.
 
 mod bindings; // The names in `env`, and the queues and schedules behind the handlers.
@@ -270,7 +270,7 @@ mod tests {
         let project = Project::detect(dir.path()).unwrap().unwrap();
         let file = json!(project.file().unwrap());
         assert_eq!(project.name(), "my-shop");
-        assert!(project.local_secrets().unwrap().ends_with(".dev.vars"));
+        assert!(project.kind.local_secrets().unwrap().ends_with(".dev.vars"));
         assert_eq!(file["env"], json!({ "A": "text", "B": r#"{"n":1}"#, "C": "own" }));
         assert_eq!(file["migrations"], "sql");
         assert_eq!(

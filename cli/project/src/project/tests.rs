@@ -1,5 +1,5 @@
 use super::*;
-use crate::{output::sentence, program::Fallback};
+use crate::program::Fallback;
 
 const VITE: (&str, &str) = ("package.json", r#"{"scripts": {"build": "vite build"}}"#);
 const INDEX: (&str, &str) = ("index.html", "");
@@ -84,8 +84,8 @@ async fn a_spin_build_stops_at_the_first_command_that_fails() {
 /// The result of the last build, as its module and its assets by their relative paths, and its fallback.
 async fn built(files: &[(&str, &str)]) -> Result<(String, Option<Fallback>), String> {
     let (_parent, project) = project(files);
-    let project = project.map_err(|error| sentence(&error))?.unwrap();
-    let Built::Parts(parts) = project.built().await.map_err(|error| sentence(&error))? else {
+    let project = project.map_err(|error| format!("{error:#}"))?.unwrap();
+    let Built::Parts(parts) = project.built().await.map_err(|error| format!("{error:#}"))? else {
         panic!("no parts")
     };
     let assets = parts.assets.unwrap();

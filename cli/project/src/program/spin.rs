@@ -14,7 +14,6 @@ use super::{
     Content, MAX_BYTES, Program, Trigger, check, compose::compose, download, imports_blobs, read, read_file,
     service_name,
 };
-use crate::output;
 
 /// The most directory entries that are searched for the files of an application.
 const MAX_ENTRIES: usize = 500_000;
@@ -38,9 +37,7 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
         has_blobstore_import: false,
     };
     let locked = manifest.lock(&paths, |source, dependencies| {
-        blobs
-            .add_component(dir, source, dependencies)
-            .map_err(|error| ManifestError(output::sentence(&error)))
+        blobs.add_component(dir, source, dependencies).map_err(|error| ManifestError(format!("{error:#}")))
     });
     let mut locked = locked?;
     for file in locked.file_digests_mut() {

@@ -27,7 +27,7 @@ static LAST_LAYERS: Mutex<Vec<Layer>> = Mutex::new(Vec::new());
 impl Program {
     /// Packs an image, whose digest depends only on the content. The assets leave out the files and directories `private`.
     /// Blocks.
-    pub fn of_parts(parts: &ImageParts, name: &str, private: &[PathBuf]) -> anyhow::Result<Self> {
+    pub(crate) fn of_parts(parts: &ImageParts, name: &str, private: &[PathBuf]) -> anyhow::Result<Self> {
         let (module, inspection) = match &parts.module {
             Some(path) => {
                 let wasm = read_file(path)?;

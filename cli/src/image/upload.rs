@@ -1,20 +1,13 @@
 //! Uploads an image to a namespace, without the layers that the namespace already has.
 
-use std::{
-    cmp::Reverse,
-    fs::File,
-    io::{self, Cursor, Read, Seek},
-    os::unix::fs::FileExt as _,
-    sync::Arc,
-};
-
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Request;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use naru_oci_fallback::{ArchivedBlob, ImageArchive, Progress};
+use naru_oci_fallback::{ArchivedBlob, Progress};
+use naru_project::{Content, Extent, Program, SplitArchive};
 
 use crate::{
     cluster::Cluster,
@@ -25,81 +18,49 @@ use crate::{
 
 /// The chunk size for uploads, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Smaller layers stay in their archive.
-const MIN_LAYER_BYTES: u64 = 64 << 10;
-/// The server's limit for the layers outside an archive.
-const MAX_LAYERS: usize = 32;
-/// The server's limit for an archive without these layers.
-const MAX_ARCHIVE_BYTES: u64 = 512 << 20;
 const NOT_FOUND: Option<u16> = Some(404);
 const CONFLICT: Option<u16> = Some(409);
 
 /// The destination of an image.
-pub struct Upload<'a> {
-    pub cluster: &'a Cluster,
-    pub namespace: &'a str,
+struct Upload<'a> {
+    cluster: &'a Cluster,
+    namespace: &'a str,
     /// The image's full name.
-    pub reference: &'a str,
+    reference: &'a str,
     /// The program's name, for messages.
-    pub name: &'a str,
+    name: &'a str,
 }
 
-/// An archive, divided into its large layers and an archive with all else.
-pub struct SplitArchive {
-    pub image: ImageArchive,
-    original: Extent,
-    layers: Vec<ArchivedBlob>,
-    rest: Bytes,
-}
-
-/// A range of bytes in memory or in a file.
-#[derive(Clone)]
-struct Extent {
-    medium: Medium,
-    offset: u64,
-    size: u64,
-}
-
-#[derive(Clone)]
-enum Medium {
-    Memory(Bytes),
-    File(Arc<File>),
-}
-
-impl SplitArchive {
-    pub fn of_bytes(bytes: &Bytes) -> anyhow::Result<Self> {
-        Self::split(Extent::of_bytes(bytes), Cursor::new(bytes))
+/// Makes the program available to the namespace's pods, and returns [`Program::reference`]. Unless an object of the
+/// namespace names the image soon, the cluster removes it again.
+pub async fn upload_program(program: &Program, cluster: &Cluster, namespace: &str) -> anyhow::Result<String> {
+    let (name, reference) = (program.name(), program.reference(namespace));
+    let upload = Upload { cluster, namespace, reference: &reference, name: &name };
+    let stored = match program.content() {
+        Content::Image(name) => return Ok(name.clone()),
+        Content::Local { bytes, is_archive: false, .. } => upload.whole(None, bytes).await,
+        // Nodes of earlier releases run Spin applications, but cannot fetch layers.
+        Content::Local { digest, bytes, is_spin: true, .. } => {
+            upload.whole(Some(digest.as_str()), bytes).await
+        }
+        Content::Local { bytes, .. } => upload.by_layers(&SplitArchive::of_bytes(bytes)?).await,
+        Content::Linux(archive) => upload.by_layers(archive).await,
+    };
+    let stored = stored.with_context(|| format!("cannot upload {name}"))?;
+    if let Some(warning) = stored.warning {
+        eprintln!("naru: {name}: {warning}");
     }
-
-    /// The large layers stay in the file. Blocks.
-    pub fn of_file(file: File) -> anyhow::Result<Self> {
-        let (size, file) = (file.metadata()?.len(), Arc::new(file));
-        Self::split(Extent { medium: Medium::File(file.clone()), offset: 0, size }, &*file)
-    }
-
-    fn split(original: Extent, mut reader: impl Read + Seek) -> anyhow::Result<Self> {
-        let image = ImageArchive::read(&mut reader)?;
-        let mut layers = image.layers.clone();
-        layers.sort_by_key(|layer| Reverse(layer.size));
-        let count = layers.iter().take(MAX_LAYERS).filter(|layer| layer.size >= MIN_LAYER_BYTES).count();
-        ensure!(
-            layers.drain(count..).map(|layer| layer.size).sum::<u64>() < MAX_ARCHIVE_BYTES,
-            "it has more than {} outside its {MAX_LAYERS} largest layers: build it in fewer steps",
-            human_size(MAX_ARCHIVE_BYTES)
-        );
-        let rest = image.pack_without(&layers, reader)?.into();
-        Ok(Self { image, original, layers, rest })
-    }
+    Ok(reference)
 }
 
 impl Upload<'_> {
     /// Sends a WebAssembly file, or the archive with the image `id`, as one blob.
-    pub async fn whole(&self, id: Option<&str>, bytes: &Bytes) -> anyhow::Result<StoredImage> {
+    async fn whole(&self, id: Option<&str>, bytes: &Bytes) -> anyhow::Result<StoredImage> {
         self.put("images", id, &[], &[Extent::of_bytes(bytes)]).await
     }
 
     /// Sends an archive, except for the large layers that the namespace has.
-    pub async fn by_layers(&self, archive: &SplitArchive) -> anyhow::Result<StoredImage> {
+    async fn by_layers(&self, archive: &SplitArchive) -> anyhow::Result<StoredImage> {
         let id = Some(archive.image.digest.as_str());
         if archive.layers.is_empty() {
             return self.whole(id, &archive.rest).await;
@@ -130,7 +91,7 @@ impl Upload<'_> {
         }
         content.push(Extent::of_bytes(&archive.rest));
         // `naru dev` uploads from memory, after each change.
-        if matches!(archive.original.medium, Medium::File(_)) {
+        if archive.original.is_in_file() {
             let kept = archive.layers.len().saturating_sub(missing.len());
             let size = human_size(total_size(&content));
             eprintln!(
@@ -172,38 +133,12 @@ impl Upload<'_> {
     }
 }
 
-impl Extent {
-    fn of_bytes(bytes: &Bytes) -> Self {
-        Self { medium: Medium::Memory(bytes.clone()), offset: 0, size: bytes.len() as u64 }
-    }
-
-    /// Up to `size` bytes from `offset`.
-    fn part(&self, offset: u64, size: u64) -> Self {
-        let size = size.min(self.size.saturating_sub(offset));
-        Self { medium: self.medium.clone(), offset: self.offset + offset, size }
-    }
-
-    async fn read(self) -> io::Result<Bytes> {
-        let Self { medium, offset, size } = self;
-        match medium {
-            Medium::Memory(bytes) => Ok(bytes.slice(offset as usize..(offset + size) as usize)),
-            Medium::File(file) => {
-                let read = move || {
-                    let mut bytes = vec![0; size as usize];
-                    file.read_exact_at(&mut bytes, offset).map(|()| Bytes::from(bytes))
-                };
-                tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
-            }
-        }
-    }
-}
-
 /// A body with the extents, one after the other.
 fn payload(content: &[Extent], progress: Progress) -> Payload {
     progress.begin(total_size(content));
     let mut chunks = Vec::new();
     for extent in content {
-        chunks.extend((0..extent.size).step_by(CHUNK_BYTES).map(|at| extent.part(at, CHUNK_BYTES as u64)));
+        chunks.extend((0..extent.size()).step_by(CHUNK_BYTES).map(|at| extent.part(at, CHUNK_BYTES as u64)));
     }
     let frames = stream::iter(chunks).then(Extent::read).map_ok(move |chunk| {
         progress.add(chunk.len() as u64);
@@ -213,7 +148,7 @@ fn payload(content: &[Extent], progress: Progress) -> Payload {
 }
 
 fn total_size(content: &[Extent]) -> u64 {
-    content.iter().map(|extent| extent.size).sum()
+    content.iter().map(Extent::size).sum()
 }
 
 fn status_code(outcome: &anyhow::Result<StoredImage>) -> Option<u16> {

@@ -29,10 +29,11 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, ensure};
+use futures::future::LocalBoxFuture;
 use tokio::sync::OnceCell;
 use toml::Table;
 
-use crate::program::service_name;
+use crate::{dotenv, flags::ProgramArgs, program::service_name};
 use file::{Build, FILE_NAME, ProjectFile};
 pub use kind::Built;
 use kind::Kind;
@@ -47,7 +48,7 @@ const DIRECTORY_MANIFESTS: [&str; 4] = [FILE_NAME, "Cargo.toml", "pyproject.toml
 pub struct Project {
     dir: PathBuf,
     kind: Box<dyn Kind>,
-    /// The reason for which the project is built as a Linux image, although it is also of another kind.
+    /// Why the project is built as a Linux image, although it is also of another kind.
     refusal: Option<String>,
     name: String,
     file: Option<ProjectFile>,
@@ -102,7 +103,7 @@ impl Project {
                 service_name(&kind.declared_name()?.unwrap_or_else(dir_name))
             }
         };
-        let refusal = refusal.map(|error| crate::output::sentence(&error));
+        let refusal = refusal.map(|error| format!("{error:#}"));
         Ok(Some(Self { dir: dir.to_owned(), kind, refusal, name, file, has_tools: OnceCell::new() }))
     }
 
@@ -112,17 +113,22 @@ impl Project {
     }
 
     /// Its `naru.toml` on top of the settings in its manifest, as they were when the project was detected.
-    pub fn file(&self) -> Option<&ProjectFile> {
+    pub(crate) fn file(&self) -> Option<&ProjectFile> {
         self.file.as_ref()
     }
 
+    /// The image that `naru.toml` names in place of a build.
+    pub fn image(&self) -> Option<&str> {
+        self.file()?.image.as_deref()
+    }
+
     /// The short hash of its Git commit, with `-dirty` if its files differ from that. `None` outside a repository.
-    pub async fn commit(&self) -> Option<String> {
-        git::commit(&self.dir).await
+    pub fn commit(&self) -> LocalBoxFuture<'_, Option<String>> {
+        Box::pin(git::commit(&self.dir))
     }
 
     /// A sentence for each file or key of the project that has no effect in Naru.
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let uses_public_dir = self.kind.is_linux()
             || self.kind.takes_public_dir()
             || self.file().is_some_and(|file| file.image.is_some() || file.assets.is_some());
@@ -135,7 +141,7 @@ impl Project {
     }
 
     /// Glob patterns, relative to its directory, of the files whose change needs a new version. `None` without `build.watch`.
-    pub fn watch_patterns(&self) -> Option<Vec<String>> {
+    pub(crate) fn watch_patterns(&self) -> Option<Vec<String>> {
         let mut patterns = match self.build_setting(|build| build.watch.as_ref()) {
             Some(patterns) => patterns.clone(),
             None => self.kind.watch_patterns()?,
@@ -150,7 +156,7 @@ impl Project {
     }
 
     /// The paths in `naru.toml` that a new version is made from, and that no build of Naru's writes.
-    pub fn named_inputs(&self) -> Vec<PathBuf> {
+    pub(crate) fn named_inputs(&self) -> Vec<PathBuf> {
         let Some(file) = &self.file else { return Vec::new() };
         let mut paths = vec![&file.migrations, &file.runtime_config];
         if file.build.command.is_none() {
@@ -162,39 +168,44 @@ impl Project {
     }
 
     /// The paths that its build writes.
-    pub fn outputs(&self) -> Vec<PathBuf> {
+    pub(crate) fn outputs(&self) -> Vec<PathBuf> {
         self.kind.outputs()
     }
 
     /// The files and directories that must not be published as assets.
-    pub fn private_paths(&self) -> Vec<PathBuf> {
+    pub(crate) fn private_paths(&self) -> Vec<PathBuf> {
         assets::private_paths(&self.dir, self.file())
     }
 
     /// Keeps `files` and the runtime configuration out of an image that has a copy of the project.
-    pub fn withhold<'a>(&self, files: impl Iterator<Item = &'a PathBuf>) -> anyhow::Result<()> {
+    pub(crate) fn withhold<'a>(&self, files: impl Iterator<Item = &'a PathBuf>) -> anyhow::Result<()> {
         let config =
             self.file().and_then(|file| file.runtime_config.as_ref()).map(|path| self.dir.join(path));
         files.cloned().chain(config).try_for_each(|file| self.kind.withhold(&file))
     }
 
-    /// See [`Kind::local_secrets`].
-    pub fn local_secrets(&self) -> Option<PathBuf> {
-        self.kind.local_secrets()
+    /// Adds the secrets that the project keeps for development to `flags`, apart from those that a flag names.
+    pub fn add_local_secrets(&self, flags: &mut ProgramArgs) -> anyhow::Result<()> {
+        let Some(path) = self.kind.local_secrets().filter(|path| path.is_file()) else { return Ok(()) };
+        let variables = flags.environment.variables()?;
+        let secrets = dotenv::read(&path)?.into_iter().filter(|(name, _)| !variables.contains_key(name));
+        // Of two secrets with one name, the later counts.
+        flags.secret.splice(..0, secrets.map(|(name, value)| format!("{name}={value}")));
+        Ok(())
     }
 
     /// See [`Kind::build_time_variables`].
-    pub fn build_time_variables(&self) -> Option<BTreeMap<String, String>> {
+    pub(crate) fn build_time_variables(&self) -> Option<BTreeMap<String, String>> {
         self.kind.build_time_variables()
     }
 
     /// The file by which its kind was recognized.
-    pub fn manifest(&self) -> &Path {
+    pub(crate) fn manifest(&self) -> &Path {
         self.kind.manifest()
     }
 
     /// Whether it is built to a Linux image.
-    pub fn is_linux(&self) -> bool {
+    pub(crate) fn is_linux(&self) -> bool {
         self.kind.is_linux()
     }
 
@@ -227,16 +238,16 @@ impl Project {
         setting(&self.file.as_ref()?.build)
     }
 
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Checks that the tools for [`Project::build`] are installed.
+    /// Checks that the tools for a build are installed.
     ///
     /// # Errors
     /// The first missing tool, with the command that installs it.
-    pub async fn check_tools(&self) -> anyhow::Result<()> {
-        let check = async || {
+    pub fn check_tools(&self) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+        let check = async move {
             let command = self.build_setting(|build| build.command.as_ref());
             let mut toolchains: Vec<_> =
                 command.and_then(|line| Toolchain::of_command(line)).into_iter().collect();
@@ -246,26 +257,26 @@ impl Project {
             for toolchain in toolchains {
                 toolchain.check(&self.dir).await?;
             }
-            Ok(())
+            anyhow::Ok(())
         };
-        self.has_tools.get_or_try_init(check).await.copied()
+        Box::pin(async move { self.has_tools.get_or_try_init(|| check).await.copied() })
     }
 
     /// Keeps other commands from rewriting `.naru/build` until the result is dropped. Without that, a save under `naru dev`
     /// would change the files that `naru deploy` is packing. `None` if there is no such directory, or it cannot be locked.
-    pub async fn lock_build(&self) -> Option<File> {
+    pub(crate) async fn lock_build(&self) -> Option<File> {
         output::lock(File::open(output::build_dir(&self.dir)).ok()?, &self.name).await.ok()
     }
 
     /// Builds the project. Dropping the future stops the tools.
-    pub async fn build(&self) -> anyhow::Result<Built> {
+    pub(crate) async fn build(&self) -> anyhow::Result<Built> {
         self.check_tools().await?;
         let built = self.run_build().await.map_err(|error| self.explain_missing(error));
         self.add_assets(built.with_context(|| format!("cannot build {}", self.name))?)
     }
 
     /// The result of an earlier [`Project::build`].
-    pub async fn built(&self) -> anyhow::Result<Built> {
+    pub(crate) async fn built(&self) -> anyhow::Result<Built> {
         self.check_runs_locally("`naru run` and --no-build")?;
         self.add_assets(self.kind.built().await.map_err(|error| self.explain_missing(error))?)
     }

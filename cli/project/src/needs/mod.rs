@@ -4,7 +4,6 @@
 //! **Invariant:** each need gets lasting backing or a refusal, and each setting takes effect or is an error.
 //! Not here: building (`project`), and the objects that stand for a spec (`naru_application`).
 
-mod architecture; // The processor of the nodes.
 mod behavior; // Fits exposure and scaling to the program. Pure.
 mod inputs; // Reads the flags, and the files that they name.
 mod merge; // Merges the file and the flags into the current spec. Pure.
@@ -27,7 +26,7 @@ use naru_oci_fallback::content_digest;
 use serde_json::json;
 
 use crate::{
-    args::ProgramArgs,
+    flags::ProgramArgs,
     program::{DataUse, Program, Trigger},
 };
 pub use inputs::Inputs;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{Source, migrations};
 use crate::{
-    args::{self, DeployArgs, ProgramArgs},
+    flags::{DeploymentArgs, ProgramArgs, variable},
     project::file::{Limits, ProjectFile, Scaling, Storage},
 };
 
@@ -41,7 +41,7 @@ pub struct Inputs {
 }
 
 impl Inputs {
-    pub fn of_deployment(source: &Source, args: &DeployArgs) -> anyhow::Result<Self> {
+    pub fn of_deployment(source: &Source, args: &DeploymentArgs) -> anyhow::Result<Self> {
         let flags = ProjectFile {
             expose: args.expose,
             hosts: given(&args.host),
@@ -135,7 +135,7 @@ fn given(values: &[String]) -> Option<Vec<String>> {
 }
 
 fn read_secrets(texts: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
-    let secrets = texts.iter().map(|text| args::variable(text).context("--secret"));
+    let secrets = texts.iter().map(|text| variable(text).context("--secret"));
     let secrets: BTreeMap<_, _> = secrets.collect::<Result<_, _>>()?;
     let is_valid = |name: &String| config_map_key(name).is_empty() && name != RUNTIME_CONFIG_KEY;
     ensure!(secrets.keys().all(is_valid), "--secret: a name may have letters, digits, '-', '_' and '.'");

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 const LABEL: &str = "kubernetes.io/arch";
 
 /// The architecture of the nodes, as images name it. Where they differ, this host's is preferred, with a warning on stderr.
-pub async fn of_nodes(cluster: &Cluster) -> Option<String> {
+pub async fn node_architecture(cluster: &Cluster) -> Option<String> {
     let nodes = Api::<Node>::all(cluster.client.clone()).list_metadata(&ListParams::default()).await;
     let nodes = nodes.map(|list| list.items).unwrap_or_default();
     let all: BTreeSet<_> = nodes.into_iter().filter_map(|node| node.metadata.labels?.remove(LABEL)).collect();

@@ -1,4 +1,4 @@
-//! A WSGI or ASGI application, which is shipped as files beside the interpreter of `cli/interpreters/python`.
+//! A WSGI or ASGI application, which is shipped as files beside the interpreter of `cli/project/interpreters/python`.
 //!
 //! The interpreter's own scripts install the packages and write bytecode, since they know its version of Python.
 

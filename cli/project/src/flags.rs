@@ -1,12 +1,71 @@
-//! Flags that configure a program's container, for `naru run`, `naru dev` and `naru deploy`.
+//! The flags of `naru run`, `naru dev` and `naru deploy` that override `naru.toml`.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::{Context as _, bail};
-use clap::Args;
+use clap::{Args, ValueEnum, value_parser};
+use serde::{Deserialize, Serialize};
 
-use super::checks;
-use crate::dotenv;
+use crate::{checks, dotenv};
+
+/// The settings of `naru deploy`.
+#[derive(Debug, Args)]
+pub struct DeploymentArgs {
+    #[command(flatten)]
+    pub program: ProgramArgs,
+    /// Remove a variable or a secret; or else a setting, by its key in naru.toml, such as limits.memory. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub unset: Vec<String>,
+    /// The clients that can reach the application [default: public, or none for a program without HTTP].
+    #[arg(long, value_name = "HOW", value_enum)]
+    pub expose: Option<Expose>,
+    /// A host name of the application. May be repeated [default: a name under the cluster's domain, or under .localhost].
+    #[arg(long, value_parser = checks::host)]
+    pub host: Vec<String>,
+    /// A Secret of the type kubernetes.io/tls with your own certificate for the hosts.
+    #[arg(long, value_name = "NAME", value_parser = checks::object_name)]
+    pub tls_secret: Option<String>,
+    /// Run this many pods, which idle only with --idle-timeout [default: 1, or 2 for a stateless WebAssembly service on
+    /// several nodes].
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
+    pub replicas: Option<u16>,
+    /// After this time without requests, unload a WebAssembly service, and scale any other server to zero [default: 1m].
+    #[arg(long, value_name = "TIME", value_parser = checks::idle_timeout)]
+    pub idle_timeout: Option<String>,
+    /// Delete the pods of an idle WebAssembly service, too. Its next request then needs the control plane.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub scale_to_zero: Option<bool>,
+    /// The port on which a Linux container or a WebAssembly command listens [default: a Dockerfile's EXPOSE, or 8080].
+    #[arg(long, value_parser = value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// A path that must respond with success before a pod gets requests, such as /healthz.
+    #[arg(long, value_name = "PATH", value_parser = checks::url_path)]
+    pub health_path: Option<String>,
+    /// The size of the claim for kept directories [default: 1Gi].
+    #[arg(long, value_name = "SIZE", value_parser = checks::size)]
+    pub storage: Option<String>,
+    /// A directory of the container that the claim keeps, beside each VOLUME of the image. May be repeated.
+    #[arg(long, value_name = "PATH", value_parser = checks::container_dir)]
+    pub storage_path: Vec<String>,
+    /// Add nothing to the claim, for an image whose VOLUME need not last. Give it for each version.
+    #[arg(long, conflicts_with_all = ["storage", "storage_path"])]
+    pub no_storage: bool,
+}
+
+/// The value of `--expose`. It is read as users write it, and serialized as an Application has it.
+#[derive(Debug, Clone, Copy, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all(deserialize = "lowercase"))]
+pub enum Expose {
+    /// HTTP at its hosts, and in the cluster.
+    Public,
+    /// HTTP in the cluster only.
+    Private,
+    /// Plain TCP in the cluster only.
+    #[serde(rename(serialize = "TCP", deserialize = "tcp"))]
+    Tcp,
+    /// No port, as for a worker.
+    None,
+}
 
 /// The settings that `naru dev`, `naru run` and `naru deploy` share. Each takes precedence over `naru.toml`.
 #[derive(Debug, Clone, Default, Args)]
@@ -79,15 +138,6 @@ pub fn variable(text: &str) -> anyhow::Result<(String, String)> {
     }
     let value = value.map(str::to_owned).or_else(|| std::env::var(name).ok());
     Ok((name.to_owned(), value.with_context(|| format!("{name} is not set here: write {name}=VALUE"))?))
-}
-
-/// Parses the path of a directory in a container. Returns it without needless slashes and dots.
-pub fn container_dir(text: &str) -> Result<String, String> {
-    let names: Vec<_> = text.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
-    let is_valid = text.starts_with('/') && !names.is_empty() && !names.contains(&"..");
-    is_valid
-        .then(|| format!("/{}", names.join("/")))
-        .ok_or_else(|| "must be an absolute path, such as /data".into())
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! The program that a command starts: a WebAssembly file, a Spin application, or an image.
 //!
-//! Files are read and checked once, without a cluster, and uploaded as an image that belongs to a namespace. The cluster
+//! Files are read and checked once, without a cluster, and packed as an image that belongs to a namespace. The cluster
 //! removes that image when nothing names it, so no command has to. Not here: building (`project`).
 
+mod archive; // Splits an image into its layers.
 mod assets; // Selects the static files that are published.
 mod compose; // The dependencies of Spin's components.
 mod data_use;
@@ -13,11 +14,11 @@ mod parts;
 mod spin; // Packs the directory of a Spin application.
 #[cfg(test)]
 mod tests;
-mod upload;
 
 use std::{fs::File, io::Read as _, path::Path, sync::Arc};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+pub use archive::{Extent, SplitArchive};
 use bytes::Bytes;
 pub use data_use::{DataUse, Trigger};
 use data_use::{imports_blobs, imports_sqlite};
@@ -26,11 +27,8 @@ use naru_oci_fallback::content_digest;
 use naru_wasi_shim::Inspection;
 use naru_wasm_spin::CronTrigger;
 pub use parts::{Assets, Fallback, FileLayer, ImageParts};
-use upload::{SplitArchive, Upload};
 
-use crate::{cluster::Cluster, progress::human_size};
-
-/// The most bytes of a program's files. They are held in memory.
+/// Maximum size of a program's files, in bytes. They are held in memory.
 const MAX_BYTES: u64 = 512 << 20;
 /// The longest name. Kubernetes allows 63 characters, and commands add suffixes.
 const MAX_NAME: usize = 40;
@@ -47,8 +45,9 @@ pub struct Program {
     crons: Vec<CronTrigger>,
 }
 
+/// The form in which a program reaches a cluster.
 #[derive(Clone)]
-enum Content {
+pub enum Content {
     /// A WebAssembly file, or an archive with the image `digest`.
     Local { digest: String, bytes: Bytes, is_archive: bool, is_spin: bool },
     /// A Linux image that was built.
@@ -60,7 +59,7 @@ enum Content {
 impl Program {
     /// Loads a `.wasm` file, or a Spin application whose components are built, given by its directory or manifest. Any
     /// other text is the name of an image. Warns on stderr of imports that Naru does not provide. Blocks.
-    pub fn load(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn load(text: &str) -> anyhow::Result<Self> {
         let path = Path::new(text);
         let manifest = path.join("spin.toml");
         if !text.is_empty() && manifest.is_file() {
@@ -84,14 +83,14 @@ impl Program {
     }
 
     /// The image of this name, which is not read.
-    pub fn of_image(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn of_image(text: &str) -> anyhow::Result<Self> {
         let image = ImageName::parse(text).map_err(|reason| anyhow!("{reason}"))?;
         let (name, content) = (service_name(image.base_name()), Content::Image(text.to_owned()));
         Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None, crons: Vec::new() })
     }
 
     /// The Linux image in an OCI or Docker archive, which stays open. `name` must be valid for a Service. Blocks.
-    pub fn of_archive(path: &Path, name: &str) -> anyhow::Result<Self> {
+    pub(crate) fn of_archive(path: &Path, name: &str) -> anyhow::Result<Self> {
         let archive = File::open(path).map_err(anyhow::Error::from).and_then(SplitArchive::of_file);
         let archive = archive.with_context(|| format!("cannot use the image of {name}"))?;
         let (name, content) = (name.to_owned(), Content::Linux(Arc::new(archive)));
@@ -127,10 +126,10 @@ impl Program {
         self.name.clone()
     }
 
-    /// Reads an image from the cluster's store, or from its registry.
-    pub async fn data_use(&self, cluster: Option<&Cluster>) -> DataUse {
+    /// `read_image` is called for a program that is only the name of an image.
+    pub async fn data_use(&self, read_image: impl AsyncFnOnce(&str) -> DataUse) -> DataUse {
         match &self.content {
-            Content::Image(name) => DataUse::of_image(cluster, name).await,
+            Content::Image(name) => read_image(name.as_str()).await,
             Content::Linux(archive) => DataUse::of_archive(&archive.image),
             Content::Local { is_spin, .. } => DataUse::Wasm {
                 sqlite: self.uses_sqlite,
@@ -157,26 +156,8 @@ impl Program {
         }
     }
 
-    /// Makes the program available to the namespace's pods, and returns [`Program::reference`]. Unless an object of the
-    /// namespace names the image soon, the cluster removes it again.
-    pub async fn upload(&self, cluster: &Cluster, namespace: &str) -> anyhow::Result<String> {
-        let reference = self.reference(namespace);
-        let upload = Upload { cluster, namespace, reference: &reference, name: &self.name };
-        let stored = match &self.content {
-            Content::Image(name) => return Ok(name.clone()),
-            Content::Local { bytes, is_archive: false, .. } => upload.whole(None, bytes).await,
-            // Nodes of earlier releases run Spin applications, but cannot fetch layers.
-            Content::Local { digest, bytes, is_spin: true, .. } => {
-                upload.whole(Some(digest.as_str()), bytes).await
-            }
-            Content::Local { bytes, .. } => upload.by_layers(&SplitArchive::of_bytes(bytes)?).await,
-            Content::Linux(archive) => upload.by_layers(archive).await,
-        };
-        let stored = stored.with_context(|| format!("cannot upload {}", self.name))?;
-        if let Some(warning) = stored.warning {
-            eprintln!("naru: {}: {warning}", self.name);
-        }
-        Ok(reference)
+    pub fn content(&self) -> &Content {
+        &self.content
     }
 }
 
@@ -192,9 +173,9 @@ fn read(path: &Path, limit: u64) -> anyhow::Result<Vec<u8>> {
     read.with_context(|| format!("cannot read {}", path.display()))?;
     ensure!(
         bytes.len() as u64 <= limit,
-        "with {}, the program is larger than {}: keep large files in a volume",
+        "with {}, the program is larger than {} MiB: keep large files in a volume",
         path.display(),
-        human_size(MAX_BYTES)
+        MAX_BYTES >> 20
     );
     Ok(bytes)
 }

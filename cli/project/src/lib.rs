@@ -1,0 +1,28 @@
+//! Turns what a user names, such as a directory of source code, into an image and an application's spec.
+//!
+//! 1. [`Source::open`] detects the [`Project`], and reads its `naru.toml`.
+//! 2. [`Source::load`] builds it, and packs the result as a [`Program`].
+//! 3. [`Needs::derive`] makes the spec from the program, the user's [`Inputs`] and the application as it is now.
+//!
+//! **Boundary:** this crate contacts no cluster; the binary uploads the image and writes the spec. Only the progress and the
+//! warnings of a build are printed here, to stderr.
+//!
+//! Functions that run tools return boxed futures, because an `async fn` is compiled in the crate that awaits it.
+
+mod checks; // Validates the values of settings.
+pub mod dotenv;
+mod flags; // The flags that override `naru.toml`.
+mod gitignore;
+mod needs; // From a project and flags to an application's spec.
+mod program; // What `run`, `dev` and `deploy` start.
+mod project; // Builds source code.
+mod template; // The projects of `naru new`.
+mod user_cache;
+mod watch; // Notices changed files, for `naru dev`.
+
+pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
+pub use needs::{Existing, Inputs, Needs, Source, Target};
+pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
+pub use project::{Project, default_application_name};
+pub use template::{Language, Template};
+pub use watch::{Sources, Watched};

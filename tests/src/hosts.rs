@@ -579,7 +579,7 @@ fn tail(file: &Path) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+mod system {
     use std::{
         net::{SocketAddr, TcpListener, TcpStream},
         time::Duration,

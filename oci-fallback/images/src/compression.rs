@@ -75,7 +75,7 @@ fn invalid(error: FrameDecoderError) -> io::Error {
 }
 
 #[cfg(test)]
-mod tests {
+mod system {
     use std::{
         io::Write,
         process::{Command, Stdio},

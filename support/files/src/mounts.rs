@@ -94,17 +94,21 @@ mod tests {
         assert_eq!(unescaped(b"/plain"), Path::new("/plain"));
     }
 
-    #[test]
-    fn a_directory_with_a_mounted_file_system_can_be_removed() {
-        naru_test_needs::root();
-        let dir = tempfile::tempdir().unwrap();
-        let inner = dir.path().join("pod/volume one");
-        fs::create_dir_all(&inner).unwrap();
-        mount_memory(&inner, Some(1 << 20)).unwrap();
-        mount_memory(&inner, Some(1 << 20)).unwrap();
-        fs::write(inner.join("small"), "x").unwrap();
-        assert!(fs::write(inner.join("large"), vec![1; 2 << 20]).is_err(), "it has a limit");
-        crate::guest_files::remove(&dir.path().join("pod")).unwrap();
-        assert!(!mount_points().unwrap().iter().any(|point| point.starts_with(dir.path())));
+    mod system {
+        use super::*;
+
+        #[test]
+        fn a_directory_with_a_mounted_file_system_can_be_removed() {
+            naru_test_needs::root();
+            let dir = tempfile::tempdir().unwrap();
+            let inner = dir.path().join("pod/volume one");
+            fs::create_dir_all(&inner).unwrap();
+            mount_memory(&inner, Some(1 << 20)).unwrap();
+            mount_memory(&inner, Some(1 << 20)).unwrap();
+            fs::write(inner.join("small"), "x").unwrap();
+            assert!(fs::write(inner.join("large"), vec![1; 2 << 20]).is_err(), "it has a limit");
+            crate::guest_files::remove(&dir.path().join("pod")).unwrap();
+            assert!(!mount_points().unwrap().iter().any(|point| point.starts_with(dir.path())));
+        }
     }
 }

@@ -71,7 +71,7 @@ fn give(file: &File, metadata: &fs::Metadata, group: u32) -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
+mod system {
     use super::*;
 
     #[test]

@@ -121,26 +121,6 @@ async fn limits_change_while_a_container_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_responds_on_its_ports_until_it_is_stopped() {
-    naru_test_needs::privileged_ports();
-    let node = Node::start().await;
-    node.import("web", &guests::responding_with(204)).await;
-    let sandbox = node.run_sandbox("web").await;
-    let ports = r#"[{"name":"http","containerPort":80,"protocol":"TCP"},{"containerPort":9000}]"#;
-    let edit = |config: &mut cri::ContainerConfig| {
-        config.annotations.insert("io.kubernetes.container.ports".to_owned(), ports.to_owned());
-    };
-    let container = node.create_with(&sandbox, "main", "web", edit).await.unwrap();
-    node.start_container(&container).await.unwrap();
-    let address = node.address(&sandbox).await;
-    assert_eq!(get(&format!("{address}:80")).await.unwrap(), 204);
-    assert_eq!(get(&format!("{address}:9000")).await.unwrap(), 204);
-    node.stop_container(&container, 5).await;
-    assert!(get(&format!("{address}:80")).await.is_err());
-    assert_eq!(node.status(&container).await.exit_code, 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn containers_of_a_pod_share_its_address_and_a_taken_port_is_reported() {
     let node = Node::start().await;
     node.import("web", &guests::responding_with(200)).await;
@@ -618,4 +598,28 @@ async fn a_second_runtime_on_the_same_files_is_refused() {
     let error = super::serve(settings, Box::pin(std::future::pending())).await.unwrap_err();
     assert!(error.to_string().starts_with("another runtime serves"), "{error}");
     node.run_sandbox("one").await;
+}
+
+mod system {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_service_responds_on_its_ports_until_it_is_stopped() {
+        naru_test_needs::privileged_ports();
+        let node = Node::start().await;
+        node.import("web", &guests::responding_with(204)).await;
+        let sandbox = node.run_sandbox("web").await;
+        let ports = r#"[{"name":"http","containerPort":80,"protocol":"TCP"},{"containerPort":9000}]"#;
+        let edit = |config: &mut cri::ContainerConfig| {
+            config.annotations.insert("io.kubernetes.container.ports".to_owned(), ports.to_owned());
+        };
+        let container = node.create_with(&sandbox, "main", "web", edit).await.unwrap();
+        node.start_container(&container).await.unwrap();
+        let address = node.address(&sandbox).await;
+        assert_eq!(get(&format!("{address}:80")).await.unwrap(), 204);
+        assert_eq!(get(&format!("{address}:9000")).await.unwrap(), 204);
+        node.stop_container(&container, 5).await;
+        assert!(get(&format!("{address}:80")).await.is_err());
+        assert_eq!(node.status(&container).await.exit_code, 0);
+    }
 }

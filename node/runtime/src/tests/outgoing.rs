@@ -116,78 +116,82 @@ async fn send_request(client: &Outgoing, uri: &str, content_type: &str) -> Resul
     Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn grpc_goes_out_as_http_2() {
-    naru_test_needs::privileged_ports();
-    let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
-    let runtime = runtime(&dir, &cidr).await;
-    let pods = &runtime.pods;
-    let pod = run(&runtime, "one", "one").await;
-    let address = service_address(&cidr);
-    know(pods, ("shop", "back"), &address, plain_server().await, Vec::new()).await;
-    for _ in 0..2 {
-        let response = send_request(&pod, "http://back:443/", "application/grpc").await.unwrap();
-        assert_eq!(response, "HTTP/2.0 back:443");
-        let response = send_request(&pod, "http://back:443/", "application/json").await.unwrap();
-        assert_eq!(response, "HTTP/1.1 back:443");
-    }
-    pods.shut_down(std::time::Duration::ZERO, false).await;
-}
+mod system {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_early_response_reaches_a_guest_that_is_still_sending() {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    naru_test_needs::privileged_ports();
-    let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
-    let runtime = runtime(&dir, &cidr).await;
-    let pod = run(&runtime, "one", "one").await;
-    let (listener, endpoint) = listen().await;
-    know(&runtime.pods, ("shop", "back"), &service_address(&cidr), endpoint, Vec::new()).await;
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            stream.read_exact(&mut [0; 4096]).await.unwrap();
-            stream
-                .write_all(b"HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
-                .await
-                .unwrap();
+    #[tokio::test(flavor = "multi_thread")]
+    async fn grpc_goes_out_as_http_2() {
+        naru_test_needs::privileged_ports();
+        let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
+        let runtime = runtime(&dir, &cidr).await;
+        let pods = &runtime.pods;
+        let pod = run(&runtime, "one", "one").await;
+        let address = service_address(&cidr);
+        know(pods, ("shop", "back"), &address, plain_server().await, Vec::new()).await;
+        for _ in 0..2 {
+            let response = send_request(&pod, "http://back:443/", "application/grpc").await.unwrap();
+            assert_eq!(response, "HTTP/2.0 back:443");
+            let response = send_request(&pod, "http://back:443/", "application/json").await.unwrap();
+            assert_eq!(response, "HTTP/1.1 back:443");
         }
-    });
-    let upload = bytes::Bytes::from(vec![0; 16 << 20]);
-    for _ in 0..50 {
-        let body = Full::new(upload.clone()).map_err(|never| match never {}).boxed_unsync();
-        let response = pod.send(Request::post("http://back:443/").body(body).unwrap()).await.unwrap();
-        assert_eq!(response.status(), 413);
+        pods.shut_down(std::time::Duration::ZERO, false).await;
     }
-    runtime.pods.shut_down(std::time::Duration::ZERO, false).await;
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_s_ca_is_trusted_for_its_api_and_for_nothing_else() {
-    naru_test_needs::privileged_ports();
-    let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
-    let runtime = runtime(&dir, &cidr).await;
-    let pods = &runtime.pods;
-    let pod = run(&runtime, "one", "one").await;
-    let address = service_address(&cidr);
-    let names = ["kubernetes.default.svc", "back.shop.svc", address.as_str()];
-    let (endpoint, certificate) = tls_server(&names).await;
-
-    know(pods, ("default", "kubernetes"), &address, endpoint, certificate.clone()).await;
-    for host in ["kubernetes.default.svc", &address] {
-        let response = send_request(&pod, &format!("https://{host}/"), "application/json").await.unwrap();
-        assert_eq!(response, format!("HTTP/2.0 {host}"));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_early_response_reaches_a_guest_that_is_still_sending() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        naru_test_needs::privileged_ports();
+        let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
+        let runtime = runtime(&dir, &cidr).await;
+        let pod = run(&runtime, "one", "one").await;
+        let (listener, endpoint) = listen().await;
+        know(&runtime.pods, ("shop", "back"), &service_address(&cidr), endpoint, Vec::new()).await;
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                stream.read_exact(&mut [0; 4096]).await.unwrap();
+                stream
+                    .write_all(b"HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+                    .await
+                    .unwrap();
+            }
+        });
+        let upload = bytes::Bytes::from(vec![0; 16 << 20]);
+        for _ in 0..50 {
+            let body = Full::new(upload.clone()).map_err(|never| match never {}).boxed_unsync();
+            let response = pod.send(Request::post("http://back:443/").body(body).unwrap()).await.unwrap();
+            assert_eq!(response.status(), 413);
+        }
+        runtime.pods.shut_down(std::time::Duration::ZERO, false).await;
     }
-    // A name that the certificate is not for.
-    let error = send_request(&pod, "https://kubernetes.default/", "").await.unwrap_err();
-    assert!(matches!(error, NetworkError::Certificate(_)), "{error}");
 
-    know(pods, ("shop", "back"), &address, endpoint, certificate).await;
-    let error = send_request(&pod, "https://back.shop.svc/", "").await.unwrap_err();
-    assert!(matches!(error, NetworkError::Certificate(_)), "{error}");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_cluster_s_ca_is_trusted_for_its_api_and_for_nothing_else() {
+        naru_test_needs::privileged_ports();
+        let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
+        let runtime = runtime(&dir, &cidr).await;
+        let pods = &runtime.pods;
+        let pod = run(&runtime, "one", "one").await;
+        let address = service_address(&cidr);
+        let names = ["kubernetes.default.svc", "back.shop.svc", address.as_str()];
+        let (endpoint, certificate) = tls_server(&names).await;
 
-    // A server without TLS.
-    know(pods, ("shop", "back"), &address, plain_server().await, Vec::new()).await;
-    let error = send_request(&pod, "https://back.shop.svc/", "").await.unwrap_err();
-    assert!(matches!(error, NetworkError::Tls(_)), "{error}");
-    pods.shut_down(std::time::Duration::ZERO, false).await;
+        know(pods, ("default", "kubernetes"), &address, endpoint, certificate.clone()).await;
+        for host in ["kubernetes.default.svc", &address] {
+            let response = send_request(&pod, &format!("https://{host}/"), "application/json").await.unwrap();
+            assert_eq!(response, format!("HTTP/2.0 {host}"));
+        }
+        // A name that the certificate is not for.
+        let error = send_request(&pod, "https://kubernetes.default/", "").await.unwrap_err();
+        assert!(matches!(error, NetworkError::Certificate(_)), "{error}");
+
+        know(pods, ("shop", "back"), &address, endpoint, certificate).await;
+        let error = send_request(&pod, "https://back.shop.svc/", "").await.unwrap_err();
+        assert!(matches!(error, NetworkError::Certificate(_)), "{error}");
+
+        // A server without TLS.
+        know(pods, ("shop", "back"), &address, plain_server().await, Vec::new()).await;
+        let error = send_request(&pod, "https://back.shop.svc/", "").await.unwrap_err();
+        assert!(matches!(error, NetworkError::Tls(_)), "{error}");
+        pods.shut_down(std::time::Duration::ZERO, false).await;
+    }
 }

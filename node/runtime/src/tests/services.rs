@@ -59,41 +59,6 @@ fn updates(address: &str, endpoints: &[String]) -> Vec<UpdateRequest> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_spreads_requests_over_wasm_containers_also_after_the_agent_is_gone() {
-    naru_test_needs::privileged_ports();
-    let node = Node::start().await;
-    node.import("one", &guests::responding_with(201)).await;
-    node.import("two", &guests::responding_with(202)).await;
-    let (one, first) = node.run("one", "one").await;
-    let (two, _) = node.run("two", "two").await;
-    let endpoints = [node.address(&one).await, node.address(&two).await];
-    let service = service_address(&node.cidr);
-    let (sender, receiver) = tokio::sync::mpsc::channel(8);
-    let mut responses =
-        node.data_plane.clone().update(ReceiverStream::new(receiver)).await.unwrap().into_inner();
-    for update in updates(&service, &endpoints) {
-        sender.send(update).await.unwrap();
-    }
-    let response = responses.message().await.unwrap().unwrap();
-    assert_eq!((response.synced, response.errors), (1, Vec::new()));
-    drop((sender, responses));
-
-    let address = format!("{service}:80");
-    let mut seen = Vec::new();
-    for _ in 0..4 {
-        seen.push(get(&address).await.unwrap());
-    }
-    seen.sort_unstable();
-    assert_eq!(seen, [201, 201, 202, 202]);
-    // A container that exited is skipped before its endpoint is removed.
-    node.stop_container(&first, 5).await;
-    for _ in 0..4 {
-        assert_eq!(get(&address).await.unwrap(), 202);
-    }
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_pod_counts_all_of_its_requests_if_it_has_http_services_alone() {
     let node = Node::start().await;
     node.import("http", &guests::responding_with(200)).await;
@@ -162,50 +127,90 @@ async fn send(client: &Outgoing, uri: &str) -> Result<u16, NetworkError> {
     Ok(response.status().as_u16())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_guest_s_request_finds_services_by_name_here_and_elsewhere() {
-    naru_test_needs::privileged_ports();
-    let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
-    let runtime = runtime(&dir, &cidr).await;
-    let pods = &runtime.pods;
-    let (one, two) = (run(&runtime, "one", "one").await, run(&runtime, "two", "two").await);
-    let service = service_address(&cidr);
-    let (sender, mut responses) = tokio::sync::mpsc::channel(8);
-    let endpoints = [one.pod.address.to_string()];
-    let stream = futures::stream::iter(updates(&service, &endpoints).into_iter().map(Ok));
-    pods.network.follow(stream, sender).await;
-    assert!(responses.recv().await.unwrap().unwrap().errors.is_empty());
+mod system {
+    use super::*;
 
-    // One endpoint, on this node: without TCP, under each of its names.
-    for uri in ["http://back/", "http://back.shop:80/x", "http://back.shop.svc.cluster.local/"] {
-        assert_eq!(send(&two, uri).await.unwrap(), 201, "{uri}");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_service_spreads_requests_over_wasm_containers_also_after_the_agent_is_gone() {
+        naru_test_needs::privileged_ports();
+        let node = Node::start().await;
+        node.import("one", &guests::responding_with(201)).await;
+        node.import("two", &guests::responding_with(202)).await;
+        let (one, first) = node.run("one", "one").await;
+        let (two, _) = node.run("two", "two").await;
+        let endpoints = [node.address(&one).await, node.address(&two).await];
+        let service = service_address(&node.cidr);
+        let (sender, receiver) = tokio::sync::mpsc::channel(8);
+        let mut responses =
+            node.data_plane.clone().update(ReceiverStream::new(receiver)).await.unwrap().into_inner();
+        for update in updates(&service, &endpoints) {
+            sender.send(update).await.unwrap();
+        }
+        let response = responses.message().await.unwrap().unwrap();
+        assert_eq!((response.synced, response.errors), (1, Vec::new()));
+        drop((sender, responses));
+
+        let address = format!("{service}:80");
+        let mut seen = Vec::new();
+        for _ in 0..4 {
+            seen.push(get(&address).await.unwrap());
+        }
+        seen.sort_unstable();
+        assert_eq!(seen, [201, 201, 202, 202]);
+        // A container that exited is skipped before its endpoint is removed.
+        node.stop_container(&first, 5).await;
+        for _ in 0..4 {
+            assert_eq!(get(&address).await.unwrap(), 202);
+        }
+        node.stop().await;
     }
-    assert_eq!(send(&two, &format!("http://{service}/")).await.unwrap(), 201);
-    assert_eq!(send(&two, "http://localhost:8080/").await.unwrap(), 202);
-    assert_eq!(resolve(&two.pod, "back").await.unwrap(), [service.parse::<IpAddr>().unwrap()]);
-    // As if it ran on another node: over TCP.
-    runtime.wasm.local_containers.remove(format!("{}:8080", one.pod.address).parse().unwrap());
-    assert_eq!(send(&two, "http://back/").await.unwrap(), 201);
-    // All of these count for the Service, except the one to localhost.
-    let counts = pods.network.traffic_of_services()[0].counts;
-    assert_eq!((counts.requests, counts.errors), (5, 0));
 
-    // An endpoint that refuses connections is skipped, even before it is removed.
-    let gone = service_address(&range());
-    let stream = futures::stream::iter(updates(&service, &[endpoints[0].clone(), gone]).into_iter().map(Ok));
-    let (sender, _responses) = tokio::sync::mpsc::channel(8);
-    pods.network.follow(stream, sender).await;
-    for _ in 0..4 {
-        let body = Full::new("order".into()).map_err(|never| match never {}).boxed_unsync();
-        let response = two.send(Request::post("http://back/").body(body).unwrap()).await.unwrap();
-        assert_eq!(response.status(), 201);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_guest_s_request_finds_services_by_name_here_and_elsewhere() {
+        naru_test_needs::privileged_ports();
+        let (cidr, dir) = (range(), tempfile::tempdir().unwrap());
+        let runtime = runtime(&dir, &cidr).await;
+        let pods = &runtime.pods;
+        let (one, two) = (run(&runtime, "one", "one").await, run(&runtime, "two", "two").await);
+        let service = service_address(&cidr);
+        let (sender, mut responses) = tokio::sync::mpsc::channel(8);
+        let endpoints = [one.pod.address.to_string()];
+        let stream = futures::stream::iter(updates(&service, &endpoints).into_iter().map(Ok));
+        pods.network.follow(stream, sender).await;
+        assert!(responses.recv().await.unwrap().unwrap().errors.is_empty());
+
+        // One endpoint, on this node: without TCP, under each of its names.
+        for uri in ["http://back/", "http://back.shop:80/x", "http://back.shop.svc.cluster.local/"] {
+            assert_eq!(send(&two, uri).await.unwrap(), 201, "{uri}");
+        }
+        assert_eq!(send(&two, &format!("http://{service}/")).await.unwrap(), 201);
+        assert_eq!(send(&two, "http://localhost:8080/").await.unwrap(), 202);
+        assert_eq!(resolve(&two.pod, "back").await.unwrap(), [service.parse::<IpAddr>().unwrap()]);
+        // As if it ran on another node: over TCP.
+        runtime.wasm.local_containers.remove(format!("{}:8080", one.pod.address).parse().unwrap());
+        assert_eq!(send(&two, "http://back/").await.unwrap(), 201);
+        // All of these count for the Service, except the one to localhost.
+        let counts = pods.network.traffic_of_services()[0].counts;
+        assert_eq!((counts.requests, counts.errors), (5, 0));
+
+        // An endpoint that refuses connections is skipped, even before it is removed.
+        let gone = service_address(&range());
+        let stream =
+            futures::stream::iter(updates(&service, &[endpoints[0].clone(), gone]).into_iter().map(Ok));
+        let (sender, _responses) = tokio::sync::mpsc::channel(8);
+        pods.network.follow(stream, sender).await;
+        for _ in 0..4 {
+            let body = Full::new("order".into()).map_err(|never| match never {}).boxed_unsync();
+            let response = two.send(Request::post("http://back/").body(body).unwrap()).await.unwrap();
+            assert_eq!(response.status(), 201);
+        }
+
+        let error = send(&two, "http://nothing.shop.svc.cluster.local/").await.unwrap_err();
+        assert!(matches!(error, NetworkError::NoSuchName(_)), "{error}");
+        // The host's own services are not for pods.
+        let host = tokio::net::TcpListener::bind("127.0.0.2:0").await.unwrap().local_addr().unwrap();
+        let error = send(&two, &format!("http://{host}/")).await.unwrap_err();
+        assert!(matches!(error, NetworkError::Denied(_)), "{error}");
+        pods.shut_down(std::time::Duration::ZERO, false).await;
     }
-
-    let error = send(&two, "http://nothing.shop.svc.cluster.local/").await.unwrap_err();
-    assert!(matches!(error, NetworkError::NoSuchName(_)), "{error}");
-    // The host's own services are not for pods.
-    let host = tokio::net::TcpListener::bind("127.0.0.2:0").await.unwrap().local_addr().unwrap();
-    let error = send(&two, &format!("http://{host}/")).await.unwrap_err();
-    assert!(matches!(error, NetworkError::Denied(_)), "{error}");
-    pods.shut_down(std::time::Duration::ZERO, false).await;
 }

@@ -103,9 +103,6 @@ fn interpret(status: StatusCode, body: &[u8]) -> Result<Response, Error> {
     let message = failure["message"].as_str().map_or_else(|| status.to_string(), str::to_owned);
     Err(match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Error::Unauthorized(message),
-        StatusCode::NOT_FOUND => {
-            Error::NotFound("the data store's API, which earlier releases lack, was".into())
-        }
         StatusCode::TOO_MANY_REQUESTS => Error::Unavailable(message),
         status if status.is_client_error() => Error::Invalid(message),
         _ => Error::OutcomeUnknown,

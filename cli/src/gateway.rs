@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use http::Request;
 use naru_routing::{
-    GATEWAY_GROUP, Gateway, ObjectKey,
-    default_gateway::{self, NAME, NAMESPACE},
+    GATEWAY_GROUP, ObjectKey,
     route_check::{self, RouteState},
 };
 use tokio::time::Instant;
@@ -39,8 +38,7 @@ pub async fn confirm_route(client: &kube::Client, namespace: &str, route: &str) 
                 continue;
             }
             Ok(RouteState::Pending(reason)) => (reason, false),
-            // A server of an earlier build has no such check.
-            Err(kube::Error::Api(status)) => (status.message.clone(), matches!(status.code, 403 | 404)),
+            Err(kube::Error::Api(status)) => (status.message.clone(), status.code == 403),
             Err(error) => (error.to_string(), false),
         };
         if is_final || Instant::now() >= deadline {
@@ -62,31 +60,4 @@ async fn route_state(client: &kube::Client, route: &ObjectKey) -> kube::Result<R
         read => _ = read?,
     }
     client.request(get(route_check::path(route))?).await
-}
-
-/// The HTTP listener of the default Gateway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DefaultGateway {
-    port: u16,
-}
-
-impl DefaultGateway {
-    /// `None` if the Gateway does not exist. It does not wait for a leader, and every authenticated user may call it.
-    pub async fn current(client: &kube::Client) -> anyhow::Result<Option<Self>> {
-        let path =
-            format!("/apis/{GATEWAY_GROUP}/v1/namespaces/{NAMESPACE}/gateways/{NAME}?resourceVersion=0");
-        let gateway: Gateway = match client.request(Request::get(path).body(Vec::new())?).await {
-            Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
-            gateway => gateway.context("cannot read the default Gateway")?,
-        };
-        Ok(default_gateway::port(&gateway).map(|port| Self { port }))
-    }
-
-    /// The URL of a route's hostname on this listener, such as `http://shop.localhost:8800`.
-    pub fn url(self, host: &str) -> String {
-        match self.port {
-            80 => format!("http://{host}"),
-            port => format!("http://{host}:{port}"),
-        }
-    }
 }

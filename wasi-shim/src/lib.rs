@@ -21,8 +21,6 @@
 //!
 //! Not here: pulling images, pods, restarts, probes, Service addresses.
 
-mod copy; // From a claim to the data store.
-
 use naru_wasm_capabilities::{Arguments, Config, Files, Logging, OpenTelemetry, OutgoingHttp, Sockets};
 pub use naru_wasm_databases::{MigrationError, read_migrations};
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
@@ -117,9 +115,6 @@ pub fn is_blobstore(import: &str) -> bool {
 
 /// Starts a container.
 pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Container, StartError> {
-    if let Some(owner) = spec.settings.copy_data_to.clone() {
-        return Ok(Container::start_task(engine, spec, |context| copy::copy_data(context, owner)));
-    }
     Container::start(engine, spec, |context, trigger| {
         Box::pin(naru_wasm_databases::subscribe(context, trigger.url.expose(), &trigger.channel))
     })

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use k8s_openapi::{
-    ByteString, NamespaceResourceScope, Resource as _,
+    ByteString, NamespaceResourceScope,
     api::{
         apps::v1::Deployment,
         core::v1::{PersistentVolumeClaim, Secret, Service},
@@ -19,11 +19,10 @@ use kube::{
     api::{DeleteParams, ListParams, PostParams, Preconditions},
 };
 use naru_application::{
-    Application, adopted_spec,
-    names::{ApplicationName, FILE_KEYS, Track},
+    Application,
+    names::{ApplicationName, FILE_KEYS},
 };
-use naru_model::{Object, owner::controller_of};
-use serde_json::json;
+use naru_model::Object;
 
 use super::{
     retry::{is_transient, retry, status_code},
@@ -38,7 +37,6 @@ use crate::{
 /// Attempts at an update. Controllers and other clients write the same objects.
 const UPDATE_ATTEMPTS: usize = 50;
 const NOT_FOUND: Option<u16> = Some(404);
-const FORBIDDEN: Option<u16> = Some(403);
 const CONFLICT: Option<u16> = Some(409);
 
 /// A kind of object that an application can have.
@@ -80,12 +78,12 @@ impl ApplicationApi {
         Api::namespaced(self.client.clone(), &self.application.namespace)
     }
 
-    /// The Application, or an unsaved one for the objects that `naru deploy` of an earlier release has made.
+    /// The Application, for a command that will change it.
     ///
     /// # Errors
     /// Also if there is no Application, and its name is that of another's Deployment, Service or route.
     pub async fn read(&self) -> anyhow::Result<Option<Application>> {
-        let ApplicationName { namespace, name } = &self.application;
+        let name = &self.application.name;
         if let Some(stored) = self.stored().await? {
             ensure!(
                 stored.metadata.deletion_timestamp.is_none(),
@@ -93,17 +91,12 @@ impl ApplicationApi {
             );
             return Ok(Some(stored));
         }
-        let (stable, route, _) = tokio::try_join!(
+        tokio::try_join!(
             self.get::<Deployment>(name),
             self.get::<HttpRoute>(name),
             self.get::<Service>(name)
         )?;
-        let Some(stable) = stable.filter(is_unadopted) else { return Ok(None) };
-        let canary_name = self.application.name_of(Track::Canary);
-        let canary = self.list::<Deployment>().await?.into_iter().find(|other| other.name() == canary_name);
-        let (route, claim) = (route.map(|route| json!(route)), self.claim().await?);
-        let spec = adopted_spec(&stable, canary.as_ref(), route.as_ref(), claim.as_ref());
-        Ok(Some(Application::new(namespace, name, spec)))
+        Ok(None)
     }
 
     /// Like [`Self::read`], for an application that must exist.
@@ -114,15 +107,11 @@ impl ApplicationApi {
     /// The Application as the API has it.
     pub async fn stored(&self) -> anyhow::Result<Option<Application>> {
         let (api, name) = (self.namespaced::<Application>(), &self.application.name);
-        let error = match retry(|| api.get(name)).await {
-            Ok(stored) => return Ok(Some(stored)),
-            Err(error) => error,
-        };
-        check_kind_is_served(&self.client, &error).await?;
-        if status_code(&error) == NOT_FOUND {
-            return Ok(None);
+        match retry(|| api.get(name)).await {
+            Ok(stored) => Ok(Some(stored)),
+            Err(error) if status_code(&error) == NOT_FOUND => Ok(None),
+            Err(error) => Err(error.context(format!("cannot read the application {name}"))),
         }
-        Err(error.context(format!("cannot read the application {name}")))
     }
 
     /// Creates or updates the Application, unless its spec has changed since `wanted` was [read](Self::read).
@@ -255,25 +244,6 @@ impl ApplicationApi {
     }
 }
 
-/// Whether the Deployment is of an application of an earlier release. A deleted Application's have an owner.
-pub fn is_unadopted(deployment: &Deployment) -> bool {
-    controller_of(&deployment.metadata).is_none() && deployment.metadata.deletion_timestamp.is_none()
-}
-
-/// Fails if a request for Applications got `error` because the server is of an earlier release.
-pub async fn check_kind_is_served(client: &Client, error: &anyhow::Error) -> anyhow::Result<()> {
-    // The roles of such a server lack the kind, too.
-    if [NOT_FOUND, FORBIDDEN].contains(&status_code(error))
-        && let Err(error) = retry(|| client.list_api_group_resources(Application::API_VERSION)).await
-        && status_code(&error) == NOT_FOUND
-    {
-        bail!(
-            "the cluster's server is older than this command, and has no Applications: upgrade all servers first"
-        );
-    }
-    Ok(())
-}
-
 /// Whether `url` has a name under `.localhost`, which only the cluster's own hosts can use, and `server` is elsewhere.
 pub async fn is_out_of_reach(url: &str, server: &http::Uri) -> bool {
     let is_local = |url: http::Uri| url.host().is_some_and(naru_routing::entrance::is_local);
@@ -309,6 +279,8 @@ fn rebased(wanted: &Application, current: Application) -> Option<Application> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn application(generation: i64, revision: &str, image: &str) -> Application {

@@ -22,12 +22,9 @@ pub struct ReplicatedData {
 }
 
 impl ReplicatedData {
-    /// Empty if the server is older than the data store.
     pub async fn read(client: &kube::Client, name: &ApplicationName) -> anyhow::Result<Self> {
-        let mut data = match Self::list(&ApiService::new(client.clone(), &name.namespace), &name.name).await {
-            Err(Error::NotFound(_)) => return Ok(Self::default()),
-            listed => listed.with_context(|| format!("cannot list the data of {}", name.name))?,
-        };
+        let listed = Self::list(&ApiService::new(client.clone(), &name.namespace), &name.name).await;
+        let mut data = listed.with_context(|| format!("cannot list the data of {}", name.name))?;
         let queues = Api::<Queue>::namespaced(client.clone(), &name.namespace);
         for queue in std::mem::take(&mut data.queues) {
             // Anybody may give a Queue such a name.

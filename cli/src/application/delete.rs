@@ -9,10 +9,10 @@ use k8s_openapi::api::{
     batch::v1::{CronJob, Job},
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service},
 };
-use kube::api::{ListParams, Patch, PatchParams};
-use naru_application::{Application, VersionState, claim, data_move, names::ApplicationName, queue::Queue};
+use kube::api::ListParams;
+use naru_application::{Application, VersionState, names::ApplicationName, queue::Queue};
 use naru_model::{Object as _, pod::is_unreachable};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
@@ -40,10 +40,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     }
     let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
     let (name, record) = (&api.application.name, data_record(&api.application));
-    let application = match api.stored().await? {
-        None if exists::<Deployment>(&api).await? => api.read().await?,
-        stored => stored,
-    };
+    let application = api.stored().await?;
     let has_record = api.list::<ConfigMap>().await?.iter().any(|map| map.name() == record.name());
     let claim = api.claim().await?;
     let has_claim = claim.is_some();
@@ -70,20 +67,13 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
             output::sentence(&error)
         );
     }
-    match &application {
-        Some(stored) if stored.metadata.uid.is_some() => api.delete(stored).await?,
-        Some(unadopted) if has_claim && !args.data => record_paths(&api, unadopted).await?,
-        _ => {}
+    if let Some(application) = &application {
+        api.delete(application).await?;
     }
-    // The objects of an earlier release have no owner, and neither have secrets that were set before a deployment.
+    // Objects may have no owner: orphaned ones, and secrets that were set before a deployment.
     api.delete_all(|_: &HttpRoute| true).await?;
-    // A schedule would go on adding messages. A server of an earlier build has no Queues.
-    if application
-        .as_ref()
-        .is_some_and(|stored| !stored.spec.queues.is_empty() || !stored.spec.schedules.is_empty())
-    {
-        api.delete_all(|_: &Queue| true).await?;
-    }
+    // A schedule would go on adding messages.
+    api.delete_all(|_: &Queue| true).await?;
     api.delete_all(|_: &Service| true).await?;
     api.delete_all(|_: &Deployment| true).await?;
     api.delete_all(|_: &Secret| true).await?;
@@ -221,18 +211,6 @@ fn describe_stores(count: usize) -> Option<String> {
     (count > 0).then(|| if count == 1 { "key-value store" } else { "key-value stores" }.into())
 }
 
-/// Records on the claim which data it keeps, for a later deployment. For an Application, its controller does that.
-async fn record_paths(api: &ApplicationApi, application: &Application) -> anyhow::Result<()> {
-    let claim =
-        application.spec.storage.as_ref().and_then(|storage| claim::manifest(&api.application, storage));
-    let Some(annotations) = claim.and_then(|claim| claim.metadata.annotations) else { return Ok(()) };
-    let (claims, name) = (api.namespaced::<PersistentVolumeClaim>(), api.application.data_name());
-    let (params, patch) =
-        (PatchParams::default(), Patch::Merge(json!({ "metadata": { "annotations": annotations } })));
-    let patched = retry(|| claims.patch(&name, &params, &patch)).await;
-    patched.map(drop).with_context(|| format!("cannot update the claim {name}"))
-}
-
 fn has_started(application: &Application) -> bool {
     let mut history = application.status.iter().flat_map(|status| &status.history);
     history.any(|record| matches!(record.state, VersionState::Good | VersionState::Failed))
@@ -248,9 +226,9 @@ fn data_record(application: &ApplicationName) -> ConfigMap {
     }
 }
 
-/// For a message, such as `SQLite databases and blobs (claim web-data)`.
+/// For a message, such as `files in /data (claim web-data)`.
 fn describe_claim(claim: &PersistentVolumeClaim, application: Option<&Application>) -> String {
-    let storage = application.and_then(|application| data_move::current_storage(application, Some(claim)));
+    let storage = application.and_then(|application| application.spec.storage.as_ref());
     storage.map_or_else(
         || format!("claim {}", claim.name()),
         |storage| format!("{} (claim {})", storage.describe(), claim.name()),

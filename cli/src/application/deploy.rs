@@ -12,7 +12,6 @@ use naru_application::{
     Application, Canary, Exposure, Version, VersionState,
     names::{ApplicationName, FILE_KEYS, RUNTIME_CONFIG_KEY},
 };
-use naru_data_client::{DataService as _, Error, Request};
 use naru_model::{
     Object as _,
     validation::{FieldErrors, summary},
@@ -28,7 +27,6 @@ use super::{
 use crate::{
     args::{DeployArgs, ManifestFormat},
     cluster::NotRunning,
-    data::ApiService,
     image, output, signals,
 };
 
@@ -88,7 +86,7 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
 
     let api = cluster.as_ref().map(|cluster| ApplicationApi::new(cluster, name.clone()));
     let existing = match &api {
-        Some(api) => read_existing(api, args).await?,
+        Some(api) => read_existing(api).await?,
         None => Existing::default(),
     };
     check_canary(&name, existing.application.as_ref(), args.canary.is_some())?;
@@ -99,7 +97,7 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         existing: Some(&existing),
     };
     let needs = Needs::derive(&inputs, &target)?;
-    let (notes, uses_data_store) = (needs.notes.clone(), needs.uses_data_store);
+    let notes = needs.notes.clone();
     let plan = Plan::new(&name, existing.application, needs, args, commit)?;
     for note in notes {
         eprintln!("naru: {}", output::printable(&note, &[]));
@@ -108,9 +106,6 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         return plan.print(args.output).map(|()| None);
     };
 
-    if uses_data_store {
-        check_data_store(&api).await?;
-    }
     plan.check_admission(&api).await?;
     image::upload_program(&program, &cluster, &namespace).await?;
     if let Some(migrations) = &plan.migrations {
@@ -135,17 +130,8 @@ fn open(args: &DeployArgs) -> anyhow::Result<Source> {
     Source::open(&args.source)
 }
 
-async fn read_existing(api: &ApplicationApi, args: &DeployArgs) -> anyhow::Result<Existing> {
-    let environment = &args.settings.program.environment;
-    let changes_variables =
-        !(args.settings.unset.is_empty() && environment.env.is_empty() && environment.env_file.is_empty());
-    let application = match api.read().await? {
-        // The secrets of an application of an earlier release are in its Secret only after its adoption.
-        Some(unsaved) if unsaved.metadata.uid.is_none() && changes_variables && !args.dry_run => {
-            Some(rollout::observed(api, unsaved).await?)
-        }
-        application => application,
-    };
+async fn read_existing(api: &ApplicationApi) -> anyhow::Result<Existing> {
+    let application = api.read().await?;
     let (claim, secret_names) = tokio::try_join!(api.claim(), api.secret_names())?;
     Ok(Existing { application, claim, secret_names })
 }
@@ -164,10 +150,8 @@ fn check_canary(
 ) -> anyhow::Result<()> {
     let status = current.and_then(|current| current.status.as_ref());
     if is_canary {
-        // An application of an earlier release is unsaved, and has a stable version.
-        let is_unsaved = current.is_some_and(|current| current.metadata.uid.is_none());
         ensure!(
-            is_unsaved || status.is_some_and(|status| status.version.is_some()),
+            status.is_some_and(|status| status.version.is_some()),
             "{} has no version that a canary could join: deploy it without --canary",
             name.name
         );
@@ -190,24 +174,6 @@ fn has_failed(application: &Application, version: &Version) -> bool {
     history
         .rfind(|record| record.version == *version)
         .is_some_and(|record| record.state == VersionState::Failed)
-}
-
-/// Whether `version` serves as an earlier build has started it. Outside a claim, its databases and blobs are temporary.
-fn lacks_data_store(application: &Application, version: &Version) -> bool {
-    let serving = application.status.as_ref().and_then(|status| status.record(status.version?));
-    serving.is_some_and(|record| record.version == *version && !record.data_store)
-}
-
-/// Fails if a server has no data store. It would run the program with temporary databases and blobs.
-async fn check_data_store(api: &ApplicationApi) -> anyhow::Result<()> {
-    let ApplicationName { namespace, name } = &api.application;
-    let listed =
-        ApiService::new(api.client.clone(), namespace).call(Request::ListDatabases(Some(name.clone()))).await;
-    ensure!(
-        !matches!(listed, Err(Error::NotFound(_))),
-        "{name} would lose its data, because a server's release has no data store: upgrade all servers and nodes first"
-    );
-    Ok(())
 }
 
 /// Creates the ConfigMap, unless an earlier deployment has.
@@ -233,7 +199,6 @@ impl Plan {
         args: &DeployArgs,
         commit: Option<String>,
     ) -> anyhow::Result<Self> {
-        let uses_data_store = needs.uses_data_store;
         let Needs { mut spec, mut secrets, removed_secrets, migrations, runtime_config, file_keys, .. } =
             needs;
         let mut application =
@@ -245,10 +210,7 @@ impl Plan {
             spec.version.commit = commit;
         }
         // A tag may mean another image now, and the cause of a failure may be gone.
-        if !spec.version.image.contains("@sha256:")
-            || has_failed(&application, &spec.version)
-            || (uses_data_store && lacks_data_store(&application, &spec.version))
-        {
+        if !spec.version.image.contains("@sha256:") || has_failed(&application, &spec.version) {
             spec.version.restarted_at = Some(Timestamp::now().to_string());
         }
         if spec.canary.is_some() {

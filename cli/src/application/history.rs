@@ -36,7 +36,7 @@ pub async fn history(args: HistoryArgs) -> anyhow::Result<()> {
         return output::say(serde_json::to_string_pretty(&rows)?);
     }
     if rows.is_empty() {
-        eprintln!("naru: {} has no history yet: it begins with the next `naru deploy`", api.application.name);
+        eprintln!("naru: {} has no history yet: see `naru status`", api.application.name);
         return Ok(());
     }
     let header = ["VERSION", "TIME", "AUTHOR", "COMMIT", "STATE", "CHANGES"];

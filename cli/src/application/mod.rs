@@ -14,7 +14,6 @@ mod deploy;
 mod diagnostics; // Warning events and the log of a failed version.
 mod history;
 mod logs;
-pub mod move_data;
 mod progress; // Interprets an Application's status. Pure.
 mod promote;
 mod retry; // Repeats requests after transient errors.

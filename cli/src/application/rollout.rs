@@ -148,12 +148,10 @@ pub async fn check(api: &ApplicationApi, live: &Application) -> anyhow::Result<(
     bail!("{}: {failure}", api.application.name)
 }
 
-/// The application with a history that includes its spec. One of an earlier release is adopted for that.
-pub async fn observed(api: &ApplicationApi, application: Application) -> anyhow::Result<Application> {
+/// The application with a history that includes its spec.
+pub async fn observed(api: &ApplicationApi, mut live: Application) -> anyhow::Result<Application> {
     let (name, started) = (&api.application.name, Instant::now());
-    let mut live =
-        if application.metadata.uid.is_some() { application } else { api.write(&application).await? };
-    // The history stays empty while an adoption copies the secrets.
+    // The history stays empty while another object has a name that the application needs.
     let has_history =
         |live: &Application| live.status.as_ref().is_some_and(|status| !status.history.is_empty());
     while !(progress::is_observed(&live) && has_history(&live)) {

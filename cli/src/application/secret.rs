@@ -45,9 +45,6 @@ async fn connect(target: &SecretTargetArgs) -> anyhow::Result<ApplicationApi> {
 async fn list(api: &ApplicationApi) -> anyhow::Result<()> {
     let (name, secrets) = (&api.application.name, api.secret_names().await?);
     match api.read().await? {
-        Some(application) if application.metadata.uid.is_none() => eprintln!(
-            "naru: {name} is of an earlier release: the secrets of its versions are listed after its next change"
-        ),
         None if secrets.is_empty() => return Err(super::api::not_found(&api.application)),
         _ if secrets.is_empty() => eprintln!("naru: {name} has no secrets"),
         _ => {}
@@ -62,15 +59,7 @@ async fn change(
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
     let (name, arguments) = (&api.application.name, api.application.arguments());
-    // The adoption of an application of an earlier release moves its secrets into the Secret.
-    let application = match api.read().await? {
-        Some(unsaved) if unsaved.metadata.uid.is_none() => {
-            // The adoption needs a value for each secret in which the versions differ.
-            api.change_secrets(set, &[]).await?;
-            Some(rollout::observed(api, unsaved).await?)
-        }
-        application => application,
-    };
+    let application = api.read().await?;
     let known = api.secret_names().await?;
     // A mistaken argument may be a value.
     if let Some(index) = remove.iter().position(|secret| !known.contains(secret)) {

@@ -25,11 +25,7 @@ pub enum DbCommand {
     /// Replace a database with a SQLite file. Its present content becomes a restore point.
     Import {
         /// The file. No program may be writing to it.
-        #[arg(required_unless_present = "from_claim")]
-        file: Option<PathBuf>,
-        /// Move all databases and blobs of the application from its claim to the data store.
-        #[arg(long, conflicts_with_all = ["file", "label"])]
-        from_claim: bool,
+        file: PathBuf,
         #[command(flatten)]
         database: DatabaseArgs,
     },

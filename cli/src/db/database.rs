@@ -9,7 +9,6 @@ use naru_data_client::{
     Error, UnixMillis,
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse, Head, PAGE_BYTES, RestorePoint, Version},
 };
-use naru_model::Object as _;
 
 use crate::{
     args::DatabaseArgs,
@@ -26,7 +25,6 @@ pub struct Database<'a> {
 }
 
 impl<'a> Database<'a> {
-    /// Fails for an application that has its databases on a claim.
     pub async fn connect(args: &'a DatabaseArgs) -> anyhow::Result<Self> {
         let name = DatabaseName { owner: args.target.application()?, label: args.label.clone() };
         Self::named(&args.target, name).await
@@ -42,17 +40,14 @@ impl<'a> Database<'a> {
         name.check()?;
         let cluster = target.connect().await?;
         let applications = Api::<Application>::namespaced(cluster.client.clone(), &cluster.namespace);
-        let application = match applications.get(&name.owner).await {
-            Ok(application) => Some(application),
-            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => None,
+        let is_deployed = match applications.get(&name.owner).await {
+            Ok(_) => true,
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => false,
             Err(error) => {
                 return Err(error).with_context(|| format!("cannot read the application {}", name.owner));
             }
         };
-        if let Some(notice) = application.as_ref().and_then(|application| claim_notice(application, target)) {
-            bail!(notice);
-        }
-        Ok(Self { cluster, name, is_deployed: application.is_some(), target })
+        Ok(Self { cluster, name, is_deployed, target })
     }
 
     pub async fn call(&self, operation: DatabaseOperation) -> Result<DatabaseResponse, Error> {
@@ -143,18 +138,6 @@ impl<'a> Database<'a> {
         let flags = application_flags(&self.name.owner, self.target);
         if self.name.label == "default" { flags } else { format!("{flags} --database {}", self.name.label) }
     }
-}
-
-/// The sentence for an application that has its databases on a claim.
-pub fn claim_notice(application: &Application, target: &DataTarget) -> Option<String> {
-    let (name, storage) = (application.name(), application.spec.storage.as_ref()?);
-    storage.sqlite.then(|| {
-        format!(
-            "{name} keeps its SQLite databases on a claim, which `naru db` cannot reach: move them to the data store with \
-             `naru db import --from-claim {}`",
-            application_flags(name, target)
-        )
-    })
 }
 
 /// A command that lacked the namespace or the kubeconfig could change another cluster's database.

@@ -2,8 +2,6 @@
 //!
 //! **Invariant:** this process never opens a database or a file with SQLite. A tenant can write any bytes to its database, and
 //! this process has the credentials of an administrator, so SQLite runs in a confined child.
-//!
-//! Not here: the move of a claim's data (`application::move_data`).
 
 mod child; // SQLite's process.
 mod confinement;
@@ -17,12 +15,9 @@ mod rows; // Prints the rows of queries.
 use std::io::{self, IsTerminal as _};
 
 use anyhow::{Context as _, bail, ensure};
-use kube::{Api, api::ListParams};
-use naru_application::Application;
 use naru_data_client::{Error, Request, Response, databases::DatabaseOperation};
-use naru_model::Object as _;
 
-use self::database::{Database, claim_notice, size, time};
+use self::database::{Database, size, time};
 use crate::{
     args::{DatabaseArgs, DbCommand},
     data::DataTarget,
@@ -36,12 +31,8 @@ pub async fn run(command: DbCommand) -> anyhow::Result<()> {
     match command {
         DbCommand::Ls { target } => list(&target).await,
         DbCommand::Sql { sql, database } => run_sql(&database, sql).await,
-        DbCommand::Import { from_claim: true, database, .. } => {
-            crate::application::move_data::run(&database.target).await
-        }
-        DbCommand::Import { file, database, .. } => {
-            files::import(&Database::connect(&database).await?, &file.context("name the file to import")?)
-                .await
+        DbCommand::Import { file, database } => {
+            files::import(&Database::connect(&database).await?, &file).await
         }
         DbCommand::Export { file, force, database } => {
             files::export(&Database::connect(&database).await?, &file, force).await
@@ -60,22 +51,9 @@ async fn list(target: &DataTarget) -> anyhow::Result<()> {
     let Response::Databases(databases) = listed.context("cannot list the databases")? else {
         bail!(Error::unexpected_response());
     };
-    // A user may have the right to list databases, but not applications.
-    let applications = Api::<Application>::namespaced(cluster.client.clone(), &cluster.namespace);
-    let applications =
-        applications.list(&ListParams::default()).await.map(|list| list.items).unwrap_or_default();
-    let chosen = applications
-        .iter()
-        .filter(|application| owner.as_deref().is_none_or(|owner| owner == application.name()));
-    let notices: Vec<_> = chosen.filter_map(|application| claim_notice(application, target)).collect();
-    for notice in &notices {
-        eprintln!("naru: {notice}");
-    }
     if databases.is_empty() {
-        if notices.is_empty() {
-            let subject = owner.unwrap_or_else(|| format!("the namespace {}", cluster.namespace));
-            eprintln!("naru: {subject} has no databases");
-        }
+        let subject = owner.unwrap_or_else(|| format!("the namespace {}", cluster.namespace));
+        eprintln!("naru: {subject} has no databases");
         return Ok(());
     }
     let rows = databases.into_iter().map(|database| {

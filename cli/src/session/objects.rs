@@ -10,7 +10,6 @@ use k8s_openapi::{
 use kube::{Resource as _, ResourceExt as _};
 use naru_application::{
     ApplicationSpec, DATA_STORE_ANNOTATIONS, ProgramKind, Storage, TemplateContext, Version, claim,
-    data_move,
     names::{ApplicationName, Track},
     pod_template,
     queue::Queue,
@@ -162,7 +161,7 @@ impl Objects {
 
     /// The template's annotations, with the session's own stores in place of all others.
     fn annotations(&self, mut all: BTreeMap<String, String>, version: &Version) -> BTreeMap<String, String> {
-        let replaced = [KEY_VALUE_STORE, data_move::COPY_DATA_TO, "deploy.naru.dev/"];
+        let replaced = [KEY_VALUE_STORE, "deploy.naru.dev/"];
         all.retain(|name, _| {
             !replaced.iter().chain(&DATA_STORE_ANNOTATIONS).any(|prefix| name.starts_with(prefix))
         });
@@ -334,7 +333,7 @@ mod tests {
     fn no_setting_gives_the_pod_live_stores_or_the_labels_of_a_service() {
         let annotations = json!({
             "wasm.naru.dev/key-value-store.main": "live", "wasm.naru.dev/sqlite.main": "live", "wasm.naru.dev/blobs": "live",
-            "wasm.naru.dev/copy-data-to": "live", "example.com/kept": "1",
+            "example.com/kept": "1",
         });
         let spec = json!({
             "program": "Stateless",

@@ -35,7 +35,7 @@ export function buildRows({ workloads, applications, cronJobs, seesPods }, telem
 
 const applicationName = ({ labels }) => (labels[MANAGED_BY] === 'naru-deploy' ? labels[INSTANCE] : undefined);
 
-/** Labels also identify the applications of earlier releases, and those of a user who may not list the kind. */
+/** Labels also identify the applications of a user who may not list the kind. */
 function applicationRows(applications, workloads) {
   const found = new Map(applications.map((application) => [keyOf(application.namespace, application.name), application]));
   const labelled = [...workloads.values()].filter(

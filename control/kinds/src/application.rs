@@ -116,17 +116,10 @@ impl Kind for Applications {
         new.spec != old.spec
     }
 
-    fn warnings(&self, application: &Application, old: Option<&Application>) -> Vec<String> {
+    fn warnings(&self, application: &Application, _old: Option<&Application>) -> Vec<String> {
         let template_warnings =
             template(application).map(|template| warnings::of_template(&template, &template_path()));
-        let mut all = template_warnings.unwrap_or_default();
-        if old.is_none() && application.spec.storage.as_ref().is_some_and(|storage| storage.has_stores()) {
-            all.push(
-                "spec.storage: with sqlite or blobs, the claim has the only copy, and replicated data of this name is not used"
-                    .into(),
-            );
-        }
-        all
+        template_warnings.unwrap_or_default()
     }
 
     fn add_schema(&self, generator: &mut schemars::SchemaGenerator) {
@@ -257,8 +250,7 @@ mod tests {
 
     #[test]
     fn the_scale_starts_from_the_current_number_and_obeys_the_spec() {
-        let (mut old, _) = create(&Applications, &web("storage: {sqlite: true}"));
-        assert!(Applications.warnings(&old, None)[0].contains("the claim has the only copy"));
+        let (mut old, _) = create(&Applications, &web("storage: {paths: [/db]}"));
         old.status.get_or_insert_default().replicas = 1;
         assert_eq!(Applications.scale(&old).unwrap().spec_replicas, 1);
         let mut new = old.clone();

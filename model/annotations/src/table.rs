@@ -103,9 +103,6 @@ pub const SETTINGS: &[Setting] = &[
         "The pod's [replicated blob store](wasm-storage.md). A mount at `/.naru/blobs` or a bucket takes precedence."),
     annotation("wasm.naru.dev/queues", POD, OWNER,
         "The owner of the queues that guests send to: `mail` then means the Queue `OWNER.mail`."),
-    annotation("wasm.naru.dev/copy-data-to", POD, OWNER,
-        "The container runs no guest. It copies its mounts `/.naru/sqlite` and `/.naru/blobs` to this owner's replicated databases \
-         and blobs, and exits. [`naru db import --from-claim`](deploying.md#move-from-a-claim) uses it."),
 
     annotation("autoscaling.naru.dev/idle-timeout", &[WORKLOAD], value::IDLE_TIME,
         "The workload has no pods after this time without requests, until a client connects to one of its Services: see \
@@ -159,11 +156,7 @@ pub const SETTINGS: &[Setting] = &[
     own("deploy.naru.dev/secrets", Field::Annotation, POD, "A salted hash of the application's secrets, so that new values make new pods."),
     own("deploy.naru.dev/template", Field::Annotation, DEPLOYMENT, "The generation in which an application's controller wrote the pod template, and its hash."),
     own("deploy.naru.dev/retired-at", Field::Annotation, DEPLOYMENT, "The time since which the route has left a canary out. The canary is deleted soon after."),
-    own("deploy.naru.dev/scale-to-zero", Field::Annotation, DEPLOYMENT, "From earlier builds: the user of `naru deploy` has chosen scaling to zero."),
-    own("deploy.naru.dev/suspended-idle-timeout", Field::Annotation, DEPLOYMENT, "From earlier builds: the idle timeout during a rollout."),
     own("naru.dev/storage-paths", Field::Annotation, &["PersistentVolumeClaim"], "The directories that an application's claim keeps."),
-    own("naru.dev/storage-stores", Field::Annotation, &["PersistentVolumeClaim"],
-        "Whether an application's claim has its current `sqlite` databases and `blobs`. Empty once they have been moved."),
     own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),
     own("access.naru.dev/who", Field::Annotation, GRANTS, "The person or pipeline for whom `naru access grant` made the object."),
     own("naru.dev/isolation", Field::Annotation, POD, "A copy of the namespace's label."),

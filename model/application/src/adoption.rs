@@ -1,65 +1,27 @@
-//! Derives a spec from live objects: those of an earlier release, or of an Application whose status is lost.
+//! Derives a version from a live pod template, for an Application that was created again or has lost its status.
 //!
 //! **Invariant:** nothing in a pod template is lost. All that no field of the spec explains becomes the version's patch,
-//! apart from secrets, which the controller moves to the application's Secret.
+//! apart from secrets, which belong to the application.
 
 use k8s_openapi::{
-    api::{
-        apps::v1::Deployment,
-        core::v1::{Container, PersistentVolumeClaim, PodTemplateSpec},
-    },
+    api::core::v1::{Container, PodTemplateSpec},
     apimachinery::pkg::{runtime::RawExtension, util::intstr::IntOrString},
 };
-use naru_routing::entrance::Entrance;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    ApplicationSpec, Canary, Limits, ProgramKind, Storage, Version, claim,
+    ApplicationSpec, Limits, ProgramKind, Version, claim,
     defaults::without_defaults,
     manifest::{annotation, main_container, main_container_mut, volumes},
     names::{ApplicationName, TRACK},
-    requests, route,
+    requests,
     scaling::{self, POD_IDLE_TIMEOUT},
     secrets,
     template::{
-        DATA_STORE_ANNOTATIONS, DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM,
-        REQUEST_TIMEOUT, RESTARTED_AT, program_name, unpatched,
+        DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
+        program_name, unpatched,
     },
 };
-
-/// The spec that stands for the objects which `naru deploy` of an earlier release has made. `route` is the whole
-/// HTTPRoute. With a canary, the spec's version is the canary's.
-pub fn adopted_spec(
-    stable: &Deployment,
-    canary: Option<&Deployment>,
-    route: Option<&Value>,
-    claim: Option<&PersistentVolumeClaim>,
-) -> ApplicationSpec {
-    let name = ApplicationName {
-        namespace: stable.metadata.namespace.clone().unwrap_or_default(),
-        name: stable.metadata.name.clone().unwrap_or_default(),
-    };
-    let mut spec = ApplicationSpec::default();
-    scaling::adopt(stable, &mut spec);
-    let default_hosts = [Entrance::default().default_host(&name.namespace, &name.name)];
-    spec.hosts = route.map(route::hosts).filter(|hosts| *hosts != default_hosts).unwrap_or_default();
-    spec.canary = canary.map(|_| Canary {
-        percent: route.and_then(|route| route::canary_percent(&name, route)).unwrap_or(0),
-    });
-
-    let mut storage = Storage::default();
-    for pod in std::iter::once(stable).chain(canary).filter_map(|track| track.spec.template.spec.as_ref()) {
-        claim::add_mounted(&name, pod, &mut storage);
-    }
-    if storage != Storage::default() {
-        let size = claim
-            .and_then(|claim| claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage"));
-        storage.size = size.filter(|size| size.0 != claim::DEFAULT_SIZE).cloned();
-        spec.storage = Some(storage);
-    }
-    spec.version = adopted_version(&name, &spec, &canary.unwrap_or(stable).spec.template);
-    spec
-}
 
 /// The version whose pods, with the application's settings in `spec`, are those of `template`.
 pub fn adopted_version(
@@ -79,9 +41,6 @@ pub fn adopted_version(
             Some(value) => annotations.insert(derived.into(), value.into()),
             None => annotations.remove(derived),
         };
-    }
-    for key in DATA_STORE_ANNOTATIONS {
-        annotations.entry(key.into()).or_insert_with(|| name.name.clone());
     }
     let pod = live.spec.get_or_insert_default();
     secrets::remove(name, pod);
@@ -216,8 +175,8 @@ mod tests {
         ApplicationName::new("shop", "web").unwrap()
     }
 
-    /// A Deployment as the API stored it for `naru deploy` of an earlier release.
-    fn earlier() -> Value {
+    /// A pod template as the API stores it, with defaults.
+    fn stored() -> Value {
         let term = json!({ "labelSelector": { "matchLabels": web().labels() }, "topologyKey": "kubernetes.io/hostname" });
         let container = json!({
             "name": "main", "image": "web:v1", "imagePullPolicy": "IfNotPresent", "args": ["$$HOME"],
@@ -228,17 +187,17 @@ mod tests {
                 "periodSeconds": 2, "timeoutSeconds": 2, "successThreshold": 1, "failureThreshold": 3,
             },
             "resources": { "limits": { "cpu": "500m", "memory": "64Mi" }, "requests": { "cpu": "10m", "memory": "1Mi" } },
-            "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "File",
+            "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "FallbackToLogsOnError",
             "volumeMounts": [
                 { "name": "migrations", "mountPath": "/.naru/migrations" },
-                { "name": "naru-data", "mountPath": "/.naru/sqlite" },
+                { "name": "naru-data", "mountPath": "/db", "subPath": "files/db" },
             ],
         });
         let pod = json!({
             "automountServiceAccountToken": false, "enableServiceLinks": false, "dnsPolicy": "ClusterFirst",
             "restartPolicy": "Always", "schedulerName": "default-scheduler", "securityContext": {},
             "terminationGracePeriodSeconds": 30, "containers": [container],
-            "affinity": { "podAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } },
+            "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } },
             "volumes": [
                 { "name": "migrations", "configMap": { "name": "web-migrations-1", "defaultMode": 420 } },
                 { "name": "naru-data", "persistentVolumeClaim": { "claimName": "web-data" } },
@@ -246,13 +205,16 @@ mod tests {
         });
         let annotations = json!({
             "wasm.naru.dev/key-value-store": "web", "wasm.naru.dev/idle-timeout": "10m",
+            "wasm.naru.dev/sqlite": "web", "wasm.naru.dev/blobs": "web", "wasm.naru.dev/queues": "web",
             "deploy.naru.dev/program": "stateful", "kubectl.kubernetes.io/restartedAt": "noon",
         });
         let metadata = json!({ "labels": web().pod_labels(Track::Stable), "annotations": annotations });
-        json!({
-            "metadata": web().metadata("web"),
-            "spec": { "replicas": 1, "selector": {}, "template": { "metadata": metadata, "spec": pod } },
-        })
+        json!({ "metadata": metadata, "spec": pod })
+    }
+
+    fn adopted(template: Value) -> ApplicationSpec {
+        let spec: ApplicationSpec = typed(json!({ "idleTimeout": "10m", "storage": { "paths": ["/db"] } }));
+        ApplicationSpec { version: adopted_version(&web(), &spec, &typed(template)), ..spec }
     }
 
     fn rendered(spec: &ApplicationSpec) -> PodTemplateSpec {
@@ -260,25 +222,21 @@ mod tests {
     }
 
     #[test]
-    fn an_application_of_an_earlier_release_needs_no_patch_and_keeps_its_pods() {
-        let stable: Deployment = typed(earlier());
-        let spec = adopted_spec(&stable, None, None, None);
+    fn an_unchanged_template_needs_no_patch_and_keeps_its_pods() {
+        let spec = adopted(stored());
         let expected = json!({
             "image": "web:v1", "program": "Stateful", "args": ["$HOME"], "env": { "EMPTY": "", "Z": "$(A)" },
             "limits": { "cpu": "500m", "memory": "64Mi" }, "healthPath": "/up", "migrations": "web-migrations-1",
-            "idleTimeout": "10m", "storage": { "sqlite": true },
+            "idleTimeout": "10m", "storage": { "paths": ["/db"] },
         });
         assert_eq!(json!(spec), expected);
-        let mut template = rendered(&spec);
-        assert!(!is_equivalent(&template, &stable.spec.template));
-        crate::remove_data_store(&mut template);
-        assert!(is_equivalent(&template, &stable.spec.template));
+        assert!(is_equivalent(&rendered(&spec), &typed(stored())));
     }
 
     #[test]
     fn changes_with_kubectl_become_the_patch() {
-        let mut stable = earlier();
-        let pod = &mut stable["spec"]["template"]["spec"];
+        let mut changed = stored();
+        let pod = &mut changed["spec"];
         pod["nodeSelector"] = json!({ "disk": "ssd" });
         pod.as_object_mut().unwrap().remove("automountServiceAccountToken");
         let own_secret =
@@ -290,7 +248,7 @@ mod tests {
         let mount = container["volumeMounts"][1].clone();
         let volume = pod["volumes"][1].clone();
 
-        let spec = adopted_spec(&typed(stable), None, None, None);
+        let spec = adopted(changed);
         let main = json!({ "name": "main", "env": [own_secret, reference], "volumeMounts": [mount] });
         let expected = json!({ "spec": {
             "automountServiceAccountToken": null, "nodeSelector": { "disk": "ssd" },
@@ -303,24 +261,12 @@ mod tests {
     }
 
     #[test]
-    fn a_canary_is_the_specs_version_and_secrets_are_no_part_of_it() {
-        let mut canary = earlier();
-        let container = &mut canary["spec"]["template"]["spec"]["containers"][0];
-        container["image"] = json!("web:v2");
-        let reference = json!({ "name": "web-0123abcd", "key": "TOKEN" });
-        container["env"] = json!([{ "name": "TOKEN", "valueFrom": { "secretKeyRef": reference } }]);
-        let canary: Deployment = typed(canary);
-        assert_eq!(secrets::of_versions(&web(), &canary.spec.template), [("TOKEN", "web-0123abcd")]);
-
-        for (host, expected) in
-            [("web.shop.localhost", vec![]), ("shop.example.com", vec!["shop.example.com"])]
-        {
-            let route =
-                route::manifest(&web(), &ApplicationSpec::default(), &[host.to_owned()], Some(30), None);
-            let spec = adopted_spec(&typed(earlier()), Some(&canary), Some(&route), None);
-            assert_eq!((spec.version.image.as_str(), spec.canary), ("web:v2", Some(Canary { percent: 30 })));
-            assert!(spec.version.env.is_empty() && spec.version.pod_template_patch.is_none());
-            assert_eq!(spec.hosts, expected);
-        }
+    fn secrets_are_no_part_of_a_version() {
+        let mut template = stored();
+        let reference = json!({ "name": "web-secrets", "key": "TOKEN", "optional": true });
+        template["spec"]["containers"][0]["env"] =
+            json!([{ "name": "TOKEN", "valueFrom": { "secretKeyRef": reference } }]);
+        let version = adopted(template).version;
+        assert!(version.env.is_empty() && version.pod_template_patch.is_none(), "{version:?}");
     }
 }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 /// The pod annotation that `kubectl rollout restart` sets. It is no part of a version.
 pub const KUBECTL_RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
-/// Whether the templates differ only in defaults, the order of variables, the source of termination messages, and a restart
-/// by kubectl. A default that this module does not know counts as a difference.
+/// Whether the templates differ only in defaults, the order of variables, and a restart by kubectl. A default that
+/// this module does not know counts as a difference.
 pub fn is_equivalent(left: &PodTemplateSpec, right: &PodTemplateSpec) -> bool {
     let comparable = |template: &PodTemplateSpec| {
         let mut template = without_defaults(template);
@@ -53,7 +53,7 @@ fn strip_container(container: &mut Value) {
     let pull_policy = if is_latest { "Always" } else { "IfNotPresent" };
     let defaults = json!({
         "imagePullPolicy": pull_policy, "resources": {}, "terminationMessagePath": "/dev/termination-log",
-        "terminationMessagePolicy": container["terminationMessagePolicy"],
+        "terminationMessagePolicy": "File",
     });
     strip(container, &defaults);
     items_mut(container, "ports").for_each(|port| strip(port, &json!({ "protocol": "TCP" })));

@@ -8,7 +8,6 @@
 mod adoption;
 pub mod claim; // The claim with the application's data.
 mod cron_times; // The times of schedules.
-pub mod data_move; // Moving SQLite databases and blobs from the claim to the data store.
 mod defaults; // Comparison of pod templates.
 mod failure; // Failed pods.
 mod handlers; // The queues and schedules of an application.
@@ -26,7 +25,7 @@ mod status;
 mod template;
 mod validation;
 
-pub use adoption::{adopted_spec, adopted_version};
+pub use adoption::adopted_version;
 pub use cron_times::{CronTimes, ScheduleError};
 pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
 pub use failure::{failure_log, is_failure};
@@ -34,9 +33,6 @@ pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
 pub use objects::{deployment, internal_address, service};
 pub use scaling::{keep_awake, scales_to_zero};
 pub use spec::{Application, ApplicationSpec, Canary, Exposure, Limits, ProgramKind, Storage, Tls, Version};
-pub use status::{ApplicationStatus, DataMove, MoveState, VersionRecord, VersionState, conditions};
-pub use template::{
-    DATA_STORE_ANNOTATIONS, TemplateContext, TemplatePatchError, has_data_store, pod_template,
-    remove_data_store,
-};
+pub use status::{ApplicationStatus, VersionRecord, VersionState, conditions};
+pub use template::{DATA_STORE_ANNOTATIONS, TemplateContext, TemplatePatchError, pod_template};
 pub use validation::validate;

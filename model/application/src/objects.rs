@@ -48,7 +48,7 @@ pub fn deployment(
     let is_exclusive = template.spec.as_ref().is_some_and(|pod| claim::is_exclusive(name, pod));
     deployment.spec.template = template;
     scaling::apply(spec, version.program.unwrap_or_default(), &mut deployment);
-    if is_exclusive || spec.storage.as_ref().is_some_and(|storage| storage.sqlite) {
+    if is_exclusive {
         deployment.spec.replicas = deployment.spec.replicas.min(Some(1));
     }
 

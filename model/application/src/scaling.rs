@@ -17,10 +17,6 @@ use crate::{
 /// The pod annotation with the time after which its node unloads it.
 pub(crate) const POD_IDLE_TIMEOUT: &str = "wasm.naru.dev/idle-timeout";
 
-/// With this annotation, earlier releases marked that the user had chosen scaling to zero.
-const SCALE_TO_ZERO: &str = "deploy.naru.dev/scale-to-zero";
-/// In this annotation, earlier releases kept the idle timeout during a rollout.
-const SUSPENDED_IDLE_TIMEOUT: &str = "deploy.naru.dev/suspended-idle-timeout";
 /// The idle timeout during a rollout. Without any, connections would not wait for the first pod.
 const ROLLOUT_IDLE_TIMEOUT: &str = "1h";
 const DEFAULT_IDLE_TIMEOUT: &str = "1m";
@@ -82,7 +78,6 @@ pub(crate) fn apply(spec: &ApplicationSpec, program: ProgramKind, deployment: &m
     let annotations = deployment.metadata.annotations.get_or_insert_default();
     let default = annotations.remove(DEFAULT_REPLICAS).and_then(|replicas| replicas.parse::<i32>().ok());
     let did_scale_to_zero = annotations.remove(IDLE_TIMEOUT).is_some();
-    annotations.retain(|name, _| name != SUSPENDED_IDLE_TIMEOUT && name != SCALE_TO_ZERO);
     let replicas = &mut deployment.spec.replicas;
     let has_default = default.is_some() && default == *replicas;
     let is_spread = match (spec.replicas, Idling::of(spec, program)) {
@@ -113,25 +108,6 @@ pub(crate) fn apply(spec: &ApplicationSpec, program: ProgramKind, deployment: &m
         labels.insert(spread::LABEL.into(), "true".into());
     } else {
         labels.remove(spread::LABEL);
-    }
-}
-
-/// Gives `spec` the scaling of a Deployment that an earlier release has made.
-pub(crate) fn adopt(deployment: &Deployment, spec: &mut ApplicationSpec) {
-    let metadata = &deployment.metadata;
-    let pod_metadata = deployment.spec.template.metadata.as_ref();
-    let in_place = pod_metadata.and_then(|metadata| annotation(metadata, POD_IDLE_TIMEOUT));
-    let to_zero = annotation(metadata, IDLE_TIMEOUT).map(|timeout| {
-        let suspended = annotation(metadata, SUSPENDED_IDLE_TIMEOUT);
-        suspended.filter(|_| timeout == ROLLOUT_IDLE_TIMEOUT).unwrap_or(timeout)
-    });
-    // With both timeouts, the user has added one with kubectl.
-    spec.scale_to_zero =
-        to_zero.is_some() && (in_place.is_some() || annotation(metadata, SCALE_TO_ZERO).is_some());
-    match to_zero.or(in_place) {
-        Some(DEFAULT_IDLE_TIMEOUT) => {}
-        Some(timeout) => spec.idle_timeout = Some(timeout.into()),
-        None => spec.replicas = Some(deployment.spec.replicas.unwrap_or(1)),
     }
 }
 
@@ -237,19 +213,5 @@ mod tests {
         let asleep = || live(0, json!({ IDLE_TIMEOUT: "1m" }));
         assert_eq!(applied(asleep(), json!({ "replicas": 3, "scaleToZero": true })), "0, zero after 1m");
         assert_eq!(applied(asleep(), json!({ "program": "Stateless" })), "1, spread, in place");
-    }
-
-    #[test]
-    fn the_scaling_of_an_earlier_release_is_adopted() {
-        let interrupted = json!({ IDLE_TIMEOUT: "1h", SUSPENDED_IDLE_TIMEOUT: "15s", SCALE_TO_ZERO: "true" });
-        for (deployment, expected) in [
-            (live(3, json!({})), json!({ "replicas": 3 })),
-            (live(0, json!({ IDLE_TIMEOUT: "1m" })), json!({})),
-            (live(1, interrupted), json!({ "idleTimeout": "15s", "scaleToZero": true })),
-        ] {
-            let mut spec = ApplicationSpec::default();
-            adopt(&deployment, &mut spec);
-            assert_eq!(spec, typed::<ApplicationSpec>(expected));
-        }
     }
 }

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{EnvVar, PodSpec, PodTemplateSpec};
 use serde_json::json;
 
 use crate::{
-    manifest::{annotation, main_container, main_container_mut, retain, typed},
+    manifest::{annotation, main_container_mut, retain, typed},
     names::{ApplicationName, RUNTIME_CONFIG_KEY},
 };
 
@@ -19,20 +19,6 @@ const RUNTIME_CONFIG_FILE: &str = "runtime-config.toml";
 /// The hash of the secrets that the template's pods start with. `None` without secrets.
 pub fn hash_in(template: &PodTemplateSpec) -> Option<&str> {
     annotation(template.metadata.as_ref()?, HASH)
-}
-
-/// Whether `secret` is named as those that earlier releases made for each version: `NAME-` and eight hexadecimal digits.
-pub fn is_of_one_version(name: &ApplicationName, secret: &str) -> bool {
-    let suffix = secret.strip_prefix(name.name.as_str()).and_then(|rest| rest.strip_prefix('-'));
-    suffix.is_some_and(|suffix| suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit()))
-}
-
-/// The variables that the template has from [Secrets of one version](is_of_one_version), each with the Secret's name.
-pub fn of_versions<'a>(name: &ApplicationName, template: &'a PodTemplateSpec) -> Vec<(&'a str, &'a str)> {
-    let container = template.spec.as_ref().and_then(main_container);
-    let variables = container.into_iter().flat_map(|container| container.env.iter().flatten());
-    let from_secrets = variables.filter_map(|variable| Some((variable.name.as_str(), source(variable)?)));
-    from_secrets.filter(|(_, secret)| is_of_one_version(name, secret)).collect()
 }
 
 /// Gives the program the Secret's `keys`, in place of variables of the same names.
@@ -62,15 +48,13 @@ pub(crate) fn add(name: &ApplicationName, keys: &BTreeSet<String>, pod: &mut Pod
     }
 }
 
-/// Undoes [`add`], and removes the variables of [`of_versions`].
+/// Undoes [`add`].
 pub(crate) fn remove(name: &ApplicationName, pod: &mut PodSpec) {
     retain(&mut pod.volumes, |volume| volume.name != RUNTIME_CONFIG_VOLUME);
     let Some(container) = main_container_mut(pod) else { return };
     retain(&mut container.volume_mounts, |mount| mount.name != RUNTIME_CONFIG_VOLUME);
     let own = name.secrets();
-    retain(&mut container.env, |variable| {
-        source(variable).is_none_or(|secret| secret != own && !is_of_one_version(name, secret))
-    });
+    retain(&mut container.env, |variable| source(variable) != Some(own.as_str()));
 }
 
 /// The name of the Secret that has the variable's value under the variable's name.

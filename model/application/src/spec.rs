@@ -75,8 +75,8 @@ pub struct ApplicationSpec {
     /// Requests that the program gets by the clock. Each becomes the Queue `NAME.schedule.SCHEDULE`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<ApplicationSchedule>,
-    /// The data that the claim `NAME-data` keeps, in one copy. The claim outlives the application. Without it, SQLite
-    /// databases and blobs are replicated in the cluster's data store.
+    /// The directories that the claim `NAME-data` keeps, in one copy. The claim outlives the application. SQLite databases
+    /// and blobs need no claim: they are replicated in the cluster's data store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
     /// The time in which a version must become ready. The default is 180.
@@ -206,21 +206,9 @@ pub struct Storage {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<schemas::Quantity>")]
     pub size: Option<Quantity>,
-    /// Keeps the SQLite databases of WebAssembly, instead of the data store. The application can then have one replica only.
-    /// Only a new application can set it, and only `move` ends it.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub sqlite: bool,
-    /// Keeps the blobs of WebAssembly, instead of the data store. All replicas then run on one node. Only a new application
-    /// can set it, and only `move` ends it.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub blobs: bool,
     /// Directories of the container to keep. The application can then have one replica only, and no canary.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
-    /// Any text, usually a time. It makes the cluster stop the pods, copy the SQLite databases and blobs to the data store,
-    /// and start the pods with these: see `status.move`. Another text is another attempt, and removing it cancels one.
-    #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
-    pub move_id: Option<String>,
 }
 
 impl Application {
@@ -269,28 +257,9 @@ impl k8s_openapi::Metadata for Application {
 }
 
 impl Storage {
-    /// Whether the claim has SQLite databases or blobs.
-    pub fn has_stores(&self) -> bool {
-        self.sqlite || self.blobs
-    }
-
-    /// The storage that remains without SQLite databases and blobs, if any.
-    pub fn without_stores(&self) -> Option<Self> {
-        (!self.paths.is_empty()).then(|| Self {
-            size: self.size.clone(),
-            paths: self.paths.clone(),
-            ..Self::default()
-        })
-    }
-
-    /// A list for a message, such as `SQLite databases and blobs`. Empty if nothing is kept.
+    /// A list for a message, such as `files in /a and files in /b`. Empty if nothing is kept.
     pub fn describe(&self) -> String {
-        let stores = [(self.sqlite, "SQLite databases"), (self.blobs, "blobs")];
-        let stores = stores.into_iter().filter(|(is_kept, _)| *is_kept).map(|(_, text)| text.to_owned());
-        stores
-            .chain(self.paths.iter().map(|path| format!("files in {path}")))
-            .collect::<Vec<_>>()
-            .join(" and ")
+        self.paths.iter().map(|path| format!("files in {path}")).collect::<Vec<_>>().join(" and ")
     }
 }
 

@@ -68,9 +68,6 @@ pub struct ApplicationStatus {
     /// The label selector of the stable pods, for autoscalers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
-    /// The outcome of `spec.storage.move`. Once that is `Done`, it stays.
-    #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
-    pub data_move: Option<DataMove>,
     /// Versions, oldest first: those that serve or start, the five good ones before them, and the latest others.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<VersionRecord>,
@@ -98,42 +95,8 @@ pub struct VersionRecord {
     /// The last lines of the failed container's log, if it had any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
-    /// Whether its pods use the cluster's data store. Those of a version that is older than the data store stay as they are.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub data_store: bool,
     /// The fields that a rollback restores.
     pub version: Version,
-}
-
-/// An attempt to move SQLite databases and blobs from the claim to the data store.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-#[schemars(rename = "dev.naru.v1alpha1.DataMove", transform = schema::object)]
-pub struct DataMove {
-    /// The value of `spec.storage.move`.
-    pub id: String,
-    /// The time at which it began.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<schemas::Time>")]
-    pub time: Option<Time>,
-    /// Its progress.
-    pub state: MoveState,
-    /// The data that was copied, or the reason for which that failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub message: Option<String>,
-}
-
-/// The progress of a move.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "dev.naru.v1alpha1.MoveState", transform = schema::enumeration)]
-pub enum MoveState {
-    /// The application is stopped, or stopping.
-    #[default]
-    Copying,
-    /// The application runs with its claim again.
-    Failed,
-    /// The application runs with the data store, whatever `spec.storage` says of SQLite databases and blobs.
-    Done,
 }
 
 /// The outcome of a version's rollout.

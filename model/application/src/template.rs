@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::{
     ApplicationSpec, Exposure, ProgramKind, Version, claim,
-    manifest::{annotation, main_container_mut, typed},
+    manifest::{main_container_mut, typed},
     names::{ApplicationName, CONTAINER, Track},
     requests,
     scaling::{self, Idling, POD_IDLE_TIMEOUT},
@@ -99,20 +99,6 @@ pub fn pod_template(
     Ok(template)
 }
 
-/// Whether the template has any of [`DATA_STORE_ANNOTATIONS`].
-pub fn has_data_store(template: &PodTemplateSpec) -> bool {
-    let has =
-        |name: &&str| template.metadata.as_ref().is_some_and(|metadata| annotation(metadata, name).is_some());
-    DATA_STORE_ANNOTATIONS.iter().any(has)
-}
-
-/// Makes the template that of a build without the data store. Its pods then stay, and nodes of that build accept them.
-pub fn remove_data_store(template: &mut PodTemplateSpec) {
-    if let Some(annotations) = template.metadata.as_mut().and_then(|metadata| metadata.annotations.as_mut()) {
-        annotations.retain(|name, _| !DATA_STORE_ANNOTATIONS.contains(&name.as_str()));
-    }
-}
-
 /// The template to which the version's patch applies.
 pub(crate) fn unpatched(
     name: &ApplicationName,
@@ -152,7 +138,7 @@ fn annotations(
     let program = version.program.unwrap_or_default();
     let mut annotations =
         BTreeMap::from([(KEY_VALUE_STORE, name.name.clone()), (PROGRAM, program_name(program).to_owned())]);
-    // Mounts of the claim take precedence.
+    // Volumes that a patch mounts below `/.naru` take precedence.
     annotations.extend(DATA_STORE_ANNOTATIONS.map(|key| (key, name.name.clone())));
     annotations.extend(version.restarted_at.clone().map(|time| (RESTARTED_AT, time)));
     annotations.extend(version.limits.request_timeout.clone().map(|timeout| (REQUEST_TIMEOUT, timeout)));
@@ -313,6 +299,6 @@ mod tests {
         let tolerations =
             |spec| render(spec, &TemplateContext::default()).unwrap()["spec"]["tolerations"].clone();
         assert_eq!(tolerations(json!({}))[1]["tolerationSeconds"], 10);
-        assert_eq!(tolerations(json!({ "storage": { "blobs": true } })), Value::Null);
+        assert_eq!(tolerations(json!({ "storage": { "paths": ["/db"] } })), Value::Null);
     }
 }

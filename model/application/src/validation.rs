@@ -18,14 +18,13 @@ use naru_wasm_options::{WasmOptions, check_store_name};
 use serde_json::Value;
 
 use crate::{
-    Application, ApplicationSpec, Exposure, Limits, ProgramKind, Storage, Version, claim, handlers,
+    Application, ApplicationSpec, Exposure, Limits, ProgramKind, Storage, Version, handlers,
     names::ApplicationName,
 };
 
 /// As for an HTTPRoute.
 const MAX_HOSTS: usize = 16;
 const MAX_PATHS: usize = 64;
-const MAX_MOVE_ID_BYTES: usize = 64;
 /// The largest version, as JSON. The status has about ten of them.
 const MAX_VERSION_BYTES: usize = 64 << 10;
 /// The smallest size, in bytes. It catches `128` and `128m` for `128Mi`.
@@ -45,7 +44,6 @@ pub fn validate(application: &Application, errors: &mut FieldErrors) {
     scaling(spec, &path, errors);
     handlers::validate(spec, &path, errors);
     if let Some(kept) = &spec.storage {
-        data_move(kept, &spec.version, &path.child("storage").child("move"), errors);
         storage(kept, &path.child("storage"), errors);
         single_writer(spec, kept, &path, errors);
     }
@@ -198,9 +196,8 @@ fn scaling(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
 
 fn storage(storage: &Storage, path: &Path, errors: &mut FieldErrors) {
     size(storage.size.as_ref(), &path.child("size"), errors);
-    if storage.size.is_some() && !storage.has_stores() && storage.paths.is_empty() {
-        errors
-            .forbidden(&path.child("size"), "the claim would keep nothing: also set sqlite, blobs or paths");
+    if storage.size.is_some() && storage.paths.is_empty() {
+        errors.forbidden(&path.child("size"), "the claim would keep nothing: also set paths");
     }
     let path = path.child("paths");
     if storage.paths.len() > MAX_PATHS {
@@ -223,33 +220,14 @@ fn storage(storage: &Storage, path: &Path, errors: &mut FieldErrors) {
     }
 }
 
-fn data_move(storage: &Storage, version: &Version, path: &Path, errors: &mut FieldErrors) {
-    let Some(id) = &storage.move_id else { return };
-    if id.len() > MAX_MOVE_ID_BYTES {
-        errors.too_long(path, MAX_MOVE_ID_BYTES);
-    } else if !storage.has_stores() {
-        errors.forbidden(path, "the claim has neither SQLite databases nor blobs");
-    } else if let Some(mount) = claim::patched_stores(version).first() {
-        errors.forbidden(
-            path,
-            &format!("podTemplatePatch mounts {mount}, which would hide the moved data: remove that mount"),
-        );
-    }
-}
-
 /// Refuses a second pod where it would damage the data.
 fn single_writer(spec: &ApplicationSpec, storage: &Storage, path: &Path, errors: &mut FieldErrors) {
     let has_files = !storage.paths.is_empty();
-    if let Some(replicas) = spec.replicas.filter(|replicas| *replicas > 1 && (has_files || storage.sqlite)) {
-        let reason = if has_files {
-            "two pods must not write the files in its claim"
-        } else {
-            "its SQLite databases are in its claim"
-        };
+    if let Some(replicas) = spec.replicas.filter(|replicas| *replicas > 1 && has_files) {
         errors.invalid(
             &path.child("replicas"),
             replicas,
-            &format!("{reason}, so it can have one replica only"),
+            "two pods must not write the files in its claim, so it can have one replica only",
         );
     }
     if has_files && spec.canary.is_some() {
@@ -289,7 +267,7 @@ mod tests {
                 json!({ "expose": "TCP", "port": 5432, "idleTimeout": "1h", "storage": { "paths": ["/db"] } }),
                 "",
             ),
-            (json!({ "replicas": 3, "storage": { "blobs": true, "size": "5Gi" } }), ""),
+            (json!({ "replicas": 1, "storage": { "paths": ["/db"], "size": "5Gi" } }), ""),
             (json!({ "image": "" }), "image"),
             (json!({ "image": "Web" }), "image"),
             (json!({ "args": ["a".repeat(MAX_VERSION_BYTES)] }), "spec"),
@@ -320,7 +298,6 @@ mod tests {
                 "replicas idleTimeout progressDeadlineSeconds",
             ),
             (json!({ "storage": { "size": "1Gi" } }), "storage.size"),
-            (json!({ "storage": { "paths": ["/db"], "move": "now" } }), "storage.move"),
             (json!({ "queues": [{ "name": "a" }], "schedules": [{ "name": "a", "cron": "0 3 * * *" }] }), ""),
             (json!({ "expose": "TCP", "queues": [{ "name": "a" }] }), "queues"),
             (
@@ -332,7 +309,6 @@ mod tests {
                 json!({ "storage": { "paths": ["db", "/", "/a/../b", "/.naru/x", "/a", "/a/"] } }),
                 "storage.paths[0] storage.paths[1] storage.paths[2] storage.paths[3] storage.paths[5]",
             ),
-            (json!({ "replicas": 2, "canary": {}, "storage": { "sqlite": true } }), "replicas"),
             (json!({ "replicas": 2, "canary": {}, "storage": { "paths": ["/db"] } }), "replicas canary"),
         ] {
             let found = errors("web", spec).0;

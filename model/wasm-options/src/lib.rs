@@ -36,9 +36,6 @@ pub struct WasmOptions {
     /// The owner of the queues that guests send to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queues: Option<String>,
-    /// The container runs no guest, and copies its mounted databases and blobs to this owner in the data store.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub copy_data_to: Option<String>,
     pub requests: RequestLimits,
     /// The time without requests after which the node unloads a service. `None` keeps it loaded.
     pub idle_timeout: Option<Duration>,
@@ -134,12 +131,11 @@ impl WasmOptions {
             "sqlite" => self.sqlite = Some(owner_name(text)?),
             "blobs" => self.blobs = Some(owner_name(text)?),
             "queues" => self.queues = Some(owner_name(text)?),
-            "copy-data-to" => self.copy_data_to = Some(owner_name(text)?),
             _ => {
                 return Err(
                     "it is none of max-requests-per-instance, max-concurrent-requests(-per-instance), \
                      request-memory-limit, request-cpu-limit, request-timeout, idle-timeout, \
-                     allowed-outbound-hosts, key-value-store(s), sqlite, blobs, queues and copy-data-to"
+                     allowed-outbound-hosts, key-value-store(s), sqlite, blobs and queues"
                         .into(),
                 );
             }

@@ -1,10 +1,9 @@
 //! `naru deploy` and the commands around it, as a user with the role `edit` in one namespace.
 
-mod claims; // SQLite databases and blobs in a claim, and their move.
 mod db; // `naru db`.
 mod replicas; // Their shared SQLite database.
 mod rollouts; // Overlapping and killed commands, rollbacks and the history.
-mod secrets; // Secrets, and the adoption of an earlier release's objects.
+mod secrets;
 
 use std::{
     collections::BTreeMap,

@@ -28,4 +28,4 @@ pub use postgres::fuzzing::postgres_messages;
 pub use redis::fuzzing::redis_reply;
 pub use redis::{Redis, RedisClient, RedisCommand, RedisConnection, RedisReply, RedisValue, subscribe};
 pub use reservation::Reservation;
-pub use sqlite::{DatabaseCopy, MigrationError, Sqlite, read_migrations};
+pub use sqlite::{MigrationError, Sqlite, read_migrations};

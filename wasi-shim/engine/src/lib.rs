@@ -32,7 +32,7 @@ pub use demand::FileDemand;
 pub use engine::{Engine, EngineSettings};
 pub use instance::{
     Application, AssetSource, BackendCall, Backpressure, CapabilityStates, Connection, ConnectionAccount,
-    ContainerContext, CopyError, CountedConnection, Egress, Environment, FileOwner, Guest, HostDir, HttpBody,
+    ContainerContext, CountedConnection, Egress, Environment, FileOwner, Guest, HostDir, HttpBody,
     InstanceRequests, Limits, LogStream, LogWriter, Mount, MountError, NetworkError, NetworkNamespace,
     OpenDir, OpenMount, OutOfCpuTime, PipeReader, PipeWriter, PodHost, PodNetwork, Program, Protocol,
     RequestEvent, RequestObserver, RequestScope, Stdin, Streams, SubscriptionError, Termination, WeighHandle,

@@ -46,8 +46,6 @@ pub struct ContainerSettings {
     /// The application whose queues guests send to: `mail` then means the Queue `shop.mail`. With `None`, guests use the
     /// names of the namespace's Queues.
     pub queue_owner: Option<String>,
-    /// The container runs no guest, and copies the databases and blobs of its directories to this owner in the data store.
-    pub copy_data_to: Option<String>,
     pub requests: RequestLimits,
     /// The static files that the host serves. With them, a container needs no component.
     pub assets: Option<AssetSettings>,

@@ -10,5 +10,5 @@ mod host_functions;
 mod key_value;
 mod memory;
 
-pub use blobs::{BlobCopy, Blobstore};
+pub use blobs::Blobstore;
 pub use key_value::KeyValue;

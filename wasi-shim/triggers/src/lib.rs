@@ -8,7 +8,6 @@ mod exec;
 mod http;
 mod lifecycle;
 mod message;
-mod task;
 
 pub use container::{
     AdmittedCaller, ComponentSpec, Container, ContainerSpec, ListenError, SetLimitsError, StartError, Stats,

@@ -76,19 +76,14 @@ impl Lifecycle {
 
     /// Records the exit status, once, and stops everything that still runs.
     pub fn terminate(&self, termination: &Termination) {
-        self.record_exit(|| ExitStatus::of(termination));
+        self.exited.send_if_modified(|exited| {
+            let is_first = exited.is_none();
+            exited.get_or_insert_with(|| ExitStatus::of(termination));
+            is_first
+        });
         self.stopping.cancel();
         self.killed.cancel();
         self.sources.iter().for_each(InstanceSource::close);
-    }
-
-    /// Records the exit status, unless there is one.
-    pub fn record_exit(&self, status: impl FnOnce() -> ExitStatus) {
-        self.exited.send_if_modified(|exited| {
-            let is_first = exited.is_none();
-            exited.get_or_insert_with(status);
-            is_first
-        });
     }
 
     /// Passes the failure of a guest's call to `log`. It terminates the container only if the memory limit is too low

@@ -108,10 +108,7 @@ impl Needs {
         check_build_time_variables(&mut merged, inputs, target)?;
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
         Ok(Self {
-            uses_data_store: storage::uses_data_store(
-                target.data_use,
-                &spec.storage.clone().unwrap_or_default(),
-            ),
+            uses_data_store: storage::uses_data_store(target.data_use),
             spec,
             secrets: inputs.secrets.clone(),
             removed_secrets,

@@ -8,8 +8,7 @@ use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_application::{
     ApplicationSpec, Exposure, Storage,
-    claim::{patched_mounts, recorded_paths, recorded_stores},
-    data_move,
+    claim::{patched_mounts, recorded_paths},
 };
 use naru_model::quantity::Quantity;
 use serde_json::{Value, json};
@@ -17,7 +16,7 @@ use serde_json::{Value, json};
 use super::{Target, merge::Merged};
 use crate::program::DataUse;
 
-/// The path that stands for the databases and blobs in a claim.
+/// The directory that is reserved for SQLite databases and blobs.
 const WASM_PATH: &str = "/.naru";
 
 pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
@@ -26,10 +25,8 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let application = target.existing.and_then(|existing| existing.application.as_ref());
     let left_over = claim.filter(|_| application.is_none());
     let mut storage = match left_over {
-        Some(claim) => left_over_storage(claim, merged, target.data_use),
-        None => {
-            application.and_then(|current| data_move::current_storage(current, claim)).unwrap_or_default()
-        }
+        Some(claim) => Storage { paths: recorded_paths(claim), size: None },
+        None => application.and_then(|current| current.spec.storage.clone()).unwrap_or_default(),
     };
     merged.spec.storage = None;
     if merged.unset.contains("storage.paths") {
@@ -42,7 +39,7 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         {
             bail!("{name} is to get no storage, by {origin}: leave out that, or {}", merged.origin(key));
         }
-        if uses_data_store(target.data_use, &storage) {
+        if uses_data_store(target.data_use) {
             merged.notes.push(format!(
                 "{origin} concerns only a VOLUME: {name} keeps its SQLite databases and blobs"
             ));
@@ -68,41 +65,18 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         "the claim {claim_name} is being deleted: deploy again when it is gone"
     );
     if target.existing.is_some() {
-        check_replicas(&storage, &merged.spec, target)?;
+        check_replicas(&merged.spec, target)?;
         merged
             .notes
             .push(format!("the claim {claim_name} has the only copy of the {kept}: snapshots leave it out"));
-        if storage.has_stores() {
-            let command = data_move::command(target.name);
-            merged.notes.push(format!(
-                "{command} moves SQLite databases and blobs to the cluster's replicated data store"
-            ));
-        }
     }
     merged.spec.storage = Some(storage);
     Ok(())
 }
 
-/// Whether the program is known to have databases or blobs that `storage` does not keep.
-pub fn uses_data_store(data_use: &DataUse, storage: &Storage) -> bool {
-    matches!(data_use, DataUse::Wasm { sqlite, blobs, .. } if (*sqlite && !storage.sqlite) || (*blobs && !storage.blobs))
-}
-
-/// The data in the claim of a deleted application. One of an earlier build does not say whether it has databases and blobs.
-fn left_over_storage(claim: &PersistentVolumeClaim, merged: &Merged, data_use: &DataUse) -> Storage {
-    let paths = recorded_paths(claim);
-    let may_have = match data_use {
-        DataUse::Wasm { .. } | DataUse::WasmImage => true,
-        DataUse::Linux { .. } => false,
-        DataUse::Unknown { .. } => {
-            paths.is_empty()
-                || merged.spec.version.migrations.is_some()
-                || named_paths(merged).any(|path| path == WASM_PATH)
-        }
-    };
-    let stores =
-        recorded_stores(claim).unwrap_or(Storage { sqlite: may_have, blobs: may_have, ..Storage::default() });
-    Storage { paths, ..stores }
+/// Whether the program is known to have databases or blobs.
+pub fn uses_data_store(data_use: &DataUse) -> bool {
+    matches!(data_use, DataUse::Wasm { sqlite, blobs, .. } if *sqlite || *blobs)
 }
 
 fn named_paths(merged: &Merged) -> impl Iterator<Item = &str> {
@@ -120,10 +94,10 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
     let name = &target.name.name;
     let (reserved, files): (Vec<_>, Vec<_>) =
         named_paths(merged).map(String::from).partition(|path| path == WASM_PATH);
-    // These settings may be meant for the claim of the deployed application.
+    // The size may be meant for the claim of the deployed application.
     let is_session = target.existing.is_none();
     ensure!(
-        reserved.is_empty() || storage.has_stores() || is_session,
+        reserved.is_empty(),
         "SQLite databases and blobs are replicated, and need no claim: leave {WASM_PATH} out of {}",
         merged.origin("storage.paths")
     );
@@ -143,7 +117,7 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
         };
         add_paths(storage, volumes.iter().filter(is_needed).cloned());
     }
-    if !storage.describe().is_empty() || is_session {
+    if !storage.paths.is_empty() || is_session {
         return Ok(());
     }
     ensure!(
@@ -193,18 +167,12 @@ fn checked_size(
     Ok(size)
 }
 
-fn check_replicas(storage: &Storage, spec: &ApplicationSpec, target: &Target<'_>) -> anyhow::Result<()> {
-    let (name, has_several) = (&target.name.name, spec.replicas > Some(1));
+fn check_replicas(spec: &ApplicationSpec, target: &Target<'_>) -> anyhow::Result<()> {
+    let name = &target.name.name;
     ensure!(
-        !has_several || storage.paths.is_empty(),
+        spec.replicas <= Some(1),
         "two pods must not write the files in the claim of {name}, so it can have one replica only: give --replicas 1, or \
          --no-storage if its VOLUME need not last"
-    );
-    ensure!(
-        !(has_several && storage.sqlite),
-        "{name} has its SQLite databases in a claim, so it can have one replica only: give --replicas 1, and then move them \
-         with {}",
-        data_move::command(target.name)
     );
     Ok(())
 }

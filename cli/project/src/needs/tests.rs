@@ -262,35 +262,11 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
 }
 
 #[test]
-fn databases_and_blobs_get_no_claim_and_stay_in_one_until_they_are_moved() {
+fn databases_and_blobs_get_no_claim() {
     let mut web = Fixture::new(wasm(Trigger::Http, true, true));
     web.check(None, "--no-storage", json!({}));
     web.check_note("web keeps its SQLite databases and blobs");
     web.check(None, "--replicas 2", json!({ "replicas": 2 }));
-
-    let kept = json!({ "storage": { "sqlite": true } });
-    web.existing.application =
-        Some(Application::new("shop", "web", serde_json::from_value(kept.clone()).unwrap()));
-    web.check_refused(None, "--replicas 2", "one replica only");
-    web.check(None, "--no-storage", kept);
-    web.check_note("`naru db import --from-claim --app web -n shop` moves");
-    web.existing.application.as_mut().unwrap().status =
-        serde_json::from_value(json!({ "move": { "state": "Done" } })).unwrap();
-    web.check(None, "", json!({}));
-}
-
-#[test]
-fn a_left_over_claim_has_the_databases_and_blobs_unless_it_says_otherwise() {
-    for (annotations, expected) in [
-        (json!({}), json!({ "storage": { "sqlite": true, "blobs": true } })),
-        (json!({ "naru.dev/storage-stores": "blobs" }), json!({ "storage": { "blobs": true } })),
-        (json!({ "naru.dev/storage-stores": "" }), json!({})),
-    ] {
-        let mut web = Fixture::new(wasm(Trigger::Http, true, false));
-        web.existing.claim =
-            serde_json::from_value(json!({ "metadata": { "annotations": annotations } })).ok();
-        web.check(None, "", expected);
-    }
 }
 
 #[test]
@@ -344,7 +320,8 @@ fn a_left_over_claim_is_used_again_with_its_size() {
     unknown.check(None, "", json!({}));
     unknown.check_note("cannot tell whether the image stores data in files (denied)");
     unknown.existing = Existing { claim: claim(json!({})), ..Existing::default() };
-    unknown.check(None, "", json!({ "storage": { "sqlite": true, "blobs": true } }));
+    unknown.check(None, "", json!({}));
+    unknown.check_note("which this one does not use");
 }
 
 #[test]

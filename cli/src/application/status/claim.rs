@@ -1,7 +1,7 @@
 //! The notes of `naru status` about data that is not replicated.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use naru_application::{Application, MoveState, data_move, names::ApplicationName};
+use naru_application::{Application, names::ApplicationName};
 use naru_model::{
     Object as _,
     pod::{is_unreachable, node_name},
@@ -20,7 +20,7 @@ pub fn local_volume_node(
     application: &Application,
 ) -> Option<String> {
     let claim = find(objects, name)?;
-    data_move::current_storage(application, Some(claim))?;
+    application.spec.storage.as_ref()?;
     let annotations = claim.metadata.annotations.as_ref()?;
     let is_local = annotations.get(PROVISIONER)? == DIRECTORY_PROVISIONER;
     annotations.get(SELECTED_NODE).filter(|_| is_local).cloned()
@@ -28,7 +28,7 @@ pub fn local_volume_node(
 
 pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &Application) -> Vec<String> {
     let (claim, claim_name) = (find(objects, name), name.data_name());
-    let Some(storage) = data_move::current_storage(application, claim) else {
+    let Some(storage) = &application.spec.storage else {
         let unused = format!(
             "it does not use the claim {claim_name}: `kubectl delete pvc {claim_name} -n {}` deletes that",
             name.namespace
@@ -46,23 +46,6 @@ pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &A
             format!("its data is in a local volume of the node {node}, so it does not stay up if that host fails")
         }
     }));
-    if storage.has_stores() {
-        let (command, attempt) = (
-            data_move::command(name),
-            application.status.as_ref().and_then(|status| status.data_move.as_ref()),
-        );
-        notes.push(match attempt {
-            Some(attempt) if attempt.state == MoveState::Copying => {
-                format!("it is stopped while its data moves: {command} waits for that")
-            }
-            Some(attempt) => {
-                format!("{command} has failed: {}", attempt.message.as_deref().unwrap_or_default())
-            }
-            None => {
-                format!("{command} moves SQLite databases and blobs to the cluster's replicated data store")
-            }
-        });
-    }
     notes
 }
 
@@ -94,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lost_node_of_a_claim_and_the_way_out_are_named() {
+    fn the_lost_node_of_a_claim_is_named() {
         let web = ApplicationName::new("shop", "web").unwrap();
         let check = |spec: Value, reason: &str| {
             let annotations = json!({ PROVISIONER: DIRECTORY_PROVISIONER, SELECTED_NODE: "amber" });
@@ -108,12 +91,9 @@ mod tests {
             };
             notes(&objects, &web, &Application::new("shop", "web", from_value(spec).unwrap())).join("\n")
         };
-        let kept = json!({ "storage": { "sqlite": true } });
+        let kept = json!({ "storage": { "paths": ["/db"] } });
         let healthy = check(kept.clone(), "");
-        assert!(
-            healthy.contains("local volume of the node amber") && healthy.contains("--from-claim --app web"),
-            "{healthy}"
-        );
+        assert!(healthy.contains("local volume of the node amber"), "{healthy}");
         assert!(
             check(kept, OUT_OF_REACH).contains("the node amber has the only copy of that claim, and is lost")
         );

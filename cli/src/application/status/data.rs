@@ -1,7 +1,7 @@
 //! The lines of `naru status NAME` about the application's data and queues.
 
 use kube::Client;
-use naru_application::{Application, ProgramKind, data_move, names::ApplicationName};
+use naru_application::{Application, names::ApplicationName};
 
 use crate::{application::data::ReplicatedData, failover, key_value::list_stores, output};
 
@@ -20,14 +20,11 @@ pub async fn lines(
             Ok(Vec::new())
         }
     };
-    let (replicated, queues) = tokio::join!(replicated(client, name, application), queues);
+    let (replicated, queues) = tokio::join!(replicated(client, name), queues);
     let mut lines = match replicated {
         Ok(line) => Vec::from_iter(line),
         Err(error) => vec![output::sentence(&error)],
     };
-    if application.is_some_and(lacks_data_store) {
-        lines.push("its version is older than the data store: until the next one, SQLite databases and blobs outside a claim are temporary".into());
-    }
     match queues {
         Ok(queues) => lines.extend(queues.into_iter().map(|(label, text)| format!("{label}: {text}"))),
         Err(error) => lines.push(output::sentence(&error)),
@@ -35,26 +32,10 @@ pub async fn lines(
     lines
 }
 
-fn lacks_data_store(application: &Application) -> bool {
-    let serving = application.status.as_ref().and_then(|status| status.record(status.version?));
-    serving.is_some_and(|record| {
-        !record.data_store && record.version.program.unwrap_or_default() != ProgramKind::Process
-    })
-}
-
 /// The line about the data in the cluster's own stores, if there is any.
-async fn replicated(
-    client: &Client,
-    name: &ApplicationName,
-    application: Option<&Application>,
-) -> anyhow::Result<Option<String>> {
-    let (mut data, stores) =
+async fn replicated(client: &Client, name: &ApplicationName) -> anyhow::Result<Option<String>> {
+    let (data, stores) =
         tokio::try_join!(ReplicatedData::read(client, name), list_stores(client, &name.namespace))?;
-    // The rest of an unfinished move is not in use.
-    if let Some(storage) = application.and_then(|stored| data_move::current_storage(stored, None)) {
-        data.databases.retain(|_| !storage.sqlite);
-        data.has_blobs &= !storage.blobs;
-    }
     let has_stores = stores.stores.keys().any(|store| store.split('.').next() == Some(name.name.as_str()));
     let kinds: Vec<_> = has_stores.then_some("key-value data").into_iter().chain(data.kinds()).collect();
     if kinds.is_empty() {

@@ -14,13 +14,7 @@ use naru_application::{Application, names::MANAGED};
 use naru_model::telemetry::{GROUP, VERSION};
 
 use super::traffic::WorkloadList;
-use crate::{
-    application::{
-        api::{Kind, check_kind_is_served},
-        route::HttpRoute,
-    },
-    gateway::DefaultGateway,
-};
+use crate::application::api::Kind;
 
 /// The objects of all applications in a namespace.
 #[derive(Default)]
@@ -28,21 +22,16 @@ pub struct NamespaceObjects {
     pub applications: Vec<Application>,
     pub deployments: Vec<Deployment>,
     pub pods: Vec<Pod>,
-    pub routes: Vec<HttpRoute>,
     pub claims: Vec<PersistentVolumeClaim>,
     pub config_maps: Vec<ObjectMeta>,
     pub telemetry: WorkloadList,
-    pub gateway: Option<DefaultGateway>,
 }
 
 impl NamespaceObjects {
     /// Repeats no request, so that the caller can fall back on stale reads at once.
     pub async fn read(client: &Client, namespace: &str, params: ListParams) -> anyhow::Result<Self> {
-        let applications = list(client, namespace, &params).await;
-        if let Err(error) = &applications {
-            check_kind_is_served(client, error).await?;
-        }
-        let (applications, params) = (applications?, &params.labels(MANAGED));
+        let applications = list(client, namespace, &params).await?;
+        let params = &params.labels(MANAGED);
         let claims = list::<PersistentVolumeClaim>(client, namespace, params).await?;
         let config_maps = list::<ConfigMap>(client, namespace, params).await?;
         let url = format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/workloads");
@@ -51,11 +40,9 @@ impl NamespaceObjects {
             applications,
             deployments: list(client, namespace, params).await?,
             pods: list(client, namespace, params).await?,
-            routes: list(client, namespace, params).await?,
             claims,
             config_maps: config_maps.into_iter().map(|map| map.metadata).collect(),
             telemetry: telemetry.context("cannot read the traffic of the applications")?,
-            gateway: DefaultGateway::current(client).await?,
         })
     }
 }

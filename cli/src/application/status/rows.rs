@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{
-    Application, ApplicationStatus, adopted_spec,
+    Application,
     conditions::{CERTIFICATE_READY, VERSION_FAILED},
     is_failure,
     names::{ApplicationName, CONTAINER, Track},
@@ -17,14 +17,13 @@ use naru_model::{
     telemetry::workload_name,
 };
 use serde::Serialize;
-use serde_json::json;
 
 use super::{
     claim,
     objects::NamespaceObjects,
     traffic::{mostly_failed, p95_seconds},
 };
-use crate::application::{api::is_unadopted, progress};
+use crate::application::progress;
 
 /// One row of the table, and one item of `-o json`.
 #[derive(Default, Serialize)]
@@ -69,10 +68,8 @@ impl TrackStatus {
 }
 
 pub fn rows(objects: &NamespaceObjects) -> Vec<TrackStatus> {
-    let unadopted: Vec<_> =
-        objects.deployments.iter().filter_map(|stable| unadopted(objects, stable)).collect();
-    let applications = objects.applications.iter().chain(&unadopted);
-    let mut rows: Vec<_> = applications.flat_map(|application| rows_of(objects, application)).collect();
+    let mut rows: Vec<_> =
+        objects.applications.iter().flat_map(|application| rows_of(objects, application)).collect();
     // Migrations are uploaded before their application is created.
     let data = objects.claims.iter().map(|claim| &claim.metadata).chain(&objects.config_maps);
     for name in
@@ -86,24 +83,6 @@ pub fn rows(objects: &NamespaceObjects) -> Vec<TrackStatus> {
     }
     rows.sort_by_key(|row| (row.name.clone(), row.is_canary()));
     rows
-}
-
-/// Stands in for the Application of an earlier release's stable Deployment.
-fn unadopted(objects: &NamespaceObjects, stable: &Deployment) -> Option<Application> {
-    let name = ApplicationName::of(&stable.metadata).filter(|name| name.name == stable.name())?;
-    if !is_unadopted(stable) || objects.applications.iter().any(|application| application.name() == name.name)
-    {
-        return None;
-    }
-    let route = objects.routes.iter().find(|route| route.name() == name.name).map(|route| json!(route));
-    let spec = adopted_spec(stable, deployment(objects, &name, Track::Canary), route.as_ref(), None);
-    let host = route.as_ref().and_then(|route| route["spec"]["hostnames"][0].as_str());
-    let status = ApplicationStatus {
-        url: objects.gateway.zip(host).map(|(gateway, host)| gateway.url(host)),
-        canary_percent: spec.canary.map(|canary| canary.percent),
-        ..ApplicationStatus::default()
-    };
-    Some(Application { status: Some(status), ..Application::new(&name.namespace, &name.name, spec) })
 }
 
 fn deployment<'a>(
@@ -225,7 +204,7 @@ fn waiting_reason(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use serde::de::DeserializeOwned;
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -29,7 +29,7 @@ impl RouteChange {
         let entrance = Entrance::of(classes);
         let stored = view.get(&Key::new(&resource(), new.namespace(), new.name()));
         let stored = stored.and_then(|entry| entry.brief::<HttpRoute>().ok());
-        // A new Application may adopt the route of an earlier release.
+        // An Application that is created again adopts its route.
         let known = match old {
             Some(old) => hosts(&entrance, old),
             None => stored.as_ref().map(|route| route.spec.hostnames.clone()).unwrap_or_default(),

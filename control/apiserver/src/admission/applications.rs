@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_access::auth::{Attributes, Authorizer};
 use naru_apimachinery::{AnyObject, Subresource};
 use naru_application::{
-    Application, ApplicationStatus, Exposure, data_move,
+    Application, ApplicationStatus, Exposure,
     names::{AUTHOR, ApplicationName},
 };
 use naru_model::{
@@ -60,8 +60,7 @@ pub(super) fn admit(authorizer: &Authorizer, write: &Write<'_>, new: &dyn AnyObj
             rights.require_all(new)?;
         }
     }
-    check_claim_size(write, &rights.application, new, old)?;
-    check_place_of_data(write, &rights.application, new, old)
+    check_claim_size(write, &rights.application, new, old)
 }
 
 /// The garbage collector deletes the application's objects.
@@ -88,7 +87,6 @@ fn has_effect(new: &Application, old: &Application) -> bool {
     new.spec != old.spec
         || new.metadata.owner_references != old.metadata.owner_references
         || status.history != before.history
-        || status.data_move != before.data_move
         || numbers(status) != numbers(before)
 }
 
@@ -121,28 +119,6 @@ fn check_claim_size(
         );
         errors.invalid(&Path::new("spec.storage.size"), wanted.to_string(), &detail);
     }
-    write.call.check(&name.name, errors)
-}
-
-/// Refuses a switch between the claim and the data store, after which the application would find its data gone.
-fn check_place_of_data(
-    write: &Write<'_>,
-    name: &ApplicationName,
-    new: &Application,
-    old: Option<&Application>,
-) -> Result<(), ApiError> {
-    if old.is_some_and(|old| old.spec.storage == new.spec.storage) {
-        return Ok(());
-    }
-    let own = |resource: Resource, object: &str| {
-        write.view.get(&Key::new(&qualified(resource), &name.namespace, object)).filter(|entry| {
-            entry.meta.deletion_timestamp.is_none()
-                && ApplicationName::in_labels(&entry.meta.labels) == Some(name.name.as_str())
-        })
-    };
-    let claim = own(CLAIMS, &name.data_name()).and_then(|entry| entry.typed::<PersistentVolumeClaim>().ok());
-    let mut errors = FieldErrors::default();
-    data_move::check_place(new, old, claim.as_deref(), own(DEPLOYMENTS, &name.name).is_some(), &mut errors);
     write.call.check(&name.name, errors)
 }
 

@@ -1,13 +1,13 @@
 //! Adopts the Secret and the ConfigMaps that clients make for an application, and deletes those that nothing uses.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{ConfigMap, Secret},
 };
-use naru_application::{Application, names::Track, secrets};
-use naru_model::{Delete, Object, owner::controller_reference};
+use naru_application::{Application, names::Track};
+use naru_model::{Delete, owner::controller_reference};
 use naru_store::Entry;
 use serde_json::json;
 
@@ -20,23 +20,21 @@ use crate::{
 /// The time that a client has between creating migrations and naming them in the spec.
 const MIGRATIONS_GRACE: Duration = Duration::from_mins(10);
 
-/// The writes for the application's Secrets and ConfigMaps. Only schedules reconciles in `plan`.
+/// The writes for the application's Secret and ConfigMaps. Only schedules reconciles in `plan`.
 pub fn writes(inputs: &Inputs<'_>, plan: &mut Plan) -> Vec<Write> {
     let name = &inputs.name;
     let secret = inputs.entry(&inputs.key::<Secret>(&name.secrets()));
     let mut writes: Vec<_> = secret.and_then(|secret| adoption(inputs, secret)).into_iter().collect();
 
-    let old_secrets = named::<Secret>(inputs, &format!("{}-", name.name));
-    let old_secrets =
-        old_secrets.into_iter().filter(|secret| secrets::is_of_one_version(name, secret.key.name()));
-    let migrations = named::<ConfigMap>(inputs, &name.migrations(""));
-    let graces = old_secrets.map(|entry| (entry, Duration::ZERO));
-    for (entry, grace) in graces.chain(migrations.into_iter().map(|entry| (entry, MIGRATIONS_GRACE))) {
+    let prefix = name.migrations("");
+    let migrations = inputs.cache.entries_named(&resource_of::<ConfigMap>(), &name.namespace, &prefix);
+    for entry in migrations.filter_map(|entry| inputs.entry(&entry.key)) {
         if is_used(inputs, entry.key.name()) {
             writes.extend(adoption(inputs, entry));
             continue;
         }
-        let remaining = until(later(entry.meta.creation_timestamp.unwrap_or(inputs.now), grace), inputs.now);
+        let remaining =
+            until(later(entry.meta.creation_timestamp.unwrap_or(inputs.now), MIGRATIONS_GRACE), inputs.now);
         if remaining.is_zero() {
             let options = Delete { uid: Some(entry.meta.uid.clone()), ..Delete::default() };
             writes.push(Action::Delete { key: entry.key.clone(), options }.into());
@@ -46,12 +44,6 @@ pub fn writes(inputs: &Inputs<'_>, plan: &mut Plan) -> Vec<Write> {
         }
     }
     writes
-}
-
-/// The application's objects of a kind whose names begin with `prefix`.
-fn named<'a, T: Object>(inputs: &Inputs<'a>, prefix: &str) -> Vec<&'a Arc<Entry>> {
-    let entries = inputs.cache.entries_named(&resource_of::<T>(), &inputs.name.namespace, prefix);
-    entries.filter_map(|entry| inputs.entry(&entry.key)).collect()
 }
 
 /// Whether the name occurs in the Application with its history, in a Deployment or in a pod. Searching the JSON also

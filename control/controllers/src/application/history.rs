@@ -31,16 +31,7 @@ pub fn add(
     // The API keeps whole seconds, also in the creation times of pods.
     let time = Timestamp::from_second(now.as_second()).ok().map(Time);
     let (message, log) = (None, None);
-    status.history.push(VersionRecord {
-        number,
-        time,
-        author,
-        state,
-        message,
-        log,
-        data_store: true,
-        version,
-    });
+    status.history.push(VersionRecord { number, time, author, state, message, log, version });
     number
 }
 

@@ -1,6 +1,6 @@
 //! An Application with the live objects that are its own.
 
-use std::{borrow::Cow, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::{
     api::{
@@ -11,9 +11,8 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use naru_application::{
-    Application, ApplicationSpec, TemplateContext, Version, VersionRecord,
+    Application, ApplicationSpec, TemplateContext, Version,
     conditions::{PROGRESSING, READY, REFUSED},
-    data_move,
     names::{ApplicationName, Track},
 };
 use naru_model::{
@@ -42,7 +41,6 @@ pub struct NotReady {
 /// The input of one reconcile.
 pub struct Inputs<'a> {
     pub application: &'a Application,
-    /// The [`effective_spec`].
     pub spec: &'a ApplicationSpec,
     pub name: ApplicationName,
     pub cache: &'a Cache,
@@ -65,8 +63,8 @@ impl NotReady {
 }
 
 impl<'a> Inputs<'a> {
-    pub fn new(application: &'a Application, spec: &'a ApplicationSpec, view: &ClusterView<'a>) -> Self {
-        let (cache, namespace) = (view.cache, application.namespace());
+    pub fn new(application: &'a Application, view: &ClusterView<'a>) -> Self {
+        let (cache, namespace, spec) = (view.cache, application.namespace(), &application.spec);
         let name = ApplicationName { namespace: namespace.into(), name: application.name().into() };
         let secret = cache.entry(&key_of::<Secret>(namespace, &name.secrets()));
         let secret = secret.filter(|entry| is_labelled(entry, &name) && !is_leaving(entry, application));
@@ -133,15 +131,6 @@ impl<'a> Inputs<'a> {
             .map_err(|error| format!("its podTemplatePatch does not apply: {error}"))
     }
 
-    /// As [`Self::template`], for a version that may be older than the data store.
-    pub fn recorded_template(&self, record: &VersionRecord, track: Track) -> Result<PodTemplateSpec, String> {
-        let mut template = self.template(&record.version, track)?;
-        if !record.data_store {
-            naru_application::remove_data_store(&mut template);
-        }
-        Ok(template)
-    }
-
     pub fn claim(&self) -> Option<Arc<PersistentVolumeClaim>> {
         self.get(&self.name.data_name())
     }
@@ -193,22 +182,6 @@ impl<'a> Inputs<'a> {
     }
 }
 
-/// The application's spec, without the storage of data that has been moved.
-pub fn effective_spec<'a>(application: &'a Application, cache: &Cache) -> Cow<'a, ApplicationSpec> {
-    let spec = &application.spec;
-    if spec.storage.is_none() {
-        return Cow::Borrowed(spec);
-    }
-    let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
-    let claim = cache.get::<PersistentVolumeClaim>(&name.namespace, &name.data_name());
-    let storage = data_move::current_storage(application, claim.as_deref());
-    if storage == spec.storage {
-        Cow::Borrowed(spec)
-    } else {
-        Cow::Owned(ApplicationSpec { storage, ..spec.clone() })
-    }
-}
-
 /// `text` with `***` for each run of bytes that belong to a value. Values may overlap, as a name does with its URL.
 fn masked<'a>(text: &str, values: impl Iterator<Item = &'a str>) -> String {
     let mut is_secret = vec![false; text.len()];
@@ -226,7 +199,7 @@ fn masked<'a>(text: &str, values: impl Iterator<Item = &'a str>) -> String {
     masked
 }
 
-pub fn is_labelled(entry: &Entry, name: &ApplicationName) -> bool {
+fn is_labelled(entry: &Entry, name: &ApplicationName) -> bool {
     ApplicationName::in_labels(&entry.meta.labels) == Some(name.name.as_str())
 }
 

@@ -10,7 +10,6 @@ mod adoption; // Objects that are older than the history.
 mod canary; // The canary's share, and its removal.
 mod cleanup; // Secrets and ConfigMaps.
 mod concerns;
-mod data_move; // From the claim to the data store.
 mod history;
 mod inputs;
 mod queues;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::{
     api::{
         apps::v1::Deployment,
-        core::v1::{PersistentVolumeClaim, Secret, Service},
+        core::v1::{PersistentVolumeClaim, Service},
     },
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
@@ -22,9 +22,9 @@ use naru_model::condition;
 use naru_store::Key;
 
 use super::{
-    adoption, canary, cleanup, concerns, data_move,
+    adoption, canary, cleanup, concerns,
     history::{self, Target},
-    inputs::{Inputs, NotReady, effective_spec},
+    inputs::{Inputs, NotReady},
     queues,
     readiness::{self, TrackProblem},
     rollout::{PodFailure, RolloutState, shortened},
@@ -75,8 +75,7 @@ impl Reconciler for Applications {
         if is_deleting(application) {
             return Plan::nothing(); // The garbage collector deletes its objects.
         }
-        let spec = effective_spec(application, view.cache);
-        let inputs = Inputs::new(application, &spec, view);
+        let inputs = Inputs::new(application, view);
         let mut decisions = Decisions {
             inputs: &inputs,
             status: application.status.clone().unwrap_or_default(),
@@ -88,13 +87,6 @@ impl Reconciler for Applications {
             problems: Vec::new(),
         };
         decisions.decide();
-        if decisions.status.history.is_empty() && !decisions.writes.is_empty() && view.last_failure.is_none()
-        {
-            // Old secrets are being copied. A client takes the first status as the sign that it may change them.
-            let mut plan = Plan::nothing();
-            plan.then(decisions.writes.into_iter().map(remembered));
-            return plan;
-        }
         decisions.finish()
     }
 
@@ -108,19 +100,13 @@ impl Decisions<'_> {
     fn decide(&mut self) {
         let inputs = self.inputs;
         self.problems.extend(taken_name(inputs));
-        if !self.problems.is_empty() || (self.status.history.is_empty() && !self.adopt()) {
+        if !self.problems.is_empty() {
             return;
         }
-        adoption::extend_data_store(inputs, &mut self.status);
-        self.select_version();
-        let step = data_move::advance(inputs, &mut self.status, &mut self.plan);
-        self.housekeeping.extend(data_move::cleanup(inputs, &self.status));
-        if let Some(step) = step {
-            self.problems.push(NotReady::progressing(step.message));
-            self.writes.extend(step.writes);
-            self.events.extend(step.event);
-            return history::prune(&mut self.status);
+        if self.status.history.is_empty() {
+            self.adopt();
         }
+        self.select_version();
         let trials =
             [Track::Stable, Track::Canary].map(|track| history::target(&self.status, inputs.spec, track));
         for trial in trials.iter().flatten().filter(|target| target.is_trial) {
@@ -154,29 +140,12 @@ impl Decisions<'_> {
         self.housekeeping.extend(cleanup::writes(inputs, &mut self.plan));
     }
 
-    /// Begins the history with the live objects. Returns false while their secrets must be copied first.
-    fn adopt(&mut self) -> bool {
-        let inputs = self.inputs;
-        let write = match adoption::secrets_write(inputs) {
-            Ok(write) => write,
-            Err(conflict) => {
-                self.problems.push(conflict);
-                return false;
-            }
-        };
-        let Some(write) = write else {
-            adoption::record_versions(inputs, &mut self.status);
-            let adopted =
-                self.status.version.map(|number| format!("took over the live objects as version {number}"));
-            self.events.extend(adopted.map(|message| Event::normal("Adopted", message)));
-            return true;
-        };
-        let key = inputs.key::<Secret>(&inputs.name.secrets());
-        match inputs.name_conflict("Secret", &key).filter(|_| inputs.secret.is_none()) {
-            Some(conflict) => self.problems.push(conflict),
-            None => self.writes.push(write),
-        }
-        false
+    /// Begins the history with the live objects.
+    fn adopt(&mut self) {
+        adoption::record_versions(self.inputs, &mut self.status);
+        let adopted =
+            self.status.version.map(|number| format!("took over the live objects as version {number}"));
+        self.events.extend(adopted.map(|message| Event::normal("Adopted", message)));
     }
 
     /// Finds the spec's version in the history, or adds it. New secrets give a failed version another attempt.
@@ -221,7 +190,7 @@ impl Decisions<'_> {
         let (inputs, attempt) = (self.inputs, readiness::attempt(trial));
         let failed =
             |message: String| RolloutState::Failed(PodFailure { message, log: None, is_refusal: true });
-        let template = match inputs.recorded_template(&trial.record, trial.track) {
+        let template = match inputs.template(&trial.record.version, trial.track) {
             Ok(template) => template,
             Err(error) => return failed(shortened(&error)),
         };
@@ -248,7 +217,7 @@ impl Decisions<'_> {
         let serving = self.serving_version(target.track).unwrap_or(&record.version);
         let service = workload::service_write(inputs, target.track, serving);
         self.writes.extend(service);
-        match inputs.recorded_template(record, target.track) {
+        match inputs.template(&record.version, target.track) {
             Ok(template) => {
                 self.writes.extend(workload::deployment_write(inputs, target, &template));
                 let rollout = workload::rollout_of(inputs, target.track, &template);

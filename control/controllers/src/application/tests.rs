@@ -2,7 +2,6 @@
 
 mod adoption;
 mod canaries;
-mod data;
 mod objects;
 mod queues;
 mod secrets;

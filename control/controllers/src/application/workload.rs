@@ -7,11 +7,9 @@ use k8s_openapi::api::{
     autoscaling::v2::HorizontalPodAutoscaler,
     core::v1::{PersistentVolumeClaim, PodTemplateSpec, Service},
 };
-use naru_application::{
-    KUBECTL_RESTARTED_AT, MoveState, Version, claim, data_move, is_equivalent, keep_awake, names::Track,
-};
+use naru_application::{KUBECTL_RESTARTED_AT, Version, claim, is_equivalent, keep_awake, names::Track};
 use naru_model::Object as _;
-use serde_json::{Map, json};
+use serde_json::json;
 
 use super::{
     history::Target,
@@ -103,16 +101,9 @@ pub fn wanted_claim(inputs: &Inputs<'_>) -> Option<PersistentVolumeClaim> {
 /// The write that creates the claim, or records its content. It has no owner, so it outlives the application.
 pub fn claim_write(inputs: &Inputs<'_>) -> Option<Write> {
     let Some(live) = inputs.claim() else { return wanted_claim(inputs).map(Write::create) };
-    let storage = inputs.spec.storage.clone().unwrap_or_default();
-    let mut annotations = Map::new();
-    if !storage.paths.is_empty() && storage.paths != claim::recorded_paths(&live) {
-        annotations.insert(claim::PATHS.into(), json!(storage.paths).to_string().into());
-    }
-    let is_moved = data_move::state(inputs.application) == Some(MoveState::Done);
-    if claim::recorded_stores(&live).is_none_or(|recorded| is_moved && recorded.has_stores()) {
-        annotations.insert(claim::STORES.into(), claim::stores_text(&storage).into());
-    }
-    (!annotations.is_empty()).then(|| {
+    let paths = &inputs.spec.storage.as_ref()?.paths;
+    (!paths.is_empty() && *paths != claim::recorded_paths(&live)).then(|| {
+        let annotations = json!({ claim::PATHS: json!(paths).to_string() });
         let patch = json!({ "metadata": { "uid": live.uid(), "annotations": annotations } });
         Write::merge_patch(inputs.key::<PersistentVolumeClaim>(live.name()), "", patch)
     })
@@ -161,9 +152,7 @@ fn unmount_report(inputs: &Inputs<'_>, old: &Deployment, new: &Deployment) -> Op
         mounts.map(|mount| mount.mount_path.clone()).collect()
     };
     let (mut lost, kept) = (paths(old), paths(new));
-    lost.retain(|path| {
-        !kept.contains(path) && ![claim::SQLITE_PATH, claim::BLOBS_PATH].contains(&path.as_str())
-    });
+    lost.retain(|path| !kept.contains(path));
     (!lost.is_empty()).then(|| {
         let message = format!(
             "new files in {} are temporary from now on; the claim {} keeps the old ones until spec.storage names them again",

@@ -403,15 +403,6 @@ impl Backend for Linux {
                 request.image.digest
             )));
         };
-        let name =
-            request.config.metadata.as_ref().map(|metadata| metadata.name.as_str()).unwrap_or_default();
-        let options = crate::wasm::options(request.config, &request.sandbox.config, name);
-        // The program must not run, and its success must not be taken for that of a copy.
-        if options.is_ok_and(|options| options.copy_data_to.is_some()) {
-            return Err(PodError::Invalid(
-                "only a WebAssembly container can copy SQLite databases and blobs".into(),
-            ));
-        }
         let sandbox = request.sandbox.linux.get().ok_or(PodError::Missing("the pod has no namespaces"))?;
         let (images, image) = (self.images.clone(), request.image.clone());
         let unpacked = tokio::task::spawn_blocking(move || images.unpack(&image)).await;

@@ -98,14 +98,11 @@ impl BackendMounts {
                 defers_migrations: false,
             },
             queue_owner: options.queues,
-            copy_data_to: options.copy_data_to,
         };
         let mut config = RuntimeConfig::default();
         for mount in &self.0 {
             let names: Vec<_> = mount.container_path.split('/').filter(|name| !name.is_empty()).collect();
             match names[..] {
-                // Its bucket would hide the mounted blobs.
-                ["runtime-config.toml"] if settings.copy_data_to.is_some() => {}
                 ["runtime-config.toml"] => {
                     config =
                         RuntimeConfig::parse(&read(mount, MAX_TEXT)?).map_err(|error| error.to_string())?;
@@ -143,9 +140,6 @@ impl BackendMounts {
 
 /// Checks that the stores and databases in a component's manifest exist, as Spin does at its start.
 pub fn check_grants(component: &ComponentSettings, settings: &ContainerSettings) -> Result<(), String> {
-    if settings.copy_data_to.is_some() {
-        return Ok(());
-    }
     let check = |grant: &Grant, table: &str, exists: &dyn Fn(&String) -> bool| {
         let Grant::Only(labels) = grant else { return Ok(()) };
         labels.iter().find(|label| !exists(label)).map_or(Ok(()), |label| {

@@ -304,9 +304,7 @@ impl Loaded {
 
     /// The idle timeout that takes effect, or the reason why the container never idles.
     fn idle_timeout(&self, options: &WasmOptions) -> Result<Duration, &'static str> {
-        if options.copy_data_to.is_some() {
-            Err("it only copies data")
-        } else if self.triggers.as_ref().is_some_and(|triggers| !triggers.messages.is_empty()) {
+        if self.triggers.as_ref().is_some_and(|triggers| !triggers.messages.is_empty()) {
             Err("it subscribes to messages")
         } else if !self.is_http() {
             Err("it is a command, which runs until it exits")
@@ -420,10 +418,9 @@ impl Backend for Wasm {
             )));
         }
         let attempt = config.metadata.as_ref().map_or(0, |metadata| metadata.attempt);
-        let initialization =
-            (labels.initializes && options.copy_data_to.is_none()).then_some(OnFailure::of_attempt(attempt));
+        let initialization = labels.initializes.then_some(OnFailure::of_attempt(attempt));
         let assets = loaded.assets(labels).await.map_err(unusable)?;
-        let http_ports = if loaded.is_http() && options.copy_data_to.is_none() {
+        let http_ports = if loaded.is_http() {
             let is_spin =
                 loaded.application.is_some() || SPIN_HANDLERS.contains(&sandbox.runtime_handler.as_str());
             ports::http_ports(config, &request.env(), is_spin)?
@@ -856,7 +853,7 @@ fn limits(resources: Option<&LinuxContainerResources>) -> Limits {
 }
 
 /// The options from the agent. A kubelet passes only the pod's annotations.
-pub(crate) fn options(
+fn options(
     config: &ContainerConfig,
     sandbox: &PodSandboxConfig,
     container: &str,

@@ -158,21 +158,3 @@ spec:
     assert_eq!(shop.naru("delete notes --data").ok(), "deleted notes and its SQLite databases\n");
     assert_matches(&shop.naru("delete notes --data").refused(), "*has no application notes*");
 }
-
-#[tokio::test]
-async fn every_command_says_that_the_databases_are_on_a_claim() {
-    let shop = Fixture::start();
-    shop.cluster.kubectl().apply(
-        "
-apiVersion: naru.dev/v1alpha1
-kind: Application
-metadata: {name: old, namespace: shop}
-spec: {image: 'old:v1', program: Stateless, storage: {sqlite: true}}
-",
-    );
-    let notice = "*old keeps its SQLite databases on a claim*`naru db import --from-claim --app old*";
-    assert_matches(&list_all(&shop).stderr, notice);
-    for command in ["sql VACUUM", "import a.db", "export a.db", "history", "restore --at 1m", "rm --yes"] {
-        assert_matches(&shop.naru(&format!("db {command} --app old")).refused(), notice);
-    }
-}

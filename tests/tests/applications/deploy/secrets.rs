@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use naru_tests::{eventually, finish, guest};
+use naru_tests::finish;
 
 use super::{Fixture, call, only, responses};
 
@@ -62,37 +62,4 @@ async fn secrets_are_set_at_once_and_before_the_first_deployment() {
     finish(shop.command("secret set GREETING --app hello").env("GREETING", "exported")).ok();
     assert_eq!(call(&url, "").await, "exported");
     assert!(!shop.naru("secret set GREETING hunter2 --app hello").refused().contains("hunter2"));
-}
-
-#[tokio::test]
-async fn an_application_of_an_earlier_release_is_adopted_with_its_secrets_and_data() {
-    let shop = Fixture::start();
-    shop.cluster.import(&guest("spin5"), "notes:v1");
-    shop.naru("kv put key kept --store notes").ok();
-    let create = async || {
-        shop.cluster.kubectl().apply(include_str!("earlier_release.yaml"));
-        shop.eventually_state("notes", "running").await;
-    };
-    create().await;
-    assert!(shop.naru("delete notes").ok().contains("kept its key-value store"));
-    assert_eq!(shop.objects(), ["configmap/notes-data"]);
-
-    create().await;
-    let url = eventually("the application has a URL", async || {
-        shop.status("notes")[0]["url"].as_str().map(str::to_owned).ok_or("none yet")
-    })
-    .await;
-    assert!(url.starts_with("http://notes.example.com"), "{url}");
-    let read = "env | PLAIN\nenv | TOKEN\nenv | OTHER\nkv | default | get | key";
-
-    shop.naru("secret set TOKEN=fresh --app notes").ok();
-    assert_eq!(shop.naru("secret ls --app notes").ok(), "OTHER\nTOKEN\n");
-    let deploy = format!("deploy {} --name notes", guest("spin5").display());
-    assert_eq!(shop.url(&deploy), url);
-    assert_eq!(call(&url, read).await, "$(A)\nfresh\nother\nkept");
-    shop.url("rollback notes");
-    assert_eq!(call(&url, read).await, "$(A)\nfresh\nother\nkept");
-
-    assert_eq!(shop.naru("delete notes --data").ok(), "deleted notes and its key-value store and secrets\n");
-    assert_eq!(shop.objects(), [""; 0]);
 }

@@ -16,8 +16,6 @@ use rustix::{
     io::Errno,
 };
 
-use super::job;
-
 const DESCRIPTORS: &str = "/proc/self/fd/";
 
 /// The path of a database in `dir`, which must stay open as long as the database.
@@ -64,14 +62,8 @@ unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: c_int) -> c_i
 }
 
 fn open_allowed(path: &str, flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
-    // A copy to the data store reads a WAL with an exclusive lock, and so without its index.
-    let is_copying = || job::with_current(|job| job.context.settings.copy_data_to.is_some()) == Some(true);
-    let is_database = |name: &str| {
-        !name.contains('/')
-            && (name.ends_with(".db")
-                || name.ends_with(".db-journal")
-                || (name.ends_with(".db-wal") && is_copying()))
-    };
+    let is_database =
+        |name: &str| !name.contains('/') && (name.ends_with(".db") || name.ends_with(".db-journal"));
     match path.strip_prefix(DESCRIPTORS).map(|rest| rest.split_once('/')) {
         Some(Some((_, name))) if is_database(name) => open_regular(path, flags, mode),
         // The directory is opened to sync it.

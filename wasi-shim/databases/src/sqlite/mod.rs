@@ -4,7 +4,6 @@
 
 mod allocator; // Limits memory and stack.
 mod capability;
-mod copy; // From a volume to the data store.
 mod costly_functions; // Limits functions that cannot be interrupted.
 mod databases;
 mod files; // Limits the files that are opened.
@@ -21,5 +20,4 @@ mod tests;
 mod types;
 
 pub use capability::Sqlite;
-pub use copy::DatabaseCopy;
 pub use migration_files::{MigrationError, read_migrations};

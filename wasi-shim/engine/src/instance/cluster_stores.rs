@@ -7,11 +7,6 @@ use naru_wasm_settings::KeyValueAccess;
 
 use super::network::PodHost;
 
-/// Why the databases or blobs of a volume cannot be copied to the data store. The message is for the user.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct CopyError(pub String);
-
 /// A new client of the data store with the pod's identity. It connects on first use.
 pub fn data_service(host: Arc<dyn PodHost>) -> Arc<dyn DataService> {
     Arc::new(Client::new(move || store_access(host.clone())))

@@ -24,7 +24,7 @@ mod output;
 mod pipe;
 mod request_scope;
 
-pub use cluster_stores::{CopyError, data_service, store_access};
+pub use cluster_stores::{data_service, store_access};
 pub use connection_account::{ConnectionAccount, CountedConnection};
 pub use context::{Application, AssetSource, ContainerContext, Limits};
 pub use egress::{Connection, Egress};

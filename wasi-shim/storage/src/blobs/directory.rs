@@ -42,8 +42,6 @@ const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 /// The blocking threads that all containers together can occupy, of tokio's 512.
 static THREADS: LazyLock<Pool> = LazyLock::new(|| Pool::new("threads for blobs", 128));
 
-type NameOf = fn(&fs::DirEntry) -> Option<String>;
-
 #[derive(Clone)]
 pub struct DirectoryBackend {
     root: Arc<File>,
@@ -72,41 +70,6 @@ impl DirectoryBackend {
             threads: Arc::new(Semaphore::new(MAX_THREADS)),
             namespace_threads: THREADS.share(namespace),
         })
-    }
-
-    /// The names of all directories that may be containers.
-    pub async fn containers(&self) -> Result<Pages, BlobError> {
-        let entries = self.run(|root| Ok(fs::read_dir(path_of(root))?)).await?;
-        Ok(self.pages(entries, container_in))
-    }
-
-    /// Whether [`Self::set_mark`] has been called with this name.
-    pub async fn has_mark(&self, name: &str) -> Result<bool, BlobError> {
-        let name = name.to_owned();
-        self.run(move |root| match open_dir(root, &name) {
-            Err(Errno::NOENT) => Ok(false),
-            opened => Ok(opened.map(|_| true)?),
-        })
-        .await
-    }
-
-    /// Durably creates an empty directory. Its name must begin with a dot, so that it is no container.
-    pub async fn set_mark(&self, name: &str) -> Result<(), BlobError> {
-        let name = name.to_owned();
-        self.run(move |root| {
-            create_dir(root, &name)?;
-            Ok(root.sync_all()?)
-        })
-        .await
-    }
-
-    /// The names that `name_of` finds in the entries.
-    fn pages(&self, entries: fs::ReadDir, name_of: NameOf) -> Pages {
-        let next = move |(backend, entries): (Self, _)| async move {
-            let page = backend.run(move |_| read_page(entries, name_of)).await?;
-            Ok::<_, BlobError>(page.map(|(names, entries)| (names, (backend, entries))))
-        };
-        stream::try_unfold((self.clone(), entries), next).boxed()
     }
 
     /// Calls `work` with the root directory on a blocking thread.
@@ -163,7 +126,11 @@ impl Backend for DirectoryBackend {
         let container = container.clone();
         let entries =
             self.run(move |root| Ok(fs::read_dir(path_of(&open_container(root, &container)?))?)).await?;
-        Ok(self.pages(entries, object_in))
+        let next = |(backend, entries): (Self, _)| async move {
+            let page = backend.run(|_| read_page(entries)).await?;
+            Ok(page.map(|(names, entries)| (names, (backend, entries))))
+        };
+        Ok(stream::try_unfold((self.clone(), entries), next).boxed())
     }
 
     async fn info(&self, path: &ObjectPath) -> Result<ObjectInfo, BlobError> {
@@ -343,25 +310,11 @@ fn rename_durably(root: &File, dir: &File, name: &str, to: &ObjectPath) -> Resul
     Ok(container.sync_all()?)
 }
 
-fn object_in(entry: &fs::DirEntry) -> Option<String> {
-    entry
-        .file_type()
-        .ok()
-        .filter(fs::FileType::is_file)
-        .and_then(|_| object_name(entry.file_name().to_str()?))
-}
-
-fn container_in(entry: &fs::DirEntry) -> Option<String> {
-    entry.file_type().ok().filter(fs::FileType::is_dir).and_then(|_| entry.file_name().into_string().ok())
-}
-
-/// The names among the next entries, and the remaining entries. `None` at the end.
-fn read_page(
-    mut entries: fs::ReadDir,
-    name_of: NameOf,
-) -> Result<Option<(Vec<String>, fs::ReadDir)>, BlobError> {
+/// The objects among the next entries, and the remaining entries. `None` at the end.
+fn read_page(mut entries: fs::ReadDir) -> Result<Option<(Vec<String>, fs::ReadDir)>, BlobError> {
     let page = entries.by_ref().take(PAGE_NAMES).collect::<io::Result<Vec<_>>>()?;
-    let names = page.iter().filter_map(name_of).collect();
+    let files = page.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    let names = files.filter_map(|entry| object_name(entry.file_name().to_str()?)).collect();
     Ok((!page.is_empty()).then_some((names, entries)))
 }
 

@@ -4,7 +4,6 @@
 
 mod backend;
 mod cluster;
-mod copy; // From a volume to the cluster's store.
 mod directory;
 mod download;
 mod listing;
@@ -19,7 +18,6 @@ use std::sync::Arc;
 use naru_wasm_engine::{Capability, ContainerContext, Environment, Linkers, SettingsError};
 use naru_wasm_settings::BlobStore;
 
-pub use self::copy::BlobCopy;
 use self::{
     backend::Backend, cluster::ClusterBackend, directory::DirectoryBackend, s3::S3Backend, store::Blobs,
 };

@@ -114,24 +114,11 @@ async fn an_application_cannot_resize_its_claim_or_exceed_its_quota() {
         object(json!({ "metadata": { "name": "web-data", "namespace": "shop" }, "spec": spec }));
     put(&client, "persistentvolumeclaims", &claim).await;
     let sized = |name, size: &str| {
-        application(name, json!({ "image": "web:v1", "storage": { "sqlite": true, "size": size } }))
+        application(name, json!({ "image": "web:v1", "storage": { "paths": ["/db"], "size": size } }))
     };
     assert!(text(client.create(&sized("web", "2Gi")).await).contains("the claim web-data has 1Gi already"));
     assert_eq!(text(client.create(&sized("web", "1024Mi")).await), "");
     assert!(text(client.create(&sized("other", "2Gi")).await).contains("exceeded quota"));
-}
-
-#[tokio::test]
-async fn replicated_data_is_never_hidden_by_a_claim() {
-    let client = cluster(json!({})).await;
-    let ann = admin("ann");
-    assert_eq!(create(&client, &ann, application("web", json!({ "image": "web:v1" }))).await, "");
-    let change = json!({ "spec": { "storage": { "sqlite": true } } });
-    let error = patch::<Application>(&client, &ann, Subresource::Whole, change).await;
-    assert!(
-        error.contains("spec.storage.sqlite: Forbidden: the application's SQLite databases are in"),
-        "{error}"
-    );
 }
 
 #[tokio::test]
@@ -168,7 +155,7 @@ async fn a_wrong_annotation_is_refused_unless_it_is_stored_or_copied_by_a_contro
     assert!(error.contains(&format!("is invalid: spec.template.metadata.annotations[{TIMEOUT}]")), "{error}");
     assert!(create(&client, &ann, web.clone()).await.contains("is invalid"));
 
-    client.create(&deployment).await.expect("as an earlier build has stored it");
+    client.create(&deployment).await.expect("the server itself may");
     assert_eq!(
         patch::<Deployment>(&client, &ann, Subresource::Whole, json!({ "spec": { "replicas": 2 } })).await,
         ""

@@ -725,11 +725,10 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
         dir.path = "passed".into();
         Ok(())
     };
-    let is_copied = settings.copy_data_to.is_some();
-    let uses_sqlite = is_copied || imports().any(|name| naru_wasi_shim::is_sqlite(name));
+    let uses_sqlite = imports().any(|name| naru_wasi_shim::is_sqlite(name));
     pass(&mut settings.sqlite.dir, uses_sqlite && settings.sqlite.owner.is_none())?;
     if let BlobStore::Directory(dir) = &mut settings.blob_store {
-        pass(dir, is_copied || imports().any(|name| naru_wasi_shim::is_blobstore(name)))?;
+        pass(dir, imports().any(|name| naru_wasi_shim::is_blobstore(name)))?;
     }
     if let Some(assets) = &mut settings.assets {
         descriptors.push(mounts::open(&assets.dir, true)?);

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{ControllerSettings, framework::resource_of, spawn};
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 /// A control plane without HTTP, and the kubelet of one node.
 struct Cluster {

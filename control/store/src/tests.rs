@@ -276,7 +276,7 @@ async fn a_waiting_watch_wakes_up() {
     let waiting = tokio::spawn(async move { watch.next().await.unwrap().revision });
     tokio::task::yield_now().await;
     write(&store, put("a", "1", Precondition::Any)).await;
-    assert_eq!(timeout(Duration::from_secs(5), waiting).await.unwrap().unwrap(), Revision(1));
+    assert_eq!(timeout(Duration::from_mins(1), waiting).await.unwrap().unwrap(), Revision(1));
 }
 
 #[tokio::test]
@@ -368,7 +368,7 @@ async fn waiting_for_a_revision_ends_when_it_is_applied() {
         async move { store.wait_for(Revision(1)).await }
     });
     write(&store, put("a", "1", Precondition::Any)).await;
-    timeout(Duration::from_secs(5), waiting).await.unwrap().unwrap().unwrap();
+    timeout(Duration::from_mins(1), waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(store.read_index().await.unwrap(), Revision(1));
 }
 

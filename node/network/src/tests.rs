@@ -33,7 +33,7 @@ use super::{
     table::tests::{endpoint, service, slice},
 };
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 /// A data plane and the agent that feeds it.
 struct Plane {

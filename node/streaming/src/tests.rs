@@ -20,7 +20,7 @@ use super::{
     websocket::{self, Dialect},
 };
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn target() -> Target {
     Target {

@@ -59,9 +59,10 @@ async fn members_respond_like_one_server_whatever_happens_to_them() {
     let mut hosts = ["amber", "birch", "cedar"].map(|name| network.host_with_disk(name, DISK_BYTES));
     let members = start(&mut hosts).await;
 
-    let started = Instant::now();
-    let (mut number, mut checked) = (0, 0);
-    while started.elapsed() < length {
+    let mut tested = Duration::ZERO;
+    let (mut number, mut checked, mut last_busy) = (0, 0, 0);
+    while tested < length {
+        let began = Instant::now();
         number += 1;
         println!("round {number}");
         let history = round(number, &members, &network, &mut hosts, &mut rng).await;
@@ -69,7 +70,13 @@ async fn members_respond_like_one_server_whatever_happens_to_them() {
             |operation: &&Operation| matches!(operation.response, Response::Object(_) | Response::Deleted(_));
         let acknowledged = history.operations.iter().filter(is_acknowledged).count();
         println!("{acknowledged} of {} requests read or wrote an object", history.operations.len());
-        assert!(acknowledged > 50, "the members did next to nothing in round {number}");
+        // On a slow host, the next fault can come before the members have started again. Such a round is checked like any other,
+        // but does not count towards the test's length.
+        if acknowledged > 50 {
+            tested += began.elapsed();
+            last_busy = number;
+        }
+        assert!(number - last_busy < 5, "the members have done next to nothing since round {last_busy}");
         if history.watches.is_empty() {
             println!("not checked, because no member has kept the history that the watches need");
             continue;

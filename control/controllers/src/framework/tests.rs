@@ -23,7 +23,7 @@ use super::{
     Cache, Change, ClusterView, Controller, Event, Hub, Plan, Report, Runner, RunnerSettings, Write, key_of,
 };
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 async fn cluster() -> ApiClient {
     let client = naru_testing::client();

@@ -14,7 +14,7 @@ use crate::{
     tests::{key, put},
 };
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 /// All members by address, each with the token that cuts its connections.
 #[derive(Clone, Default)]

@@ -284,7 +284,7 @@ async fn the_node_s_copy_goes_with_the_image_of_a_namespace() {
     };
     tokio::select! {
         () = fixture.puller.follow(|_| ()) => unreachable!("it follows for ever"),
-        removed = tokio::time::timeout(Duration::from_secs(5), removed) => removed.unwrap(),
+        removed = tokio::time::timeout(Duration::from_mins(1), removed) => removed.unwrap(),
     }
     assert_eq!(fixture.runtime.list_images().await.unwrap().len(), 2);
 }

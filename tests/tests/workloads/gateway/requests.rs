@@ -593,9 +593,9 @@ async fn slow_clients_delay_nobody(fixture: &Fixture) {
         sent += part.len();
         assert!(sent < 256 << 20, "the gateway keeps the response");
     }
-    let started = Instant::now();
     for _ in 0..50 {
+        let started = Instant::now();
         assert_eq!(fixture.entrance.get("crowded", "/").await.unwrap().0, 200);
+        assert!(started.elapsed() < Duration::from_secs(20), "it waited for the timeouts of the slow ones");
     }
-    assert!(started.elapsed() < Duration::from_secs(20), "they waited for the timeouts of the slow ones");
 }

@@ -1,4 +1,7 @@
-//! Sends requests to all gateways at a fixed rate, whether or not earlier ones have their responses, and evaluates them.
+//! Sends requests to all gateways, and evaluates the responses.
+//!
+//! Each stream has one client at each gateway, which waits for a response before it sends again. A slow host therefore gets fewer
+//! requests instead of a growing backlog.
 
 use std::{
     net::SocketAddr,
@@ -18,7 +21,7 @@ use super::data::Write;
 
 /// The applications that get no request before a fault. With two replicas each, they are on most hosts.
 pub const IDLE_APPLICATIONS: [&str; 2] = ["rare", "seldom"];
-/// The time between two requests of one stream to one gateway.
+/// The minimum time between two requests of one stream to one gateway.
 const INTERVAL: Duration = Duration::from_millis(330);
 /// The successes in a row that show a stream to be served. A failing replica would get some of them.
 const RUN: usize = 8;
@@ -118,6 +121,10 @@ impl Sample {
         matches!(self.outcome, Outcome::Succeeded(_))
     }
 
+    fn ended(&self) -> Instant {
+        self.began + self.duration
+    }
+
     fn describe(&self, zero: Instant) -> String {
         let Self { gateway, stream, began, duration, outcome } = self;
         let at = seconds_since(zero, *began);
@@ -161,42 +168,43 @@ impl Traffic {
         self.state.includes_idle.store(true, Relaxed);
     }
 
-    /// Waits until each selected stream has had a run of successes that began after `since`, for at most `limit`.
+    /// Waits until each selected stream has had a run of successes that began after `since`. The run's first response must
+    /// arrive within `limit`. The others take as long as this host needs.
     pub async fn serves(&self, selection: &Selection, since: Instant, limit: Duration) -> Result<(), String> {
-        loop {
-            let unserved = self.first_unserved(selection, since);
-            match unserved {
-                None => return Ok(()),
-                Some(reason) if since.elapsed() > limit => {
-                    return Err(format!("not served within {limit:?}: {reason}"));
+        for gateway in &selection.gateways {
+            for stream in &selection.streams {
+                while !self.has_run((*gateway, *stream), since, limit)? {
+                    tokio::time::sleep(INTERVAL).await;
                 }
-                Some(_) => tokio::time::sleep(INTERVAL).await,
             }
         }
+        Ok(())
     }
 
-    fn first_unserved(&self, selection: &Selection, since: Instant) -> Option<String> {
+    /// Whether one client has had its run of successes. Fails when it is too late for one to begin.
+    fn has_run(&self, client: (usize, Stream), since: Instant, limit: Duration) -> Result<bool, String> {
         let samples = self.state.samples.lock();
-        let mut pairs = selection
-            .gateways
-            .iter()
-            .flat_map(|gateway| selection.streams.iter().map(move |stream| (*gateway, *stream)));
-        pairs.find_map(|pair| {
-            let is_relevant =
-                |sample: &&Sample| (sample.gateway, sample.stream) == pair && sample.began >= since;
-            let relevant: Vec<_> = samples.iter().filter(is_relevant).collect();
-            if relevant.windows(RUN).any(|run| run.iter().all(|sample| sample.has_succeeded())) {
-                return None;
+        let own = samples.iter().filter(|sample| (sample.gateway, sample.stream) == client);
+        let mut run = 0;
+        for sample in own.clone().filter(|sample| sample.began >= since) {
+            match sample.outcome {
+                Outcome::InFlight => {}
+                Outcome::Succeeded(_) if run > 0 || sample.ended() <= since + limit => run += 1,
+                _ => run = 0,
             }
-            let failed = relevant.iter().rev().find(|sample| matches!(sample.outcome, Outcome::Failed(_)));
-            let example = failed.or_else(|| relevant.iter().find(|sample| !sample.has_succeeded()));
-            Some(
-                example.map_or_else(
-                    || format!("{pair:?} has too few requests"),
-                    |sample| sample.describe(since),
-                ),
-            )
-        })
+            if run == RUN {
+                return Ok(true);
+            }
+        }
+        if run > 0 || since.elapsed() <= limit {
+            return Ok(false);
+        }
+        let failed =
+            own.clone().rfind(|sample| matches!(sample.outcome, Outcome::Failed(_) | Outcome::TimedOut));
+        let example = failed.or_else(|| own.max_by_key(|sample| sample.began));
+        let reason =
+            example.map_or_else(|| format!("{client:?} has no requests"), |sample| sample.describe(since));
+        Err(format!("not served within {limit:?}: {reason}"))
     }
 
     /// Waits for the requests in flight.
@@ -225,6 +233,11 @@ async fn send_all(state: Arc<TrafficState>, gateways: Vec<SocketAddr>) {
             let began = Instant::now();
             let index = {
                 let mut samples = state.samples.lock();
+                let previous =
+                    samples.iter().rfind(|sample| (sample.gateway, sample.stream) == (gateway, stream));
+                if previous.is_some_and(|sample| matches!(sample.outcome, Outcome::InFlight)) {
+                    continue;
+                }
                 samples.push(Sample {
                     gateway,
                     stream,
@@ -313,10 +326,10 @@ impl Samples {
     /// The longest time without a successful response. It is never much below [`INTERVAL`].
     fn longest_gap(&self, selection: &Selection, zero: Instant) -> Duration {
         let samples = self.selected(selection);
-        let begin = samples.clone().find(|sample| sample.began >= zero).map(|sample| sample.began);
+        let begin =
+            samples.clone().find(|sample| sample.ended() >= zero).map(|sample| sample.began.max(zero));
         let end = samples.clone().last().map(|sample| sample.began);
-        let successes =
-            samples.filter(|sample| sample.has_succeeded()).map(|sample| sample.began + sample.duration);
+        let successes = samples.filter(|sample| sample.has_succeeded()).map(Sample::ended);
         let mut times: Vec<_> = successes.filter(|time| *time >= zero).chain(begin).chain(end).collect();
         times.sort_unstable();
         times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()

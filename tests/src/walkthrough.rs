@@ -175,6 +175,15 @@ pub fn in_language(page: &str, language: &str) -> String {
     page.split("\n##").filter(|section| !is_for_another(section)).collect::<Vec<_>>().join("\n##")
 }
 
+/// The commands of a page, each with the lines that it must print.
+pub fn commands(page: &str) -> Vec<(String, Vec<String>)> {
+    let command = |step| match step {
+        Step::Run { command, expected } => Some((command, expected)),
+        Step::Save { .. } | Step::Append { .. } => None,
+    };
+    steps(page).into_iter().filter_map(command).collect()
+}
+
 fn steps(page: &str) -> Vec<Step> {
     let (parts, mut steps) = (page.split("```").collect::<Vec<_>>(), Vec::new());
     for [before, block] in parts.as_chunks().0 {

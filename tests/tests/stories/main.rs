@@ -12,4 +12,5 @@ mod kubectl_rollouts;
 mod links;
 mod project_file;
 mod queues;
+mod readme;
 mod sites;

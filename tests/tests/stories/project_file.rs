@@ -1,8 +1,8 @@
 //! `naru.toml`: its settings reach the guest, and leave the cluster with their keys.
 
-use std::{fs, path::PathBuf};
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use naru_tests::{Cluster, CommandOutput, DEADLINE, guest, sample};
+use naru_tests::{Cluster, CommandOutput, DEADLINE, eventually, guest, sample};
 
 /// A component that leaves all requests to its dependency. Its patch version of WASI is older than that of any guest.
 const DELEGATING: &str = r#"(component
@@ -83,6 +83,29 @@ async fn the_file_builds_configures_and_migrates_and_its_keys_leave_with_it() {
     let url = shop.deploy(".", &["--unset", "C"]).ok();
     assert!(url.starts_with("http://shop.localhost"), "{url}");
     assert_eq!(call(&url, read).await, "none\nHello there\nnone\nok\nText(\"1,2\")");
+}
+
+#[tokio::test]
+async fn a_changed_setting_is_tried_in_a_canary_promoted_and_rolled_back() {
+    let shop = Fixture::start();
+    fs::copy(sample("hello"), shop.dir.join("shop.wasm")).unwrap();
+    let url = shop.deploy("shop.wasm", &["--env", "GREETING=old"]).ok();
+    let responds = async |expected: &[&str]| {
+        eventually(&format!("the greetings are {expected:?}"), async || {
+            let mut greetings = BTreeSet::new();
+            for _ in 0..20 {
+                greetings.insert(call(&url, "").await);
+            }
+            if greetings.iter().eq(expected) { Ok(()) } else { Err(format!("{greetings:?}")) }
+        })
+        .await;
+    };
+    shop.deploy("shop.wasm", &["--env", "GREETING=new", "--canary", "50"]).ok();
+    responds(&["new", "old"]).await;
+    shop.cluster.naru(&["promote", "shop"]).ok();
+    responds(&["new"]).await;
+    shop.cluster.naru(&["rollback", "shop"]).ok();
+    responds(&["old"]).await;
 }
 
 #[tokio::test]

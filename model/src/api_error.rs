@@ -73,6 +73,9 @@ pub enum ApiError {
     EvictionRefused { why: String, retry_after: Option<Duration> },
     #[error("{0}")]
     Unavailable(String),
+    /// A store cannot serve the request now. The request had no effect, so the client may send it again.
+    #[error("{message}")]
+    StoreUnavailable { message: String, outage: StoreOutage },
     #[error("Timeout: no response in time; the write may still complete")]
     OutcomeUnknown,
     /// The client's own deadline or the server's passed.
@@ -84,6 +87,35 @@ pub enum ApiError {
     /// A server bug or a disk failure. The cause is logged; the client learns only that the error is internal.
     #[error("Internal error occurred: {0}")]
     Internal(String),
+}
+
+/// Why a store is unavailable. Clients find it among the causes of the `Status`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreOutage {
+    /// The control plane has no leader.
+    NoLeader,
+    /// This member lags behind the others because its disk is full.
+    MemberDiskFull,
+    /// The key-value store or the data store is unavailable.
+    GuestStore,
+}
+
+impl StoreOutage {
+    /// The outage that the `reason` of a status cause names, if any.
+    pub fn from_reason(reason: &str) -> Option<Self> {
+        [Self::NoLeader, Self::MemberDiskFull, Self::GuestStore]
+            .into_iter()
+            .find(|outage| outage.reason() == reason)
+    }
+
+    /// The `reason` of the status cause.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::NoLeader => "NoLeader",
+            Self::MemberDiskFull => "MemberDiskFull",
+            Self::GuestStore => "GuestStoreUnavailable",
+        }
+    }
 }
 
 impl ApiError {
@@ -108,7 +140,7 @@ impl ApiError {
             Self::Invalid { .. } | Self::PatchFailed(_) => 422,
             Self::TooManyRequests { .. } | Self::EvictionRefused { .. } => 429,
             Self::Unclassified(_) | Self::Internal(_) => 500,
-            Self::Unavailable(_) => 503,
+            Self::Unavailable(_) | Self::StoreUnavailable { .. } => 503,
             Self::OutcomeUnknown | Self::OutOfTime | Self::WriteOutOfTime | Self::NotYetThere { .. } => 504,
         }
     }
@@ -132,7 +164,7 @@ impl ApiError {
             Self::Invalid { .. } | Self::PatchFailed(_) => "Invalid",
             Self::TooManyRequests { .. } | Self::EvictionRefused { .. } => "TooManyRequests",
             Self::Internal(_) => "InternalError",
-            Self::Unavailable(_) => "ServiceUnavailable",
+            Self::Unavailable(_) | Self::StoreUnavailable { .. } => "ServiceUnavailable",
             Self::OutcomeUnknown | Self::OutOfTime | Self::WriteOutOfTime | Self::NotYetThere { .. } => {
                 "Timeout"
             }
@@ -193,6 +225,13 @@ impl ApiError {
                     field: None,
                 }]),
                 retry_after_seconds: Some(1),
+                ..StatusDetails::default()
+            }),
+            Self::StoreUnavailable { outage, .. } => Some(StatusDetails {
+                causes: Some(vec![StatusCause {
+                    reason: Some(outage.reason().into()),
+                    ..StatusCause::default()
+                }]),
                 ..StatusDetails::default()
             }),
             Self::Internal(why) => Some(StatusDetails {

@@ -46,7 +46,7 @@ pub mod telemetry;
 pub mod validation;
 pub mod version;
 
-pub use api_error::ApiError;
+pub use api_error::{ApiError, StoreOutage};
 pub use cluster_settings::{Cidr, ClusterSettings, ParseCidrError};
 pub use eviction::{EvictionThresholds, ParseThresholdError, Threshold};
 pub use naru_image_name as image_name;

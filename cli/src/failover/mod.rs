@@ -27,6 +27,7 @@ use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
 use kube::client::{Body, ConfigExt as _};
+use naru_model::StoreOutage;
 use naru_tasks::first_success;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -44,8 +45,6 @@ const RETRY_TIME: Duration = Duration::from_secs(3);
 const LONG_RETRY_TIME: Duration = Duration::from_mins(1);
 /// Responses of a known size up to this are read at once, so that they are not cut off after their head.
 const MAX_BUFFERED_BYTES: u64 = 4 << 20;
-/// The end of the error of a member that knows no leader.
-const NOT_WRITTEN: &str = "nothing was written";
 
 pub type Payload = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -272,9 +271,15 @@ async fn buffer(response: Response<Payload>) -> io::Result<(Response<Payload>, b
     let (head, body) = response.into_parts();
     let bytes = body.collect().await?.to_bytes();
     let is_refused = head.status == StatusCode::TOO_MANY_REQUESTS
-        || (head.status == StatusCode::SERVICE_UNAVAILABLE
-            && String::from_utf8_lossy(&bytes).contains(NOT_WRITTEN));
+        || (head.status == StatusCode::SERVICE_UNAVAILABLE && is_store_outage(&bytes));
     Ok((Response::from_parts(head, payload(bytes)), is_refused))
+}
+
+fn is_store_outage(body: &[u8]) -> bool {
+    let details = serde_json::from_slice::<kube::core::Status>(body).ok().and_then(|status| status.details);
+    details.is_some_and(|details| {
+        details.causes.iter().any(|cause| StoreOutage::from_reason(&cause.reason).is_some())
+    })
 }
 
 /// Addresses a request that has only a path to `server`.

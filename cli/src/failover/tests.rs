@@ -48,11 +48,14 @@ async fn serve(stream: TcpStream, reaction: Reaction, received: Received) -> io:
         received.lock().extend(head.split(' ').next().map(str::to_owned));
     }
     let is_well = received.lock().is_empty();
+    let no_leader =
+        naru_model::ApiError::StoreUnavailable { message: "any text".into(), outage: StoreOutage::NoLeader };
+    let no_leader = serde_json::to_string(&no_leader.to_status()).unwrap();
     let (status, body) = match if is_well { Reaction::Respond } else { reaction } {
         Reaction::Respond => (200, "ok"),
         Reaction::Crash => return Ok(()),
         Reaction::Freeze => return std::future::pending().await,
-        Reaction::LoseLeader => (503, NOT_WRITTEN),
+        Reaction::LoseLeader => (503, no_leader.as_str()),
     };
     let response =
         format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());

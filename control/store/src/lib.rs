@@ -36,7 +36,7 @@ use std::{
 
 use cache::Cache;
 use futures::future::{BoxFuture, join_all};
-use naru_model::ApiError;
+use naru_model::{ApiError, StoreOutage};
 use raft::{AllowedWriter, Member, MembersChange, Peer};
 
 pub use attributes::ValueAttributes;
@@ -136,7 +136,12 @@ pub enum StoreError {
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::NoLeader | StoreError::LagsBehind => Self::Unavailable(error.to_string()),
+            StoreError::NoLeader => {
+                Self::StoreUnavailable { message: error.to_string(), outage: StoreOutage::NoLeader }
+            }
+            StoreError::LagsBehind => {
+                Self::StoreUnavailable { message: error.to_string(), outage: StoreOutage::MemberDiskFull }
+            }
             StoreError::Refused(reason) => Self::BadRequest(reason),
             StoreError::OutcomeUnknown => Self::OutcomeUnknown,
             StoreError::Expired(revision) => {

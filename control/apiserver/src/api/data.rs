@@ -20,7 +20,7 @@ use naru_data_client::{
     },
     wire,
 };
-use naru_model::ApiError;
+use naru_model::{ApiError, StoreOutage};
 use serde_json::json;
 
 use super::{
@@ -164,6 +164,9 @@ fn json_form(response: protocol::Response) -> Result<Response<Body>, Error> {
 
 /// The `Status` for an error, with the code that guests get, too.
 pub fn api_error(error: Error) -> ApiError {
+    if matches!(error, Error::Unavailable(_)) {
+        return ApiError::StoreUnavailable { message: error.to_string(), outage: StoreOutage::GuestStore };
+    }
     let code = status_code(&error);
     let reason = match code {
         StatusCode::PAYLOAD_TOO_LARGE => "RequestEntityTooLarge".to_owned(),

@@ -6,7 +6,7 @@
 use http::{Method, Response, StatusCode};
 use k8s_openapi::ByteString;
 use naru_keyvalue_client::{self as protocol, Attributes, Entry, Error, Operation, Request};
-use naru_model::ApiError;
+use naru_model::{ApiError, StoreOutage};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -121,7 +121,9 @@ pub fn api_error(error: Error) -> ApiError {
     match error {
         Error::Invalid(_) | Error::NotACounter => ApiError::BadRequest(error.to_string()),
         Error::QuotaExceeded(_) | Error::Unauthorized(_) => ApiError::Forbidden(error.to_string()),
-        Error::Unavailable(_) => ApiError::Unavailable(error.to_string()),
+        Error::Unavailable(_) => {
+            ApiError::StoreUnavailable { message: error.to_string(), outage: StoreOutage::GuestStore }
+        }
         Error::OutcomeUnknown => ApiError::OutcomeUnknown,
     }
 }

@@ -162,11 +162,11 @@ impl KubeClient {
         async move {
             let response = self.client.request_text(request.map_err(kube::Error::BuildRequest)?);
             let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;
-            let response = response.map_err(|_| ClusterError::no_response())?.map_err(ClusterError::from);
-            if let (Err(ClusterError::Unavailable(message)), Some(servers)) = (&response, &self.servers) {
-                servers.leave_if_full(message);
+            let response = response.map_err(|_| ClusterError::no_response())?;
+            if let (Err(kube::Error::Api(status)), Some(servers)) = (&response, &self.servers) {
+                servers.leave_if_full(status);
             }
-            response
+            response.map_err(ClusterError::from)
         }
         .boxed()
     }

@@ -20,6 +20,7 @@ use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilde
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use naru_files::durable::{self, Flush};
+use naru_model::StoreOutage;
 use naru_tasks::{first_success, timeout_in_ticks};
 use parking_lot::Mutex;
 use tokio::{
@@ -43,8 +44,6 @@ const MAX_CONNECTIONS: usize = 64;
 const MAX_SERVERS: usize = 16;
 /// The delay before a watch that has ended is restarted.
 const RETRY: Duration = Duration::from_secs(5);
-/// A part of the error of a server whose disk is full, while others have space.
-const FULL_DISK: &str = "the disk of this server is full";
 /// The time after leaving a server in which further errors are taken to be from that server.
 const LATE_ERRORS: Duration = Duration::from_secs(1);
 
@@ -155,10 +154,12 @@ impl ApiServers {
         self.reconnect();
     }
 
-    /// Fails over at once if the current server's `error` says that its disk is full: its watches are stale, too.
-    pub(super) fn leave_if_full(&self, error: &str) {
+    /// Fails over at once if the current server's `status` says that its disk is full: its watches are stale, too.
+    pub(super) fn leave_if_full(&self, status: &kube::core::Status) {
+        let mut causes = status.details.iter().flat_map(|details| &details.causes);
+        let is_full = causes.any(|cause| cause.reason == StoreOutage::MemberDiskFull.reason());
         let mut left_at = self.0.left_at.lock();
-        if error.contains(FULL_DISK) && left_at.is_none_or(|at| at.elapsed() >= LATE_ERRORS) {
+        if is_full && left_at.is_none_or(|at| at.elapsed() >= LATE_ERRORS) {
             *left_at = Some(Instant::now());
             self.leave();
         }
@@ -335,9 +336,13 @@ mod tests {
             ["10.0.0.1:6443", "10.0.0.2:6443"].map(|text| text.parse::<SocketAddr>().unwrap());
         let servers = ApiServers::only(first);
         servers.set_first(second);
-        servers.leave_if_full("no leader is elected right now");
+        let status = |outage| -> kube::core::Status {
+            let error = naru_model::ApiError::StoreUnavailable { message: "any text".into(), outage };
+            serde_json::from_value(json!(error.to_status())).unwrap()
+        };
+        servers.leave_if_full(&status(StoreOutage::NoLeader));
         assert_eq!(servers.known(), [first, second]);
-        servers.leave_if_full("the disk of this server is full, so it lags behind the others");
+        servers.leave_if_full(&status(StoreOutage::MemberDiskFull));
         assert_eq!(servers.known(), [second, first]);
     }
 

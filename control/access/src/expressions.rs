@@ -159,6 +159,8 @@ pub struct Expression {
 pub enum ExpressionError {
     #[error("{0}")]
     Failed(String),
+    #[error("expression '{expression}' resulted in error: {error}")]
+    Evaluation { expression: String, error: EvalError },
     /// The budget is used up, so the remaining expressions are not evaluated either.
     #[error("{OUT_OF_BUDGET}")]
     OutOfBudget,
@@ -183,7 +185,7 @@ impl Expression {
             if error == EvalError::TooExpensive && budget.left() == 0 {
                 return ExpressionError::OutOfBudget;
             }
-            ExpressionError::Failed(format!("expression '{}' resulted in error: {error}", self.source))
+            ExpressionError::Evaluation { expression: self.source.clone(), error }
         })
     }
 }
@@ -215,7 +217,7 @@ impl Conditions {
                 Ok(Value::Bool(true)) => (),
                 Ok(_) => return Ok(false),
                 Err(failure @ ExpressionError::OutOfBudget) => return Err(failure),
-                Err(ExpressionError::Failed(text)) => failures.push(text),
+                Err(failure) => failures.push(failure.to_string()),
             }
         }
         failures.dedup();

@@ -73,14 +73,14 @@ impl Access {
             Self::Authorizer(by, request) if name == REQUEST_RESOURCE => {
                 Ok(Self::Resource(by.clone(), AccessCheck::clone(request)).value())
             }
-            _ => failed(NO_OVERLOAD),
+            _ => Err(NO_OVERLOAD),
         }
     }
 
     pub fn call(&self, name: &str, args: &[Value]) -> Evaluated {
         let mut texts = Vec::with_capacity(args.len());
         for arg in args {
-            let Value::String(text) = arg else { return failed(NO_OVERLOAD) };
+            let Value::String(text) = arg else { return Err(NO_OVERLOAD) };
             texts.push(&**text);
         }
         let made = match (self, name, texts.as_slice()) {
@@ -119,7 +119,7 @@ impl Access {
                     "name" => &mut check.name,
                     "fieldSelector" => &mut check.field_selector,
                     "labelSelector" => &mut check.label_selector,
-                    _ => return failed(NO_OVERLOAD),
+                    _ => return Err(NO_OVERLOAD),
                 };
                 *place = (*text).into();
                 Self::Resource(by.clone(), check)
@@ -131,10 +131,10 @@ impl Access {
                     // Deciding only reads memory, so it cannot fail.
                     "errored" => Value::Bool(false),
                     "error" => Value::text(""),
-                    _ => return failed(NO_OVERLOAD),
+                    _ => return Err(NO_OVERLOAD),
                 });
             }
-            _ => return failed(NO_OVERLOAD),
+            _ => return Err(NO_OVERLOAD),
         };
         Ok(made.value())
     }

@@ -15,7 +15,7 @@ pub fn convert(to: &str, input: &Value) -> Evaluated {
         "bytes" => match input {
             Value::Bytes(_) => Ok(input.clone()),
             Value::String(text) => Ok(Value::Bytes(text.as_bytes().into())),
-            _ => failed(NO_OVERLOAD),
+            _ => Err(NO_OVERLOAD),
         },
         "double" => to_double(input),
         "int" => to_int(input),
@@ -39,7 +39,7 @@ fn to_bool(input: &Value) -> Evaluated {
             "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(Value::Bool(false)),
             _ => Err(no_such("bool")),
         },
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -51,7 +51,7 @@ fn to_double(input: &Value) -> Evaluated {
         Value::String(text) => {
             numbers::parse_double(text).map(Value::Double).ok_or_else(|| no_such("double"))
         }
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -69,7 +69,7 @@ fn to_int(input: &Value) -> Evaluated {
         Value::Duration(duration) => {
             i64::try_from(duration.as_nanos()).map(Value::Int).map_err(|_| too_large())
         }
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -85,7 +85,7 @@ fn to_uint(input: &Value) -> Evaluated {
         // Go's `ParseUint` refuses a sign.
         Value::String(text) if text.starts_with('+') => Err(no_such("uint")),
         Value::String(text) => text.parse().map(Value::Uint).map_err(|_| no_such("uint")),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -105,6 +105,6 @@ fn to_string(input: &Value) -> Evaluated {
         Value::Kubernetes(inner) if matches!(**inner, KubernetesValue::Ip(_) | KubernetesValue::Cidr(_)) => {
             Ok(Value::text(input.to_string()))
         }
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }

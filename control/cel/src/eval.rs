@@ -114,7 +114,7 @@ impl<'a> Evaluation<'a> {
             Node::Call(target, name, args) => self.call(target.as_deref(), name, args),
             Node::Not(operand) => match self.run(operand)? {
                 Value::Bool(flag) => Ok(Value::Bool(!flag)),
-                _ => failed(NO_OVERLOAD),
+                _ => Err(NO_OVERLOAD),
             },
             Node::Negate(operand) => {
                 let operand = self.run(operand)?;
@@ -129,7 +129,7 @@ impl<'a> Evaluation<'a> {
             Node::Choice(parts) => match self.run(&parts[0])? {
                 Value::Bool(true) => self.run(&parts[1]),
                 Value::Bool(false) => self.run(&parts[2]),
-                _ => failed(NO_OVERLOAD),
+                _ => Err(NO_OVERLOAD),
             },
             Node::List(items) => self.list(items),
             Node::Map(entries) => self.map(entries),
@@ -161,7 +161,7 @@ impl<'a> Evaluation<'a> {
             let error = match self.run(part) {
                 Ok(Value::Bool(flag)) if flag == deciding => return Ok(Value::Bool(deciding)),
                 Ok(Value::Bool(_)) => continue,
-                Ok(_) => EvalError::Failed(NO_OVERLOAD.into()),
+                Ok(_) => NO_OVERLOAD,
                 Err(EvalError::TooExpensive) => return Err(EvalError::TooExpensive),
                 Err(error) => error,
             };

@@ -248,23 +248,23 @@ pub fn call(name: &str, is_member: bool, args: &[Value], budget: &mut Budget) ->
             .sum(),
     )?;
     match run(name, is_member, args, budget) {
-        Err(EvalError::Failed(problem)) if problem == NO_OVERLOAD => failed(wrong_arguments(name, args)),
+        Err(EvalError::NoOverload(None)) => Err(wrong_arguments(name, args)),
         other => other,
     }
 }
 
 /// The error for arguments of the wrong types. cel-go names the function and the types only in some cases.
-fn wrong_arguments(name: &str, args: &[Value]) -> String {
+fn wrong_arguments(name: &str, args: &[Value]) -> EvalError {
     match (name, args.first()) {
         ("contains" | "startsWith" | "endsWith", _)
         | (
             "size" | "matches" | "sort",
             Some(Value::String(_) | Value::Timestamp(_) | Value::Duration(_) | Value::List(_)),
-        ) => NO_OVERLOAD.into(),
-        ("size" | "matches" | "sort", _) => format!("{NO_OVERLOAD}: {name}"),
+        ) => NO_OVERLOAD,
+        ("size" | "matches" | "sort", _) => EvalError::NoOverload(Some(name.into())),
         _ => {
             let types: Vec<&str> = args.iter().map(Value::type_name).collect();
-            format!("{NO_OVERLOAD}: {name}({})", types.join(", "))
+            EvalError::NoOverload(Some(format!("{name}({})", types.join(", "))))
         }
     }
 }
@@ -314,7 +314,7 @@ fn run(name: &str, is_member: bool, args: &[Value], budget: &mut Budget) -> Eval
             Ok(Value::text(operand.replace('~', "~0").replace('/', "~1")))
         }
         _ if !is_member => KubernetesValue::make(name, args),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -324,7 +324,7 @@ fn size(operand: &Value) -> Evaluated {
         Value::Bytes(bytes) => bytes.len() as i64,
         Value::List(items) => items.len() as i64,
         Value::Map(map) => map.len() as i64,
-        _ => return failed(NO_OVERLOAD),
+        _ => return Err(NO_OVERLOAD),
     }))
 }
 
@@ -333,7 +333,7 @@ fn optional(name: &str, operand: Option<&Value>) -> Evaluated {
         ("hasValue", operand) => Ok(Value::Bool(operand.is_some())),
         ("value", Some(value)) => Ok(value.clone()),
         ("value", None) => failed("optional.none() dereference"),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 

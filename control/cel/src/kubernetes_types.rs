@@ -137,13 +137,13 @@ impl KubernetesValue {
         {
             return match FORMATS.iter().find(|(known, _)| *known == format) {
                 Some((name, _)) => Ok(Self::Format(name).value()),
-                None => failed(NO_OVERLOAD),
+                None => Err(NO_OVERLOAD),
             };
         }
         let (text, is_lenient) = match args {
             [Value::String(text)] => (text, false),
             [Value::String(text), Value::Bool(is_lenient)] => (text, *is_lenient),
-            _ => return failed(NO_OVERLOAD),
+            _ => return Err(NO_OVERLOAD),
         };
         let made = match name {
             "quantity" | "isQuantity" => {
@@ -159,7 +159,7 @@ impl KubernetesValue {
                 let known = FORMATS.iter().find(|(known, _)| *known == &**text);
                 return Ok(Value::Optional(known.map(|(name, _)| Box::new(Self::Format(name).value()))));
             }
-            _ => return failed(NO_OVERLOAD),
+            _ => return Err(NO_OVERLOAD),
         };
         match (name, made) {
             ("ip.isCanonical", Ok(address)) => Ok(Value::Bool(address.to_string() == **text)),
@@ -198,10 +198,10 @@ impl KubernetesValue {
                 ("major", []) => Ok(Value::Int(version.major as i64)),
                 ("minor", []) => Ok(Value::Int(version.minor as i64)),
                 ("patch", []) => Ok(Value::Int(version.patch as i64)),
-                _ => failed(NO_OVERLOAD),
+                _ => Err(NO_OVERLOAD),
             },
             Self::Access(access) => access.call(name, args),
-            Self::Url(_) | Self::LazyObject(_) | Self::Message(_) => failed(NO_OVERLOAD),
+            Self::Url(_) | Self::LazyObject(_) | Self::Message(_) => Err(NO_OVERLOAD),
         }
     }
 }
@@ -212,9 +212,9 @@ fn of_quantity(quantity: Quantity, name: &str, args: &[Value]) -> Evaluated {
         [Value::Int(number)] => Some(Quantity::from_units(*number, quantity::Format::DecimalSi)),
         [Value::Kubernetes(inner)] => match &**inner {
             KubernetesValue::Quantity(other) => Some(*other),
-            _ => return failed(NO_OVERLOAD),
+            _ => return Err(NO_OVERLOAD),
         },
-        _ => return failed(NO_OVERLOAD),
+        _ => return Err(NO_OVERLOAD),
     };
     match (name, other) {
         ("sign", None) => Ok(Value::Int(quantity.nanos().signum() as i64)),
@@ -224,7 +224,7 @@ fn of_quantity(quantity: Quantity, name: &str, args: &[Value]) -> Evaluated {
         ("asApproximateFloat", None) => Ok(Value::Double(quantity.nanos() as f64 / 1e9)),
         ("add", Some(other)) => Ok(KubernetesValue::Quantity(quantity + other).value()),
         ("sub", Some(other)) => Ok(KubernetesValue::Quantity(quantity - other).value()),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -263,7 +263,7 @@ fn cidr(text: &str) -> Result<KubernetesValue, String> {
 
 fn of_address(address: IpAddr, name: &str, args: &[Value]) -> Evaluated {
     if !args.is_empty() {
-        return failed(NO_OVERLOAD);
+        return Err(NO_OVERLOAD);
     }
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
@@ -287,7 +287,7 @@ fn of_address(address: IpAddr, name: &str, args: &[Value]) -> Evaluated {
                 || address.is_loopback()
                 || address.is_multicast()),
         ),
-        _ => return failed(NO_OVERLOAD),
+        _ => return Err(NO_OVERLOAD),
     })
 }
 
@@ -312,15 +312,15 @@ fn of_network(network: IpNet, name: &str, args: &[Value]) -> Evaluated {
                 Some(KubernetesValue::Cidr(other)) if name == "containsCIDR" => {
                     Ok(Value::Bool(network.contains(&other)))
                 }
-                _ => failed(NO_OVERLOAD),
+                _ => Err(NO_OVERLOAD),
             }
         }
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
 fn of_format(format: &'static str, name: &str, args: &[Value]) -> Evaluated {
-    let ("validate", [Value::String(text)]) = (name, args) else { return failed(NO_OVERLOAD) };
+    let ("validate", [Value::String(text)]) = (name, args) else { return Err(NO_OVERLOAD) };
     let problems = match format {
         "dns1123Label" => names::dns1123_label(text),
         "dns1123Subdomain" => names::dns1123_subdomain(text),

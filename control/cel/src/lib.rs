@@ -53,7 +53,7 @@ pub const AUTHORIZER_TYPE: Type = Type::Kubernetes(authorization::AUTHORIZER);
 pub const QUANTITY_TYPE: Type = Type::Kubernetes(kubernetes_types::QUANTITY);
 
 /// The error for operands or arguments of the wrong types.
-const NO_OVERLOAD: &str = "no such overload";
+const NO_OVERLOAD: EvalError = EvalError::NoOverload(None);
 
 /// A compiled expression.
 #[derive(Debug)]
@@ -89,6 +89,9 @@ enum Dialect {
 pub enum EvalError {
     #[error("operation cancelled: actual cost limit exceeded")]
     TooExpensive,
+    /// Operands or arguments have the wrong types. Has the call, where cel-go names it.
+    #[error("no such overload{}", .0.as_ref().map(|call| format!(": {call}")).unwrap_or_default())]
+    NoOverload(Option<String>),
     /// The expression itself failed: a missing key, a division by zero, ….
     #[error("{0}")]
     Failed(String),

@@ -39,7 +39,7 @@ pub fn call(name: &str, items: &[Value], rest: &[Value], budget: &mut Budget) ->
         // Values nest less deeply than this.
         ("flatten", [Value::Int(depth)]) => flatten(items, (*depth).min(64), budget),
         ("unwrapOpt", []) => unwrapped(items),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -51,7 +51,7 @@ fn is_ordered(items: &[Value]) -> bool {
 fn sum(items: &[Value], budget: &mut Budget) -> Evaluated {
     let Some((first, rest)) = items.split_first() else { return Ok(Value::Int(0)) };
     if !matches!(first, Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::Duration(_)) {
-        return failed(NO_OVERLOAD);
+        return Err(NO_OVERLOAD);
     }
     rest.iter().try_fold(first.clone(), |sum, item| operators::binary("+", &sum, item, budget))
 }

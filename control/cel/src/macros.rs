@@ -20,7 +20,7 @@ pub fn run(evaluation: &mut Evaluation<'_>, call: &MacroCall) -> Evaluated {
                 let result = evaluation.within(&call.variables, [*value], &call.body)?;
                 Ok(if call.kind == Macro::OptionalMap { Value::some(result) } else { result })
             }
-            _ => failed(NO_OVERLOAD),
+            _ => Err(NO_OVERLOAD),
         },
         Macro::All => test(evaluation, call, &range, false),
         Macro::Exists => test(evaluation, call, &range, true),
@@ -43,7 +43,7 @@ fn items<'a>(call: &MacroCall, range: &'a Value) -> Result<Items<'a>, EvalError>
             Box::new(list.iter().zip(0..).map(|(item, index)| [Value::Int(index), item.clone()]))
         }
         Value::Map(map) => Box::new(map.iter().map(|(key, value)| [key.value(), value.clone()])),
-        _ => return failed(NO_OVERLOAD),
+        _ => return Err(NO_OVERLOAD),
     };
     Ok(items)
 }
@@ -56,7 +56,7 @@ fn is_true(
 ) -> Result<bool, EvalError> {
     match evaluation.within(&call.variables, item, body)? {
         Value::Bool(flag) => Ok(flag),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -123,7 +123,7 @@ fn transform_map(evaluation: &mut Evaluation<'_>, call: &MacroCall, range: &Valu
             continue;
         }
         let Value::Map(entries) = evaluation.within(&call.variables, item, &call.body)? else {
-            return failed(NO_OVERLOAD);
+            return Err(NO_OVERLOAD);
         };
         evaluation.budget.charge(entries.len() as u64)?;
         for (key, value) in entries.iter() {

@@ -17,7 +17,7 @@ fn no_overload(sign: &str, left: &Value) -> Evaluated {
         Value::List(_) => sign == "+",
         Value::Null | Value::Map(_) | Value::Optional(_) | Value::Type(_) | Value::Kubernetes(_) => false,
     };
-    if is_known { failed(NO_OVERLOAD) } else { failed(format!("{NO_OVERLOAD}: _{sign}_")) }
+    Err(EvalError::NoOverload((!is_known).then(|| format!("_{sign}_"))))
 }
 
 pub fn negate(operand: &Value) -> Evaluated {
@@ -27,7 +27,7 @@ pub fn negate(operand: &Value) -> Evaluated {
         }
         Value::Double(number) => Ok(Value::Double(-number)),
         Value::Duration(duration) => time::subtract_durations(SignedDuration::ZERO, *duration),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -109,7 +109,7 @@ fn is_in(left: &Value, right: &Value, budget: &mut Budget) -> Evaluated {
             Ok(Value::Bool(false))
         }
         Value::Map(map) => Ok(Value::Bool(Key::of(left).is_some_and(|key| map.contains_key(&key)))),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 

@@ -54,7 +54,7 @@ pub fn call(name: &str, string: &Arc<str>, rest: &[Value], budget: &mut Budget) 
         ("split", [Value::String(by)]) => split(string, by, -1, budget),
         ("split", [Value::String(by), Value::Int(limit)]) => split(string, by, *limit, budget),
         ("format", [Value::List(args)]) => format(string, args, budget),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -71,7 +71,7 @@ fn no_pattern(problem: &pattern::PatternError) -> EvalError {
 fn illegal(error: EvalError) -> EvalError {
     match error {
         EvalError::Failed(problem) => EvalError::Failed(format!("Illegal regex: {problem}")),
-        EvalError::TooExpensive => error,
+        EvalError::TooExpensive | EvalError::NoOverload(_) => error,
     }
 }
 
@@ -201,7 +201,7 @@ pub fn join(items: &[Value], separator: Option<&Value>, budget: &mut Budget) -> 
                 budget.charge((text.len() + separator.len()) as u64 / 10)?;
                 texts.push(&**text);
             }
-            _ if texts.is_empty() => return failed(NO_OVERLOAD),
+            _ if texts.is_empty() => return Err(NO_OVERLOAD),
             other => return failed(format!("join: invalid input: {}", other.unquoted())),
         }
     }

@@ -140,7 +140,7 @@ pub fn convert(to: &str, input: &Value) -> Evaluated {
             Some(duration) => Ok(Value::Duration(duration)),
             None => failed("type conversion error from 'string' to 'google.protobuf.Duration'"),
         },
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -153,11 +153,11 @@ pub fn call(name: &str, args: &[Value]) -> Evaluated {
             "getMinutes" => duration.as_secs() / 60,
             "getSeconds" => duration.as_secs(),
             "getMilliseconds" => (duration.as_nanos() / 1_000_000) as i64,
-            _ => return failed(NO_OVERLOAD),
+            _ => return Err(NO_OVERLOAD),
         })),
         [Value::Timestamp(time)] => part(name, *time, 0),
         [Value::Timestamp(time), Value::String(zone)] => part(name, *time, seconds_ahead(zone, *time)?),
-        _ => failed(NO_OVERLOAD),
+        _ => Err(NO_OVERLOAD),
     }
 }
 
@@ -196,7 +196,7 @@ fn part(name: &str, time: Moment, seconds_ahead: i64) -> Evaluated {
         "getMinutes" => local.minute().into(),
         "getSeconds" => local.second().into(),
         "getMilliseconds" => local.millisecond().into(),
-        _ => return failed(NO_OVERLOAD),
+        _ => return Err(NO_OVERLOAD),
     }))
 }
 

@@ -4,7 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::{NO_OVERLOAD, Value, eval::Evaluated, failed, value::Key};
+use super::{NO_OVERLOAD, Value, eval::Evaluated, value::Key};
 
 /// Characters that are not percent-encoded when a path is re-encoded.
 const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC
@@ -180,7 +180,7 @@ impl Url {
             "getPort" => Value::text(self.host_and_port().1),
             "getEscapedPath" => Value::text(self.path.as_str()),
             "getQuery" => self.values(),
-            _ => return failed(NO_OVERLOAD),
+            _ => return Err(NO_OVERLOAD),
         })
     }
 

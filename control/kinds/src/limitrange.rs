@@ -145,22 +145,23 @@ fn bounds(item: &LimitRangeItem, name: &str, path: &Path, errors: &mut FieldErro
         (amount(&item.default), amount(&item.default_request))
     };
     let (limit, request) = defaults;
-    for (low, high, field, what) in [
-        (min, max, "min", "min value {} is greater than max value {}"),
-        (min, request, "defaultRequest", "min value {} is greater than default request value {}"),
-        (request, max, "defaultRequest", "default request value {} is greater than max value {}"),
-        (request, limit, "defaultRequest", "default request value {} is greater than default limit value {}"),
-        (min, limit, "default", "min value {} is greater than default value {}"),
-        (limit, max, "default", "default value {} is greater than max value {}"),
+    for (low, high, shown, field, what) in [
+        (min, max, min, "min", "min value {} is greater than max value {}"),
+        (min, request, request, "defaultRequest", "min value {} is greater than default request value {}"),
+        (request, max, request, "defaultRequest", "default request value {} is greater than max value {}"),
+        (
+            request,
+            limit,
+            request,
+            "defaultRequest",
+            "default request value {} is greater than default limit value {}",
+        ),
+        (min, limit, min, "default", "min value {} is greater than default value {}"),
+        (limit, max, max, "default", "default value {} is greater than max value {}"),
     ] {
-        let (Some(low), Some(high)) = (low, high) else { continue };
+        let (Some(low), Some(high), Some(shown)) = (low, high, shown) else { continue };
         if low > high {
             let detail = what.replacen("{}", &low.to_string(), 1).replacen("{}", &high.to_string(), 1);
-            let shown = match (field, what.starts_with("default value"), what.starts_with("min value")) {
-                ("defaultRequest", ..) => request.unwrap_or(low),
-                ("default", true, _) => high,
-                _ => low,
-            };
             errors.invalid(&path.child(field).key(name), shown.to_string(), &detail);
         }
     }

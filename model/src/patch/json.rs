@@ -139,6 +139,9 @@ pub fn go_type(value: &Value) -> &'static str {
 
 fn apply_operations(document: &mut Value, patch: Patch) -> Result<(), PatchError> {
     let explained = |document: &Value, operation: Option<&PatchOperation>, error: &json_patch::PatchError| {
+        if let (Some(test), PatchErrorKind::TestFailed) = (operation, &error.kind) {
+            return PatchError::TestFailed(test.path().to_string());
+        }
         let explain = |operation| explain(document, operation, &error.kind);
         PatchError::DoesNotApply(operation.map_or_else(|| error.to_string(), explain))
     };
@@ -307,9 +310,6 @@ fn drop_nulls_in_lists(value: &mut Value, is_in_list: bool) {
 fn explain(document: &Value, operation: &PatchOperation, kind: &PatchErrorKind) -> String {
     let path = operation.path();
     let name = match operation {
-        PatchOperation::Test(_) if matches!(kind, PatchErrorKind::TestFailed) => {
-            return format!("testing value {path} failed: test failed");
-        }
         PatchOperation::Test(_) => return format!("testing path {path} failed: missing value"),
         PatchOperation::Add(_) => "add",
         PatchOperation::Remove(_) => "remove",

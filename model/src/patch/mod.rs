@@ -21,6 +21,9 @@ pub enum PatchError {
     /// The patch does not fit the document (HTTP 422).
     #[error("{0}")]
     DoesNotApply(String),
+    /// A `test` operation found another value at this path (HTTP 422).
+    #[error("testing value {0} failed: test failed")]
+    TestFailed(String),
     /// Too many operations (HTTP 413).
     #[error("The allowed maximum operations in a JSON patch is {limit}, got {count}")]
     TooMany { count: usize, limit: usize },

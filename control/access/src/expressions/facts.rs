@@ -219,9 +219,11 @@ impl LazyObject for Variables {
             (Err(problem), _) => {
                 Err(EvalError::Failed(format!("composited variable {name:?} fails to compile: {problem}")))
             }
-            (Ok(_), Err(ExpressionError::Failed(text))) => {
-                let prefix = format!("expression '{}' resulted in error: ", expression.source());
-                let text = text.strip_prefix(&prefix).unwrap_or(&text);
+            (Ok(_), Err(failure)) => {
+                let text = match failure {
+                    ExpressionError::Evaluation { error, .. } => error.to_string(),
+                    other => other.to_string(),
+                };
                 Err(EvalError::Failed(format!("composited variable {name:?} fails to evaluate: {text}")))
             }
         };

@@ -286,7 +286,7 @@ impl Rule {
                 };
                 return run.without_result(path, schema, &detail);
             }
-            Err(EvalError::Failed(error)) if error.starts_with("no such overload") => {
+            Err(error @ EvalError::NoOverload(_)) => {
                 let detail = format!(
                     "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {text}"
                 );

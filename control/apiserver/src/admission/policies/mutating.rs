@@ -79,7 +79,7 @@ impl Mutation {
                 match apply_json(&mut patched, &patch) {
                     Ok(()) => Ok(patched),
                     // A failed `test` operation means that the patch is not meant for this object.
-                    Err(PatchError::DoesNotApply(why)) if why.ends_with("test failed") => Ok(live),
+                    Err(PatchError::TestFailed(_)) => Ok(live),
                     Err(error) => Err(format!("JSONPatch: {error}")),
                 }
             }
@@ -164,6 +164,7 @@ pub(in crate::admission) fn mutate(
         return Ok(false);
     }
     let (invocations, mut broken) = invocations(hooks, context, mutable.content())?;
+    let is_misconfigured = !broken.is_empty();
     let mut is_changed = false;
     for invocation in &invocations {
         let Invocation { policy, binding, param, served } = invocation;
@@ -216,7 +217,7 @@ pub(in crate::admission) fn mutate(
         return Ok(is_changed);
     }
     let name = mutable.content().name().unwrap_or(&request.name).to_owned();
-    Err(denied(request, &name, &broken))
+    Err(denied(request, &name, &broken, is_misconfigured))
 }
 
 /// The schema by which `Object` results are merged.
@@ -230,7 +231,12 @@ fn type_of(request: &AdmissionRequest<'_>, served: &Served) -> ObjectType {
     }
 }
 
-fn denied(request: &AdmissionRequest<'_>, name: &str, broken: &[Misconfigured<'_>]) -> ApiError {
+fn denied(
+    request: &AdmissionRequest<'_>,
+    name: &str,
+    broken: &[Misconfigured<'_>],
+    is_misconfigured: bool,
+) -> ApiError {
     let describe = |entry: &Misconfigured<'_>| match entry.binding {
         Some(binding) => {
             format!("policy '{}' with binding '{binding}' denied request: {}", entry.policy, entry.problem)
@@ -239,7 +245,7 @@ fn denied(request: &AdmissionRequest<'_>, name: &str, broken: &[Misconfigured<'_
     };
     let messages: Vec<String> = broken.iter().map(describe).collect();
     let mut status = rejection(request, name, &messages, false);
-    if broken.first().is_some_and(|entry| !entry.problem.starts_with("failed to configure ")) {
+    if !is_misconfigured {
         status.reason = Some("Invalid".into());
     }
     ApiError::Denied(Box::new(status))

@@ -132,7 +132,7 @@ impl Rule {
             Some(expression) => match expression.evaluate(input, budget) {
                 Ok(Value::String(text)) => Some(text.trim().to_owned()),
                 Err(failure @ ExpressionError::OutOfBudget) => return Err(failure),
-                Ok(_) | Err(ExpressionError::Failed(_)) => None,
+                Ok(_) | Err(_) => None,
             },
         };
         let fits =

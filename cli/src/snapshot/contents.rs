@@ -5,12 +5,8 @@ use naru_backup::Contents;
 /// The most claims that are named. The snapshot has the whole list.
 const MAX_CLAIMS: usize = 50;
 
-/// One or two lines. Snapshots of earlier builds have no `contents`.
-pub fn describe(contents: Option<&Contents>) -> String {
-    let Some(contents) = contents else {
-        return "it leaves out the data of volumes, and with that all SQLite databases and blobs on them"
-            .into();
-    };
+/// One or two lines.
+pub fn describe(contents: &Contents) -> String {
     let included = format!(
         "it has {}, {}, {} and {}",
         counted(contents.databases, "SQLite database"),

@@ -27,6 +27,6 @@ pub async fn restore(args: &RestoreArgs, dir: &Path, shutdown: &CancellationToke
          add the other flags that it had: without --snapshot-interval, it saves no snapshots",
         restored.summary.about.created,
         restored.summary.about.revision,
-        contents::describe(restored.summary.contents.as_ref())
+        contents::describe(&restored.summary.contents)
     ))
 }

@@ -40,13 +40,8 @@ pub use restore::{Restored, finish_restore};
 pub use save::{Backup, BackupSources, ClusterState, CollectError};
 pub use stream::Pieces;
 
-/// The version of the format. Increase it when earlier builds could no longer read what this one writes.
-const FORMAT: u32 = 4;
-/// The versions of snapshots that lack the later features, which earlier builds can restore. Attributes of values and layers of
-/// images came with the same release.
-const FORMAT_WITHOUT_ATTRIBUTES: u32 = 3;
-const FORMAT_WITHOUT_DATA: u32 = 2;
-const FORMAT_WITHOUT_VALUES: u32 = 1;
+/// The version of the format. Increase it with every incompatible change: snapshots with any other version are refused.
+const FORMAT: u32 = 5;
 const ABOUT: &str = "naru-snapshot.json";
 const FILES: &str = "files";
 const OBJECTS: &str = "objects";
@@ -70,6 +65,7 @@ pub struct About {
     format: u32,
     /// The revision of the objects.
     pub revision: u64,
+    /// Has a default so that the version of any snapshot can be read.
     #[serde(default, rename = "valuesRevision")]
     values_revision: u64,
     pub created: Timestamp,

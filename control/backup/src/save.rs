@@ -8,14 +8,12 @@ use std::{
 };
 
 use jiff::Timestamp;
-use naru_store::{
-    DataView, EncryptionConfigError, Encryptor, Export, Scope, Snapshot, StoreError, ValueAttributes,
-};
+use naru_store::{DataView, EncryptionConfigError, Encryptor, Export, Scope, Snapshot, StoreError};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    ABOUT, About, BLOCK, CHECKSUM, CONTENTS, Contents, ENCRYPTION, FILES, FORMAT, FORMAT_WITHOUT_ATTRIBUTES,
-    FORMAT_WITHOUT_DATA, FORMAT_WITHOUT_VALUES, NAMESPACES, OBJECTS, TAIL_BYTES, VALUES, records::Namespace,
+    ABOUT, About, BLOCK, CHECKSUM, CONTENTS, Contents, ENCRYPTION, FILES, FORMAT, NAMESPACES, OBJECTS,
+    TAIL_BYTES, VALUES, records::Namespace,
 };
 
 const CLAIMS: &str = "persistentvolumeclaims";
@@ -75,8 +73,6 @@ pub struct ClusterState {
     pub data: Option<DataView>,
     /// The files of the images that the objects name, with their sizes in bytes.
     pub images: Vec<(PathBuf, u64)>,
-    /// Whether some of those files are layers. An earlier build would restore them, and then delete them as unused.
-    pub has_layers: bool,
     /// Prevents those files from being deleted until they are written to the snapshot.
     pub images_guard: Box<dyn Send>,
 }
@@ -110,18 +106,8 @@ impl Backup {
         let in_use = state.data.as_ref().map(|view| namespaces_with_data(&state.objects, view)).transpose();
         let (namespaces, data_bytes) = in_use.map_err(CollectError::DataStore)?.unwrap_or_default();
         let values = Export::new(&state.values);
-        let has_attributes = state
-            .values
-            .range(&Scope::all(naru_store::VALUES), None)
-            .any(|entry| entry.attributes() != ValueAttributes::default());
-        let format = match (namespaces.len(), values.size()) {
-            _ if has_attributes || state.has_layers => FORMAT,
-            (0, 0) => FORMAT_WITHOUT_VALUES,
-            (0, _) => FORMAT_WITHOUT_DATA,
-            _ => FORMAT_WITHOUT_ATTRIBUTES,
-        };
         let (revision, values_revision) = (state.objects.revision().0, state.values.revision().0);
-        let about = About { format, revision, values_revision, created };
+        let about = About { format: FORMAT, revision, values_revision, created };
         let about = serde_json::to_vec_pretty(&about).expect("it serializes");
         let mut members = vec![Member::of_bytes(ABOUT.into(), about)];
         for path in &sources.paths {

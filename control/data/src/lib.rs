@@ -20,5 +20,5 @@ pub use consumers::{Consumer, Consumers, Delivery, DeliveryOutcome, NoConsumerEr
 pub use executor::{Executor, LocalService, export};
 pub use queues::QueueMetrics;
 pub use rows::Clock;
-pub use service::{Admission, Data, DataServer, DataSettings, ReleaseFence};
+pub use service::{Admission, Data, DataServer, DataSettings};
 pub use tenant::Tenant;

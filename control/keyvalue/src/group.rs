@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use naru_keyvalue_client::Error;
-use naru_store::{InitialVoters, Key, Store, StoreError, Transport};
+use naru_store::{InitialVoters, Store, StoreError, Transport};
 
 use crate::{
     error::unavailable,
     key_locks::KeyLocks,
     shared::{self, GroupKind},
-    upgrade::UpgradeCheck,
 };
 
 pub type Group = shared::Group<Values>;
@@ -18,14 +17,8 @@ pub type Group = shared::Group<Values>;
 pub struct Values {
     /// Connects to the other members' stores of values.
     pub transport: Arc<dyn Transport>,
-    pub upgrade: UpgradeCheck,
     /// The counters with attributes that are being incremented.
     pub counters: KeyLocks,
-}
-
-/// The key of the record that all members know attributes. The group must have started before it is written.
-pub fn upgrade_record() -> Key {
-    Key::new(Values::RECORDS, "", "attributes")
 }
 
 impl GroupKind for Values {

@@ -15,7 +15,6 @@ mod pod_server; // The connections of pods.
 mod service;
 pub mod shared; // Groups, connections and budgets, also for the data store.
 mod tenant; // A namespace's keys and quota.
-mod upgrade; // Members that are not upgraded yet.
 mod upkeep; // The leader's tasks.
 
 #[cfg(test)]
@@ -25,7 +24,6 @@ pub use pod_server::PodServer;
 pub use service::{KeyValue, StoreList, StoreUsage};
 pub use shared::OWNED_STORE_PREFIX;
 pub use tenant::Tenant;
-pub use upgrade::{UpgradeCheck, older_member};
 
 /// The API group under which RBAC rules name the stores.
 pub const API_GROUP: &str = "keyvalue.naru.dev";

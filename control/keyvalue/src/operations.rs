@@ -15,7 +15,7 @@ use naru_store::{
 use crate::{
     error::unavailable,
     expiry::{has_passed, is_live},
-    group::{Group, upgrade_record},
+    group::Group,
     listing,
     tenant::Tenant,
 };
@@ -134,10 +134,6 @@ async fn set_entry(
     let change = if has_passed(*expires_at) {
         Change::Delete
     } else {
-        if attributes != ValueAttributes::default() {
-            group.started().await?;
-            group.kind.upgrade.require(&group.objects, &upgrade_record()).await?;
-        }
         Change::Value(ValueWrite::set_with(&entry.value, attributes, tenant.quota))
     };
     match transact(group, vec![Op { key, precondition: Precondition::Any, change }]).await? {

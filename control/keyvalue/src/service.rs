@@ -15,7 +15,6 @@ use crate::{
     key_locks::KeyLocks,
     operations, shared,
     tenant::{Tenant, store_and_key},
-    upgrade::UpgradeCheck,
     upkeep,
 };
 
@@ -44,8 +43,8 @@ pub struct StoreUsage {
 
 impl KeyValue {
     /// `objects` is the cluster's store. `transport` must lead to [`KeyValue::store`] of the other members.
-    pub fn new(objects: Store, transport: Arc<dyn Transport>, upgrade: UpgradeCheck, max_bytes: u64) -> Self {
-        let values = Values { transport, upgrade, counters: KeyLocks::default() };
+    pub fn new(objects: Store, transport: Arc<dyn Transport>, max_bytes: u64) -> Self {
+        let values = Values { transport, counters: KeyLocks::default() };
         Self { group: Arc::new(Group::new(objects, values)), max_bytes }
     }
 

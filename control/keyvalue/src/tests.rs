@@ -15,7 +15,7 @@ use naru_store::{
 use naru_tasks::Supervisor;
 use serde_json::json;
 
-use crate::{KeyValue, UpgradeCheck, expiry};
+use crate::{KeyValue, expiry};
 
 /// A time in the year 3000.
 const LATER: u64 = 32_503_680_000;
@@ -29,8 +29,7 @@ impl Transport for NoOthers {
 }
 
 fn alone(objects: Store, max_bytes: u64) -> KeyValue {
-    let upgrade = UpgradeCheck::new("only".into(), Arc::new(NoOthers));
-    KeyValue::new(objects, Arc::new(NoOthers), upgrade, max_bytes)
+    KeyValue::new(objects, Arc::new(NoOthers), max_bytes)
 }
 
 /// A member with the namespaces `shop` and `blog`.

@@ -7,14 +7,14 @@ use naru_store::{Change, Key, Op, Precondition, Scope, Snapshot, Store, StoreErr
 
 use crate::{
     expiry::delete_expired,
-    group::{Group, upgrade_record},
+    group::Group,
     shared::{NAMESPACES, OWNED_STORE_PREFIX, Owners, next_sweep},
     tenant::store_and_key,
 };
 
 /// Maintains the group whenever this member is its leader. Never returns.
 pub async fn run(group: Arc<Group>) {
-    let (values, record) = (group.store.wait().await, upgrade_record());
+    let values = group.store.wait().await;
     loop {
         let term = values.leads().await;
         tokio::select! {
@@ -22,7 +22,6 @@ pub async fn run(group: Arc<Group>) {
             () = values.follow_members(&group.objects) => (),
             () = follow_owners(values, &group.objects) => (),
             () = delete_expired(values) => (),
-            () = group.kind.upgrade.record_early(&group.objects, &record) => (),
         }
         // A store that has stopped still names its last term, and loses it at once.
         tokio::task::yield_now().await;

@@ -6,16 +6,16 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt as _, Stream, StreamExt as _,
-    future::{BoxFuture, join_all},
+    future::BoxFuture,
     stream::{self, FuturesUnordered},
 };
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use naru_apiserver::images::{ImageCopies, ImageLibrary};
-use naru_store::{MemberStatus, Role, Store, Transport as _};
+use naru_store::{MemberStatus, Role, Store};
 use tokio::time::{sleep, timeout};
 
-use super::members::{KEY_VALUE_ATTRIBUTES_PROTOCOL, MemberResponse, MemberTransport, ProtocolTransport};
+use super::members::{MemberResponse, MemberTransport};
 
 /// The retry delay after an image could not be copied.
 const RETRY: Duration = Duration::from_secs(2);
@@ -125,13 +125,6 @@ impl ImageCopies for OtherMembers {
             .collect();
         let majority = copies.len() / 2 + 1;
         copies.take(majority).collect::<()>().boxed()
-    }
-
-    fn all_know_layers(&self) -> BoxFuture<'_, bool> {
-        let transport = ProtocolTransport(self.transport.clone(), KEY_VALUE_ATTRIBUTES_PROTOCOL);
-        let probe = |member: MemberStatus| timeout(RESPONSE_DEADLINE, transport.connect(member.address));
-        let probes = join_all(self.others().into_iter().map(probe));
-        async move { probes.await.into_iter().all(|connected| matches!(connected, Ok(Ok(_)))) }.boxed()
     }
 }
 

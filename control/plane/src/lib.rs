@@ -47,9 +47,9 @@ use naru_apiserver::{
 };
 pub use naru_backup::{BackupSources, finish_restore};
 use naru_controllers::ControllerSettings;
-use naru_data::{Data, DataSettings, QueueMetrics, ReleaseFence};
+use naru_data::{Data, DataSettings, QueueMetrics};
 use naru_files::durable::{self, Flush};
-use naru_keyvalue::{KeyValue, UpgradeCheck};
+use naru_keyvalue::KeyValue;
 use naru_kinds::CustomResources;
 use naru_model::{ApiError, ClusterSettings, version::Build};
 use naru_routing::{EXCLUSIVE_HOSTS, entrance::Entrance};
@@ -60,8 +60,8 @@ use tokio::net::TcpListener;
 
 use image_copies::OtherMembers;
 use members::{
-    DATA_FORWARDING_PROTOCOL, DATA_MEMBER_PROTOCOL, KEY_VALUE_ATTRIBUTES_PROTOCOL, KEY_VALUE_MEMBER_PROTOCOL,
-    MemberTransport, ProtocolTransport,
+    DATA_FORWARDING_PROTOCOL, DATA_MEMBER_PROTOCOL, KEY_VALUE_MEMBER_PROTOCOL, MemberTransport,
+    ProtocolTransport,
 };
 use metrics::MemberCollector;
 pub use naru_controllers::DefaultGatewayPort;
@@ -195,12 +195,10 @@ impl ControlPlane {
             .map_err(|source| StartError::DataDir { path: data_dir.clone(), source })?;
         // Opening the store takes its lock, so that a second process fails before it changes anything.
         let transport = Arc::new(MemberTransport::default());
-        let data_transport = Arc::new(ProtocolTransport(transport.clone(), DATA_MEMBER_PROTOCOL));
-        let fence = Arc::new(ReleaseFence::new(transport.clone(), data_transport));
         let has_others = has_others(data_dir);
-        let member = MemberSettings { name: settings.name.clone(), transport: fence.clone(), has_others };
+        let member = MemberSettings { name: settings.name.clone(), transport: transport.clone(), has_others };
         let store = Store::open_member(&data_dir.join("store"), encryptor, member).await?;
-        match Self::start_on(store.clone(), &settings, audit, transport, fence).await {
+        match Self::start_on(store.clone(), &settings, audit, transport).await {
             Ok(plane) => Ok(plane),
             Err(error) => {
                 store.close().await;
@@ -214,7 +212,6 @@ impl ControlPlane {
         settings: &PlaneSettings,
         audit: Option<Audit>,
         transport: Arc<MemberTransport>,
-        fence: Arc<ReleaseFence>,
     ) -> Result<Self, StartError> {
         // The store flushes its files, but not the name of its directory.
         durable::flush_dir(&settings.data_dir)
@@ -233,17 +230,11 @@ impl ControlPlane {
         transport.use_certificates(&pki).map_err(StartError::Tls)?;
         let tls = Arc::new(tls::Tls::new(&pki).map_err(StartError::Tls)?);
         let speaking = |protocol: &'static [u8]| Arc::new(ProtocolTransport(transport.clone(), protocol));
-        let upgrade = UpgradeCheck::new(settings.name.clone(), speaking(KEY_VALUE_ATTRIBUTES_PROTOCOL));
-        let key_value = KeyValue::new(
-            store.clone(),
-            speaking(KEY_VALUE_MEMBER_PROTOCOL),
-            upgrade,
-            settings.max_key_value_bytes,
-        );
+        let key_value =
+            KeyValue::new(store.clone(), speaking(KEY_VALUE_MEMBER_PROTOCOL), settings.max_key_value_bytes);
         let data_settings = DataSettings {
             replication: speaking(DATA_MEMBER_PROTOCOL),
             forwarding: speaking(DATA_FORWARDING_PROTOCOL),
-            fence,
             max_bytes: settings.max_data_bytes,
             dir: settings.data_store_dir.clone(),
         };

@@ -23,25 +23,27 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
 
+/// The version of everything that members send each other, including log entries. It ends each ALPN name, so members with
+/// different versions fail the TLS handshake. Increase it when a build can no longer run beside the previous one.
+macro_rules! protocol_version {
+    () => {
+        2
+    };
+}
+
 /// The ALPN name of the protocol between store members.
-pub(super) const MEMBER_PROTOCOL: &[u8] = b"naru-member/1";
+pub(super) const MEMBER_PROTOCOL: &[u8] = concat!("naru-member/", protocol_version!()).as_bytes();
 /// The ALPN name of the same protocol for the Raft group of the key-value store.
-pub(super) const KEY_VALUE_MEMBER_PROTOCOL: &[u8] = b"naru-keyvalue-member/1";
+pub(super) const KEY_VALUE_MEMBER_PROTOCOL: &[u8] =
+    concat!("naru-keyvalue-member/", protocol_version!()).as_bytes();
 /// The ALPN name of the same protocol for the Raft group of the data store.
-pub(super) const DATA_MEMBER_PROTOCOL: &[u8] = b"naru-data-member/1";
+pub(super) const DATA_MEMBER_PROTOCOL: &[u8] = concat!("naru-data-member/", protocol_version!()).as_bytes();
 /// The ALPN name under which a member forwards requests to the leader of the data store.
-pub(super) const DATA_FORWARDING_PROTOCOL: &[u8] = b"naru-data-forwarding/1";
-/// An ALPN name without messages. By accepting it, a member shows that it knows the expiry and metadata of keys, and
-/// the layers of images.
-pub(super) const KEY_VALUE_ATTRIBUTES_PROTOCOL: &[u8] = b"naru-keyvalue-attributes/1";
+pub(super) const DATA_FORWARDING_PROTOCOL: &[u8] =
+    concat!("naru-data-forwarding/", protocol_version!()).as_bytes();
 /// The protocols that only members may speak.
-pub(super) const MEMBER_PROTOCOLS: [&[u8]; 5] = [
-    MEMBER_PROTOCOL,
-    KEY_VALUE_MEMBER_PROTOCOL,
-    KEY_VALUE_ATTRIBUTES_PROTOCOL,
-    DATA_MEMBER_PROTOCOL,
-    DATA_FORWARDING_PROTOCOL,
-];
+pub(super) const MEMBER_PROTOCOLS: [&[u8]; 4] =
+    [MEMBER_PROTOCOL, KEY_VALUE_MEMBER_PROTOCOL, DATA_MEMBER_PROTOCOL, DATA_FORWARDING_PROTOCOL];
 /// The TLS server name in every member's certificate, whatever its address.
 const SERVER_NAME: &str = "kubernetes";
 
@@ -103,7 +105,12 @@ async fn dial(
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
         match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
-                io::Error::new(io::ErrorKind::Unsupported, "the member runs a release without this protocol")
+                let reason = concat!(
+                    "it does not speak version ",
+                    protocol_version!(),
+                    " of the members' protocol: run the same release of Naru on both servers"
+                );
+                io::Error::new(io::ErrorKind::Unsupported, reason)
             }
             _ => error,
         }

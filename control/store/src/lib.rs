@@ -275,11 +275,6 @@ impl Store {
         })
     }
 
-    /// Whether this member has ever called [`Store::open_data`]. Unlike its objects, that is known right after a crash.
-    pub fn has_joined_data(&self) -> bool {
-        self.member.as_ref().is_some_and(|member| member.has_joined_data())
-    }
-
     /// Keeps the members of this secondary store equal to those of `primary`. For its leader; never returns.
     pub async fn follow_members(&self, primary: &Self) {
         match (&self.member, &primary.member) {

@@ -168,10 +168,6 @@ pub async fn handle_namespaced(exchange: Exchange<'_>, path: &str) -> Result<Res
         let expected = image_name::namespaced(namespace, "NAME", "DIGEST");
         return Err(ApiError::BadRequest(format!("the image's name must have the form {expected}")));
     }
-    // Clients then send the whole archive, as they do to a server of an earlier release.
-    if endpoint == "layered-images" && !exchange.state.images.takes_layers().await {
-        return Err(ApiError::NoSuchPath);
-    }
     if is_query {
         let layers = layers(&exchange.query, "layer")?;
         let missing = exchange.state.images.missing_layers(name, &layers, Timestamp::now()).await;

@@ -60,7 +60,6 @@ impl ServerState {
             values,
             data,
             images: frozen.files.clone(),
-            has_layers: frozen.has_layers,
             images_guard: Box::new(frozen),
         };
         Backup::collect(&self.backup, state, created).map_err(|error| ApiError::Internal(error.to_string()))
@@ -125,7 +124,6 @@ mod tests {
             values: Snapshot::default(),
             data: None,
             images: vec![(image, size)],
-            has_layers: false,
             images_guard: Box::new(()),
         };
         let sources = BackupSources { root: dir.path().into(), ..BackupSources::default() };

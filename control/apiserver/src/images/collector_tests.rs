@@ -1,12 +1,12 @@
 use bytes::Bytes;
-use futures::{FutureExt as _, future::BoxFuture, stream};
+use futures::stream;
 use k8s_openapi::jiff::Timestamp;
-use naru_store::{Change, Draft, Key, MemberStatus, Op, Precondition, Store};
+use naru_store::{Change, Draft, Key, Op, Precondition, Store};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::images::{ImageCopies, Layer, UploadedLayers};
+use crate::images::{Layer, UploadedLayers};
 
 /// The namespaces `shop` and `bank`. The images of `shop` may have 20 bytes.
 struct Fixture {
@@ -122,44 +122,6 @@ async fn a_layer_is_stored_and_counted_once_and_stays_while_an_image_lists_it() 
     std::fs::remove_file(library.blob(&layer(base).digest).unwrap()).unwrap();
     assert_eq!((library.missing(), library.names_without_content().len()), ([layer(base).digest].into(), 1));
     assert!(fixture.is_missing("shop", layer(base)).await);
-}
-
-/// Other members, which know layers if the field is true.
-struct Members(bool);
-
-impl ImageCopies for Members {
-    fn others(&self) -> Vec<MemberStatus> {
-        Vec::new()
-    }
-
-    fn is_at<'a>(&'a self, _: &'a str, _: &'a str) -> BoxFuture<'a, bool> {
-        std::future::ready(true).boxed()
-    }
-
-    fn reach_majority<'a>(&'a self, _: &'a str) -> BoxFuture<'a, ()> {
-        std::future::ready(()).boxed()
-    }
-
-    fn all_know_layers(&self) -> BoxFuture<'_, bool> {
-        std::future::ready(self.0).boxed()
-    }
-}
-
-#[tokio::test]
-async fn only_the_first_image_with_layers_needs_all_members_to_know_them() {
-    let (fixture, dir) = (Fixture::new().await, tempfile::tempdir().unwrap());
-    let library = &fixture.collector.library;
-    let takes_layers = async |members: Members| {
-        let other = ImageLibrary::open(dir.path(), library.store.clone()).await;
-        other.with_copies(Arc::new(members)).takes_layers().await
-    };
-    fixture.upload("bank", "a", 0).await.unwrap();
-    assert!(takes_layers(Members(true)).await && !takes_layers(Members(false)).await);
-    assert!(!library.freeze().await.1.has_layers);
-
-    fixture.upload_layered(("bank", "b"), &[], &["base"], 0).await.unwrap();
-    assert!(takes_layers(Members(false)).await);
-    assert!(library.freeze().await.1.has_layers);
 }
 
 #[tokio::test]

@@ -70,11 +70,6 @@ pub fn named_blobs(view: &Snapshot) -> BTreeSet<String> {
     images(view).flat_map(|image| image.blobs()).collect()
 }
 
-/// Whether any image has layers that are blobs of their own.
-pub fn has_layers(view: &Snapshot) -> bool {
-    images(view).any(|image| !image.layers.is_empty())
-}
-
 pub fn is_digest(text: &str) -> bool {
     text.strip_prefix("sha256:").is_some_and(|hex| {
         hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))

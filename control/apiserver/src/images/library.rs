@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -19,7 +19,7 @@ use naru_store::{Change, MemberStatus, Op, Precondition, Revision, Scope, Snapsh
 use serde::Serialize;
 
 use super::{
-    entry::{IMAGES, Layer, LibraryImage, has_layers, image, images, is_digest, key, named_blobs, put},
+    entry::{IMAGES, Layer, LibraryImage, image, images, is_digest, key, named_blobs, put},
     error::LibraryError,
     layers::{self, Sections, UploadedLayers},
     namespaced::{self, UploadSlots},
@@ -58,8 +58,6 @@ pub trait ImageCopies: Send + Sync {
     fn is_at<'a>(&'a self, address: &'a str, digest: &'a str) -> BoxFuture<'a, bool>;
     /// Waits until a majority of the voters have the content that this member has. May wait for ever.
     fn reach_majority<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, ()>;
-    /// Whether all other members confirm within a few seconds that their release knows layers.
-    fn all_know_layers(&self) -> BoxFuture<'_, bool>;
 }
 
 /// The image store. One per control-plane process.
@@ -74,8 +72,6 @@ pub struct ImageLibrary {
     /// A reference count: each [`FrozenImages`] holds a clone.
     frozen: Arc<()>,
     copies: Option<Arc<dyn ImageCopies>>,
-    /// Set once [`ImageLibrary::takes_layers`] has been true.
-    takes_layers: AtomicBool,
     verifier: Verifier,
 }
 
@@ -83,8 +79,6 @@ pub struct ImageLibrary {
 pub struct FrozenImages {
     /// The files' paths, with their sizes in bytes.
     pub files: Vec<(PathBuf, u64)>,
-    /// Whether some of the files are layers.
-    pub has_layers: bool,
     _frozen: Arc<()>,
 }
 
@@ -103,7 +97,6 @@ impl ImageLibrary {
             upload_slots,
             frozen,
             copies: None,
-            takes_layers: AtomicBool::new(false),
             verifier: Verifier::default(),
         };
         let _ = std::fs::remove_dir_all(library.uploads_dir()); // Unfinished uploads of an earlier process.
@@ -117,19 +110,6 @@ impl ImageLibrary {
     /// Sets the access to other members' copies, for a control plane that may have several members.
     pub fn with_copies(self, copies: Arc<dyn ImageCopies>) -> Self {
         Self { copies: Some(copies), ..self }
-    }
-
-    /// Whether images may keep layers outside their archives. The first such image needs all members to be upgraded: one of
-    /// an earlier release would not copy the layers, and would leave them out of its snapshots.
-    pub async fn takes_layers(&self) -> bool {
-        let Some(copies) = &self.copies else { return true };
-        if self.takes_layers.load(Ordering::Relaxed) {
-            return true;
-        }
-        let is_in_use = has_layers(&self.store.snapshot());
-        let takes_layers = is_in_use || copies.all_know_layers().await;
-        self.takes_layers.fetch_or(takes_layers, Ordering::Relaxed);
-        takes_layers
     }
 
     /// Waits until an imported image would outlive this member, as its name does. Returns whether that happened in
@@ -407,7 +387,7 @@ impl ImageLibrary {
             }
         };
         let files = blobs.iter().map(|digest| self.blob_path(digest)).filter_map(with_size).collect();
-        let frozen = FrozenImages { files, has_layers: has_layers(&view), _frozen: self.frozen.clone() };
+        let frozen = FrozenImages { files, _frozen: self.frozen.clone() };
         (view, frozen)
     }
 

@@ -58,7 +58,6 @@ impl Saved {
             values: Snapshot::default(),
             data: None,
             images: vec![(root.join(IMAGE), 11)],
-            has_layers: false,
             images_guard: Box::new(()),
         };
         let sources =
@@ -87,8 +86,8 @@ impl Saved {
 async fn a_snapshot_brings_back_objects_keys_and_images_and_names_the_claims() {
     let saved = Saved::new().await;
     let summary = saved.restore(&saved.bytes, "new").unwrap();
-    assert_eq!(summary.about.format, FORMAT_WITHOUT_VALUES);
-    assert_eq!(summary.contents.unwrap().omitted_claims, ["b/files"]);
+    assert_eq!(summary.about.format, FORMAT);
+    assert_eq!(summary.contents.omitted_claims, ["b/files"]);
     let dir = saved.dir.path().join("new");
     assert_eq!(fs::read(dir.join("server/pki/ca.key")).unwrap(), b"a key");
     assert_eq!(fs::read(dir.join("network")).unwrap(), b"loopback\n");
@@ -96,36 +95,6 @@ async fn a_snapshot_brings_back_objects_keys_and_images_and_names_the_claims() {
     let store = Store::open(&dir.join("server/store")).await.unwrap();
     let secrets: Vec<_> = store.snapshot().range(&Scope::all("secrets"), None).collect();
     assert_eq!((&*secrets[0].meta.uid, secrets[0].revision.0), ("u", 1));
-}
-
-#[test]
-fn a_snapshot_with_layers_has_a_format_that_earlier_builds_refuse() {
-    let state = ClusterState {
-        objects: Snapshot::default(),
-        values: Snapshot::default(),
-        data: None,
-        images: Vec::new(),
-        has_layers: true,
-        images_guard: Box::new(()),
-    };
-    let mut bytes = Vec::new();
-    Backup::collect(&BackupSources::default(), state, Timestamp::UNIX_EPOCH)
-        .unwrap()
-        .write(&mut bytes)
-        .unwrap();
-    assert!(String::from_utf8_lossy(&bytes[..1024]).contains("\"format\": 4"));
-}
-
-#[tokio::test]
-async fn a_snapshot_of_an_earlier_build_has_no_list_of_contents_and_is_restored() {
-    use sha2::{Digest as _, Sha256};
-
-    let saved = Saved::new().await;
-    let start =
-        saved.bytes.chunks(512).position(|block| block.starts_with(CONTENTS.as_bytes())).unwrap() * 512;
-    let (body, mut tail) = (&saved.bytes[..start], saved.bytes[saved.bytes.len() - 2048..].to_vec());
-    tail[512..576].copy_from_slice(hex::encode(Sha256::digest(body)).as_bytes());
-    assert_eq!(saved.restore(&[body, &tail[..]].concat(), "new").unwrap().contents, None);
 }
 
 #[tokio::test]
@@ -171,8 +140,11 @@ async fn an_unusable_snapshot_is_refused_and_leaves_nothing() {
     for foreign in [&b""[..], b"text", &[0; 4096], &saved.bytes[512..]] {
         check(foreign, "is not a snapshot of a Naru cluster");
     }
-    let text = String::from_utf8_lossy(&saved.bytes[..1024]).replace("\"format\": 1", "\"format\": 9");
-    check(text.as_bytes(), "was made by a newer Naru (format 9");
+    for (format, age) in [(FORMAT - 1, "an older"), (FORMAT + 1, "a newer")] {
+        let text = String::from_utf8_lossy(&saved.bytes[..1024])
+            .replace(&format!("\"format\": {FORMAT}"), &format!("\"format\": {format}"));
+        check(text.as_bytes(), &format!("was made by {age} Naru (format {format}"));
+    }
 }
 
 #[tokio::test]

@@ -14,10 +14,9 @@ use naru_tasks::Supervisor;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
-    group::{DataGroup, older_member, start},
+    group::DataGroup,
     orphans,
     received::{Received, response_bytes},
-    releases::ReleaseFence,
     router::{Leadership, Origin, Router},
     upkeep,
 };
@@ -30,12 +29,10 @@ use crate::{
 };
 
 pub struct DataSettings {
-    /// Leads to [`DataStore::serve_member`] of the other members.
+    /// The transport to [`DataStore::serve_member`] of the other members.
     pub replication: Arc<dyn Transport>,
-    /// Leads to [`crate::DataServer::for_members`] of the other members.
+    /// The transport to [`crate::DataServer::for_members`] of the other members.
     pub forwarding: Arc<dyn Transport>,
-    /// The transport of the cluster's store.
-    pub fence: Arc<ReleaseFence>,
     /// The limit for all namespaces together.
     pub max_bytes: u64,
     /// The store's directory, if it is not in that of the cluster's store.
@@ -63,12 +60,8 @@ pub struct Admission {
 impl Data {
     /// `objects` is the cluster's store. Opens nothing.
     pub fn new(objects: Store, settings: DataSettings) -> Self {
-        let DataSettings { replication, forwarding, fence, max_bytes, dir } = settings;
-        let group = Arc::new(Group::new(objects, DataGroup { transport: replication, fence, dir }));
-        // This member may lead the cluster's store before it opens the data store.
-        if group.objects.has_joined_data() || group.is_used() {
-            group.kind.fence.close();
-        }
+        let DataSettings { replication, forwarding, max_bytes, dir } = settings;
+        let group = Arc::new(Group::new(objects, DataGroup { transport: replication, dir }));
         Self {
             group,
             router: Arc::new(Router::new(forwarding)),
@@ -189,12 +182,8 @@ impl Data {
     pub async fn attempt(&self, tenant: &Tenant, request: Request) -> Result<Response, Error> {
         request.check()?;
         if adds_data(&request) {
-            start(&self.group).await?;
+            self.group.started().await?;
         } else if self.group.existing().await?.is_none() {
-            // With this request, `naru deploy` finds out whether the cluster has a data store.
-            if matches!(request, Request::ListDatabases(_)) && older_member(&self.group).await.is_some() {
-                return Err(Error::NotFound("a data store on all members was".into()));
-            }
             let empty = Executor::new(DataStore::in_memory(), self.group.objects.clone(), Clock::system());
             return empty.execute(tenant, request).await;
         }

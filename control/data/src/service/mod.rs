@@ -12,7 +12,6 @@ mod group;
 mod orphans; // The rows of deleted namespaces and owners.
 mod rate; // The write rate of a namespace.
 mod received; // A request and its cost.
-mod releases; // Keeps out members that are not upgraded yet.
 mod router; // The current leader.
 mod server; // The connections of pods and of other members.
 #[cfg(test)]
@@ -20,5 +19,4 @@ mod tests;
 mod upkeep; // Collection, and the start for Queues.
 
 pub use data::{Admission, Data, DataSettings};
-pub use releases::ReleaseFence;
 pub use server::DataServer;

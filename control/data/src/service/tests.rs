@@ -56,9 +56,7 @@ async fn create(objects: &Store, resource: &str, namespace: &str, name: &str) {
 async fn start(objects: Store) -> (Data, Tenant) {
     create(&objects, "namespaces", "", "shop").await;
     let (replication, forwarding) = (Arc::new(NoOthers), Arc::new(NoOthers));
-    let fence = Arc::new(crate::ReleaseFence::new(Arc::new(NoOthers), Arc::new(NoOthers)));
-    let data =
-        Data::new(objects, DataSettings { replication, forwarding, fence, max_bytes: u64::MAX, dir: None });
+    let data = Data::new(objects, DataSettings { replication, forwarding, max_bytes: u64::MAX, dir: None });
     data.start(&Supervisor::default()).await.unwrap();
     let tenant = data.tenant("shop").unwrap();
     (data, tenant)

@@ -7,10 +7,7 @@ use naru_store::{DataStore, Scope, Store, StoreError};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    group::{self, DataGroup},
-    router::Leadership,
-};
+use super::{group::DataGroup, router::Leadership};
 use crate::{queues::QUEUES, tenant::Tenant};
 
 const COLLECT_INTERVAL: Duration = Duration::from_secs(10);
@@ -64,7 +61,7 @@ pub async fn start_for_queues(group: &Group<DataGroup>) -> &DataStore {
     let start = async {
         loop {
             wait_for_queue(&group.objects).await;
-            if let Err(error) = Box::pin(group::start(group)).await {
+            if let Err(error) = group.started().await {
                 tracing::warn!(%error, "cannot start the data store for a Queue; will retry");
             }
             sleep(START_RETRY).await;

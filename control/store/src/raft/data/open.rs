@@ -46,11 +46,6 @@ pub struct StoppedData {
 }
 
 impl Member {
-    /// Whether this member has ever opened the data store.
-    pub fn has_joined_data(&self) -> bool {
-        location::has_joined(&self.dir)
-    }
-
     /// See [`crate::Store::open_data`].
     pub async fn open_data(
         &self,

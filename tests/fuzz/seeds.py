@@ -104,7 +104,7 @@ def json_body():
 
 
 def key_value():
-    one, text = struct.pack("<I", 1), struct.pack("<I", 1) + b"a"
+    one, text = b"\1", b"\1a"
     yield text + b"\3" + one + text + text  # Set
     yield text + b"\6" + text + b"\1" + text + text  # CompareAndSwap
     yield b"\0\1" + one + b"\1" + text  # Values

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use naru_apimachinery::quota::DATA_BYTES;
-use naru_keyvalue::shared::{namespace_quota, namespace_uid};
+use naru_guest_store::{namespace_quota, namespace_uid};
 use naru_store::{DataBatch, Quota, Snapshot};
 
 /// The quota of a namespace in which no ResourceQuota sets one.

@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use naru_guest_store::GroupKind;
 use naru_keyvalue_client::Error;
 use naru_store::{InitialVoters, Store, StoreError, Transport};
 
-use crate::{
-    error::unavailable,
-    key_locks::KeyLocks,
-    shared::{self, GroupKind},
-};
+use crate::{error::unavailable, key_locks::KeyLocks};
 
-pub type Group = shared::Group<Values>;
+pub type Group = naru_guest_store::Group<Values>;
 
 pub struct Values {
     /// Connects to the other members' stores of values.

@@ -13,16 +13,15 @@ mod listing;
 mod operations; // Requests as reads and transactions.
 mod pod_server; // The connections of pods.
 mod service;
-pub mod shared; // Groups, connections and budgets, also for the data store.
 mod tenant; // A namespace's keys and quota.
 mod upkeep; // The leader's tasks.
 
 #[cfg(test)]
 mod tests;
 
+pub use naru_guest_store::OWNED_STORE_PREFIX;
 pub use pod_server::PodServer;
 pub use service::{KeyValue, StoreList, StoreUsage};
-pub use shared::OWNED_STORE_PREFIX;
 pub use tenant::Tenant;
 
 /// The API group under which RBAC rules name the stores.

@@ -5,22 +5,19 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use naru_access::auth::{SignedToken, TokenIssuer};
-use naru_keyvalue_client::{Error, KeyValueProtocol, MAX_BATCH_BYTES, Request, Response, wire};
+use naru_guest_store::{Budget, Budgets, Permits, SMALL_BYTES, Service, pod_tenant, verify_token};
+use naru_guest_store_client::wire;
+use naru_keyvalue_client::{Error, KeyValueProtocol, MAX_BATCH_BYTES, Request, Response};
 use naru_store::StoreError;
 use tokio::time::sleep;
 
-use crate::{
-    error::unavailable,
-    service::KeyValue,
-    shared::{Budget, Budgets, Permits, SMALL_BYTES, Service, pod_tenant, verify_token},
-    tenant::Tenant,
-};
+use crate::{error::unavailable, service::KeyValue, tenant::Tenant};
 
 /// The time that a request waits for an election. After it, the client tries another member: this one may be cut off.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 const LEADER_POLL: Duration = Duration::from_millis(10);
 
-/// The key-value store for [`crate::shared::serve`].
+/// The key-value store for [`naru_guest_store::serve`].
 pub struct PodServer {
     key_value: KeyValue,
     issuer: Arc<TokenIssuer>,
@@ -57,7 +54,7 @@ impl Service for PodServer {
     const MAX_SILENCE: Option<Duration> = None;
 
     fn decode(payload: Bytes) -> Option<Request> {
-        wire::decode(payload)
+        wire::decode(&payload)
     }
 
     fn authenticate(&self, token: String) -> BoxFuture<'_, Result<SignedToken, Error>> {

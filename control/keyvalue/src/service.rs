@@ -13,7 +13,7 @@ use crate::{
     expiry::is_live,
     group::{Group, Values},
     key_locks::KeyLocks,
-    operations, shared,
+    operations,
     tenant::{Tenant, store_and_key},
     upkeep,
 };
@@ -62,7 +62,7 @@ impl KeyValue {
     pub async fn report_usage(self, client: ApiClient) {
         let values = self.group.store.wait().await;
         let usage = |uid: &str| Some(values.snapshot().value_bytes_in(uid));
-        shared::report_usage(&client, KEY_VALUE_BYTES, &usage).await;
+        naru_guest_store::report_usage(&client, KEY_VALUE_BYTES, &usage).await;
     }
 
     /// The replicated store of the values, once it is open on this member.

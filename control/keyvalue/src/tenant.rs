@@ -1,9 +1,8 @@
 //! A namespace as the key-value store sees it.
 
 use naru_apimachinery::quota::KEY_VALUE_BYTES;
+use naru_guest_store::{namespace_quota, namespace_uid};
 use naru_store::{Key, Quota, Scope, Snapshot, VALUES};
-
-use crate::shared::{namespace_quota, namespace_uid};
 
 /// The quota of a namespace in which no ResourceQuota sets one.
 const DEFAULT_NAMESPACE_BYTES: u64 = 64 << 20;

@@ -2,15 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use naru_guest_store::{NAMESPACES, OWNED_STORE_PREFIX, Owners, next_sweep};
 use naru_keyvalue_client::MAX_BATCH_KEYS;
 use naru_store::{Change, Key, Op, Precondition, Scope, Snapshot, Store, StoreError, VALUES};
 
-use crate::{
-    expiry::delete_expired,
-    group::Group,
-    shared::{NAMESPACES, OWNED_STORE_PREFIX, Owners, next_sweep},
-    tenant::store_and_key,
-};
+use crate::{expiry::delete_expired, group::Group, tenant::store_and_key};
 
 /// Maintains the group whenever this member is its leader. Never returns.
 pub async fn run(group: Arc<Group>) {

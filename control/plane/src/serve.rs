@@ -26,8 +26,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use naru_access::log_limit::LogLimiter;
 use naru_apiserver::api::{self, Caller, ServerState};
 use naru_connections::{BodyWith, Connection, Connections};
-
-use naru_keyvalue::shared::{self, Service};
+use naru_guest_store::Service;
 
 use super::{
     members::{DATA_FORWARDING_PROTOCOL, MEMBER_PROTOCOLS},
@@ -209,7 +208,7 @@ async fn serve_frames<S: Service>(
     let closing = async {
         shutdown.run_until_cancelled(connection.idle(HEADER_DEADLINE, IDLE_DEADLINE)).await;
     };
-    if let Err(error) = shared::serve(service, stream, &connection, closing.boxed()).await {
+    if let Err(error) = naru_guest_store::serve(service, stream, &connection, closing.boxed()).await {
         tracing::debug!(%error, "a connection to a store for guests ended early");
     }
 }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::TryStreamExt as _;
-use naru_keyvalue_client::TOKEN_AUDIENCE;
+use naru_guest_store_client::TOKEN_AUDIENCE;
 use naru_protocol::dataplane::{KeyValueGrant, PodKey, PodWarning};
 use tokio::{
     sync::mpsc,

@@ -74,7 +74,7 @@ pub enum BlobOperation {
     /// Ignores objects that do not exist.
     Delete {
         container: String,
-        #[serde(deserialize_with = "crate::bounded::list")]
+        #[serde(deserialize_with = "naru_guest_store_client::bounded::list")]
         objects: Vec<String>,
     },
     Rename {
@@ -95,7 +95,7 @@ pub enum BlobResponse {
     Done,
     Created(UnixMillis),
     /// A page of less than [`MAX_NAMES`] is the last.
-    Names(#[serde(deserialize_with = "crate::bounded::list")] Vec<String>),
+    Names(#[serde(deserialize_with = "naru_guest_store_client::bounded::list")] Vec<String>),
     Object {
         head: ObjectHead,
         chunk: Option<Payload>,

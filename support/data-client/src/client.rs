@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use naru_keyvalue_client::{
-    Access, AccessError,
-    shared::{Attempts, Call, FailoverClient},
-};
+use naru_guest_store_client::{Access, AccessError, Attempts, Call, FailoverClient};
 use tokio::time::sleep;
 
 use crate::{

@@ -80,7 +80,7 @@ pub enum DatabaseOperation {
         parent: Option<Version>,
         holder: Id,
         part: u32,
-        #[serde(deserialize_with = "crate::bounded::list")]
+        #[serde(deserialize_with = "naru_guest_store_client::bounded::list")]
         pages: Vec<Page>,
     },
     /// Responds with [`DatabaseResponse::Committed`], also if it is repeated within a minute. [`Error::Conflict`] means that
@@ -107,7 +107,7 @@ pub struct Commit {
     /// The number of parts that were staged before.
     pub parts: u32,
     /// The remaining pages, with ascending numbers.
-    #[serde(deserialize_with = "crate::bounded::list")]
+    #[serde(deserialize_with = "naru_guest_store_client::bounded::list")]
     pub pages: Vec<Page>,
     pub page_count: u32,
     /// The writer, whether it holds the lock or not.
@@ -125,7 +125,7 @@ pub enum DatabaseResponse {
         head: Head,
         changed: Option<Vec<u32>>,
     },
-    Pages(#[serde(deserialize_with = "crate::bounded::list")] Vec<Page>),
+    Pages(#[serde(deserialize_with = "naru_guest_store_client::bounded::list")] Vec<Page>),
     /// `head` is the one that this commit has made. With `is_contended`, another writer waits, so a holder that has kept the
     /// lock must release it with its next commit.
     Committed {

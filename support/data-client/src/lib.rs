@@ -7,7 +7,6 @@
 //! Not here: the server (`naru-data`), and anything about Kubernetes or WebAssembly.
 
 pub mod blobs;
-mod bounded; // Lists in hostile messages.
 mod client;
 pub mod databases;
 mod error;
@@ -18,18 +17,18 @@ pub mod queues;
 mod record; // The data in a snapshot.
 mod replay; // Writes that data back.
 mod request;
-mod values; // Ids, names and bytes.
+mod values; // Ids and names.
 pub mod wire;
 
 pub use client::{Client, call_with_repetition};
 pub use error::Error;
-pub use naru_keyvalue_client::{Access, AccessError};
+pub use naru_guest_store_client::{Access, AccessError, Payload};
 pub use record::Record;
 pub use replay::Replay;
 pub use request::{DataService, MAX_MESSAGE_BYTES, Request, Response};
-pub use values::{Id, Payload, UnixMillis, check_name};
+pub use values::{Id, UnixMillis, check_name};
 
 /// The ALPN name of the protocol, which is served on the API's port.
-pub const PROTOCOL: &[u8] = b"naru-data/1";
+pub const PROTOCOL: &[u8] = b"naru-data/2";
 /// The API group under which RBAC rules name `databases`, `blobs` and `queues`.
 pub const API_GROUP: &str = "data.naru.dev";

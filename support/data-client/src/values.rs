@@ -1,9 +1,8 @@
-//! Ids, names, times and bytes, which all kinds of request share.
+//! Ids, names and times, which all kinds of request share.
 
-use std::{fmt, ops::Deref, str::FromStr};
+use std::{fmt, str::FromStr};
 
-use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
@@ -15,10 +14,6 @@ pub type UnixMillis = u64;
 /// A random id that a client chooses, so that a server recognises a repeated request. It prints as 32 hexadecimal digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Id(pub [u8; 16]);
-
-/// Bytes that are encoded as a whole, and not one by one.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Payload(pub Bytes);
 
 impl Id {
     pub fn random() -> Self {
@@ -45,59 +40,6 @@ impl FromStr for Id {
         let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
         let invalid = || Error::Invalid(format!("\"{text:.40}\" is not an id of 32 hexadecimal digits"));
         number.map(|number| Self(number.to_be_bytes())).ok_or_else(invalid)
-    }
-}
-
-impl Deref for Payload {
-    type Target = Bytes;
-
-    fn deref(&self) -> &Bytes {
-        &self.0
-    }
-}
-
-impl From<Bytes> for Payload {
-    fn from(bytes: Bytes) -> Self {
-        Self(bytes)
-    }
-}
-
-impl From<Vec<u8>> for Payload {
-    fn from(bytes: Vec<u8>) -> Self {
-        Self(bytes.into())
-    }
-}
-
-/// Shows the length only: the bytes are a tenant's data.
-impl fmt::Debug for Payload {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "[{} bytes]", self.len())
-    }
-}
-
-impl Serialize for Payload {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Payload {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct PayloadVisitor;
-
-        impl de::Visitor<'_> for PayloadVisitor {
-            type Value = Payload;
-
-            fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-                formatter.write_str("bytes")
-            }
-
-            fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Payload, E> {
-                Ok(Payload(Bytes::copy_from_slice(bytes)))
-            }
-        }
-
-        deserializer.deserialize_bytes(PayloadVisitor)
     }
 }
 

@@ -1,7 +1,7 @@
-//! Requests and replies as the payloads of frames, which are those of the key-value store.
+//! Requests and replies as the payloads of frames.
 
 use bytes::Bytes;
-use naru_keyvalue_client::shared::{ErrorKind, Protocol, ServiceError};
+use naru_guest_store_client::{ErrorKind, Protocol, ServiceError, wire};
 use serde::de::DeserializeOwned;
 
 use crate::{Error, MAX_MESSAGE_BYTES, PROTOCOL, Request, Response};
@@ -10,7 +10,7 @@ pub struct DataProtocol;
 
 /// The request must have passed [`Request::check`], which keeps it below [`MAX_MESSAGE_BYTES`].
 pub fn encode_request(request: &Request) -> Bytes {
-    postcard::to_allocvec(request).expect("requests are plain data").into()
+    wire::encode(request)
 }
 
 /// Returns `None` if `payload` is not exactly one request. The caller must check the request.
@@ -20,9 +20,9 @@ pub fn decode_request(payload: &[u8]) -> Option<Request> {
 
 /// A response beyond [`MAX_MESSAGE_BYTES`] becomes an error.
 pub fn encode_reply(reply: &Result<Response, Error>) -> Bytes {
-    let payload = postcard::to_allocvec(reply).expect("replies are plain data");
+    let payload = wire::encode(reply);
     if payload.len() <= MAX_MESSAGE_BYTES {
-        return payload.into();
+        return payload;
     }
     encode_reply(&Err(Error::Invalid(format!(
         "the response would exceed {MAX_MESSAGE_BYTES} bytes; request less at once, such as the data of one application"
@@ -38,8 +38,7 @@ fn decode<T: DeserializeOwned>(payload: &[u8]) -> Option<T> {
     if payload.len() > MAX_MESSAGE_BYTES {
         return None;
     }
-    let (message, rest) = postcard::take_from_bytes(payload).ok()?;
-    rest.is_empty().then_some(message)
+    wire::decode(payload)
 }
 
 impl Protocol for DataProtocol {

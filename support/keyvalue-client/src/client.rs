@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use naru_guest_store_client::{Access, AccessError, Call, FailoverClient, wire};
 
 use crate::{
     error::Error,
     operation::{KeyPage, Operation, Request, Response},
     protocol::KeyValueProtocol,
-    shared::{Access, AccessError, Call, FailoverClient},
-    wire,
 };
 
 /// A client for all stores of one pod's namespace. Clones share one connection.

@@ -1,7 +1,9 @@
 //! The errors of the key-value store.
 
+use serde::{Deserialize, Serialize};
+
 /// Why an operation failed. Nothing was written, unless it is [`Error::OutcomeUnknown`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
     /// The store's name is invalid, or a key, a value or a batch exceeds its limit.
     #[error("{0}")]

@@ -2,21 +2,19 @@
 
 use std::fmt::Debug;
 
-use bytes::Bytes;
+use naru_guest_store_client::wire::{decode, encode};
+use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
-    Error, Request, Response,
-    wire::{Wire, decode, encode},
-};
+use crate::{Error, Request, Response};
 
 /// Decodes `input` as the payload of a request, and of a response. Returns whether it is either, within the limits.
 ///
 /// # Panics
 /// If a message changes when it is encoded and decoded again.
 pub fn key_value_message(input: &[u8]) -> bool {
-    fn decoded<T: Wire + PartialEq + Debug>(input: &[u8]) -> Option<T> {
-        let message = decode::<T>(Bytes::copy_from_slice(input))?;
-        assert_eq!(decode::<T>(encode(&message)).as_ref(), Some(&message));
+    fn decoded<T: Serialize + DeserializeOwned + PartialEq + Debug>(input: &[u8]) -> Option<T> {
+        let message = decode::<T>(input)?;
+        assert_eq!(decode::<T>(&encode(&message)).as_ref(), Some(&message));
         Some(message)
     }
     let is_request = decoded::<Request>(input).is_some_and(|request| request.check().is_ok());

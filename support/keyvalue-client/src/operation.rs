@@ -1,8 +1,9 @@
 //! Requests to the key-value store, their responses, and their limits.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
+use crate::{error::Error, field};
 
 pub const MAX_KEY_BYTES: usize = 1 << 10;
 pub const MAX_VALUE_BYTES: usize = 1 << 20;
@@ -16,7 +17,7 @@ const MAX_STORE_NAME_BYTES: usize = 128;
 const MAX_EXPIRY: u64 = 253_402_300_799;
 
 /// An operation on one store of the client's namespace.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     pub store: String,
     pub operation: Operation,
@@ -25,14 +26,14 @@ pub struct Request {
 /// Every operation is atomic and linearizable. A key that has expired is absent for all of them.
 ///
 /// `Set` and `CompareAndSwap` clear a key's [`Attributes`], and `Increment` keeps them.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    Get(Vec<String>),
+    Get(#[serde(deserialize_with = "field::batch")] Vec<String>),
     Exists(String),
     /// Lists the keys that sort after this one.
     List(Option<String>),
-    Set(Vec<(String, Bytes)>),
-    Delete(Vec<String>),
+    Set(#[serde(with = "field")] Vec<(String, Bytes)>),
+    Delete(#[serde(deserialize_with = "field::batch")] Vec<String>),
     /// Adds to a value in decimal text. An absent key counts as 0.
     Increment {
         key: String,
@@ -41,7 +42,9 @@ pub enum Operation {
     /// Sets the key if its value is `expected`, where `None` means that the key is absent.
     CompareAndSwap {
         key: String,
+        #[serde(with = "field")]
         expected: Option<Bytes>,
+        #[serde(with = "field")]
         value: Bytes,
     },
     GetEntry(String),
@@ -59,13 +62,14 @@ pub enum Operation {
 }
 
 /// A value with its attributes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
+    #[serde(with = "field")]
     pub value: Bytes,
     pub attributes: Attributes,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
     /// The Unix time in seconds from which the key is absent.
     pub expires_at: Option<u64>,
@@ -73,12 +77,12 @@ pub struct Attributes {
     pub metadata: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     /// For `Set`, `SetEntry` and `Delete`.
     Done,
     /// For `Get`, in the order of its keys.
-    Values(Vec<Option<Bytes>>),
+    Values(#[serde(with = "field")] Vec<Option<Bytes>>),
     /// Whether the key exists, or whether the swap took place.
     Flag(bool),
     Keys(KeyPage),
@@ -89,16 +93,18 @@ pub enum Response {
 }
 
 /// A page of a listing, in the order of the keys' bytes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyPage {
+    #[serde(deserialize_with = "field::batch")]
     pub keys: Vec<String>,
     /// The cursor for the next page; `None` on the last one.
     pub cursor: Option<String>,
 }
 
 /// As [`KeyPage`], with attributes. A page that is not the last may have fewer keys than its limit, or none.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
+    #[serde(deserialize_with = "field::batch")]
     pub keys: Vec<(String, Attributes)>,
     /// The cursor for the next page; `None` on the last one.
     pub cursor: Option<String>,
@@ -174,7 +180,7 @@ impl Operation {
 }
 
 impl Request {
-    /// A heartbeat, which needs no leader. Any response will do, so it also works with a server that rejects it as invalid.
+    /// A heartbeat, which needs no leader.
     pub const PING: Self = Self { store: String::new(), operation: Operation::List(None) };
 
     /// Checks the store's name and all limits.

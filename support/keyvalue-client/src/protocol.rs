@@ -1,13 +1,12 @@
 //! The key-value store's messages, as the shared client and server see them.
 
 use bytes::Bytes;
+use naru_guest_store_client::{ErrorKind, Protocol, ServiceError, wire};
 
 use crate::{
     PROTOCOL,
     error::Error,
-    operation::{Request, Response},
-    shared::{ErrorKind, Protocol, ServiceError},
-    wire,
+    operation::{MAX_BATCH_BYTES, MAX_BATCH_KEYS, MAX_KEY_BYTES, Request, Response},
 };
 
 pub struct KeyValueProtocol;
@@ -17,7 +16,8 @@ impl Protocol for KeyValueProtocol {
     type Error = Error;
 
     const NAME: &'static [u8] = PROTOCOL;
-    const MAX_PAYLOAD_BYTES: usize = wire::MAX_PAYLOAD_BYTES;
+    /// The largest batch fits.
+    const MAX_PAYLOAD_BYTES: usize = MAX_BATCH_BYTES + MAX_BATCH_KEYS * (MAX_KEY_BYTES + 16);
     const DONE: Response = Response::Done;
 
     fn ping() -> Bytes {
@@ -29,7 +29,7 @@ impl Protocol for KeyValueProtocol {
     }
 
     fn decode_reply(payload: Bytes) -> Option<Result<Response, Error>> {
-        wire::decode(payload)
+        wire::decode(&payload)
     }
 }
 

@@ -2,43 +2,82 @@
 
 use std::{fmt::Debug, sync::Arc};
 
+use naru_guest_store_client::{
+    Protocol as _,
+    wire::{self, Header},
+};
 use rustls::{ServerConfig, pki_types::PrivateKeyDer};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    Access, Attributes, Client, Entry, Error, KeyPage, Listing, MAX_BATCH_KEYS, Operation, Request, Response,
-    wire::{self, Header, MAX_PAYLOAD_BYTES, Wire},
+    Access, Attributes, Client, Entry, Error, KeyPage, KeyValueProtocol, Listing, MAX_BATCH_BYTES,
+    MAX_BATCH_KEYS, MAX_KEY_BYTES, Operation, Request, Response,
 };
+
+const MAX_PAYLOAD_BYTES: usize = KeyValueProtocol::MAX_PAYLOAD_BYTES;
+
+type Reply = Result<Response, Error>;
 
 #[test]
 fn only_complete_messages_are_decoded() {
-    fn check<T: Wire + PartialEq + Debug>(message: T) {
+    fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(message: T) {
         let payload = wire::encode(&message);
         for length in 0..payload.len() {
-            assert_eq!(wire::decode::<T>(payload.slice(..length)), None);
+            assert_eq!(wire::decode::<T>(&payload[..length]), None);
         }
-        assert_eq!(wire::decode::<T>([&payload[..], &[0]].concat().into()), None);
-        assert_eq!(wire::decode(payload), Some(message));
+        assert_eq!(wire::decode::<T>(&[&payload[..], &[0]].concat()), None);
+        assert_eq!(wire::decode(&payload), Some(message));
     }
     check(Request { store: "a".into(), operation: Operation::Set(vec![("é".into(), "\0".into())]) });
     check(Operation::CompareAndSwap { key: "k".into(), expected: Some("".into()), value: "v".into() });
     check(Operation::Increment { key: String::new(), delta: i64::MIN });
-    check(Ok(Response::Keys(KeyPage { keys: vec!["a".into()], cursor: None })));
+    check(Reply::Ok(Response::Keys(KeyPage { keys: vec!["a".into()], cursor: None })));
     let attributes = Attributes { expires_at: Some(u64::MAX), metadata: Some("é".into()) };
     let entry = Entry { value: "v".into(), attributes: attributes.clone() };
     check(Operation::SetEntry { key: "k".into(), entry: entry.clone() });
     check(Operation::ListEntries { prefix: "a".into(), cursor: Some("b".into()), limit: 7 });
-    check(Ok(Response::Entry(Some(entry))));
-    check(Ok(Response::Listing(Listing { keys: vec![("a".into(), attributes)], cursor: None })));
-    check(Err(Error::QuotaExceeded("full".into())));
-    let too_many = Operation::Get(vec![String::new(); MAX_BATCH_KEYS + 1]);
-    assert_eq!(wire::decode::<Operation>(wire::encode(&too_many)), None);
+    check(Reply::Ok(Response::Entry(Some(entry))));
+    check(Reply::Ok(Response::Listing(Listing { keys: vec![("a".into(), attributes)], cursor: None })));
+    check(Reply::Err(Error::QuotaExceeded("full".into())));
+}
+
+#[test]
+fn no_list_is_longer_than_a_batch() {
+    for (count, is_valid) in [(MAX_BATCH_KEYS, true), (MAX_BATCH_KEYS + 1, false)] {
+        let keys = vec![String::new(); count];
+        for operation in [
+            Operation::Get(keys.clone()),
+            Operation::Delete(keys.clone()),
+            Operation::Set(vec![(String::new(), "".into()); count]),
+        ] {
+            assert_eq!(wire::decode::<Operation>(&wire::encode(&operation)).is_some(), is_valid);
+        }
+        for response in [
+            Response::Values(vec![None; count]),
+            Response::Keys(KeyPage { keys, cursor: None }),
+            Response::Listing(Listing {
+                keys: vec![(String::new(), Attributes::default()); count],
+                cursor: None,
+            }),
+        ] {
+            assert_eq!(wire::decode::<Response>(&wire::encode(&response)).is_some(), is_valid);
+        }
+    }
+}
+
+#[test]
+fn the_largest_batch_fits_into_a_frame() {
+    let pair = ("k".repeat(MAX_KEY_BYTES), vec![0xff_u8; MAX_BATCH_BYTES / MAX_BATCH_KEYS].into());
+    let request = Request { store: "s".repeat(128), operation: Operation::Set(vec![pair; MAX_BATCH_KEYS]) };
+    assert_eq!(request.check(), Ok(()));
+    assert!(wire::encode(&request).len() <= MAX_PAYLOAD_BYTES);
 }
 
 /// A server's reaction to the only request of a connection.
 enum Step {
-    Respond(Result<Response, Error>),
+    Respond(Reply),
     Close,
     Freeze,
 }
@@ -63,7 +102,7 @@ async fn client(script: Vec<Step>) -> Client {
             let mut stream = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
             let header = Header::read(&mut stream, MAX_PAYLOAD_BYTES).await.unwrap();
             assert_eq!(header.read_payload::<String>(&mut stream).await.unwrap(), "token");
-            wire::write_frame(&mut stream, 0, &wire::encode(&Ok(Response::Done))).await.unwrap();
+            wire::write_frame(&mut stream, 0, &wire::encode(&Reply::Ok(Response::Done))).await.unwrap();
             let header = Header::read(&mut stream, MAX_PAYLOAD_BYTES).await.unwrap();
             header.read_payload::<Request>(&mut stream).await.unwrap();
             if let Step::Respond(result) = &step {

@@ -7,8 +7,8 @@ use naru_data_client::{
     Error, Request, Response, blobs::BlobOperation, call_with_repetition, databases::DatabaseOperation,
     queues::QueueOperation, wire::encode_request,
 };
-use naru_keyvalue::shared::{self, Budget, Budgets, Group, SMALL_BYTES};
-use naru_keyvalue_client::shared::FAILOVER_TIMEOUT;
+use naru_guest_store::{Budget, Budgets, Group, SMALL_BYTES, report_usage};
+use naru_guest_store_client::FAILOVER_TIMEOUT;
 use naru_store::{DataStore, DataView, Store, StoreError, Transport};
 use naru_tasks::Supervisor;
 use tokio::sync::OwnedSemaphorePermit;
@@ -138,7 +138,7 @@ impl Data {
     pub async fn follow_objects(self, client: ApiClient) {
         let store = upkeep::start_for_queues(&self.group).await;
         let usage = |uid: &str| Some(store.view().and_then(|view| view.namespace_usage(uid)).ok()?.bytes);
-        shared::report_usage(&client, DATA_BYTES, &usage).await;
+        report_usage(&client, DATA_BYTES, &usage).await;
     }
 
     /// The replicated store of the rows, once it is open on this member.

@@ -5,7 +5,7 @@
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
 use naru_data_client::{Error, wire::DataProtocol};
-use naru_keyvalue_client::shared::{Connection, RESPONSE_TIMEOUT, Window};
+use naru_guest_store_client::{Connection, RESPONSE_TIMEOUT, Window};
 use naru_store::Transport;
 use parking_lot::Mutex;
 use tokio::{

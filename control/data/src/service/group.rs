@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use futures::future::BoxFuture;
 use naru_data_client::Error;
-use naru_keyvalue::shared::GroupKind;
+use naru_guest_store::GroupKind;
 use naru_store::{DataStore, InitialVoters, Store, StoreError, Transport};
 
 use crate::rows;

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use naru_data_client::Error;
-use naru_keyvalue::shared::{NAMESPACES, Owners, next_sweep};
+use naru_guest_store::{NAMESPACES, Owners, next_sweep};
 use naru_store::{DataBatch, DataStore, DataView, Scope, Snapshot, Store, StoreError};
 use tokio::time::sleep;
 

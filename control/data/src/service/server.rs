@@ -9,7 +9,7 @@ use naru_data_client::{
     Error, Request, Response,
     wire::{DataProtocol, decode_request},
 };
-use naru_keyvalue::shared::{Budget, Permits, SMALL_BYTES, Service, pod_tenant, verify_token};
+use naru_guest_store::{Budget, Permits, SMALL_BYTES, Service, pod_tenant, verify_token};
 
 use super::{
     data::Data,
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{rows::unavailable, tenant::Tenant};
 
-/// The data store for [`naru_keyvalue::shared::serve`].
+/// The data store for [`naru_guest_store::serve`].
 pub struct DataServer {
     data: Data,
     clients: Clients,

@@ -9,7 +9,7 @@ use naru_data_client::{
     blobs::{BlobOperation, BlobResponse},
     wire::encode_request,
 };
-use naru_keyvalue::shared::serve;
+use naru_guest_store::serve;
 use naru_store::{
     Change, DataBatch, DataStore, Draft, Key, MemberStream, Op, Precondition, Store, Transport,
 };

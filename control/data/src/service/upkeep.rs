@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use naru_keyvalue::shared::{Group, NAMESPACES};
+use naru_guest_store::{Group, NAMESPACES};
 use naru_store::{DataStore, Scope, Store, StoreError};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;

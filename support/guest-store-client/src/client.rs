@@ -16,7 +16,7 @@ use rustls::RootCertStore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::{
+use crate::{
     attempts::{Attempts, Call, no_response},
     connection::{Connection, RESPONSE_TIMEOUT},
     protocol::{ErrorKind, Protocol, Reply, ServiceError},

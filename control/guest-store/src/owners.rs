@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 use naru_store::{EventKind, Revision, Scope, Snapshot, Store};
 use tokio::time::sleep;
 
-use super::namespaces::NAMESPACES;
+use crate::namespaces::NAMESPACES;
 
 /// The prefix of a store that lasts as long as a ConfigMap of its namespace. The uid of that follows, and optionally a dot
 /// and any suffix.

@@ -13,8 +13,10 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::protocol::{Protocol, Reply, ServiceError};
-use crate::wire::{self, Header};
+use crate::{
+    protocol::{Protocol, Reply, ServiceError},
+    wire::{self, Header},
+};
 
 /// The TLS server name in every server's certificate.
 const SERVER_NAME: &str = "kubernetes";
@@ -54,7 +56,7 @@ impl<P: Protocol> Connection<P> {
     /// Connects and authenticates. The inner error is the server's response to the token.
     ///
     /// The connection is closed if the server sends nothing for `ping_timeout` after a ping.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         server: &str,
         tls: &TlsConnector,
         token: String,

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use naru_keyvalue_client::shared::ServiceError;
+use naru_guest_store_client::ServiceError;
 use naru_store::{Change, Draft, InitialVoters, Key, Op, Precondition, Scope, Store, StoreError};
 use naru_tasks::BackoffSchedule;
 use tokio::{

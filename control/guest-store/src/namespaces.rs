@@ -8,12 +8,12 @@ use naru_apimachinery::{
     ApiClient,
     quota::{self, QUOTAS},
 };
-use naru_keyvalue_client::{TOKEN_AUDIENCE, shared::ServiceError};
+use naru_guest_store_client::{ServiceError, TOKEN_AUDIENCE};
 use naru_model::{Object as _, quantity::Quantity};
 use naru_store::{Key, Scope, Snapshot};
 use tokio::time::sleep;
 
-use super::group::{Group, GroupKind};
+use crate::group::{Group, GroupKind};
 
 pub const NAMESPACES: &str = "namespaces";
 /// The interval of status updates. It bounds the API writes that guests can cause.

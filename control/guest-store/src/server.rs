@@ -1,4 +1,4 @@
-//! Serves one connection in the frames of `naru-keyvalue-client`.
+//! Serves one connection in the frames of `naru-guest-store-client`.
 //!
 //! These requests pass neither HTTP nor the API's queues. Instead, they count against their namespace's [`Budget`].
 
@@ -7,8 +7,8 @@ use std::{io, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use naru_connections::{Active, Connection};
-use naru_keyvalue_client::{
-    shared::{Protocol, ServiceError},
+use naru_guest_store_client::{
+    Protocol, ServiceError,
     wire::{self, Header},
 };
 use tokio::{
@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::budget::{Budget, Permits, SMALL_BYTES};
+use crate::budget::{Budget, Permits, SMALL_BYTES};
 
 const MAX_TOKEN_BYTES: usize = 16 << 10;
 /// The time for sending the token, and for the rest of a frame that has begun.

@@ -1,4 +1,7 @@
-//! The parts of the server that the key-value store and the data store share.
+//! The server side that the guests' key-value store and data store share: a Raft group that starts on first use, the
+//! connections of pods, and the quotas and memory budgets of namespaces.
+//!
+//! Not here: the requests of either store (`naru-keyvalue`, `naru-data`), and replication (`naru-store`).
 
 mod budget; // The memory of a namespace's requests.
 mod group; // Starts a Raft group on first use.

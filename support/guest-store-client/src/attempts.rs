@@ -5,7 +5,7 @@ use std::time::Duration;
 use naru_tasks::BackoffSchedule;
 use tokio::time::Instant;
 
-use super::protocol::{ErrorKind, ServiceError};
+use crate::protocol::{ErrorKind, ServiceError};
 
 /// No attempt starts with less time left. The timeout would turn a clear error into an unknown outcome.
 const LAST_ATTEMPT: Duration = Duration::from_secs(1);
@@ -80,6 +80,6 @@ impl Attempts {
     }
 }
 
-pub(super) fn no_response<E: ServiceError>() -> E {
+pub(crate) fn no_response<E: ServiceError>() -> E {
     E::unavailable("no server responded in time; the control plane may have lost its majority".into())
 }

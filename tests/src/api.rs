@@ -8,7 +8,7 @@ use http_body_util::BodyExt as _;
 use kube::client::Body;
 use serde_json::Value;
 
-use crate::{Cluster, DEADLINE, cluster::client_config};
+use crate::{Clients, DEADLINE, cluster::client_config};
 
 pub const JSON: &str = "application/json";
 pub const MERGE: &str = "application/merge-patch+json";
@@ -26,8 +26,8 @@ pub struct Reply {
 }
 
 impl Api {
-    pub async fn of(cluster: &Cluster) -> Self {
-        Self::with(&cluster.kubeconfig()).await
+    pub async fn of(clients: &Clients) -> Self {
+        Self::with(&clients.kubeconfig()).await
     }
 
     /// A client for the user that a kubeconfig names.

@@ -10,7 +10,7 @@ use std::{
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-use crate::{Cluster, Options, bench::descendants, eventually, guest, linux, sample, write_guest};
+use crate::{Clients, Cluster, Options, bench::descendants, eventually, guest, linux, sample, write_guest};
 
 const NAMESPACE: &str = "hostile";
 /// The node's limit of open files, on which several pools depend.
@@ -43,7 +43,7 @@ pub fn prepare_node() -> Options {
 }
 
 /// The `IP:PORT` of the node's Ingresses, once there is one.
-pub async fn ingress_address(cluster: &Cluster) -> String {
+pub async fn ingress_address(cluster: &Clients) -> String {
     let path = "jsonpath={.spec.ports[?(@.port==80)].nodePort}";
     let get_port = ["get", "service", "ingress-naru", "-n", "kube-system", "-o", path];
     let port = async || cluster.kubectl().run(&get_port).stdout.parse::<u16>();

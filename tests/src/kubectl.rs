@@ -74,6 +74,14 @@ impl Kubectl {
         Self { binary, kubeconfig: kubeconfig.into(), home: home.into() }
     }
 
+    /// The namespace of commands that name none.
+    pub fn namespace(&self) -> String {
+        let config = kube::config::Kubeconfig::read_from(&self.kubeconfig).expect("a kubeconfig");
+        let current =
+            config.contexts.into_iter().find(|named| Some(&named.name) == config.current_context.as_ref());
+        current.and_then(|named| named.context?.namespace).unwrap_or_else(|| "default".into())
+    }
+
     /// The command, for tests that need the process itself (`-w`, `-f`).
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
@@ -135,7 +143,7 @@ impl Kubectl {
 
     /// A field of an object. Common kinds are read through the API client, without starting kubectl.
     pub fn try_field(&self, object: &str, path: &str) -> Result<String, String> {
-        if let Some(url) = reader::url_of(object)
+        if let Some(url) = reader::url_of(&self.namespace(), object)
             && let Some(text) = reader::select(&reader::get(&self.kubeconfig, &url)?, path)
         {
             return Ok(text);
@@ -160,7 +168,8 @@ impl Kubectl {
 
     /// The events of a pod, a line each: `REASON: MESSAGE`.
     pub fn events(&self, pod: &str) -> String {
-        let url = format!("/api/v1/namespaces/default/events?fieldSelector=involvedObject.name%3D{pod}");
+        let namespace = self.namespace();
+        let url = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.name%3D{pod}");
         let list = reader::get(&self.kubeconfig, &url).expect("events can be listed");
         let line = |event: &serde_json::Value| {
             ["reason", "message"].map(|key| event[key].as_str().unwrap_or_default()).join(": ") + "\n"

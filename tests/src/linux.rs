@@ -5,6 +5,7 @@ use std::{
     collections::BTreeSet,
     io::{Read as _, Write as _},
     net::{Shutdown, TcpListener, TcpStream},
+    ops::Deref,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{
@@ -22,7 +23,7 @@ use nix::{
 use rustix::process::Signal;
 
 use crate::{
-    Cluster, DEADLINE, Kubectl, Options, bench::children, eventually, naru_binary, prepared, signal,
+    Clients, Cluster, DEADLINE, Kubectl, Options, bench::children, eventually, naru_binary, prepared, signal,
 };
 
 /// Where the registry listens in each test's network.
@@ -52,21 +53,12 @@ impl LinuxCluster {
 
     /// Starts a cluster with the given options.
     pub async fn start_as(options: Options, prepare: impl FnOnce(&Cluster)) -> Self {
-        leave_network();
-        naru_test_needs::programs(&["docker-registry", "skopeo", "buildah", "redis-server"]);
+        prepare_host();
         let cluster = Cluster::prepare(Options { is_on_host: true, ..options });
         prepare(&cluster);
         let mut this = Self { cluster, registries: Vec::new() };
         this.start_registry(REGISTRY, "", "").await;
-        let copy = |from: &Path, to: &Path| {
-            drop(run("cp", &["-rT", &from.to_string_lossy(), &to.to_string_lossy()]));
-        };
-        let storage = this.cluster.temp_dir().join("registry");
-        let shared = prepared::once("registry", |dir| {
-            this.push(&["busybox", "nginx", "redis"]);
-            copy(&storage, dir);
-        });
-        copy(&shared, &storage);
+        fill_registry(this.temp_dir());
         this.cluster.up();
         this
     }
@@ -82,60 +74,11 @@ impl LinuxCluster {
     /// Starts another registry with the same images. `http` is added to that section of its settings: `, tls: {…}`.
     /// `more` are further lines.
     pub async fn start_registry(&mut self, address: &str, http: &str, more: &str) {
-        let dir = self.cluster.temp_dir();
-        let settings = dir.join(format!("registry-{}.yml", self.registries.len()));
-        let text = format!(
-            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'{http}}}\n{more}",
-            dir.join("registry").display()
-        );
-        std::fs::write(&settings, text).expect("settings");
+        let settings = write_registry_settings(self.temp_dir(), address, http, more);
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(settings).stdout(Stdio::null()).stderr(Stdio::null());
         self.registries.push(command.spawn().expect("docker-registry is installed"));
         eventually("the registry serves", async || TcpStream::connect(address).map(drop)).await;
-    }
-
-    /// Puts images of `samples/build-linux.sh` into the registry.
-    pub fn push(&self, names: &[&str]) {
-        for name in names {
-            let archive = format!("docker-archive:{}", prepared::linux_image(name).display());
-            let image = format!("docker://{}", image(name));
-            run(
-                "skopeo",
-                &["copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false", &archive, &image],
-            );
-        }
-    }
-
-    /// Runs `buildah` with a store in the test's directory. Returns its output.
-    pub fn buildah(&self, args: &[&str]) -> String {
-        let [root, state] =
-            ["buildah", "buildah-state"].map(|name| self.cluster.temp_dir().join(name).display().to_string());
-        // buildah leaves a mount behind, which is removed with this namespace.
-        let buildah =
-            ["--mount", "buildah", "--storage-driver=overlay", "--root", &root, "--runroot", &state];
-        run("unshare", &[&buildah, args].concat())
-    }
-
-    /// The directory with the files that [`Self::build`] can copy.
-    pub fn build_context(&self) -> PathBuf {
-        let dir = self.cluster.temp_dir().join("context");
-        std::fs::create_dir_all(&dir).expect("a directory");
-        dir
-    }
-
-    /// Builds the image `name` in the store of [`Self::buildah`], with a layer for each step of the Containerfile.
-    pub fn build(&self, name: &str, containerfile: &str, args: &[&str]) {
-        let dir = self.build_context();
-        std::fs::write(dir.join("Containerfile"), containerfile).expect("a file");
-        let build =
-            ["build", "--quiet", "--layers", "--isolation=chroot", "--tls-verify=false", "--tag", name];
-        self.buildah(&[&build, args, &[&*dir.to_string_lossy()]].concat());
-    }
-
-    /// Puts an image of [`Self::build`] into the registry.
-    pub fn push_built(&self, name: &str, args: &[&str]) {
-        self.buildah(&[&["push", "--quiet", "--tls-verify=false"], args, &[name, &image(name)]].concat());
     }
 
     /// Kills all processes and unmounts everything, as a reboot of the host does, and starts the cluster again.
@@ -177,12 +120,93 @@ impl LinuxCluster {
     }
 }
 
+impl Deref for LinuxCluster {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Self::Target {
+        &self.cluster
+    }
+}
+
 impl Drop for LinuxCluster {
     fn drop(&mut self) {
         for registry in &mut self.registries {
             let _ = registry.kill();
             let _ = registry.wait();
         }
+    }
+}
+
+/// Building images.
+impl Clients {
+    /// Runs `buildah` with a store in the test's directory. Returns its output.
+    pub fn buildah(&self, args: &[&str]) -> String {
+        let [root, state] =
+            ["buildah", "buildah-state"].map(|name| self.temp_dir().join(name).display().to_string());
+        // buildah leaves a mount behind, which is removed with this namespace.
+        let buildah =
+            ["--mount", "buildah", "--storage-driver=overlay", "--root", &root, "--runroot", &state];
+        run("unshare", &[&buildah, args].concat())
+    }
+
+    /// The directory with the files that [`Self::build`] can copy.
+    pub fn build_context(&self) -> PathBuf {
+        let dir = self.temp_dir().join("context");
+        std::fs::create_dir_all(&dir).expect("a directory");
+        dir
+    }
+
+    /// Builds the image `name` in the store of [`Self::buildah`], with a layer for each step of the Containerfile.
+    pub fn build(&self, name: &str, containerfile: &str, args: &[&str]) {
+        let dir = self.build_context();
+        std::fs::write(dir.join("Containerfile"), containerfile).expect("a file");
+        let build =
+            ["build", "--quiet", "--layers", "--isolation=chroot", "--tls-verify=false", "--tag", name];
+        self.buildah(&[&build, args, &[&*dir.to_string_lossy()]].concat());
+    }
+
+    /// Puts an image of [`Self::build`] into the registry.
+    pub fn push_built(&self, name: &str, args: &[&str]) {
+        self.buildah(&[&["push", "--quiet", "--tls-verify=false"], args, &[name, &image(name)]].concat());
+    }
+}
+
+/// Declares what Linux containers and their registry need, and calls [`leave_network`].
+pub(crate) fn prepare_host() {
+    leave_network();
+    naru_test_needs::programs(&["docker-registry", "skopeo", "buildah", "redis-server"]);
+}
+
+/// Writes the settings of a registry with its images in `dir`. Returns their file.
+pub(crate) fn write_registry_settings(dir: &Path, address: &str, http: &str, more: &str) -> PathBuf {
+    let settings = dir.join(format!("registry-{address}.yml"));
+    let text = format!(
+        "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'{http}}}\n{more}",
+        dir.join("registry").display()
+    );
+    std::fs::write(&settings, text).expect("settings");
+    settings
+}
+
+/// Gives the registry at [`REGISTRY`], whose settings are in `dir`, the usual images.
+pub(crate) fn fill_registry(dir: &Path) {
+    let copy = |from: &Path, to: &Path| {
+        drop(run("cp", &["-rT", &from.to_string_lossy(), &to.to_string_lossy()]));
+    };
+    let storage = dir.join("registry");
+    let shared = prepared::once("registry", |dir| {
+        push(&["busybox", "nginx", "redis"]);
+        copy(&storage, dir);
+    });
+    copy(&shared, &storage);
+}
+
+/// Puts images of `samples/build-linux.sh` into the registry.
+pub fn push(names: &[&str]) {
+    for name in names {
+        let archive = format!("docker-archive:{}", prepared::linux_image(name).display());
+        let image = format!("docker://{}", image(name));
+        run("skopeo", &["copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false", &archive, &image]);
     }
 }
 

@@ -1,133 +1,108 @@
-//! A namespace in the cluster that the tests of one run share.
+//! A test's namespace in a cluster that the tests of one run share.
 //!
-//! It is for tests that change nothing outside a namespace, and read neither the cluster's log nor its files. Each test is a
-//! process, so the first one starts the cluster, and a shell stops it when the test runner has exited.
+//! Take a [`Cluster`](crate::Cluster) instead if the test
+//! - needs flags, restarts anything, or inspects the cluster's processes or files;
+//! - changes what other namespaces depend on, such as the node or a default class;
+//! - floods the cluster, or keeps its compiler busy with an interpreter;
+//! - changes its own limits, mounts or network first, which the cluster would inherit.
+//!
+//! Images, host names and cluster-scoped objects need names that no other test uses for something else. Webhooks and admission
+//! policies must select the test's namespace.
 
-use std::{
-    fs::{self, File},
-    os::unix::process::{CommandExt as _, parent_id},
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-    time::{Duration, Instant},
+use std::{ops::Deref, path::Path};
+
+use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Pod};
+use kube::{
+    Api, ResourceExt as _,
+    api::{DeleteParams, ListParams, PostParams},
 };
 
-use kube::config::Kubeconfig;
-use tempfile::TempDir;
+use crate::{Clients, DEADLINE, cluster_files::ClusterFiles, reader, shared_cluster, wait::block_until};
 
-use crate::{ANY_DISK, DEADLINE, Kubectl, api::Api, naru_binary, prepared, reader};
+/// The label of a namespace that has the process id of its test.
+const OWNER: &str = "test.naru.dev/pid";
 
-/// Runs the command from `$2` on while the process `$1` lives, and then deletes the directory `$0`.
-const WHILE_RUNNER_LIVES: &str =
-    r#"runner=$1; shift; "$@" & tail --pid="$runner" -f /dev/null; kill $!; wait; rm -rf "$0""#;
-
-/// A new namespace with its default ServiceAccount, and a kubeconfig whose context names it.
+/// A new namespace with its default ServiceAccount, and [`Clients`] for it. Dropping it deletes it, with its pods.
 pub struct Namespace {
     pub name: String,
-    dir: TempDir,
+    clients: Clients,
 }
 
 impl Namespace {
+    /// A namespace for API objects, WebAssembly pods and applications.
     pub fn create() -> Self {
-        let _ = naru_trust::crypto_provider().install_default();
-        let dir = tempfile::Builder::new().prefix("naru-test-").tempdir().expect("a temp dir");
-        let namespace = Self { name: format!("test-{:016x}", rand::random::<u64>()), dir };
-        let (name, file) = (&namespace.name, namespace.kubeconfig());
-        let mut config = Kubeconfig::read_from(cluster_dir().join("data/kubeconfig")).expect("a kubeconfig");
-        config.contexts[0].context.as_mut().expect("a context").namespace = Some(name.clone());
-        fs::write(&file, serde_json::to_vec(&config).expect("JSON")).expect("the temp dir is writable");
-        namespace
-            .kubectl()
-            .apply(&format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}"));
+        Self::create_in(shared_cluster::on_loopback())
+    }
+
+    /// A namespace that also runs Linux containers, with the registry of [`linux::image`](crate::linux::image).
+    ///
+    /// Must be called first in a test: its thread enters the cluster's network namespace. Needs root.
+    pub fn create_with_linux() -> Self {
+        Self::create_in(shared_cluster::with_linux())
+    }
+
+    fn create_in(files: ClusterFiles) -> Self {
+        let name = format!("test-{:016x}", rand::random::<u64>());
+        let namespace = Self { clients: Clients::for_shared_cluster(files, &name), name };
+        let (kubeconfig, mut object) = (namespace.kubeconfig(), NamespaceObject::default());
+        object.metadata.name = Some(namespace.name.clone());
+        object.labels_mut().insert(OWNER.into(), std::process::id().to_string());
+        reader::with_client(&kubeconfig, async |client| {
+            delete_abandoned(&client).await.expect("abandoned namespaces are deleted");
+            Api::<NamespaceObject>::all(client)
+                .create(&PostParams::default(), &object)
+                .await
+                .expect("a namespace");
+        });
+        namespace.restore_modules();
         for object in ["serviceaccounts/default", "configmaps/kube-root-ca.crt"] {
-            wait(|| reader::get(&file, &namespace.url("api/v1", object)).map(drop));
+            block_until("the namespace accepts pods", || {
+                reader::get(&kubeconfig, &namespace.url("api/v1", object)).map(drop)
+            });
         }
         namespace
     }
+}
 
-    /// The URL path of a collection or object: `url("apis/apps/v1", "deployments")`.
-    pub fn url(&self, group_version: &str, resource: &str) -> String {
-        format!("/{group_version}/namespaces/{}/{resource}", self.name)
-    }
+impl Deref for Namespace {
+    type Target = Clients;
 
-    /// The test's own directory.
-    pub fn temp_dir(&self) -> &Path {
-        self.dir.path()
-    }
-
-    fn kubeconfig(&self) -> PathBuf {
-        self.dir.path().join("kubeconfig")
-    }
-
-    /// kubectl 1.34.
-    pub fn kubectl(&self) -> Kubectl {
-        self.kubectl_of("1.34")
-    }
-
-    pub fn kubectl_of(&self, version: &str) -> Kubectl {
-        Kubectl::new(version, &self.kubeconfig(), self.dir.path())
-    }
-
-    /// Both kubectl versions that the tests use.
-    pub fn kubectls(&self) -> [Kubectl; 2] {
-        Kubectl::VERSIONS.map(|version| self.kubectl_of(version))
-    }
-
-    pub async fn api(&self) -> Api {
-        Api::with(&self.kubeconfig()).await
+    fn deref(&self) -> &Self::Target {
+        &self.clients
     }
 }
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("--- log of the shared cluster:\n{}", log(&cluster_dir()));
-        }
+        let name = &self.name;
+        let result = reader::with_client(&self.files.kubeconfig(), async |client| {
+            tokio::time::timeout(DEADLINE, delete(&client, name)).await
+        });
+        assert!(matches!(result, Ok(Ok(()))) || std::thread::panicking(), "cannot delete {name}: {result:?}");
     }
 }
 
-/// The directory of the shared cluster, which is started on first use.
-fn cluster_dir() -> PathBuf {
-    let run = std::env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| parent_id().to_string());
-    // The cluster has sockets, whose paths must be short. So the shared directory only has a link.
-    let link =
-        |shared: &Path| std::os::unix::fs::symlink(start_cluster(), shared.join("dir")).expect("a link");
-    prepared::once(&format!("cluster-{run}"), link).join("dir")
+/// Deletes the namespaces of tests that were killed or skipped, and so ran no destructors.
+async fn delete_abandoned(client: &kube::Client) -> kube::Result<()> {
+    let active = ListParams::default().labels(OWNER).fields("status.phase=Active");
+    for namespace in Api::<NamespaceObject>::all(client.clone()).list(&active).await? {
+        if !Path::new("/proc").join(&namespace.labels()[OWNER]).exists() {
+            delete(client, &namespace.name_any()).await?;
+        }
+    }
+    Ok(())
 }
 
-fn start_cluster() -> PathBuf {
-    let dir = tempfile::Builder::new().prefix("naru-test-").tempdir().expect("a temp dir").keep();
-    let output = File::create(dir.join("log")).expect("a log file");
-    #[expect(clippy::zombie_processes, reason = "the cluster outlives this process")]
-    Command::new("sh")
-        .args(["-c", WHILE_RUNNER_LIVES])
-        .arg(&dir)
-        .arg(parent_id().to_string())
-        .arg(naru_binary())
-        .args(["up", "--listen", "127.0.0.1:0", "--network", "loopback", "--shutdown-grace-period", "1s"])
-        .args(ANY_DISK)
-        .arg("--data-dir")
-        .arg(dir.join("data"))
-        .envs([("HOME", &dir), ("NARU_LOG_DIR", &dir.join("var-log"))])
-        .envs([prepared::state_home()])
-        .process_group(0) // The runner signals the group of a test that takes too long.
-        .stdin(Stdio::null())
-        .stdout(output.try_clone().expect("a descriptor"))
-        .stderr(output)
-        .spawn()
-        .expect("the shell starts");
-    wait(|| Some(log(&dir)).filter(|log| !log.contains("naru is ready")).map_or(Ok(()), Err));
-    dir
-}
-
-fn log(cluster_dir: &Path) -> String {
-    fs::read_to_string(cluster_dir.join("log")).unwrap_or_default()
-}
-
-/// Blocks until `check` succeeds, since some tests have no async runtime.
-fn wait(check: impl Fn() -> Result<(), String>) {
-    let started = Instant::now();
-    while let Err(error) = check() {
-        assert!(started.elapsed() < DEADLINE, "the shared cluster is not ready: {error}");
-        std::thread::sleep(Duration::from_millis(20)); // Another process can only be polled.
+/// Begins the deletion, unless somebody else has. Pods get one second, because many ignore SIGTERM.
+async fn delete(client: &kube::Client, name: &str) -> kube::Result<()> {
+    let (namespaces, pods) =
+        (Api::<NamespaceObject>::all(client.clone()), Api::<Pod>::namespaced(client.clone(), name));
+    let deletion = async {
+        namespaces.delete(name, &DeleteParams::default()).await?;
+        pods.delete_collection(&DeleteParams::default().grace_period(1), &ListParams::default()).await
+    };
+    match deletion.await {
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+        result => result.map(drop),
     }
 }

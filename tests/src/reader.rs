@@ -5,20 +5,20 @@ use std::path::Path;
 use jsonpath_rust::JsonPath as _;
 use serde_json::Value;
 
-/// The URL path of `pod/web` and the like, in the namespace `default`. `None` for kinds that tests seldom read.
-pub(crate) fn url_of(object: &str) -> Option<String> {
+/// The URL path of `pod/web` and the like. `None` for kinds that tests seldom read.
+pub(crate) fn url_of(namespace: &str, object: &str) -> Option<String> {
     let (kind, name) = object.split_once('/')?;
     let collection = match kind {
-        "pod" => "api/v1/namespaces/default/pods",
-        "service" | "svc" => "api/v1/namespaces/default/services",
-        "pvc" => "api/v1/namespaces/default/persistentvolumeclaims",
+        "pod" => "api/v1/namespaces/NAMESPACE/pods",
+        "service" | "svc" => "api/v1/namespaces/NAMESPACE/services",
+        "pvc" => "api/v1/namespaces/NAMESPACE/persistentvolumeclaims",
         "pv" => "api/v1/persistentvolumes",
         "node" => "api/v1/nodes",
-        "deployment" | "deploy" => "apis/apps/v1/namespaces/default/deployments",
-        "job" => "apis/batch/v1/namespaces/default/jobs",
+        "deployment" | "deploy" => "apis/apps/v1/namespaces/NAMESPACE/deployments",
+        "job" => "apis/batch/v1/namespaces/NAMESPACE/jobs",
         _ => return None,
     };
-    Some(format!("/{collection}/{name}"))
+    Some(format!("/{}/{name}", collection.replace("NAMESPACE", namespace)))
 }
 
 /// Sends a GET request.

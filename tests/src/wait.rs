@@ -41,3 +41,12 @@ pub async fn eventually_within<T, E: Display>(
         delay = POLL_BACKOFF.next(delay);
     }
 }
+
+/// [`eventually`] for the harness itself, which also serves tests without an async runtime.
+pub(crate) fn block_until<E: Display>(what: &str, check: impl Fn() -> Result<(), E>) {
+    let started = Instant::now();
+    while let Err(error) = check() {
+        assert!(started.elapsed() < DEADLINE, "{what}: not within {DEADLINE:?}; last seen: {error}");
+        std::thread::sleep(POLL_BACKOFF.initial); // Another process can only be polled.
+    }
+}

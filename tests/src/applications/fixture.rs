@@ -1,17 +1,22 @@
 //! A cluster with guests. It uses the API directly, because each start of kubectl costs CPU time.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, ops::Deref};
 
 use serde_json::{Value, json};
 
 use super::{guest::Guest, image::Image, pod::Pod};
-use crate::{Cluster, DEADLINE, Options, api::Api, eventually, eventually_within, guest};
+use crate::{Clients, Cluster, DEADLINE, Namespace, Options, api::Api, eventually, eventually_within, guest};
 
-const NAMESPACE: &str = "/api/v1/namespaces/default";
+/// Guests in one namespace: `default` of the test's own [`Cluster`], or a [`Namespace`] of the shared one.
+pub struct Fixture<C = Cluster> {
+    pub cluster: C,
+}
 
-/// A cluster whose pods are all in the namespace `default`.
-pub struct Fixture {
-    pub cluster: Cluster,
+impl Fixture<Namespace> {
+    /// Creates a namespace in the shared cluster, and imports each guest as `NAME:v1`.
+    pub fn shared(guests: &[&str]) -> Self {
+        Self::with_guests(Namespace::create(), guests)
+    }
 }
 
 impl Fixture {
@@ -21,17 +26,28 @@ impl Fixture {
     }
 
     pub async fn start_with(options: Options, guests: &[&str]) -> Self {
-        let fixture = Self { cluster: Cluster::start_with(options) };
-        for name in guests {
-            fixture.cluster.import(&guest(name), &format!("{name}:v1"));
-        }
+        let fixture = Self::with_guests(Cluster::start_with(options), guests);
         let api = fixture.api().await;
         eventually("the namespace accepts pods", async || {
-            let status = api.get(&format!("{NAMESPACE}/serviceaccounts/default")).await.status;
+            let status = api.get(&fixture.url("serviceaccounts/default")).await.status;
             if status == 200 { Ok(()) } else { Err(status) }
         })
         .await;
         fixture
+    }
+}
+
+impl<C: Deref<Target = Clients>> Fixture<C> {
+    fn with_guests(cluster: C, guests: &[&str]) -> Self {
+        for name in guests {
+            cluster.import(&guest(name), &format!("{name}:v1"));
+        }
+        Self { cluster }
+    }
+
+    /// The URL path of a collection or object of the core group, such as `pods/web`.
+    pub fn url(&self, resource: &str) -> String {
+        self.cluster.url("api/v1", resource)
     }
 
     /// A new client: the API's port changes when the cluster restarts.
@@ -58,7 +74,7 @@ impl Fixture {
     pub async fn create(&self, pod: Pod) {
         let api = self.api().await;
         for (resource, object) in pod.objects() {
-            let path = format!("{NAMESPACE}/{resource}/{}?fieldManager=test", pod.name);
+            let path = self.url(&format!("{resource}/{}?fieldManager=test", pod.name));
             let reply = api.patch(&path, "application/apply-patch+yaml", &object).await;
             assert!(reply.status < 300, "{}", reply.json());
         }
@@ -69,7 +85,7 @@ impl Fixture {
         let api = self.api().await;
         // A debug build compiles the guest in this time.
         eventually_within(3 * DEADLINE, &format!("the pod {name} is ready"), async || {
-            let pod = api.get(&format!("{NAMESPACE}/pods/{name}")).await.json();
+            let pod = api.get(&self.url(&format!("pods/{name}"))).await.json();
             let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
             if !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
                 return Err(pod["status"].clone());
@@ -80,12 +96,12 @@ impl Fixture {
         .await
     }
 
-    /// Routes `NAME.localhost` of the default Gateway to a pod's Service.
+    /// Routes the [local host name](Clients::local_host) at the default Gateway to a pod's Service.
     pub fn route(&self, name: &str) {
         self.cluster.kubectl().established("httproutes.gateway.networking.k8s.io");
         let spec = json!({
             "parentRefs": [{"name": "default", "namespace": "kube-system"}],
-            "hostnames": [format!("{name}.localhost")],
+            "hostnames": [self.cluster.local_host(name)],
             "rules": [{"backendRefs": [{"name": name, "port": 8080}]}],
         });
         let version = "gateway.networking.k8s.io/v1";
@@ -104,12 +120,12 @@ impl Fixture {
         })
         .await;
         Guest::at_with_source(&format!("127.0.0.1:{port}"), Some(source))
-            .header("host", &format!("{name}.localhost"))
+            .header("host", &self.cluster.local_host(name))
     }
 
     /// Deletes a pod, and waits until it is gone.
     pub async fn delete(&self, name: &str) {
-        let (api, path) = (self.api().await, format!("{NAMESPACE}/pods/{name}"));
+        let (api, path) = (self.api().await, self.url(&format!("pods/{name}")));
         api.delete(&path, &json!({})).await.expect(200);
         eventually(&format!("the pod {name} is gone"), async || match api.get(&path).await.status {
             404 => Ok(()),
@@ -120,7 +136,7 @@ impl Fixture {
 
     /// The events of a pod, a line each: `REASON: MESSAGE`. A repeated event has a line for each time.
     pub async fn events(&self, pod: &str) -> String {
-        let path = format!("{NAMESPACE}/events?fieldSelector=involvedObject.name%3D{pod}");
+        let path = self.url(&format!("events?fieldSelector=involvedObject.name%3D{pod}"));
         let list = self.api().await.get(&path).await.expect(200);
         let lines = |event: &Value| {
             let line =
@@ -144,7 +160,7 @@ impl Fixture {
     pub async fn logged(&self, pod: &str, expected: &str) -> String {
         let api = self.api().await;
         eventually(&format!("the pod {pod} logs {expected:?}"), async || {
-            let reply = api.get(&format!("{NAMESPACE}/pods/{pod}/log")).await;
+            let reply = api.get(&self.url(&format!("pods/{pod}/log"))).await;
             let log = String::from_utf8_lossy(&reply.bytes).into_owned();
             if reply.status == 200 && log.contains(expected) { Ok(log) } else { Err(log) }
         })

@@ -389,7 +389,7 @@ spec:
 async fn a_postgres_database_keeps_its_data_across_pods_crashes_and_reboots() {
     naru_test_needs::file("/usr/lib/postgresql");
     let mut linux = LinuxCluster::start().await;
-    linux.push(&["postgres"]);
+    naru_tests::linux::push(&["postgres"]);
     let kubectl = linux.cluster.kubectl();
     let manifest = std::fs::read_to_string(checkout("samples/manifests/linux/postgres.yaml")).unwrap();
     kubectl.apply(&manifest.replace("postgres:v1", &image("postgres")));

@@ -186,6 +186,7 @@ counters="$pods?labelSelector=app%3Dcounter"
 count() { fetch "http://$(field "$counters" podIP "$1"):8080/"; }
 expect_response "one replica" "Visit number 1," count 1
 expect_response "the other replica" "Visit number 2," count 2
+echo "restarting the cluster"
 stop_cluster
 start_cluster >/dev/null
 # For a moment, the pod's status may still have its old address.

@@ -17,7 +17,8 @@ spec:
         - containerPort: 8080
     - name: shell
       image: busybox:v1
-      command: [sh, -c, "cat /data/note; while :; do wget -qO- http://localhost:8080/; sleep 60; done"]
+      # A container's first process ignores SIGTERM unless it has a handler, and would be killed only after 30 seconds.
+      command: [sh, -c, "trap 'exit 0' TERM; cat /data/note; while :; do wget -qO- http://localhost:8080/; sleep 60 & wait; done"]
       volumeMounts: [{ name: data, mountPath: /data }]
   volumes:
     - name: data

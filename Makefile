@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export NARU_TOOLS ?= $(HOME)/.cache/naru/tools
 SAMPLES := $(CURDIR)/build/samples
 NARU := $(CARGO_TARGET_DIR)/debug/naru
-# Long runs take a binary that is built already with NARU=path. Otherwise, they build that of `make install`.
+# The demo and the tests take a binary that is built already with NARU=path. Otherwise, long runs build that of `make install`.
 GIVEN_NARU := $(if $(filter command line,$(origin NARU)),$(abspath $(NARU)))
 OPTIMISED_NARU := $(or $(GIVEN_NARU),$(abspath $(CARGO_TARGET_DIR))/release/naru)
 BUILD_OPTIMISED := $(if $(GIVEN_NARU),,release)
@@ -17,18 +17,24 @@ DEV := --locked --no-default-features --workspace
 TESTS := all()
 # A profile of .config/nextest.toml. Its reports have a directory of their own. Only the first tier may use `default`.
 export NEXTEST_PROFILE ?= default
-NEXTEST = NARU_BIN=$(abspath $(NARU)) NARU_SAMPLES=$(SAMPLES) cargo nextest run $(DEV) --profile $(NEXTEST_PROFILE) $(NEXTEST_FLAGS)
+# The test binaries to build. The first tier builds only its own.
+BINARIES := --tests
+UNIT_BINARIES := --lib --bins
+# The set-up downloads nextest unless the host has it.
+RUNNER = $(shell command -v $(NARU_TOOLS)/cargo-nextest || echo cargo) nextest
+NEXTEST = NARU_BIN=$(abspath $(NARU)) NARU_SAMPLES=$(SAMPLES) $(RUNNER) run $(DEV) $(BINARIES) --profile $(NEXTEST_PROFILE) $(NEXTEST_FLAGS)
 # The default filter chooses the first tier. The second is all the rest, apart from the tests that only `make soak` runs.
 BOTH_TIERS := NEXTEST_FLAGS=--ignore-default-filter
 GATE_TESTS := not test(/_in_soak/) & ($(TESTS))
 
 # The steps of the two tiers. Both begin with what can be missing on a host.
-TEST_STEPS := setup-test tools stand-ins parts-test lint deny samples guests test-binaries nextest doctests
-SYSTEM_STEPS := setup-system tools clients samples guests test-binaries nextest
+TEST_STEPS := setup-test tools $(BUILD_DEV) samples story-guests test-binaries nextest
+E2E_STEPS := tools clients $(BUILD_DEV) samples guests test-binaries nextest
+SYSTEM_STEPS := setup-system stand-ins parts-test lint deny $(E2E_STEPS) doctests vendored schemathesis packaging demo-with-kubectl
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist dist-test test test-system unit e2e soak vm-test \
   fresh-host torture fuzz bench bench-quick release-check docs lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging \
-  stand-ins parts-test vendored demo-with-kubectl previous-build youki client-packages
+  stand-ins parts-test vendored demo-with-kubectl previous-build youki client-packages story-guests
 # A target's set-up is its first prerequisite, and has to finish before the others start.
 .NOTPARALLEL:
 
@@ -49,8 +55,11 @@ samples: setup-samples ## the sample services, as WebAssembly
 guests: setup-samples
 	@samples/build-all.sh $(SAMPLES) --guests
 
+story-guests: setup-samples
+	@samples/build-all.sh $(SAMPLES) --story-guests
+
 tools: setup-tools ## kubectl (two versions) and helm, for tests
-	@tools/kubectl.sh $(NARU_TOOLS)
+	@tools/download.sh $(NARU_TOOLS)
 
 client-packages: setup-system
 	@tools/clients.sh $(NARU_TOOLS)
@@ -63,8 +72,8 @@ clients: client-packages ## for test-system: Python and JavaScript clients and g
 	@# Only tests that need root use these.
 	@[ "$$(id -u)" != 0 ] || tools/kubelet.sh $(NARU_TOOLS)
 
-demo: setup-demo build samples ## a cluster, the samples in it, and their responses; with kubectl if there is one, unless KUBECTL=
-	@tools/demo.sh $(NARU) $(SAMPLES)
+demo: setup-demo $(BUILD_DEV) samples ## a cluster that runs the samples; NARU=path builds no Naru, and KUBECTL= uses no kubectl
+	@tools/demo.sh $(abspath $(NARU)) $(SAMPLES)
 
 release: setup
 	@echo 'A first build takes 60 to 85 CPU minutes.'
@@ -85,18 +94,18 @@ dist: setup-dist samples ## a release for every Linux since 2020, in dist/: a ta
 dist-test: setup-dist-test ## installs, runs and removes the packages in dist/
 	@packaging/test.sh dist
 
-test: ## lint, dependency checks, and the tests that need no root, browser or third party's server
-	@tools/gate.sh TESTS='$(GATE_TESTS)' $(TEST_STEPS)
+test: ## the unit tests, and about thirty end-to-end stories; needs no root
+	@tools/gate.sh BINARIES='$(UNIT_BINARIES) --test stories' TESTS='$(GATE_TESTS)' $(TEST_STEPS)
 
-test-system: ## all other tests; installs the servers and clients that they use
-	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='not default() & $(GATE_TESTS)' \
-	  $(SYSTEM_STEPS) vendored schemathesis packaging demo-with-kubectl
+test-system: ## lint, dependency checks and all other tests; installs the servers and clients that they use
+	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='not default() & $(GATE_TESTS)' $(SYSTEM_STEPS)
 
-unit: ## unit tests of both tiers; choose some with TESTS='test(NAME)'
-	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='not package(naru-tests) & $(GATE_TESTS)' $(SYSTEM_STEPS)
+unit: ## unit tests of both tiers; installs nothing; choose some with TESTS='test(NAME)'
+	@$(RUNNER) --version >/dev/null 2>&1 || { echo 'cargo-nextest is missing: `make setup-nextest` downloads it' >&2; exit 1; }
+	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) BINARIES='$(UNIT_BINARIES)' TESTS='not package(naru-tests) & $(GATE_TESTS)' nextest
 
-e2e: ## end-to-end tests of both tiers, with the real binary and real clients; choose some with TESTS='test(NAME)'
-	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='package(naru-tests) & $(GATE_TESTS)' $(SYSTEM_STEPS)
+e2e: ## integration and end-to-end tests of both tiers; choose some with TESTS='test(NAME)'
+	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='(kind(test) | package(naru-tests)) & $(GATE_TESTS)' setup-system $(E2E_STEPS)
 
 previous-build: setup
 	@tools/previous-build.sh $(NARU_TOOLS)
@@ -108,7 +117,7 @@ vm-test: $(BUILD_DEV) samples tools ## the .deb on an emulated Debian with syste
 	@tests/vm/run.sh $(abspath $(NARU)) $(SAMPLES)/hello.wasm $(NARU_TOOLS)
 
 fresh-host: ## `make demo` and `make test` on a Debian with only make and Rust, as root and as a user without sudo; needs root
-	@tests/setup/fresh-host.sh TESTS='$(TESTS)' TEST_STEPS='$(TEST_STEPS)'
+	@tests/setup/fresh-host.sh TESTS='$(TESTS)'
 
 stand-ins:
 	@tests/setup/stand-ins.sh
@@ -116,9 +125,9 @@ stand-ins:
 parts-test:
 	@tests/setup/parts.sh
 
-test-binaries: setup
+test-binaries: setup-nextest
 	@tools/rustc-test.sh
-	cargo build $(DEV) --bins --tests
+	$(RUNNER) run $(DEV) $(BINARIES) --no-run
 
 nextest:
 	$(NEXTEST) -E '$(TESTS)'
@@ -129,11 +138,11 @@ doctests:
 schemathesis: $(BUILD_DEV)
 	@tools/schemathesis.sh $(NARU) $(NARU_TOOLS) 40
 
-packaging: build samples
+packaging: $(BUILD_DEV) samples
 	@packaging/test.sh $(SAMPLES)/hello.wasm $(NARU)
 
-demo-with-kubectl: setup-demo tools build samples
-	@PATH="$(NARU_TOOLS):$$PATH" env -u KUBECTL tools/demo.sh $(NARU) $(SAMPLES)
+demo-with-kubectl: setup-demo tools $(BUILD_DEV) samples
+	@PATH="$(NARU_TOOLS):$$PATH" env -u KUBECTL tools/demo.sh $(abspath $(NARU)) $(SAMPLES)
 
 fuzz: setup-fuzz ## fuzzes each parser for a minute, or FUZZ_SECONDS; choose some with FUZZ_TARGETS
 	@tools/fuzz.sh $(or $(FUZZ_SECONDS),60) $(FUZZ_TARGETS)

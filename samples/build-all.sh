@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds every sample into the directory given (default: build/samples at the top of the checkout).
-# With --guests after the directory, builds the guests of the tests instead.
+# With --guests after the directory, builds the guests of the tests instead; with --story-guests, only those of `make test`.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd -P)
 out=${1:-$here/../build/samples}
@@ -23,15 +23,18 @@ build() { # name, crate directory, flag of build-wasm.sh (or nothing), further i
   echo "$inputs" >"$out/$1.inputs"
 }
 
-if [ "${2:-}" = --guests ]; then
+if [[ ${2:-} = --guests || ${2:-} = --story-guests ]]; then
   guests=../wasi-shim/tests/guests
+  workspace=$guests/spin
+  build guest-spin5 $workspace/spin5 '' $guests/script
+  [ "$2" = --guests ] || exit 0
+
   workspace=$guests
   for name in command02 command03 front relay service02 service03; do
     build guest-$name $guests/$name --component
   done
   build guest-wasmcloud $guests/wasmcloud --http $guests/script ../wasi-shim/storage/wit
   workspace=$guests/spin
-  build guest-spin5 $workspace/spin5 '' $guests/script
   build guest-spin5-redis $workspace/spin5-redis
   build guest-spin7 $workspace/spin7 --http $guests/script
   build guest-spin7-redis $workspace/spin7-redis --component

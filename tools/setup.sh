@@ -141,11 +141,8 @@ declare_needs() {
           need tar tar
         fi
         ;;
-      test)
-        declare_needs lint samples tools nextest deny
-        need openssl openssl
-        need prlimit util-linux
-        ;;
+      nextest) declare_needs build tools ;;
+      test) declare_needs samples tools nextest ;;
       system)
         declare_needs samples tools nextest servers
         need git git git-core
@@ -225,7 +222,7 @@ declare_needs() {
         need python3 python3
         ;;
       # See `install_tools`.
-      deny | docs | nextest | wasmtime | zig) declare_needs build ;;
+      deny | docs | wasmtime | zig) declare_needs build ;;
       # Marks the uses whose packages come with services.
       servers) ;;
       *) stop "no use is named $use" ;;
@@ -271,9 +268,9 @@ cargo_install() { env -u CARGO_TARGET_DIR cargo install --locked --debug "$@"; }
 install_tools() {
   local version found
   if [ -n "${uses[nextest]:-}" ]; then
-    version=0.9.143
+    version=0.9.132
     if ! read -r _ found _ < <(cargo nextest --version 2>/dev/null) || ! is_at_least "$found" $version; then
-      cargo_install --force --version $version cargo-nextest
+      "$here/download.sh" "$tools" --nextest
     fi
   fi
   if [ -n "${uses[deny]:-}" ]; then

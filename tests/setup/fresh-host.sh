@@ -3,8 +3,8 @@
 # must be stopped with one command, and pass once root has run it. Needs root on Debian.
 # usage: fresh-host.sh [MAKE-ARGUMENT...]
 #
-# The minimal system borrows this host's Rust. To save an hour for each user, it also borrows the target directory, the samples and
-# cargo-nextest, unless FRESH_HOST_COLD=1. All of these are overlays: nothing on this host changes.
+# The minimal system borrows this host's Rust. To save an hour for each user, it also borrows the target directory and the samples,
+# unless FRESH_HOST_COLD=1. All of these are overlays: nothing on this host changes.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck disable=SC1091
@@ -71,14 +71,14 @@ borrow "$cargo_home"
 [[ $PWD = "${CARGO_TARGET_DIR:?}"/* ]] || borrow "$PWD"
 [[ $CARGO_TARGET_DIR = "$PWD"/* ]] || borrow "$CARGO_TARGET_DIR"
 variables=("PATH=$cargo_home/bin:/usr/local/bin:/usr/bin:/bin" "CARGO_HOME=$cargo_home" "RUSTUP_HOME=$rustup_home" LANG=C.UTF-8)
+rm -f "$root$cargo_home/bin/cargo-nextest"
 if [ -n "${FRESH_HOST_COLD:-}" ]; then
-  rm -rf "$root$PWD/build" "$root$cargo_home/bin/cargo-nextest"
+  rm -rf "$root$PWD/build"
   variables+=(CARGO_TARGET_DIR=/var/tmp/target)
 else
   borrow "$wasm_cache"
   variables+=("CARGO_TARGET_DIR=$CARGO_TARGET_DIR")
   [ ! -d "$wasm_cache" ] || variables+=("WASM_TOOLCHAIN_CACHE=$wasm_cache")
-  ! command -v cargo-nextest >/dev/null || cp "$(command -v cargo-nextest)" "$root/usr/local/bin"
 fi
 
 # The minimal system reaches the network as this host does: through its proxy, with its CAs, or not at all.

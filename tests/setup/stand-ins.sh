@@ -70,7 +70,7 @@ for system in 'debian 12' 'debian 13' 'ubuntu 24.04 debian' 'linuxmint 22 ubuntu
   says "^  $install $build curl$"
   calls '^rustup target add wasm32-wasip1 wasm32-wasip2$'
   run 1 setup.sh test
-  says "^  $install $build curl tar gzip openssl util-linux$"
+  says "^  $install $build curl tar gzip$"
   never_calls '^(apt-get|dnf)'
 
   new_host "$system: root installs" "$id" "$version" 0 "$like"
@@ -120,11 +120,10 @@ run 1 setup.sh test
 says 'Rust 1.85.1 is older'
 never_calls '^apt-get'
 
-new_host 'the linters and nextest are added' debian 12 0
-stand_in cargo '[ "$1" = install ] || { [ "$1" != nextest ] && [ -d "$SETUP_ROOT/clippy" ]; }'
-run 0 setup.sh test
+new_host 'the linters are added' debian 12 0
+stand_in cargo '[ -d "$SETUP_ROOT/clippy" ]'
+run 0 setup.sh lint
 calls '^rustup component add clippy rustfmt$'
-calls '^cargo install .* cargo-nextest$'
 
 new_host 'Debian 12 has packages for the targets that rustup cannot add' debian 12 1000
 stand_in rustup 'exit 1'
@@ -156,32 +155,51 @@ done
 ln -s "$(command -v tar)" "$(command -v gzip)" "$work/base"
 for pair in 'x86_64 amd64' 'aarch64 arm64'; do
   read -r machine arch <<<"$pair"
-  new_host "$machine: kubectl and helm come from their makers" fedora 42 1000
-  mkdir "$host/linux-$arch" && touch "$host/linux-$arch/helm"
+  new_host "$machine: kubectl, helm and nextest come from their makers" fedora 42 1000
+  mkdir "$host/linux-$arch" && touch "$host/linux-$arch/helm" "$host/cargo-nextest"
   stand_in uname "echo $machine"
-  stand_in curl "while [ \$1 != --output ]; do shift; done; echo \$3 >'$host/url'; tar -C '$host' -czf \$2 linux-$arch"
+  stand_in curl "while [ \$1 != --output ]; do shift; done; echo \$3 >'$host/url'; tar -C '$host' -czf \$2 linux-$arch cargo-nextest"
   stand_in sha256sum 'echo 0000'
-  run 1 kubectl.sh "$host/tools"
+  run 1 download.sh "$host/tools"
   says 'has the checksum 0000'
   [ ! -e "$host/tools/kubectl-1.33" ] || fail 'a download with a wrong checksum is kept'
 
   # Responds with the checksum that is pinned for the last download.
-  pin() { sed -n "s/^ *\[$1-$arch\]=//p" "$repository/tools/kubectl.sh"; }
+  pin() { sed -n "s/^ *\[$1-$arch\]=//p" "$repository/tools/download.sh"; }
   stand_in sha256sum "case \$(cat '$host/url') in
+    *nextest*) echo $(pin 'cargo-nextest-.*') ;;
     *v1.33*) echo $(pin 'kubectl-1.33.*') ;; *v1.34*) echo $(pin 'kubectl-1.34.*') ;; *) echo $(pin 'helm-.*') ;; esac"
-  run 0 kubectl.sh "$host/tools"
+  run 0 download.sh "$host/tools"
   calls "^curl .*/v1.34.[0-9]+/bin/linux/$arch/kubectl$"
   calls "^curl .*/helm-v.*-linux-$arch.tar.gz$"
   [ -x "$host/tools/kubectl" ] && [ -x "$host/tools/helm" ] || fail 'a program is missing'
+
+  test="$machine: the first tier compiles no tool, and needs no linter"
+  stand_in id 'echo 0'
+  stand_in cargo 'exit 1'
+  rm -r "$host/tools/cargo-deny"
+  run 0 setup.sh test
+  calls "^curl .*/cargo-nextest-.*-$machine-unknown-linux-gnu.tar.gz$"
+  never_calls '^(cargo install|rustup component)'
+  [ -x "$host/tools/cargo-nextest" ] || fail 'nextest is missing'
 done
 
 new_host 'conda-forge stands in for makers that cannot be reached' debian 12 1000
 stand_in uname 'echo aarch64'
 stand_in curl 'echo no route >&2; exit 7'
-run 1 kubectl.sh "$host/tools"
+run 1 download.sh "$host/tools"
 says 'cannot download .*no route'
 stand_in micromamba 'while [ $1 != --prefix ]; do shift; done; mkdir -p $2/bin; touch $2/bin/kubectl $2/bin/helm'
-run 0 kubectl.sh "$host/tools"
+run 0 download.sh "$host/tools"
 calls '^micromamba .* conda-forge kubernetes-client=1.34'
+
+# The commands that make would run. It must not inherit the variables of the make that runs this script.
+plan() { output=$(env -i PATH="$PATH" HOME="$HOME" make --dry-run -C "$repository" "$@"); }
+test='the demo builds Naru only if none is given'
+plan demo
+says '^cargo build'
+plan demo NARU=/given/naru
+says '^tools/demo.sh /given/naru '
+[[ $output != *'cargo build'* ]] || fail 'it builds Naru'
 
 echo 'stand-ins: passed'

@@ -4,6 +4,10 @@ use std::path::{Path, PathBuf};
 
 /// A built sample: `hello`, `worker`, …
 pub fn sample(name: &str) -> PathBuf {
+    // `make test` builds no other guest. One that is left from an earlier run must not hide that.
+    if name.starts_with("guest-") && name != "guest-spin5" {
+        naru_test_needs::system_tier(name);
+    }
     let dir =
         std::env::var_os("NARU_SAMPLES").map_or_else(|| crate::checkout("build/samples"), PathBuf::from);
     let file = dir.join(format!("{name}.wasm"));

@@ -19,7 +19,7 @@ pub use mutations::mutations;
 pub fn system_tier(what: &str) {
     assert!(
         !env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "default"),
-        "this test needs {what}, so it belongs to `make test-system`: exclude it from `default-filter` in .config/nextest.toml"
+        "this test needs {what}, so it belongs to `make test-system`: move it into a module named `system`"
     );
 }
 

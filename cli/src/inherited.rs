@@ -1,7 +1,7 @@
 //! The settings that a new member, and a cluster that is restored from a snapshot, inherit in files of their own.
 //!
-//! Earlier builds have only these files. A member's first start moves their values into its settings file. From then on they are
-//! copies, which each start rewrites.
+//! A member's first start moves their values into its settings file. From then on they are copies, which each start
+//! rewrites.
 
 use std::path::Path;
 

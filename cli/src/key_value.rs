@@ -48,7 +48,7 @@ impl KeyValueStore {
         Ok(())
     }
 
-    /// Sets a key with its expiry and metadata. A server of an earlier release refuses that.
+    /// Sets a key with its expiry and metadata.
     pub async fn set_with(
         &self,
         key: &str,

@@ -26,9 +26,9 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    args::{GuestArgs, NetworkMode},
+    args::GuestArgs,
     children::{Runtime, RuntimeSpec},
-    loopback, node_dir, signals,
+    signals,
 };
 
 /// The file in a node's directory with its [`HostRecord`].
@@ -63,18 +63,9 @@ impl HostRecord {
     }
 
     fn load(node_dir: &Path) -> Option<Self> {
-        let Ok(text) = fs::read(node_dir.join(RECORD_FILE)) else { return Self::of_earlier_build(node_dir) };
+        let text = fs::read(node_dir.join(RECORD_FILE)).ok()?;
         let (boot, record): (String, Self) = serde_json::from_slice(&text).ok()?;
         (boot == boot_id()).then_some(record)
-    }
-
-    /// Earlier builds wrote no record. Their Linux pods show that something is left.
-    fn of_earlier_build(node_dir: &Path) -> Option<Self> {
-        let _pod = fs::read_dir(node_dir.join("runtime/linux/sandboxes")).ok()?.next()?;
-        let cluster_dir = node_dir::cluster_dir(node_dir)?;
-        let block = loopback::saved_block(cluster_dir)?.on_host();
-        let is_on_host = loopback::saved_mode(cluster_dir) == Some(NetworkMode::Host);
-        is_on_host.then(|| Self { host_address: block.node_address(0), ..Self::default() })
     }
 
     /// Starts a runtime that takes over all that is left, and has it removed.

@@ -56,7 +56,9 @@ pub fn claim(
 pub async fn repair(dir: &Path, encryption: Option<&Path>) -> anyhow::Result<()> {
     let (mode_file, block_file) = (dir.join(NETWORK_FILE), dir.join(BLOCK_FILE));
     let is_mode = |text: &[u8]| matches!(text.trim_ascii(), b"host" | b"loopback");
-    let damaged = if std::fs::read(&mode_file).is_ok_and(|text| !is_mode(&text)) {
+    // The mode is saved before the block.
+    let is_lost = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound && block_file.exists();
+    let damaged = if std::fs::read(&mode_file).map_or_else(is_lost, |text| !is_mode(&text)) {
         &mode_file
     } else if std::fs::read(&block_file).is_ok() && saved_block(dir).is_none() {
         &block_file
@@ -99,12 +101,8 @@ async fn stored_block(server_dir: &Path, encryption: Option<&Path>) -> anyhow::R
 
 /// The network mode of the cluster in `dir`, if there is one.
 pub fn saved_mode(dir: &Path) -> Option<NetworkMode> {
-    match std::fs::read_to_string(dir.join(NETWORK_FILE)) {
-        Ok(text) if text.trim() == "host" => Some(NetworkMode::Host),
-        Ok(_) => Some(NetworkMode::Loopback),
-        // Clusters from before there were two modes.
-        Err(_) => dir.join(BLOCK_FILE).exists().then_some(NetworkMode::Loopback),
-    }
+    let text = std::fs::read_to_string(dir.join(NETWORK_FILE)).ok()?;
+    Some(if text.trim() == "host" { NetworkMode::Host } else { NetworkMode::Loopback })
 }
 
 /// The block of the cluster in `dir`, as in network mode `loopback`.
@@ -267,6 +265,9 @@ mod tests {
             assert_eq!(saved_mode(&dir), None, "{file}");
             claim_for(home.path(), "amber").unwrap();
         }
+        std::fs::remove_file(dir.join(NETWORK_FILE)).unwrap();
+        repair(&dir, None).await.unwrap();
+        assert_eq!(saved_block(&dir), None);
     }
 
     #[test]

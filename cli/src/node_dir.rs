@@ -42,7 +42,7 @@ pub fn all(cluster_dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The cluster's directory, if the node's is in one.
-pub fn cluster_dir(dir: &Path) -> Option<&Path> {
+fn cluster_dir(dir: &Path) -> Option<&Path> {
     dir.parent().filter(|nodes| nodes.ends_with(NODES))?.parent()
 }
 

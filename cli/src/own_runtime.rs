@@ -28,7 +28,7 @@ use crate::{
     output,
 };
 
-/// The time for a runtime to share its sockets with a new agent. Old runtimes never do.
+/// The time for a runtime to share its sockets with a new agent.
 const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for a runtime to finish its requests and exit, after which it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -95,7 +95,7 @@ impl UpgradableRuntime for OwnRuntime {
             };
             self.has_replaced.store(true, SeqCst);
             self.spec.is_exit_expected.store(true, SeqCst);
-            // The runtime of `naru up` takes SIGTERM for the end of the cluster. Old runtimes only know that signal.
+            // The runtime of `naru up` takes SIGTERM for the end of the cluster.
             let signal = if self.spec.exit_with_parent { Signal::USR2 } else { Signal::TERM };
             process.stop(signal, EXIT_TIMEOUT).await.map_err(|error| output::sentence(&error))
         }

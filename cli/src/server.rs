@@ -189,7 +189,7 @@ impl Contact {
         let listen = args.listen.unwrap_or((Ipv4Addr::LOCALHOST, port).into());
         let mut contact = Self { listen, advertised: args.advertise_address, name };
         let has_others = naru_plane::has_others(&data_dir.join("server"));
-        // Earlier builds have no other record of --listen.
+        // Until the settings file has been saved, there is no other record of --listen.
         let is_binding = has_others || args.join.is_some() || !inherited::is_imported(data_dir);
         let Some(saved) = saved.filter(|_| args.listen.is_none() && is_binding) else { return Ok(contact) };
         contact.listen = saved.listen;

@@ -2,7 +2,7 @@
 //!
 //! Many hosts share a bootstrap token, and several can get a certificate for a name that no Node has yet. So such a certificate
 //! is bound to the key of its request, and passes that on to its renewals. It is valid only while the Node names this key, or
-//! does not exist. Certificates from other sources, and from earlier builds, are not bound.
+//! does not exist. Certificates from other sources are not bound.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

@@ -18,7 +18,6 @@ use crate::{
 
 /// The chunk size for uploads, in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-const NOT_FOUND: Option<u16> = Some(404);
 const CONFLICT: Option<u16> = Some(409);
 
 /// The destination of an image.
@@ -39,10 +38,6 @@ pub async fn upload_program(program: &Program, cluster: &Cluster, namespace: &st
     let stored = match program.content() {
         Content::Image(name) => return Ok(name.clone()),
         Content::Local { bytes, is_archive: false, .. } => upload.whole(None, bytes).await,
-        // Nodes of earlier releases run Spin applications, but cannot fetch layers.
-        Content::Local { digest, bytes, is_spin: true, .. } => {
-            upload.whole(Some(digest.as_str()), bytes).await
-        }
         Content::Local { bytes, .. } => upload.by_layers(&SplitArchive::of_bytes(bytes)?).await,
         Content::Linux(archive) => upload.by_layers(archive).await,
     };
@@ -69,10 +64,6 @@ impl Upload<'_> {
         // The cluster has removed a layer since the query.
         if status_code(&outcome) == CONFLICT {
             outcome = self.send_missing(archive).await;
-        }
-        if status_code(&outcome) == NOT_FOUND {
-            let sent = self.put("images", id, &[], std::slice::from_ref(&archive.original)).await;
-            return sent.context("the server's release takes no single layers");
         }
         outcome
     }

@@ -41,7 +41,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before reconnecting to an agent.
 const RETRY: Duration = Duration::from_millis(300);
 /// The time without a line of `/wanted` after which the connection counts as dead: a host that loses power does not
-/// close it. Agents repeat their last line every 3 s. Older ones do not, and only get a new connection this often.
+/// close it. Agents repeat their last line every 3 s.
 const WANTED_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_READINGS: usize = 16;
 const MAX_BYTES: usize = 64 << 20;

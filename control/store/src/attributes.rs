@@ -1,14 +1,14 @@
 //! The expiry and the metadata of a value.
 //!
 //! They are a header inside the stored value. So they count towards quotas, and are encrypted and copied with it.
-//! **Invariant:** no result of the state machine depends on the header, so members of releases without it do not diverge.
+//! **Invariant:** no result of the state machine depends on the header.
 //!
 //! The header is [`MARKER`], a byte of flags, the expiry (64 bits), the length of the metadata (16 bits) and the metadata.
 //! Numbers are little-endian. A value without attributes has no header, unless it begins with the marker itself.
 
 use bytes::Buf as _;
 
-/// Random bytes, with which no value of an earlier release begins by accident.
+/// Random bytes, so that hardly any value without attributes needs a header.
 const MARKER: &[u8] = b"\xff\x6b\xd2\x1e\x93\x40\xa7\x5c\x08\xe9\x37\xb4\x7d\xc1\x2a\x86";
 const HAS_EXPIRY: u8 = 1;
 const HAS_METADATA: u8 = 2;

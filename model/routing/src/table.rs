@@ -95,15 +95,11 @@ pub struct Listener {
     /// If a hostname has several certificates, clients get the first that matches their server name (SNI).
     pub certificates: Vec<Certificate>,
     /// Whether names without a certificate get a self-signed one.
-    #[serde(default)]
     pub has_default_certificate: bool,
     /// The hosts that belong to a namespace. Their requests must not reach another's routes for a wildcard or for all hosts.
-    #[serde(default)]
     pub host_owners: Vec<HostOwner>,
-    #[serde(default)]
     pub host_rules: HostRules,
     /// Set for the listeners of the Ingresses, and for the default Gateway's while those have its routes.
-    #[serde(default)]
     pub entrance: Option<EntranceRules>,
     /// How client certificates are validated. Identical for all HTTPS listeners of a port.
     pub client_validation: Option<ClientValidation>,
@@ -212,7 +208,6 @@ pub struct Certificate {
 pub struct Route {
     /// The route's name in logs: `HTTPRoute shop/api`.
     pub name: String,
-    #[serde(default)]
     pub namespace: String,
     /// The creation timestamp. Among routes that match equally well, the oldest wins.
     pub created: String,
@@ -224,7 +219,6 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<Certificate>,
     /// The [version](crate::route_check::version) of the object. Empty for Ingresses.
-    #[serde(default)]
     pub version: String,
 }
 

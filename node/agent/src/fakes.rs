@@ -374,7 +374,7 @@ impl Cluster for FakeCluster {
 pub struct FakeRuntime {
     /// While this is true, no container is created.
     pub compiling: tokio::sync::watch::Sender<bool>,
-    /// As a runtime of an earlier release does.
+    /// As if the layers had been removed since the agent listed them.
     pub ignores_stored_layers: AtomicBool,
     state: Mutex<RuntimeState>,
     clock: AtomicI64,

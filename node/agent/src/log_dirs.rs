@@ -155,7 +155,7 @@ fn name_of(pod: &PodIdentity) -> String {
     format!("{}_{}_{}", pod.namespace, &pod.name[..pod.name.floor_char_boundary(max_length)], pod.uid)
 }
 
-/// The path of the record that a pod's shared directory belongs to. Earlier builds did not write it.
+/// The path of the record that a pod's shared directory belongs to.
 fn owner(dir: &Path) -> Option<PathBuf> {
     fs::read(dir.join(OWNER_FILE)).ok().map(|path| OsStr::from_bytes(&path).into())
 }

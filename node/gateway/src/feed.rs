@@ -212,6 +212,7 @@ mod tests {
             let listener = json!({ "Listener": {
                 "port": 80, "node_port": node_port, "protocol": protocol, "hostname": "", "certificates": [],
                 "options": naru_routing::Options::default(),
+                "has_default_certificate": false, "host_owners": [], "host_rules": {},
             } });
             // Large entries arrive in pieces.
             let json = listener.to_string().into_bytes();

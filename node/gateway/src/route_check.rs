@@ -38,8 +38,7 @@ impl Gateways {
         let ready = self.part(&part_name("HTTPRoute", &query.route));
         let router = self.shared.router.load_full();
         let route = match ready.as_ref().map(ReadyPart::part) {
-            // An agent of an earlier build sends no version.
-            Some(Part::Route(route)) if route.version == query.version || route.version.is_empty() => route,
+            Some(Part::Route(route)) if route.version == query.version => route,
             _ => return Err(RouteState::Pending("it does not have the current route".to_owned())),
         };
         for attachment in &route.attachments {

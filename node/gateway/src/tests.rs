@@ -94,7 +94,7 @@ async fn gateways_with_changes(
             (name != "other").then(|| json!({ "has_default_routes": true, "acme_thumbprint": "print" }));
         let listener = json!({ "Listener": {
             "port": port, "node_port": port, "protocol": protocol, "hostname": "", "certificates": [],
-            "options": Options::default(), "entrance": entrance,
+            "options": Options::default(), "entrance": entrance, "has_default_certificate": false, "host_rules": {},
             "host_owners": [{ "hostname": "shared.org", "sharing_owner": "shop" }],
         } });
         (name.to_owned(), listener)

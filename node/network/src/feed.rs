@@ -164,7 +164,7 @@ impl Feed<'_> {
 
     fn response(&self, synced: u64, errors: Vec<String>) -> UpdateResponse {
         let unavailable_ports = self.network.listeners().unavailable(&self.network.table());
-        UpdateResponse { synced, errors, follows_policies: true, unavailable_ports }
+        UpdateResponse { synced, errors, unavailable_ports }
     }
 
     fn is_overdue(&self) -> bool {

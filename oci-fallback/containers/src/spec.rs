@@ -28,7 +28,6 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     /// Directories that start with the image's content, and are writable even if the root is not. They are deleted with
     /// the container.
-    #[serde(default)]
     pub image_volumes: Vec<PathBuf>,
     pub capabilities: Capabilities,
     pub seccomp: Seccomp,

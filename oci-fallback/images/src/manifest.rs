@@ -229,7 +229,6 @@ pub(crate) struct LinuxConfig {
     pub architecture: String,
     pub stop_signal: Option<String>,
     pub exposed_ports: Vec<String>,
-    pub volumes: Vec<String>,
     pub labels: BTreeMap<String, String>,
     /// The layers, the lowest first.
     pub layers: Vec<Layer>,
@@ -365,7 +364,6 @@ impl Manifest {
             architecture: file.platform.architecture,
             stop_signal: config.stop_signal.clone().filter(|signal| !signal.is_empty()),
             exposed_ports: config.exposed_ports.keys().cloned().collect(),
-            volumes: config.volumes.keys().cloned().collect(),
             labels: config.labels.clone(),
             layers: layers.map(|(layer, diff_id)| Layer { digest: layer.digest.clone(), diff_id }).collect(),
         };

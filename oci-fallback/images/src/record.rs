@@ -33,19 +33,15 @@ pub(crate) struct Record {
     pub content_size: u64,
     pub size: u64,
     pub names: Vec<String>,
-    #[serde(default)]
     pub repo_digests: Vec<String>,
     #[serde(flatten)]
     pub run: RunConfig,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linux: Option<LinuxConfig>,
-    #[serde(default)]
     pub layout: WasmLayout,
     /// The original manifest, config and layers, for pushing and saving. Empty for imported Wasm files.
-    #[serde(default)]
     pub blobs: Vec<Blob>,
     /// Whether it came without credentials. Only then may images of other repositories use its content.
-    #[serde(default)]
     pub is_public: bool,
     pub sequence: u64,
 }
@@ -79,8 +75,7 @@ impl Record {
             env: self.run.env.clone(),
             working_dir: self.run.working_dir.clone(),
             user: self.run.user.clone(),
-            // Records of earlier versions have the volumes only in the Linux config.
-            volumes: self.linux.as_ref().map_or(&self.run.volumes, |linux| &linux.volumes).clone(),
+            volumes: self.run.volumes.clone(),
             naru_labels: self.run.naru_labels.clone(),
         }
     }

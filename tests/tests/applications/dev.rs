@@ -11,7 +11,7 @@ use std::{
 use naru_tests::{
     Cluster, Foreground,
     applications::{Guest, assert_matches},
-    checkout, eventually, guest, is_soak, javascript, naru_binary, naru_command, rust_template,
+    eventually, guest, is_soak, javascript, naru_binary, naru_command, rust_template,
 };
 
 /// Its build copies `version.txt` to the file that the guest reads, unless that says `broken` or `endless`.
@@ -293,29 +293,19 @@ async fn the_rust_template_builds_and_runs() {
 // The following tests take minutes, and download their tools. The gate leaves out tests whose names end in `_in_soak`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_javascript_template_builds_and_runs_in_soak() {
-    develop_with_npm("js", "src/index.js", |_| ()).await;
+    develop_with_npm("js", "src/index.js").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_typescript_template_builds_and_runs_in_soak() {
-    develop_with_npm("ts", "src/index.ts", |_| ()).await;
+    develop_with_npm("ts", "src/index.ts").await;
 }
 
-/// `naru new` used to write a project that builds a component of its own.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_project_of_the_earlier_javascript_template_builds_and_runs_in_soak() {
-    let replace = |project: &Path| {
-        fs::remove_dir_all(project.join("test")).unwrap();
-        javascript::copy_into(&checkout("tests/projects/earlier-template"), project);
-    };
-    develop_with_npm("js", "src/app.js", replace).await;
-}
-
-async fn develop_with_npm(language: &str, source: &str, prepare: impl FnOnce(&Path)) {
+async fn develop_with_npm(language: &str, source: &str) {
     naru_test_needs::programs(&["npm"]);
     let (name, cache) = javascript::cache_home();
     let variables = vec![(name.into(), cache.display().to_string())];
-    develop(Template { language, source, test: "npm test", variables }, prepare).await;
+    develop(Template { language, source, test: "npm test", variables }, |_| ()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

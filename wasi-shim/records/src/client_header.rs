@@ -7,7 +7,7 @@ use std::{collections::HashSet, net::SocketAddr};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Earlier builds do not know this header. They hide it from Spin applications nevertheless, because of its prefix.
+/// The header's name.
 pub const CLIENT_HEADER: HeaderName = HeaderName::from_static("spin-gateway-client");
 
 /// Replaces the [`CLIENT_HEADER`]. `token` consists of hexadecimal digits.

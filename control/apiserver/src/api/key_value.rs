@@ -27,7 +27,7 @@ enum AtomicUpdate {
         expected: Option<ByteString>,
         value: ByteString,
     },
-    /// Unlike a parameter of PUT, this is refused by earlier releases, and keeps the metadata out of the audit log.
+    /// Unlike a parameter of PUT, this keeps the metadata out of the audit log.
     Set(NewEntry),
 }
 

@@ -64,10 +64,9 @@ pub async fn handle(exchange: Exchange<'_>, name: Option<&str>) -> Result<Respon
                 serde_json::from_slice(&body).map_err(|error| ApiError::BadRequest(error.to_string()))?;
             check(&candidate)?;
             let files = state.backup.shared_files().map_err(|error| ApiError::Internal(error.to_string()))?;
-            // Clusters from before there were two modes have no file.
-            let network =
-                files.get(NETWORK_FILE).map_or("loopback".into(), |text| String::from_utf8_lossy(text));
-            check_network(candidate.network.as_deref(), network.trim())?;
+            if let Some(network) = files.get(NETWORK_FILE) {
+                check_network(candidate.network.as_deref(), String::from_utf8_lossy(network).trim())?;
+            }
             let id = add(&state.registry.client("system:apiserver"), &exchange.user, &candidate).await?;
             tracing::info!(
                 name = candidate.name,

@@ -140,7 +140,7 @@ async fn confirm(mut sender: Sender) -> Result<Sender, String> {
     let response = sender.send_request(request::check()).await.map_err(|error| error.to_string())?;
     match response.status().as_u16() {
         204 => Ok(sender),
-        404 | 501 => Err("it runs an earlier version of Naru; upgrade it".into()),
+        404 | 501 => Err("its agent or runtime takes no deliveries".into()),
         503 => Err("its runtime does not respond".into()),
         status => Err(format!("it responded with {status}")),
     }

@@ -42,13 +42,10 @@ use crate::{
 /// A row has a revision, the offset of the revision in the JSON, a checksum (all little-endian) and the JSON, which may
 /// be encrypted. An empty row means that the object was deleted.
 const CHUNKS: TableDefinition<u64, &[u8]> = TableDefinition::new("chunks");
-/// The table of files in the older format [`FORMAT_OF_ENTRIES`], with one row per key.
-const ENTRIES: TableDefinition<&str, &[u8]> = TableDefinition::new("entries");
 /// A table with a single row: the [`Record`] as JSON.
 const POSITION: TableDefinition<&str, &[u8]> = TableDefinition::new("position");
 const ROW: &str = "position";
 const FORMAT: u32 = 2;
-const FORMAT_OF_ENTRIES: u32 = 1;
 const ROW_HEADER: usize = 16;
 /// The size of a full chunk, with its overhead just below a page size of redb (a power of two).
 const CHUNK_BYTES: usize = (64 << 10) - 256;
@@ -79,7 +76,6 @@ struct Record {
     count: u64,
     sum: u64,
     /// The size of all chunks.
-    #[serde(default)]
     bytes: usize,
 }
 
@@ -141,10 +137,7 @@ impl Checkpoint {
                 )?
             };
             let mut loading = Loading::new(&self.encryptor, known, record.position.revision);
-            match record.format {
-                FORMAT_OF_ENTRIES => loading.take_entries(&transaction)?,
-                _ => loading.take_chunks(&transaction)?,
-            }
+            loading.take_chunks(&transaction)?;
             if (loading.count, loading.sum) != (record.count, record.sum) {
                 return Err(CheckpointFailure::Damage(format!(
                     "it should hold {} rows with checksum {:x}, but holds {} with {:x}",
@@ -223,7 +216,7 @@ impl Checkpoint {
         self.path.with_extension("new")
     }
 
-    /// Appends the changes. Returns the size of all chunks, or `None` if the file has the older format.
+    /// Appends the changes. Returns the size of all chunks, or `None` if the file has no position.
     fn add(
         &self,
         view: &Snapshot,
@@ -237,7 +230,7 @@ impl Checkpoint {
             let row = table.get(ROW).map_err(redb::Error::from)?;
             row.map(|row| decode_record(row.value())).transpose()?
         };
-        let Some(record) = record.filter(|record| record.format == FORMAT) else { return Ok(None) };
+        let Some(record) = record else { return Ok(None) };
         let rows = changed.iter().map(|key| (key, view.get(key)));
         write(&database, record, rows, position, &self.encryptor).map(Some)
     }
@@ -421,15 +414,6 @@ impl<'a> Loading<'a> {
         Self { encryptor, known, view, deleted: HashSet::new(), count: 0, sum: 0 }
     }
 
-    fn take_entries(&mut self, transaction: &ReadTransaction) -> Result<(), CheckpointFailure> {
-        let table = transaction.open_table(ENTRIES).map_err(redb::Error::from)?;
-        for row in table.iter().map_err(redb::Error::from)? {
-            let (key, row) = row.map_err(redb::Error::from)?;
-            self.take(key.value(), row.value())?;
-        }
-        Ok(())
-    }
-
     fn take_chunks(&mut self, transaction: &ReadTransaction) -> Result<(), CheckpointFailure> {
         let table = transaction.open_table(CHUNKS).map_err(redb::Error::from)?;
         for chunk in table.iter().map_err(redb::Error::from)?.rev() {
@@ -478,7 +462,7 @@ fn next_row<'a>(chunk: &mut &'a [u8]) -> Option<(&'a str, &'a [u8])> {
 fn decode_record(row: &[u8]) -> Result<Record, CheckpointFailure> {
     let record: Record = serde_json::from_slice(row)
         .map_err(|error| CheckpointFailure::Damage(format!("its position: {error}")))?;
-    if ![FORMAT_OF_ENTRIES, FORMAT].contains(&record.format) {
+    if record.format != FORMAT {
         return Err(CheckpointFailure::Damage(format!("it has format {}, not {FORMAT}", record.format)));
     }
     Ok(record)
@@ -624,33 +608,5 @@ mod tests {
             .replace(&checkpoint.use_alone(), &view, &position(&view))
             .expect_err("it cannot take this place");
         assert!(!checkpoint.draft().exists());
-    }
-
-    #[test]
-    fn checkpoints_in_the_old_row_format_are_read_and_replaced() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let checkpoint = Checkpoint::new(dir.path(), Arc::default(), Arc::default());
-        let mut view = Snapshot::default();
-        put(&mut view, "a", "1");
-        let entry = view.get(&key("a")).expect("an entry");
-        let mut row = Vec::new();
-        encode_row(&entry, &mut row, &checkpoint.encryptor);
-        let sum = u64::from(checksum(entry.key.as_str(), &row));
-        let record = Record { format: FORMAT_OF_ENTRIES, position: position(&view), count: 1, sum, bytes: 0 };
-        let record = serde_json::to_vec(&record).expect("JSON");
-        let database = builder().create(&checkpoint.path).expect("a database");
-        let transaction = database.begin_write().expect("a transaction");
-        {
-            let mut entries = transaction.open_table(ENTRIES).expect("a table");
-            entries.insert(entry.key.as_str(), &*row).expect("inserted");
-            let mut positions = transaction.open_table(POSITION).expect("a table");
-            positions.insert(ROW, &*record).expect("inserted");
-        }
-        transaction.commit().expect("committed");
-        drop(database);
-        assert_eq!(loaded(&checkpoint), pairs(&[("a", "1")]));
-        put(&mut view, "b", "2");
-        save(&checkpoint, &view, &["b"]);
-        assert_eq!(loaded(&checkpoint), pairs(&[("a", "1"), ("b", "2")]));
     }
 }

@@ -153,8 +153,7 @@ impl Request {
             2 => {
                 let (vote, meta) = read_json(&mut reader)?;
                 let state = reader.bytes()?;
-                // Earlier versions send no chunks, and no position.
-                Self::Install { vote, meta, state, position: read_position(&mut reader).unwrap_or_default() }
+                Self::Install { vote, meta, state, position: read_position(&mut reader)? }
             }
             3 => Self::Write(codec::read_command(&mut reader, None)?),
             4 => Self::ReadPoint { is_for_write: reader.u8()? != 0 },

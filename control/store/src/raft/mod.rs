@@ -131,7 +131,6 @@ pub struct Peer {
     /// `10.0.0.2:6443`; empty until another member needs it.
     #[serde(rename = "addr")]
     pub address: String,
-    #[serde(default)]
     pub name: String,
 }
 

@@ -271,8 +271,7 @@ impl Mark {
         dir.join("end")
     }
 
-    /// The number and length of the last file; `None` if there is no valid record, as in logs of older
-    /// versions.
+    /// The number and length of the last file; `None` if there is no valid record.
     fn read(dir: &Path) -> Option<(u64, u64)> {
         let text = fs::read_to_string(Self::path(dir)).ok()?;
         let (place, crc) = text.trim_end().rsplit_once(' ')?;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::{
     LogId, Member, MembersChange, Peer,
     leadership::{Leader, leader},
-    messages::{self, ANYONE, LEFT_BEHIND, REMOVED, Request, WRONG_MEMBER},
+    messages::{self, ANYONE, REMOVED, Request},
     peers::CallError,
 };
 use crate::StoreError;
@@ -133,15 +133,8 @@ impl Member {
         }
         let mut error = StoreError::NoLeader;
         while let Some(reply) = responses.next().await {
-            let is_reached = match reply {
-                Ok(Ok(mut reply)) => messages::read_json(&mut reply).unwrap_or(false),
-                // An earlier version, which does not know the request.
-                Ok(Err(CallError::Refused(reason))) if reason != WRONG_MEMBER && reason != LEFT_BEHIND => {
-                    true
-                }
-                _ => continue,
-            };
-            if is_reached {
+            let Ok(Ok(mut reply)) = reply else { continue };
+            if messages::read_json(&mut reply).unwrap_or(false) {
                 return Ok(());
             }
             error = StoreError::Refused(format!(

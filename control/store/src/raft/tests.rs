@@ -456,7 +456,7 @@ async fn the_operator_can_accept_the_loss_of_the_latest_writes() {
 }
 
 #[tokio::test]
-async fn a_directory_of_an_earlier_build_opens() {
+async fn a_directory_without_its_end_mark_and_reserve_opens() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     fill(&store, 100, "1").await;

@@ -281,14 +281,14 @@ fn names_and_share_lists_are_stored_once_and_have_a_budget() {
         let new = large(hosts, names);
         assert_eq!(write(&all, &new), if fits { Ok(()) } else { Err(HostError::OverBudget) });
 
-        // An earlier build may have stored it.
+        // The budget also holds for an object that admission has not checked.
         all.ingresses = vec![new, ingress(1, "a", &tls("shop.org"), "")];
         let owners = HostOwners::new(&all);
         assert_eq!(owners.excess(&all.ingresses[0]).is_none(), fits);
         assert!(owners.is_foreign("shop.org", "b") && owners.excess(&all.ingresses[1]).is_none());
         let listener = json!({
             "port": 80, "node_port": 30080, "protocol": Protocol::Http, "hostname": "", "certificates": [],
-            "options": Options::default(),
+            "options": Options::default(), "has_default_certificate": false, "host_owners": [], "host_rules": {},
         });
         let mut listener: Listener = serde_json::from_value(listener).unwrap();
         owners.protect(&mut listener);
@@ -317,7 +317,7 @@ fn set_tenant(objects: &mut Objects, domains: &str) {
 fn admitted_at_gateway(objects: &Objects, host: &str) -> String {
     let listener = json!({
         "port": 80, "node_port": 30080, "protocol": Protocol::Http, "hostname": "", "certificates": [],
-        "options": Options::default(),
+        "options": Options::default(), "has_default_certificate": false, "host_owners": [], "host_rules": {},
     });
     let mut listener: Listener = serde_json::from_value(listener).unwrap();
     HostOwners::new(objects).protect(&mut listener);

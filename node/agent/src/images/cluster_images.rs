@@ -178,7 +178,7 @@ impl ClusterImages {
             known.revision = listing.revision;
             let Some(items) = listing.items else { return false };
             let by_name = |image: ClusterImage| (image_name::short(&image.name).to_owned(), image);
-            // Earlier versions stored such names without a check.
+            // A name with a digest must never lead to another image, whatever the server lists.
             let is_true = |image: &ClusterImage| image_name::fits_digest(&image.name, &image.digest);
             known.images = items.into_iter().filter(is_true).map(by_name).collect();
             true

@@ -388,7 +388,7 @@ impl ImagePuller {
         if !stored.is_empty() {
             match self.import_without(image, known, stored).await {
                 Ok(image_ref) => return Ok(image_ref),
-                // The runtime may have removed a layer meanwhile, or be of an earlier release.
+                // The runtime may have removed a layer meanwhile.
                 Err(error) => tracing::debug!(error, image, "cannot use stored layers; downloading all"),
             }
         }

@@ -30,7 +30,7 @@ pub const CONDITION: &str = "RuntimeOutdated";
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between attempts while a replacement waits.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest wait for Jobs, and for a control plane that refuses the shared Lease, as older ones and those of others do.
+/// The longest wait for Jobs, and for a control plane that refuses the shared Lease, as that of Kubernetes does.
 const WAIT_LIMIT: Duration = Duration::from_mins(10);
 /// The longest wait for other nodes. A hostile one could renew the Lease for ever, and so hold back a security update.
 const TURN_LIMIT: Duration = Duration::from_hours(12);

@@ -27,7 +27,7 @@ impl AcmeCertificates {
     /// Waits until certificates have changed, or the first list is complete. Returns their Secrets; `None` if nothing is watched.
     pub async fn changed(&mut self) -> Option<Vec<ObjectKey>> {
         loop {
-            // 403: the API server is of an earlier build.
+            // 403: Kubernetes' API server lets no node list Secrets.
             let Some(event) = usable_event(self.watch.as_mut()?.next().await?, &[403]) else { continue };
             let was_complete = self.listed.is_complete();
             let changed = self.listed.apply(event, |secret: Secret| {

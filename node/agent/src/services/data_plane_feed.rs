@@ -155,7 +155,7 @@ impl DataPlaneFeed {
                             self.network.unavailable_ports.send_replace(response.unavailable_ports);
                         }
                         self.pending_drains.on_applied(response.synced);
-                        self.start_pods(response.synced, response.follows_policies);
+                        self.start_pods(response.synced);
                     }
                     end => {
                         let error = end.and_then(Result::err);
@@ -388,13 +388,12 @@ impl DataPlaneFeed {
     }
 
     /// Unblocks the pods whose NetworkPolicy rules were applied up to the sync id `synced`.
-    fn start_pods(&mut self, synced: u64, follows_policies: bool) {
+    fn start_pods(&mut self, synced: u64) {
         let is_acknowledged = |(sync_id, _): &(u64, _)| *sync_id <= synced;
         while self.pending_pods.front().is_some_and(is_acknowledged)
             && let Some((_, pods)) = self.pending_pods.pop_front()
         {
-            let is_ignored = !follows_policies && matches!(pods, RuledPods::Some(_));
-            self.network.policies.open_for(if is_ignored { RuledPods::Ignored } else { pods });
+            self.network.policies.open_for(pods);
         }
     }
 

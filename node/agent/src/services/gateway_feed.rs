@@ -631,8 +631,7 @@ fn ca_certs_of(_: &ObjectKey, config_map: ConfigMap) -> Option<String> {
     config_map.data?.remove("ca.crt")
 }
 
-/// Splits an entry into pieces that fit into a message. They are as large as possible, since runtimes of earlier builds can only
-/// read an entry that comes in one.
+/// Splits an entry into pieces that fit into a message.
 fn pieces(name: &str, part: &Part) -> Vec<wire::RoutingPart> {
     let json = serde_json::to_vec(part).expect("a part has only text keys");
     let count = json.len().div_ceil(MAX_UPDATE_BYTES);

@@ -55,8 +55,6 @@ pub enum RuledPods {
     All,
     /// These pods, by uid, each with the addresses under which it appears in other pods' rules.
     Some(Arc<HashMap<Box<str>, Box<[IpAddr]>>>),
-    /// There are policies, but the data plane is of a version that ignores them.
-    Ignored,
 }
 
 /// Delays a pod's start until the data plane has applied its NetworkPolicy rules.
@@ -76,21 +74,11 @@ impl PolicyGate {
 
     async fn wait_for(&self, uid: &str, is_enough: impl Fn(&[IpAddr]) -> bool) {
         let is_ruled = |ruled: &RuledPods| match ruled {
-            RuledPods::None | RuledPods::Ignored => false,
+            RuledPods::None => false,
             RuledPods::All => true,
             RuledPods::Some(pods) => pods.get(uid).is_some_and(|known| is_enough(known)),
         };
         let _ = self.0.subscribe().wait_for(is_ruled).await; // The sender lives as long as `self`.
-    }
-
-    /// A user-facing message that says why a pod has to wait.
-    pub fn wait_reason(&self) -> &'static str {
-        match &*self.0.borrow() {
-            RuledPods::Ignored => {
-                "the node's container runtime is of an older version, which ignores NetworkPolicies; restart it"
-            }
-            _ => "the node does not know yet which NetworkPolicies are for the pod",
-        }
     }
 
     /// Whether there are policies in the cluster, or that is still unknown.
@@ -497,7 +485,7 @@ mod tests {
         gate.open_for(RuledPods::Some(Arc::new([(Box::from("one"), known)].into())));
         assert!(may_start("one") && !may_start("two"));
         assert!(is_known([10, 5, 0, 1]) && !is_known([10, 5, 0, 2]));
-        gate.open_for(RuledPods::Ignored);
+        gate.open_for(RuledPods::None);
         assert!(!may_start("one"));
         gate.open_for(RuledPods::All);
         assert!(may_start("two") && is_known([10, 5, 0, 2]));

@@ -110,7 +110,7 @@ impl Usage {
         }
         let running = observed.containers.iter().filter(|record| record.is_running());
         let ids = running.map(|record| record.id.clone()).collect();
-        // Runtimes of earlier builds do not report them.
+        // After an error, the files that are not deleted still count.
         let deleted = context.runtime.deleted_files(ids).await.unwrap_or_default();
         for name in names {
             let held =

@@ -80,7 +80,8 @@ impl Settings {
     }
 
     /// The endpoint's address as seen from this node. An API server without an advertised address names one that only
-    /// its own host has, so the address that the agent uses replaces it. Older servers name `127.0.0.1`.
+    /// its own host has, so the address that the agent uses replaces it. A server that cannot bind that address
+    /// names `127.0.0.1`.
     pub(super) fn locate(&self, endpoint: SocketAddr) -> SocketAddr {
         let is_replaced = |api: &SocketAddr| {
             is_local_api_address(endpoint.ip())

@@ -232,7 +232,7 @@ fn list(dir: &Path) -> Vec<CachedCode> {
     let describe = |path: PathBuf| {
         let bytes = path.symlink_metadata().ok().filter(fs::Metadata::is_file)?.len();
         let used_at = path.with_extension("seal").metadata().and_then(|seal| seal.modified());
-        // The names of earlier versions have no variant, and count as without an owner.
+        // A file with any other name has no owner.
         let (owner, variant) = match stem(&path).split('-').collect::<Vec<_>>()[..] {
             [owner, variant, _] => (owner.to_owned(), variant.to_owned()),
             _ => (String::new(), String::new()),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
-use naru_keyvalue_client::{Attributes, Entry, Error, KeyPage, Listing, Operation, Response};
+use naru_keyvalue_client::{Entry, Error, KeyPage, Listing, Operation, Response};
 use naru_wasm_engine::{BackendCall, ContainerContext, HeldMemory};
 
 use super::backend::Backend;
@@ -68,13 +68,7 @@ impl Store {
     }
 
     pub async fn set_entry(&self, key: String, entry: Entry) -> Result<(), StoreError> {
-        // Servers of earlier releases know only the plain write.
-        let operation = if entry.attributes == Attributes::default() {
-            Operation::Set(vec![(key, entry.value)])
-        } else {
-            Operation::SetEntry { key, entry }
-        };
-        self.execute(operation).await.map(drop)
+        self.execute(Operation::SetEntry { key, entry }).await.map(drop)
     }
 
     pub async fn delete(&self, keys: Vec<String>) -> Result<(), StoreError> {

@@ -274,7 +274,9 @@ impl Worker {
         // Before the pod has an address, so that no packet passes that a policy forbids.
         let ruled = self.context.network.policies.wait(&self.pod.identity.uid);
         if tokio::time::timeout(POLICY_LIMIT, ruled).await.is_err() {
-            return Err(failed(self.context.network.policies.wait_reason().to_owned()));
+            return Err(failed(
+                "the node does not know yet which NetworkPolicies are for the pod".to_owned(),
+            ));
         }
         let _permit = self.context.start_permits.acquire().await.expect("never closed");
         self.may_have_unknown_sandbox = true;

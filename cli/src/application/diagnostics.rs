@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{ListParams, LogParams};
 use naru_application::{
     Application, VersionRecord,
+    conditions::WRITE_FAILED,
     names::{CONTAINER, Track},
 };
 use naru_model::{Object as _, pod::is_ready};
@@ -36,7 +37,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Shows the warning events of the application's pods. Errors are ignored: the rollout does not depend on this.
+    /// Shows the warning events of the application's pods and of its failed writes. Errors are ignored: the rollout does not depend on this.
     pub async fn show_warnings(&mut self) {
         let warnings = tokio::time::timeout(ATTEMPT_TIMEOUT, self.warnings()).await;
         for warning in warnings.ok().flatten().unwrap_or_default() {
@@ -45,7 +46,7 @@ impl<'a> Reporter<'a> {
     }
 
     async fn warnings(&self) -> Option<Vec<String>> {
-        let params = ListParams::default().fields("type=Warning,involvedObject.kind=Pod");
+        let params = ListParams::default().fields("type=Warning");
         let mut events = self.api.namespaced::<Event>().list(&params).await.ok()?.items;
         let revision_of = |event: &Event| revision(event.metadata.resource_version.as_deref());
         events.retain(|event| revision_of(event) > self.since);
@@ -55,6 +56,10 @@ impl<'a> Reporter<'a> {
         events.sort_by_key(revision_of);
         let pods = self.api.list::<Pod>().await.ok()?;
         let is_relevant = |event: &Event| {
+            if event.involved_object.kind.as_deref() != Some("Pod") {
+                return event.reason.as_deref() == Some(WRITE_FAILED)
+                    && event.involved_object.name.as_ref() == Some(&self.api.application.name);
+            }
             let pod = pods.iter().find(|pod| event.involved_object.name.as_deref() == Some(pod.name()));
             // A pod that is ready now had only failed its probe while it started.
             let is_transient = matches!(event.reason.as_deref(), Some("Unhealthy" | "FailedScheduling"));

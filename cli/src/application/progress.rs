@@ -82,7 +82,7 @@ pub fn failed_version(application: &Application) -> Option<&VersionRecord> {
 
 /// The [`failure`] as one sentence. For a failed version, that has the reason, the version that serves, and the next step.
 pub fn describe_failure(name: &ApplicationName, application: &Application) -> Option<String> {
-    let message = with_hint(&failure(application)?.message);
+    let message = failure(application)?.message.trim_end_matches('.').to_owned();
     let Some(status) = application.status.as_ref().filter(|_| failed_version(application).is_some()) else {
         return Some(message);
     };
@@ -91,25 +91,6 @@ pub fn describe_failure(name: &ApplicationName, application: &Application) -> Op
         None => "run `naru delete",
     };
     Some(format!("{message}: deploy a fix, or {other_way} {}`", name.arguments()))
-}
-
-/// Whether the message is that of a quota that admits only pods with limits.
-pub fn demands_limits(message: &str) -> bool {
-    message.contains("failed quota") && message.contains("must specify")
-}
-
-/// The controller's message, with the flags that help, if any.
-pub fn with_hint(message: &str) -> String {
-    let hint = if demands_limits(message) {
-        " (set the limits with --cpu and --memory)"
-    } else if message.contains("runAsNonRoot") {
-        " (this namespace allows no root: set pod-template-patch.spec.securityContext.runAsUser in naru.toml)"
-    } else if message.contains("taint {node.kubernetes.io/") || message.contains("no nodes available") {
-        " (the cause is in the cluster: its administrator can run `naru doctor` on the hosts)"
-    } else {
-        ""
-    };
-    format!("{}{hint}", message.trim_end_matches('.'))
 }
 
 /// A resource version as a number. In Naru, they are the store's revisions.
@@ -164,7 +145,7 @@ mod tests {
         let web = ApplicationName::new("shop", "web").unwrap();
         assert_eq!(
             describe_failure(&web, &application(2, "ours", status)).unwrap(),
-            "failed quota: all: must specify limits.cpu (set the limits with --cpu and --memory): deploy a fix, or \
+            "failed quota: all: must specify limits.cpu: deploy a fix, or \
              withdraw the failed one with `naru rollback web -n shop`"
         );
     }

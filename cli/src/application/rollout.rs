@@ -106,7 +106,7 @@ pub async fn settled(
             Ok(live) => {
                 let live = live.with_context(|| format!("{name} was deleted meanwhile"))?;
                 match goal.progress(&live) {
-                    Progress::Waiting(message) => message.map(progress::with_hint),
+                    Progress::Waiting(message) => message.map(str::to_owned),
                     Progress::Settled => {
                         reporter.show_warnings().await;
                         return Ok(live);
@@ -120,9 +120,6 @@ pub async fn settled(
                 }
             }
         };
-        if let Some(reason) = reason.as_ref().filter(|reason| progress::demands_limits(reason)) {
-            bail!("{name} cannot start: {reason}");
-        }
         if started.elapsed() > timeout {
             let reason = reason.as_deref().unwrap_or("its controller has not seen the change");
             bail!("{name} is not ready after {timeout:?}: {reason}; {}", carries_on(api));

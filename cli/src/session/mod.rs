@@ -181,6 +181,9 @@ impl Session {
     ) -> anyhow::Result<ProgramPod> {
         let data_use = self.data_use(source, program).await;
         let needs = Needs::of_session(source, program, &data_use, &self.settings.program)?;
+        self.notices.set_own_probes(
+            needs.spec.version.health_path.is_some() || needs.spec.version.pod_template_patch.is_some(),
+        );
         for note in &needs.notes {
             self.notices.print(note);
         }

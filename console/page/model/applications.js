@@ -6,8 +6,8 @@ import { condition, identity } from './objects.js';
 import { differingKeys } from './rollouts.js';
 import { firstLine } from './text.js';
 
-/** The reasons of the condition `Ready` that waiting does not fix (`model/application/src/status.rs`). */
-const FINAL_REASONS = ['VersionFailed', 'SecretsFailed', 'Refused'];
+/** The reasons of the condition `Ready` that need attention (`model/application/src/status.rs`). */
+const FAILURE_REASONS = ['VersionFailed', 'SecretsFailed', 'Refused', 'WriteFailed'];
 /** The names of a version's other fields, as in `naru history`. */
 const FIELDS = new Map([
   ['args', 'arguments'],
@@ -76,7 +76,7 @@ function changes(before, after) {
  */
 export function applicationHealth(application, stable, canary) {
   const { notReady, version, certificateProblem } = application ?? {};
-  const failure = FINAL_REASONS.includes(notReady?.reason) ? describeFailure(application) : undefined;
+  const failure = FAILURE_REASONS.includes(notReady?.reason) ? describeFailure(application) : undefined;
   const isBad = (track) => ['failing', 'degraded'].includes(track?.state);
   const canaryProblem = isBad(canary) ? `Canary: ${canary.reason}` : undefined;
   const result = (state, reason) => {

@@ -10,11 +10,13 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time},
     jiff::{SignedDuration, Timestamp},
 };
-use naru_model::{Delete, Object, Patch};
+use naru_model::{ApiError, Delete, Object, Patch};
 use naru_store::{Draft, Entry, Key, Revision};
 use serde_json::{Value, json};
 
-use super::framework::{Action, Cache, ClusterView, Controller, Plan, Write, key_of, resource_of};
+use super::framework::{
+    Action, Cache, ClusterView, Controller, Plan, Write, WriteFailure, key_of, resource_of,
+};
 
 /// A simulated cluster.
 pub struct SimulatedCluster {
@@ -22,9 +24,11 @@ pub struct SimulatedCluster {
     pub now: Timestamp,
     /// The reasons and messages of all events.
     pub events: Vec<(String, String)>,
-    pub last_failure: Option<String>,
+    pub last_failure: Option<WriteFailure>,
     /// Error messages to inject into the next creates, one per create.
     pub create_failures: VecDeque<String>,
+    /// Chooses the writes that fail with an internal error, as they do while a webhook is down.
+    pub is_broken: fn(&Action) -> bool,
     /// Whether deleted pods stay until `finish_pods` is called, as they do until their kubelet has stopped
     /// them.
     pub pods_terminate_slowly: bool,
@@ -42,6 +46,7 @@ impl Default for SimulatedCluster {
             events: Vec::new(),
             last_failure: None,
             create_failures: VecDeque::new(),
+            is_broken: |_| false,
             pods_terminate_slowly: false,
             revision: 0,
             uid: 0,
@@ -87,8 +92,7 @@ impl SimulatedCluster {
     }
 
     pub fn plan(&self, controller: &dyn Controller, key: &Key) -> Plan {
-        let view =
-            ClusterView { cache: &self.cache, now: self.now, last_failure: self.last_failure.as_deref() };
+        let view = ClusterView::new(&self.cache, self.now, self.last_failure.as_ref());
         controller.reconcile(key, &view)
     }
 
@@ -110,9 +114,9 @@ impl SimulatedCluster {
     }
 
     pub fn carry_out(&mut self, plan: &Plan) {
-        self.last_failure = None;
+        let since = self.last_failure.take().map_or(self.now, |failure| failure.since);
         for stage in &plan.stages {
-            let results = stage.writes.iter().map(|write| self.write(write)).collect::<Vec<_>>();
+            let results = stage.writes.iter().map(|write| self.write(write, since)).collect::<Vec<_>>();
             if results.contains(&false) {
                 return;
             }
@@ -185,13 +189,8 @@ impl SimulatedCluster {
         }
     }
 
-    fn write(&mut self, write: &Write) -> bool {
+    fn write(&mut self, write: &Write, since: Timestamp) -> bool {
         let result = self.attempt(&write.action);
-        if write.is_remembered
-            && let Err(error) = &result
-        {
-            self.last_failure = Some(error.clone());
-        }
         let report = write.report.as_ref();
         let event =
             report.and_then(
@@ -199,33 +198,38 @@ impl SimulatedCluster {
             );
         if let Some(event) = event {
             let name = result.as_ref().map(String::as_str).unwrap_or_default();
-            let error = result.as_ref().err().map_or("", String::as_str);
-            let message = event.message.replace("{name}", name).replace("{error}", error);
+            let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            let message = event.message.replace("{name}", name).replace("{error}", &error);
             self.events.push((event.reason.to_string(), message));
-            if result.is_err() {
-                self.last_failure = Some(error.into());
-            }
         }
-        result.is_ok()
+        let Err(error) = result else { return true };
+        let is_requested = write.is_remembered || event.is_some();
+        WriteFailure { error, is_requested, since }.keep_in(&mut self.last_failure);
+        false
     }
 
-    fn attempt(&mut self, action: &Action) -> Result<String, String> {
+    fn attempt(&mut self, action: &Action) -> Result<String, ApiError> {
+        if (self.is_broken)(action) {
+            return Err(ApiError::Internal("no webhook".into()));
+        }
+        let not_found =
+            |key: &Key| ApiError::NotFound { resource: key.resource().into(), name: key.name().into() };
         match action {
             Action::Create(body) => {
                 if let Some(failure) = self.create_failures.pop_front() {
-                    return Err(failure);
+                    return Err(ApiError::Forbidden(failure));
                 }
                 let (resource, value) = body.to_json();
                 let name = value.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
                 let namespace =
                     value.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or_default();
                 if self.cache.entry(&Key::new(&resource, namespace, name)).is_some() {
-                    return Err(format!("{resource} \"{name}\" already exists"));
+                    return Err(ApiError::AlreadyExists { resource, name: name.into(), is_going: false });
                 }
                 Ok(self.create(&resource, value).name().into())
             }
             Action::CreateResource { resource, object } => match self.create_failures.pop_front() {
-                Some(failure) => Err(failure),
+                Some(failure) => Err(ApiError::Forbidden(failure)),
                 None => Ok(self.create(resource, object.clone()).name().into()),
             },
             Action::Update(body) | Action::UpdateStatus(body) => {
@@ -233,20 +237,25 @@ impl SimulatedCluster {
                 let namespace =
                     value.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or_default();
                 let key = Key::new(&resource, namespace, body.name());
-                let current = self.cache.entry(&key).ok_or("not found")?;
+                let current = self.cache.entry(&key).ok_or_else(|| not_found(&key))?;
                 let version = value.pointer("/metadata/resourceVersion").and_then(Value::as_str);
                 if version.is_some_and(|version| version != current.revision.0.to_string()) {
-                    return Err("conflict".into());
+                    return Err(ApiError::Conflict {
+                        resource,
+                        name: body.name().into(),
+                        message: "it has changed".into(),
+                    });
                 }
                 self.update(&key, value, matches!(action, Action::UpdateStatus(_)));
                 Ok(body.name().into())
             }
             Action::Patch { key, patch, .. } => {
-                let entry = self.cache.entry(key).cloned().ok_or("not found")?;
+                let entry = self.cache.entry(key).cloned().ok_or_else(|| not_found(key))?;
                 let mut value: Value = serde_json::from_slice(&entry.json).unwrap();
                 if let Patch::Json(operations) = patch {
                     let operations: json_patch::Patch = serde_json::from_value(operations.clone()).unwrap();
-                    json_patch::patch(&mut value, &operations).map_err(|error| error.to_string())?;
+                    json_patch::patch(&mut value, &operations)
+                        .map_err(|error| ApiError::PatchFailed(error.to_string()))?;
                     self.update(key, value, false);
                     return Ok(key.name().into());
                 }
@@ -265,7 +274,7 @@ impl SimulatedCluster {
                 Ok(key.name().into())
             }
             Action::Scale { key, uid, replicas } => {
-                let entry = self.cache.entry(key).cloned().ok_or("not found")?;
+                let entry = self.cache.entry(key).cloned().ok_or_else(|| not_found(key))?;
                 assert_eq!(*uid, entry.meta.uid, "uid precondition");
                 let mut value: Value = serde_json::from_slice(&entry.json).unwrap();
                 value["spec"]["replicas"] = json!(replicas);

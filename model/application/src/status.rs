@@ -26,6 +26,8 @@ pub mod conditions {
     pub const UNAVAILABLE: &str = "Unavailable";
     /// An object or a host name that the application needs is another's, or the API refuses one of its objects.
     pub const REFUSED: &str = "Refused";
+    /// Writing one of its objects keeps failing, for example because a webhook is down. The controller goes on trying.
+    pub const WRITE_FAILED: &str = "WriteFailed";
     /// An order for a certificate has failed, or the user's own certificate is unusable.
     pub const CERTIFICATE_FAILED: &str = "CertificateFailed";
 }

@@ -10,9 +10,6 @@ use naru_model::{
 
 use super::objects::NamespaceObjects;
 
-/// The scheduler's words for the nodes that lack a pod's volume.
-const OUT_OF_REACH: &str = "didn't match PersistentVolume's node affinity";
-
 /// The node whose disk has the only copy of the data that the application keeps in its claim.
 pub fn local_volume_node(
     objects: &NamespaceObjects,
@@ -54,14 +51,12 @@ fn find<'a>(objects: &'a NamespaceObjects, name: &ApplicationName) -> Option<&'a
     objects.claims.iter().find(|claim| claim.name() == claim_name)
 }
 
-/// Whether the node does not respond, or the scheduler finds no other with the volume. Tenants cannot read nodes.
+/// Whether the node does not respond, or does not take a pod that can run nowhere else. Tenants cannot read nodes.
 fn is_lost(objects: &NamespaceObjects, name: &ApplicationName, node: &str) -> bool {
     let lacks_node = |pod: &Pod| {
         let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         (node_name(pod) == Some(node) && is_unreachable(pod))
-            || conditions.any(|condition| {
-                condition.message.as_ref().is_some_and(|message| message.contains(OUT_OF_REACH))
-            })
+            || conditions.any(|condition| condition.reason.as_deref() == Some("Unschedulable"))
     };
     objects.telemetry.unreachable_nodes.iter().any(|silent| silent == node)
         || objects
@@ -82,7 +77,7 @@ mod tests {
         let check = |spec: Value, reason: &str| {
             let annotations = json!({ PROVISIONER: DIRECTORY_PROVISIONER, SELECTED_NODE: "amber" });
             let claim = json!({ "metadata": { "name": "web-data", "annotations": annotations } });
-            let conditions = json!([{ "type": "PodScheduled", "status": "False", "message": reason }]);
+            let conditions = json!([{ "type": "PodScheduled", "status": "False", "reason": reason }]);
             let pod = json!({ "metadata": web.metadata("web-1"), "status": { "conditions": conditions } });
             let objects = NamespaceObjects {
                 claims: vec![from_value(claim).unwrap()],
@@ -95,7 +90,8 @@ mod tests {
         let healthy = check(kept.clone(), "");
         assert!(healthy.contains("local volume of the node amber"), "{healthy}");
         assert!(
-            check(kept, OUT_OF_REACH).contains("the node amber has the only copy of that claim, and is lost")
+            check(kept, "Unschedulable")
+                .contains("the node amber has the only copy of that claim, and is lost")
         );
         assert!(check(json!({}), "").starts_with("it does not use the claim web-data"));
     }

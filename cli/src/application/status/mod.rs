@@ -8,7 +8,7 @@ mod traffic; // Requests, errors and latency. Pure.
 
 use kube::api::ListParams;
 use naru_application::names::ApplicationName;
-use naru_model::{Object as _, telemetry::LIST_SECONDS};
+use naru_model::{Object as _, StoreOutage, telemetry::LIST_SECONDS};
 
 use self::{objects::NamespaceObjects, rows::TrackStatus};
 use super::api::{self, not_found};
@@ -76,10 +76,9 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
 }
 
 fn has_no_leader(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref::<kube::Error>(),
-        Some(kube::Error::Api(status)) if status.code == 503 && status.message.contains("has no leader")
-    )
+    let Some(kube::Error::Api(status)) = error.downcast_ref::<kube::Error>() else { return false };
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    causes.any(|cause| cause.reason == StoreOutage::NoLeader.reason())
 }
 
 fn title(row: &TrackStatus) -> String {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{
     Application,
-    conditions::{CERTIFICATE_READY, VERSION_FAILED},
+    conditions::{CERTIFICATE_READY, READY, VERSION_FAILED, WRITE_FAILED},
     is_failure,
     names::{ApplicationName, CONTAINER, Track},
     scales_to_zero,
@@ -111,8 +111,10 @@ fn rows_of(objects: &NamespaceObjects, application: &Application) -> Vec<TrackSt
     };
     let mut stable = row(Track::Stable, status.version, 100 - canary_percent);
     stable.data_notes = claim::notes(objects, &name, application);
-    stable.rollout_problem = progress::describe_failure(&name, application);
-    match progress::failure(application) {
+    let failed_write = status.condition(READY).filter(|ready| ready.reason == WRITE_FAILED);
+    stable.rollout_problem = progress::describe_failure(&name, application)
+        .or_else(|| failed_write.map(|ready| ready.message.clone()));
+    match progress::failure(application).or(failed_write) {
         Some(_) if status.version.is_none() => (stable.state, stable.problem) = ("failing", None),
         Some(failure) if failure.reason != VERSION_FAILED && stable.problem.is_none() => {
             stable.state = "degraded";
@@ -198,7 +200,7 @@ fn waiting_reason(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
     };
     let mut starting = pods.iter().copied().filter(|pod| !is_ready(pod));
     let pod_problem = starting.find_map(|pod| is_failure(pod).or_else(|| unschedulable(pod)));
-    pod_problem.or_else(|| rejection?.message.as_deref().map(progress::with_hint))
+    pod_problem.or_else(|| rejection?.message.clone())
 }
 
 #[cfg(test)]

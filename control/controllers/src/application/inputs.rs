@@ -12,16 +12,17 @@ use k8s_openapi::{
 };
 use naru_application::{
     Application, ApplicationSpec, TemplateContext, Version,
-    conditions::{PROGRESSING, READY, REFUSED},
+    conditions::{PROGRESSING, READY, REFUSED, WRITE_FAILED},
     names::{ApplicationName, Track},
 };
 use naru_model::{
-    Object,
+    ApiError, Object,
     owner::{controller_reference, is_controlled_by},
 };
 use naru_store::{Entry, Key};
 use sha2::{Digest as _, Sha256};
 
+use super::rollout::shortened;
 use crate::framework::{Cache, ClusterView, controller_of, decoded, key_of};
 
 /// The namespace's label with the Pod Security Standard that it enforces.
@@ -49,7 +50,9 @@ pub struct Inputs<'a> {
     pub secret: Option<Arc<Secret>>,
     pub context: TemplateContext,
     /// The API's error for the last plan, if that was made for the same spec and secrets.
-    pub write_error: Option<&'a str>,
+    pub write_error: Option<&'a ApiError>,
+    /// The API's error for any write, once all plans have failed for several seconds.
+    pub lasting_error: Option<&'a ApiError>,
 }
 
 impl NotReady {
@@ -80,8 +83,17 @@ impl<'a> Inputs<'a> {
             limit_ranges: ranges.flat_map(|range| range.limits).collect(),
             is_restricted: standard.is_some_and(|standard| standard == "restricted"),
         };
-        let mut inputs =
-            Self { application, spec, name, cache, now: view.now, secret, context, write_error: None };
+        let mut inputs = Self {
+            application,
+            spec,
+            name,
+            cache,
+            now: view.now,
+            secret,
+            context,
+            write_error: None,
+            lasting_error: view.lasting_failure,
+        };
         inputs.write_error =
             view.last_failure.filter(|_| inputs.last_ready().is_some() && !inputs.is_secret_new());
         inputs
@@ -156,10 +168,14 @@ impl<'a> Inputs<'a> {
         observed != self.secret_version()
     }
 
-    /// The [`Self::write_error`], unless it is one that passes by itself, such as a conflict or a timeout.
-    pub fn refusal(&self) -> Option<&'a str> {
-        let signs = ["forbidden", "is invalid", "denied", "too large"];
-        self.write_error.filter(|error| signs.iter().any(|sign| error.contains(sign)))
+    /// The [`Self::write_error`] if the API has refused the object, or if the error has lasted.
+    pub fn write_problem(&self) -> Option<NotReady> {
+        let error = self.write_error?;
+        let is_refusal =
+            matches!(error, ApiError::Denied(_)) || matches!(error.code(), 400 | 403 | 413 | 422);
+        let reason = if is_refusal { REFUSED } else { WRITE_FAILED };
+        (is_refusal || self.lasting_error.is_some())
+            .then(|| NotReady { reason, message: shortened(&error.to_string()) })
     }
 
     /// The time in which a pod must become ready.

@@ -10,6 +10,7 @@ mod adoption; // Objects that are older than the history.
 mod canary; // The canary's share, and its removal.
 mod cleanup; // Secrets and ConfigMaps.
 mod concerns;
+mod hints;
 mod history;
 mod inputs;
 mod queues;

@@ -13,6 +13,7 @@ use naru_application::{
     Application, ApplicationStatus, Exposure, Version, VersionState,
     conditions::{
         AVAILABLE, CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, REFUSED, VERSION_FAILED,
+        WRITE_FAILED,
     },
     internal_address,
     names::{AUTHOR, TRACK, Track},
@@ -54,7 +55,7 @@ struct Decisions<'a> {
     prerequisites: Vec<Write>,
     /// The writes without which the spec is not in place.
     writes: Vec<Write>,
-    /// Writes whose failure does not matter to the user.
+    /// Writes whose failure does not keep the application from being ready.
     housekeeping: Vec<Write>,
     /// The reasons against `Ready`. The first that is more than progress is shown, or else the first.
     problems: Vec<NotReady>,
@@ -197,8 +198,8 @@ impl Decisions<'_> {
         let Some(rollout) = workload::rollout_of(inputs, trial.track, &template) else {
             let since = attempt.max(inputs.cache.started()).unwrap_or(inputs.now);
             let is_overdue = until(later(since, inputs.deadline()), inputs.now).is_zero();
-            let refusal = inputs.refusal().filter(|_| is_overdue);
-            return refusal.map_or(RolloutState::Waiting(None), |refusal| failed(shortened(refusal)));
+            let problem = inputs.write_problem().filter(|_| is_overdue);
+            return problem.map_or(RolloutState::Waiting(None), |problem| failed(problem.message));
         };
         let stale = attempt.map(|attempt| rollout.stale_pods(attempt)).unwrap_or_default();
         self.housekeeping.extend(stale.iter().map(|pod| Write::delete(&**pod)));
@@ -283,6 +284,12 @@ impl Decisions<'_> {
         self.status.observed_secrets = inputs.secret_version().map(str::to_owned);
 
         let mut plan = self.plan;
+        if let Some(error) = inputs.lasting_error {
+            // The event comes first, because the write that fails may be that of the status.
+            let event = Event::warning(WRITE_FAILED, shortened(&error.to_string()));
+            plan.then([emit_event(application, event)]);
+            plan.requeue_after(REFUSAL_INTERVAL);
+        }
         if application.status.as_ref() != Some(&self.status) {
             plan.then([Write::update_status(Application {
                 status: Some(self.status),
@@ -299,8 +306,8 @@ impl Decisions<'_> {
     fn report_readiness(&mut self) {
         let inputs = self.inputs;
         if !self.prerequisites.is_empty() || !self.writes.is_empty() {
-            if let Some(refusal) = inputs.refusal() {
-                self.problems.insert(0, NotReady::refused(shortened(refusal)));
+            if let Some(problem) = inputs.write_problem() {
+                self.add_write_problem(problem);
             } else if !inputs.was_ready() {
                 self.problems.push(NotReady::progressing("its objects are being written"));
             }
@@ -320,6 +327,18 @@ impl Decisions<'_> {
         }
     }
 
+    /// Makes sure that the problem is shown. An error that may pass does not hide another, such as a failed version.
+    fn add_write_problem(&mut self, problem: NotReady) {
+        match self.problems.iter_mut().find(|other| other.reason != PROGRESSING) {
+            Some(other) if problem.reason == WRITE_FAILED => {
+                if !other.message.contains(&problem.message) {
+                    other.message = format!("{}; {}", other.message, problem.message);
+                }
+            }
+            _ => self.problems.insert(0, problem),
+        }
+    }
+
     fn report_pods(&mut self) {
         let name = &self.inputs.name;
         let stable = self.inputs.deployment(Track::Stable);
@@ -333,8 +352,8 @@ impl Decisions<'_> {
     fn set_condition(&mut self, type_: &str, reason: &'static str, message: String) {
         let inputs = self.inputs;
         let is_new = self.status.condition(type_).is_none_or(|old| old.reason != reason);
-        // A failed version has had its event.
-        if is_new && ![AVAILABLE, PROGRESSING, VERSION_FAILED].contains(&reason) {
+        // Failed versions and failed writes have events of their own.
+        if is_new && ![AVAILABLE, PROGRESSING, VERSION_FAILED, WRITE_FAILED].contains(&reason) {
             self.events.push(Event::warning(reason, message.clone()));
         }
         let new = Condition {

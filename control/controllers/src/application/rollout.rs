@@ -16,7 +16,7 @@ use naru_model::{
     pod::{is_node_ready, phase},
 };
 
-use super::inputs::Inputs;
+use super::{hints, inputs::Inputs};
 use crate::{
     common::{later, until},
     deployment::{REVISION, is_same_template},
@@ -142,6 +142,13 @@ impl<'a> Rollout<'a> {
 
         let starting: Vec<&Member> = starting.into_iter().filter(|pod| pod.is_active()).collect();
         let refusal = self.refusal(&starting);
+        if let Some((message, _)) = &refusal
+            && starting.is_empty()
+            && let Some(hint) = hints::for_refused(inputs, &spec.template)
+        {
+            let message = hints::append(shortened(message), Some(hint));
+            return RolloutState::Failed(PodFailure { message, log: None, is_refusal: true });
+        }
         let (since, timeout) = match (&refusal, starting.is_empty(), lost.first()) {
             (Some((_, since)), ..) => (*since, self.refusal_timeout()),
             (None, false, _) => (self.last_start(&starting), inputs.deadline()),
@@ -177,7 +184,8 @@ impl<'a> Rollout<'a> {
     }
 
     fn failure_of(&self, pod: &Pod) -> Option<PodFailure> {
-        let message = shortened(&self.inputs.redact(&is_failure(pod)?));
+        let message =
+            hints::append(shortened(&self.inputs.redact(&is_failure(pod)?)), hints::for_failed(pod));
         let log = failure_log(pod).map(|log| {
             let lines: Vec<_> = log.lines().collect();
             self.inputs.redact(&lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"))
@@ -200,7 +208,9 @@ impl<'a> Rollout<'a> {
             let unscheduled = starting.iter().filter(|pod| pod.brief.node_name.is_none());
             unscheduled.filter_map(|pod| pod.pod()).find_map(|pod| {
                 let scheduled = condition::find(pod.status.as_ref()?.conditions.as_ref(), "PodScheduled");
-                scheduled.filter(|found| found.reason() == "Unschedulable").map(described)
+                let (message, since) =
+                    scheduled.filter(|found| found.reason() == "Unschedulable").map(described)?;
+                Some((hints::append(message, hints::for_unscheduled(self.inputs)), since))
             })
         })
     }

@@ -2,6 +2,7 @@
 
 mod adoption;
 mod canaries;
+mod errors;
 mod objects;
 mod queues;
 mod secrets;

@@ -11,7 +11,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use naru_apimachinery::Kinds;
-use naru_model::{Object, condition, quantity::Quantity, selector::Selector};
+use naru_model::{ApiError, Object, condition, quantity::Quantity, selector::Selector};
 
 use super::{
     calculator::Tolerances,
@@ -41,7 +41,7 @@ pub struct Reconciliation<'a> {
     /// The state of all autoscalers.
     pub others: &'a Memories,
     /// The API's error if it refused to scale the target a moment ago.
-    pub rejection: Option<&'a str>,
+    pub rejection: Option<&'a ApiError>,
 }
 
 pub enum Outcome {

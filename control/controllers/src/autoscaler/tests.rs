@@ -329,7 +329,9 @@ fn a_refused_scale_is_reported_and_retried_later() {
     let mut test = AutoscalerTest::new(1, &cpu(50));
     test.use_up(100, 1);
     test.cluster.reconcile(&test.controller, &key());
-    test.cluster.last_failure = Some("too many".into());
+    let error = naru_model::ApiError::Forbidden("too many".into());
+    test.cluster.last_failure =
+        Some(crate::framework::WriteFailure { error, is_requested: true, since: test.cluster.now });
     test.reconcile();
     assert_eq!(test.replicas(), 1);
     let message = "the HPA controller was unable to update the target scale: too many";

@@ -11,6 +11,7 @@
 mod cache;
 mod countdowns;
 mod events;
+mod failure;
 mod hub;
 mod index;
 mod metrics;
@@ -25,6 +26,7 @@ mod tests;
 pub use cache::{Cache, Change, Member, controller_of};
 pub use countdowns::no_execute;
 pub use events::Recorder;
+pub use failure::WriteFailure;
 pub use hub::Hub;
 pub use metrics::WorkQueueMetrics;
 pub use plan::{Action, Body, Effect, Event, Plan, Report, Write};
@@ -34,7 +36,7 @@ pub use sleepers::{Sleeper, leads_to_pods_of};
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::jiff::Timestamp;
-use naru_model::{Object, PodBrief};
+use naru_model::{ApiError, Object, PodBrief};
 use naru_store::{Entry, Key};
 
 /// The input of a reconciler: the cache, the time, and the result of the last attempt for this key.
@@ -43,7 +45,9 @@ pub struct ClusterView<'a> {
     pub cache: &'a Cache,
     pub now: Timestamp,
     /// The API's error if a write of the last plan for this key failed, and the plan requested this report.
-    pub last_failure: Option<&'a str>,
+    pub last_failure: Option<&'a ApiError>,
+    /// The API's error for any write of the last plan, if all plans for this key have failed for several seconds.
+    pub lasting_failure: Option<&'a ApiError>,
 }
 
 /// A controller as its runner sees it: decides which keys to reconcile, and what to do for each.

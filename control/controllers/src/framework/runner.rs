@@ -13,7 +13,7 @@ use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Action, Cache, ClusterView, Controller, Plan, Recorder, Write,
+    Action, Cache, ClusterView, Controller, Plan, Recorder, Write, WriteFailure,
     hub::{Hub, Inbox},
     plan::Stage,
 };
@@ -45,7 +45,7 @@ pub struct Runner {
     settings: Settings,
     supervisor: Supervisor,
     /// The errors that are passed to each key's next reconcile. The lock is held for single statements only.
-    failures: Mutex<HashMap<Key, String>>,
+    failures: Mutex<HashMap<Key, Arc<WriteFailure>>>,
 }
 
 /// The result of carrying out a plan.
@@ -54,8 +54,9 @@ struct Outcome {
     /// The revision that the cache must have before the key's next reconcile.
     written_at: Revision,
     is_failed: bool,
-    /// The error of a failed write, if the plan requested a report.
-    failure: Option<String>,
+    failure: Option<WriteFailure>,
+    /// When this plan began, or the first of the failed plans directly before it.
+    since: Timestamp,
 }
 
 impl Runner {
@@ -121,17 +122,19 @@ impl Runner {
 
     async fn reconcile_key(&self, key: &Key, hub: &Hub) {
         let started = Instant::now();
-        let plan = self.plan(key, hub);
+        let last_failure = self.failures.lock().get(key).cloned();
+        let since = last_failure.as_ref().map_or_else(Timestamp::now, |failure| failure.since);
+        let plan = self.plan(key, hub, last_failure.as_deref());
         self.inbox.with(|queue| queue.decided(key, started.elapsed()));
         let again = plan.again;
-        let outcome = self.carry_out(plan, hub).await;
+        let outcome = self.carry_out(plan, hub, since).await;
         if outcome.written_at > Revision::default() {
             hub.caught_up(outcome.written_at).await;
         }
         {
             let mut failures = self.failures.lock();
             match outcome.failure {
-                Some(failure) => drop(failures.insert(key.clone(), failure)),
+                Some(failure) => drop(failures.insert(key.clone(), Arc::new(failure))),
                 None => drop(failures.remove(key)),
             }
         }
@@ -146,10 +149,9 @@ impl Runner {
     }
 
     /// Gets the plan while holding the cache's lock.
-    fn plan(&self, key: &Key, hub: &Hub) -> Plan {
-        let last_failure = self.failures.lock().get(key).cloned();
+    fn plan(&self, key: &Key, hub: &Hub, last_failure: Option<&WriteFailure>) -> Plan {
         let decide = |cache: &Cache| {
-            let view = ClusterView { cache, now: Timestamp::now(), last_failure: last_failure.as_deref() };
+            let view = ClusterView::new(cache, Timestamp::now(), last_failure);
             self.controller.reconcile(key, &view)
         };
         let last = self.inbox.with(|queue| queue.last_decision(key));
@@ -161,8 +163,8 @@ impl Runner {
         if is_long { hub.read_long(decide) } else { hub.read(decide) }
     }
 
-    async fn carry_out(&self, plan: Plan, hub: &Hub) -> Outcome {
-        let mut outcome = Outcome::default();
+    async fn carry_out(&self, plan: Plan, hub: &Hub, since: Timestamp) -> Outcome {
+        let mut outcome = Outcome { since, ..Outcome::default() };
         let is_nothing = plan.is_nothing();
         for stage in plan.stages {
             self.carry_out_stage(stage, &mut outcome).await;
@@ -238,9 +240,7 @@ impl Runner {
             Err(error) => {
                 outcome.is_failed = true;
                 self.explain(&write.action, &error);
-                if write.is_remembered {
-                    outcome.failure.get_or_insert(error.to_string());
-                }
+                let mut is_requested = write.is_remembered;
                 // A name that is already taken, as by the previous pod, is not worth an event.
                 if !matches!(error, ApiError::AlreadyExists { .. })
                     && let Some(report) = &write.report
@@ -248,8 +248,9 @@ impl Runner {
                 {
                     let text = error.to_string();
                     self.recorder.record(&report.about, event, &event.message.replace("{error}", &text));
-                    outcome.failure.get_or_insert(text);
+                    is_requested = true;
                 }
+                WriteFailure { error, is_requested, since: outcome.since }.keep_in(&mut outcome.failure);
             }
         }
     }
@@ -300,8 +301,8 @@ async fn send(client: &ApiClient, action: &Action) -> Result<Option<Arc<Entry>>,
 fn is_moot(action: &Action, error: &ApiError) -> bool {
     match (action, error) {
         (Action::Delete { .. }, ApiError::NotFound { .. }) => true,
-        (Action::Create(_) | Action::CreateResource { .. }, ApiError::Refused { message, .. }) => {
-            message.contains("is being terminated")
+        (Action::Create(_) | Action::CreateResource { .. }, ApiError::Refused { causes, .. }) => {
+            causes.iter().any(|cause| cause.reason.as_deref() == Some("NamespaceTerminating"))
         }
         (Action::Create(_) | Action::CreateResource { .. }, ApiError::NotFound { resource, .. }) => {
             resource == "namespaces"

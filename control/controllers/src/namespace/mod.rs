@@ -127,7 +127,7 @@ impl Reconciler for Namespaces {
         let is_known = found.is_some();
         let mut found = found.unwrap_or_default();
         if !remains.is_empty() {
-            found.failures.extend(view.last_failure.map(str::to_owned));
+            found.failures.extend(view.last_failure.map(ToString::to_string));
         }
         if is_known {
             plan.then(conditions::report(namespace, &remains, &found, view.now));

@@ -94,13 +94,13 @@ fn conditions<T: Replicated>(
     let has_failed = conditions.iter().any(|condition| condition.type_.as_deref() == Some(FAILURE));
     let failure = view.last_failure.filter(|_| !is_deleting(set));
     match failure {
-        Some(message) if !has_failed => {
+        Some(error) if !has_failed => {
             let is_short = i32::try_from(active).unwrap_or(i32::MAX) < spec.replicas.unwrap_or(1);
             conditions.push(ReplicaSetCondition {
                 type_: Some(FAILURE.into()),
                 status: Some("True".into()),
                 reason: Some(if is_short { "FailedCreate" } else { "FailedDelete" }.into()),
-                message: Some(message.into()),
+                message: Some(error.to_string()),
                 last_transition_time: Some(Time(view.now)),
             });
         }

@@ -150,6 +150,8 @@ fn time_without_a_node_or_a_leader_does_not_count() {
 #[test]
 fn a_pod_that_fits_nowhere_fails_its_version_soon() {
     let mut fixture = Fixture::with(json!({ "image": "v1" }));
+    let ready = json!({ "conditions": [{ "type": "Ready", "status": "True" }] });
+    fixture.cluster.add::<Node>(from(json!({ "metadata": { "name": "amber" }, "status": ready })));
     fixture.deploy(json!({ "image": "hangs" }));
     let (pod, now) = (fixture.pod_with("hangs"), fixture.cluster.now.to_string());
     let full = json!({

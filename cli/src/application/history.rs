@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use naru_application::{ApplicationStatus, Version, VersionRecord, VersionState};
+use naru_application::{ApplicationStatus, VersionRecord, VersionState};
 use serde::Serialize;
 
 use super::api::ApplicationApi;
@@ -24,7 +24,8 @@ struct VersionSummary<'a> {
     state: &'static str,
     /// The reason for which it failed.
     problem: Option<&'a str>,
-    image: &'a str,
+    /// With its digest, once that is known.
+    image: String,
     changes: Vec<String>,
 }
 
@@ -60,8 +61,8 @@ fn summaries(status: &ApplicationStatus) -> Vec<VersionSummary<'_>> {
             commit: record.version.commit.as_deref(),
             state: state(status, record),
             problem: record.message.as_deref().filter(|_| record.state == VersionState::Failed),
-            image: &record.version.image,
-            changes: changes(before.map(|before| &before.version), &record.version),
+            image: pinned_image(record),
+            changes: changes(before, record),
         })
         .collect()
 }
@@ -79,10 +80,11 @@ fn state(status: &ApplicationStatus, record: &VersionRecord) -> &'static str {
 }
 
 /// The differences in words. The oldest version has only its image.
-fn changes(old: Option<&Version>, new: &Version) -> Vec<String> {
-    let image = format!("image {}", short_image(&new.image));
+fn changes(old: Option<&VersionRecord>, new: &VersionRecord) -> Vec<String> {
+    let image = format!("image {}", short_image(&pinned_image(new)));
     let Some(old) = old else { return vec![image] };
-    let mut changes = Vec::from_iter((old.image != new.image).then_some(image));
+    let mut changes = Vec::from_iter((pinned_image(old) != pinned_image(new)).then_some(image));
+    let (old, new) = (&old.version, &new.version);
     for name in old.env.keys().chain(new.env.keys()).collect::<BTreeSet<_>>() {
         match (old.env.get(name), new.env.get(name)) {
             (None, _) => changes.push(format!("added {name}")),
@@ -108,6 +110,11 @@ fn changes(old: Option<&Version>, new: &Version) -> Vec<String> {
         changes.push("restarted".into());
     }
     changes
+}
+
+fn pinned_image(record: &VersionRecord) -> String {
+    let image = &record.version.image;
+    record.image_digest.as_ref().map_or_else(|| image.clone(), |digest| format!("{image}@{digest}"))
 }
 
 /// An image with a digest as its last path segment and the digest's beginning.

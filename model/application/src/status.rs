@@ -97,6 +97,9 @@ pub struct VersionRecord {
     /// The last lines of the failed container's log, if it had any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
+    /// If its image is named by a tag: the digest that its first ready pod has pulled. All later pods use that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_digest: Option<String>,
     /// The fields that a rollback restores.
     pub version: Version,
 }

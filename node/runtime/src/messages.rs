@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use k8s_cri::v1 as cri;
+use naru_model::image_name::ImageName;
 use naru_oci_fallback::{Image, ImageKind};
 
 use super::{container::Container, error::shortened, sandbox::Sandbox};
@@ -80,9 +81,12 @@ pub(super) fn image(image: &Image) -> cri::Image {
     }
 }
 
-/// The name of the image in a container's status: with its registry if it has one.
-pub(super) fn image_ref(image: &Image) -> String {
-    image.repo_digests.first().unwrap_or(&image.digest).clone()
+/// The name of the image in a container's status: with its registry if it has one. Only the repository of the `requested`
+/// name counts, since the same image may have another digest elsewhere.
+pub(super) fn image_ref(image: &Image, requested: &str) -> String {
+    let location = ImageName::split(requested).location();
+    let is_requested = |name: &&String| requested.is_empty() || ImageName::split(name).location() == location;
+    image.repo_digests.iter().find(is_requested).unwrap_or(&image.digest).clone()
 }
 
 pub(super) fn matches_sandbox(sandbox: &Sandbox, filter: Option<&cri::PodSandboxFilter>) -> bool {

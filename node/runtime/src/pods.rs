@@ -617,11 +617,13 @@ impl Pods {
         let request = CreateRequest { id, image: &image, config: &config, sandbox, log_path: log };
         let created = self.resize_pod(sandbox, pod_limits, backend.create(request)).await?;
         self.avoid_taken_ports(sandbox, created.ports()).await?;
+        let requested = config.image.as_ref().map_or("", |spec| spec.user_specified_image.as_str());
+        let image_ref = messages::image_ref(&image, requested);
         Ok(Container::new(NewContainer {
             id: id.to_owned(),
             sandbox: Arc::clone(sandbox),
             config,
-            image_ref: messages::image_ref(&image),
+            image_ref,
             image_id: image.digest,
             leases,
             log_path: log_path.unwrap_or_default(),

@@ -1,4 +1,5 @@
-//! Removes the images of a namespace when nothing has named them for a while, or with the namespace.
+//! Removes the images of a namespace when nothing has named them for a while, or with the namespace. Also removes
+//! superseded images that no version needs.
 //!
 //! The delay covers the time between an upload and the first object that names it, and objects that are deleted and
 //! created again. It is measured in the leader's memory, so that it starts anew after a restart or a restore, and no
@@ -18,6 +19,7 @@ use super::{
     error::LibraryError,
     library::ImageLibrary,
     namespaced::{self, NAMESPACES},
+    superseded,
 };
 
 /// How long an image stays unused before it is removed.
@@ -89,7 +91,10 @@ impl Collector {
 fn all_unused(view: &Snapshot) -> Vec<(LibraryImage, Revision)> {
     let images = namespaced::images(view, None);
     let by_namespace = images.chunk_by(|(one, _), (other, _)| namespace_of(one) == namespace_of(other));
-    by_namespace.flat_map(|images| namespaced::unused(view, namespace_of(&images[0].0), images)).collect()
+    by_namespace
+        .flat_map(|images| namespaced::unused(view, namespace_of(&images[0].0), images))
+        .chain(superseded::unused(view))
+        .collect()
 }
 
 fn namespace_of(image: &LibraryImage) -> &str {

@@ -244,3 +244,28 @@ fn the_name_of_a_namespace_s_image_has_one_form() {
         assert!(namespaced::owner(name).is_err(), "{name}");
     }
 }
+
+#[tokio::test]
+async fn an_image_outlives_its_tag_while_a_version_has_its_digest() {
+    let mut fixture = Fixture::new().await;
+    let library = fixture.collector.library.clone();
+    let import = async |content: &str| {
+        let body = stream::iter([Ok::<_, String>(Bytes::from(format!("\0asm{content}")))]);
+        library.import("web:v1", None, body, Timestamp::UNIX_EPOCH).await.unwrap().digest
+    };
+    let digest = import("deployed").await;
+    let application = json!({ "metadata": {}, "status": { "history": [{ "imageDigest": digest }] } });
+    fixture.write("applications.naru.dev", "shop", "web", Some(application)).await;
+    import("never deployed").await;
+    import("newest").await;
+    fixture.collect_after(0).await;
+    fixture.collect_after(10).await;
+    assert_eq!(fixture.content(), ("web web".into(), 2));
+    assert!(library.blob(&digest).is_some());
+
+    fixture.write("applications.naru.dev", "shop", "web", None).await;
+    fixture.collect_after(0).await;
+    fixture.collect_after(10).await;
+    assert_eq!(fixture.content(), ("web".into(), 1));
+    assert!(library.blob(&digest).is_none());
+}

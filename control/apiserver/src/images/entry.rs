@@ -28,6 +28,9 @@ pub struct LibraryImage {
     /// The uid of the namespace that the image belongs to. A new namespace of the same name does not inherit it.
     #[serde(default, rename = "namespaceUid", skip_serializing_if = "Option::is_none")]
     pub namespace_uid: Option<String>,
+    /// Whether the image has lost its tag, and stays only while a version of an Application needs it.
+    #[serde(default, rename = "superseded", skip_serializing_if = "std::ops::Not::not")]
+    pub is_superseded: bool,
 }
 
 /// A layer that is a blob of its own.

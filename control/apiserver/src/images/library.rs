@@ -23,6 +23,7 @@ use super::{
     error::LibraryError,
     layers::{self, Sections, UploadedLayers},
     namespaced::{self, UploadSlots},
+    superseded,
     upload::{Upload, UploadLimits},
     verification::Verifier,
 };
@@ -271,6 +272,7 @@ impl ImageLibrary {
             size: upload.size + layer_bytes,
             created: now,
             namespace_uid: None,
+            is_superseded: false,
         };
         uploads.push(upload);
         self.add(image, uploads, &layers.kept).await
@@ -297,6 +299,7 @@ impl ImageLibrary {
             size: layers::checked_size(layers)?,
             created: now,
             namespace_uid: None,
+            is_superseded: false,
         };
         let view = self.latest().await?;
         namespaced::evictions(&view, namespace, &planned)?;
@@ -323,9 +326,8 @@ impl ImageLibrary {
         kept: &[Layer],
     ) -> Result<LibraryImage, LibraryError> {
         let _turn = self.turn.lock().await;
-        let mut replaced = Vec::new();
+        let (view, mut replaced) = (self.latest().await?, Vec::new());
         if let Some(namespace) = image_name::namespace(&image.name) {
-            let view = self.latest().await?;
             image.namespace_uid = Some(namespaced::uid(&view, namespace)?);
             if let Some(layer) = self.missing_in(&view, namespace, kept)?.pop() {
                 return Err(LibraryError::UnknownLayer(layer.digest));
@@ -339,7 +341,9 @@ impl ImageLibrary {
             self.store_blob(upload)?;
         }
         replaced.extend(self.find(&image.name).iter().flat_map(LibraryImage::blobs));
-        if let Err(error) = self.store.transact(vec![put(&image)]).await {
+        let mut writes = vec![put(&image)];
+        writes.extend(superseded::replaced_by(&view, &image).as_ref().map(put));
+        if let Err(error) = self.store.transact(writes).await {
             if !matches!(error, StoreError::OutcomeUnknown) {
                 self.remove_unless_named(&image.blobs());
             }

@@ -13,6 +13,7 @@ mod error;
 mod layers; // Layers that are blobs of their own.
 mod library; // Imports, removals, and the files of this member.
 mod namespaced; // Names, limits and references of images that belong to a namespace.
+mod superseded;
 mod upload; // A file while it is received.
 mod verification; // Finds damaged content.
 

@@ -3,14 +3,18 @@
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use naru_application::{ApplicationStatus, Version, VersionState, adopted_version, names::Track};
 
-use super::{history, inputs::Inputs, rollout::Rollout};
+use super::{history, image, inputs::Inputs, rollout::Rollout};
 
 /// Begins the empty history with the versions that serve.
 pub fn record_versions(inputs: &Inputs<'_>, status: &mut ApplicationStatus) {
     (status.version, status.canary_version, status.desired_version) = (None, None, None);
     let add = |status: &mut ApplicationStatus, track: Track, state: VersionState| {
         let template = serving_template(inputs, track)?;
-        Some(history::add(status, version_of(inputs, &template), state, None, inputs.now))
+        let version = version_of(inputs, &template);
+        let digest = image::named_digest(&template).filter(|digest| !version.image.ends_with(*digest));
+        let number = history::add(status, version, state, None, inputs.now);
+        history::set_digest(status, number, digest.map(str::to_owned));
+        Some(number)
     };
     status.version = add(status, Track::Stable, VersionState::Good);
     if status.version.is_some() {
@@ -39,7 +43,8 @@ fn serving_template(inputs: &Inputs<'_>, track: Track) -> Option<PodTemplateSpec
 fn version_of(inputs: &Inputs<'_>, template: &PodTemplateSpec) -> Version {
     let adopted = |template: &PodTemplateSpec| adopted_version(&inputs.name, inputs.spec, template);
     let (version, desired) = (adopted(template), &inputs.spec.version);
-    let is_desired =
-        inputs.template(desired, Track::Stable).is_ok_and(|template| adopted(&template) == version);
+    let is_desired = inputs
+        .template(desired, image::named_digest(template), Track::Stable)
+        .is_ok_and(|template| adopted(&template) == version);
     if is_desired { desired.clone() } else { version }
 }

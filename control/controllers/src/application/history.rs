@@ -19,7 +19,7 @@ pub struct Target {
     pub is_trial: bool,
 }
 
-/// Appends a record, and returns its number.
+/// Appends a record, and returns its number. A return to a good version gets the image that this had.
 pub fn add(
     status: &mut ApplicationStatus,
     version: Version,
@@ -31,8 +31,17 @@ pub fn add(
     // The API keeps whole seconds, also in the creation times of pods.
     let time = Timestamp::from_second(now.as_second()).ok().map(Time);
     let (message, log) = (None, None);
-    status.history.push(VersionRecord { number, time, author, state, message, log, version });
+    let earlier =
+        status.history.iter().rfind(|record| record.state == VersionState::Good && record.version == version);
+    let image_digest = earlier.and_then(|record| record.image_digest.clone());
+    status.history.push(VersionRecord { number, time, author, state, message, log, image_digest, version });
     number
+}
+
+pub fn set_digest(status: &mut ApplicationStatus, number: i64, digest: Option<String>) {
+    if let Some(record) = status.history.iter_mut().find(|record| record.number == number) {
+        record.image_digest = digest;
+    }
 }
 
 /// The number of the record that stands for `version` already: the stable one, the desired one, or the canary.

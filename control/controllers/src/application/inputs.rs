@@ -22,7 +22,7 @@ use naru_model::{
 use naru_store::{Entry, Key};
 use sha2::{Digest as _, Sha256};
 
-use super::rollout::shortened;
+use super::{history::Target, image, rollout::shortened};
 use crate::framework::{Cache, ClusterView, controller_of, decoded, key_of};
 
 /// The namespace's label with the Pod Security Standard that it enforces.
@@ -137,10 +137,22 @@ impl<'a> Inputs<'a> {
         }
     }
 
-    /// The pod template of `version`, with the current secrets.
-    pub fn template(&self, version: &Version, track: Track) -> Result<PodTemplateSpec, String> {
-        naru_application::pod_template(&self.name, self.spec, version, track, &self.context)
-            .map_err(|error| format!("its podTemplatePatch does not apply: {error}"))
+    /// The pod template of `version`, with the current secrets, and with the `digest` for its tag if that is known.
+    pub fn template(
+        &self,
+        version: &Version,
+        digest: Option<&str>,
+        track: Track,
+    ) -> Result<PodTemplateSpec, String> {
+        let mut template =
+            naru_application::pod_template(&self.name, self.spec, version, track, &self.context)
+                .map_err(|error| format!("its podTemplatePatch does not apply: {error}"))?;
+        image::pin(&mut template, digest);
+        Ok(template)
+    }
+
+    pub fn target_template(&self, Target { record, track, .. }: &Target) -> Result<PodTemplateSpec, String> {
+        self.template(&record.version, record.image_digest.as_deref(), *track)
     }
 
     pub fn claim(&self) -> Option<Arc<PersistentVolumeClaim>> {

@@ -25,6 +25,7 @@ use naru_store::Key;
 use super::{
     adoption, canary, cleanup, concerns,
     history::{self, Target},
+    image,
     inputs::{Inputs, NotReady},
     queues,
     readiness::{self, TrackProblem},
@@ -108,6 +109,8 @@ impl Decisions<'_> {
             self.adopt();
         }
         self.select_version();
+        self.record_digest(Track::Stable);
+        self.record_digest(Track::Canary);
         let trials =
             [Track::Stable, Track::Canary].map(|track| history::target(&self.status, inputs.spec, track));
         for trial in trials.iter().flatten().filter(|target| target.is_trial) {
@@ -169,6 +172,19 @@ impl Decisions<'_> {
         history::desire(&mut self.status, number);
     }
 
+    /// Records the digest of the track's version, if it has only a tag and a pod has pulled that.
+    fn record_digest(&mut self, track: Track) {
+        let inputs = self.inputs;
+        if let Some(target) = history::target(&self.status, inputs.spec, track)
+            && target.record.image_digest.is_none()
+            && let Ok(template) = inputs.target_template(&target)
+            && image::named_digest(&template).is_none()
+            && let Some(rollout) = workload::rollout_of(inputs, track, &template)
+        {
+            history::set_digest(&mut self.status, target.record.number, rollout.pulled_digest());
+        }
+    }
+
     /// Records the outcome of a version's trial, once it has one.
     fn judge(&mut self, trial: &Target) {
         let number = trial.record.number;
@@ -191,7 +207,7 @@ impl Decisions<'_> {
         let (inputs, attempt) = (self.inputs, readiness::attempt(trial));
         let failed =
             |message: String| RolloutState::Failed(PodFailure { message, log: None, is_refusal: true });
-        let template = match inputs.template(&trial.record.version, trial.track) {
+        let template = match inputs.target_template(trial) {
             Ok(template) => template,
             Err(error) => return failed(shortened(&error)),
         };
@@ -218,7 +234,7 @@ impl Decisions<'_> {
         let serving = self.serving_version(target.track).unwrap_or(&record.version);
         let service = workload::service_write(inputs, target.track, serving);
         self.writes.extend(service);
-        match inputs.template(&record.version, target.track) {
+        match inputs.target_template(target) {
             Ok(template) => {
                 self.writes.extend(workload::deployment_write(inputs, target, &template));
                 let rollout = workload::rollout_of(inputs, target.track, &template);

@@ -16,7 +16,7 @@ use naru_model::{
     pod::{is_node_ready, phase},
 };
 
-use super::{hints, inputs::Inputs};
+use super::{hints, image, inputs::Inputs};
 use crate::{
     common::{later, until},
     deployment::{REVISION, is_same_template},
@@ -85,6 +85,13 @@ impl<'a> Rollout<'a> {
     /// Whether a pod of the current template is ready.
     pub fn has_ready_pod(&self) -> bool {
         self.pods.iter().any(|pod| pod.brief.is_ready)
+    }
+
+    /// The image's digest in the oldest ready pod. A pod that is not ready may still be initializing its data, and must not
+    /// be replaced yet.
+    pub fn pulled_digest(&self) -> Option<String> {
+        let pod = self.pods.iter().filter(|pod| pod.brief.is_ready).min_by_key(|pod| created(pod))?.pod()?;
+        image::pulled_digest(&pod)
     }
 
     /// Whether all pods of the current template have been ready at some time.

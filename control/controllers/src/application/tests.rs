@@ -3,6 +3,7 @@
 mod adoption;
 mod canaries;
 mod errors;
+mod images;
 mod objects;
 mod queues;
 mod secrets;
@@ -41,6 +42,8 @@ struct Fixture {
     /// Whether the last plan requested another reconcile.
     has_timer: bool,
     is_node_paused: bool,
+    /// The digest that all tags mean now. Without one, the node reports no digests.
+    tagged: Option<String>,
 }
 
 fn from<T: DeserializeOwned>(value: Value) -> T {
@@ -62,7 +65,8 @@ fn image_of(pod: &Pod) -> String {
 impl Fixture {
     fn new() -> Self {
         let cluster = SimulatedCluster::default();
-        let mut fixture = Self { cluster, seen: BTreeMap::new(), has_timer: false, is_node_paused: false };
+        let mut fixture =
+            Self { cluster, seen: BTreeMap::new(), has_timer: false, is_node_paused: false, tagged: None };
         let object = json!({
             "metadata": { "namespace": "kube-system", "name": "default" },
             "spec": { "listeners": [{ "name": "http", "protocol": "HTTP", "port": 8800 }] },
@@ -211,6 +215,13 @@ impl Fixture {
             if crashes {
                 let exit = json!({ "exitCode": 1, "message": "hello\ntoken wrong\n" });
                 self.set_container_state(pod.name(), json!({ "terminated": exit }));
+            } else if let Some(tagged) = &self.tagged {
+                let id = if image.contains('@') { image } else { format!("docker.io/library/web@{tagged}") };
+                let container =
+                    json!({ "name": "main", "image": "", "imageID": id, "ready": true, "restartCount": 0 });
+                self.cluster.report::<Pod>("default", pod.name(), |pod| {
+                    pod.status.get_or_insert_default().container_statuses = Some(vec![from(container)]);
+                });
             }
         }
     }

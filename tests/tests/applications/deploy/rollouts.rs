@@ -108,3 +108,19 @@ async fn the_history_says_who_changed_what_and_any_good_version_returns() {
     naru_tests::finish(shop.command("rollback --to 1").current_dir(project)).ok();
     assert_eq!(call(&url, "").await, "first-value");
 }
+
+#[tokio::test]
+async fn a_version_keeps_its_image_when_its_tag_moves() {
+    let shop = Fixture::start();
+    let import = |name: &str| {
+        let file = naru_tests::sample(name).display().to_string();
+        shop.cluster.naru(&["image", "import", &file, "--name", "moving:latest"]).ok();
+    };
+    import("hello");
+    let url = shop.url("deploy moving:latest --env GREETING=first");
+    import("worker");
+    shop.url("deploy @hello --name moving --env GREETING=second");
+    shop.url("rollback moving");
+    assert_eq!(super::call(&url, "").await, "first");
+    assert!(shop.naru("history moving").ok().contains("image moving:latest@"));
+}

@@ -40,6 +40,23 @@ pub fn say(line: impl Display) -> anyhow::Result<()> {
     }
 }
 
+/// Asks whether to delete `subject` for good.
+///
+/// # Errors
+/// If the user declines, or standard input is no terminal.
+pub fn confirm_deletion(subject: &str) -> anyhow::Result<()> {
+    let stdin = std::io::stdin();
+    anyhow::ensure!(
+        stdin.is_terminal(),
+        "this would delete {subject}, which you cannot undo; add --yes to do it"
+    );
+    eprint!("Delete {subject}? You cannot undo this. [y/N] ");
+    let mut line = String::new();
+    stdin.read_line(&mut line).context("cannot read the confirmation")?;
+    anyhow::ensure!(matches!(line.trim(), "y" | "Y" | "yes"), "nothing was deleted");
+    Ok(())
+}
+
 /// Aligns the columns of `rows` below `header`.
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let rows: Vec<_> = std::iter::once(header.map(str::to_owned)).chain(rows).collect();

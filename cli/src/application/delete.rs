@@ -1,4 +1,4 @@
-//! `naru delete`: deletes an application, and its data only on request.
+//! `naru delete`: deletes an application, and its data and secrets only on request.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -54,6 +54,12 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
         api.get::<Deployment>(name).await?; // Says so if the name is that of somebody else's Deployment.
         return Err(not_found(&api.application));
     }
+    if args.data && !args.yes {
+        let namespace = &api.application.namespace;
+        output::confirm_deletion(&format!(
+            "{name} in the namespace {namespace}, with all its data and secrets"
+        ))?;
+    }
 
     // Ctrl-C does not interrupt the writes, which take a moment, and after each of which the command can be repeated.
     let interrupt = signals::shutdown_token()?;
@@ -70,13 +76,12 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     if let Some(application) = &application {
         api.delete(application).await?;
     }
-    // Objects may have no owner: orphaned ones, and secrets that were set before a deployment.
+    // Orphaned objects have no owner.
     api.delete_all(|_: &HttpRoute| true).await?;
     // A schedule would go on adding messages.
     api.delete_all(|_: &Queue| true).await?;
     api.delete_all(|_: &Service| true).await?;
     api.delete_all(|_: &Deployment| true).await?;
-    api.delete_all(|_: &Secret| true).await?;
     api.delete_all(|map: &ConfigMap| map.name() != record.name()).await?;
 
     let found = interrupt.run_until_cancelled(finish(&api, has_run, &imported, args.data)).await;
@@ -84,6 +89,14 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
         found.unwrap_or_else(|| Err(anyhow!("interrupted"))).map_err(|error| {
             anyhow!("{name} gets no requests any more, but {}; repeat the command", output::sentence(&error))
         })?;
+    // Secrets may encrypt the data, so they are deleted after it.
+    let secrets = (!secrets.is_empty()).then(|| "secrets".to_owned());
+    if args.data {
+        api.delete_all(|_: &Secret| true).await?;
+        deleted.extend(secrets);
+    } else {
+        kept.extend(secrets);
+    }
     if kept.is_empty() {
         api.delete_all(|_: &ConfigMap| true).await?;
     }
@@ -92,9 +105,6 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
         deleted.extend(claim);
     } else {
         kept.extend(claim);
-    }
-    if secrets.iter().any(|secret| secret.name() == api.application.secrets()) {
-        deleted.push("secrets".into());
     }
     let and_data =
         if deleted.is_empty() { String::new() } else { format!(" and its {}", deleted.join(" and ")) };

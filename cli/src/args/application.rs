@@ -65,9 +65,13 @@ pub struct HistoryArgs {
 pub struct DeleteArgs {
     /// The application [default: that of the project in this directory].
     pub name: Option<String>,
-    /// Also delete its key-value stores, SQLite databases, blobs, messages and claim, for good.
-    #[arg(long)]
+    /// Also delete its key-value stores, SQLite databases, blobs, messages, claim and secrets, for good. Needs NAME, and a
+    /// confirmation.
+    #[arg(long, requires = "name")]
     pub data: bool,
+    /// Do not prompt for a confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
     #[command(flatten)]
     pub cluster: NamespaceArgs,
 }

@@ -56,9 +56,10 @@ pub enum DbCommand {
         database: DatabaseArgs,
     },
     /// Delete a database with its history. You cannot undo this.
+    #[command(mut_arg("app", |app| app.required(true).help("The application. This command has no default")))]
     Rm {
         /// Do not prompt for a confirmation.
-        #[arg(long)]
+        #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
         database: DatabaseArgs,

@@ -168,7 +168,7 @@ pub enum Command {
     Status(StatusArgs),
     /// Print the latest log lines of an application, also if it has no pods.
     Logs(LogsArgs),
-    /// Delete an application and its secrets. Its data is kept unless --data is given.
+    /// Delete an application. Its data and secrets are kept unless --data is given.
     Delete(DeleteArgs),
     /// Show workloads, their traffic and the nodes in a browser. Prints the page's URL, and serves it until Ctrl-C.
     Console(ConsoleArgs),

@@ -14,7 +14,7 @@ mod rows; // Prints the rows of queries.
 
 use std::io::{self, IsTerminal as _};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use naru_data_client::{Error, Request, Response, databases::DatabaseOperation};
 
 use self::database::{Database, size, time};
@@ -95,14 +95,7 @@ async fn remove(database: &Database<'_>, is_confirmed: bool) -> anyhow::Result<(
     let subject =
         format!("the database {} ({}) with all its history", database.name, size(latest.page_count));
     if !is_confirmed {
-        ensure!(
-            io::stdin().is_terminal(),
-            "this would delete {subject}, and cannot be undone: confirm with --yes"
-        );
-        eprint!("Delete {subject}? You cannot undo this. [y/N] ");
-        let mut reply = String::new();
-        io::stdin().read_line(&mut reply).context("cannot read the confirmation")?;
-        ensure!(matches!(reply.trim(), "y" | "Y" | "yes"), "nothing was deleted");
+        output::confirm_deletion(&subject)?;
     }
     database
         .call(DatabaseOperation::Delete)

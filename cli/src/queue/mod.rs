@@ -157,7 +157,7 @@ impl Queues {
         let QueueSummary { name: queue, backlog, failed } = self.find(name).await?;
         let expected = if only_failed { failed } else { failed + backlog };
         if expected > 0 && !is_confirmed {
-            confirm(&format!(
+            output::confirm_deletion(&format!(
                 "{} of {queue} in the namespace {}",
                 text::messages(expected),
                 self.cluster.namespace
@@ -229,16 +229,4 @@ fn read_stdin() -> anyhow::Result<Vec<u8>> {
         .read_to_end(&mut body)
         .context("cannot read standard input")?;
     Ok(body)
-}
-
-fn confirm(subject: &str) -> anyhow::Result<()> {
-    ensure!(
-        io::stdin().is_terminal(),
-        "this would delete {subject}, which you cannot undo; add --yes to do it"
-    );
-    eprint!("Delete {subject}? You cannot undo this. [y/N] ");
-    let mut line = String::new();
-    io::stdin().read_line(&mut line).context("cannot read standard input")?;
-    ensure!(matches!(line.trim(), "y" | "Y" | "yes"), "nothing was deleted");
-    Ok(())
 }

@@ -262,7 +262,7 @@ async fn data_and_logs_outlive_the_pods() {
     }
     shop.naru("delete notes").ok();
     assert_eq!(
-        shop.naru("delete notes --data").ok(),
+        shop.naru("delete notes --data --yes").ok(),
         "deleted notes and its key-value stores and SQLite databases\n"
     );
     assert!(shop.objects().iter().all(|name| name.ends_with("/hello")));
@@ -294,7 +294,10 @@ async fn blobs_and_databases_outlive_sleep_versions_and_a_deletion_by_default() 
 
     deploy("wasmcloud");
     assert_eq!(call(&url, "blob | c | get | a").await, "kept");
-    assert_eq!(shop.naru("delete notes --data").ok(), "deleted notes and its SQLite databases and blobs\n");
+    assert_eq!(
+        shop.naru("delete notes --data --yes").ok(),
+        "deleted notes and its SQLite databases and blobs\n"
+    );
     deploy("wasmcloud");
     assert!(call(&url, "blob | c | get | a").await.contains("not found"));
 }
@@ -363,7 +366,7 @@ async fn nothing_is_taken_over() {
     shop.cluster.kubectl().run(&["create", "service", "clusterip", "taken", "--tcp=80", "-n", "shop"]).ok();
     shop.naru("kv put key theirs --store taken").ok();
     assert!(shop.naru("deploy @hello --name taken").refused().contains("was not made by `naru deploy`"));
-    assert!(shop.naru("delete taken --data").refused().contains("has no application taken"));
+    assert!(shop.naru("delete taken --data --yes").refused().contains("has no application taken"));
     assert_eq!(shop.naru("kv get key --store taken").ok(), "theirs");
 
     assert_eq!(shop.objects(), ["service/taken"]);

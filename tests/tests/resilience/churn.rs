@@ -144,7 +144,7 @@ async fn deploy_and_delete(hosts: &[Host; 3], file: &Path, number: u32) {
         if response == format!("ok\n\nok\n{name}") { Ok(()) } else { Err(response) }
     })
     .await;
-    host.naru::<&str>(&["delete", &name, "--data"]).ok();
+    host.naru::<&str>(&["delete", &name, "--data", "--yes"]).ok();
 }
 
 impl Quantity {

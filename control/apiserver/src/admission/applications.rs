@@ -72,7 +72,7 @@ pub(super) fn admit_delete(
 ) -> Result<(), ApiError> {
     let Some(application) = object.get::<Application>().filter(|_| !call.user.is_own) else { return Ok(()) };
     let rights = Rights::new(authorizer, call, view, application);
-    [DEPLOYMENTS, SERVICES, ROUTES, QUEUES, SECRETS, CONFIG_MAPS]
+    [DEPLOYMENTS, SERVICES, ROUTES, QUEUES, CONFIG_MAPS]
         .into_iter()
         .try_for_each(|resource| rights.require_for_existing(resource, &["delete"]))
 }

@@ -1,11 +1,10 @@
-//! Adopts the Secret and the ConfigMaps that clients make for an application, and deletes those that nothing uses.
+//! Adopts the ConfigMaps that clients make for an application, and deletes those that nothing uses.
+//!
+//! The Secret gets no owner. It outlives the application, as does the data that its keys may encrypt.
 
 use std::time::Duration;
 
-use k8s_openapi::api::{
-    apps::v1::Deployment,
-    core::v1::{ConfigMap, Secret},
-};
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::ConfigMap};
 use naru_application::{Application, names::Track};
 use naru_model::{Delete, owner::controller_reference};
 use naru_store::Entry;
@@ -20,12 +19,10 @@ use crate::{
 /// The time that a client has between creating migrations and naming them in the spec.
 const MIGRATIONS_GRACE: Duration = Duration::from_mins(10);
 
-/// The writes for the application's Secret and ConfigMaps. Only schedules reconciles in `plan`.
+/// The writes for the application's ConfigMaps. Only schedules reconciles in `plan`.
 pub fn writes(inputs: &Inputs<'_>, plan: &mut Plan) -> Vec<Write> {
     let name = &inputs.name;
-    let secret = inputs.entry(&inputs.key::<Secret>(&name.secrets()));
-    let mut writes: Vec<_> = secret.and_then(|secret| adoption(inputs, secret)).into_iter().collect();
-
+    let mut writes = Vec::new();
     let prefix = name.migrations("");
     let migrations = inputs.cache.entries_named(&resource_of::<ConfigMap>(), &name.namespace, &prefix);
     for entry in migrations.filter_map(|entry| inputs.entry(&entry.key)) {

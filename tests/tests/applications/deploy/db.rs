@@ -136,7 +136,10 @@ spec:
     spec: { containers: [{ name: reader, image: reader }] }
 ",
     );
-    assert_matches(&shop.naru("delete notes --data").refused(), "*Deployment reader uses the databases*");
+    assert_matches(
+        &shop.naru("delete notes --data --yes").refused(),
+        "*Deployment reader uses the databases*",
+    );
 
     shop.cluster.kubectl().run(&["delete", "deployment/reader", "-n", "shop"]).ok();
     // The annotation of a single container counts, too.
@@ -152,9 +155,9 @@ spec:
     spec: { restartPolicy: Never, containers: [{ name: report, image: report }] }
 ",
     );
-    assert_matches(&shop.naru("delete notes --data").refused(), "*Job report uses the databases*");
+    assert_matches(&shop.naru("delete notes --data --yes").refused(), "*Job report uses the databases*");
 
     shop.cluster.kubectl().run(&["delete", "job/report", "-n", "shop"]).ok();
-    assert_eq!(shop.naru("delete notes --data").ok(), "deleted notes and its SQLite databases\n");
-    assert_matches(&shop.naru("delete notes --data").refused(), "*has no application notes*");
+    assert_eq!(shop.naru("delete notes --data --yes").ok(), "deleted notes and its SQLite databases\n");
+    assert_matches(&shop.naru("delete notes --data --yes").refused(), "*has no application notes*");
 }

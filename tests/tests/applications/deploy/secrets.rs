@@ -63,3 +63,20 @@ async fn secrets_are_set_at_once_and_before_the_first_deployment() {
     assert_eq!(call(&url, "").await, "exported");
     assert!(!shop.naru("secret set GREETING hunter2 --app hello").refused().contains("hunter2"));
 }
+
+#[tokio::test]
+async fn secrets_stay_until_the_data_is_deleted_by_name_and_with_a_confirmation() {
+    let shop = Fixture::start();
+    let url = shop.url("deploy @hello --secret GREETING=key");
+    for (command, missing) in [("delete --data --yes", "<NAME>"), ("db rm --yes", "--app")] {
+        let stderr = shop.naru(command).stderr;
+        assert!(stderr.contains("required") && stderr.contains(missing), "{stderr}");
+    }
+    assert!(shop.naru("delete hello --data").refused().contains("add --yes"));
+    assert_eq!(call(&url, "").await, "key");
+
+    assert!(shop.naru("delete hello").ok().contains("kept its secrets"));
+    assert_eq!(call(&shop.url("deploy @hello"), "").await, "key");
+    assert_eq!(shop.naru("delete hello --data --yes").ok(), "deleted hello and its secrets\n");
+    assert_eq!(shop.objects(), [""; 0]);
+}

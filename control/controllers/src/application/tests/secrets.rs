@@ -36,7 +36,7 @@ fn a_new_secret_reaches_both_tracks_and_no_rollback_restores_the_old_one() {
     });
     let secret = fixture.cluster.get::<Secret>("default", "web-secrets");
     assert_eq!(fixture.status().observed_secrets, secret.metadata.resource_version);
-    assert!(fixture.ready().starts_with("Available") && secret.metadata.owner_references.is_some());
+    assert!(fixture.ready().starts_with("Available") && secret.metadata.owner_references.is_none());
     assert_eq!(fixture.history(), "1 v1 Good, 2 v2 Canary");
 
     let fresh = hashes(&fixture);

@@ -1,6 +1,6 @@
 // The JavaScript client against a cluster: what its users do with it. Prints `ok`, or the error.
 //
-// Needs KUBECONFIG, and in NODE_MODULES the directory that has the client.
+// Needs KUBECONFIG, NAMESPACE, and in NODE_MODULES the directory that has the client.
 import assert from 'node:assert/strict';
 import { createRequire } from 'node:module';
 import { pathToFileURL } from 'node:url';
@@ -11,7 +11,7 @@ const k8s = await import(pathToFileURL(installed));
 const config = new k8s.KubeConfig();
 config.loadFromDefault();
 const core = config.makeApiClient(k8s.CoreV1Api);
-const namespace = 'default';
+const namespace = process.env.NAMESPACE;
 
 const configMap = (name, data) => ({ metadata: { name, labels: { of: 'javascript' } }, data });
 

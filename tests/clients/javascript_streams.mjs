@@ -1,6 +1,6 @@
 // The JavaScript client's streams into pods: exec, attach, port-forward and logs. Prints `ok`, or the error.
 //
-// Needs KUBECONFIG, in NODE_MODULES the directory that has the client, and the pods `worker` (which ticks), `copies` (which
+// Needs KUBECONFIG, NAMESPACE, in NODE_MODULES the directory that has the client, and the pods `worker` (which ticks), `copies` (which
 // copies its input) and `web` (which serves on 8080).
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -13,7 +13,7 @@ const k8s = await import(pathToFileURL(installed));
 
 const config = new k8s.KubeConfig();
 config.loadFromDefault();
-const namespace = 'default';
+const namespace = process.env.NAMESPACE;
 
 /** A stream that records what was written to it. */
 class Capture extends PassThrough {

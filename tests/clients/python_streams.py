@@ -1,11 +1,14 @@
 """The Python client's streams into pods: exec, attach and port-forward. Prints `ok`, or the assertion that failed.
 
-Needs KUBECONFIG, and the pods `worker` (which ticks), `copies` (which copies its input) and `web` (which serves on 8080).
+Needs KUBECONFIG, NAMESPACE, and the pods `worker` (which ticks), `copies` (which copies its input) and `web` (which serves on 8080).
 """
+import os
+
 from kubernetes import client, config
 from kubernetes.client.exceptions import ApiException
 from kubernetes.stream import portforward, stream
 
+NAMESPACE = os.environ["NAMESPACE"]
 config.load_kube_config()
 core = client.CoreV1Api()
 DEADLINE = 60
@@ -13,7 +16,7 @@ DEADLINE = 60
 
 def execute(pod, command, **options):
     settings = {"stdin": False, "stdout": True, "stderr": True, "tty": False} | options
-    return stream(core.connect_get_namespaced_pod_exec, pod, "default", command=command, **settings)
+    return stream(core.connect_get_namespaced_pod_exec, pod, NAMESPACE, command=command, **settings)
 
 
 def exec_returns_output():
@@ -57,7 +60,7 @@ def unknown_targets_are_rejected():
 
 
 def attach_streams_output():
-    session = stream(core.connect_get_namespaced_pod_attach, "worker", "default", stdout=True, stderr=True,
+    session = stream(core.connect_get_namespaced_pod_attach, "worker", NAMESPACE, stdout=True, stderr=True,
                      stdin=False, tty=False, _preload_content=False)
     line = session.readline_stdout(timeout=DEADLINE)
     assert line.startswith("tick "), line
@@ -65,7 +68,7 @@ def attach_streams_output():
 
 
 def a_port_is_forwarded():
-    forward = portforward(core.connect_get_namespaced_pod_portforward, "web", "default", ports="8080")
+    forward = portforward(core.connect_get_namespaced_pod_portforward, "web", NAMESPACE, ports="8080")
     socket = forward.socket(8080)
     socket.setblocking(True)
     socket.settimeout(DEADLINE)

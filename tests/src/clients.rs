@@ -97,12 +97,12 @@ impl Clients {
     }
 
     /// Runs a Python or JavaScript program from `tests/clients`, depending on its name, with that language's Kubernetes
-    /// client available.
+    /// client available, and the test's namespace in `NAMESPACE`.
     pub fn client_program(&self, name: &str) -> CommandOutput {
         let language = if name.ends_with(".py") { "python3" } else { "node" };
         naru_test_needs::programs(&[language]);
         let mut command = Command::new(language);
-        command.arg(checkout("tests/clients").join(name));
+        command.arg(checkout("tests/clients").join(name)).env("NAMESPACE", self.namespace());
         match language {
             // Programs import each other; their Python bytecode must not be written to the checkout.
             "python3" => command.env("PYTHONPATH", tool("python")).env("PYTHONDONTWRITEBYTECODE", "1"),

@@ -9,7 +9,7 @@
 //! Images, host names and cluster-scoped objects need names that no other test uses for something else. Webhooks and admission
 //! policies must select the test's namespace.
 
-use std::{ops::Deref, path::Path};
+use std::{fmt, ops::Deref, path::Path};
 
 use k8s_openapi::api::core::v1::{Namespace as NamespaceObject, Pod};
 use kube::{
@@ -61,6 +61,13 @@ impl Namespace {
             });
         }
         namespace
+    }
+}
+
+/// Its name, as in `format!("web.{namespace}.svc")`.
+impl fmt::Display for Namespace {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.name)
     }
 }
 

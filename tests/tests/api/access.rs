@@ -11,27 +11,28 @@ use http::{Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use naru_tests::{
-    Cluster, Kubectl, Options,
+    Clients, Cluster, Kubectl, Namespace, Options,
     https::{HttpsServer, signed_token},
 };
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::{Value, json};
 
 /// kubectl with these credentials, given as the lines under `user:` in a kubeconfig.
-fn kubectl_as(cluster: &Cluster, name: &str, credentials: &str) -> Kubectl {
+fn kubectl_as(clients: &Clients, name: &str, credentials: &str) -> Kubectl {
     let cluster_field = |path: &str| {
         let template = format!("jsonpath={{.clusters[0].cluster.{path}}}");
-        cluster.kubectl().run(&["config", "view", "--raw", "-o", &template]).ok()
+        clients.kubectl().run(&["config", "view", "--raw", "-o", &template]).ok()
     };
     let (server, ca) = (cluster_field("server"), cluster_field("certificate-authority-data"));
+    let namespace = clients.namespace();
     let text = format!(
         "apiVersion: v1\nkind: Config\nclusters:\n- name: c\n  cluster:\n    server: {server}\n    \
          certificate-authority-data: {ca}\nusers:\n- name: u\n  user:\n    {credentials}\ncontexts:\n- name: c\n  \
-         context: {{cluster: c, user: u}}\ncurrent-context: c\n"
+         context: {{cluster: c, user: u, namespace: {namespace}}}\ncurrent-context: c\n"
     );
-    let path: PathBuf = cluster.temp_dir().join(format!("kubeconfig-{name}"));
+    let path: PathBuf = clients.temp_dir().join(format!("kubeconfig-{name}"));
     std::fs::write(&path, text).expect("a kubeconfig");
-    Kubectl::new("1.34", &path, cluster.temp_dir())
+    Kubectl::new("1.34", &path, clients.temp_dir())
 }
 
 async fn eventually(what: &str, is_so: impl Fn() -> bool) {
@@ -127,80 +128,83 @@ async fn roles_grant_rights_and_users_cannot_grant_more_than_their_own() {
 
 #[tokio::test]
 async fn impersonation_can_be_limited_to_some_requests() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    make_namespace(&kubectl, "shop");
-    let shop = |args: &[&str]| kubectl.run(&[&["-n", "shop"], args].concat()).ok();
-    shop(&["create", "serviceaccount", "deputy"]);
-    shop(&["create", "rolebinding", "jane", "--clusterrole=edit", "--user=jane"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    let admin = |args: &[&str]| kubectl.run(args).ok();
+    admin(&["create", "serviceaccount", "deputy"]);
+    admin(&["create", "rolebinding", "jane", "--clusterrole=edit", "--user=jane"]);
     kubectl.apply(
         "apiVersion: rbac.authorization.k8s.io/v1\nkind: ClusterRole\nmetadata: {name: as-jane}\nrules:\n- {apiGroups: \
          [authentication.k8s.io], resources: [users], resourceNames: [jane], verbs: ['impersonate:user-info']}\n---\n\
-         apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nmetadata: {name: look-as, namespace: shop}\nrules:\n- \
+         apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nmetadata: {name: look-as}\nrules:\n- \
          {apiGroups: [''], resources: [pods], verbs: ['impersonate-on:user-info:list']}\n",
     );
-    let account = "--serviceaccount=shop:deputy";
-    shop(&["create", "clusterrolebinding", "as-jane", "--clusterrole=as-jane", account]);
-    shop(&["create", "rolebinding", "look-as", "--role=look-as", account]);
-    let token = shop(&["create", "token", "deputy"]);
-    let deputy = kubectl_as(&cluster, "deputy", &format!("token: {}", token.trim()));
-    let act = |args: &[&str], user: &str| deputy.run(&[&["-n", "shop", "--as", user], args].concat());
+    let account = &format!("--serviceaccount={namespace}:deputy");
+    admin(&["create", "clusterrolebinding", "as-jane", "--clusterrole=as-jane", account]);
+    admin(&["create", "rolebinding", "look-as", "--role=look-as", account]);
+    let token = admin(&["create", "token", "deputy"]);
+    let deputy = kubectl_as(&namespace, "deputy", &format!("token: {}", token.trim()));
+    let act = |args: &[&str], user: &str| deputy.run(&[&["--as", user], args].concat());
     eventually("the deputy may look", || act(&["get", "pods"], "jane").code == 0).await;
     let refused = act(&["delete", "pod", "web"], "jane").refused();
     assert!(refused.contains("cannot impersonate-on:user-info:delete"), "{refused}");
     act(&["get", "services"], "jane").refused();
     act(&["get", "pods"], "joe").refused();
-    deputy.run(&["-n", "shop", "get", "pods"]).refused();
+    deputy.run(&["get", "pods"]).refused();
 }
 
 #[tokio::test]
 async fn service_account_tokens_are_valid_until_they_expire_or_their_object_is_deleted() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    make_namespace(&kubectl, "shop");
-    kubectl.run(&["-n", "shop", "create", "serviceaccount", "ci"]).ok();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    kubectl.run(&["create", "serviceaccount", "ci"]).ok();
     kubectl
-        .run(&["-n", "shop", "create", "rolebinding", "ci", "--clusterrole=view", "--serviceaccount=shop:ci"])
+        .run(&[
+            "create",
+            "rolebinding",
+            "ci",
+            "--clusterrole=view",
+            &format!("--serviceaccount={namespace}:ci"),
+        ])
         .ok();
 
     // A token from a TokenRequest.
-    let token = kubectl.run(&["-n", "shop", "create", "token", "ci", "--duration=20m"]).ok();
-    let ci = kubectl_as(&cluster, "ci", &format!("token: {}", token.trim()));
-    assert!(ci.run(&["auth", "whoami"]).ok().contains("system:serviceaccount:shop:ci"));
-    eventually("its account may look", || ci.run(&["-n", "shop", "get", "pods"]).code == 0).await;
-    ci.run(&["-n", "shop", "get", "secrets"]).refused();
-    kubectl.run(&["-n", "shop", "create", "token", "ci", "--duration=5m"]).refused();
-    let other = kubectl.run(&["-n", "shop", "create", "token", "ci", "--audience=vault"]).ok();
-    let other = kubectl_as(&cluster, "vault", &format!("token: {}", other.trim()));
+    let token = kubectl.run(&["create", "token", "ci", "--duration=20m"]).ok();
+    let ci = kubectl_as(&namespace, "ci", &format!("token: {}", token.trim()));
+    assert!(ci.run(&["auth", "whoami"]).ok().contains(&format!("system:serviceaccount:{namespace}:ci")));
+    eventually("its account may look", || ci.run(&["get", "pods"]).code == 0).await;
+    ci.run(&["get", "secrets"]).refused();
+    kubectl.run(&["create", "token", "ci", "--duration=5m"]).refused();
+    let other = kubectl.run(&["create", "token", "ci", "--audience=vault"]).ok();
+    let other = kubectl_as(&namespace, "vault", &format!("token: {}", other.trim()));
     assert!(other.run(&["get", "pods"]).refused().contains("Unauthorized"));
 
     // A token in a Secret.
     kubectl.apply(
-        "apiVersion: v1\nkind: Secret\ntype: kubernetes.io/service-account-token\nmetadata:\n  name: old\n  namespace: \
-         shop\n  annotations: {kubernetes.io/service-account.name: ci}\n",
+        "apiVersion: v1\nkind: Secret\ntype: kubernetes.io/service-account-token\nmetadata:\n  name: old\n  \
+         annotations: {kubernetes.io/service-account.name: ci}\n",
     );
-    let old = || kubectl.run(&["-n", "shop", "get", "secret", "old", "-o", "jsonpath={.data.token}"]).ok();
+    let old = || kubectl.run(&["get", "secret", "old", "-o", "jsonpath={.data.token}"]).ok();
     eventually("the Secret is filled", || !old().is_empty()).await;
     let old = BASE64.decode(old()).expect("base64");
-    let old = kubectl_as(&cluster, "old", &format!("token: {}", String::from_utf8_lossy(&old)));
-    assert!(old.run(&["auth", "whoami"]).ok().contains("system:serviceaccount:shop:ci"));
-    let used =
-        || kubectl.run(&["-n", "shop", "get", "secret", "-l", "kubernetes.io/legacy-token-last-used"]).ok();
+    let old = kubectl_as(&namespace, "old", &format!("token: {}", String::from_utf8_lossy(&old)));
+    assert!(old.run(&["auth", "whoami"]).ok().contains(&format!("system:serviceaccount:{namespace}:ci")));
+    let used = || kubectl.run(&["get", "secret", "-l", "kubernetes.io/legacy-token-last-used"]).ok();
     eventually("its use is told", || used().contains("old")).await;
 
     // An anonymous user sees little, and basic authentication counts as anonymous. An invalid token is
     // refused.
-    let nobody = kubectl_as(&cluster, "nobody", "username: a\n    password: b");
+    let nobody = kubectl_as(&namespace, "nobody", "username: a\n    password: b");
     nobody.run(&["get", "--raw", "/version"]).ok();
     nobody.run(&["get", "--raw", "/.well-known/openid-configuration"]).refused();
     let refused = nobody.run(&["get", "--raw", "/api/v1/pods"]).refused();
     assert!(refused.contains(r#"User "system:anonymous" cannot list resource "pods""#), "{refused}");
-    let liar = kubectl_as(&cluster, "liar", "token: abcdef.0123456789abcdef");
+    let liar = kubectl_as(&namespace, "liar", "token: abcdef.0123456789abcdef");
     assert!(liar.run(&["get", "--raw", "/version"]).refused().contains("Unauthorized"));
     assert!(ci.run(&["get", "--raw", "/openid/v1/jwks"]).ok().contains(r#""alg":"ES256""#));
 
-    kubectl.run(&["-n", "shop", "delete", "serviceaccount", "ci"]).ok();
-    assert!(ci.run(&["-n", "shop", "get", "pods"]).refused().contains("Unauthorized"));
+    kubectl.run(&["delete", "serviceaccount", "ci"]).ok();
+    assert!(ci.run(&["get", "pods"]).refused().contains("Unauthorized"));
 }
 
 #[tokio::test]
@@ -271,8 +275,8 @@ fn find(roots: &[&std::path::Path], end: &str) -> PathBuf {
 
 #[tokio::test]
 async fn a_certificate_signing_request_is_signed_after_approval() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(rcgen::DnType::CommonName, "jane");
@@ -305,7 +309,7 @@ async fn a_certificate_signing_request_is_signed_after_approval() {
     let certificate = kubectl.run(&["get", "csr", "jane", "-o", "jsonpath={.status.certificate}"]).ok();
     let key = BASE64.encode(key.serialize_pem());
     let jane = kubectl_as(
-        &cluster,
+        &namespace,
         "jane",
         &format!("client-certificate-data: {certificate}\n    client-key-data: {key}"),
     );
@@ -316,19 +320,19 @@ async fn a_certificate_signing_request_is_signed_after_approval() {
 
 #[test]
 fn a_client_certificate_of_another_ca_is_unauthorized() {
-    let cluster = Cluster::start();
+    let namespace = Namespace::create();
     let stranger = rcgen::generate_simple_self_signed(vec!["jane".to_owned()]).expect("a certificate");
     let certificate = BASE64.encode(stranger.cert.pem());
     let key = BASE64.encode(stranger.signing_key.serialize_pem());
     let shown = format!("client-certificate-data: {certificate}\n    client-key-data: {key}");
-    let refused = kubectl_as(&cluster, "stranger", &shown).run(&["get", "pods"]).refused();
+    let refused = kubectl_as(&namespace, "stranger", &shown).run(&["get", "pods"]).refused();
     assert!(refused.contains("Unauthorized") || refused.contains("must be logged in"), "{refused}");
 
     // A valid token counts in spite of the certificate.
-    let token = cluster.kubectl().run(&["create", "token", "default"]).ok();
-    let known = kubectl_as(&cluster, "known", &format!("{shown}\n    token: {}", token.trim()));
+    let token = namespace.kubectl().run(&["create", "token", "default"]).ok();
+    let known = kubectl_as(&namespace, "known", &format!("{shown}\n    token: {}", token.trim()));
     let who = known.run(&["auth", "whoami"]).ok();
-    assert!(who.contains("system:serviceaccount:default:default"), "{who}");
+    assert!(who.contains(&format!("system:serviceaccount:{namespace}:default")), "{who}");
 }
 
 #[tokio::test]
@@ -479,11 +483,11 @@ async fn configuration_files_set_authenticators_and_authorizers() {
 
 #[tokio::test]
 async fn the_right_to_read_through_a_node_s_proxy_opens_no_stream() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     kubectl.run(&["create", "clusterrole", "scraper", "--verb=get", "--resource=nodes/proxy"]).ok();
     kubectl.run(&["create", "clusterrolebinding", "scraper", "--clusterrole=scraper", "--user=scraper"]).ok();
-    let api = naru_tests::api::Api::of(&cluster).await;
+    let api = naru_tests::api::Api::of(&namespace).await;
     let headers = [("impersonate-user", "scraper"), ("connection", "Upgrade"), ("upgrade", "websocket")];
     api.send("GET", "/api/v1/nodes/naru/proxy/pods", &headers[..1], "").await.expect(200);
     let exec = api.send("GET", "/api/v1/nodes/naru/proxy/exec/default/web/main", &headers, "").await;

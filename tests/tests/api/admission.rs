@@ -3,14 +3,11 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, PostParams};
-use naru_tests::{Cluster, Kubectl, eventually};
+use naru_tests::{Cluster, Kubectl, Namespace, eventually};
 
-fn make_namespace(kubectl: &Kubectl, name: &str, labels: &[&str]) {
+fn make_namespace(kubectl: &Kubectl, name: &str) {
     kubectl.run(&["create", "namespace", name]).ok();
     kubectl.run(&["-n", name, "wait", "--for=create", "serviceaccount/default", "--timeout=60s"]).ok();
-    if !labels.is_empty() {
-        kubectl.run(&[&["label", "namespace", name], labels].concat()).ok();
-    }
 }
 
 /// An unschedulable pod: only its admission is of interest.
@@ -23,10 +20,9 @@ fn pod(name: &str, container: &str) -> String {
 
 #[test]
 fn a_limit_range_sets_defaults_and_refuses_excess() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    make_namespace(&kubectl, "shop", &[]);
-    let create = |yaml: &str| kubectl.run_with(&["-n", "shop", "create", "-f", "-"], yaml);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    let create = |yaml: &str| kubectl.run_with(&["create", "-f", "-"], yaml);
     create(
         "apiVersion: v1\nkind: LimitRange\nmetadata: {name: bounds}\nspec:\n  limits:\n  - {type: Container, default: \
          {cpu: 500m}, defaultRequest: {cpu: 100m}, max: {cpu: '1'}, min: {memory: 16Mi}}\n  - {type: \
@@ -37,7 +33,7 @@ fn a_limit_range_sets_defaults_and_refuses_excess() {
     let fields =
         "jsonpath={.spec.containers[0].resources} {.metadata.annotations.kubernetes\\.io/limit-ranger}";
     assert_eq!(
-        kubectl.run(&["-n", "shop", "get", "pod", "web", "-o", fields]).ok(),
+        kubectl.run(&["get", "pod", "web", "-o", fields]).ok(),
         r#"{"limits":{"cpu":"500m"},"requests":{"cpu":"100m","memory":"32Mi"}} LimitRanger plugin set: cpu request for container web; cpu limit for container web"#
     );
     let refused = create(&pod("big", ", resources: {limits: {cpu: '2', memory: 8Mi}}")).refused();
@@ -64,7 +60,7 @@ fn a_limit_range_sets_defaults_and_refuses_excess() {
 fn claims_get_the_default_storage_class_and_are_protected_while_in_use() {
     let cluster = Cluster::start();
     let kubectl = cluster.kubectl();
-    make_namespace(&kubectl, "shop", &[]);
+    make_namespace(&kubectl, "shop");
     // Of default classes that were created in the same second, the first by name counts. The cluster has `local`.
     kubectl.apply(
         "apiVersion: storage.k8s.io/v1\nkind: StorageClass\nmetadata: {name: fast, annotations: \
@@ -95,14 +91,18 @@ fn claims_get_the_default_storage_class_and_are_protected_while_in_use() {
 
 #[test]
 fn pod_security_labels_of_a_namespace_are_enforced() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    make_namespace(
-        &kubectl,
-        "shop",
-        &["pod-security.kubernetes.io/enforce=baseline", "pod-security.kubernetes.io/warn=restricted"],
-    );
-    let create = |yaml: &str| kubectl.run_with(&["-n", "shop", "create", "-f", "-"], yaml);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    kubectl
+        .run(&[
+            "label",
+            "namespace",
+            &namespace.name,
+            "pod-security.kubernetes.io/enforce=baseline",
+            "pod-security.kubernetes.io/warn=restricted",
+        ])
+        .ok();
+    let create = |yaml: &str| kubectl.run_with(&["create", "-f", "-"], yaml);
     let privileged = pod("strong", ", securityContext: {privileged: true}");
     assert_eq!(
         create(&privileged).refused(),
@@ -121,30 +121,39 @@ fn pod_security_labels_of_a_namespace_are_enforced() {
     created.ok();
     // Ephemeral containers are added through a subresource, which is checked, too.
     let guest = r#"{"spec":{"ephemeralContainers":[{"name":"guest","image":"hello:v1","securityContext":{"privileged":true}}]}}"#;
-    let patch = ["-n", "shop", "patch", "pod", "web", "--subresource=ephemeralcontainers", "-p", guest];
+    let patch = ["patch", "pod", "web", "--subresource=ephemeralcontainers", "-p", guest];
     let refused = kubectl.run(&patch).refused();
     assert!(
         refused.contains("container \"guest\" must not set securityContext.privileged=true"),
         "{refused}"
     );
     // A workload is admitted with a warning.
-    let made =
-        kubectl.run(&["-n", "shop", "create", "deployment", "web", "--image=hello:v1", "--replicas=0"]);
+    let made = kubectl.run(&["create", "deployment", "web", "--image=hello:v1", "--replicas=0"]);
     assert!(made.stderr.contains("Warning: would violate PodSecurity \"restricted:latest\""), "{made:?}");
     made.ok();
     // Raising the level warns of existing pods that violate it.
-    let raised =
-        kubectl.run(&["label", "--overwrite", "ns", "shop", "pod-security.kubernetes.io/enforce=restricted"]);
+    let raised = kubectl.run(&[
+        "label",
+        "--overwrite",
+        "ns",
+        &namespace.name,
+        "pod-security.kubernetes.io/enforce=restricted",
+    ]);
     assert!(
-        raised.stderr.contains(
-            "Warning: existing pods in namespace \"shop\" violate the new PodSecurity enforce level \
+        raised.stderr.contains(&format!(
+            "Warning: existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \
              \"restricted:latest\""
-        ) && raised.stderr.contains("Warning: web: allowPrivilegeEscalation != false"),
+        )) && raised.stderr.contains("Warning: web: allowPrivilegeEscalation != false"),
         "{raised:?}"
     );
     raised.ok();
-    let wrong =
-        kubectl.run(&["label", "--overwrite", "ns", "shop", "pod-security.kubernetes.io/enforce=strict"]);
+    let wrong = kubectl.run(&[
+        "label",
+        "--overwrite",
+        "ns",
+        &namespace.name,
+        "pod-security.kubernetes.io/enforce=strict",
+    ]);
     assert!(wrong.refused().contains("must be one of privileged, baseline, restricted"));
 }
 
@@ -153,14 +162,13 @@ const CREATORS: usize = 64;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_is_never_exceeded_by_concurrent_creates() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    make_namespace(&kubectl, "shop", &[]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let hard = "--hard=pods=20,requests.cpu=1,count/configmaps=3";
-    kubectl.run(&["-n", "shop", "create", "quota", "all", hard]).ok();
+    kubectl.run(&["create", "quota", "all", hard]).ok();
     let used = || {
         let fields = "jsonpath={.status.used}";
-        kubectl.run(&["-n", "shop", "get", "quota", "all", "-o", fields]).ok()
+        kubectl.run(&["get", "quota", "all", "-o", fields]).ok()
     };
     let eventually_used = async |expected: &str| {
         let check = async || if used() == expected { Ok(()) } else { Err(used()) };
@@ -169,7 +177,7 @@ async fn a_quota_is_never_exceeded_by_concurrent_creates() {
     // Every namespace has a ConfigMap with the CA certificate.
     eventually_used(r#"{"count/configmaps":"1","pods":"0","requests.cpu":"0"}"#).await;
 
-    let pods: Api<Pod> = Api::namespaced(cluster.client().await, "shop");
+    let pods: Api<Pod> = Api::namespaced(namespace.client().await, &namespace.name);
     let creators = (0..CREATORS).map(|index| {
         let pods = pods.clone();
         let yaml = pod(&format!("web-{index}"), ", resources: {requests: {cpu: 50m}}");
@@ -189,18 +197,18 @@ async fn a_quota_is_never_exceeded_by_concurrent_creates() {
     }
     assert_eq!(created.len(), 20);
     assert_eq!(used(), r#"{"count/configmaps":"1","pods":"20","requests.cpu":"1"}"#);
-    let refused = kubectl
-        .run_with(&["-n", "shop", "create", "-f", "-"], &pod("more", ", resources: {requests: {cpu: 50m}}"));
+    let refused =
+        kubectl.run_with(&["create", "-f", "-"], &pod("more", ", resources: {requests: {cpu: 50m}}"));
     assert_eq!(
         refused.refused(),
         "Error from server (Forbidden): error when creating \"STDIN\": pods \"more\" is forbidden: exceeded quota: \
          all, requested: pods=1,requests.cpu=50m, used: pods=20,requests.cpu=1, limited: pods=20,requests.cpu=1\n"
     );
-    let refused = kubectl.run_with(&["-n", "shop", "create", "-f", "-"], &pod("mute", "")).refused();
+    let refused = kubectl.run_with(&["create", "-f", "-"], &pod("mute", "")).refused();
     assert!(refused.contains("failed quota: all: must specify requests.cpu for: web"), "{refused}");
     // A name conflict is reported even if the quota is exceeded.
     let again = pod(&created[0], ", resources: {requests: {cpu: 50m}}");
-    let refused = kubectl.run_with(&["-n", "shop", "create", "-f", "-"], &again).refused();
+    let refused = kubectl.run_with(&["create", "-f", "-"], &again).refused();
     assert!(refused.contains("(AlreadyExists)"), "{refused}");
 
     // Deleted pods free all of their quota.
@@ -208,10 +216,10 @@ async fn a_quota_is_never_exceeded_by_concurrent_creates() {
         pods.delete(name, &DeleteParams::default()).await.expect("it is deleted");
     }
     eventually_used(r#"{"count/configmaps":"1","pods":"15","requests.cpu":"750m"}"#).await;
-    kubectl.run(&["-n", "shop", "delete", "pods", "--all"]).ok();
+    kubectl.run(&["delete", "pods", "--all"]).ok();
     eventually_used(r#"{"count/configmaps":"1","pods":"0","requests.cpu":"0"}"#).await;
     // The quota's creator remains a field manager, whoever updates its usage.
-    let managers = ["-n", "shop", "get", "quota", "all", "--show-managed-fields", "-o"];
+    let managers = ["get", "quota", "all", "--show-managed-fields", "-o"];
     let managers = kubectl.run(&[&managers[..], &["jsonpath={.metadata.managedFields[*].manager}"]].concat());
     assert!(managers.ok().contains("kubectl-create"));
 }

@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use naru_tests::{
-    Cluster, Kubectl,
+    Cluster, Kubectl, Namespace,
     reviews::{ReviewServer, allow, configuration, patch, rule},
 };
 use serde_json::{Value, json};
@@ -12,8 +12,8 @@ fn shop(kubectl: &Kubectl) {
     kubectl.run(&["-n", "shop", "wait", "--for=create", "serviceaccount/default", "--timeout=60s"]).ok();
 }
 
-fn in_shop() -> Value {
-    json!({ "matchLabels": { "kubernetes.io/metadata.name": "shop" } })
+fn only_in(namespace: &str) -> Value {
+    json!({ "matchLabels": { "kubernetes.io/metadata.name": namespace } })
 }
 
 /// An unschedulable pod.
@@ -41,36 +41,34 @@ async fn fields_added_by_a_webhook_are_defaulted_and_earlier_webhooks_run_again(
         _ => json!({ "allowed": false }),
     })
     .await;
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    shop(&kubectl);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     kubectl
         .run_with(
-            &["-n", "shop", "create", "-f", "-"],
+            &["create", "-f", "-"],
             "apiVersion: v1\nkind: LimitRange\nmetadata: {name: bounds}\nspec: {limits: [{type: Container, default: \
              {cpu: 500m}}]}\n",
         )
         .ok();
     let pods = || rule(&[""], &["v1"], &["pods"], &["CREATE"]);
-    let again = json!({ "namespaceSelector": in_shop(), "reinvocationPolicy": "IfNeeded" });
+    let again = json!({ "namespaceSelector": only_in(&namespace.name), "reinvocationPolicy": "IfNeeded" });
     kubectl.apply(&configuration("Mutating", "a-label", &server.client("/label"), pods(), again));
-    let once = json!({ "namespaceSelector": in_shop() });
+    let once = json!({ "namespaceSelector": only_in(&namespace.name) });
     kubectl.apply(&configuration("Mutating", "b-sidecar", &server.client("/sidecar"), pods(), once));
 
     // A dry run writes nothing, and webhooks are called with `dryRun`.
-    let dry = kubectl.run_with(&["-n", "shop", "create", "--dry-run=server", "-o", "json", "-f", "-"], POD);
+    let dry = kubectl.run_with(&["create", "--dry-run=server", "-o", "json", "-f", "-"], POD);
     let dry: Value = serde_json::from_str(&dry.ok()).expect("a pod");
     assert_eq!(dry["spec"]["containers"][1]["name"], "sidecar");
     assert!(server.take("/label").iter().all(|request| request["dryRun"] == true));
     server.take("/sidecar");
-    kubectl.run(&["-n", "shop", "get", "pod", "web"]).refused();
+    kubectl.run(&["get", "pod", "web"]).refused();
 
-    let created = kubectl.run_with(&["-n", "shop", "apply", "--server-side", "-f", "-"], POD);
+    let created = kubectl.run_with(&["apply", "--server-side", "-f", "-"], POD);
     assert!(created.stderr.contains("Warning: 1 counted") && created.stderr.contains("Warning: 2 counted"));
     created.ok();
     let pod: Value =
-        serde_json::from_str(&kubectl.run(&["-n", "shop", "get", "pod", "web", "-o", "json"]).ok())
-            .expect("a pod");
+        serde_json::from_str(&kubectl.run(&["get", "pod", "web", "-o", "json"]).ok()).expect("a pod");
     assert_eq!(pod["metadata"]["labels"], json!({ "containers": "2" }));
     // The container that a webhook added is defaulted, limited and given a token like the others.
     let sidecar = &pod["spec"]["containers"][1];
@@ -85,24 +83,24 @@ async fn fields_added_by_a_webhook_are_defaulted_and_earlier_webhooks_run_again(
     let request = &received[0];
     assert_eq!(
         (&request["operation"], &request["name"], &request["namespace"], &request["oldObject"]),
-        (&json!("CREATE"), &json!("web"), &json!("shop"), &Value::Null)
+        (&json!("CREATE"), &json!("web"), &json!(&namespace.name), &Value::Null)
     );
     assert_eq!(request["resource"], json!({ "group": "", "version": "v1", "resource": "pods" }));
     assert_eq!(request["userInfo"]["username"], "kubernetes-admin");
     assert_eq!(request["object"]["metadata"].get("uid"), None, "it is not born yet");
     // Applying the same again changes nothing, and fields that webhooks added have no owner.
-    kubectl.run_with(&["-n", "shop", "apply", "--server-side", "-f", "-"], POD).ok();
-    let owned = kubectl.run(&["-n", "shop", "get", "pod", "web", "--show-managed-fields", "-o", "json"]).ok();
+    kubectl.run_with(&["apply", "--server-side", "-f", "-"], POD).ok();
+    let owned = kubectl.run(&["get", "pod", "web", "--show-managed-fields", "-o", "json"]).ok();
     let owned: Value = serde_json::from_str(&owned).expect("a pod");
     assert!(!owned["metadata"]["managedFields"].to_string().contains("sidecar"));
 
     // A pod with a generated name has no name yet at this point.
     let unnamed = POD.replace("name: web}", "generateName: web-}");
-    kubectl.run_with(&["-n", "shop", "create", "-f", "-"], &unnamed).ok();
+    kubectl.run_with(&["create", "-f", "-"], &unnamed).ok();
     let received = server.take("/label");
     assert_eq!((received[0].get("name"), received[0]["object"]["metadata"].get("name")), (None, None));
     // In other namespaces the webhooks are not called.
-    kubectl.run_with(&["create", "-f", "-"], POD).ok();
+    Namespace::create().kubectl().run_with(&["create", "-f", "-"], POD).ok();
     assert!(server.take("/label").is_empty());
 }
 
@@ -137,7 +135,7 @@ async fn a_rejection_by_a_webhook_has_its_message() {
     shop(&kubectl);
     let maps = rule(&["*"], &["*"], &["configmaps"], &["CREATE", "UPDATE", "DELETE"]);
     let fields = json!({
-        "namespaceSelector": in_shop(),
+        "namespaceSelector": only_in("shop"),
         "objectSelector": { "matchExpressions": [{ "key": "free", "operator": "DoesNotExist" }] },
     });
     kubectl.apply(&configuration("Validating", "maps", &server.client("/maps"), maps, fields));
@@ -220,7 +218,7 @@ async fn a_failing_webhook_refuses_requests_only_with_failure_policy_fail() {
     let dead = json!({ "url": format!("https://localhost:{}/", naru_test_needs::closed_port()), "caBundle": server.https.bundle() });
     let maps = || rule(&[""], &["v1"], &["configmaps"], &["CREATE"]);
     let make = |name: &str| kubectl.run(&["-n", "shop", "create", "configmap", name]);
-    let fields = |policy: &str| json!({ "failurePolicy": policy, "namespaceSelector": in_shop() });
+    let fields = |policy: &str| json!({ "failurePolicy": policy, "namespaceSelector": only_in("shop") });
     kubectl.apply(&configuration("Validating", "dead", &dead, maps(), fields("Ignore")));
     make("ignored").ok();
     kubectl.apply(&configuration("Validating", "dead", &dead, maps(), fields("Fail")));
@@ -264,12 +262,11 @@ async fn a_failing_webhook_refuses_requests_only_with_failure_policy_fail() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_is_called_only_if_its_match_conditions_are_true() {
     let server = ReviewServer::start(|_, _| json!({ "allowed": false })).await;
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    shop(&kubectl);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let maps = rule(&[""], &["v1"], &["configmaps"], &["CREATE"]);
     let fields = json!({
-        "namespaceSelector": in_shop(),
+        "namespaceSelector": only_in(&namespace.name),
         "matchConditions": [
             { "name": "not-free", "expression": "!(has(object.data) && 'free' in object.data)" },
             { "name": "whole", "expression": "!has(request.subResource) && request.operation == 'CREATE'" },
@@ -277,7 +274,7 @@ async fn a_webhook_is_called_only_if_its_match_conditions_are_true() {
     });
     kubectl.apply(&configuration("Validating", "maps", &server.client("/maps"), maps, fields));
     let map = |name: &str, data: &str| {
-        kubectl.run(&["-n", "shop", "create", "configmap", name, &format!("--from-literal={data}=1")])
+        kubectl.run(&["create", "configmap", name, &format!("--from-literal={data}=1")])
     };
     map("free", "free").ok();
     assert!(server.take("/maps").is_empty());

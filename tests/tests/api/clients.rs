@@ -1,14 +1,14 @@
 //! The Kubernetes clients for Python and JavaScript.
 
-use naru_tests::Cluster;
+use naru_tests::{Cluster, Namespace};
 
 #[test]
 fn the_python_and_the_javascript_client_work() {
     naru_tests::needs_tools(&["javascript/.version"]);
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
     for program in ["python_client.py", "javascript_client.mjs"] {
-        let said = cluster.client_program(program).ok();
+        let said = namespace.client_program(program).ok();
         assert!(said.ends_with("ok\n"), "{program}: {said}");
     }
 }

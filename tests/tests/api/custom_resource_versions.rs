@@ -1,7 +1,7 @@
 //! CustomResourceDefinitions with several versions, each with its own schema and fields.
 
 use naru_tests::{
-    Cluster,
+    Namespace,
     api::{Api, JSON},
 };
 use serde_json::json;
@@ -36,8 +36,8 @@ spec:
 
 #[test]
 fn field_selectors_work_in_crd_versions_that_declare_them() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     kubectl.apply(LAMPS);
     kubectl.established("lamps.light.example.com");
     for (name, color) in [("one", "red"), ("two", "blue")] {
@@ -47,7 +47,7 @@ fn field_selectors_work_in_crd_versions_that_declare_them() {
     }
     let get =
         |resource: &str| kubectl.run(&["get", resource, "--field-selector", "spec.color=red", "-o", "name"]);
-    assert_eq!(get("lamps").ok(), "lamp.light.example.com/one\n");
+    assert_eq!(get("lamps.light.example.com").ok(), "lamp.light.example.com/one\n");
     let why = get("lamps.v1beta1.light.example.com").refused();
     assert!(why.contains("field label not supported: spec.color"), "{why}");
 
@@ -59,15 +59,15 @@ fn field_selectors_work_in_crd_versions_that_declare_them() {
 
 #[test]
 fn every_use_of_a_deprecated_crd_version_is_warned_of() {
-    const WARNING: &str = "Warning: light.example.com/v1beta1 Lamp goes in spring; use v1";
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    kubectl.apply(LAMPS);
-    kubectl.established("lamps.light.example.com");
-    let lamp = "{apiVersion: light.example.com/v1beta1, kind: Lamp, metadata: {name: one}}";
+    const WARNING: &str = "Warning: glow.example.com/v1beta1 Lamp goes in spring; use v1";
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    kubectl.apply(&LAMPS.replace("light.example", "glow.example"));
+    kubectl.established("lamps.glow.example.com");
+    let lamp = "{apiVersion: glow.example.com/v1beta1, kind: Lamp, metadata: {name: one}}";
     let made = kubectl.run_with(&["create", "-f", "-"], lamp);
     assert_eq!(made.stderr.matches(WARNING).count(), 1, "{made:?}");
-    let (old, new) = ("lamps.v1beta1.light.example.com", "lamps.v1.light.example.com");
+    let (old, new) = ("lamps.v1beta1.glow.example.com", "lamps.v1.glow.example.com");
     for verb in [&["get"][..], &["get", "one"], &["label", "one", "a=b"], &["delete", "one"]] {
         let with = |resource| kubectl.run(&[&verb[..1], &[resource], &verb[1..]].concat());
         if verb[0] != "delete" {
@@ -80,7 +80,7 @@ fn every_use_of_a_deprecated_crd_version_is_warned_of() {
 }
 
 /// A CRD for boxes, in which each version has its own defaulted field. `stored` is the storage version.
-fn boxes(stored: &str, are_served: bool) -> String {
+fn boxes(group: &str, stored: &str, are_served: bool) -> String {
     let version = |name: &str, own: &str, default: &str| {
         let fields = json!({ "shared": { "type": "string" }, own: { "type": "string", "default": default } });
         let spec = json!({ "type": "object", "properties": fields });
@@ -91,9 +91,9 @@ fn boxes(stored: &str, are_served: bool) -> String {
     };
     let definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": { "name": "boxes.ship.example.com" },
+        "metadata": { "name": format!("boxes.{group}") },
         "spec": {
-            "group": "ship.example.com", "scope": "Namespaced",
+            "group": group, "scope": "Namespaced",
             "names": { "plural": "boxes", "singular": "box", "kind": "Box" },
             "versions": [version("v1", "old", "one"), version("v2", "new", "two")],
         },
@@ -103,25 +103,25 @@ fn boxes(stored: &str, are_served: bool) -> String {
 
 #[tokio::test]
 async fn each_crd_version_has_its_own_fields_and_defaults() {
-    const IN_V2: &str = "/apis/ship.example.com/v2/namespaces/default/boxes";
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    kubectl.apply(&boxes("v1", true));
+    let namespace = Namespace::create();
+    let in_v2 = namespace.url("apis/ship.example.com/v2", "boxes");
+    let kubectl = namespace.kubectl();
+    kubectl.apply(&boxes("ship.example.com", "v1", true));
     kubectl.established("boxes.ship.example.com");
-    let api = Api::of(&cluster).await;
+    let api = Api::of(&namespace).await;
     let object = |version: &str, name: &str| {
         let version = format!("ship.example.com/{version}");
         json!({ "apiVersion": version, "kind": "Box", "metadata": { "name": name }, "spec": { "shared": "x" } })
     };
-    let made = api.post(&IN_V2.replace("v2", "v1"), &object("v1", "a")).await.expect(201);
+    let made = api.post(&in_v2.replace("v2", "v1"), &object("v1", "a")).await.expect(201);
     assert_eq!(made["spec"], json!({ "shared": "x", "old": "one" }));
     // Defaults come with the version that is written and the one that is stored, not with the one that is read.
-    let seen = api.get(&format!("{IN_V2}/a")).await.expect(200);
+    let seen = api.get(&format!("{in_v2}/a")).await.expect(200);
     assert_eq!(seen["spec"], json!({ "shared": "x" }));
 
     // Apply works in the version that is not stored, again and again.
     let apply = async || {
-        let path = format!("{IN_V2}/b?fieldManager=me");
+        let path = format!("{in_v2}/b?fieldManager=me");
         api.patch(&path, "application/apply-patch+yaml", &object("v2", "b")).await
     };
     let first = apply().await.expect(201);
@@ -132,19 +132,19 @@ async fn each_crd_version_has_its_own_fields_and_defaults() {
     // Objects stay as they were stored when the storage version changes; watchers see all of them in the version that
     // they watch.
     let version = again["metadata"]["resourceVersion"].as_str().expect("a version");
-    let mut watch = api.watch(&format!("{IN_V2}?watch=true&resourceVersion={version}"), JSON).await;
-    kubectl.apply(&boxes("v2", true));
+    let mut watch = api.watch(&format!("{in_v2}?watch=true&resourceVersion={version}"), JSON).await;
+    kubectl.apply(&boxes("ship.example.com", "v2", true));
     kubectl.run(&["delete", "boxes.v1.ship.example.com", "a"]).ok();
     let (kind, gone) = watch.event().await;
     assert_eq!((&*kind, &gone["apiVersion"]), ("DELETED", &json!("ship.example.com/v2")), "{gone}");
     assert_eq!(gone["spec"], json!({ "shared": "x" }));
-    let made = api.post(IN_V2, &object("v2", "c")).await.expect(201);
+    let made = api.post(&in_v2, &object("v2", "c")).await.expect(201);
     assert_eq!(made["spec"], json!({ "shared": "x", "new": "two" }));
 
     // No version is served any more, though the definition exists.
-    kubectl.apply(&boxes("v2", false));
+    kubectl.apply(&boxes("ship.example.com", "v2", false));
     naru_tests::eventually("its paths are gone", async || {
-        let reply = api.get(IN_V2).await;
+        let reply = api.get(&in_v2).await;
         if reply.status == 404 { Ok(()) } else { Err(reply.status.to_string()) }
     })
     .await;
@@ -152,21 +152,21 @@ async fn each_crd_version_has_its_own_fields_and_defaults() {
 
 #[tokio::test]
 async fn a_storage_migration_rewrites_all_objects_in_the_new_version() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    kubectl.apply(&boxes("v1", true));
-    kubectl.established("boxes.ship.example.com");
-    kubectl.apply("{apiVersion: ship.example.com/v1, kind: Box, metadata: {name: a}, spec: {shared: x}}");
-    kubectl.apply(&boxes("v2", true));
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    kubectl.apply(&boxes("moving.example.com", "v1", true));
+    kubectl.established("boxes.moving.example.com");
+    kubectl.apply("{apiVersion: moving.example.com/v1, kind: Box, metadata: {name: a}, spec: {shared: x}}");
+    kubectl.apply(&boxes("moving.example.com", "v2", true));
     let stored = || {
         let path = "jsonpath={.status.storedVersions}";
-        kubectl.run(&["get", "crd", "boxes.ship.example.com", "-o", path]).ok()
+        kubectl.run(&["get", "crd", "boxes.moving.example.com", "-o", path]).ok()
     };
     assert_eq!(stored(), r#"["v1","v2"]"#);
 
     kubectl.apply(
         "{apiVersion: storagemigration.k8s.io/v1, kind: StorageVersionMigration, metadata: {name: boxes}, spec: \
-         {resource: {group: ship.example.com, resource: boxes}}}",
+         {resource: {group: moving.example.com, resource: boxes}}}",
     );
     naru_tests::eventually("only the new version is stored", async || {
         let stored = stored();
@@ -178,7 +178,7 @@ async fn a_storage_migration_rewrites_all_objects_in_the_new_version() {
         .ok();
     // Then the old version can be removed from the definition, and no object is lost.
     let without = r#"[{"op": "remove", "path": "/spec/versions/0"}]"#;
-    kubectl.run(&["patch", "crd", "boxes.ship.example.com", "--type=json", "-p", without]).ok();
-    let shared = kubectl.run(&["get", "boxes", "a", "-o", "jsonpath={.spec.shared}"]).ok();
+    kubectl.run(&["patch", "crd", "boxes.moving.example.com", "--type=json", "-p", without]).ok();
+    let shared = kubectl.run(&["get", "boxes.moving.example.com", "a", "-o", "jsonpath={.spec.shared}"]).ok();
     assert_eq!(shared, "x");
 }

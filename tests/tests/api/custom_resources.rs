@@ -22,7 +22,7 @@ use kube::{
         watcher,
     },
 };
-use naru_tests::{Cluster, DEADLINE, eventually, https::HttpsServer};
+use naru_tests::{Cluster, DEADLINE, Namespace, eventually, https::HttpsServer};
 
 /// A CRD modelled on a certificate manager's: status, printer columns with filters, enums, defaults and a free-form
 /// field.
@@ -149,15 +149,14 @@ fn words(text: &str) -> Vec<String> {
 
 #[test]
 fn kubectl_works_with_custom_resources_until_their_crd_is_deleted() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let created = kubectl.run_apply(CERTIFICATES);
     assert_eq!(
         created,
         "customresourcedefinition.apiextensions.k8s.io/certificates.certs.example.com created\n"
     );
     kubectl.established("certificates.certs.example.com");
-    kubectl.run(&["-n", "default", "wait", "--for=create", "serviceaccount/default", "--timeout=30s"]).ok();
 
     // Defaults are set, free-form fields are kept, and unknown fields are reported.
     assert_eq!(kubectl.run_apply(CERTIFICATE), "certificate.certs.example.com/web created\n");
@@ -228,7 +227,7 @@ fn kubectl_works_with_custom_resources_until_their_crd_is_deleted() {
     assert!(unknown.contains("field label not supported: spec.duration"), "{unknown}");
 
     // OpenAPI documents.
-    for kubectl in cluster.kubectls() {
+    for kubectl in namespace.kubectls() {
         let explained = kubectl.run(&["explain", "cert.spec"]).ok();
         assert!(
             explained.contains("What is requested.") && explained.contains("secretName\t<string> -required-"),
@@ -463,8 +462,8 @@ async fn reconcile(
 
 #[tokio::test]
 async fn an_operator_written_with_kube_works() {
-    let cluster = Cluster::start();
-    let client = cluster.client().await;
+    let namespace = Namespace::create();
+    let client = namespace.client().await;
     let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
     definitions
         .create(&PostParams::default(), &Widget::crd())
@@ -473,7 +472,7 @@ async fn an_operator_written_with_kube_works() {
     let established =
         await_condition(definitions.clone(), "widgets.toys.example.com", conditions::is_crd_established());
     tokio::time::timeout(DEADLINE, established).await.expect("in time").expect("established");
-    let widgets: Api<Widget> = Api::namespaced(client.clone(), "default");
+    let widgets: Api<Widget> = Api::namespaced(client.clone(), &namespace.name);
     eventually("widgets are served", async || widgets.list(&ListParams::default()).await).await;
 
     let controller = Controller::new(widgets.clone(), watcher::Config::default());
@@ -486,7 +485,7 @@ async fn an_operator_written_with_kube_works() {
 
     let mut widget = Widget::new("one", WidgetSpec { parts: 3, permit: None });
     widgets.create(&PostParams::default(), &widget).await.expect("created");
-    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &namespace.name);
     eventually("the controller acts", async || {
         let widget = widgets.get("one").await.map_err(|error| error.to_string())?;
         maps.get("one").await.map_err(|error| error.to_string())?;

@@ -463,8 +463,8 @@ fn kubectl_validate_strict_warn_and_ignore_work() {
 
 #[test]
 fn kubectl_explain_api_resources_and_version_work() {
-    let cluster = started();
-    for kubectl in cluster.kubectls() {
+    let namespace = Namespace::create();
+    for kubectl in namespace.kubectls() {
         let tree = ok(&kubectl, "explain deployment --recursive");
         assert!(tree.contains("maxSurge\t<IntOrString>"), "{tree}");
         assert!(ok(&kubectl, "explain hpa --api-version=autoscaling/v1").contains("VERSION:    v1"));
@@ -495,7 +495,7 @@ fn kubectl_explain_api_resources_and_version_work() {
         );
         assert!(ok(&kubectl, "get cm sorted -o go-template={{.data.a}}").contains('b'));
         assert_eq!(ok(&kubectl, "get cm sorted none --ignore-not-found -o name"), "configmap/sorted\n");
-        ok(&kubectl, "delete --raw /api/v1/namespaces/default/configmaps/sorted");
+        ok(&kubectl, &format!("delete --raw /api/v1/namespaces/{namespace}/configmaps/sorted"));
         ok(&kubectl, "wait --for=delete cm/sorted --timeout=30s");
         assert!(
             refused(&kubectl, "wait --for=condition=Ready node --all --timeout=0s -l no=body")

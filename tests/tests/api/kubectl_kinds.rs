@@ -1,7 +1,7 @@
 //! Stock kubectl on the kinds whose controllers are the API's users: each is created in full, shown, explained and
 //! deleted.
 
-use naru_tests::{Cluster, Kubectl, eventually};
+use naru_tests::{Cluster, Kubectl, Namespace, eventually};
 use serde_json::Value;
 
 /// One object of every kind, with fields of all sorts.
@@ -239,9 +239,8 @@ fn objects_of_kubectl_create_pass_strict_validation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_budget_keeps_pods_from_being_evicted() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    kubectl.run(&["wait", "--for=create", "serviceaccount/default", "--timeout=60s"]).ok();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let pod = |name: &str| {
         format!(
             "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}, labels: {{app: web}}}}, spec: {{schedulerName: nobody, \
@@ -259,7 +258,7 @@ async fn a_budget_keeps_pods_from_being_evicted() {
         let eviction = format!(
             "{{\"apiVersion\":\"policy/v1\",\"kind\":\"Eviction\",\"metadata\":{{\"name\":\"{name}\"}}}}"
         );
-        let path = format!("/api/v1/namespaces/default/pods/{name}/eviction");
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
         kubectl.run_with(&["create", "--raw", &path, "-f", "-"], &eviction)
     };
     // Waits for the budget's healthy count, allowed disruptions and condition reason.
@@ -298,6 +297,11 @@ async fn a_budget_keeps_pods_from_being_evicted() {
     let binding = format!(
         "{{\"apiVersion\":\"v1\",\"kind\":\"Binding\",\"metadata\":{{\"name\":\"three\"}},\"target\":{{\"kind\":\"Node\",\"name\":\"{node}\"}}}}"
     );
-    kubectl.run_with(&["create", "--raw", "/api/v1/namespaces/default/bindings", "-f", "-"], &binding).ok();
+    kubectl
+        .run_with(
+            &["create", "--raw", &format!("/api/v1/namespaces/{namespace}/bindings"), "-f", "-"],
+            &binding,
+        )
+        .ok();
     assert_eq!(json(&kubectl, &["pod", "three"])["spec"]["nodeName"], node.as_str());
 }

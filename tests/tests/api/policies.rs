@@ -1,6 +1,6 @@
 //! Admission policies in CEL, as administrators of a shared cluster write them and as its users see them.
 
-use naru_tests::{Cluster, CommandOutput, Kubectl};
+use naru_tests::{Cluster, CommandOutput, Kubectl, Namespace};
 
 fn namespace(kubectl: &Kubectl, name: &str, label: &str) {
     kubectl.run(&["create", "namespace", name]).ok();
@@ -90,8 +90,8 @@ fn a_policy_limits_replicas_by_a_config_map() {
 
 #[test]
 fn an_admission_policy_with_invalid_expressions_is_refused() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let wrong =
         REPLICAS.replace("object.spec.replicas <= variables.most", "object.spec.replicas <= variables.moost");
     let refused = kubectl.run_with(&["create", "-f", "-"], &wrong).refused();
@@ -136,22 +136,19 @@ spec:
 
 #[test]
 fn a_policy_adds_labels_and_a_sidecar() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    namespace(&kubectl, "shop", "mesh=on");
-    namespace(&kubectl, "lab", "mesh=off");
+    let (shop, lab) = (Namespace::create(), Namespace::create());
+    let kubectl = shop.kubectl();
+    kubectl.run(&["label", "namespace", &shop.name, "mesh=on"]).ok();
+    kubectl.run(&["label", "namespace", &lab.name, "mesh=off"]).ok();
     kubectl.apply(SIDECAR);
     let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec:\n  nodeSelector: {kubernetes.io/hostname: \
                nowhere}\n  containers: [{name: web, image: 'hello:v1'}]\n";
     let fields = "jsonpath={.spec.containers[*].name} {.metadata.labels}";
-    for (namespace, expected) in
-        [("shop", r#"web proxy {"example.com/of":"shop","mesh":"on"}"#), ("lab", "web ")]
-    {
-        kubectl
-            .run(&["-n", namespace, "wait", "--for=create", "serviceaccount/default", "--timeout=30s"])
-            .ok();
-        kubectl.run_with(&["-n", namespace, "create", "-f", "-"], pod).ok();
-        assert_eq!(kubectl.run(&["-n", namespace, "get", "pod", "web", "-o", fields]).ok(), expected);
+    let changed = format!(r#"web proxy {{"example.com/of":"{shop}","mesh":"on"}}"#);
+    for (namespace, expected) in [(&shop, changed.as_str()), (&lab, "web ")] {
+        let kubectl = namespace.kubectl();
+        kubectl.run_with(&["create", "-f", "-"], pod).ok();
+        assert_eq!(kubectl.run(&["get", "pod", "web", "-o", fields]).ok(), expected);
     }
 }
 
@@ -211,8 +208,8 @@ spec: {policyName: widgets}
 
 #[test]
 fn policies_apply_to_custom_resources_and_to_deletions() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     kubectl.apply(WIDGETS);
     kubectl.established("widgets.example.com");
     kubectl.apply(WIDGET_POLICIES);
@@ -233,11 +230,12 @@ fn policies_apply_to_custom_resources_and_to_deletions() {
     );
     widget("dear", "size: 1").ok();
     widget("cheap", "size: 1, color: tin").ok();
-    let color = |name: &str| kubectl.run(&["get", "widget", name, "-o", "jsonpath={.spec.color}"]).ok();
+    let color =
+        |name: &str| kubectl.run(&["get", "widgets.example.com", name, "-o", "jsonpath={.spec.color}"]).ok();
     assert_eq!((color("dear").as_str(), color("cheap").as_str()), ("gold", "tin"));
-    let refused = kubectl.run(&["delete", "widget", "dear"]).refused();
+    let refused = kubectl.run(&["delete", "widgets.example.com", "dear"]).refused();
     assert!(refused.contains("denied request: gold stays"), "{refused}");
-    kubectl.run(&["delete", "widget", "cheap"]).ok();
+    kubectl.run(&["delete", "widgets.example.com", "cheap"]).ok();
 }
 
 /// A policy that forbids headless Services, as some shared clusters have.
@@ -255,14 +253,17 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata: {name: addresses}
-spec: {policyName: addresses.example.com, validationActions: [Deny]}
+spec:
+  policyName: addresses.example.com
+  validationActions: [Deny]
+  matchResources: {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: NAMESPACE}}}
 "#;
 
 #[test]
 fn a_policy_sees_the_address_that_a_service_gets() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    kubectl.apply(ADDRESSES);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    kubectl.apply(&ADDRESSES.replace("NAMESPACE", &namespace.name));
     kubectl.run(&["create", "service", "clusterip", "web", "--tcp=80"]).ok();
     let refused = kubectl.run(&["create", "service", "clusterip", "none", "--clusterip=None"]).refused();
     assert!(refused.contains("no address"), "{refused}");

@@ -4,15 +4,13 @@
 use std::collections::HashMap;
 
 use naru_tests::{
-    Cluster,
+    Namespace,
     api::{Api, PROTOBUF, Reply},
     eventually,
 };
 use prost::Message;
 
 const MAGIC: &[u8] = b"k8s\0";
-const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
-const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 /// `runtime.Unknown`, the envelope.
 #[derive(Clone, PartialEq, Message)]
@@ -378,12 +376,13 @@ fn deployment(name: &str) -> Deployment {
 
 #[tokio::test]
 async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
-    let cluster = Cluster::start();
-    let api = Api::of(&cluster).await;
-    let mut watch = api.watch(&format!("{DEPLOYMENTS}?watch=1&resourceVersion=0"), PROTOBUF).await;
+    let namespace = Namespace::create();
+    let deployments = namespace.url("apis/apps/v1", "deployments");
+    let api = Api::of(&namespace).await;
+    let mut watch = api.watch(&format!("{deployments}?watch=1&resourceVersion=0"), PROTOBUF).await;
     assert_eq!(watch.content_type, format!("{PROTOBUF};stream=watch"));
     let sent = deployment("web");
-    let reply = send(&api, "POST", DEPLOYMENTS, envelope("apps/v1", "Deployment", &sent)).await;
+    let reply = send(&api, "POST", &deployments, envelope("apps/v1", "Deployment", &sent)).await;
     let made: Deployment = parse_response(&reply, 201, "apps/v1", "Deployment");
     let meta = made.metadata.clone().expect("metadata");
     assert_eq!((meta.generation, meta.labels.get("app").map(String::as_str)), (Some(1), Some("web")));
@@ -412,7 +411,7 @@ async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
     assert_eq!(seen, made);
 
     // The Deployment's scale, its status, and the object itself.
-    let web = format!("{DEPLOYMENTS}/web");
+    let web = format!("{deployments}/web");
     let mut scale: Scale = parse_response(
         &send(&api, "GET", &format!("{web}/scale"), vec![]).await,
         200,
@@ -478,8 +477,9 @@ async fn a_typed_go_client_creates_reads_changes_watches_and_deletes() {
 
 #[tokio::test]
 async fn secrets_lists_and_access_reviews_work_in_protobuf() {
-    let cluster = Cluster::start();
-    let api = Api::of(&cluster).await;
+    let namespace = Namespace::create();
+    let secrets = namespace.url("api/v1", "secrets");
+    let api = Api::of(&namespace).await;
     for name in ["a", "b", "c"] {
         let secret = Secret {
             metadata: named(name),
@@ -487,7 +487,7 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
             kind: Some(String::new()),
             string_data: HashMap::from([("text".into(), "hi".into())]),
         };
-        let reply = send(&api, "POST", SECRETS, envelope("v1", "Secret", &secret)).await;
+        let reply = send(&api, "POST", &secrets, envelope("v1", "Secret", &secret)).await;
         let made: Secret = parse_response(&reply, 201, "v1", "Secret");
         assert_eq!(
             (made.data["raw"].as_slice(), made.data["text"].as_slice()),
@@ -496,7 +496,7 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
         assert_eq!((made.kind.as_deref(), made.string_data.len()), (Some("Opaque"), 0));
     }
     let page = async |query: &str| {
-        let path = format!("{SECRETS}?limit=2{query}");
+        let path = format!("{secrets}?limit=2{query}");
         parse_response::<SecretList>(&send(&api, "GET", &path, vec![]).await, 200, "v1", "SecretList")
     };
     let first = page("").await;
@@ -523,7 +523,7 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
         (envelope("v1", "Nonsense", &Status::default()), 400),
         (envelope("v1", "ConfigMap", &Status::default()), 400),
     ] {
-        let reply = send(&api, "POST", SECRETS, body).await;
+        let reply = send(&api, "POST", &secrets, body).await;
         let refused: Status = parse_response(&reply, code, "v1", "Status");
         assert!(refused.message.is_some_and(|text| !text.is_empty()));
     }
@@ -540,7 +540,7 @@ async fn secrets_lists_and_access_reviews_work_in_protobuf() {
         },
     });
     api.post(definitions, &definition).await.expect(201);
-    let cups = "/apis/example.com/v1/namespaces/default/cups";
+    let cups = &format!("/apis/example.com/v1/namespaces/{namespace}/cups");
     eventually("cups are served", async || {
         let found = api.get(cups).await;
         if found.status == 200 { Ok(()) } else { Err(found.status) }

@@ -9,7 +9,7 @@ use kube::{
     Api,
     api::{Patch, PatchParams, PostParams},
 };
-use naru_tests::{Cluster, Kubectl, eventually};
+use naru_tests::{Kubectl, Namespace, eventually};
 use serde_json::{Value, json};
 
 const WEB: &str = "\
@@ -52,12 +52,9 @@ fn version(kubectl: &Kubectl, object: &str) -> String {
 
 #[test]
 fn kubectl_applies_on_the_server() {
-    let cluster = Cluster::start();
-    for (index, kubectl) in cluster.kubectls().iter().enumerate() {
-        let namespace = format!("shop{index}");
-        kubectl.run(&["create", "namespace", &namespace]).ok();
-        kubectl.run(&["config", "set-context", "--current", "--namespace", &namespace]).ok();
-        kubectl.run(&["wait", "--for=create", "serviceaccount/default", "--timeout=60s"]).ok();
+    for version in Kubectl::VERSIONS {
+        let namespace = Namespace::create();
+        let kubectl = &namespace.kubectl_of(version);
         applied_objects_have_owners(kubectl);
         client_side_apply_migrates(kubectl);
         dry_runs_and_diffs_keep_nothing(kubectl);
@@ -218,8 +215,8 @@ fn dry_runs_and_diffs_keep_nothing(kubectl: &Kubectl) {
 
 #[tokio::test]
 async fn rust_clients_apply_typed_objects_and_parts_of_them() {
-    let cluster = Cluster::start();
-    let client = cluster.client().await;
+    let namespace = Namespace::create();
+    let client = namespace.client().await;
     let maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let params = PatchParams::apply("operator");
     let map = |data: Value| json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "m" }, "data": data });

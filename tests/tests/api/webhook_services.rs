@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use naru_tests::{
-    Cluster, eventually,
+    Namespace, eventually,
     reviews::{ReviewServer, allow, configuration, rule},
 };
 use serde_json::{Value, json};
 
-fn here(fields: Value) -> Value {
+fn here(namespace: &Namespace, fields: Value) -> Value {
     let mut all =
-        json!({ "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": "default" } } });
+        json!({ "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": namespace.name } } });
     all.as_object_mut().expect("fields").extend(fields.as_object().cloned().unwrap_or_default());
     all
 }
@@ -22,21 +22,21 @@ fn maps() -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_behind_a_service_is_called_under_the_service_s_name() {
     naru_test_needs::privileged_ports();
-    let server = ReviewServer::start_as("hooks.default.svc", |_, request| {
+    let namespace = Namespace::create();
+    let server = ReviewServer::start_as(&format!("hooks.{namespace}.svc"), |_, request| {
         json!({ "allowed": request["object"]["data"]["color"] != "red", "status": { "message": "no red" } })
     })
     .await;
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let kubectl = namespace.kubectl();
     let client = |name: &str, port: Value| {
-        let mut service = json!({ "name": name, "namespace": "default", "path": "/colors/check" });
+        let mut service = json!({ "name": name, "namespace": namespace.name, "path": "/colors/check" });
         if !port.is_null() {
             service["port"] = port;
         }
         json!({ "service": service, "caBundle": server.https.bundle() })
     };
     let hook = |client: &Value| {
-        kubectl.apply(&configuration("Validating", "colors", client, maps(), here(json!({}))));
+        kubectl.apply(&configuration("Validating", "colors", client, maps(), here(&namespace, json!({}))));
     };
     let map = |name: &str, color: &str| {
         kubectl.run(&["create", "configmap", name, &format!("--from-literal=color={color}")])
@@ -45,11 +45,13 @@ async fn a_webhook_behind_a_service_is_called_under_the_service_s_name() {
     hook(&client("hooks", json!(8443)));
     assert_eq!(
         map("early", "blue").refused(),
-        "error: failed to create configmap: Internal error occurred: failed calling webhook \"colors.example.com\": \
-         failed to call webhook: Post \"https://hooks.default.svc:8443/colors/check?timeout=10s\": service \"hooks\" \
+        format!(
+            "error: failed to create configmap: Internal error occurred: failed calling webhook \"colors.example.com\": \
+         failed to call webhook: Post \"https://hooks.{namespace}.svc:8443/colors/check?timeout=10s\": service \"hooks\" \
          not found\n"
+        )
     );
-    server.https.behind_service(&kubectl, "default", "hooks", 8443);
+    server.https.behind_service(&kubectl, &namespace.name, "hooks", 8443);
     let serves = async || {
         eventually("the service serves", async || {
             let response = kubectl.run(&["create", "configmap", "probe", "--dry-run=server"]);
@@ -71,7 +73,7 @@ async fn a_webhook_behind_a_service_is_called_under_the_service_s_name() {
     hook(&client("hooks", Value::Null));
     let refused = map("green", "green").refused();
     assert!(refused.contains("no service port 443 found for service \"hooks\""), "{refused}");
-    server.https.behind_service(&kubectl, "default", "hooks", 443);
+    server.https.behind_service(&kubectl, &namespace.name, "hooks", 443);
     serves().await;
     map("green", "green").ok();
     // An open connection is not reused after the Service is deleted.
@@ -79,11 +81,12 @@ async fn a_webhook_behind_a_service_is_called_under_the_service_s_name() {
     let refused = map("late", "blue").refused();
     assert!(refused.ends_with("service \"hooks\" not found\n"), "{refused}");
     // Another Service routes to the same server, whose certificate does not have that name.
-    server.https.behind_service(&kubectl, "default", "others", 8443);
+    server.https.behind_service(&kubectl, &namespace.name, "others", 8443);
     hook(&client("others", json!(8443)));
     eventually("the certificate is refused", async || {
         let refused = map("brown", "brown").refused();
-        let is_it = refused.contains("https://others.default.svc:8443/") && refused.contains("certificate");
+        let is_it = refused.contains(&format!("https://others.{namespace}.svc:8443/"))
+            && refused.contains("certificate");
         if is_it { Ok(()) } else { Err(refused) }
     })
     .await;
@@ -92,10 +95,10 @@ async fn a_webhook_behind_a_service_is_called_under_the_service_s_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_that_takes_too_long_is_not_waited_for() {
     let server = ReviewServer::start(|_, _| allow()).await;
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let hook = |kind: &str, policy: &str| {
-        let fields = here(json!({ "timeoutSeconds": 1, "failurePolicy": policy }));
+        let fields = here(&namespace, json!({ "timeoutSeconds": 1, "failurePolicy": policy }));
         kubectl.apply(&configuration(kind, "slow", &server.client("/never"), maps(), fields));
     };
     let began = Instant::now();
@@ -123,10 +126,10 @@ async fn an_older_webhook_is_called_in_its_own_version() {
         json!({ "allowed": true, "patch": base64::Engine::encode(&base64::engine::general_purpose::STANDARD, patch) })
     })
     .await;
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let hook = |kind: &str, versions: &[&str]| {
-        let fields = here(json!({ "admissionReviewVersions": versions }));
+        let fields = here(&namespace, json!({ "admissionReviewVersions": versions }));
         kubectl.run_with(
             &["apply", "-f", "-"],
             &configuration(kind, "old", &server.client("/old"), maps(), fields),

@@ -37,7 +37,7 @@ async fn a_site_without_a_module_is_served_through_a_gateway_and_idles() {
         ("site/.env", b"secret"),
         ("private", b"secret"),
     ];
-    let fixture = Fixture::start(&[]).await;
+    let fixture = Fixture::shared(&[]);
     fixture
         .import("site:v1", &Image::scratch(&files, &[]).label(ASSETS, "/site").label(FALLBACK, "404-page"));
     fixture.import("wrong:v1", &Image::scratch(&files[..1], &[]).label(ASSETS, "/dist"));
@@ -83,12 +83,13 @@ async fn a_site_without_a_module_is_served_through_a_gateway_and_idles() {
     assert_eq!((part.status().as_u16(), header(&part, "content-range")), (206, "bytes 1000-299999/5020000"));
     assert!(part.bytes().await.unwrap()[..].eq(&video[1000..300_000]));
     let head = fixture.cluster.http().head(format!("http://{}/video.mp4", site.address));
-    let head = head.header("host", "site.localhost").send().await.unwrap();
+    let head = head.header("host", fixture.cluster.local_host("site")).send().await.unwrap();
     assert_eq!(header(&head, "content-length"), "5020000");
 
     let api = fixture.api().await;
     eventually("the site is idle", async || {
-        let list = api.get("/apis/telemetry.naru.dev/v1alpha1/workloads").await.json();
+        let list =
+            api.get(&fixture.cluster.url("apis/telemetry.naru.dev/v1alpha1", "workloads")).await.json();
         let mut workloads = list["items"].as_array().into_iter().flatten();
         let is_idle = workloads.any(|item| item["metadata"]["name"] == "pod.site" && item["idlePods"] == 1);
         if is_idle { Ok(()) } else { Err(list.to_string()) }
@@ -97,7 +98,7 @@ async fn a_site_without_a_module_is_served_through_a_gateway_and_idles() {
     assert_eq!(site.path("/docs/").call("").await, "docs");
 
     eventually("the wrong label is reported", async || {
-        let status = api.get("/api/v1/namespaces/default/pods/wrong").await.json()["status"].to_string();
+        let status = api.get(&fixture.url("pods/wrong")).await.json()["status"].to_string();
         if status.contains("dev.naru.assets names /dist, which is not a directory") {
             Ok(())
         } else {
@@ -109,7 +110,7 @@ async fn a_site_without_a_module_is_served_through_a_gateway_and_idles() {
 
 #[tokio::test]
 async fn a_component_gets_the_requests_that_name_no_file_and_cannot_change_the_files() {
-    let fixture = Fixture::start(&["spin5"]).await;
+    let fixture = Fixture::shared(&["spin5"]);
     let wasm = guest_bytes("spin5");
     let files: [(&str, &[u8]); 4] = [
         ("app.wasm", &wasm),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use naru_tests::{
+    Namespace,
     applications::{Fixture, Guest, Pod, SeaweedFs, assert_matches, guest_bytes},
     eventually,
 };
@@ -20,7 +21,7 @@ const NO_CONTAINER: &str = "error: *container not found*";
 
 #[tokio::test]
 async fn the_data_store_keeps_the_contract_and_outlives_pods() {
-    let fixture = Fixture::start(&["wasmcloud"]).await;
+    let fixture = Fixture::shared(&["wasmcloud"]);
     let guest = fixture.run(pod("a").annotation("blobs", "shop")).await;
     check_contract(&guest).await;
     guest
@@ -44,7 +45,7 @@ async fn the_data_store_keeps_the_contract_and_outlives_pods() {
 
 #[tokio::test]
 async fn a_volume_keeps_the_contract_and_is_never_left() {
-    let fixture = Fixture::start(&["wasmcloud"]).await;
+    let fixture = Fixture::shared(&["wasmcloud"]);
     let volume = fixture.cluster.temp_dir().join("blobs");
     fs::create_dir(&volume).unwrap();
     let on_volume = |name| pod(name).mount("/.naru/blobs", json!({"hostPath": {"path": volume}}));
@@ -91,7 +92,7 @@ async fn a_volume_keeps_the_contract_and_is_never_left() {
 }
 
 /// Imports the guest `wasmcloud` with another name in place of its import `finish`.
-fn import_without_finish(fixture: &Fixture, image: &str) {
+fn import_without_finish(fixture: &Fixture<Namespace>, image: &str) {
     let (mut wasm, renamed) = (guest_bytes("wasmcloud"), b"outgoing-value.unused");
     while let Some(start) = memchr::memmem::find(&wasm, b"outgoing-value.finish") {
         wasm[start..][..renamed.len()].copy_from_slice(renamed);
@@ -139,7 +140,7 @@ async fn check_hostile_volume(guest: &Guest, volume: &Path) {
 #[tokio::test]
 async fn s3_keeps_the_contract_and_its_failures_are_reported() {
     let mut s3 = SeaweedFs::start().await;
-    let fixture = Fixture::start(&["wasmcloud"]).await;
+    let fixture = Fixture::shared(&["wasmcloud"]);
     fixture.apply(&s3.server.service("s3", 8333));
     let (http, bucket) = (fixture.cluster.http(), s3.bucket_url());
     http.post(format!("{bucket}/")).send().await.unwrap().error_for_status().unwrap();

@@ -39,7 +39,7 @@ async fn a_missing_import_is_reported_once_and_fails_only_the_requests_that_call
 
 #[tokio::test]
 async fn configuration_comes_from_the_environment_and_log_records_go_to_the_pods_log() {
-    let fixture = Fixture::start(&["wasmcloud", "spin5", "spin7"]).await;
+    let fixture = Fixture::shared(&["wasmcloud", "spin5", "spin7"]);
     fixture.apply(
         "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {colour: green}}\n---\n\
          {apiVersion: v1, kind: Secret, metadata: {name: settings}, stringData: {token: s3cret}}",
@@ -78,7 +78,7 @@ async fn configuration_comes_from_the_environment_and_log_records_go_to_the_pods
 
 #[tokio::test]
 async fn the_files_of_an_image_lie_beneath_the_writes_of_each_container() {
-    let fixture = Fixture::start(&[]).await;
+    let fixture = Fixture::shared(&[]);
     let files: [(&str, &[u8]); 5] = [
         ("/app.wasm", &guest_bytes("wasmcloud")),
         ("/scripts/main", b"first"),
@@ -111,7 +111,7 @@ async fn the_files_of_an_image_lie_beneath_the_writes_of_each_container() {
 
 #[tokio::test]
 async fn listings_show_mounts_and_events_name_the_settings_without_effect() {
-    let fixture = Fixture::start(&["wasmcloud", "spin7"]).await;
+    let fixture = Fixture::shared(&["wasmcloud", "spin7"]);
     fixture.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: extra}, data: {b.conf: b}}");
     let extra = || json!({"configMap": {"name": "extra"}});
     let with_mounts = |pod: Pod| {
@@ -142,8 +142,8 @@ async fn listings_show_mounts_and_events_name_the_settings_without_effect() {
     fixture.run(Pod::new("empty-dir", "empty-dir:v1")).await.check(&[("list | /uploads", "")]).await;
 
     let application = SpinApp::new("shop").component("front", "spin7", json!({})).route("/...", "front");
-    fixture.import("shop:v1", &application.image());
-    let pod = Pod::spin("shop", "shop:v1").runtime_config("").mount("/srv/extra", extra());
+    fixture.import("listings:v1", &application.image());
+    let pod = Pod::spin("shop", "listings:v1").runtime_config("").mount("/srv/extra", extra());
     let pod = pod.mount("/.naru/blobs", json!({"emptyDir": {}})).mount("/etc/ssl/certs", extra());
     fixture.create(pod.container(json!({"workingDir": "/app"}))).await;
     // The last of the warnings.
@@ -154,7 +154,7 @@ async fn listings_show_mounts_and_events_name_the_settings_without_effect() {
 
 #[tokio::test]
 async fn a_guest_reads_image_volumes_and_a_pod_says_why_it_has_none() {
-    let fixture = Fixture::start(&["wasmcloud"]).await;
+    let fixture = Fixture::shared(&["wasmcloud"]);
     let mut data = Image::scratch(&[("/texts/one", b"1"), ("/texts/gone", b"")], &[]);
     data = data.layer(&[("/texts/.wh.gone", b""), ("/two", b"2")]);
     data.config["os"] = "linux".into();
@@ -192,7 +192,7 @@ async fn a_guest_reads_image_volumes_and_a_pod_says_why_it_has_none() {
 
 #[tokio::test]
 async fn an_annotation_limits_the_hosts_that_a_pods_guests_reach() {
-    let fixture = Fixture::start(&["spin5", "spin7"]).await;
+    let fixture = Fixture::shared(&["spin5", "spin7"]);
     let (allowed, other) = (Echo::start("allowed").await, Echo::start("other").await);
     fixture.apply(&[allowed.service("allowed"), other.service("other")].concat());
     let free = fixture.run(Pod::new("free", "spin5:v1")).await;
@@ -235,7 +235,7 @@ async fn an_annotation_limits_the_hosts_that_a_pods_guests_reach() {
 
 #[tokio::test]
 async fn only_wasi_03_reuses_instances_unless_an_annotation_says_otherwise() {
-    let fixture = Fixture::start(&["spin5", "spin7"]).await;
+    let fixture = Fixture::shared(&["spin5", "spin7"]);
     let limited = |name, image, limit| Pod::new(name, image).annotation("max-requests-per-instance", limit);
     for (pod, expected) in [
         (Pod::new("default02", "spin5:v1"), 1..=1),
@@ -267,7 +267,8 @@ async fn only_wasi_03_reuses_instances_unless_an_annotation_says_otherwise() {
     guest.eventually("path", "/").await;
     let api = fixture.api().await;
     naru_tests::eventually("both records blame the shared instance", async || {
-        let path = "/apis/telemetry.naru.dev/v1alpha1/namespaces/default/workloads/pod.trapping/requests";
+        let path =
+            &fixture.cluster.url("apis/telemetry.naru.dev/v1alpha1", "workloads/pod.trapping/requests");
         let page = api.get(path).await.expect(200).to_string();
         if page.matches(r#""cause":"shared_instance""#).count() >= 2 { Ok(()) } else { Err(page) }
     })
@@ -291,7 +292,7 @@ async fn first_two_responses(guest: &Guest, script: &str) -> [Result<String, Str
 
 #[tokio::test]
 async fn a_backtrace_has_the_files_and_lines_of_the_modules_debug_information() {
-    let fixture = Fixture::start(&["relay"]).await;
+    let fixture = Fixture::shared(&["relay"]);
     let guest = fixture.run(Pod::new("relay", "relay:v1").spec(json!({"restartPolicy": "Never"}))).await;
     guest.eventually("", "hello").await;
     guest.path("/trap").try_call("").await.unwrap_err();

@@ -3,7 +3,7 @@
 use std::{fs, process::Stdio};
 
 use naru_tests::{
-    Options,
+    Namespace, Options,
     applications::{Fixture, Guest, Pod, Postgres, Redis, SpinApp, assert_matches},
     eventually, naru_binary, signal,
 };
@@ -46,7 +46,7 @@ async fn becomes(what: &str, expected: &str, read: impl Fn() -> String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sqlite_is_migrated_once_and_outlives_its_pod_on_a_claim() {
-    let fixture = Fixture::start(&["spin5", "spin7"]).await;
+    let fixture = Fixture::shared(&["spin5", "spin7"]);
     fixture.apply(CLAIM_AND_MIGRATIONS);
     for (name, rowid, notes) in [("spin5", "2", "seed,spin5"), ("spin7", "3", "seed,spin5,spin7")] {
         let pod = pod(name)
@@ -89,7 +89,7 @@ async fn sqlite_is_migrated_once_and_outlives_its_pod_on_a_claim() {
     check_naru_run(&fixture).await;
 }
 
-async fn check_naru_run(fixture: &Fixture) {
+async fn check_naru_run(fixture: &Fixture<Namespace>) {
     let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
     fs::write(cluster.temp_dir().join("schema.sql"), "CREATE TABLE t (a)").unwrap();
     let run = |second: &str| {
@@ -418,7 +418,7 @@ async fn check_hung_databases(fixture: &Fixture, guest: &Guest, postgres: &Postg
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_redis_trigger_survives_failing_guests_and_a_restart_of_the_server() {
     let mut redis = Redis::start(&REDIS_USER).await;
-    let fixture = Fixture::start(&[]).await;
+    let fixture = Fixture::shared(&[]);
     fixture.apply(&redis.service("redis"));
     let channels = ["spin5-redis", "spin7-redis"];
     let mut app = channels.iter().fold(SpinApp::new("inbox"), |app, name| {

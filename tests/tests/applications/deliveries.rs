@@ -83,17 +83,17 @@ fn assert_refused(response: &str) {
 
 #[tokio::test]
 async fn no_way_into_a_handler_can_forge_a_delivery() {
-    let (fixture, native) = (Fixture::start(&[]).await, Echo::start("native").await);
+    let (fixture, native) = (Fixture::shared(&[]), Echo::start("native").await);
     let rights = json!({"metadata": {"allowed_outbound_hosts": ["*://*:*"]}});
     fixture.import(
-        "shop:v1",
+        "forged:v1",
         &SpinApp::new("shop").component("app", "spin7", rights).route("/...", "app").image(),
     );
     let (kubectl, api) = (fixture.cluster.kubectl(), fixture.api().await);
     kubectl.established("httproutes.gateway.networking.k8s.io");
     kubectl.established("gateways.gateway.networking.k8s.io");
     fixture.apply(&(external_service("native", 8080, native.address) + GATEWAY));
-    let guest = fixture.run(Pod::spin("web", "shop:v1")).await;
+    let guest = fixture.run(Pod::spin("web", "forged:v1")).await;
     kubectl.run(&["wait", "--for=condition=Programmed", "gateway/edge", "--timeout=60s"]).ok();
     let gateway = format!("{}:8080", kubectl.field("gateway/edge", ".status.addresses[0].value"));
     let service = format!("{}:8080", kubectl.field("service/web", ".spec.clusterIP"));
@@ -128,20 +128,20 @@ async fn no_way_into_a_handler_can_forge_a_delivery() {
     }
 
     // Even an administrator gets no further through the API server's proxies, and gets no token.
-    let proxied = api.get("/api/v1/namespaces/default/pods/web:8080/proxy/.naru/queues/mail").await;
+    let proxied = api.get(&fixture.url("pods/web:8080/proxy/.naru/queues/mail")).await;
     assert!(String::from_utf8_lossy(&proxied.bytes).contains(REFUSAL), "{}", proxied.json());
     let uid = kubectl.pod_field("web", ".metadata.uid");
-    let path = format!("/api/v1/nodes/naru/proxy/deliveries/pods/default/{uid}/8080");
+    let path = format!("/api/v1/nodes/naru/proxy/deliveries/pods/{}/{uid}/8080", fixture.cluster.name);
     assert_eq!(api.post(&path, &json!({})).await.status, 403);
     let spec = json!({"audiences": ["naru.dev/queues/bank/mail"]});
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
-    let reply = api.post("/api/v1/namespaces/default/serviceaccounts/default/token", &request).await;
+    let reply = api.post(&fixture.url("serviceaccounts/default/token"), &request).await;
     assert!(reply.refused(422, "Invalid").contains("is reserved for the deliveries of Queues"));
 }
 
 #[tokio::test]
 async fn a_guests_message_wakes_its_handler_and_continues_its_trace() {
-    let fixture = Fixture::start(&["spin5", "spin7"]).await;
+    let fixture = Fixture::shared(&["spin5", "spin7"]);
     fixture.apply(SLEEPING_HANDLER);
     let sender = fixture.run(Pod::new("sender", "spin5:v1").annotation("queues", "shop")).await;
     let sender = sender.header("traceparent", &format!("00-{TRACE}-00000000000000c1-01"));
@@ -158,7 +158,7 @@ async fn a_guests_message_wakes_its_handler_and_continues_its_trace() {
     fixture.event("sender", "QueueRejected").await;
 
     let api = fixture.api().await;
-    let workload = "/apis/telemetry.naru.dev/v1alpha1/namespaces/default/workloads/deployment.handler";
+    let workload = &fixture.cluster.url("apis/telemetry.naru.dev/v1alpha1", "workloads/deployment.handler");
     // A debug build compiles the handler in this time.
     eventually_within(3 * DEADLINE, "both deliveries are in the sender's trace", async || {
         let page = api.get(&format!("{workload}/requests")).await.json();

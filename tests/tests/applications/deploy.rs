@@ -7,46 +7,46 @@ mod secrets;
 
 use std::{
     collections::BTreeMap,
+    ops::Deref,
     path::PathBuf,
     process::{Child, Command, Stdio},
 };
 
-use naru_tests::{Cluster, CommandOutput, Options, eventually, finish, guest, naru_command, sample};
+use naru_tests::{
+    Clients, Cluster, CommandOutput, Namespace, Options, eventually, finish, guest, naru_command, sample,
+};
 use serde_json::{Value, json};
 
-/// A cluster with the namespace `shop`, and the kubeconfig of a user who may edit that.
-struct Fixture {
-    cluster: Cluster,
+/// A namespace, and the kubeconfig of a user who may edit it.
+struct Fixture<C = Namespace> {
+    cluster: C,
     kubeconfig: PathBuf,
 }
 
 impl Fixture {
     fn start() -> Self {
-        Self::on(Cluster::start())
+        Self::on(Namespace::create())
     }
+}
 
-    fn on(cluster: Cluster) -> Self {
+impl<C: Deref<Target = Clients>> Fixture<C> {
+    fn on(cluster: C) -> Self {
         cluster.restore_modules();
         cluster.kubectl().apply(
             "
-apiVersion: v1
-kind: Namespace
-metadata: {name: shop}
----
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: kim, namespace: shop}
+metadata: {name: kim}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: edit}
-subjects: [{kind: ServiceAccount, name: kim, namespace: shop}]
+subjects: [{kind: ServiceAccount, name: kim}]
 ---
-{apiVersion: v1, kind: ServiceAccount, metadata: {name: kim, namespace: shop}}
+{apiVersion: v1, kind: ServiceAccount, metadata: {name: kim}}
 ",
         );
-        let token = cluster.kubectl().run(&["create", "token", "kim", "-n", "shop"]).ok();
+        let token = cluster.kubectl().run(&["create", "token", "kim"]).ok();
         let mut config: Value =
             serde_yaml::from_slice(&std::fs::read(cluster.kubeconfig()).unwrap()).unwrap();
         config["users"][0]["user"] = json!({ "token": token.trim() });
-        config["contexts"][0]["context"]["namespace"] = "shop".into();
         let kubeconfig = cluster.temp_dir().join("kim");
         std::fs::write(&kubeconfig, config.to_string()).unwrap();
         Self { cluster, kubeconfig }
@@ -98,7 +98,7 @@ subjects: [{kind: ServiceAccount, name: kim, namespace: shop}]
     /// The objects of the namespace that are of a kind that applications have, as `KIND/NAME`.
     fn objects(&self) -> Vec<String> {
         let kinds = "applications,deployments,services,httproutes,secrets,configmaps,persistentvolumeclaims";
-        let names = self.cluster.kubectl().run(&["get", kinds, "-n", "shop", "-o", "name"]).ok();
+        let names = self.cluster.kubectl().run(&["get", kinds, "-o", "name"]).ok();
         names.lines().filter(|name| !name.contains("kube-root-ca")).map(str::to_owned).collect()
     }
 
@@ -151,7 +151,7 @@ async fn versions_are_tried_promoted_and_rolled_back() {
 
     // The URL works as soon as it is printed.
     let url = shop.url("deploy @hello --env GREETING=one");
-    assert!(url.starts_with("http://hello.shop.localhost"), "{url}");
+    assert!(url.starts_with(&format!("http://hello.{}.localhost", shop.cluster)), "{url}");
     assert_eq!(call(&url, "").await, "one");
 
     shop.url("deploy @hello --env GREETING=bad --canary 25");
@@ -193,8 +193,7 @@ async fn two_replicas_are_apart_after_rollouts_and_drains() {
     let kubectl = shop.cluster.kubectl();
     let eventually_on = async |expected: [&str; 2]| {
         eventually(&format!("the pods are on {expected:?}"), async || {
-            let nodes =
-                kubectl.run(&["get", "pods", "-n", "shop", "-o", "jsonpath={.items[*].spec.nodeName}"]).ok();
+            let nodes = kubectl.run(&["get", "pods", "-o", "jsonpath={.items[*].spec.nodeName}"]).ok();
             let mut nodes: Vec<_> = nodes.split(' ').collect();
             nodes.sort_unstable();
             let is_ready = shop.status("hello")[0]["readyReplicas"] == 2;
@@ -217,12 +216,12 @@ async fn two_replicas_are_apart_after_rollouts_and_drains() {
     kubectl.run(&["drain", "naru-1"]).ok();
     assert_eq!(call(&url, "").await, "one");
     eventually_on(["naru-2", "naru-2"]).await;
-    let budget = kubectl.run(&["get", "pdb/hello", "-n", "shop", "-o", "jsonpath={.spec.minAvailable}"]);
+    let budget = kubectl.run(&["get", "pdb/hello", "-o", "jsonpath={.spec.minAvailable}"]);
     assert_eq!(budget.ok(), "1");
     kubectl.run(&["uncordon", "naru-1"]).ok();
     eventually_on(["naru-1", "naru-2"]).await;
 
-    kubectl.run(&["scale", "application/hello", "-n", "shop", "--replicas=1"]).ok();
+    kubectl.run(&["scale", "application/hello", "--replicas=1"]).ok();
     shop.url("deploy @hello --env GREETING=three");
     assert_eq!(shop.status("hello")[0]["replicas"], 1);
 }
@@ -349,10 +348,7 @@ async fn migrations_of_other_tools_only_go_up() {
     std::fs::write(dir.join("11_f/migration.sql"), "INSERT INTO t VALUES (11)").unwrap();
     let volume = json!({ "name": "migrations", "configMap": null, "hostPath": { "path": dir } });
     let patch = json!([{ "op": "add", "path": "/spec/podTemplatePatch", "value": { "spec": { "volumes": [volume] } } }]);
-    shop.cluster
-        .kubectl()
-        .run(&["patch", "application/notes", "-n", "shop", "--type=json", "-p", &patch.to_string()])
-        .ok();
+    shop.cluster.kubectl().run(&["patch", "application/notes", "--type=json", "-p", &patch.to_string()]).ok();
     shop.url(&format!("deploy {} --name notes", guest("spin5").display()));
     assert_eq!(call(&url, read).await, "ok\nText(\"2,3,9,10,11\")");
 
@@ -363,7 +359,7 @@ async fn migrations_of_other_tools_only_go_up() {
 #[tokio::test]
 async fn nothing_is_taken_over() {
     let shop = Fixture::start();
-    shop.cluster.kubectl().run(&["create", "service", "clusterip", "taken", "--tcp=80", "-n", "shop"]).ok();
+    shop.cluster.kubectl().run(&["create", "service", "clusterip", "taken", "--tcp=80"]).ok();
     shop.naru("kv put key theirs --store taken").ok();
     assert!(shop.naru("deploy @hello --name taken").refused().contains("was not made by `naru deploy`"));
     assert!(shop.naru("delete taken --data --yes").refused().contains("has no application taken"));
@@ -380,8 +376,9 @@ async fn nothing_is_taken_over() {
 #[tokio::test]
 async fn the_host_of_an_application_belongs_to_its_namespace() {
     let shop = Fixture::start();
-    let url = shop.url("deploy @hello --env GREETING=owner --host shop.example.com");
-    let kubectl = shop.cluster.kubectl();
+    let url = shop.url("deploy @hello --env GREETING=owner --host owned.example.com");
+    let other = Namespace::create();
+    let kubectl = other.kubectl();
     kubectl.apply(
         "
 apiVersion: gateway.networking.k8s.io/v1
@@ -389,7 +386,7 @@ kind: HTTPRoute
 metadata: {name: thief}
 spec:
   parentRefs: [{name: default, namespace: kube-system}]
-  hostnames: [shop.example.com]
+  hostnames: [owned.example.com]
   rules: [{matches: [{path: {type: Exact, value: /}}]}]
 ",
     );
@@ -398,8 +395,8 @@ spec:
         .await;
 
     let hello = sample("hello").display().to_string();
-    let error = shop.cluster.naru(&["deploy", &hello, "--host", "shop.example.com"]).refused();
-    assert!(error.contains("the host shop.example.com belongs to another namespace"), "{error}");
+    let error = other.naru(&["deploy", &hello, "--host", "owned.example.com"]).refused();
+    assert!(error.contains("the host owned.example.com belongs to another namespace"), "{error}");
     assert_eq!(call(&url, "").await, "owner");
 }
 
@@ -427,7 +424,7 @@ async fn an_owner_sees_that_requests_fail_and_finds_the_reason() {
 #[test]
 fn a_tenant_deploys_into_a_restricted_namespace_with_a_worker_of_its_own() {
     let shop = Fixture::start();
-    let label = |label: &str| shop.cluster.kubectl().run(&["label", "namespace", "shop", label]);
+    let label = |label: &str| shop.cluster.kubectl().run(&["label", "namespace", &shop.cluster.name, label]);
     assert!(label("naru.dev/isolation=Process").refused().contains(r#"can only be "process""#));
     label("naru.dev/isolation=process").ok();
     label("pod-security.kubernetes.io/enforce=restricted").ok();

@@ -9,7 +9,7 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, Foreground,
+    Cluster, Foreground, Namespace,
     applications::{Guest, assert_matches},
     eventually, guest, is_soak, javascript, naru_binary, naru_command, rust_template,
 };
@@ -35,8 +35,8 @@ mkdir -p site && cp version.txt site/"""
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn naru_dev_swaps_versions_without_losing_a_request_or_data() {
-    let cluster = Cluster::start();
-    let project = cluster.temp_dir().join("project");
+    let namespace = Namespace::create();
+    let project = namespace.temp_dir().join("project");
     fs::create_dir(&project).unwrap();
     fs::write(project.join("spin.toml"), MANIFEST).unwrap();
     fs::write(project.join(".gitignore"), "/site\n").unwrap();
@@ -44,17 +44,17 @@ async fn naru_dev_swaps_versions_without_losing_a_request_or_data() {
     let save = |version: &str| fs::write(project.join("version.txt"), version).unwrap();
     save("one");
     // The store that the application has when it is deployed.
-    cluster.naru(&["kv", "put", "key", "live", "--store", "notes"]).ok();
+    namespace.naru(&["kv", "put", "key", "live", "--store", "notes"]).ok();
     let mut command = naru_command();
     command.args(["dev", "--port", "0", "--sqlite", "CREATE TABLE t (a)"]).current_dir(&project);
-    let mut dev = Foreground::start(command.env("KUBECONFIG", cluster.kubeconfig()));
+    let mut dev = Foreground::start(command.env("KUBECONFIG", namespace.kubeconfig()));
     let notes = Guest::at(&dev.address().await);
     let version = "read | /site/version.txt";
     let open = ("sqlite2 | open | default", "ok");
     notes.check(&[(version, "one"), open, ("sqlite2 | query | INSERT INTO t VALUES (7)", "*")]).await;
     notes.check(&[("kv | default | set | key | trial", "ok")]).await;
-    assert_eq!(cluster.naru(&["kv", "get", "key", "--store", "notes"]).ok(), "live");
-    assert_eq!(cluster.kubectl().run(&["get", "services", "-o", "name"]).ok(), "service/kubernetes\n");
+    assert_eq!(namespace.naru(&["kv", "get", "key", "--store", "notes"]).ok(), "live");
+    assert_eq!(namespace.kubectl().run(&["get", "services", "-o", "name"]).ok(), "");
 
     let is_done = AtomicBool::new(false);
     let load = async |client: reqwest::Client| {
@@ -73,7 +73,7 @@ async fn naru_dev_swaps_versions_without_losing_a_request_or_data() {
         save("broken");
         dev.prints("error: it is broken").await;
         dev.prints("the last version keeps running").await;
-        let kubectl = cluster.kubectl();
+        let kubectl = namespace.kubectl();
         eventually("the old versions are gone", async || {
             let pods = kubectl.run(&["get", "pods", "-o", "name"]).ok();
             if pods.lines().count() == 1 { Ok(()) } else { Err(pods) }
@@ -83,7 +83,7 @@ async fn naru_dev_swaps_versions_without_losing_a_request_or_data() {
     };
     // One client keeps its connection, and one does not.
     let keeping = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-    tokio::join!(load(keeping), load(cluster.http()), edit);
+    tokio::join!(load(keeping), load(namespace.http()), edit);
     notes.check(&[(version, "three"), open, ("sqlite2 | query | SELECT a FROM t", "Integer(7)")]).await;
     notes.check(&[("kv | default | get | key", "trial")]).await;
 
@@ -93,10 +93,10 @@ async fn naru_dev_swaps_versions_without_losing_a_request_or_data() {
     eventually("nothing is left", async || {
         let kinds = "pods,services,configmaps,persistentvolumeclaims";
         let left =
-            cluster.kubectl().run(&["get", kinds, "-l", "app.kubernetes.io/managed-by", "-o", "name"]).ok();
+            namespace.kubectl().run(&["get", kinds, "-l", "app.kubernetes.io/managed-by", "-o", "name"]).ok();
         // A process that has exited has no command line, even if nobody has waited for it.
         let left = left + &fs::read_to_string(format!("/proc/{compiler}/cmdline")).unwrap_or_default();
-        let stores = cluster.naru(&["kv", "ls", "--stores"]).ok();
+        let stores = namespace.naru(&["kv", "ls", "--stores"]).ok();
         if left.is_empty() && !stores.contains("naru-owned") { Ok(()) } else { Err(left + &stores) }
     })
     .await;
@@ -111,8 +111,8 @@ component.shop = { source = "shop.wasm", sqlite_databases = ["default"], key_val
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn naru_dev_follows_the_project_file_and_stays_off_live_stores() {
-    let cluster = Cluster::start();
-    let project = cluster.temp_dir().join("project");
+    let namespace = Namespace::create();
+    let project = namespace.temp_dir().join("project");
     fs::create_dir_all(project.join("migrations")).unwrap();
     fs::copy(guest("spin5"), project.join("shop.wasm")).unwrap();
     let write = |name: &str, text: &str| {
@@ -129,11 +129,11 @@ async fn naru_dev_follows_the_project_file_and_stays_off_live_stores() {
     write("runtime.toml", "llm_compute.type = 'spin'");
     write("migrations/1_table.sql", "CREATE TABLE t (a)");
     for store in ["shop.cache", "shared"] {
-        cluster.naru(&["kv", "put", "key", "live", "--store", store]).ok();
+        namespace.naru(&["kv", "put", "key", "live", "--store", store]).ok();
     }
     let mut command = naru_command();
     command.args(["dev", "--port", "0", "--secret", "API_KEY=hunter2", "--env", "SPIN_VARIABLE_HIDDEN=1"]);
-    let mut dev = Foreground::start(command.current_dir(&project).env("KUBECONFIG", cluster.kubeconfig()));
+    let mut dev = Foreground::start(command.current_dir(&project).env("KUBECONFIG", namespace.kubeconfig()));
     let shop = Guest::at(&dev.address().await);
     shop.check(&[
         ("env | CURRENCY", "EUR"),
@@ -148,7 +148,7 @@ async fn naru_dev_follows_the_project_file_and_stays_off_live_stores() {
         ("kv | carts | set | key | trial", "ok"),
     ])
     .await;
-    assert!(!cluster.kubectl().run(&["get", "pods", "-o", "yaml"]).ok().contains("hunter2"));
+    assert!(!namespace.kubectl().run(&["get", "pods", "-o", "yaml"]).ok().contains("hunter2"));
     eventually("the pod's warning is printed", async || {
         if dev.output().contains("no effect here: llm_compute") { Ok(()) } else { Err(dev.output()) }
     })
@@ -165,14 +165,14 @@ async fn naru_dev_follows_the_project_file_and_stays_off_live_stores() {
     assert_eq!(dev.stop(), Some(0), "{}", dev.output());
     assert_eq!(dev.output().matches("no effect here: llm_compute").count(), 1, "{}", dev.output());
     for store in ["shop.cache", "shared"] {
-        assert_eq!(cluster.naru(&["kv", "get", "key", "--store", store]).ok(), "live");
+        assert_eq!(namespace.naru(&["kv", "get", "key", "--store", store]).ok(), "live");
     }
     eventually("the session's Secret and stores are gone", async || {
-        let left = cluster
+        let left = namespace
             .kubectl()
             .run(&["get", "secrets", "-l", "app.kubernetes.io/managed-by", "-o", "name"])
             .ok();
-        let stores = cluster.naru(&["kv", "ls", "--stores"]).ok();
+        let stores = namespace.naru(&["kv", "ls", "--stores"]).ok();
         if left.is_empty() && !stores.contains("naru-owned") { Ok(()) } else { Err(left + &stores) }
     })
     .await;
@@ -191,21 +191,21 @@ body = "sqlite | open | default\nsqlite | query | CREATE TABLE IF NOT EXISTS tic
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn naru_dev_has_schedules_queues_and_databases_of_its_own() {
-    let cluster = Cluster::start();
-    let project = cluster.temp_dir().join("project");
+    let namespace = Namespace::create();
+    let project = namespace.temp_dir().join("project");
     fs::create_dir(&project).unwrap();
     fs::copy(guest("spin5"), project.join("jobs.wasm")).unwrap();
     fs::write(project.join("naru.toml"), JOBS).unwrap();
     let mut command = naru_command();
     command.args(["dev", "--port", "0"]).current_dir(&project);
-    let mut dev = Foreground::start(command.env("KUBECONFIG", cluster.kubeconfig()));
+    let mut dev = Foreground::start(command.env("KUBECONFIG", namespace.kubeconfig()));
     let owner = dev.prints("reach its data with --app ").await;
     dev.prints("the schedule has run").await;
 
-    assert!(cluster.naru(&["db", "sql", "SELECT * FROM ticks", "--app", &owner]).ok().contains("ran"));
-    assert!(!cluster.naru(&["db", "ls", "--app", "jobs"]).ok().contains("default"));
+    assert!(namespace.naru(&["db", "sql", "SELECT * FROM ticks", "--app", &owner]).ok().contains("ran"));
+    assert!(!namespace.naru(&["db", "ls", "--app", "jobs"]).ok().contains("default"));
     let queues = || {
-        cluster.kubectl().run(&["get", "queues.naru.dev", "-o", "jsonpath={.items[*].metadata.name}"]).ok()
+        namespace.kubectl().run(&["get", "queues.naru.dev", "-o", "jsonpath={.items[*].metadata.name}"]).ok()
     };
     assert_eq!(queues(), format!("{owner}.mail {owner}.schedule.tick"));
 

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use futures::future::join_all;
 use naru_tests::{
-    Options,
+    Namespace, Options,
     applications::{Fixture, Guest, Pod, Redis, SpinApp, assert_matches},
     eventually, is_soak,
 };
@@ -44,7 +44,7 @@ impl Store {
 #[tokio::test]
 async fn every_interface_keeps_the_contract_on_every_backend() {
     let redis = redis().await;
-    let fixture = Fixture::start(&GUESTS).await;
+    let fixture = Fixture::shared(&GUESTS);
     fixture.apply(&redis.service("redis"));
     let pod = |name| Pod::new(name, &format!("{name}:v1")).runtime_config(REDIS_CONFIG);
     let guests = join_all(GUESTS.map(|name| fixture.run(pod(name)))).await;
@@ -292,7 +292,7 @@ async fn replicas_on_two_nodes_share_a_counter_that_survives_a_kill() {
 #[tokio::test]
 async fn bad_input_and_failing_backends_give_errors_and_events() {
     let mut redis = redis().await;
-    let fixture = Fixture::start(&["spin5"]).await;
+    let fixture = Fixture::shared(&["spin5"]);
     let quota = "{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {naru.dev/key-value-bytes: 100k}}}";
     fixture.apply(&(redis.service("redis") + quota));
     let pod = |name| {
@@ -331,11 +331,11 @@ async fn bad_input_and_failing_backends_give_errors_and_events() {
     }
 }
 
-async fn check_grants(fixture: &Fixture) {
+async fn check_grants(fixture: &Fixture<Namespace>) {
     let granted = json!({"metadata": {"key_value_stores": ["cache"]}});
     let app = SpinApp::new("shop").component("front", "spin5", granted).route("/...", "front");
-    fixture.import("shop:v1", &app.image());
-    let shop = fixture.run(Pod::spin("shop", "shop:v1").runtime_config(REDIS_CONFIG)).await;
+    fixture.import("grants:v1", &app.image());
+    let shop = fixture.run(Pod::spin("shop", "grants:v1").runtime_config(REDIS_CONFIG)).await;
     shop.check(&[
         // The manifest allows no outbound host, and need not: the guest does not choose this address.
         ("kv | cache | get | kept", "1"),

@@ -2,7 +2,10 @@
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt as _, process::Command};
 
-use naru_tests::applications::{Fixture, Pod, Postgres, Redis, SpinApp};
+use naru_tests::{
+    Namespace,
+    applications::{Fixture, Pod, Postgres, Redis, SpinApp},
+};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -25,7 +28,7 @@ const WITH_CONSTRUCTORS: &str = r#"(module
         (i32.const 0)))"#;
 
 /// A listener behind a Service on port 8080.
-async fn listen(fixture: &Fixture, service: &str) -> TcpListener {
+async fn listen(fixture: &Fixture<Namespace>, service: &str) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     fixture.apply(&naru_tests::external_service(service, 8080, listener.local_addr().unwrap()));
     listener
@@ -45,7 +48,7 @@ async fn send_endless_bodies(listener: TcpListener) {
 #[tokio::test]
 async fn a_module_of_the_first_abi_has_all_capabilities_and_both_triggers() {
     let (redis, postgres) = (Redis::start(&[]).await, Postgres::start().await);
-    let fixture = Fixture::start(&[]).await;
+    let fixture = Fixture::shared(&[]);
     fixture.apply(&format!("{}\n---\n{}", redis.service("redis"), postgres.service("postgres")));
     let hosts =
         ["http://self", "http://*.spin.internal", "http://*:8080", "redis://redis", "postgres://postgres"];
@@ -108,7 +111,7 @@ async fn a_module_of_the_first_abi_has_all_capabilities_and_both_triggers() {
 #[tokio::test]
 async fn a_request_of_the_first_abi_keeps_its_connections_and_leaves_no_transaction_to_the_next() {
     let (redis, postgres) = (Redis::start(&[]).await, Postgres::start().await);
-    let fixture = Fixture::start(&["spin1"]).await;
+    let fixture = Fixture::shared(&["spin1"]);
     fixture.apply(&format!("{}\n---\n{}", redis.service("redis"), postgres.service("postgres")));
     let guest =
         fixture.run(Pod::new("old", "spin1:v1").annotation("max-requests-per-instance", "1000")).await;
@@ -140,7 +143,7 @@ async fn a_request_of_the_first_abi_keeps_its_connections_and_leaves_no_transact
 
 #[tokio::test]
 async fn a_module_of_the_second_sdk_uses_the_release_candidate() {
-    let fixture = Fixture::start(&["spin2"]).await;
+    let fixture = Fixture::shared(&["spin2"]);
     let dir = tempfile::tempdir().unwrap();
     std::fs::set_permissions(&dir, Permissions::from_mode(0o777)).unwrap();
     std::os::unix::fs::symlink("/etc/passwd", dir.path().join("link")).unwrap();

@@ -283,7 +283,7 @@ async fn an_image_with_a_manifest_behaves_as_under_spin() {
 #[tokio::test]
 async fn a_faulty_application_does_not_start_and_its_pod_says_why() {
     let registry = Server::registry().await;
-    let fixture = Fixture::start(&["spin5"]).await;
+    let fixture = Fixture::shared(&["spin5"]);
     let app = || SpinApp::new("app").component("app", "spin5", json!({})).route("/...", "app");
     let changed = |field: &str, value| {
         let mut app = app();

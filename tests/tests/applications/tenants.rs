@@ -6,7 +6,7 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, DEADLINE, Echo, Kubectl, Options,
+    Cluster, DEADLINE, Echo, Kubectl, Namespace, Options,
     applications::{Fixture, Guest, Pod, assert_matches},
     attack::{self, Attack, with_sparse_data},
     bench::children,
@@ -28,29 +28,24 @@ fn apply_as(kubectl: &Kubectl, tenant: &str, object: &Value) -> naru_tests::Comm
 
 #[tokio::test]
 async fn gateways_and_external_addresses_need_rights_of_their_own() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    add_tenant(&kubectl, "b");
-    let may_create =
-        |resource: &str| kubectl.run(&["auth", "can-i", "create", resource, "--as=b", "-n", "b"]).code == 0;
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    kubectl.run(&["create", "rolebinding", "edit", "--clusterrole=edit", "--user=b"]).ok();
+    let may_create = |resource: &str| kubectl.run(&["auth", "can-i", "create", resource, "--as=b"]).code == 0;
     kubectl.established("gateways.gateway.networking.k8s.io");
     eventually("`edit` has its rules", async || may_create("httproutes").then_some(()).ok_or("no")).await;
     assert!(!may_create("gateways"));
 
     let service = |addresses: &[&str], port: u16| {
         let spec = json!({ "externalIPs": addresses, "ports": [{ "port": port }] });
-        apply_as(
-            &kubectl,
-            "b",
-            &json!({ "apiVersion": "v1", "kind": "Service", "metadata": { "name": "web" }, "spec": spec }),
-        )
+        let service =
+            json!({ "apiVersion": "v1", "kind": "Service", "metadata": { "name": "web" }, "spec": spec });
+        kubectl.run_with(&["--as=b", "apply", "-f", "-"], &service.to_string())
     };
     assert!(service(&["192.0.2.1"], 80).refused().contains("naru:external-ips"));
-    kubectl
-        .run(&["create", "rolebinding", "ips", "-n", "b", "--clusterrole=naru:external-ips", "--user=b"])
-        .ok();
+    kubectl.run(&["create", "rolebinding", "ips", "--clusterrole=naru:external-ips", "--user=b"]).ok();
     service(&["192.0.2.1", "192.0.2.2"], 80).ok();
-    kubectl.run(&["delete", "rolebinding", "ips", "-n", "b"]).ok();
+    kubectl.run(&["delete", "rolebinding", "ips"]).ok();
     service(&["192.0.2.1"], 80).ok();
     service(&["192.0.2.1"], 22).refused();
     service(&["192.0.2.3"], 80).refused();
@@ -58,28 +53,24 @@ async fn gateways_and_external_addresses_need_rights_of_their_own() {
     // The load balancer of a tenant has a mark that keeps it from the ports of the Ingresses.
     let mark = "naru.dev/no-entrance-ports";
     let is_marked = |name: &str| {
-        kubectl
-            .run(&["get", "service", name, "-n", "b", "-o", "jsonpath={.metadata.annotations}"])
-            .ok()
-            .contains(mark)
+        kubectl.run(&["get", "service", name, "-o", "jsonpath={.metadata.annotations}"]).ok().contains(mark)
     };
-    kubectl.run(&["--as=b", "-n", "b", "create", "service", "loadbalancer", "own", "--tcp=80"]).ok();
-    kubectl.run(&["--as=b", "-n", "b", "annotate", "service", "own", &format!("{mark}-")]).ok();
-    kubectl.run(&["-n", "b", "create", "service", "loadbalancer", "given", "--tcp=81"]).ok();
-    kubectl.run(&["--as=b", "-n", "b", "label", "service", "given", "team=web"]).ok();
+    kubectl.run(&["--as=b", "create", "service", "loadbalancer", "own", "--tcp=80"]).ok();
+    kubectl.run(&["--as=b", "annotate", "service", "own", &format!("{mark}-")]).ok();
+    kubectl.run(&["create", "service", "loadbalancer", "given", "--tcp=81"]).ok();
+    kubectl.run(&["--as=b", "label", "service", "given", "team=web"]).ok();
     assert_eq!(["own", "given"].map(is_marked), [true, false]);
     let to_port_80 = r#"[{"op": "replace", "path": "/spec/ports/0/port", "value": 80}]"#;
     let show_address = "--output=jsonpath={.status.loadBalancer.ingress[*].ip}";
     eventually("the load balancer has an address", async || {
-        let address = kubectl.run(&["-n", "b", "get", "service", "given", show_address]).ok();
+        let address = kubectl.run(&["get", "service", "given", show_address]).ok();
         (!address.is_empty()).then_some(()).ok_or("none")
     })
     .await;
     // No stored state has the new port together with the old address.
-    let patch =
-        ["--as=b", "-n", "b", "patch", "service", "given", "--type=json", "-p", to_port_80, show_address];
+    let patch = ["--as=b", "patch", "service", "given", "--type=json", "-p", to_port_80, show_address];
     assert_eq!(kubectl.run(&patch).ok(), "");
-    kubectl.run(&["-n", "b", "annotate", "service", "own", &format!("{mark}-")]).ok();
+    kubectl.run(&["annotate", "service", "own", &format!("{mark}-")]).ok();
     assert_eq!(["own", "given"].map(is_marked), [false, true]);
 }
 
@@ -386,7 +377,7 @@ async fn the_files_of_guests_belong_to_their_user() {
 
 #[tokio::test]
 async fn a_config_map_that_is_named_many_times_fails_only_the_pods_that_name_it() {
-    let fixture = Fixture::start(&[]).await;
+    let fixture = Fixture::shared(&[]);
     let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
     let command = wat::parse_str(r#"(module (func (export "_start")))"#).unwrap();
     cluster.import(&write_guest(cluster.temp_dir(), "new.wasm", &command), "new:v1");

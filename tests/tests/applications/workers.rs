@@ -281,7 +281,7 @@ async fn a_host_with_seccomp_confines_its_worker_even_if_it_need_not() {
 
 #[tokio::test]
 async fn frequent_calls_within_a_worker_follow_network_policies() {
-    let fixture = Fixture::start(&["spin5"]).await;
+    let fixture = Fixture::shared(&["spin5"]);
     let caller = fixture.run(Pod::new("caller", "spin5:v1")).await;
     fixture.run(Pod::new("callee", "spin5:v1").env("NAME", "callee")).await;
     caller.eventually("fetch | http://callee:8080/ | env | NAME", "200 callee").await;

@@ -17,7 +17,7 @@ use std::{
 };
 
 use naru_tests::{
-    Kubectl, Options, eventually, eventually_within, is_soak,
+    Kubectl, Namespace, Options, eventually, eventually_within, is_soak,
     linux::{LinuxCluster, SlowRegistry, SmallDisk, get, image, run},
 };
 
@@ -387,8 +387,8 @@ async fn programs_that_misbehave_are_stopped_and_harm_no_neighbour() {
 
 #[tokio::test]
 async fn long_error_texts_reach_their_pod_and_disturb_no_other() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
     // The call for this hook stays open on the connection that all pods share.
     let hook = "until test -e /go; do sleep 0.2; done";
     let more = format!(", lifecycle: {{postStart: {{exec: {{command: [sh, -c, '{hook}']}}}}}}");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use naru_tests::{api::Api, eventually, linux::LinuxCluster};
+use naru_tests::{Namespace, api::Api, eventually};
 use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ cat > /tmp/cgi-bin/mail <<'END'
 printf 'Content-Type: text/plain\r\n\r\n'
 END
 chmod +x /tmp/cgi-bin/mail
-exec httpd -f -p 8099 -h /tmp
+exec httpd -f -p 8098 -h /tmp
 "#;
 
 const DENY_ALL: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny}, \
@@ -36,10 +36,10 @@ fn verified_claims(token: &str, key: &Value) -> Value {
 
 #[tokio::test]
 async fn a_linux_handler_gets_a_cloud_event_with_a_token_that_it_can_verify() {
-    let linux = LinuxCluster::start().await;
-    let (kubectl, api) = (linux.cluster.kubectl(), Api::of(&linux.cluster).await);
+    let namespace = Namespace::create_with_linux();
+    let (kubectl, api) = (namespace.kubectl(), Api::of(&namespace).await);
     kubectl.apply(DENY_ALL);
-    let probe = json!({"tcpSocket": {"port": 8099}, "periodSeconds": 1});
+    let probe = json!({"tcpSocket": {"port": 8098}, "periodSeconds": 1});
     let main = json!({"command": ["sh", "-c", SERVER], "readinessProbe": probe});
     let mut ids = Vec::new();
     for (name, is_on_host) in [("mail", false), ("host", true)] {
@@ -47,11 +47,11 @@ async fn a_linux_handler_gets_a_cloud_event_with_a_token_that_it_can_verify() {
         kubectl.run(&["label", "pod", name, &format!("app={name}")]).ok();
         kubectl.apply(&format!(
             "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, \
-             spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8099}}]}}}}\n---\n\
+             spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8098}}]}}}}\n---\n\
              {{apiVersion: naru.dev/v1alpha1, kind: Queue, metadata: {{name: {name}}}, \
              spec: {{target: {{service: {name}, path: /cgi-bin/mail}}}}}}"
         ));
-        let path = format!("/apis/data.naru.dev/v1/namespaces/default/queues/{name}/messages");
+        let path = format!("/apis/data.naru.dev/v1/namespaces/{namespace}/queues/{name}/messages");
         ids.push(
             api.send("POST", &path, &[("content-type", "text/plain")], "hello").await.expect(202)["id"]
                 .clone(),
@@ -69,7 +69,7 @@ async fn a_linux_handler_gets_a_cloud_event_with_a_token_that_it_can_verify() {
         ("CONTENT_TYPE", "text/plain"),
         ("HTTP_CE_SPECVERSION", "1.0"),
         ("HTTP_CE_ID", ids[0].as_str().expect("an id")),
-        ("HTTP_CE_SOURCE", "/apis/naru.dev/v1alpha1/namespaces/default/queues/mail"),
+        ("HTTP_CE_SOURCE", &format!("/apis/naru.dev/v1alpha1/namespaces/{namespace}/queues/mail")),
         ("HTTP_CE_TYPE", "dev.naru.queue.message"),
         ("HTTP_NARU_ATTEMPT", "1"),
     ] {
@@ -78,8 +78,8 @@ async fn a_linux_handler_gets_a_cloud_event_with_a_token_that_it_can_verify() {
     request["HTTP_CE_TIME"].parse::<jiff::Timestamp>().expect("a time");
     let token = request["HTTP_NARU_DELIVERY_TOKEN"];
     let claims = verified_claims(token, &api.get("/openid/v1/jwks").await.expect(200)["keys"][0]);
-    assert_eq!(claims["aud"], json!(["naru.dev/queues/default/mail"]));
-    assert_eq!(claims["sub"], "system:queue:default:mail");
+    assert_eq!(claims["aud"], json!([format!("naru.dev/queues/{namespace}/mail")]));
+    assert_eq!(claims["sub"], format!("system:queue:{namespace}:mail"));
     let spec = json!({"token": token, "audiences": claims["aud"]});
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec});
     let review = api.post("/apis/authentication.k8s.io/v1/tokenreviews", &review).await.expect(201);
@@ -87,7 +87,8 @@ async fn a_linux_handler_gets_a_cloud_event_with_a_token_that_it_can_verify() {
 
     // On the host's network, the port could be any program's.
     eventually("the Queue says why it does not deliver", async || {
-        let queue = api.get("/apis/naru.dev/v1alpha1/namespaces/default/queues/host").await.expect(200);
+        let queue =
+            api.get(&format!("/apis/naru.dev/v1alpha1/namespaces/{namespace}/queues/host")).await.expect(200);
         let status = queue["status"].to_string();
         if status.contains("hostNetwork") { Ok(()) } else { Err(status) }
     })

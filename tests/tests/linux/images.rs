@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use naru_tests::{
-    DEADLINE, Kubectl, eventually, eventually_within,
+    DEADLINE, Kubectl, Namespace, eventually, eventually_within,
     linux::{LinuxCluster, PRIVATE_REGISTRY, REGISTRY, SmallDisk, get, image, leaves_nothing, run},
     sample,
 };
@@ -164,53 +164,62 @@ fn attribute(linux: &LinuxCluster, pod: &str, path: &str, name: &str) -> Vec<u8>
 #[tokio::test]
 async fn wasm_runs_from_every_layout_and_is_preferred_in_an_index() {
     const PRIMES: &str = "counting primes below 100\nthere are 25\n";
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
-    fs::copy(sample("worker"), linux.build_context().join("worker.wasm")).expect("a file");
-    fs::copy(sample("hello"), linux.build_context().join("hello.wasm")).expect("a file");
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
+    fs::copy(sample("worker"), namespace.build_context().join("worker.wasm")).expect("a file");
+    fs::copy(sample("hello"), namespace.build_context().join("hello.wasm")).expect("a file");
 
     // The entrypoint tells the two modules apart.
     let steps = "FROM scratch\nCOPY worker.wasm /app/\nCOPY hello.wasm /app/\nWORKDIR /app\n\
                  ENTRYPOINT [\"worker.wasm\", \"primes\"]\nCMD [\"100\"]";
-    linux.build("wasi", steps, &["--platform=wasi/wasm"]);
-    linux.push_built("wasi", &[]);
+    namespace.build("wasi", steps, &["--platform=wasi/wasm"]);
+    namespace.push_built("wasi", &[]);
     assert_eq!(output_of(&kubectl, "wasi", json!({})).await, PRIMES);
 
-    linux.build("mislabelled", steps, &["--no-cache"]);
-    linux.push_built("mislabelled", &[]);
+    namespace.build("mislabelled", steps, &["--no-cache"]);
+    namespace.push_built("mislabelled", &[]);
     assert_eq!(output_of(&kubectl, "mislabelled", json!({})).await, PRIMES);
 
     push_for_runwasi("runwasi", "worker").await;
     assert_eq!(output_of(&kubectl, "runwasi", json!({"args": ["primes", "100"]})).await, PRIMES);
 
     // The pod is as Spin's operator makes it.
-    push_for_spin("spin", "hello").await;
+    push_for_spin("spin-layout", "hello").await;
     kubectl.apply(
         "apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {name: wasmtime-spin-v2}\nhandler: spin",
     );
-    let main = json!({"image": image("spin"), "command": ["/"], "ports": [{"containerPort": 80}]});
+    let main = json!({"image": image("spin-layout"), "command": ["/"], "ports": [{"containerPort": 80}]});
     start_pod(&kubectl, "spin", &json!({"runtimeClassName": "wasmtime-spin-v2"}), &main);
     let address = kubectl.pod_field("spin", ".status.podIP");
     assert_eq!(get(&format!("http://{address}/")), "Hello from a Spin application\n");
 
-    linux.build(
+    namespace.build(
         "foreign",
         "FROM scratch\nCOPY hello.wasm /\nCMD [\"/hello.wasm\"]",
         &["--platform=linux/s390x"],
     );
-    linux.build("native", &format!("FROM {}\nCMD [\"echo\", \"Linux\"]", image("busybox")), &[]);
+    namespace.build("native", &format!("FROM {}\nCMD [\"echo\", \"Linux\"]", image("busybox")), &[]);
     let indexes = [
         ("both", "oci", &["foreign", "native", "wasi"][..], PRIMES),
         ("index", "oci", &["foreign", "native"], "Linux\n"),
         ("list", "v2s2", &["foreign", "native"], "Linux\n"),
     ];
     for (name, format, images, expected) in indexes {
-        linux.buildah(&["manifest", "create", name]);
+        namespace.buildah(&["manifest", "create", name]);
         for image in images {
-            linux.buildah(&["manifest", "add", name, &format!("containers-storage:localhost/{image}")]);
+            namespace.buildah(&["manifest", "add", name, &format!("containers-storage:localhost/{image}")]);
         }
         let to = format!("docker://{}", image(name));
-        linux.buildah(&["manifest", "push", "--all", "--tls-verify=false", "--format", format, name, &to]);
+        namespace.buildah(&[
+            "manifest",
+            "push",
+            "--all",
+            "--tls-verify=false",
+            "--format",
+            format,
+            name,
+            &to,
+        ]);
         assert_eq!(manifest(name).matches("\"platform\"").count(), images.len());
         assert_eq!(output_of(&kubectl, name, json!({})).await, expected);
     }
@@ -265,21 +274,24 @@ fn client() -> Client {
 
 #[tokio::test]
 async fn images_run_from_oci_layouts_and_archives_and_others_read_what_is_saved() {
-    let linux = LinuxCluster::start().await;
-    let (cluster, kubectl) = (&linux.cluster, linux.cluster.kubectl());
-    let path = |name: &str| cluster.temp_dir().join(name).display().to_string();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
+    let path = |name: &str| namespace.temp_dir().join(name).display().to_string();
     for format in ["oci", "oci-archive", "docker-archive"] {
         let steps = format!("FROM {}\nRUN echo {format} > /text\nCMD [\"cat\", \"/text\"]", image("busybox"));
-        linux.build(format, &steps, &[]);
-        linux.buildah(&["push", "--quiet", format, &format!("{format}:{}", path(format))]);
+        namespace.build(format, &steps, &[]);
+        namespace.buildah(&["push", "--quiet", format, &format!("{format}:{}", path(format))]);
         let name = format!("{format}:v1");
-        cluster.import(Path::new(&path(format)), &name);
+        namespace.import(Path::new(&path(format)), &name);
         assert_eq!(output_of(&kubectl, format, json!({"image": name})).await, format!("{format}\n"));
     }
-    cluster.naru(&["image", "save", "oci:v1", &path("saved.tar")]).ok();
+    namespace.naru(&["image", "save", "oci:v1", &path("saved.tar")]).ok();
     for format in ["oci-archive", "docker-archive"] {
-        let container = linux.buildah(&["from", "--quiet", &format!("{format}:{}", path("saved.tar"))]);
-        assert_eq!(linux.buildah(&["run", "--isolation=chroot", container.trim(), "cat", "/text"]), "oci\n");
+        let container = namespace.buildah(&["from", "--quiet", &format!("{format}:{}", path("saved.tar"))]);
+        assert_eq!(
+            namespace.buildah(&["run", "--isolation=chroot", container.trim(), "cat", "/text"]),
+            "oci\n"
+        );
     }
 }
 

@@ -28,7 +28,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use naru_tests::{
-    Kubectl, eventually,
+    Kubectl, Namespace, eventually,
     linux::{LinuxCluster, get, image, leaves_nothing, own_mounts, run},
     naru_binary, signal,
 };
@@ -166,9 +166,9 @@ spec:
 
 #[tokio::test]
 async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
-    let linux = LinuxCluster::start().await;
-    linux.cluster.import_samples(&["hello", "guest-front", "worker"]);
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    namespace.import_samples(&["hello", "guest-front", "worker"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(&MIXED.replace("BUSYBOX", &image("busybox")).replace("REDIS", &image("redis")));
     ready(&kubectl, "mixed");
     let shell = |script: &str| kubectl.run(&["exec", "mixed", "-c", "shell", "--", "sh", "-c", script]);
@@ -191,7 +191,7 @@ async fn a_pod_of_wasm_and_linux_containers_shares_localhost_and_volumes() {
     .await;
 
     // Redis listens on localhost only, which is where port-forward connects.
-    let pods: kube::Api<Pod> = kube::Api::default_namespaced(linux.cluster.client().await);
+    let pods: kube::Api<Pod> = kube::Api::default_namespaced(namespace.client().await);
     let mut forwarder = pods.portforward("mixed", &[6379]).await.expect("a connection");
     let mut stream = forwarder.take_stream(6379).expect("a stream");
     stream.write_all(b"PING\r\n").await.expect("a request");
@@ -320,8 +320,8 @@ spec:
 
 #[tokio::test]
 async fn security_contexts_and_limits_act_on_linux_containers() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
     let start = |name: &str, script: &str| {
         let pod =
             LIMITED.replace("NAME", name).replace("BUSYBOX", &image("busybox")).replace("SCRIPT", script);
@@ -386,9 +386,9 @@ spec:
 
 #[tokio::test]
 async fn linux_containers_mount_parts_of_volumes_and_directories_of_the_host() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
-    let host = linux.cluster.temp_dir().join("host");
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
+    let host = namespace.temp_dir().join("host");
     kubectl.apply(&VOLUMES.replace("BUSYBOX", &image("busybox")).replace("HOST", &host.to_string_lossy()));
     ready(&kubectl, "volumes");
     let script = "cat /part/file /file; echo $HOSTNAME; echo written > /host/file";
@@ -426,8 +426,8 @@ spec:
 
 #[tokio::test]
 async fn root_where_it_is_forbidden_and_missing_programs_are_reported_as_in_kubernetes() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
     kubectl.apply(&REFUSED.replace("BUSYBOX", &image("busybox")));
     eventually("the pod is refused", async || {
         let state = kubectl.field("pod/root", ".status.containerStatuses[0].state.waiting");
@@ -604,9 +604,9 @@ spec:
 
 #[tokio::test]
 async fn pods_and_services_have_ipv6_addresses_too() {
-    let linux = LinuxCluster::start().await;
-    linux.cluster.import_samples(&["hello", "guest-front"]);
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    namespace.import_samples(&["hello", "guest-front"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(&DUAL_STACK.replace("REDIS", &image("redis")));
     ready(&kubectl, "linux");
     ready(&kubectl, "wasm");
@@ -632,7 +632,7 @@ async fn pods_and_services_have_ipv6_addresses_too() {
     // A pod that reaches itself through a Service is shown as the node.
     let node = kubectl.field("node/naru", ".status.addresses[1].address");
     assert!(client(&redis).contains(&format!(" addr=[{node}]:")), "{}", client(&redis));
-    let names = shell("nslookup linux.default.svc.cluster.local").stdout;
+    let names = shell(&format!("nslookup linux.{namespace}.svc.cluster.local")).stdout;
     assert!(names.contains(&redis), "{names}");
 
     // An IPv6-only Service is reachable from everywhere.
@@ -640,7 +640,7 @@ async fn pods_and_services_have_ipv6_addresses_too() {
     let six = kubectl.field("service/six", ".spec.clusterIPs[*]");
     assert!(get(&format!("http://[{six}]/")).contains("Hello from WebAssembly"));
     assert!(shell("wget -qO- http://six/").ok().contains("Hello from WebAssembly"));
-    let names = shell("nslookup six.default.svc.cluster.local").stdout;
+    let names = shell(&format!("nslookup six.{namespace}.svc.cluster.local")).stdout;
     assert!(names.contains(&six) && !names.contains("Address: 10."), "{names}");
     ready(&kubectl, "front");
     let front = kubectl.field("pod/front", ".status.podIP");
@@ -650,9 +650,9 @@ async fn pods_and_services_have_ipv6_addresses_too() {
 
 #[tokio::test]
 async fn the_host_and_both_kinds_of_pods_reach_each_other_over_ipv4_and_ipv6() {
-    let linux = LinuxCluster::start().await;
-    linux.cluster.import_samples(&["hello", "guest-front"]);
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    namespace.import_samples(&["hello", "guest-front"]);
+    let kubectl = namespace.kubectl();
     for (name, is_on_host) in [("machine", true), ("linux", false)] {
         let serve = format!("echo Hello from {name} > /tmp/index.html; exec httpd -f -p 8099 -h /tmp");
         let probe = json!({"tcpSocket": {"port": 8099}, "periodSeconds": 1});
@@ -736,8 +736,8 @@ fn sctp_init(from: u16, to: u16) -> Vec<u8> {
 
 #[tokio::test]
 async fn services_and_host_ports_carry_sctp_between_linux_pods() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
     kubectl.apply(&SCTP.replace("BUSYBOX", &image("busybox")));
     ready(&kubectl, "server");
     ready(&kubectl, "client");

@@ -6,7 +6,7 @@ use std::{
 };
 
 use naru_tests::{
-    DEADLINE, Kubectl, eventually, guest,
+    DEADLINE, Kubectl, Namespace, eventually, guest,
     linux::{LinuxCluster, get, image, run},
     signal,
 };
@@ -181,9 +181,9 @@ fn rest(mut stream: TcpStream) -> Result<String, ErrorKind> {
 #[tokio::test]
 async fn a_debugger_waits_for_requests_in_flight_and_resets_those_that_outlast_the_grace_period() {
     const UPLOAD: &str = "POST /echo HTTP/1.1\r\nhost: test\r\ncontent-length: 9\r\n\r\nfirst";
-    let linux = LinuxCluster::start().await;
-    linux.cluster.import(&guest("service02"), "service:v1");
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    namespace.import(&guest("service02"), "service:v1");
+    let kubectl = namespace.kubectl();
     let spec = |grace: u32| json!({"terminationGracePeriodSeconds": grace});
     create_guest(&kubectl, "patient", &[8080], &spec(300));
     create_guest(&kubectl, "hasty", &[8080], &spec(1));

@@ -8,7 +8,7 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, Kubectl, eventually,
+    Cluster, Kubectl, Namespace, eventually,
     linux::{LinuxCluster, PRIVATE_REGISTRY, image, leaves_nothing, own_mounts, run},
 };
 use nix::mount::MsFlags;
@@ -403,8 +403,8 @@ async fn a_private_registry_needs_a_pull_secret(kubectl: &Kubectl) {
 
 #[tokio::test]
 async fn a_container_has_the_privileges_and_devices_that_it_requests_and_no_others() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
     let aliases = json!({"hostAliases": [{"ip": "127.0.0.7", "hostnames": ["printer"]}]});
     start_pod(&kubectl, "plain", &aliases, &json!({}));
     start_pod(
@@ -421,7 +421,7 @@ async fn a_container_has_the_privileges_and_devices_that_it_requests_and_no_othe
         "{hosts}"
     );
 
-    let disk = LoopDevice::with(&linux.cluster.temp_dir().join("disk"), "on the disk\n");
+    let disk = LoopDevice::with(&namespace.temp_dir().join("disk"), "on the disk\n");
     let number = run("stat", &["--format=%Hr %Lr", &disk.0]);
     for (script, allowed) in [
         ("ip link set lo mtu 1400", &["admin", "privileged"][..]),
@@ -504,8 +504,8 @@ async fn a_pod_gets_a_new_sandbox_when_its_shared_pid_namespace_ends() {
 
 #[tokio::test]
 async fn a_missing_program_terminates_its_container_at_once() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
     let container =
         |name: &str, command: &[&str]| json!({"name": name, "image": image("busybox"), "command": command});
     let containers = [container("first", &["mistyped"]), container("second", &["sleep", "1000"])];
@@ -519,6 +519,6 @@ async fn a_missing_program_terminates_its_container_at_once() {
         .eventually_field("half", ".status.containerStatuses[0].state.terminated.reason", "StartError")
         .await;
 
-    let response = linux.cluster.naru(&["run", &image("busybox"), "--", "mistyped"]);
+    let response = namespace.naru(&["run", &image("busybox"), "--", "mistyped"]);
     assert!(response.code != 0 && response.stderr.contains("executable file not found"), "{response:?}");
 }

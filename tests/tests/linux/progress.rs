@@ -7,8 +7,8 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, DEADLINE,
-    linux::{LinuxCluster, SlowRegistry, SmallDisk, image, run},
+    DEADLINE, Namespace,
+    linux::{SlowRegistry, SmallDisk, image, run},
     naru_binary,
 };
 
@@ -19,11 +19,11 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn start(cluster: &Cluster, args: &str) -> Self {
+    fn start(namespace: &Namespace, args: &str) -> Self {
         let line = format!("{} {args}", naru_binary().display());
         let mut command = Command::new("timeout");
         command.args([&DEADLINE.as_secs().to_string(), "script", "-qec", &line, "/dev/null"]);
-        command.env("KUBECONFIG", cluster.kubeconfig()).stdin(Stdio::null()).stdout(Stdio::piped());
+        command.env("KUBECONFIG", namespace.kubeconfig()).stdin(Stdio::null()).stdout(Stdio::piped());
         let mut process = command.spawn().expect("script is installed");
         Self { screen: BufReader::new(process.stdout.take().expect("it is piped")), process }
     }
@@ -56,16 +56,19 @@ impl Terminal {
 
 #[tokio::test]
 async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
-    let linux = LinuxCluster::start().await;
-    let cluster = &linux.cluster;
-    let path = |name: &str| cluster.temp_dir().join(name).display().to_string();
+    let namespace = Namespace::create_with_linux();
+    let path = |name: &str| namespace.temp_dir().join(name).display().to_string();
     // Larger than the buffers of a socket.
-    linux.build("large", &format!("FROM {}\nRUN head -c 20000000 /dev/urandom > /a", image("busybox")), &[]);
-    linux.buildah(&["push", "--quiet", "large", &format!("oci:{}", path("layout"))]);
-    cluster.import(path("layout").as_ref(), "large:v1");
+    namespace.build(
+        "large",
+        &format!("FROM {}\nRUN head -c 20000000 /dev/urandom > /a", image("busybox")),
+        &[],
+    );
+    namespace.buildah(&["push", "--quiet", "large", &format!("oci:{}", path("layout"))]);
+    namespace.import(path("layout").as_ref(), "large:v1");
 
     let (registry, name) = (SlowRegistry::start(500_000), format!("{}/large:v1", SlowRegistry::ADDRESS));
-    let mut push = Terminal::start(cluster, &format!("image push large:v1 {name}"));
+    let mut push = Terminal::start(&namespace, &format!("image push large:v1 {name}"));
     let (earlier, _) = push.progress(&format!("pushing {name}"), 0.0);
     let (later, total) = push.progress(&format!("pushing {name}"), earlier);
     assert!(later < total && (20.0..23.0).contains(&total), "{later} of {total}");
@@ -76,7 +79,7 @@ async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
     // A pipe takes as much as the test reads.
     let pipe = path("pipe");
     run("mkfifo", &[&pipe]);
-    let mut save = Terminal::start(cluster, &format!("image save large:v1 {pipe}"));
+    let mut save = Terminal::start(&namespace, &format!("image save large:v1 {pipe}"));
     let (mut reader, mut archive) = (File::open(&pipe).expect("a pipe"), Vec::new());
     for read in [3.0, 6.0] {
         (&mut reader).take(3_000_000).read_to_end(&mut archive).expect("a part");
@@ -86,12 +89,12 @@ async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
     reader.read_to_end(&mut archive).expect("the rest");
     assert_eq!(save.end(), format!("saved large:v1 as {pipe}"));
     run("install", &["-m", "0666", "-o", "7", "/dev/null", &path("saved.tar")]);
-    cluster.naru(&["image", "save", "large:v1", &path("saved.tar")]).ok();
+    namespace.naru(&["image", "save", "large:v1", &path("saved.tar")]).ok();
     assert_eq!(run("stat", &["-c", "%u %a", &path("saved.tar")]), "7 666\n");
     assert!(archive == fs::read(path("saved.tar")).expect("an archive"));
     let script = format!(
         "KUBECONFIG={} {} image save large:v1 $0 > $1",
-        cluster.kubeconfig().display(),
+        namespace.kubeconfig().display(),
         naru_binary().display()
     );
     for stdout in ["-", "/dev/stdout", "/dev/fd/1"] {
@@ -105,12 +108,12 @@ async fn push_and_save_show_their_progress_and_a_failed_save_loses_nothing() {
     fs::write(path("small/earlier.tar"), "earlier").expect("a file");
     run("mknod", &[&path("small/full"), "c", "1", "7"]);
     for file in ["small/new.tar", "small/earlier.tar", "small/full"].map(path) {
-        let error = cluster.naru(&["image", "save", "large:v1", &file]).refused();
+        let error = namespace.naru(&["image", "save", "large:v1", &file]).refused();
         assert!(error.contains(&file) && error.contains("No space left on device"), "{error}");
     }
     assert_eq!(run("ls", &["-A", &small]), "earlier.tar\nfull\n");
     assert_eq!(fs::read_to_string(path("small/earlier.tar")).expect("a file"), "earlier");
 
-    assert!(cluster.naru(&["image", "rm", "missing", "large:v1"]).refused().contains("missing"));
-    assert!(!cluster.naru(&["image", "ls"]).ok().contains("large"));
+    assert!(namespace.naru(&["image", "rm", "missing", "large:v1"]).refused().contains("missing"));
+    assert!(!namespace.naru(&["image", "ls"]).ok().contains("large"));
 }

@@ -8,10 +8,10 @@ use std::{
 };
 
 use naru_tests::{
-    Kubectl,
+    Kubectl, Namespace,
     applications::{SpinApp, guest_bytes},
     eventually,
-    linux::{LinuxCluster, image},
+    linux::image,
     sample,
 };
 use serde_json::{Value, json};
@@ -135,9 +135,9 @@ fn rows() -> Vec<Row> {
 
 #[tokio::test]
 async fn a_pod_spec_means_the_same_for_every_kind_of_container() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
-    push_images(&linux).await;
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
+    push_images(&namespace).await;
     kubectl.run(&["create", "configmap", "settings", "--from-literal=size=large"]).ok();
     let rows = rows();
     let pods: Vec<_> = rows.iter().flat_map(|row| row.images.iter().map(move |kind| row.pod(kind))).collect();
@@ -192,7 +192,7 @@ impl Outcome {
 }
 
 /// Pushes `linux` and `wasm`, which have equivalent programs at the same paths, and `spin`.
-async fn push_images(linux: &LinuxCluster) {
+async fn push_images(namespace: &Namespace) {
     let sample = |name: &str| fs::read(sample(name)).expect("a sample");
     let programs = [
         ("server", "echo server $*", says("server")),
@@ -209,7 +209,7 @@ async fn push_images(linux: &LinuxCluster) {
     for (kind, base, args) in
         [("linux", busybox.as_str(), &[][..]), ("wasm", "scratch", &["--platform=wasi/wasm"][..])]
     {
-        let dir = linux.build_context().join(kind);
+        let dir = namespace.build_context().join(kind);
         fs::create_dir(&dir).expect("a directory");
         for (name, script, module) in &programs {
             let script = format!("#!/bin/sh\n{script}\n").into_bytes();
@@ -220,8 +220,8 @@ async fn push_images(linux: &LinuxCluster) {
         let steps = format!(
             "FROM {base}\nCOPY {kind} /opt/bin\nENV PATH=/opt/bin:/bin COLOUR=red\nCMD [\"/opt/bin/server\", \"default\"]"
         );
-        linux.build(kind, &steps, args);
-        linux.push_built(kind, &[]);
+        namespace.build(kind, &steps, args);
+        namespace.push_built(kind, &[]);
     }
     let application =
         SpinApp::new("spin").component_of("web", &sample("hello"), json!({})).route("/...", "web");

@@ -1,6 +1,6 @@
 //! Applications with stock kubectl, as GitOps uses them.
 
-use naru_tests::Cluster;
+use naru_tests::Namespace;
 
 const WEB: &str = "\
 apiVersion: naru.dev/v1alpha1
@@ -28,9 +28,9 @@ spec:
 
 #[tokio::test]
 async fn kubectl_applies_awaits_explains_and_scales_an_application() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
+    let kubectl = namespace.kubectl();
     let run = |line: &str| kubectl.run(&line.split(' ').collect::<Vec<_>>());
     let apply = |flag: &str, yaml: &str| kubectl.run_with(&["apply", flag, "-f", "-"], yaml);
 
@@ -62,11 +62,11 @@ async fn kubectl_applies_awaits_explains_and_scales_an_application() {
 
 #[test]
 fn a_dry_run_reports_wrong_and_misplaced_annotations() {
-    let cluster = Cluster::start();
-    let text = cluster.kubectl().run_with(&["apply", "--dry-run=server", "-f", "-"], ANNOTATED).refused();
+    let namespace = Namespace::create();
+    let text = namespace.kubectl().run_with(&["apply", "--dry-run=server", "-f", "-"], ANNOTATED).refused();
     assert!(text.contains("request-timeout]: Invalid value: \"soon\" is not a duration"), "{text}");
     let valid = ANNOTATED.replace("soon", "30s");
-    let output = cluster.kubectl().run_with(&["apply", "--dry-run=server", "-f", "-"], &valid);
+    let output = namespace.kubectl().run_with(&["apply", "--dry-run=server", "-f", "-"], &valid);
     assert!(output.stderr.contains("allowed-outbound-hosts]: has no effect here"), "{output:?}");
     output.ok();
 }

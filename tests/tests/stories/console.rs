@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use naru_tests::{Cluster, applications::Fixture, eventually, naru_binary};
+use naru_tests::{Namespace, eventually, naru_binary};
 use reqwest::{Client, Method, RequestBuilder};
 use serde_json::Value;
 
@@ -22,15 +22,15 @@ struct Console {
 
 impl Console {
     /// Its browser is a script that writes its argument to the file `opened`.
-    fn start(cluster: &Cluster, args: &[&str]) -> Self {
-        let browser = cluster.temp_dir().join("browser");
+    fn start(namespace: &Namespace, args: &[&str]) -> Self {
+        let browser = namespace.temp_dir().join("browser");
         fs::write(&browser, "#!/bin/sh\nprintf %s \"$1\" >\"$HOME/opened\"\n").unwrap();
         fs::set_permissions(&browser, fs::Permissions::from_mode(0o755)).unwrap();
         let mut process = Command::new(naru_binary())
             .arg("console")
             .args(args)
-            .env("KUBECONFIG", cluster.kubeconfig())
-            .env("HOME", cluster.temp_dir())
+            .env("KUBECONFIG", namespace.kubeconfig())
+            .env("HOME", namespace.temp_dir())
             .env("BROWSER", browser)
             .stdout(Stdio::piped())
             .spawn()
@@ -60,13 +60,13 @@ impl Drop for Console {
 
 #[tokio::test]
 async fn the_console_lends_its_credentials_only_to_the_first_holder_of_the_link_and_only_for_reads() {
-    let cluster = Cluster::start();
-    let console = Console::start(&cluster, &[]);
+    let namespace = Namespace::create();
+    let console = Console::start(&namespace, &[]);
     let link = console.url.split_once("/#link=").expect("a link").1;
 
     // Other users can read the browser's arguments, but not the file that they name.
     let file = eventually("the browser opens", async || {
-        let opened = fs::read_to_string(cluster.temp_dir().join("opened")).ok();
+        let opened = fs::read_to_string(namespace.temp_dir().join("opened")).ok();
         opened.filter(|file| !file.is_empty()).ok_or("not yet")
     })
     .await;
@@ -85,7 +85,10 @@ async fn the_console_lends_its_credentials_only_to_the_first_holder_of_the_link_
 
     assert_eq!(console.status(Method::GET, "/cluster/api/v1/secrets", token).await, 403);
     for method in [Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS] {
-        assert_eq!(console.status(method, "/cluster/api/v1/namespaces/default/pods", token).await, 405);
+        assert_eq!(
+            console.status(method, &format!("/cluster/api/v1/namespaces/{namespace}/pods"), token).await,
+            405
+        );
     }
     let rebound = console.request(Method::GET, PODS, token).header("host", "rebound.example.com");
     assert_eq!(rebound.send().await.unwrap().status(), 421);
@@ -96,23 +99,23 @@ async fn the_console_lends_its_credentials_only_to_the_first_holder_of_the_link_
 
 #[tokio::test]
 async fn a_console_for_other_hosts_needs_tls_and_has_only_the_rights_of_each_token() {
-    let cluster = Fixture::start(&[]).await.cluster;
-    let refusal = cluster.naru(&["console", "--listen", "0.0.0.0:0"]).refused();
+    let namespace = Namespace::create();
+    let refusal = namespace.naru(&["console", "--listen", "0.0.0.0:0"]).refused();
     assert!(refusal.contains("--tls-cert-file"), "{refusal}");
 
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let file = cluster.temp_dir().join("console.pem");
+    let file = namespace.temp_dir().join("console.pem");
     fs::write(&file, identity.cert.pem() + &identity.signing_key.serialize_pem()).unwrap();
     let file = file.to_str().unwrap();
     let args = ["--no-browser", "--require-token", "--tls-cert-file", file, "--tls-private-key-file", file];
-    let console = Console::start(&cluster, &args);
+    let console = Console::start(&namespace, &args);
     assert!(console.url.starts_with("https://") && !console.url.contains('#'), "{}", console.url);
 
     // The kubeconfig is an administrator's, whose certificate would take precedence over any token.
-    let token = cluster.kubectl().run(&["create", "token", "default"]).ok();
+    let token = namespace.kubectl().run(&["create", "token", "default"]).ok();
     for (token, expected) in [("", 401), ("guess", 401), (token.trim(), 403)] {
         assert_eq!(console.status(Method::GET, PODS, token).await, expected, "with {token:?}");
     }
     assert_eq!(console.status(Method::GET, "/cluster/version", token.trim()).await, 200);
-    assert!(!cluster.temp_dir().join("opened").exists());
+    assert!(!namespace.temp_dir().join("opened").exists());
 }

@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Empty, Full};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use naru_tests::{
-    Cluster, Echo, Kubectl, eventually,
+    Echo, Kubectl, Namespace, eventually,
     https::{HttpsServer, tls_secret},
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
@@ -98,7 +98,7 @@ impl Connection {
     }
 }
 
-/// A cluster with the Service `echo`, and with the Secret `any` for all names below `example.com`.
+/// A namespace with the Service `echo`, and with the Secret `any` for all names below `tls.example`.
 struct Site {
     kubectl: Kubectl,
     /// The CA that signs the certificates of servers.
@@ -169,13 +169,13 @@ fn https(name: &str, port: u16, hostname: &str, secrets: &[&str]) -> Value {
     json!({ "name": name, "port": port, "protocol": "HTTPS", "hostname": hostname, "tls": tls })
 }
 
-const WEB: &str = "web.example.com";
-const ALL: &str = "*.example.com";
+const WEB: &str = "web.tls.example";
+const ALL: &str = "*.tls.example";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateways_show_and_check_certificates() {
-    let cluster = Cluster::start();
-    let site = Site { kubectl: cluster.kubectl(), ca: CertificateAuthority::new("servers") };
+    let namespace = Namespace::create();
+    let site = Site { kubectl: namespace.kubectl(), ca: CertificateAuthority::new("servers") };
     let echo = Echo::start("echo").await;
     site.kubectl.apply(&echo.service("echo"));
     site.certificate("any", ALL);
@@ -189,8 +189,8 @@ async fn gateways_show_and_check_certificates() {
 }
 
 async fn the_name_chooses_listener_and_certificate(site: &Site) {
-    site.certificate("a", "a.example.com");
-    site.certificate("b", "b.example.com");
+    site.certificate("a", "a.tls.example");
+    site.certificate("b", "b.tls.example");
     let unfit = Identity { signing_key: KeyPair::generate().unwrap(), ..site.ca.issue("unfit.org") };
     site.kubectl.apply(&tls_secret("unfit", &unfit));
     let listeners = json!([
@@ -202,13 +202,13 @@ async fn the_name_chooses_listener_and_certificate(site: &Site) {
     site.route("HTTPRoute", &["names"], ALL, "echo");
     site.route("HTTPRoute", &["names"], "unfit.org", "echo");
     let (client, port) = (Client::new(&site.ca, None), site.port("names", 443).await);
-    for host in ["a.example.com", "b.example.com", WEB] {
+    for host in ["a.tls.example", "b.tls.example", WEB] {
         client.eventually_gets(Some(200), port, host).await;
     }
-    let mut connection = client.connect(port, "a.example.com").await.unwrap();
+    let mut connection = client.connect(port, "a.tls.example").await.unwrap();
     assert!(connection.is_resumed);
     assert_eq!(connection.status(WEB).await, Some(421));
-    assert_eq!(connection.status("b.example.com").await, Some(200));
+    assert_eq!(connection.status("b.tls.example").await, Some(200));
     site.eventually_reason("names", Some("web"), "OverlappingTLSConfig", "OverlappingHostnames").await;
 
     site.eventually_reason("names", Some("unfit"), "ResolvedRefs", "InvalidCertificateRef").await;
@@ -231,7 +231,7 @@ async fn secure_service(
     let response = |_| async { Response::builder().status(202).body(Full::default()).unwrap() };
     let clients = clients.map(|ca| ca.0.pem());
     let server = HttpsServer::start_as(identity, clients.as_deref(), response).await;
-    server.behind_service(&site.kubectl, "default", name, 80);
+    server.behind_service(&site.kubectl, &site.kubectl.namespace(), name, 80);
 }
 
 async fn tls_routes_are_terminated_here_or_passed_on(site: &Site) {
@@ -261,8 +261,8 @@ async fn clients_need_a_certificate_of_the_present_ca_certs(site: &Site) {
     let (staff, guests) = (CertificateAuthority::new("staff"), CertificateAuthority::new("guests"));
     let of = |ca: &CertificateAuthority| Client::new(&site.ca, Some(&ca.issue("somebody")));
     let (nobody, member, guest) = (Client::new(&site.ca, None), of(&staff), of(&guests));
-    site.ca_certs("default", "staff", &[&staff]);
-    site.ca_certs("default", "guests", &[&guests]);
+    site.ca_certs(&site.kubectl.namespace(), "staff", &[&staff]);
+    site.ca_certs(&site.kubectl.namespace(), "guests", &[&guests]);
     let listeners = json!([443, 444, 445, 446].map(|port| https(&format!("p{port}"), port, WEB, &["any"])));
     site.gateway("mutual", listeners.clone(), json!({}));
     site.route("HTTPRoute", &["mutual"], WEB, "echo");
@@ -272,10 +272,10 @@ async fn clients_need_a_certificate_of_the_present_ca_certs(site: &Site) {
     assert!(early.is_resumed);
 
     let frontend = json!({
-        "default": validation("default", "staff", "AllowValidOnly"),
+        "default": validation(&site.kubectl.namespace(), "staff", "AllowValidOnly"),
         "perPort": [
-            { "port": 444, "tls": validation("default", "guests", "AllowValidOnly") },
-            { "port": 445, "tls": validation("default", "staff", "AllowInsecureFallback") },
+            { "port": 444, "tls": validation(&site.kubectl.namespace(), "guests", "AllowValidOnly") },
+            { "port": 445, "tls": validation(&site.kubectl.namespace(), "staff", "AllowInsecureFallback") },
             { "port": 446, "tls": {} },
         ],
     });
@@ -299,10 +299,10 @@ async fn clients_need_a_certificate_of_the_present_ca_certs(site: &Site) {
     // A connection survives the addition of a CA, but not the removal of its own.
     let mut kept = member.connect(port, WEB).await.unwrap();
     assert!(!kept.is_resumed);
-    site.ca_certs("default", "staff", &[&staff, &guests]);
+    site.ca_certs(&site.kubectl.namespace(), "staff", &[&staff, &guests]);
     guest.eventually_gets(Some(200), port, WEB).await;
     assert_eq!(kept.status(WEB).await, Some(200));
-    site.ca_certs("default", "staff", &[&guests]);
+    site.ca_certs(&site.kubectl.namespace(), "staff", &[&guests]);
     member.eventually_gets(None, port, WEB).await;
     assert_eq!(kept.status(WEB).await, Some(421));
 
@@ -315,31 +315,32 @@ async fn clients_need_a_certificate_of_the_present_ca_certs(site: &Site) {
 }
 
 async fn ca_certs_of_another_namespace_need_a_grant(site: &Site) {
+    let (namespace, other) = (site.kubectl.namespace(), Namespace::create());
     let partners = CertificateAuthority::new("partners");
-    site.ca_certs("kube-public", "partners", &[&partners]);
-    let frontend = json!({ "default": validation("kube-public", "partners", "AllowValidOnly") });
+    site.ca_certs(&other.name, "partners", &[&partners]);
+    let frontend = json!({ "default": validation(&other.name, "partners", "AllowValidOnly") });
     site.gateway("granted", json!([https("web", 443, WEB, &["any"])]), json!({ "frontend": frontend }));
     site.route("HTTPRoute", &["granted"], WEB, "echo");
     site.eventually_reason("granted", Some("web"), "ResolvedRefs", "RefNotPermitted").await;
-    assert!(!site.node_may_read("kube-public", "configmap/partners"));
+    assert!(!site.node_may_read(&other.name, "configmap/partners"));
     site.kubectl.apply(
-        "{apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {name: partners, namespace: kube-public}, \
-         spec: {from: [{group: gateway.networking.k8s.io, kind: Gateway, namespace: default}], to: [{group: '', kind: ConfigMap}]}}",
+        &format!("{{apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {{name: partners, namespace: {other}}}, \
+         spec: {{from: [{{group: gateway.networking.k8s.io, kind: Gateway, namespace: {namespace}}}], to: [{{group: '', kind: ConfigMap}}]}}}}"),
     );
-    assert!(site.node_may_read("kube-public", "configmap/partners"));
+    assert!(site.node_may_read(&other.name, "configmap/partners"));
     let partner = Client::new(&site.ca, Some(&partners.issue("partner")));
     partner.eventually_gets(Some(200), site.port("granted", 443).await, WEB).await;
 }
 
 async fn backends_and_gateways_check_each_other(site: &Site) {
-    const URI: &str = "spiffe://example.com/bank";
+    const URI: &str = "spiffe://tls.example/bank";
     let gateways = CertificateAuthority::new("gateways");
     secure_service(site, "bank", &site.ca.issue(URI), Some(&gateways)).await;
-    site.ca_certs("default", "servers", &[&site.ca]);
-    site.ca_certs("default", "gateways", &[&gateways]);
+    site.ca_certs(&site.kubectl.namespace(), "servers", &[&site.ca]);
+    site.ca_certs(&site.kubectl.namespace(), "gateways", &[&gateways]);
     let expect = |uri: &str, ca_certs: &str| {
         let validation = json!({
-            "hostname": "bank.example.com",
+            "hostname": "bank.tls.example",
             "caCertificateRefs": [{ "group": "", "kind": "ConfigMap", "name": ca_certs }],
             "subjectAltNames": [{ "type": "Hostname", "hostname": ALL }, { "type": "URI", "uri": uri }],
         });
@@ -357,7 +358,7 @@ async fn backends_and_gateways_check_each_other(site: &Site) {
     site.route("HTTPRoute", &["known", "unknown"], WEB, "bank");
     site.eventually_reason("known", None, "ResolvedRefs", "InvalidClientCertificateRef").await;
     site.kubectl.apply(&tls_secret("own", &gateways.issue("gateway")));
-    assert!(site.node_may_read("default", "secret/own"));
+    assert!(site.node_may_read(&site.kubectl.namespace(), "secret/own"));
     let (client, port) = (Client::new(&site.ca, None), site.port("known", 443).await);
     client.eventually_gets(Some(202), port, WEB).await;
 
@@ -368,7 +369,7 @@ async fn backends_and_gateways_check_each_other(site: &Site) {
     };
     let other = site.port("unknown", 443).await;
     eventually("the other Gateway is refused", async || is_refused(other).await).await;
-    for (uri, ca_certs) in [("spiffe://example.com/ban", "servers"), (URI, "gateways")] {
+    for (uri, ca_certs) in [("spiffe://tls.example/ban", "servers"), (URI, "gateways")] {
         expect(uri, ca_certs);
         eventually("the backend is refused", async || is_refused(port).await).await;
         expect(URI, "servers");

@@ -1,18 +1,18 @@
 //! Helm manages a chart from installation to removal.
 
-use naru_tests::{Cluster, checkout};
+use naru_tests::{Namespace, checkout};
 use serde_json::Value;
 
 /// The Helm flags for every change.
 const CHANGE: [&str; 3] = ["--wait", "--timeout", "60s"];
 
-fn helm(cluster: &Cluster, args: &[&str]) -> String {
-    cluster.helm(args).ok()
+fn helm(namespace: &Namespace, args: &[&str]) -> String {
+    namespace.helm(args).ok()
 }
 
 /// `REVISION STATUS` of every release.
-fn history(cluster: &Cluster) -> Vec<String> {
-    let text = helm(cluster, &["history", "web", "-o", "json"]);
+fn history(namespace: &Namespace) -> Vec<String> {
+    let text = helm(namespace, &["history", "web", "-o", "json"]);
     let releases: Vec<Value> = serde_json::from_str(&text).expect("JSON");
     let line = |release: &Value| format!("{} {}", release["revision"], release["status"].as_str().unwrap());
     releases.iter().map(line).collect()
@@ -20,18 +20,18 @@ fn history(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn helm_installs_upgrades_tests_rolls_back_and_uninstalls_a_chart() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello", "worker"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello", "worker"]);
+    let kubectl = namespace.kubectl();
     let chart = checkout("tests/charts/shop");
     let chart = chart.to_str().expect("UTF-8");
     let get = |kind: &str, path: &str| {
         kubectl.run(&["get", kind, "web", "-o", &format!("jsonpath={{{path}}}")]).ok()
     };
 
-    let dry = helm(&cluster, &["install", "web", chart, "--dry-run=server"]);
+    let dry = helm(&namespace, &["install", "web", chart, "--dry-run=server"]);
     assert!(dry.contains("kind: Deployment"), "{dry}");
-    let notes = helm(&cluster, &[&["install", "web", chart], &CHANGE[..]].concat());
+    let notes = helm(&namespace, &[&["install", "web", chart], &CHANGE[..]].concat());
     assert!(notes.contains("STATUS: deployed") && notes.contains("web says good day"), "{notes}");
     assert_eq!(get("deploy", ".status.availableReplicas"), "2");
     // Values that the templates read from the API server.
@@ -62,32 +62,32 @@ fn helm_installs_upgrades_tests_rolls_back_and_uninstalls_a_chart() {
 
     let settings = "greeting=hi,replicas=1,cache.enabled=false,coupon=20,autoscaling.enabled=false";
     let change = ["--rollback-on-failure", "--timeout", "60s", "--set", settings];
-    helm(&cluster, &[&["upgrade", "--install", "web", chart], &change[..]].concat());
+    helm(&namespace, &[&["upgrade", "--install", "web", chart], &change[..]].concat());
     assert_eq!(get("cm", ".data.greeting"), "hi");
     assert_eq!((get("coupon", ".spec.percent"), size()), ("20".into(), String::new()));
     assert_eq!(kubectl.run(&["get", "hpa", "-o", "name"]).ok(), "", "what is switched off goes");
     assert_eq!(get("secret", ".data.password"), password, "`lookup` finds what the first release made");
 
     let broken = ["--rollback-on-failure", "--timeout", "3s", "--set", "image=nowhere:v1"];
-    let why = cluster.helm(&[&["upgrade", "web", chart], &broken[..]].concat()).refused();
+    let why = namespace.helm(&[&["upgrade", "web", chart], &broken[..]].concat()).refused();
     assert!(why.contains("has been rolled back"), "{why}");
-    assert_eq!(history(&cluster), ["1 superseded", "2 superseded", "3 failed", "4 deployed"]);
+    assert_eq!(history(&namespace), ["1 superseded", "2 superseded", "3 failed", "4 deployed"]);
     assert_eq!(get("deploy", ".spec.template.spec.containers[0].image"), "hello:v1");
 
-    let tested = helm(&cluster, &["test", "web", "--logs", "--timeout", "60s"]);
+    let tested = helm(&namespace, &["test", "web", "--logs", "--timeout", "60s"]);
     assert!(tested.contains("Phase:          Succeeded") && tested.contains("there are 4"), "{tested}");
-    helm(&cluster, &[&["rollback", "web", "1"], &CHANGE[..]].concat());
+    helm(&namespace, &[&["rollback", "web", "1"], &CHANGE[..]].concat());
     assert_eq!(get("cm", ".data.greeting"), "good day");
     assert_eq!(get("deploy", ".status.availableReplicas"), "2");
 
-    let status = helm(&cluster, &["status", "web"]);
+    let status = helm(&namespace, &["status", "web"]);
     assert!(status.contains("REVISION: 5") && status.contains("v1/Pod(related)"), "{status}");
-    let all = helm(&cluster, &["get", "all", "web"]);
+    let all = helm(&namespace, &["get", "all", "web"]);
     assert!(all.contains("MANIFEST:") && all.contains("HOOKS:"), "{all}");
-    let list: Value = serde_json::from_str(&helm(&cluster, &["list", "-o", "json"])).expect("JSON");
+    let list: Value = serde_json::from_str(&helm(&namespace, &["list", "-o", "json"])).expect("JSON");
     assert_eq!((&list[0]["name"], &list[0]["status"]), (&"web".into(), &"deployed".into()));
 
-    helm(&cluster, &[&["uninstall", "web"], &CHANGE[..]].concat());
+    helm(&namespace, &[&["uninstall", "web"], &CHANGE[..]].concat());
     let left = kubectl.run(&[
         "get",
         "deploy,svc,cm,secret,sa,role,rolebinding,ingress,netpol,pdb,hpa,coupons",
@@ -97,5 +97,5 @@ fn helm_installs_upgrades_tests_rolls_back_and_uninstalls_a_chart() {
         "name",
     ]);
     assert_eq!(left.ok(), "");
-    assert_eq!(helm(&cluster, &["list", "-q"]), "");
+    assert_eq!(helm(&namespace, &["list", "-q"]), "");
 }

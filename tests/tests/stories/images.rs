@@ -6,7 +6,7 @@ use std::{
     process::Stdio,
 };
 
-use naru_tests::{Cluster, Options, eventually, naru_command, sample, write_guest};
+use naru_tests::{Cluster, Namespace, Options, eventually, naru_command, sample, write_guest};
 
 const OLD: &str = "Hello from WebAssembly";
 const NEW: &str = "Howdy from WebAssembly";
@@ -25,18 +25,18 @@ async fn get(cluster: &Cluster, url: &str) -> Result<String, reqwest::Error> {
 
 #[test]
 fn an_image_comes_through_a_pipe_and_runs_by_its_digest() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
-    let archive = cluster.temp_dir().join("hello.tar");
-    cluster.naru(&["image", "save", "hello:v1", archive.to_str().unwrap()]).ok();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
+    let archive = namespace.temp_dir().join("hello.tar");
+    namespace.naru(&["image", "save", "hello:v1", archive.to_str().unwrap()]).ok();
     let mut command = naru_command();
-    command.args(["image", "import", "-", "--name", "piped:v1"]).env("KUBECONFIG", cluster.kubeconfig());
+    command.args(["image", "import", "-", "--name", "piped:v1"]).env("KUBECONFIG", namespace.kubeconfig());
     let mut import = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     import.stdin.take().unwrap().write_all(&std::fs::read(archive).unwrap()).unwrap();
     let said = String::from_utf8(import.wait_with_output().unwrap().stdout).unwrap();
     let digest = said.split(['(', ',']).nth(1).expect("the digest");
 
-    let kubectl = cluster.kubectl();
+    let kubectl = namespace.kubectl();
     kubectl.run(&["run", "pinned", &format!("--image=piped@{digest}"), "--image-pull-policy=Never"]).ok();
     kubectl.run(&["wait", "--for=condition=Ready", "pod/pinned", "--timeout=60s"]).ok();
 }

@@ -1,6 +1,6 @@
 //! Rollouts of running wasm pods, with two versions of stock kubectl.
 
-use naru_tests::{Cluster, Kubectl, eventually};
+use naru_tests::{Kubectl, Namespace, eventually};
 
 fn web(replicas: u32, image: &str) -> String {
     format!(
@@ -24,12 +24,12 @@ spec:
     )
 }
 
-/// A cluster with `hello:v1` and `hello:v2`, and a kubectl.
-fn cluster() -> Cluster {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
-    cluster.import(&naru_tests::sample("hello"), "hello:v2");
-    cluster
+/// A namespace with `hello:v1` and `hello:v2`, and a kubectl.
+fn namespace() -> Namespace {
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
+    namespace.import(&naru_tests::sample("hello"), "hello:v2");
+    namespace
 }
 
 fn settled(kubectl: &Kubectl) {
@@ -42,8 +42,8 @@ fn get(kubectl: &Kubectl, path: &str) -> String {
 
 #[test]
 fn a_new_image_rolls_out_and_undo_brings_the_old_one_back() {
-    let cluster = cluster();
-    for kubectl in cluster.kubectls() {
+    let namespace = namespace();
+    for kubectl in namespace.kubectls() {
         kubectl.apply(&web(3, "hello:v1"));
         settled(&kubectl);
         kubectl.run(&["set", "image", "deploy/web", "web=hello:v2"]).ok();
@@ -80,8 +80,8 @@ fn a_new_image_rolls_out_and_undo_brings_the_old_one_back() {
 
 #[test]
 fn restart_replaces_every_pod() {
-    let cluster = cluster();
-    for kubectl in cluster.kubectls() {
+    let namespace = namespace();
+    for kubectl in namespace.kubectls() {
         kubectl.apply(&web(2, "hello:v1"));
         settled(&kubectl);
         let pods = || {
@@ -106,8 +106,8 @@ fn restart_replaces_every_pod() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_rollout_waits_until_it_is_resumed() {
-    let cluster = cluster();
-    for kubectl in cluster.kubectls() {
+    let namespace = namespace();
+    for kubectl in namespace.kubectls() {
         kubectl.apply(&web(2, "hello:v1"));
         settled(&kubectl);
         kubectl.run(&["rollout", "pause", "deploy/web"]).ok();
@@ -134,8 +134,8 @@ async fn a_paused_rollout_waits_until_it_is_resumed() {
 
 #[test]
 fn scale_adds_and_removes_pods() {
-    let cluster = cluster();
-    for kubectl in cluster.kubectls() {
+    let namespace = namespace();
+    for kubectl in namespace.kubectls() {
         kubectl.apply(&web(1, "hello:v1"));
         settled(&kubectl);
         kubectl.run(&["scale", "deploy/web", "--replicas=5"]).ok();
@@ -149,8 +149,8 @@ fn scale_adds_and_removes_pods() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_image_that_does_not_exist_stops_the_rollout_and_the_old_pods_go_on() {
-    let cluster = cluster();
-    let kubectl = cluster.kubectl();
+    let namespace = namespace();
+    let kubectl = namespace.kubectl();
     kubectl.apply(&web(2, "hello:v1"));
     settled(&kubectl);
     kubectl.run(&["patch", "deploy", "web", "-p", r#"{"spec":{"progressDeadlineSeconds":3}}"#]).ok();

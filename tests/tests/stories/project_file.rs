@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use naru_tests::{Cluster, CommandOutput, DEADLINE, eventually, guest, sample};
+use naru_tests::{CommandOutput, DEADLINE, Namespace, eventually, guest, sample};
 
 /// A component that leaves all requests to its dependency. Its patch version of WASI is older than that of any guest.
 const DELEGATING: &str = r#"(component
@@ -17,19 +17,18 @@ const DELEGATING: &str = r#"(component
         (export "handle" (func (param "request" (own $in)) (param "response-out" (own $out))))))
     (export "wasi:http/incoming-handler@0.2.0" (instance $pages)))"#;
 
-/// A cluster, and a project's directory.
+/// A namespace, and a project's directory.
 struct Fixture {
-    cluster: Cluster,
+    namespace: Namespace,
     dir: PathBuf,
 }
 
 impl Fixture {
     fn start() -> Self {
-        let cluster = Cluster::start();
-        cluster.restore_modules();
-        let dir = cluster.temp_dir().join("shop");
+        let namespace = Namespace::create();
+        let dir = namespace.temp_dir().join("shop");
         fs::create_dir_all(dir.join("sql")).unwrap();
-        Self { cluster, dir }
+        Self { namespace, dir }
     }
 
     fn write(&self, path: &str, text: &str) {
@@ -41,7 +40,7 @@ impl Fixture {
     }
 
     fn deploy(&self, path: &str, flags: &[&str]) -> CommandOutput {
-        self.cluster.naru(&[&["deploy", self.path(path).as_str()], flags].concat())
+        self.namespace.naru(&[&["deploy", self.path(path).as_str()], flags].concat())
     }
 }
 
@@ -81,7 +80,7 @@ async fn the_file_builds_configures_and_migrates_and_its_keys_leave_with_it() {
     shop.write("naru.toml", &format!("migrations = 'sql'\n{build}"));
     shop.write("sql/2.sql", "INSERT INTO t VALUES (2)");
     let url = shop.deploy(".", &["--unset", "C"]).ok();
-    assert!(url.starts_with("http://shop.localhost"), "{url}");
+    assert!(url.starts_with(&format!("http://shop.{}.localhost", shop.namespace)), "{url}");
     assert_eq!(call(&url, read).await, "none\nHello there\nnone\nok\nText(\"1,2\")");
 }
 
@@ -102,9 +101,9 @@ async fn a_changed_setting_is_tried_in_a_canary_promoted_and_rolled_back() {
     };
     shop.deploy("shop.wasm", &["--env", "GREETING=new", "--canary", "50"]).ok();
     responds(&["new", "old"]).await;
-    shop.cluster.naru(&["promote", "shop"]).ok();
+    shop.namespace.naru(&["promote", "shop"]).ok();
     responds(&["new"]).await;
-    shop.cluster.naru(&["rollback", "shop"]).ok();
+    shop.namespace.naru(&["rollback", "shop"]).ok();
     responds(&["old"]).await;
 }
 
@@ -132,8 +131,8 @@ async fn a_spin_application_gets_its_variables_and_named_stores() {
     let script =
         "env | GREETING\nvariable | token\nkv | cache | set | a | own\nkv | carts | set | a | common";
     assert_eq!(call(&deployed.ok(), script).await, "hi\nt\nok\nok");
-    assert_eq!(shop.cluster.naru(&["kv", "get", "a", "--store", "shop.cache"]).ok(), "own");
-    assert_eq!(shop.cluster.naru(&["kv", "get", "a", "--store", "shared"]).ok(), "common");
+    assert_eq!(shop.namespace.naru(&["kv", "get", "a", "--store", "shop.cache"]).ok(), "own");
+    assert_eq!(shop.namespace.naru(&["kv", "get", "a", "--store", "shared"]).ok(), "common");
 }
 
 #[tokio::test]
@@ -170,7 +169,7 @@ async fn a_program_without_http_runs_without_a_route() {
     fs::copy(sample("worker"), shop.dir.join("worker.wasm")).unwrap();
     shop.write("naru.toml", "args = ['tick', '600']\nbuild.output = 'worker.wasm'");
     assert_eq!(shop.deploy(".", &[]).ok(), "");
-    let kubectl = shop.cluster.kubectl();
+    let kubectl = shop.namespace.kubectl();
     assert_eq!(kubectl.field("application/shop", ".spec.expose"), "None");
     assert_eq!(kubectl.field("deployment/shop", ".status.readyReplicas"), "1");
     assert_eq!(kubectl.run(&["get", "httproutes", "-o", "name"]).ok(), "");

@@ -2,31 +2,30 @@
 
 use std::fs;
 
-use naru_tests::{Cluster, CommandOutput, eventually, guest};
+use naru_tests::{CommandOutput, Namespace, eventually, guest};
 
 use crate::project_file::call;
 
-/// A cluster with the application `shop`.
+/// A namespace with the application `shop`.
 struct Fixture {
-    cluster: Cluster,
+    namespace: Namespace,
     url: String,
 }
 
 impl Fixture {
     fn deploy(settings: &str) -> Self {
-        let cluster = Cluster::start();
-        cluster.restore_modules();
-        let dir = cluster.temp_dir().join("shop");
+        let namespace = Namespace::create();
+        let dir = namespace.temp_dir().join("shop");
         fs::create_dir_all(&dir).unwrap();
         fs::copy(guest("spin5"), dir.join("shop.wasm")).unwrap();
         let file = format!("name = 'shop'\n[build]\ncommand = 'true'\noutput = 'shop.wasm'\n{settings}");
         fs::write(dir.join("naru.toml"), file).unwrap();
-        let url = cluster.naru(&["deploy", dir.to_str().unwrap()]).ok();
-        Self { cluster, url }
+        let url = namespace.naru(&["deploy", dir.to_str().unwrap()]).ok();
+        Self { namespace, url }
     }
 
     fn queue(&self, args: &[&str]) -> CommandOutput {
-        self.cluster.naru(&[&["queue"], args, &["--app", "shop"]].concat())
+        self.namespace.naru(&[&["queue"], args, &["--app", "shop"]].concat())
     }
 
     /// Waits until `naru queue ls` has this text, with single spaces between the columns.
@@ -79,7 +78,7 @@ async fn a_message_that_traps_its_handler_is_kept_and_can_be_retried() {
     assert!(failed.contains(id.trim()) && failed.contains("default\\nmust"), "{failed}");
     eventually("an event reports the failure", async || {
         let events =
-            shop.cluster.kubectl().run(&["get", "events", "--field-selector=reason=MessagesFailed"]).ok();
+            shop.namespace.kubectl().run(&["get", "events", "--field-selector=reason=MessagesFailed"]).ok();
         if events.contains("queue/shop.mail") { Ok(()) } else { Err(events) }
     })
     .await;
@@ -99,7 +98,7 @@ async fn a_schedule_runs_by_the_clock_or_by_a_command_and_shows_its_runs() {
     let shop = Fixture::deploy(&(schedule("often", "* * * * * *") + &schedule("rare", "0 0 29 2 *")));
     shop.eventually_has_value("often", "1").await;
     eventually("the status has the runs", async || {
-        let status = shop.cluster.naru(&["status", "shop"]).ok();
+        let status = shop.namespace.naru(&["status", "shop"]).ok();
         let has_runs = status.contains("schedule often: \"* * * * * *\", last run ")
             && status.contains("schedule rare: \"0 0 29 2 *\", next run in ");
         if has_runs { Ok(()) } else { Err(status) }

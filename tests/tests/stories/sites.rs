@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use naru_tests::{Cluster, DEADLINE, Foreground, naru_command, needs_tools, sample, tool};
+use naru_tests::{DEADLINE, Foreground, Namespace, naru_command, needs_tools, sample, tool};
 
 fn write(dir: &Path, files: &[(&str, &str)]) {
     for (path, text) in files {
@@ -26,10 +26,9 @@ async fn get(url: &str, path: &str) -> String {
 
 #[tokio::test]
 async fn a_directory_of_html_is_deployed_and_then_gets_a_handler_behind_it() {
-    let cluster = Cluster::start();
-    cluster.restore_modules();
-    let dir = cluster.temp_dir().join("site");
-    let deploy = |flags: &[&str]| cluster.naru(&[&["deploy", dir.to_str().unwrap()], flags].concat());
+    let namespace = Namespace::create();
+    let dir = namespace.temp_dir().join("site");
+    let deploy = |flags: &[&str]| namespace.naru(&[&["deploy", dir.to_str().unwrap()], flags].concat());
     let private =
         [(".env", "KEY=1"), ("naru.toml", "name = 'blog'"), ("package.json", "{}"), ("migrations/1.sql", "")];
     write(&dir, &private);
@@ -39,7 +38,7 @@ async fn a_directory_of_html_is_deployed_and_then_gets_a_handler_behind_it() {
     );
     // A module for the browser is a file like any other.
     fs::copy(sample("hello"), dir.join("hello.wasm")).unwrap();
-    std::os::unix::fs::symlink(cluster.kubeconfig(), dir.join("link")).unwrap();
+    std::os::unix::fs::symlink(namespace.kubeconfig(), dir.join("link")).unwrap();
 
     assert!(deploy(&["--env", "A=1"]).refused().contains("blog is a static site"));
     let url = deploy(&[]).ok();
@@ -64,8 +63,8 @@ mod system {
     async fn a_vite_project_is_developed_and_deployed() {
         naru_test_needs::programs(&["node", "npm"]);
         needs_tools(&["vite/.version"]);
-        let cluster = Cluster::start();
-        let dir = cluster.temp_dir().join("shop");
+        let namespace = Namespace::create();
+        let dir = namespace.temp_dir().join("shop");
         let page = |title: &str| {
             format!(r#"<title>{title}</title><script type="module" src="/src/main.js"></script>"#)
         };
@@ -84,7 +83,7 @@ mod system {
             std::env::var("PATH").unwrap()
         );
         let mut command = naru_command();
-        command.args(["dev", "--port", "0"]).current_dir(&dir).env("KUBECONFIG", cluster.kubeconfig());
+        command.args(["dev", "--port", "0"]).current_dir(&dir).env("KUBECONFIG", namespace.kubeconfig());
         let mut dev = Foreground::start(command.env("PATH", path).env("npm_config_offline", "true"));
         let url = format!("http://{}", dev.address().await);
         assert!(get(&url, "/").await.contains("<title>one"));
@@ -100,7 +99,7 @@ mod system {
             "{output}"
         );
 
-        let url = cluster.naru(&["deploy", dir.to_str().unwrap(), "--no-build"]).ok();
+        let url = namespace.naru(&["deploy", dir.to_str().unwrap(), "--no-build"]).ok();
         let page = get(&url, "/cart/7").await;
         assert!(page.starts_with("200 ") && page.contains("<title>two"), "{page}");
         let script = page.split('"').find(|text| text.starts_with("/assets/")).unwrap();

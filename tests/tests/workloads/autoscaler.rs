@@ -1,6 +1,6 @@
 //! HorizontalPodAutoscalers: scale a service under load, and a custom resource with a scale.
 
-use naru_tests::{Cluster, eventually};
+use naru_tests::{Namespace, eventually};
 
 const HELLO: &str = "\
 apiVersion: apps/v1
@@ -61,13 +61,13 @@ spec:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_under_load_gets_more_pods() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(HELLO);
     kubectl.run(&["wait", "--for=condition=Available", "deployment/hello", "--timeout=60s"]).ok();
     let address = kubectl.field("service/hello", ".spec.clusterIP");
-    let (client, url) = (cluster.http(), format!("http://{address}:8080/"));
+    let (client, url) = (namespace.http(), format!("http://{address}:8080/"));
     let load = tokio::spawn(async move {
         loop {
             // A request without a response is load, too.
@@ -92,8 +92,8 @@ async fn a_service_under_load_gets_more_pods() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_custom_resource_is_scaled_through_its_scale() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     kubectl.apply(FLEETS);
     kubectl.established("fleets.sea.example.com");
     kubectl.apply(FLEET);

@@ -15,7 +15,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::AttachParams;
-use naru_tests::{Cluster, Kubectl, eventually, raw_client::Target, write_guest};
+use naru_tests::{Kubectl, Namespace, eventually, raw_client::Target, write_guest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest as _};
 
@@ -37,11 +37,11 @@ spec:
 
 const GREETING: &str = "Hello from WebAssembly, served by web\n";
 
-/// A cluster in which the pod and Service `web` are serving.
-async fn with_web() -> Cluster {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
-    let kubectl = cluster.kubectl();
+/// A namespace in which the pod and Service `web` are serving.
+async fn with_web() -> Namespace {
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(WEB);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]).ok();
     eventually("the Service has an endpoint", async || {
@@ -50,7 +50,7 @@ async fn with_web() -> Cluster {
         if response.stdout.is_empty() { Err(response.stderr) } else { Ok(()) }
     })
     .await;
-    cluster
+    namespace
 }
 
 /// A running kubectl, which is stopped when this is dropped.
@@ -101,9 +101,9 @@ impl Drop for Running {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubectl_forwards_ports_in_each_protocol_that_it_knows() {
-    let cluster = with_web().await;
-    let http = cluster.http();
-    for kubectl in cluster.kubectls() {
+    let namespace = with_web().await;
+    let http = namespace.http();
+    for kubectl in namespace.kubectls() {
         for websockets in [true, false] {
             for (what, ports) in [("service/web", ":80"), ("pod/web", ":http")] {
                 let (_running, url) = Running::forward(&kubectl, what, ports, websockets);
@@ -121,22 +121,22 @@ async fn kubectl_forwards_ports_in_each_protocol_that_it_knows() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_forward_to_a_closed_port_reports_the_error() {
-    let cluster = with_web().await;
+    let namespace = with_web().await;
     for websockets in [true, false] {
-        let kubectl = cluster.kubectl();
+        let kubectl = namespace.kubectl();
         let (mut running, url) = Running::forward(&kubectl, "pod/web", ":9999", websockets);
-        assert!(cluster.http().get(url).send().await.is_err());
+        assert!(namespace.http().get(url).send().await.is_err());
         // kubectl exits, because the pod refuses connections.
         let said = running.complaints();
-        assert!(said.contains("error forwarding port 9999 to pod web_default"), "{said}");
+        assert!(said.contains(&format!("error forwarding port 9999 to pod web_{namespace}")), "{said}");
         assert!(said.contains("connection refused"), "{said}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rust_client_forwards_ports_over_channels() {
-    let cluster = with_web().await;
-    let pods: kube::Api<Pod> = kube::Api::default_namespaced(cluster.client().await);
+    let namespace = with_web().await;
+    let pods: kube::Api<Pod> = kube::Api::default_namespaced(namespace.client().await);
     let mut forwarder = pods.portforward("web", &[8080]).await.expect("a connection");
     let mut stream = forwarder.take_stream(8080).expect("a stream");
     stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").await.expect("a request");
@@ -148,9 +148,9 @@ async fn the_rust_client_forwards_ports_over_channels() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pods_services_and_nodes_are_reached_through_the_api_proxy() {
-    let cluster = with_web().await;
-    let (node, core) = ("/api/v1/nodes", "/api/v1/namespaces/default");
-    for kubectl in cluster.kubectls() {
+    let namespace = with_web().await;
+    let (node, core) = ("/api/v1/nodes", &format!("/api/v1/namespaces/{namespace}"));
+    for kubectl in namespace.kubectls() {
         let get = |path: &str| kubectl.run(&["get", "--raw", path]);
         for name in ["web", "web:8080", "http:web:8080"] {
             assert_eq!(get(&format!("{core}/pods/{name}/proxy/")).ok(), GREETING, "{name}");
@@ -178,20 +178,20 @@ async fn pods_services_and_nodes_are_reached_through_the_api_proxy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_are_reached_through_kubectl_proxy() {
-    let cluster = with_web().await;
-    let mut running = Running::start(cluster.kubectl().command(&["proxy", "--port=0"]));
+    let namespace = with_web().await;
+    let mut running = Running::start(namespace.kubectl().command(&["proxy", "--port=0"]));
     let line = running.line();
     let address = line.trim().rsplit(' ').next().expect("an address").to_owned();
-    let url = format!("http://{address}/api/v1/namespaces/default/services/web:main/proxy/nothing?a=b");
-    let response = cluster.http().post(url).body("x").send().await.expect("a response");
+    let url = format!("http://{address}/api/v1/namespaces/{namespace}/services/web:main/proxy/nothing?a=b");
+    let response = namespace.http().post(url).body("x").send().await.expect("a response");
     let (status, text) = (response.status(), response.text().await.expect("a text"));
     assert_eq!((status.as_u16(), text.as_str()), (404, "nothing at /nothing\n"));
 
     // A server on the pod's address.
-    let pod = cluster.kubectl().pod_field("web", ".status.podIP");
+    let pod = namespace.kubectl().pod_field("web", ".status.podIP");
     let listener = tokio::net::TcpListener::bind((pod, 0)).await.expect("a port");
     let prefix =
-        format!("/api/v1/namespaces/default/pods/web:{}/proxy", listener.local_addr().unwrap().port());
+        format!("/api/v1/namespaces/{namespace}/pods/web:{}/proxy", listener.local_addr().unwrap().port());
     let page = |prefix: &str| format!(r#"<a href="{prefix}/next">next</a>"#).repeat(5000);
     let served = page("");
     tokio::spawn(async move {
@@ -202,15 +202,16 @@ async fn services_are_reached_through_kubectl_proxy() {
         let stream = TokioIo::new(listener.accept().await.expect("a connection").0);
         let _ = hyper::server::conn::http1::Builder::new().serve_connection(stream, service).await;
     });
-    let response = cluster.http().get(format!("http://{address}{prefix}/")).send().await.expect("a response");
+    let response =
+        namespace.http().get(format!("http://{address}{prefix}/")).send().await.expect("a response");
     let text = response.text().await.expect("a text");
     assert!(text == page(&prefix), "{text:.200}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connecting_to_a_pod_needs_the_right_to_create_the_subresource() {
-    let cluster = with_web().await;
-    let kubectl = cluster.kubectl();
+    let namespace = with_web().await;
+    let kubectl = namespace.kubectl();
     kubectl.run(&["create", "rolebinding", "jane", "--clusterrole=view", "--user=jane"]).ok();
     // The role `view` does not include subresources that connect to pods.
     kubectl.run(&["create", "role", "reader", "--verb=get", "--resource=pods/portforward"]).ok();
@@ -222,7 +223,7 @@ async fn connecting_to_a_pod_needs_the_right_to_create_the_subresource() {
     .await;
     let refused = kubectl.run(&["port-forward", "pod/web", ":8080", "--as=jane"]).refused();
     assert!(refused.contains("cannot create resource \"pods/portforward\""), "{refused}");
-    let path = "/api/v1/namespaces/default/pods/web/proxy/";
+    let path = &format!("/api/v1/namespaces/{namespace}/pods/web/proxy/");
     let refused = kubectl.run(&["get", "--raw", path, "--as=jane"]).refused();
     assert!(refused.contains("cannot get resource \"pods/proxy\""), "{refused}");
 }
@@ -231,13 +232,13 @@ async fn connecting_to_a_pod_needs_the_right_to_create_the_subresource() {
 /// its name.
 const COPIES: &str = include_str!("../../guests/copies.wat");
 
-/// A cluster with the pods `worker`, which ticks, and `copies`, which sleeps.
-fn with_commands() -> Cluster {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["worker"]);
+/// A namespace with the pods `worker`, which ticks, and `copies`, which sleeps.
+fn with_commands() -> Namespace {
+    let namespace = Namespace::create();
+    namespace.import_samples(&["worker"]);
     let copies = wat::parse_str(COPIES).expect("a valid module");
-    cluster.import(&write_guest(cluster.temp_dir(), "copies.wasm", &copies), "copies:v1");
-    let kubectl = cluster.kubectl();
+    namespace.import(&write_guest(namespace.temp_dir(), "copies.wasm", &copies), "copies:v1");
+    let kubectl = namespace.kubectl();
     for (name, args) in [("worker", "args: [tick, '600']"), ("copies", "")] {
         kubectl.apply(&format!(
             "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}}, spec: {{containers: [{{name: main, image: \
@@ -245,13 +246,13 @@ fn with_commands() -> Cluster {
         ));
         kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=60s"]).ok();
     }
-    cluster
+    namespace
 }
 
 #[test]
 fn kubectl_exec_returns_output_and_exit_code() {
-    let cluster = with_commands();
-    for kubectl in cluster.kubectls() {
+    let namespace = with_commands();
+    for kubectl in namespace.kubectls() {
         let primes = kubectl.run(&["exec", "worker", "--", "worker", "primes", "100"]);
         assert_eq!(primes.ok(), "counting primes below 100\nthere are 25\n");
         let failed = kubectl.run(&["exec", "worker", "-c", "main", "--", "worker", "exit", "7"]);
@@ -274,13 +275,13 @@ fn kubectl_exec_returns_output_and_exit_code() {
 #[test]
 fn exec_works_with_the_python_and_javascript_clients() {
     naru_tests::needs_tools(&["javascript/.version"]);
-    let cluster = with_commands();
-    cluster.import_samples(&["hello"]);
-    let kubectl = cluster.kubectl();
+    let namespace = with_commands();
+    namespace.import_samples(&["hello"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(WEB);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]).ok();
     for program in ["python_streams.py", "javascript_streams.mjs"] {
-        let said = cluster.client_program(program).ok();
+        let said = namespace.client_program(program).ok();
         assert!(said.ends_with("ok\n"), "{program}: {said}");
     }
 }
@@ -289,8 +290,8 @@ fn exec_works_with_the_python_and_javascript_clients() {
 /// multi-call module can act as `tar`, too; other modules treat the arguments as their own and exit accordingly.
 #[test]
 fn kubectl_cp_runs_tar_in_the_module_of_the_container() {
-    let cluster = with_commands();
-    for kubectl in cluster.kubectls() {
+    let namespace = with_commands();
+    for kubectl in namespace.kubectls() {
         let refused = kubectl.run(&["cp", "worker:/etc/hosts", "/dev/null"]).refused();
         assert!(refused.contains("command terminated with exit code 2"), "{refused}");
     }
@@ -298,8 +299,8 @@ fn kubectl_cp_runs_tar_in_the_module_of_the_container() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_in_a_wasi_http_container_is_refused() {
-    let cluster = with_web().await;
-    for kubectl in cluster.kubectls() {
+    let namespace = with_web().await;
+    for kubectl in namespace.kubectls() {
         let refused = kubectl.run(&["exec", "web", "--", "sh"]).refused();
         assert!(refused.contains("serves wasi:http and has no program to run"), "{refused}");
     }
@@ -307,8 +308,8 @@ async fn exec_in_a_wasi_http_container_is_refused() {
 
 #[test]
 fn kubectl_attach_shows_the_output_of_a_running_container() {
-    let cluster = with_commands();
-    for kubectl in cluster.kubectls() {
+    let namespace = with_commands();
+    for kubectl in namespace.kubectls() {
         let mut running = Running::start(kubectl.command(&["attach", "worker"]));
         let tick = running.line();
         assert!(tick.starts_with("tick "), "{tick}");
@@ -319,8 +320,8 @@ fn kubectl_attach_shows_the_output_of_a_running_container() {
 
 #[test]
 fn kubectl_attach_sends_input_to_a_container_with_stdin() {
-    let cluster = with_commands();
-    for (kubectl, name) in cluster.kubectls().iter().zip(["old", "new"]) {
+    let namespace = with_commands();
+    for (kubectl, name) in namespace.kubectls().iter().zip(["old", "new"]) {
         kubectl.apply(&format!(
             "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}}, spec: {{restartPolicy: Never, containers: [{{name: \
              main, image: 'copies:v1', args: [copy], stdin: true, stdinOnce: true}}]}}}}"
@@ -338,8 +339,8 @@ fn kubectl_attach_sends_input_to_a_container_with_stdin() {
 #[test]
 fn kubectl_attach_shows_an_unfinished_line() {
     const PROMPT: &str = "name? ";
-    let cluster = with_commands();
-    let kubectl = cluster.kubectl();
+    let namespace = with_commands();
+    let kubectl = namespace.kubectl();
     kubectl.apply(
         "{apiVersion: v1, kind: Pod, metadata: {name: asks}, spec: {containers: [{name: main, image: 'copies:v1', args: \
          [copy], stdin: true}]}}",
@@ -360,8 +361,8 @@ fn kubectl_attach_shows_an_unfinished_line() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rust_client_runs_programs() {
-    let cluster = with_commands();
-    let pods: kube::Api<Pod> = kube::Api::default_namespaced(cluster.client().await);
+    let namespace = with_commands();
+    let pods: kube::Api<Pod> = kube::Api::default_namespaced(namespace.client().await);
     let options = AttachParams::default().stdin(true).stdout(true).stderr(true);
     let mut process = pods.exec("copies", ["copy", "a", "b"], &options).await.expect("it runs");
     let status = process.take_status().expect("a status");
@@ -381,8 +382,8 @@ async fn the_rust_client_runs_programs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_and_hooks_run_programs() {
-    let cluster = with_commands();
-    let kubectl = cluster.kubectl();
+    let namespace = with_commands();
+    let kubectl = namespace.kubectl();
     kubectl.apply(
         "{apiVersion: v1, kind: Pod, metadata: {name: probed}, spec: {containers: [{name: main, image: 'worker:v1', \
          args: [tick, '600'], readinessProbe: {periodSeconds: 1, exec: {command: [worker, primes, '10']}}, \
@@ -398,8 +399,8 @@ async fn probes_and_hooks_run_programs() {
 }
 
 /// The messages to a client with a plain WebSocket, such as a browser, until the server closes it.
-async fn messages_of(cluster: &Cluster, path: &str, protocol: &str) -> Vec<Message> {
-    let target = Target::from_kubeconfig(&cluster.kubeconfig());
+async fn messages_of(namespace: &Namespace, path: &str, protocol: &str) -> Vec<Message> {
+    let target = Target::from_kubeconfig(&namespace.kubeconfig());
     let mut request = format!("wss://{}{path}", target.authority()).into_client_request().expect("a request");
     let protocol = HeaderValue::from_str(protocol).expect("a header");
     request.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
@@ -412,23 +413,27 @@ async fn messages_of(cluster: &Cluster, path: &str, protocol: &str) -> Vec<Messa
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_watches_and_logs_work_over_plain_websockets() {
-    let cluster = with_commands();
-    let log =
-        messages_of(&cluster, "/api/v1/namespaces/default/pods/worker/log?limitBytes=7", "binary.k8s.io")
-            .await;
+    let namespace = with_commands();
+    let log = messages_of(
+        &namespace,
+        &format!("/api/v1/namespaces/{namespace}/pods/worker/log?limitBytes=7"),
+        "binary.k8s.io",
+    )
+    .await;
     assert_eq!(log, ["", "tick 1\n"].map(Message::binary));
 
-    let watch = "/api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1";
-    let events = messages_of(&cluster, watch, "base64.binary.k8s.io").await;
+    let watch = &format!("/api/v1/namespaces/{namespace}/configmaps?watch=1&timeoutSeconds=1");
+    let events = messages_of(&namespace, watch, "base64.binary.k8s.io").await;
     let events: Vec<serde_json::Value> = events
         .iter()
         .map(|event| serde_json::from_str(event.to_text().expect("text")).expect("JSON"))
         .collect();
     assert_eq!(events[0]["object"]["metadata"]["name"], "kube-root-ca.crt", "{events:?}");
 
-    let exec =
-        "/api/v1/namespaces/default/pods/worker/exec?stdout=1&command=worker&command=primes&command=10";
-    let said = messages_of(&cluster, exec, "base64.channel.k8s.io").await;
+    let exec = &format!(
+        "/api/v1/namespaces/{namespace}/pods/worker/exec?stdout=1&command=worker&command=primes&command=10"
+    );
+    let said = messages_of(&namespace, exec, "base64.channel.k8s.io").await;
     let said = said.iter().map(|message| message.to_text().expect("text").strip_prefix('1').expect("stdout"));
     let said: Vec<u8> = said.flat_map(|text| BASE64_STANDARD.decode(text).expect("base64")).collect();
     assert_eq!(String::from_utf8_lossy(&said), "counting primes below 10\nthere are 4\n");
@@ -436,8 +441,8 @@ async fn exec_watches_and_logs_work_over_plain_websockets() {
 
 #[tokio::test]
 async fn a_response_to_head_has_no_body_in_http2() {
-    let cluster = Cluster::start();
-    let target = Target::from_kubeconfig(&cluster.kubeconfig());
+    let namespace = Namespace::create();
+    let target = Target::from_kubeconfig(&namespace.kubeconfig());
     let stream = TokioIo::new(target.tls(&[b"h2"]).await);
     let (mut sender, connection) =
         http2::handshake(TokioExecutor::new(), stream).await.expect("a connection");
@@ -459,10 +464,10 @@ async fn a_response_to_head_has_no_body_in_http2() {
 
 #[tokio::test]
 async fn plain_http_to_the_api_server_is_a_400_with_an_explanation() {
-    let cluster = Cluster::start();
-    let target = Target::from_kubeconfig(&cluster.kubeconfig());
+    let namespace = Namespace::create();
+    let target = Target::from_kubeconfig(&namespace.kubeconfig());
     let url = format!("http://{}/version", target.authority());
-    let response = cluster.http().get(url).send().await.expect("a response");
+    let response = namespace.http().get(url).send().await.expect("a response");
     assert_eq!(response.status(), 400);
     assert_eq!(response.text().await.expect("text"), "Client sent an HTTP request to an HTTPS server.\n");
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use naru_tests::{
-    Cluster, Kubectl, Options,
+    Cluster, Kubectl, Namespace, Options,
     api::{Api, JSON},
     eventually,
 };
@@ -152,9 +152,9 @@ async fn pods_are_placed_by_rules_about_other_pods() {
 
 #[test]
 fn an_eviction_deletes_only_the_named_pod() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["hello"]);
     kubectl.apply(&[lone_pod("one", "app: web"), lone_pod("two", "app: web")].concat());
     kubectl.run(&["wait", "--for=condition=Ready", "pod/one", "pod/two", "--timeout=60s"]).ok();
     let uid = |name: &str| kubectl.pod_field(name, ".metadata.uid");
@@ -162,7 +162,7 @@ fn an_eviction_deletes_only_the_named_pod() {
         let eviction = format!(
             r#"{{"apiVersion":"policy/v1","kind":"Eviction","metadata":{{"name":"{name}"}},"deleteOptions":{{{options}}}}}"#
         );
-        let path = format!("/api/v1/namespaces/default/pods/{pod}/eviction");
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/eviction");
         kubectl.run_with(&["create", "--raw", &path, "-f", "-"], &eviction)
     };
     evict("one", "one", r#""dryRun":["All"]"#).ok();
@@ -180,9 +180,9 @@ fn an_eviction_deletes_only_the_named_pod() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_set_adopts_releases_orphans_and_deletes_the_cheapest_first() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["hello"]);
     let are_owned = |pods: &[[String; 4]], count: usize| {
         pods.iter().filter(|[_, _, _, owner]| owner == "web").count() == count
     };
@@ -376,18 +376,17 @@ async fn a_drain_moves_the_pods_of_a_deployment_one_by_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disruption_budget_uses_the_scale_of_a_custom_resource() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    kubectl.run(&["wait", "--for=create", "serviceaccount/default", "--timeout=60s"]).ok();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     kubectl.apply(
         "\
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
-metadata: {name: fleets.example.com}
+metadata: {name: convoys.example.com}
 spec:
   group: example.com
   scope: Namespaced
-  names: {plural: fleets, singular: fleet, kind: Fleet}
+  names: {plural: convoys, singular: convoy, kind: Convoy}
   versions:
   - name: v1
     served: true
@@ -396,14 +395,14 @@ spec:
     subresources: {status: {}, scale: {specReplicasPath: .spec.size, statusReplicasPath: .status.size}}
 ",
     );
-    kubectl.established("fleets.example.com");
-    let fleet = "{apiVersion: example.com/v1, kind: Fleet, metadata: {name: ferries}, spec: {size: 5}}";
-    eventually("a fleet is taken", async || {
-        let response = kubectl.run_with(&["apply", "-f", "-"], fleet);
+    kubectl.established("convoys.example.com");
+    let convoy = "{apiVersion: example.com/v1, kind: Convoy, metadata: {name: ferries}, spec: {size: 5}}";
+    eventually("a convoy is taken", async || {
+        let response = kubectl.run_with(&["apply", "-f", "-"], convoy);
         if response.code == 0 { Ok(()) } else { Err(response.stderr) }
     })
     .await;
-    let uid = kubectl.run(&["get", "fleet", "ferries", "-o", "jsonpath={.metadata.uid}"]).ok();
+    let uid = kubectl.run(&["get", "convoy", "ferries", "-o", "jsonpath={.metadata.uid}"]).ok();
     let running = |name: &str, owner: &str| {
         kubectl.apply(&format!(
             "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}, labels: {{app: web}}, ownerReferences: [{owner}]}}, \
@@ -413,7 +412,7 @@ spec:
         kubectl.run(&["patch", "pod", name, "--subresource=status", "-p", status]).ok();
     };
     let owner =
-        format!("{{apiVersion: example.com/v1, kind: Fleet, name: ferries, uid: {uid}, controller: true}}");
+        format!("{{apiVersion: example.com/v1, kind: Convoy, name: ferries, uid: {uid}, controller: true}}");
     for name in ["one", "two", "three", "four"] {
         running(name, &owner);
     }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
-use naru_tests::{Cluster, Echo, Kubectl, eventually, https::HttpsServer, web};
+use naru_tests::{Clients, Cluster, Echo, Kubectl, Namespace, eventually, https::HttpsServer, web};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -41,11 +41,11 @@ struct Entrance {
 }
 
 impl Entrance {
-    fn of(cluster: &Cluster, kubectl: &Kubectl, port: u16) -> Self {
+    fn of(clients: &Clients, kubectl: &Kubectl, port: u16) -> Self {
         kubectl.run(&["wait", "--for=create", "service/edge-naru", "--timeout=60s"]).ok();
         let path = format!("jsonpath={{.spec.ports[?(@.port=={port})].nodePort}}");
         let port = kubectl.run(&["get", "service", "edge-naru", "-o", &path]).ok();
-        Self { address: format!("127.0.0.1:{port}"), client: cluster.http() }
+        Self { address: format!("127.0.0.1:{port}"), client: clients.http() }
     }
 
     fn request(&self, method: &str, host: &str, path: &str) -> reqwest::RequestBuilder {
@@ -103,8 +103,8 @@ async fn a_route_leads_requests_for_its_host_to_a_service() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_most_specific_rule_counts_and_its_filters_apply() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let (one, two) = (Echo::start("one").await, Echo::start("two").await);
     kubectl.apply(&[one.service("one"), two.service("two")].concat());
     kubectl.apply(GATEWAY);
@@ -131,7 +131,7 @@ async fn the_most_specific_rule_counts_and_its_filters_apply() {
              {{matches: [{{path: {{value: /open}}}}], {one}, filters: [{{type: CORS, cors: {{allowOrigins: ['*']}}}}]}}]"
         ),
     ));
-    let entrance = Entrance::of(&cluster, &kubectl, 80);
+    let entrance = Entrance::of(&namespace, &kubectl, 80);
     entrance.until_served("a.example.com").await;
     let host = "a.example.com";
     for (path, expected) in [
@@ -193,9 +193,9 @@ async fn the_most_specific_rule_counts_and_its_filters_apply() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn weights_hold_while_they_change_and_no_request_fails() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["hello"]);
     kubectl.apply(
         &std::fs::read_to_string(naru_tests::checkout("samples/manifests/canary.yaml"))
             .unwrap()
@@ -203,7 +203,7 @@ async fn weights_hold_while_they_change_and_no_request_fails() {
             .replace("- name: canary\n  rules", "- name: edge\n  rules"),
     );
     kubectl.run(&["wait", "--for=condition=Available", "deploy/blue", "deploy/green", "--timeout=60s"]).ok();
-    let entrance = Entrance::of(&cluster, &kubectl, 80);
+    let entrance = Entrance::of(&namespace, &kubectl, 80);
     entrance.until_served("any.example.com").await;
     // Twenty concurrent clients, each of which sends the given number of requests on its connection.
     let entrance = Entrance { client: reqwest::Client::new(), ..entrance };
@@ -256,13 +256,13 @@ async fn weights_hold_while_they_change_and_no_request_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_websocket_goes_through() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let echo = Echo::start("echo").await;
     kubectl.apply(&echo.service("echo"));
     kubectl.apply(GATEWAY);
     kubectl.apply(&route("echo", "ws.example.com", "[{backendRefs: [{name: echo, port: 80}]}]"));
-    let entrance = Entrance::of(&cluster, &kubectl, 80);
+    let entrance = Entrance::of(&namespace, &kubectl, 80);
     entrance.until_served("ws.example.com").await;
     let mut stream = TcpStream::connect(&entrance.address).await.unwrap();
     let request =
@@ -282,13 +282,13 @@ async fn a_websocket_goes_through() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ambiguous_requests_are_refused() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let echo = Echo::start("echo").await;
     kubectl.apply(&echo.service("echo"));
     kubectl.apply(GATEWAY);
     kubectl.apply(&route("echo", "a.example.com", "[{backendRefs: [{name: echo, port: 80}]}]"));
-    let entrance = Entrance::of(&cluster, &kubectl, 80);
+    let entrance = Entrance::of(&namespace, &kubectl, 80);
     entrance.until_served("a.example.com").await;
     let long = format!("GET / HTTP/1.1\r\nhost: a.example.com\r\nx-long: {}\r\n\r\n", "a".repeat(80 << 10));
     let requests = [
@@ -324,11 +324,11 @@ async fn secure(name: &str) -> HttpsServer {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grpc_tls_and_added_listeners_have_their_routes() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let (echo, server) = (Echo::start("echo").await, secure("pass.example.com").await);
     kubectl.apply(&echo.service("echo"));
-    server.behind_service(&kubectl, "default", "secure", 443);
+    server.behind_service(&kubectl, &namespace.name, "secure", 443);
     let ca = server.certificate.trim().replace('\n', "\n    ");
     kubectl.apply(&format!(
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: authority}}\ndata:\n  ca.crt: |\n    {ca}\n"
@@ -382,21 +382,21 @@ spec:
   validation: {hostname: pass.example.com, caCertificateRefs: [{group: '', kind: ConfigMap, name: authority}]}
 ",
     );
-    let added = Entrance::of(&cluster, &kubectl, 81);
+    let added = Entrance::of(&namespace, &kubectl, 81);
     eventually("the gateway speaks TLS to the backend", async || match added.get("any", "/").await? {
         (200, text) if text == "over TLS" => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
 
-    let grpc = Entrance::of(&cluster, &kubectl, 80);
+    let grpc = Entrance::of(&namespace, &kubectl, 80);
     let client = reqwest::Client::builder().http2_prior_knowledge().build().unwrap();
     let call = client.post(format!("http://{}/shop.Carts/Add", grpc.address));
     let seen = grpc.seen(call.header("content-type", "application/grpc").body("cart")).await;
     assert_eq!((&seen["version"], &seen["body"]), (&"HTTP/2.0".into(), &"cart".into()), "{seen}");
     assert_eq!(grpc.get("any", "/shop.Orders/Add").await.unwrap().0, 404);
 
-    let port = Entrance::of(&cluster, &kubectl, 443).address.rsplit(':').next().unwrap().parse().unwrap();
+    let port = Entrance::of(&namespace, &kubectl, 443).address.rsplit(':').next().unwrap().parse().unwrap();
     let ca = reqwest::Certificate::from_pem(server.certificate.as_bytes()).unwrap();
     let client = reqwest::Client::builder()
         .tls_certs_only([ca])

@@ -9,7 +9,7 @@ use hyper_util::{
     server::conn::auto,
 };
 use naru_tests::{
-    Cluster, Options,
+    Cluster, Namespace, Options,
     api::Api,
     bench::{children, cpu_seconds},
     eventually, guest, write_guest,
@@ -25,21 +25,21 @@ fn pod(name: &str, image: &str) -> String {
 
 #[test]
 fn a_file_that_is_not_wasm_is_not_imported() {
-    let cluster = Cluster::start();
-    let file = write_guest(cluster.temp_dir(), "elf.wasm", b"\x7fELF and so on");
-    let refused = cluster.naru(&["image", "import", &file.to_string_lossy(), "--name", "elf:v1"]).refused();
+    let namespace = Namespace::create();
+    let file = write_guest(namespace.temp_dir(), "elf.wasm", b"\x7fELF and so on");
+    let refused = namespace.naru(&["image", "import", &file.to_string_lossy(), "--name", "elf:v1"]).refused();
     assert!(refused.contains("not a WebAssembly file"), "{refused}");
-    let refused = cluster.naru(&["image", "import", "/nonexistent.wasm"]).refused();
+    let refused = namespace.naru(&["image", "import", "/nonexistent.wasm"]).refused();
     assert!(refused.contains("/nonexistent.wasm"), "{refused}");
-    let refused = cluster.naru(&["image", "rm", "nobody:v1"]).refused();
+    let refused = namespace.naru(&["image", "rm", "nobody:v1"]).refused();
     assert_eq!(refused, "naru: cannot remove image nobody:v1: images \"nobody:v1\" not found\n");
 }
 
 /// `naru image import` rejects such a module; a registry, or another client of the image store, does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn truncated_modules_and_unlinkable_imports_are_reported_at_import_and_in_events() {
-    let cluster = Cluster::start();
-    let (kubectl, api) = (cluster.kubectl(), Api::of(&cluster).await);
+    let namespace = Namespace::create();
+    let (kubectl, api) = (namespace.kubectl(), Api::of(&namespace).await);
     let whole = std::fs::read(naru_tests::sample("hello")).unwrap();
     let wanting =
         br#"(module (import "acme:rockets/launch@1.0.0" "fire" (func)) (import "env" "aim" (global i32))
@@ -48,8 +48,8 @@ async fn truncated_modules_and_unlinkable_imports_are_reported_at_import_and_in_
     for (name, wasm, reason) in
         [("cut", whole[..whole.len() / 2].to_vec(), "damaged"), ("rockets", wat(wanting), missing)]
     {
-        let file = write_guest(cluster.temp_dir(), name, &wasm);
-        let refused = cluster.naru(&["image", "import", &file.to_string_lossy(), "--name", name]).refused();
+        let file = write_guest(namespace.temp_dir(), name, &wasm);
+        let refused = namespace.naru(&["image", "import", &file.to_string_lossy(), "--name", name]).refused();
         assert!(refused.contains(reason), "{refused}");
         let path = format!("/naru/v1/images?name={name}");
         let stored = api.send("PUT", &path, &[("content-type", "application/wasm")], wasm).await;
@@ -61,8 +61,8 @@ async fn truncated_modules_and_unlinkable_imports_are_reported_at_import_and_in_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_image_pull_event_has_the_reason_of_the_registry() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let free = naru_test_needs::closed_port();
     kubectl.apply(&pod("nowhere", &format!("localhost:{free}/nowhere:v1")));
     kubectl.eventually_event("nowhere", "nowhere:v1").await;
@@ -77,9 +77,9 @@ async fn a_failed_image_pull_event_has_the_reason_of_the_registry() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hostile_guests_are_terminated_with_a_reason_and_do_not_affect_others() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["hello"]);
     kubectl.run(&["create", "deployment", "web", "--image=hello:v1", "--port=8080"]).ok();
     kubectl.run(&["rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     let guests: [(&str, &[u8], &str, &str); 3] = [
@@ -94,8 +94,8 @@ async fn hostile_guests_are_terminated_with_a_reason_and_do_not_affect_others() 
         ("trap", br#"(module (memory (export "memory") 1) (func (export "_start") unreachable))"#, "Error", "134"),
     ];
     for (name, text, reason, code) in guests {
-        cluster.import(
-            &write_guest(cluster.temp_dir(), &format!("{name}.wasm"), &wat(text)),
+        namespace.import(
+            &write_guest(namespace.temp_dir(), &format!("{name}.wasm"), &wat(text)),
             &format!("{name}:v1"),
         );
         let limited = pod(name, &format!("{name}:v1")) + "    resources: {limits: {memory: 16Mi}}\n";
@@ -111,11 +111,11 @@ async fn hostile_guests_are_terminated_with_a_reason_and_do_not_affect_others() 
 
     // A guest that never yields is still deleted within its grace period, while others respond.
     let spin = wat(br#"(module (memory (export "memory") 1) (func (export "_start") (loop $on (br $on))))"#);
-    cluster.import(&write_guest(cluster.temp_dir(), "spin.wasm", &spin), "spin:v1");
+    namespace.import(&write_guest(namespace.temp_dir(), "spin.wasm", &spin), "spin:v1");
     kubectl.apply(&pod("spin", "spin:v1"));
     kubectl.run(&["wait", "--for=jsonpath={.status.phase}=Running", "pod/spin", "--timeout=60s"]).ok();
     let ip = kubectl.run(&["get", "pods", "-l", "app=web", "-o", "jsonpath={.items[0].status.podIP}"]).ok();
-    let response = cluster.http().get(format!("http://{ip}:8080/")).send().await.unwrap();
+    let response = namespace.http().get(format!("http://{ip}:8080/")).send().await.unwrap();
     assert_eq!(response.status(), 200);
     kubectl.run(&["delete", "pod", "spin", "--grace-period=1", "--timeout=60s"]).ok();
     let restarts = "jsonpath={.items[0].status.containerStatuses[0].restartCount}";
@@ -124,11 +124,11 @@ async fn hostile_guests_are_terminated_with_a_reason_and_do_not_affect_others() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guests_cannot_exceed_their_sockets_files_and_addresses() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello"]);
-    cluster.import(&guest("service02"), "service:v1");
-    cluster.import(&guest("command02"), "reader:v1");
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["hello"]);
+    namespace.import(&guest("service02"), "service:v1");
+    namespace.import(&guest("command02"), "reader:v1");
     let paths =
         ["/etc/passwd", "..", "/data/..", "/data/../../../../../../../../etc/passwd", "/proc/self/environ"];
     let reader = pod("reader", "reader:v1")
@@ -139,7 +139,7 @@ async fn guests_cannot_exceed_their_sockets_files_and_addresses() {
     kubectl.run(&["wait", "--for=condition=Ready", "pod/web", "pod/hostile", "--timeout=60s"]).ok();
     let [web, hostile] =
         ["web", "hostile"].map(|pod| format!("http://{}:8080", kubectl.pod_field(pod, ".status.podIP")));
-    let http = cluster.http();
+    let http = namespace.http();
     // Each of 1,024 sockets waits for another thread, and on a busy host for a core: 0.2 s in all when idle, 7 s at a load of 9.
     let get = async |url: &str| {
         http.get(url).timeout(naru_tests::DEADLINE).send().await.unwrap().text().await.unwrap()
@@ -184,16 +184,17 @@ async fn guests_cannot_exceed_their_sockets_files_and_addresses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_calls_the_kubernetes_api_as_client_libraries_do() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import(&guest("service02"), "service:v1");
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import(&guest("service02"), "service:v1");
     kubectl.apply(&pod("caller", "service:v1"));
     kubectl.run(&["wait", "--for=condition=Ready", "pod/caller", "--timeout=60s"]).ok();
     let caller = format!("http://{}:8080", kubectl.pod_field("caller", ".status.podIP"));
-    let address = kubectl.field("svc/kubernetes", ".spec.clusterIP");
+    let address =
+        kubectl.run(&["get", "svc/kubernetes", "-n", "default", "-o", "jsonpath={.spec.clusterIP}"]).ok();
     for host in ["kubernetes.default.svc", "kubernetes.default.svc.cluster.local:443", &address] {
         let url = format!("{caller}/get-tls/{host}");
-        let response = cluster.http().get(&url).send().await.unwrap().text().await.unwrap();
+        let response = namespace.http().get(&url).send().await.unwrap().text().await.unwrap();
         // The request has no credentials, so the API server refuses it, not the network.
         assert!(response.starts_with("403 ") && response.contains("system:anonymous"), "{host}: {response}");
     }
@@ -201,10 +202,10 @@ async fn a_guest_calls_the_kubernetes_api_as_client_libraries_do() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_calls_grpc_in_another_pod_with_http_2() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello"]);
-    cluster.import(&guest("service02"), "service:v1");
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["hello"]);
+    namespace.import(&guest("service02"), "service:v1");
     kubectl.apply(&[pod("caller", "service:v1"), pod("back", "hello:v1")].join("---\n"));
     kubectl.run(&["wait", "--for=condition=Ready", "pod/caller", "pod/back", "--timeout=60s"]).ok();
 
@@ -231,9 +232,9 @@ async fn a_guest_calls_grpc_in_another_pod_with_http_2() {
     for (request, expected) in
         [("get", "200 HTTP/1.1"), ("get-grpc", "200 HTTP/2.0"), ("get-trailers", "200 HTTP/2.0")]
     {
-        let url = format!("{caller}/{request}/back.default.svc:50051");
+        let url = format!("{caller}/{request}/back.{namespace}.svc:50051");
         eventually(&format!("{request} returns {expected}"), async || {
-            let response = cluster.http().get(&url).send().await.unwrap().text().await.unwrap();
+            let response = namespace.http().get(&url).send().await.unwrap().text().await.unwrap();
             if response == expected { Ok(()) } else { Err(response) }
         })
         .await;

@@ -1,12 +1,12 @@
 //! Jobs and CronJobs with stock kubectl and programs that exit with a given code.
 
-use naru_tests::{Cluster, Kubectl, eventually};
+use naru_tests::{Kubectl, Namespace, eventually};
 
-fn cluster() -> (Cluster, Kubectl) {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["worker"]);
-    let kubectl = cluster.kubectl();
-    (cluster, kubectl)
+fn namespace() -> (Namespace, Kubectl) {
+    let namespace = Namespace::create();
+    namespace.import_samples(&["worker"]);
+    let kubectl = namespace.kubectl();
+    (namespace, kubectl)
 }
 
 /// A Job manifest that runs the worker with these arguments and extra spec fields.
@@ -32,7 +32,7 @@ fn wait(kubectl: &Kubectl, what: &str, object: &str) {
 
 #[test]
 fn a_job_counts_its_pods_and_deletes_them_with_itself() {
-    let (_cluster, kubectl) = cluster();
+    let (_namespace, kubectl) = namespace();
     kubectl.apply(&job("primes", "[primes, '100']", "completions: 5\n  parallelism: 2"));
     wait(&kubectl, "--for=condition=Complete", "job/primes");
     let line = kubectl.run(&["get", "job", "primes", "--no-headers"]).ok();
@@ -50,7 +50,7 @@ fn a_job_counts_its_pods_and_deletes_them_with_itself() {
 
 #[test]
 fn indexes_of_a_job_succeed_or_fail_separately() {
-    let (_cluster, kubectl) = cluster();
+    let (_namespace, kubectl) = namespace();
     let fields = "completionMode: Indexed\n  completions: 3\n  parallelism: 3\n  backoffLimitPerIndex: 0";
     // The program exits with its index as the exit code, so that only the first succeeds.
     kubectl.apply(&job("shards", "[exit, $(JOB_COMPLETION_INDEX)]", fields));
@@ -65,7 +65,7 @@ fn indexes_of_a_job_succeed_or_fail_separately() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_can_be_suspended_exceed_their_deadline_and_expire() {
-    let (_cluster, kubectl) = cluster();
+    let (_namespace, kubectl) = namespace();
     kubectl.apply(&job("slow", "[tick, '600']", "suspend: true\n  ttlSecondsAfterFinished: 1"));
     wait(&kubectl, "--for=condition=Suspended", "job/slow");
     assert_eq!(kubectl.run(&["get", "pods", "-o", "name"]).ok(), "");
@@ -83,7 +83,7 @@ async fn jobs_can_be_suspended_exceed_their_deadline_and_expire() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cron_job_starts_jobs_on_schedule_and_by_hand() {
-    let (_cluster, kubectl) = cluster();
+    let (_namespace, kubectl) = namespace();
     let create = ["create", "cronjob", "tidy", "--image=worker:v1", "--schedule=@every 1s", "--", "worker"];
     kubectl.run(&create).ok();
     eventually("a job of the schedule has succeeded", async || {

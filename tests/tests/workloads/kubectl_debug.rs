@@ -1,6 +1,6 @@
 //! `kubectl debug`: ephemeral containers in running pods.
 
-use naru_tests::{Cluster, Kubectl, eventually};
+use naru_tests::{Kubectl, Namespace, eventually};
 use serde_json::Value;
 
 const WEB: &str = "\
@@ -22,9 +22,9 @@ fn status(kubectl: &Kubectl, pod: &str, name: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubectl_debug_adds_ephemeral_containers_to_a_running_pod() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello", "worker"]);
-    for (kubectl, pod) in cluster.kubectls().iter().zip(["old", "new"]) {
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello", "worker"]);
+    for (kubectl, pod) in namespace.kubectls().iter().zip(["old", "new"]) {
         kubectl.apply(&WEB.replace("NAME", pod));
         kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{pod}"), "--timeout=60s"]).ok();
         let debug = |container: &str, image: &str, args: &[&str]| {
@@ -76,7 +76,7 @@ async fn kubectl_debug_adds_ephemeral_containers_to_a_running_pod() {
         assert!(events.contains("Started container clock"), "{events}");
         let address = field(".status.podIP");
         let response =
-            cluster.http().get(format!("http://{address}:8080/")).send().await.expect("a response");
+            namespace.http().get(format!("http://{address}:8080/")).send().await.expect("a response");
         assert_eq!(response.status(), 200);
         // Debug containers stop with their pod.
         kubectl.run(&["delete", "pod", pod, "--grace-period=1", "--timeout=60s"]).ok();

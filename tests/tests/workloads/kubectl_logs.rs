@@ -5,7 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use naru_tests::{Cluster, Kubectl, eventually};
+use naru_tests::{Cluster, Kubectl, Namespace, eventually};
 
 fn pod(name: &str, restart: &str, args: &[&str]) -> String {
     format!(
@@ -31,9 +31,9 @@ fn finished(kubectl: &Kubectl, name: &str) {
 
 #[test]
 fn kubectl_logs_supports_tail_since_and_timestamps() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["worker"]);
-    for (kubectl, name) in cluster.kubectls().iter().zip(["old", "new"]) {
+    let namespace = Namespace::create();
+    namespace.import_samples(&["worker"]);
+    for (kubectl, name) in namespace.kubectls().iter().zip(["old", "new"]) {
         kubectl.apply(&pod(name, "Never", &["primes", "100"]));
         finished(kubectl, name);
         let logs = |args: &[&str]| kubectl.run(&[&["logs", name], args].concat()).ok();
@@ -55,9 +55,9 @@ fn kubectl_logs_supports_tail_since_and_timestamps() {
 
 #[test]
 fn logs_are_followed_until_the_container_exits() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["worker"]);
-    for (kubectl, name) in cluster.kubectls().iter().zip(["old", "new"]) {
+    let namespace = Namespace::create();
+    namespace.import_samples(&["worker"]);
+    for (kubectl, name) in namespace.kubectls().iter().zip(["old", "new"]) {
         kubectl.apply(&pod(name, "Never", &["tick", "4"]));
         kubectl
             .run(&["wait", "--for=jsonpath={.status.phase}=Running", &format!("pod/{name}"), "--timeout=60s"])
@@ -72,9 +72,9 @@ fn logs_are_followed_until_the_container_exits() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_previous_container_can_still_be_read() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["worker"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["worker"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(&pod("crash", "Always", &["exit", "7"]));
     eventually("the container was restarted", async || {
         let path = "jsonpath={.status.containerStatuses[0].restartCount}";
@@ -82,7 +82,7 @@ async fn the_previous_container_can_still_be_read() {
         if restarts.parse::<u32>().is_ok_and(|restarts| restarts >= 1) { Ok(()) } else { Err(restarts) }
     })
     .await;
-    for kubectl in cluster.kubectls() {
+    for kubectl in namespace.kubectls() {
         assert_eq!(kubectl.run(&["logs", "--previous", "crash"]).ok(), "leaving with exit code 7\n");
     }
     eventually("the pod is said to crash", async || {
@@ -120,9 +120,9 @@ async fn logs_from_before_a_restart_of_the_cluster_can_still_be_read() {
 
 #[test]
 fn a_pod_is_deleted_with_and_without_grace() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["worker"]);
-    for (kubectl, name) in cluster.kubectls().iter().zip(["old", "new"]) {
+    let namespace = Namespace::create();
+    namespace.import_samples(&["worker"]);
+    for (kubectl, name) in namespace.kubectls().iter().zip(["old", "new"]) {
         let running = |name: &str| {
             kubectl.apply(&pod(name, "Never", &["tick", "600"]));
             kubectl

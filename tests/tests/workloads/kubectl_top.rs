@@ -1,7 +1,7 @@
 //! `kubectl top` and the API behind it: the actual CPU and memory use of wasm containers and their node.
 
 use naru_tests::{
-    Cluster, Kubectl, Options,
+    Cluster, Kubectl, Namespace, Options,
     api::{Api, PROTOBUF},
     eventually, write_guest,
 };
@@ -44,11 +44,11 @@ fn millicores(cell: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubectl_top_shows_what_pods_and_nodes_use() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["worker"]);
+    let namespace = Namespace::create();
+    namespace.import_samples(&["worker"]);
     let wasm = wat::parse_str(BURNER).expect("a module");
-    cluster.import(&write_guest(cluster.temp_dir(), "burner.wasm", &wasm), "burner:v1");
-    let kubectl = cluster.kubectl();
+    namespace.import(&write_guest(namespace.temp_dir(), "burner.wasm", &wasm), "burner:v1");
+    let kubectl = namespace.kubectl();
     kubectl.apply(PODS);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/burner", "pod/clock", "--timeout=60s"]).ok();
     eventually("all pods have figures", async || {
@@ -56,7 +56,7 @@ async fn kubectl_top_shows_what_pods_and_nodes_use() {
         if response.stdout.lines().count() == 3 { Ok(()) } else { Err(format!("{response:?}")) }
     })
     .await;
-    for kubectl in cluster.kubectls() {
+    for kubectl in namespace.kubectls() {
         check_pods(&kubectl);
         check_nodes(&kubectl);
         for what in ["pod", "node"] {
@@ -64,7 +64,7 @@ async fn kubectl_top_shows_what_pods_and_nodes_use() {
             assert!(refused.contains(&format!("(NotFound): {what}s \"nobody\" not found")), "{refused}");
         }
     }
-    check_api(&kubectl, &Api::of(&cluster).await).await;
+    check_api(&kubectl, &Api::of(&namespace).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,7 +107,10 @@ fn check_pods(kubectl: &Kubectl) {
     assert!(one.starts_with("clock ") && one.lines().count() == 1, "{one}");
     assert!(top(&["burner", "--no-headers"]).starts_with("burner "));
     let named = top(&["-A", "--field-selector=metadata.name=burner", "--no-headers"]);
-    assert_eq!(named.split_whitespace().take(2).collect::<Vec<_>>(), ["default", "burner"]);
+    assert_eq!(
+        named.split_whitespace().take(2).collect::<Vec<_>>(),
+        [kubectl.namespace().as_str(), "burner"]
+    );
     let containers = top(&["--containers", "--sort-by=memory"]);
     let mut containers: Vec<_> =
         rows(&containers).iter().map(|row| format!("{}/{}", row[0], row[1])).collect();
@@ -128,6 +131,7 @@ fn check_nodes(kubectl: &Kubectl) {
 
 async fn check_api(kubectl: &Kubectl, api: &Api) {
     const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
+    let namespace = kubectl.namespace();
     assert!(kubectl.run(&["api-versions"]).ok().contains("metrics.k8s.io/v1beta1\n"));
     let path = "jsonpath={.spec.groupPriorityMinimum} {.status.conditions[?(@.type=='Available')].reason}";
     let service = kubectl.run(&["get", "apiservice", "v1beta1.metrics.k8s.io", "-o", path]).ok();
@@ -142,7 +146,7 @@ async fn check_api(kubectl: &Kubectl, api: &Api) {
         [r#""nodes" "NodeMetrics" false ["get","list"]"#, r#""pods" "PodMetrics" true ["get","list"]"#]
     );
 
-    let burner = api.get(&format!("{METRICS}/namespaces/default/pods/burner")).await.expect(200);
+    let burner = api.get(&format!("{METRICS}/namespaces/{namespace}/pods/burner")).await.expect(200);
     assert_eq!(
         (&burner["kind"], &burner["apiVersion"]),
         (&"PodMetrics".into(), &"metrics.k8s.io/v1beta1".into())
@@ -159,7 +163,7 @@ async fn check_api(kubectl: &Kubectl, api: &Api) {
     assert_eq!((&nodes["kind"], &nodes["metadata"]), (&"NodeMetricsList".into(), &serde_json::json!({})));
     let usage = &nodes["items"][0]["usage"];
     assert!(usage["cpu"].is_string() && usage["memory"].is_string(), "{nodes}");
-    for path in [format!("{METRICS}/nodes"), format!("{METRICS}/namespaces/default/pods/burner")] {
+    for path in [format!("{METRICS}/nodes"), format!("{METRICS}/namespaces/{namespace}/pods/burner")] {
         let reply = api.get_as(&path, PROTOBUF).await;
         assert_eq!((reply.status, reply.header("content-type")), (200, PROTOBUF), "{path}");
         assert!(reply.bytes.starts_with(b"k8s\0"), "{path}");
@@ -171,7 +175,7 @@ async fn check_api(kubectl: &Kubectl, api: &Api) {
         Some(vec!["NAME", "CPU", "MEMORY", "WINDOW"])
     );
 
-    let pods = format!("{METRICS}/namespaces/default/pods");
+    let pods = format!("{METRICS}/namespaces/{namespace}/pods");
     for (method, path) in [("POST", &pods), ("DELETE", &pods), ("DELETE", &format!("{pods}/burner"))] {
         api.send(method, path, &[("content-type", "application/json")], "{}")
             .await
@@ -181,13 +185,19 @@ async fn check_api(kubectl: &Kubectl, api: &Api) {
     // A pod that was never started uses nothing.
     kubectl.apply("apiVersion: v1\nkind: Pod\nmetadata: {name: later}\nspec: {schedulerName: nobody, containers: [{name: c, image: c}]}\n");
     let none = api.get(&format!("{pods}/later")).await.refused(404, "NotFound");
-    assert_eq!(none, "podmetrics.metrics.k8s.io \"default/later\" not found");
+    assert_eq!(none, format!("podmetrics.metrics.k8s.io \"{namespace}/later\" not found"));
 
     kubectl.run(&["create", "serviceaccount", "viewer"]).ok();
-    let viewer = "--as=system:serviceaccount:default:viewer";
+    let viewer = &format!("--as=system:serviceaccount:{namespace}:viewer");
     assert!(kubectl.run(&["top", "pod", viewer]).refused().contains("Forbidden"));
     kubectl
-        .run(&["create", "rolebinding", "viewers", "--clusterrole=view", "--serviceaccount=default:viewer"])
+        .run(&[
+            "create",
+            "rolebinding",
+            "viewers",
+            "--clusterrole=view",
+            &format!("--serviceaccount={namespace}:viewer"),
+        ])
         .ok();
     eventually("a viewer may see what pods use", async || {
         let response = kubectl.run(&["top", "pod", viewer]);

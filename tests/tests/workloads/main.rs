@@ -32,5 +32,6 @@ mod run;
 mod scale_to_zero;
 mod services;
 mod sets;
+mod shared_cluster;
 mod up;
 mod volumes;

@@ -1,6 +1,6 @@
 //! The main job: kubectl applies a Deployment of a WASI service, and an HTTP client gets its response.
 
-use naru_tests::{Cluster, Options, eventually};
+use naru_tests::{Clients, Cluster, Namespace, Options, eventually};
 
 const HELLO: &str = include_str!("../../../samples/manifests/hello.yaml");
 const WORKER: &str = include_str!("../../../samples/manifests/worker.yaml");
@@ -8,17 +8,13 @@ const WORKER: &str = include_str!("../../../samples/manifests/worker.yaml");
 /// A front end that finds the name of its back end in a ConfigMap.
 const SHOP: &str = "\
 apiVersion: v1
-kind: Namespace
-metadata: {name: shop}
----
-apiVersion: v1
 kind: ConfigMap
-metadata: {name: shop, namespace: shop}
+metadata: {name: shop}
 data: {FRONT_NAME: the shop, BACK_URL: back}
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: back, namespace: shop}
+metadata: {name: back}
 spec:
   replicas: 2
   selector: {matchLabels: {app: back}}
@@ -30,12 +26,12 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: back, namespace: shop}
+metadata: {name: back}
 spec: {selector: {app: back}, ports: [{port: 80, targetPort: 8080}]}
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: front, namespace: shop}
+metadata: {name: front}
 spec:
   replicas: 2
   selector: {matchLabels: {app: front}}
@@ -47,7 +43,7 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: front, namespace: shop}
+metadata: {name: front}
 spec: {selector: {app: front}, ports: [{port: 80, targetPort: 8080}]}
 ";
 
@@ -61,8 +57,8 @@ spec:
   - {name: back, image: 'hello:v1', ports: [{containerPort: 8081}]}
 ";
 
-async fn body(cluster: &Cluster, url: &str) -> Result<String, String> {
-    let response = cluster.http().get(url).send().await.map_err(|error| format!("{error:?}"))?;
+async fn body(clients: &Clients, url: &str) -> Result<String, String> {
+    let response = clients.http().get(url).send().await.map_err(|error| format!("{error:?}"))?;
     let status = response.status();
     let text = response.text().await.map_err(|error| format!("{error:?}"))?;
     if status.is_success() { Ok(text) } else { Err(format!("{status}: {text}")) }
@@ -108,27 +104,27 @@ async fn a_deployment_of_a_wasi_service_responds_on_its_cluster_ip_and_node_port
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wasm_front_end_calls_its_back_end_by_service_name() {
     naru_test_needs::privileged_ports();
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["guest-front", "hello"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["guest-front", "hello"]);
     kubectl.apply(SHOP);
-    kubectl.run(&["-n", "shop", "rollout", "status", "deployment/front", "--timeout=60s"]).ok();
-    kubectl.run(&["-n", "shop", "rollout", "status", "deployment/back", "--timeout=60s"]).ok();
-    let ip = kubectl.run(&["-n", "shop", "get", "svc", "front", "-o", "jsonpath={.spec.clusterIP}"]).ok();
+    kubectl.run(&["rollout", "status", "deployment/front", "--timeout=60s"]).ok();
+    kubectl.run(&["rollout", "status", "deployment/back", "--timeout=60s"]).ok();
+    let ip = kubectl.run(&["get", "svc", "front", "-o", "jsonpath={.spec.clusterIP}"]).ok();
 
     let expected = "the shop received: Hello from WebAssembly";
-    for name in ["back", "back.shop", "back.shop.svc.cluster.local"] {
+    for name in ["back", &format!("back.{namespace}"), &format!("back.{namespace}.svc.cluster.local")] {
         let patch = format!("{{\"data\":{{\"BACK_URL\":\"{name}\"}}}}");
-        kubectl.run(&["-n", "shop", "patch", "configmap", "shop", "--type=merge", "-p", &patch]).ok();
+        kubectl.run(&["patch", "configmap", "shop", "--type=merge", "-p", &patch]).ok();
         // `rollout restart` works once a second only; this is what it does.
         let restart = format!(
             "{{\"spec\":{{\"template\":{{\"metadata\":{{\"annotations\":{{\"back\":\"{name}\"}}}}}}}}}}"
         );
-        kubectl.run(&["-n", "shop", "patch", "deployment", "front", "-p", &restart]).ok();
-        kubectl.run(&["-n", "shop", "rollout", "status", "deployment/front", "--timeout=60s"]).ok();
+        kubectl.run(&["patch", "deployment", "front", "-p", &restart]).ok();
+        kubectl.run(&["rollout", "status", "deployment/front", "--timeout=60s"]).ok();
         let url = format!("http://{ip}/");
         eventually(&format!("the front reaches {name}"), async || {
-            let text = body(&cluster, &url).await?;
+            let text = body(&namespace, &url).await?;
             if text.starts_with(expected) { Ok(()) } else { Err(text) }
         })
         .await;
@@ -137,24 +133,25 @@ async fn a_wasm_front_end_calls_its_back_end_by_service_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_containers_of_a_pod_share_an_address() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["guest-front", "hello"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["guest-front", "hello"]);
     kubectl.apply(PAIR);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/pair", "--timeout=60s"]).ok();
     let ip = kubectl.run(&["get", "pod", "pair", "-o", "jsonpath={.status.podIP}"]).ok();
     let front =
-        eventually("the front responds", async || body(&cluster, &format!("http://{ip}:8080/")).await).await;
+        eventually("the front responds", async || body(&namespace, &format!("http://{ip}:8080/")).await)
+            .await;
     assert!(front.starts_with("front received: Hello from WebAssembly"), "{front}");
-    let back = body(&cluster, &format!("http://{ip}:8081/")).await.unwrap();
+    let back = body(&namespace, &format!("http://{ip}:8081/")).await.unwrap();
     assert_eq!(back, "Hello from WebAssembly\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_module_works_and_exits() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["worker"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["worker"]);
     kubectl.apply(WORKER);
     kubectl.run(&["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/worker", "--timeout=60s"]).ok();
     let log = kubectl.run(&["logs", "worker"]).ok();

@@ -6,28 +6,28 @@ use std::{
     process::Command,
 };
 
-use naru_tests::{Cluster, DEADLINE, Kubectl, bench::children, eventually, guest};
+use naru_tests::{Clients, Cluster, DEADLINE, Kubectl, Namespace, bench::children, eventually, guest};
 use rustix::process::{Resource, getrlimit};
 
-fn cluster() -> (Cluster, Kubectl) {
-    let cluster = Cluster::start();
-    cluster.import(&guest("service02"), "service:v1");
-    let kubectl = cluster.kubectl();
-    (cluster, kubectl)
+fn namespace() -> (Namespace, Kubectl) {
+    let namespace = Namespace::create();
+    namespace.import(&guest("service02"), "service:v1");
+    let kubectl = namespace.kubectl();
+    (namespace, kubectl)
 }
 
 /// The status and text of a response from a pod's service.
-async fn send_request(cluster: &Cluster, address: &str, path: &str) -> (u16, String) {
+async fn send_request(clients: &Clients, address: &str, path: &str) -> (u16, String) {
     // `/files` makes 1,500 calls in a row. Each waits for a file thread, and on a busy host for a core.
     let response =
-        cluster.http().get(format!("http://{address}{path}")).timeout(DEADLINE).send().await.unwrap();
+        clients.http().get(format!("http://{address}{path}")).timeout(DEADLINE).send().await.unwrap();
     (response.status().as_u16(), response.text().await.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mounted_directory_replaced_by_a_link_does_not_lead_outside() {
-    let (cluster, kubectl) = cluster();
-    let host = cluster.temp_dir().canonicalize().unwrap().join("host");
+    let (namespace, kubectl) = namespace();
+    let host = namespace.temp_dir().canonicalize().unwrap().join("host");
     fs::create_dir_all(host.join("volume")).unwrap();
     fs::create_dir(host.join("jail")).unwrap();
     fs::write(host.join("jail/secret"), "of the host").unwrap();
@@ -55,14 +55,15 @@ spec:
     kubectl.run(&["wait", "--for=condition=Ready", "pod/swap", "--timeout=60s"]).ok();
     let ip = kubectl.pod_field("swap", ".status.podIP");
     let (reader, swap) = (format!("{ip}:8080"), format!("{ip}:8081"));
-    assert_eq!(send_request(&cluster, &reader, "/write-file/m/before").await.0, 200);
-    let swapped = send_request(&cluster, &swap, &format!("/swap-file{}", host.join("jail").display())).await;
+    assert_eq!(send_request(&namespace, &reader, "/write-file/m/before").await.0, 200);
+    let swapped =
+        send_request(&namespace, &swap, &format!("/swap-file{}", host.join("jail").display())).await;
     assert_eq!(swapped, (200, String::new()));
 
-    assert_eq!(send_request(&cluster, &reader, "/read-file/m/secret").await.0, 404);
-    assert_eq!(send_request(&cluster, &reader, "/read-file/m/before").await, (200, "written".into()));
-    assert_eq!(send_request(&cluster, &reader, "/write-file/m/after").await.0, 200);
-    assert_eq!(send_request(&cluster, &swap, "/read-file/data/was/after").await, (200, "written".into()));
+    assert_eq!(send_request(&namespace, &reader, "/read-file/m/secret").await.0, 404);
+    assert_eq!(send_request(&namespace, &reader, "/read-file/m/before").await, (200, "written".into()));
+    assert_eq!(send_request(&namespace, &reader, "/write-file/m/after").await.0, 200);
+    assert_eq!(send_request(&namespace, &swap, "/read-file/data/was/after").await, (200, "written".into()));
 
     let reason = ".status.containerStatuses[0].state.waiting.reason";
     kubectl.eventually_field("refused", reason, "CreateContainerConfigError").await;
@@ -73,8 +74,8 @@ spec:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_file_of_a_config_map_is_mounted_and_updated_by_a_restart() {
-    let (cluster, kubectl) = cluster();
-    cluster.import(&guest("command02"), "reader:v1");
+    let (namespace, kubectl) = namespace();
+    namespace.import(&guest("command02"), "reader:v1");
     let config = |colour: &str| {
         format!(
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: extra}}\ndata: {{extra.ini: colour={colour}}}\n"
@@ -118,20 +119,28 @@ spec:
     kubectl.run(&["wait", "--for=condition=Ready", "pod/beside", "--timeout=60s"]).ok();
     let address = kubectl.pod_field("beside", ".status.podIP") + ":8080";
     let file = "-file/etc/app/extra.ini";
-    assert_eq!(send_request(&cluster, &address, &format!("/read{file}")).await, (200, "colour=blue".into()));
-    assert_eq!(send_request(&cluster, &address, &format!("/write{file}")).await.0, 404, "it is read-only");
-    assert_eq!(send_request(&cluster, &address, "/write-file/etc/app/other").await.0, 200);
+    assert_eq!(
+        send_request(&namespace, &address, &format!("/read{file}")).await,
+        (200, "colour=blue".into())
+    );
+    assert_eq!(send_request(&namespace, &address, &format!("/write{file}")).await.0, 404, "it is read-only");
+    assert_eq!(send_request(&namespace, &address, "/write-file/etc/app/other").await.0, 200);
 
     kubectl.apply(&config("green"));
     prints("colour=green").await;
-    assert_eq!(send_request(&cluster, &address, &format!("/read{file}")).await, (200, "colour=blue".into()));
+    assert_eq!(
+        send_request(&namespace, &address, &format!("/read{file}")).await,
+        (200, "colour=blue".into())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_that_opens_many_files_is_stopped_and_a_node_short_of_descriptors_says_so() {
     // A worker is not dumpable, so only root can list its descriptors.
     naru_test_needs::root();
-    let (cluster, kubectl) = cluster();
+    let cluster = Cluster::start();
+    cluster.import(&guest("service02"), "service:v1");
+    let kubectl = cluster.kubectl();
     kubectl.apply(
         "\
 apiVersion: v1

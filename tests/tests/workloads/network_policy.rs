@@ -5,10 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use naru_tests::{
-    Cluster, Kubectl, eventually,
-    linux::{LinuxCluster, image},
-};
+use naru_tests::{Kubectl, Namespace, eventually, linux::image};
 
 /// A policy, and whether clients reach servers while it exists. Each result differs from the one before, so that a
 /// stale one cannot pass. `CLIENTS` and `SERVERS` stand for blocks with the pods' addresses, `ADDRESSES` for the
@@ -27,7 +24,7 @@ const CASES: [(&str, &str, bool); 12] = [
     ),
     (
         "namespace selector",
-        "{podSelector: {}, ingress: [{from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: default}}}]}]}",
+        "{podSelector: {}, ingress: [{from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: NAMESPACE}}}]}]}",
         true,
     ),
     (
@@ -118,15 +115,15 @@ struct Pair<'a> {
 /// The last response observed. Further diagnostics are collected only when it is printed, after the deadline.
 struct Seen<'a> {
     response: Result<String, String>,
-    cluster: &'a Cluster,
+    namespace: &'a Namespace,
 }
 
 impl fmt::Display for Seen<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rules = output(Command::new("nft").args(["list", "ruleset"])).unwrap_or_else(|error| error);
-        let log = self.cluster.log();
+        let log = self.namespace.log();
         let log: Vec<_> = log.lines().collect();
-        let pods = self.cluster.kubectl().run(&["get", "pods", "-o", "wide", "--show-labels"]);
+        let pods = self.namespace.kubectl().run(&["get", "pods", "-o", "wide", "--show-labels"]);
         write!(
             formatter,
             "{:?}\n{}{}\nnftables:\n{rules}\nlog:\n{}",
@@ -176,8 +173,8 @@ fn linux_client<'a>(kubectl: &'a Kubectl, name: &'static str, server: &str) -> P
     Pair { name, probe: Box::new(probe) }
 }
 
-async fn check(cluster: &Cluster, pairs: &[Pair<'_>], clients: &[&str], servers: &[&str]) {
-    let kubectl = cluster.kubectl();
+async fn check(namespace: &Namespace, pairs: &[Pair<'_>], clients: &[&str], servers: &[&str]) {
+    let kubectl = namespace.kubectl();
     let list = |pods: &[&str], before: &str, after: &str| {
         let blocks = pods.iter().map(|pod| format!("{before}{}/32{after}", address(&kubectl, pod)));
         format!("[{}]", blocks.collect::<Vec<_>>().join(", "))
@@ -187,14 +184,17 @@ async fn check(cluster: &Cluster, pairs: &[Pair<'_>], clients: &[&str], servers:
     let cases = [("no policy", "", true)].into_iter().chain(CASES);
     for (case, spec, expected) in cases {
         if !spec.is_empty() {
-            let spec = spec.replace("CLIENTS", &blocks(clients)).replace("SERVERS", &blocks(servers));
+            let spec = spec
+                .replace("NAMESPACE", &namespace.name)
+                .replace("CLIENTS", &blocks(clients))
+                .replace("SERVERS", &blocks(servers));
             kubectl.apply(&POLICY.replace("SPEC", &spec.replace("ADDRESSES", &addresses)));
         }
         let verb = if expected { "reaches" } else { "does not reach" };
         for pair in pairs {
             eventually(&format!("{}, {case}: the client {verb} the server", pair.name), async || {
                 let response = (pair.probe)();
-                if response.is_ok() == expected { Ok(()) } else { Err(Seen { response, cluster }) }
+                if response.is_ok() == expected { Ok(()) } else { Err(Seen { response, namespace }) }
             })
             .await;
         }
@@ -204,14 +204,14 @@ async fn check(cluster: &Cluster, pairs: &[Pair<'_>], clients: &[&str], servers:
 
 #[tokio::test]
 async fn policies_hold_between_webassembly_pods_on_loopback_addresses() {
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello", "guest-front"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello", "guest-front"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(WASM_SERVER);
     ready(&kubectl, &["wasm-server"]);
     let server = format!("{}:8080", address(&kubectl, "wasm-server"));
     let pairs = [wasm_client(&kubectl, "wasm-to-wasm", &server)];
-    check(&cluster, &pairs, &["wasm-to-wasm"], &["wasm-server"]).await;
+    check(&namespace, &pairs, &["wasm-to-wasm"], &["wasm-server"]).await;
 }
 
 const EAGER: &str = "\
@@ -228,10 +228,9 @@ spec:
 
 #[tokio::test]
 async fn policies_hold_between_linux_and_webassembly_pods() {
-    let linux = LinuxCluster::start().await;
-    let cluster = &linux.cluster;
-    cluster.import_samples(&["hello", "guest-front"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    namespace.import_samples(&["hello", "guest-front"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(WASM_SERVER);
     kubectl.apply(&LINUX_PODS.replace("NGINX", &image("nginx")).replace("BUSYBOX", &image("busybox")));
     ready(&kubectl, &["wasm-server", "linux-server", "linux-client"]);
@@ -244,14 +243,14 @@ async fn policies_hold_between_linux_and_webassembly_pods() {
         linux_client(&kubectl, "linux-to-linux", &nginx),
     ];
     let clients = ["wasm-to-wasm", "wasm-to-linux", "linux-client"];
-    check(cluster, &pairs, &clients, &["wasm-server", "linux-server"]).await;
+    check(&namespace, &pairs, &clients, &["wasm-server", "linux-server"]).await;
 
     // A new pod has its rules before its first packet.
     let deny = "{podSelector: {matchLabels: {app: client}}, policyTypes: [Egress]}";
     kubectl.apply(&POLICY.replace("SPEC", deny));
     eventually("the policy holds", async || {
         let response = (pairs[3].probe)();
-        if response.is_err() { Ok(()) } else { Err(Seen { response, cluster }) }
+        if response.is_err() { Ok(()) } else { Err(Seen { response, namespace: &namespace }) }
     })
     .await;
     kubectl.apply(&EAGER.replace("BUSYBOX", &image("busybox")).replace("SERVER", &nginx));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::Response;
-use naru_tests::{Cluster, DEADLINE, eventually, guest, https::HttpsServer};
+use naru_tests::{DEADLINE, Namespace, eventually, guest, https::HttpsServer};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
@@ -16,14 +16,14 @@ const CREDENTIALS: &str = "proxy-authorization: Basic amFuZTpzZWNyZXQ=";
 
 /// A pod of the guest that sends requests on demand.
 struct Client<'a> {
-    cluster: &'a Cluster,
+    namespace: &'a Namespace,
     name: &'a str,
     address: String,
 }
 
 impl<'a> Client<'a> {
     /// Starts a pod that has the ConfigMap `ca` at `mount_path`.
-    fn start(cluster: &'a Cluster, name: &'a str, mount_path: &str, env: &[(&str, &str)]) -> Self {
+    fn start(namespace: &'a Namespace, name: &'a str, mount_path: &str, env: &[(&str, &str)]) -> Self {
         let env: Vec<Value> = env.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
         let mounts = json!([{"name": "ca", "mountPath": mount_path}]);
         let container = json!({"name": "web", "image": "client:v1", "env": env, "volumeMounts": mounts});
@@ -32,23 +32,23 @@ impl<'a> Client<'a> {
         let annotations =
             json!({"wasm.naru.dev/allowed-outbound-hosts": "https://back, *://*.example.com:*"});
         let metadata = json!({"name": name, "annotations": annotations});
-        let kubectl = cluster.kubectl();
+        let kubectl = namespace.kubectl();
         kubectl.apply(
             &json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}).to_string(),
         );
         kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=60s"]).ok();
-        Self { cluster, name, address: kubectl.pod_field(name, ".status.podIP") }
+        Self { namespace, name, address: kubectl.pod_field(name, ".status.podIP") }
     }
 
     async fn get(&self, path: &str) -> String {
         let request =
-            self.cluster.http().get(format!("http://{}:8080/{path}", self.address)).timeout(DEADLINE);
+            self.namespace.http().get(format!("http://{}:8080/{path}", self.address)).timeout(DEADLINE);
         request.send().await.expect("a response").text().await.expect("a text")
     }
 
     async fn eventually_logs(&self, parts: &[&str]) {
         eventually(&format!("{} logs {parts:?}", self.name), async || {
-            let log = self.cluster.kubectl().run(&["logs", self.name]).ok();
+            let log = self.namespace.kubectl().run(&["logs", self.name]).ok();
             if log.lines().any(|line| parts.iter().all(|part| line.contains(part))) {
                 Ok(())
             } else {
@@ -98,9 +98,9 @@ fn serve_proxy(listener: TcpListener, port: u16) -> Arc<Mutex<Vec<String>>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guests_use_the_connections_cas_and_proxies_of_their_own_pod() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import(&guest("service02"), "client:v1");
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import(&guest("service02"), "client:v1");
     let identity =
         rcgen::generate_simple_self_signed(["back".into(), "api.example.com".into()]).expect("a certificate");
     let server = HttpsServer::start_as(&identity, None, |request| async move {
@@ -109,22 +109,22 @@ async fn guests_use_the_connections_cas_and_proxies_of_their_own_pod() {
         )
     })
     .await;
-    server.behind_service(&kubectl, "default", "back", 443);
+    server.behind_service(&kubectl, &namespace.name, "back", 443);
     kubectl
         .run(&["create", "configmap", "ca", &format!("--from-literal=ca.crt={}", server.certificate)])
         .ok();
 
     // A request may begin just before the previous one has returned its connection.
-    let by_variable = Client::start(&cluster, "by-variable", "/ca", &[("SSL_CERT_FILE", "/ca/ca.crt")]);
+    let by_variable = Client::start(&namespace, "by-variable", "/ca", &[("SSL_CERT_FILE", "/ca/ca.crt")]);
     for _ in 0..50 {
         assert_eq!(by_variable.get("get-tls/back").await, "200 secure");
     }
     let connections = server.connections();
     assert!(connections < 10, "{connections}");
-    let by_mount = Client::start(&cluster, "by-mount", "/etc/ssl/certs", &[]);
+    let by_mount = Client::start(&namespace, "by-mount", "/etc/ssl/certs", &[]);
     assert_eq!(by_mount.get("get-tls/back").await, "200 secure");
     assert!(server.connections() > connections, "pods share a connection");
-    let without = Client::start(&cluster, "without", "/unused", &[]);
+    let without = Client::start(&namespace, "without", "/unused", &[]);
     assert_eq!(without.get("get-tls/back").await, "ErrorCode::TlsCertificateError");
     without.eventually_logs(&["naru: a request to https://back failed", "SSL_CERT_FILE"]).await;
 
@@ -132,8 +132,12 @@ async fn guests_use_the_connections_cas_and_proxies_of_their_own_pod() {
     let listener = TcpListener::bind((&*without.address, 0)).await.expect("a port");
     let url = format!("http://jane:secret@{}", listener.local_addr().expect("an address"));
     let requests = serve_proxy(listener, server.port);
-    let proxied =
-        Client::start(&cluster, "proxied", "/etc/ssl/certs", &[("HTTPS_PROXY", &url), ("http_proxy", &url)]);
+    let proxied = Client::start(
+        &namespace,
+        "proxied",
+        "/etc/ssl/certs",
+        &[("HTTPS_PROXY", &url), ("http_proxy", &url)],
+    );
     for (path, expected) in [
         ("get-tls/api.example.com", "200 secure"),
         ("get/www.example.com:81", "200 from the proxy"),

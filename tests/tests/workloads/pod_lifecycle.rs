@@ -1,6 +1,6 @@
 //! The lifecycle of pods: init containers, probes, hooks, restarts, volumes and evictions.
 
-use naru_tests::{Cluster, Kubectl, eventually, guest};
+use naru_tests::{Cluster, Kubectl, Namespace, eventually, guest};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -8,16 +8,16 @@ use tokio::{
 
 const RESTARTS: &str = ".status.containerStatuses[0].restartCount";
 
-fn cluster() -> (Cluster, Kubectl) {
-    let cluster = Cluster::start();
-    cluster.import(&guest("service02"), "service:v1");
-    let kubectl = cluster.kubectl();
-    (cluster, kubectl)
+fn namespace() -> (Namespace, Kubectl) {
+    let namespace = Namespace::create();
+    namespace.import(&guest("service02"), "service:v1");
+    let kubectl = namespace.kubectl();
+    (namespace, kubectl)
 }
 
 /// Gets `path` from the pod's service, once it responds with 200.
-async fn get(cluster: &Cluster, kubectl: &Kubectl, pod: &str, path: &str) -> String {
-    let http = cluster.http();
+async fn get(namespace: &Namespace, kubectl: &Kubectl, pod: &str, path: &str) -> String {
+    let http = namespace.http();
     eventually(&format!("pod {pod} serves {path}"), async || {
         let ip = kubectl.pod_field(pod, ".status.podIP");
         let response = http.get(format!("http://{ip}:8080/{path}")).send().await;
@@ -31,7 +31,7 @@ async fn get(cluster: &Cluster, kubectl: &Kubectl, pod: &str, path: &str) -> Str
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_startup_probe_holds_back_the_others_and_a_failed_liveness_probe_restarts() {
-    let (cluster, kubectl) = cluster();
+    let (namespace, kubectl) = namespace();
     // Each probe requests a file of the pod's volume, which outlives restarts.
     kubectl.apply(
         "\
@@ -69,12 +69,12 @@ spec:
     assert_eq!(kubectl.pod_field("probed", RESTARTS), "0");
 
     for file in ["alive", "started"] {
-        get(&cluster, &kubectl, "probed", &format!("write-file/data/{file}")).await;
+        get(&namespace, &kubectl, "probed", &format!("write-file/data/{file}")).await;
     }
     kubectl.run(&["wait", "--for=condition=Ready", "pod/probed", "--timeout=60s"]).ok();
     assert_eq!(kubectl.pod_field("probed", started), "true");
 
-    get(&cluster, &kubectl, "probed", "remove-file/data/alive").await;
+    get(&namespace, &kubectl, "probed", "remove-file/data/alive").await;
     kubectl.eventually_event("probed", "Container web failed liveness probe, will be restarted").await;
     kubectl
         .eventually_event(
@@ -87,7 +87,7 @@ spec:
         if count.parse::<u32>().is_ok_and(|count| count > 0) { Ok(()) } else { Err(count) }
     })
     .await;
-    get(&cluster, &kubectl, "probed", "write-file/data/alive").await;
+    get(&namespace, &kubectl, "probed", "write-file/data/alive").await;
     kubectl.run(&["wait", "--for=condition=Ready", "pod/probed", "--timeout=60s"]).ok();
     // A service that was stopped gracefully has exited successfully.
     let last = kubectl.pod_field("probed", ".status.containerStatuses[0].lastState.terminated.reason");
@@ -117,7 +117,7 @@ async fn hook_server() -> (u16, tokio::sync::mpsc::UnboundedReceiver<String>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hooks_run_after_the_start_and_before_the_stop() {
-    let (_cluster, kubectl) = cluster();
+    let (_namespace, kubectl) = namespace();
     let (port, mut calls) = hook_server().await;
     kubectl.apply(&format!(
         "\
@@ -161,10 +161,10 @@ spec:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn init_containers_run_one_after_the_other_and_a_failed_one_fails_or_delays_the_pod() {
-    let (cluster, kubectl) = cluster();
-    cluster.import_samples(&["worker"]);
+    let (namespace, kubectl) = namespace();
+    namespace.import_samples(&["worker"]);
     // This program prints the file named by its argument, and writes that file before it exits.
-    cluster.import(&guest("command02"), "reader:v1");
+    namespace.import(&guest("command02"), "reader:v1");
     let container = |name: &str| {
         format!(
             "  - {{name: {name}, image: 'reader:v1', args: [/data/new], volumeMounts: [{{name: data, mountPath: /data}}]}}\n"
@@ -220,9 +220,9 @@ async fn init_containers_run_one_after_the_other_and_a_failed_one_fails_or_delay
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn termination_messages_come_from_a_file_or_the_log() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import(&guest("command02"), "reader:v1");
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import(&guest("command02"), "reader:v1");
     let pod = |name: &str, fields: &str, env: &[(&str, &str)]| {
         let env: Vec<_> =
             env.iter().map(|(name, value)| format!("{{name: {name}, value: {value:?}}}")).collect();
@@ -270,7 +270,7 @@ async fn termination_messages_come_from_a_file_or_the_log() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_sees_its_volumes_and_later_changes_to_them() {
-    let (cluster, kubectl) = cluster();
+    let (namespace, kubectl) = namespace();
     kubectl
         .run(&["create", "configmap", "settings", "--from-literal=colour=blue", "--from-literal=size=9"])
         .ok();
@@ -310,7 +310,7 @@ spec:
 ",
     );
     kubectl.run(&["wait", "--for=condition=Ready", "pod/mounted", "--timeout=60s"]).ok();
-    let read = async |path: &str| get(&cluster, &kubectl, "mounted", &format!("read-file{path}")).await;
+    let read = async |path: &str| get(&namespace, &kubectl, "mounted", &format!("read-file{path}")).await;
     for (path, text) in [
         ("/etc/settings/colour", "blue"),
         ("/etc/keys/deep/token", "s3cret"),
@@ -323,13 +323,17 @@ spec:
     ] {
         assert_eq!(read(path).await.trim_end(), text, "{path}");
     }
-    get(&cluster, &kubectl, "mounted", "write-file/scratch/note").await;
+    get(&namespace, &kubectl, "mounted", "write-file/scratch/note").await;
     assert_eq!(read("/scratch/note").await, "written");
 
     // Volumes with text from the API are read-only, and follow changes.
     let ip = kubectl.pod_field("mounted", ".status.podIP");
-    let refused =
-        cluster.http().get(format!("http://{ip}:8080/write-file/etc/settings/colour")).send().await.unwrap();
+    let refused = namespace
+        .http()
+        .get(format!("http://{ip}:8080/write-file/etc/settings/colour"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(refused.status(), 404);
     kubectl.run(&["patch", "configmap", "settings", "-p", "{\"data\":{\"colour\":\"green\"}}"]).ok();
     kubectl.run(&["label", "pod", "mounted", "tier=back", "--overwrite"]).ok();
@@ -349,12 +353,12 @@ spec:
     kubectl.eventually_event("waits", "configmap \"late\" not found").await;
     kubectl.run(&["create", "configmap", "late", "--from-literal=a=b"]).ok();
     kubectl.run(&["wait", "--for=condition=Ready", "pod/waits", "--timeout=60s"]).ok();
-    assert_eq!(get(&cluster, &kubectl, "waits", "read-file/late/a").await, "b");
+    assert_eq!(get(&namespace, &kubectl, "waits", "read-file/late/a").await, "b");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_needs_an_existing_runtime_class() {
-    let (cluster, kubectl) = cluster();
+    let (namespace, kubectl) = namespace();
     let class = r#"--overrides={"spec":{"runtimeClassName":"sealed"}}"#;
     let run = ["run", "sealed", "--image=service:v1", "--port=8080", class];
     let why = kubectl.run(&run).refused();
@@ -364,11 +368,11 @@ async fn a_pod_needs_an_existing_runtime_class() {
         "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: sealed}, handler: wasmtime}",
     );
     kubectl.run(&run).ok();
-    get(&cluster, &kubectl, "sealed", "").await;
+    get(&namespace, &kubectl, "sealed", "").await;
     // Well-known names of runtime classes need no RuntimeClass object.
     let spin = r#"--overrides={"spec":{"runtimeClassName":"wasmtime-spin-v2"}}"#;
     kubectl.run(&["run", "spin", "--image=service:v1", "--port=8080", spin]).ok();
-    get(&cluster, &kubectl, "spin", "").await;
+    get(&namespace, &kubectl, "spin", "").await;
 
     // Errors for unknown paths are worded as in Kubernetes.
     let lost = "Error from server (NotFound): the server could not find the requested resource";
@@ -381,8 +385,8 @@ async fn a_pod_needs_an_existing_runtime_class() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_rule_can_restart_all_containers_in_place() {
-    let (cluster, kubectl) = cluster();
-    cluster.import_samples(&["worker"]);
+    let (namespace, kubectl) = namespace();
+    namespace.import_samples(&["worker"]);
     kubectl.apply(
         "\
 apiVersion: v1
@@ -414,12 +418,12 @@ spec:
     let why = ".status.containerStatuses[?(@.name==\"web\")].lastState.terminated.reason";
     assert_eq!(kubectl.pod_field("shifts", why), "RestartingAllContainers");
     assert_eq!(kubectl.pod_field("shifts", ".status.podIP"), address);
-    get(&cluster, &kubectl, "shifts", "").await;
+    get(&namespace, &kubectl, "shifts", "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_with_an_empty_dir_over_its_size_limit_is_evicted() {
-    let (cluster, kubectl) = cluster();
+    let (namespace, kubectl) = namespace();
     kubectl.apply(
         "\
 apiVersion: v1
@@ -430,9 +434,9 @@ spec:
   volumes: [{name: data, emptyDir: {sizeLimit: 64Ki}}]
 ",
     );
-    get(&cluster, &kubectl, "hoarder", "write-file/data/first").await;
+    get(&namespace, &kubectl, "hoarder", "write-file/data/first").await;
     let ip = kubectl.pod_field("hoarder", ".status.podIP");
-    let http = cluster.http();
+    let http = namespace.http();
     let mut files = 0;
     eventually("it is evicted", async || {
         // Each file takes a disk block. In the end the pod no longer responds.
@@ -479,7 +483,9 @@ spec:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_rejects_pods_that_exceed_its_resources_or_do_not_match() {
-    let (_cluster, kubectl) = cluster();
+    let cluster = Cluster::start();
+    cluster.import(&guest("service02"), "service:v1");
+    let kubectl = cluster.kubectl();
     let node = kubectl.run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"]).ok();
     kubectl.apply(&UNSCHEDULED.replace("NODE", &node));
     for (pod, reason, message) in [

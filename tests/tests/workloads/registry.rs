@@ -6,7 +6,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use naru_tests::{Cluster, eventually, prepared, sample};
+use naru_tests::{Cluster, Namespace, eventually, prepared, sample};
 use oci_client::{
     Client, Reference,
     client::{ClientConfig, ClientProtocol, Config, ImageLayer},
@@ -75,9 +75,9 @@ fn pod(name: &str, image: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wasm_artifact_is_pulled_from_a_registry_and_a_missing_one_is_reported() {
     naru_test_needs::programs(&["docker-registry"]);
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    let registry = Registry::start(cluster.temp_dir());
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    let registry = Registry::start(namespace.temp_dir());
     let image = registry.push("library/worker:v1", std::fs::read(sample("worker")).unwrap()).await;
     kubectl.apply(&pod("pulled", &image));
     kubectl.run(&["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/pulled", "--timeout=60s"]).ok();

@@ -1,6 +1,6 @@
 //! Services under more load than their limits allow, and on hosts with little address space.
 
-use naru_tests::{Cluster, DEADLINE, guest};
+use naru_tests::{Clients, Cluster, DEADLINE, Namespace, guest};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::{
@@ -9,9 +9,9 @@ use tokio::{
 };
 
 /// Starts a pod of a test guest with 128 MiB of memory, and returns its `address:port`.
-fn start(cluster: &Cluster, name: &str, annotations: &Value) -> String {
-    let (kubectl, image) = (cluster.kubectl(), format!("{name}:v1"));
-    cluster.import(&guest(name), &image);
+fn start(clients: &Clients, name: &str, annotations: &Value) -> String {
+    let (kubectl, image) = (clients.kubectl(), format!("{name}:v1"));
+    clients.import(&guest(name), &image);
     let container = json!({"name": "web", "image": image, "resources": {"limits": {"memory": "128Mi"}}});
     let metadata = json!({"name": name, "annotations": annotations});
     let pod =
@@ -35,15 +35,15 @@ async fn status_of(upload: &mut BufReader<TcpStream>) -> String {
     line.split(' ').nth(1).unwrap_or_default().to_owned()
 }
 
-async fn get(cluster: &Cluster, url: String, user_agent: &str) -> reqwest::Response {
-    let request = cluster.http().get(url).header("user-agent", user_agent).timeout(DEADLINE);
+async fn get(clients: &Clients, url: String, user_agent: &str) -> reqwest::Response {
+    let request = clients.http().get(url).header("user-agent", user_agent).timeout(DEADLINE);
     request.send().await.expect("a response")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_uploads_beyond_the_memory_get_503_and_the_container_keeps_running() {
-    let cluster = Cluster::start();
-    let address = start(&cluster, "service02", &json!({}));
+    let namespace = Namespace::create();
+    let address = start(&namespace, "service02", &json!({}));
     let mut uploads = Vec::new();
     for _ in 0..200 {
         uploads.push(begin_upload(&address).await);
@@ -52,23 +52,23 @@ async fn slow_uploads_beyond_the_memory_get_503_and_the_container_keeps_running(
     statuses.sort();
     statuses.dedup();
     assert_eq!(statuses, ["200", "503"]);
-    assert_eq!(get(&cluster, format!("http://{address}/"), "kube-probe/1.37").await.status(), 200);
+    assert_eq!(get(&namespace, format!("http://{address}/"), "kube-probe/1.37").await.status(), 200);
 
     drop(uploads);
-    assert_eq!(get(&cluster, format!("http://{address}/"), "client").await.status(), 200);
-    assert_eq!(cluster.kubectl().pod_field("service02", ".status.containerStatuses[0].restartCount"), "0");
+    assert_eq!(get(&namespace, format!("http://{address}/"), "client").await.status(), 200);
+    assert_eq!(namespace.kubectl().pod_field("service02", ".status.containerStatuses[0].restartCount"), "0");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn annotations_limit_the_concurrency_and_the_memory_of_requests() {
-    let cluster = Cluster::start();
+    let namespace = Namespace::create();
     let limits =
         json!({"wasm.naru.dev/max-concurrent-requests": "1", "wasm.naru.dev/request-memory-limit": "8Mi"});
-    let address = start(&cluster, "service02", &limits);
-    let get = async |path: &str| get(&cluster, format!("http://{address}{path}"), "client").await;
+    let address = start(&namespace, "service02", &limits);
+    let get = async |path: &str| get(&namespace, format!("http://{address}{path}"), "client").await;
     assert_eq!(get("/fill/4000000").await.status(), 200);
     assert_eq!(get("/fill/9000000").await.status(), 500);
-    assert!(cluster.kubectl().run(&["logs", "service02"]).ok().contains("a request may use 8388608 bytes"));
+    assert!(namespace.kubectl().run(&["logs", "service02"]).ok().contains("a request may use 8388608 bytes"));
 
     let mut upload = begin_upload(&address).await;
     assert_eq!(status_of(&mut upload).await, "200");

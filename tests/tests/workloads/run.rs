@@ -8,15 +8,15 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, Foreground,
+    Cluster, Foreground, Namespace,
     applications::{Guest, assert_matches},
     eventually, guest, naru_command, sample, write_guest,
 };
 
 #[test]
 fn a_command_gets_variables_volumes_and_standard_input() {
-    let cluster = Cluster::start();
-    let dir = cluster.temp_dir();
+    let namespace = Namespace::create();
+    let dir = namespace.temp_dir();
     fs::create_dir(dir.join("files")).unwrap();
     fs::write(dir.join("files/note"), "from the host").unwrap();
     fs::write(dir.join("variables"), "A=1\nB=2\n").unwrap();
@@ -32,7 +32,7 @@ fn a_command_gets_variables_volumes_and_standard_input() {
         "LAST_WORDS_TO=/out/last",
     ]);
     command.args(["--port", "0", "--", "/data/note"]).stdin(fs::File::open(dir.join("input")).unwrap());
-    let output = command.current_dir(dir).env("KUBECONFIG", cluster.kubeconfig()).output().unwrap();
+    let output = command.current_dir(dir).env("KUBECONFIG", namespace.kubeconfig()).output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     assert_matches(
         &String::from_utf8_lossy(&output.stdout),
@@ -40,22 +40,30 @@ fn a_command_gets_variables_volumes_and_standard_input() {
     );
     assert_eq!(fs::read_to_string(dir.join("files/last")).unwrap(), "that was all");
 
-    let refusal = cluster.naru(&["run", "localhost:1/absent:v1", "--port", "0"]).refused();
+    let refusal = namespace.naru(&["run", "localhost:1/absent:v1", "--port", "0"]).refused();
     assert_matches(&refusal, "naru: cannot run absent: *localhost:1*");
 }
 
 /// Such a user cannot see whether the node is on this host, so connections go through the API server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_who_may_only_edit_gets_a_service_on_localhost_until_ctrl_c() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     kubectl.run(&["create", "serviceaccount", "ada"]).ok();
-    kubectl.run(&["create", "rolebinding", "ada", "--clusterrole=edit", "--serviceaccount=default:ada"]).ok();
+    kubectl
+        .run(&[
+            "create",
+            "rolebinding",
+            "ada",
+            "--clusterrole=edit",
+            &format!("--serviceaccount={namespace}:ada"),
+        ])
+        .ok();
     let token = kubectl.run(&["create", "token", "ada"]).ok();
     let mut config: serde_json::Value =
-        serde_yaml::from_slice(&fs::read(cluster.kubeconfig()).unwrap()).unwrap();
+        serde_yaml::from_slice(&fs::read(namespace.kubeconfig()).unwrap()).unwrap();
     config["users"][0]["user"] = serde_json::json!({ "token": token.trim() });
-    let kubeconfig = cluster.temp_dir().join("ada");
+    let kubeconfig = namespace.temp_dir().join("ada");
     fs::write(&kubeconfig, config.to_string()).unwrap();
     let run = |port: &str| {
         let mut command = naru_command();
@@ -81,7 +89,7 @@ async fn a_user_who_may_only_edit_gets_a_service_on_localhost_until_ctrl_c() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_component_reaches_the_named_ports_of_the_user_s_localhost_and_has_any_store() {
-    let cluster = Cluster::start();
+    let namespace = Namespace::create();
     let (named, other) = (serve_http_and_redis(), serve_http_and_redis());
     let mut command = naru_command();
     command.arg("run").arg(guest("spin5")).args([
@@ -90,7 +98,7 @@ async fn a_component_reaches_the_named_ports_of_the_user_s_localhost_and_has_any
         "--env",
         &format!("SERVER=localhost:{named}"),
     ]);
-    let mut run = Foreground::start(command.env("KUBECONFIG", cluster.kubeconfig()));
+    let mut run = Foreground::start(command.env("KUBECONFIG", namespace.kubeconfig()));
     run.prints(&format!("forwarding localhost:{named} to this host")).await;
     let component = Guest::at(&run.address().await);
     component

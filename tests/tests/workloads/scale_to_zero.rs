@@ -4,9 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use naru_tests::{
-    Cluster, DEADLINE, Echo, Kubectl, Options, eventually, external_service,
-    linux::{LinuxCluster, image},
-    web,
+    Cluster, DEADLINE, Echo, Kubectl, Namespace, Options, eventually, external_service, linux::image, web,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -99,16 +97,16 @@ async fn the_first_request_wakes_a_deployment_which_then_sleeps_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_takes_longer_than_the_timeout_keeps_its_pod() {
     naru_test_needs::privileged_ports();
-    let cluster = Cluster::start();
-    cluster.import_samples(&["guest-front"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["guest-front"]);
+    let kubectl = namespace.kubectl();
     // The front end responds when its back end does, after five seconds, and includes its pod's name.
     let back = Echo::start("back").await;
     kubectl.apply(&back.service("back"));
     let env = format!("{{name: BACK_URL, value: back/slow}}, {}", pod_name("FRONT_NAME"));
     kubectl.apply(&sleeping_web_with(&env).replace("hello:v1", "guest-front:v1"));
     let url = url(&kubectl, "web").await;
-    let http = cluster.http();
+    let http = namespace.http();
     let get = async || {
         let response = http.get(&url).timeout(Duration::from_mins(1)).send().await;
         let text =
@@ -123,13 +121,13 @@ async fn a_request_that_takes_longer_than_the_timeout_keeps_its_pod() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deployment_without_the_annotation_stays_at_zero() {
     naru_test_needs::privileged_ports();
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(&web(1));
     kubectl.run(&["wait", "--for=condition=Available", "deployment/web", "--timeout=60s"]).ok();
     let address = kubectl.field("service/web", ".spec.clusterIP");
-    let (http, url) = (cluster.http(), format!("http://{address}/"));
+    let (http, url) = (namespace.http(), format!("http://{address}/"));
     eventually("the Service responds", async || http.get(&url).send().await).await;
     kubectl.run(&["scale", "deployment/web", "--replicas=0"]).ok();
     eventually("connections are refused", async || {
@@ -145,13 +143,13 @@ async fn a_deployment_without_the_annotation_stays_at_zero() {
 
 #[tokio::test]
 async fn the_first_request_wakes_a_linux_deployment_which_then_sleeps_again() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
     // The container has no readiness probe, and listens only some time after it is ready.
     let late = format!("'{}', command: [sh, -c, 'sleep 0.4; exec nginx -g \"daemon off;\"']", image("nginx"));
     kubectl.apply(&sleeping_web().replace("'hello:v1'", &late).replace("8080", "80"));
     let url = url(&kubectl, "web").await;
-    let http = linux.cluster.http();
+    let http = namespace.http();
     let get = async || http.get(&url).send().await?.error_for_status()?.text().await;
     eventually("nginx responds from zero", get).await;
     goes_to_sleep(&kubectl, "deployment/web").await;
@@ -161,8 +159,8 @@ async fn the_first_request_wakes_a_linux_deployment_which_then_sleeps_again() {
 
 #[tokio::test]
 async fn an_autoscaler_follows_the_requests_of_a_linux_deployment() {
-    let linux = LinuxCluster::start().await;
-    let kubectl = linux.cluster.kubectl();
+    let namespace = Namespace::create_with_linux();
+    let kubectl = namespace.kubectl();
     kubectl.apply(&web(1).replace("hello:v1", &image("nginx")).replace("8080", "80"));
     kubectl.apply(
         "{apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {scaleTargetRef: \
@@ -170,7 +168,7 @@ async fn an_autoscaler_follows_the_requests_of_a_linux_deployment() {
          {metric: {name: requests_per_second}, target: {type: AverageValue, averageValue: 100m}}}]}}",
     );
     let address = kubectl.field("service/web", ".spec.clusterIP");
-    let (http, url) = (linux.cluster.http(), format!("http://{address}/"));
+    let (http, url) = (namespace.http(), format!("http://{address}/"));
     eventually("requests lead to three pods", async || {
         for _ in 0..10 {
             let _ = http.get(&url).send().await;
@@ -184,9 +182,9 @@ async fn an_autoscaler_follows_the_requests_of_a_linux_deployment() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_autoscaler_follows_the_requests_of_a_service() {
     naru_test_needs::privileged_ports();
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
+    let kubectl = namespace.kubectl();
     kubectl.apply(&sleeping_web().replace("idle-timeout: 2s", "idle-timeout: 1h"));
     for (name, metric) in [
         (
@@ -204,7 +202,7 @@ async fn an_autoscaler_follows_the_requests_of_a_service() {
              {{apiVersion: apps/v1, kind: Deployment, name: web}}, minReplicas: {min}, maxReplicas: 3, metrics: [{metric}]}}}}"
         ));
         let url = url(&kubectl, "web").await;
-        let http = cluster.http();
+        let http = namespace.http();
         let load = tokio::spawn(async move {
             loop {
                 let _ = http.get(&url).send().await;
@@ -220,7 +218,9 @@ async fn an_autoscaler_follows_the_requests_of_a_service() {
         kubectl.run(&["delete", "hpa", "web"]).ok();
         kubectl.run(&["scale", "deployment/web", "--replicas=0"]).ok();
     }
-    let path = "/apis/custom.metrics.k8s.io/v1beta2/namespaces/default/services/web/requests_per_second";
+    let path = &format!(
+        "/apis/custom.metrics.k8s.io/v1beta2/namespaces/{namespace}/services/web/requests_per_second"
+    );
     let list = kubectl.run(&["get", "--raw", path]).ok();
     assert!(list.contains(r#""kind":"MetricValueList""#) && list.contains(r#""name":"web""#), "{list}");
     assert!(kubectl.run(&["api-versions"]).ok().contains("custom.metrics.k8s.io/v1beta2\n"));
@@ -229,14 +229,14 @@ async fn an_autoscaler_follows_the_requests_of_a_service() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_wake_workloads_and_show_in_metrics() {
     naru_test_needs::privileged_ports();
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello", "guest-front"]);
-    a_gateway_wakes_a_stateful_set_and_counts_the_request(&cluster).await;
-    an_autoscaler_follows_active_requests_down_to_zero(&cluster).await;
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello", "guest-front"]);
+    a_gateway_wakes_a_stateful_set_and_counts_the_request(&namespace).await;
+    an_autoscaler_follows_active_requests_down_to_zero(&namespace).await;
 }
 
-async fn a_gateway_wakes_a_stateful_set_and_counts_the_request(cluster: &Cluster) {
-    let kubectl = cluster.kubectl();
+async fn a_gateway_wakes_a_stateful_set_and_counts_the_request(namespace: &Namespace) {
+    let kubectl = namespace.kubectl();
     kubectl.apply(&sleeping_web_with(&pod_name("POD_NAME")).replace("kind: Deployment", "kind: StatefulSet"));
     kubectl.apply(
         "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge}, \
@@ -247,20 +247,20 @@ async fn a_gateway_wakes_a_stateful_set_and_counts_the_request(cluster: &Cluster
     kubectl.run(&["wait", "--for=condition=Programmed", "gateway/edge", "--timeout=60s"]).ok();
     let address =
         kubectl.run(&["get", "gateway", "edge", "-o", "jsonpath={.status.addresses[0].value}"]).ok();
-    let (http, url) = (cluster.http(), format!("http://{address}:8080/"));
+    let (http, url) = (namespace.http(), format!("http://{address}:8080/"));
     let get = async || http.get(&url).send().await?.error_for_status()?.text().await;
     eventually("the route responds", get).await;
     goes_to_sleep(&kubectl, "statefulset/web").await;
 
     let counters = [
-        r#"naru_route_requests_total{route="HTTPRoute default/web"}"#,
-        r#"naru_service_requests_total{namespace="default",service="web"}"#,
-        r#"naru_pod_requests_total{namespace="default",pod="web-0"}"#,
+        format!(r#"naru_route_requests_total{{route="HTTPRoute {namespace}/web"}}"#),
+        format!(r#"naru_service_requests_total{{namespace="{namespace}",service="web"}}"#),
+        format!(r#"naru_pod_requests_total{{namespace="{namespace}",pod="web-0"}}"#),
     ];
     let counts = || {
         let metrics = kubectl.run(&["get", "--raw", "/api/v1/nodes/naru/proxy/metrics"]).ok();
         let value = |name| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        counters.map(|name| value(name).unwrap_or(0_u32))
+        counters.each_ref().map(|name| value(name.as_str()).unwrap_or(0_u32))
     };
     // The next pod stays, and with it its counter.
     kubectl.run(&["annotate", "--overwrite", "statefulset/web", "autoscaling.naru.dev/idle-timeout=1h"]).ok();
@@ -274,15 +274,15 @@ async fn a_gateway_wakes_a_stateful_set_and_counts_the_request(cluster: &Cluster
     .await;
 }
 
-async fn an_autoscaler_follows_active_requests_down_to_zero(cluster: &Cluster) {
-    let kubectl = cluster.kubectl();
+async fn an_autoscaler_follows_active_requests_down_to_zero(namespace: &Namespace) {
+    let kubectl = namespace.kubectl();
     // Each request takes five seconds. The idle timeout in the annotation never expires, so only the autoscaler can
     // remove pods.
     let back = Echo::start("back").await;
     kubectl.apply(&back.service("back"));
     let front = sleeping_web_with("{name: BACK_URL, value: back/slow}").replace("hello:v1", "guest-front:v1");
     kubectl.apply(&front.replace("web", "front").replace("idle-timeout: 2s", "idle-timeout: 1h"));
-    let (http, url) = (cluster.http(), url(&kubectl, "front").await);
+    let (http, url) = (namespace.http(), url(&kubectl, "front").await);
     let mut load = tokio::task::JoinSet::<()>::new();
     for _ in 0..3 {
         let (http, url) = (http.clone(), url.clone());
@@ -292,7 +292,9 @@ async fn an_autoscaler_follows_active_requests_down_to_zero(cluster: &Cluster) {
             }
         });
     }
-    let path = "/apis/external.metrics.k8s.io/v1beta1/namespaces/default/requests_active?labelSelector=service%3Dfront";
+    let path = &format!(
+        "/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/requests_active?labelSelector=service%3Dfront"
+    );
     eventually("three requests are in flight", async || match kubectl.run(&["get", "--raw", path]).ok() {
         list if list.contains(r#""value":"3""#) => Ok(()),
         list => Err(list),
@@ -320,18 +322,19 @@ async fn an_autoscaler_follows_active_requests_down_to_zero(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_and_scrapes_keep_no_workload_awake_and_other_ingress_controllers_get_a_warning() {
     naru_test_needs::privileged_ports();
-    let cluster = Cluster::start();
-    cluster.import_samples(&["hello"]);
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    namespace.import_samples(&["hello"]);
+    let kubectl = namespace.kubectl();
     let probe = "image: 'hello:v1', readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}";
     kubectl.apply(&web(1).replacen("image: 'hello:v1'", probe, 1));
     kubectl.run(&["create", "ingress", "shop", "--class=traefik", "--rule=shop.test/*=web:80"]).ok();
     kubectl.run(&["rollout", "status", "deployment/web", "--timeout=60s"]).ok();
     let metrics = kubectl.run(&["get", "--raw", "/api/v1/nodes/naru/proxy/metrics"]).ok();
-    let requests = metrics.lines().find(|line| line.starts_with("naru_pod_requests_total"));
+    let counter = format!(r#"naru_pod_requests_total{{namespace="{namespace}""#);
+    let requests = metrics.lines().find(|line| line.starts_with(&counter));
     assert!(requests.is_some_and(|line| line.ends_with(" 0")), "the probe is counted: {requests:?}");
 
-    let (http, pod) = (cluster.http(), kubectl.field("pods", ".items[0].status.podIP"));
+    let (http, pod) = (namespace.http(), kubectl.field("pods", ".items[0].status.podIP"));
     let scraper = tokio::spawn(async move {
         let mut interval = tokio::time::interval(Duration::from_millis(200));
         loop {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use naru_tests::{Cluster, Options, eventually};
+use naru_tests::{Cluster, Namespace, Options, eventually};
 use tokio_util::sync::CancellationToken;
 
 /// Three pods that respond with their names, two of them with host names below the headless Service `pods`, and a
@@ -76,17 +76,18 @@ async fn body(client: &reqwest::Client, url: &str) -> Result<String, String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_headless_service_resolves_to_its_ready_pods() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello", "guest-front"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["hello", "guest-front"]);
     kubectl.apply(PODS);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/one", "pod/two", "pod/three", "--timeout=60s"]).ok();
     assert_eq!(kubectl.field("svc/pods", ".spec.clusterIP"), "None");
     let ip = |pod: &str| kubectl.pod_field(pod, ".status.podIP");
-    let dashed = format!("{}.pods.default.svc.cluster.local:8080", ip("three").replace('.', "-"));
+    let dashed = format!("{}.pods.{namespace}.svc.cluster.local:8080", ip("three").replace('.', "-"));
+    let second = format!("second.pods.{namespace}.svc.cluster.local:8080");
     let questions = [
         ("ask-first", "first.pods:8080", &["one"][..]),
-        ("ask-second", "second.pods.default.svc.cluster.local:8080", &["two"]),
+        ("ask-second", &second, &["two"]),
         ("ask-address", &dashed, &["three"]),
         ("ask-any", "pods:8080", &["one", "two", "three"]),
     ];
@@ -96,7 +97,7 @@ async fn a_headless_service_resolves_to_its_ready_pods() {
         kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=60s"]).ok();
         let url = format!("http://{}:8080/", ip(name));
         eventually(&format!("{authority} is served by {expected:?}"), async || {
-            let text = body(&cluster.http(), &url).await?;
+            let text = body(&namespace.http(), &url).await?;
             let is_one_of_them = expected.iter().any(|pod| text.contains(&format!("served by {pod}\n")));
             if is_one_of_them { Ok(()) } else { Err(text) }
         })
@@ -106,13 +107,13 @@ async fn a_headless_service_resolves_to_its_ready_pods() {
     kubectl.run(&["delete", "pod", "one", "--timeout=60s"]).ok();
     let url = format!("http://{}:8080/", ip("ask-first"));
     eventually("the name of the pod is gone", async || {
-        let text = body(&cluster.http(), &url).await?;
+        let text = body(&namespace.http(), &url).await?;
         if text.contains("does not respond") { Ok(()) } else { Err(text) }
     })
     .await;
     let url = format!("http://{}:8080/", ip("ask-any"));
     for _ in 0..5 {
-        let text = body(&cluster.http(), &url).await.unwrap();
+        let text = body(&namespace.http(), &url).await.unwrap();
         assert!(text.contains("served by two\n") || text.contains("served by three\n"), "{text}");
     }
 }
@@ -120,9 +121,9 @@ async fn a_headless_service_resolves_to_its_ready_pods() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_affinity_keeps_a_client_on_one_pod() {
     naru_test_needs::privileged_ports();
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
-    cluster.import_samples(&["hello"]);
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
+    namespace.import_samples(&["hello"]);
     kubectl.apply(PODS);
     kubectl.run(&["wait", "--for=condition=Ready", "pod/one", "pod/two", "pod/three", "--timeout=60s"]).ok();
     let get = |path: &str| kubectl.run(&["get", "svc", "sticky", "-o", &format!("jsonpath={path}")]).ok();

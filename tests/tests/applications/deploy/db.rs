@@ -127,7 +127,7 @@ async fn a_database_that_was_only_imported_is_deleted_unless_a_workload_uses_it(
         "
 apiVersion: apps/v1
 kind: Deployment
-metadata: { name: reader, namespace: shop }
+metadata: { name: reader }
 spec:
   replicas: 0
   selector: { matchLabels: { app: reader } }
@@ -141,13 +141,13 @@ spec:
         "*Deployment reader uses the databases*",
     );
 
-    shop.cluster.kubectl().run(&["delete", "deployment/reader", "-n", "shop"]).ok();
+    shop.cluster.kubectl().run(&["delete", "deployment/reader"]).ok();
     // The annotation of a single container counts, too.
     shop.cluster.kubectl().apply(
         "
 apiVersion: batch/v1
 kind: Job
-metadata: { name: report, namespace: shop }
+metadata: { name: report }
 spec:
   suspend: true
   template:
@@ -157,7 +157,7 @@ spec:
     );
     assert_matches(&shop.naru("delete notes --data --yes").refused(), "*Job report uses the databases*");
 
-    shop.cluster.kubectl().run(&["delete", "job/report", "-n", "shop"]).ok();
+    shop.cluster.kubectl().run(&["delete", "job/report"]).ok();
     assert_eq!(shop.naru("delete notes --data --yes").ok(), "deleted notes and its SQLite databases\n");
     assert_matches(&shop.naru("delete notes --data --yes").refused(), "*has no application notes*");
 }

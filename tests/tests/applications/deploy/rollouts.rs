@@ -58,7 +58,7 @@ async fn the_version_of_a_killed_command_fails_without_it_and_is_never_rolled_ba
     signal(interrupted.id(), Signal::INT);
     assert_eq!(
         rest.last().unwrap(),
-        "naru: interrupted; the cluster carries on: see `naru status hello -n shop`"
+        format!("naru: interrupted; the cluster carries on: see `naru status hello -n {}`", shop.cluster)
     );
     assert_eq!(interrupted.wait().unwrap().code(), Some(1));
 
@@ -70,10 +70,7 @@ async fn the_version_of_a_killed_command_fails_without_it_and_is_never_rolled_ba
 
     // Instead of three minutes.
     let deadline = r#"{"spec":{"progressDeadlineSeconds":1}}"#;
-    shop.cluster
-        .kubectl()
-        .run(&["patch", "application/hello", "-n", "shop", "--type=merge", "-p", deadline])
-        .ok();
+    shop.cluster.kubectl().run(&["patch", "application/hello", "--type=merge", "-p", deadline]).ok();
     eventually("the version has failed", async || {
         let history = shop.history("hello");
         if history == ["1 serving", "2 superseded", "3 failed"] { Ok(()) } else { Err(history.join(", ")) }
@@ -97,7 +94,7 @@ async fn the_history_says_who_changed_what_and_any_good_version_returns() {
 
     let table = shop.naru("history hello").ok();
     let second = table.lines().nth(2).unwrap();
-    assert!(second.contains("system:serviceaccount:shop:kim"), "{table}");
+    assert!(second.contains(&format!("system:serviceaccount:{}:kim", shop.cluster)), "{table}");
     assert!(second.ends_with("changed GREETING, memory limit") && !table.contains("-value"), "{table}");
 
     // In a project's directory, the name is optional.

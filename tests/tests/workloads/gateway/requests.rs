@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, channel::mpsc};
-use naru_tests::{Cluster, Echo, Kubectl, eventually};
+use naru_tests::{Echo, Kubectl, Namespace, eventually};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -29,11 +29,11 @@ struct Fixture {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_go_as_their_routes_say() {
-    let cluster = Cluster::start();
-    let kubectl = cluster.kubectl();
+    let namespace = Namespace::create();
+    let kubectl = namespace.kubectl();
     let (one, two) = (Echo::start("one").await, Echo::start("two").await);
     kubectl.apply(&[&one.service("one"), &two.service("two"), GATEWAY].concat());
-    let fixture = Fixture { entrance: Entrance::of(&cluster, &kubectl, 80), kubectl, one, two };
+    let fixture = Fixture { entrance: Entrance::of(&namespace, &kubectl, 80), kubectl, one, two };
     methods_and_expressions_match(&fixture).await;
     the_oldest_of_equal_routes_wins(&fixture).await;
     other_namespaces_need_permission(&fixture).await;
@@ -177,30 +177,32 @@ async fn the_oldest_of_equal_routes_wins(fixture: &Fixture) {
 
 async fn other_namespaces_need_permission(fixture: &Fixture) {
     let kubectl = &fixture.kubectl;
-    let in_bank = |yaml: &str| kubectl.run_with(&["apply", "-n", "bank", "-f", "-"], yaml).ok();
-    kubectl.run(&["create", "namespace", "bank"]).ok();
+    let (namespace, bank) = (kubectl.namespace(), Namespace::create());
+    let in_bank = |yaml: &str| bank.kubectl().run_with(&["apply", "-f", "-"], yaml).ok();
     in_bank(&fixture.two.service("safe"));
-    fixture.add("across", "{backendRefs: [{name: safe, namespace: bank, port: 80}]}").await;
-    fixture.until_condition("default", "across", "ResolvedRefs=False RefNotPermitted").await;
+    fixture.add("across", &format!("{{backendRefs: [{{name: safe, namespace: {bank}, port: 80}}]}}")).await;
+    fixture.until_condition(&namespace, "across", "ResolvedRefs=False RefNotPermitted").await;
     assert_eq!(fixture.entrance.get("across", "/").await.unwrap().0, 500);
-    in_bank(
-        "{apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {name: open}, spec: {\
-         from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: default}], to: [{group: '', kind: Service}]}}",
-    );
+    in_bank(&format!(
+        "{{apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {{name: open}}, spec: {{\
+         from: [{{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: {namespace}}}], to: [{{group: '', kind: Service}}]}}}}"
+    ));
     fixture.until_status("across", "/", 200).await;
-    fixture.until_condition("default", "across", "ResolvedRefs=True").await;
-    kubectl.run(&["delete", "referencegrant", "open", "-n", "bank"]).ok();
+    fixture.until_condition(&namespace, "across", "ResolvedRefs=True").await;
+    kubectl.run(&["delete", "referencegrant", "open", "-n", &bank.name]).ok();
     fixture.until_status("across", "/", 500).await;
 
     let guest = route("guest", "guest", "[{backendRefs: [{name: safe, port: 80}]}]");
-    in_bank(&guest.replace("{name: edge}", "{name: edge, namespace: default}"));
-    fixture.until_condition("bank", "guest", "Accepted=False NotAllowedByListeners").await;
+    in_bank(&guest.replace("{name: edge}", &format!("{{name: edge, namespace: {namespace}}}")));
+    fixture.until_condition(&bank.name, "guest", "Accepted=False NotAllowedByListeners").await;
     assert_eq!(fixture.entrance.get("guest", "/").await.unwrap().0, 404);
-    let allowed = "allowedRoutes: {namespaces: {from: Selector, selector: {matchExpressions: [\
-                   {key: kubernetes.io/metadata.name, operator: In, values: [default, bank]}]}}}";
+    let allowed = format!(
+        "allowedRoutes: {{namespaces: {{from: Selector, selector: {{matchExpressions: [\
+                   {{key: kubernetes.io/metadata.name, operator: In, values: [{namespace}, {bank}]}}]}}}}}}"
+    );
     kubectl.apply(&GATEWAY.replace("protocol: HTTP", &format!("protocol: HTTP, {allowed}")));
     fixture.until_status("guest", "/", 200).await;
-    fixture.until_condition("bank", "guest", "Accepted=True").await;
+    fixture.until_condition(&bank.name, "guest", "Accepted=True").await;
 }
 
 async fn unusable_backends_and_expressions_are_reported(fixture: &Fixture) {
@@ -215,12 +217,12 @@ async fn unusable_backends_and_expressions_are_reported(fixture: &Fixture) {
     fixture.until_status("unusable", "/", 503).await;
     let unavailable = fixture.entrance.request("GET", "unusable", "/").send().await.unwrap();
     assert_eq!(unavailable.headers()["retry-after"], "1");
-    fixture.until_condition("default", "unusable", "ResolvedRefs=False InvalidKind").await;
+    fixture.until_condition(&fixture.kubectl.namespace(), "unusable", "ResolvedRefs=False InvalidKind").await;
     assert_eq!(fixture.entrance.get("unusable", "/outside").await.unwrap().0, 500);
 
     let rules = format!("[{{matches: [{{path: {{type: RegularExpression, value: '/(a'}}}}], {TO_ONE}}}]");
     fixture.kubectl.apply(&route("invalid", "invalid", &rules));
-    fixture.until_condition("default", "invalid", "Accepted=False UnsupportedValue").await;
+    fixture.until_condition(&fixture.kubectl.namespace(), "invalid", "Accepted=False UnsupportedValue").await;
 }
 
 async fn backends_get_the_protocol_that_they_speak(fixture: &Fixture) {
@@ -525,7 +527,7 @@ async fn filters_that_would_be_unsafe_are_refused(fixture: &Fixture) {
         ("space", "URLRewrite, urlRewrite: {path: {type: ReplaceFullPath, replaceFullPath: '/a b'}}"),
     ] {
         fixture.kubectl.apply(&route(name, name, &format!("[{{filters: [{{type: {filter}}}], {TO_ONE}}}]")));
-        fixture.until_condition("default", name, "Accepted=False UnsupportedValue").await;
+        fixture.until_condition(&fixture.kubectl.namespace(), name, "Accepted=False UnsupportedValue").await;
         assert_eq!(fixture.entrance.get(name, "/").await.unwrap().0, 404);
     }
     let login =
@@ -536,7 +538,7 @@ async fn filters_that_would_be_unsafe_are_refused(fixture: &Fixture) {
             &format!("{{{TO_ONE}}}, {{matches: [{{path: {{value: /admin}}}}], {login}, {TO_ONE}}}"),
         )
         .await;
-    fixture.until_condition("default", "guarded", "ResolvedRefs=False InvalidKind").await;
+    fixture.until_condition(&fixture.kubectl.namespace(), "guarded", "ResolvedRefs=False InvalidKind").await;
     assert_eq!(fixture.entrance.get("guarded", "/admin").await.unwrap().0, 500);
 }
 

@@ -1,12 +1,12 @@
 //! Small pods that name large things many times: the agent refuses them, and holds little meanwhile.
 
-use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
+use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Instant};
 
 use naru_tasks::Supervisor;
 use serde_json::{Value, json};
 
 use crate::{
-    cluster::{FRESH, Objects},
+    cluster::Objects,
     container_config::{Sources, field_path::Addresses},
     csi::{Drivers, KubeletDir},
     fakes::{FakeCluster, TempDir},
@@ -56,12 +56,18 @@ impl Fixture {
             addresses: &addresses,
             allocatable,
             budget: self.memory.budget(pod),
-            max_age: FRESH,
+            not_before: Instant::now(),
         };
         let paths = sources.set_up().await.map_err(|failures| failures[0].message())?;
         let (container, services) = (&pod.containers()[0], BTreeMap::new());
-        let sources =
-            Sources { pod, objects: &objects, services: &services, addresses: &addresses, allocatable };
+        let sources = Sources {
+            pod,
+            objects: &objects,
+            services: &services,
+            addresses: &addresses,
+            allocatable,
+            not_before: Instant::now(),
+        };
         let environment = sources.environment(container).await?;
         environment.command_line(container)?;
         volumes::mounts(pod, container, &paths, &VolumeImages::new(), &environment).map(drop)

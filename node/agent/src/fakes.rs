@@ -393,6 +393,7 @@ struct RuntimeState {
     /// Bytes of deleted files that are open, by the mounted directory.
     deleted: Vec<(String, u64)>,
     calls: Vec<String>,
+    last_config: cri::ContainerConfig,
     next: usize,
 }
 
@@ -401,6 +402,11 @@ impl FakeRuntime {
         let runtime = Self::default();
         runtime.add_image(name, "sha256:0001");
         runtime
+    }
+
+    /// The configuration of the container that was created last.
+    pub fn last_config(&self) -> cri::ContainerConfig {
+        self.state.lock().last_config.clone()
     }
 
     pub fn add_image(&self, name: &str, id: &str) {
@@ -593,6 +599,7 @@ impl Runtime for FakeRuntime {
         let config = request.config.unwrap();
         let mut state = self.state.lock();
         state.next += 1;
+        state.last_config.clone_from(&config);
         let id = format!("c{}", state.next);
         let status = cri::ContainerStatus {
             id: id.clone(),

@@ -14,7 +14,7 @@ mod watched_objects; // The objects of a watch.
 
 pub use certificate_requests::{CertificateRequestError, certificate_outcome};
 pub use client::{Kind, KubeClient, WatchEvent};
-pub use objects::{FRESH, Objects, RECENT};
+pub use objects::{Objects, recently};
 pub use servers::ApiServers;
 pub use watched_objects::Listed;
 

@@ -1,7 +1,9 @@
 //! ConfigMaps, Secrets, RuntimeClasses and ClusterTrustBundles, fetched when a pod needs them and kept for a moment.
 //!
-//! A thousand pods that start together with the same ConfigMap cost one request. There is no watch per object: a node
-//! may only see the objects that its pods name.
+//! **Invariant:** a caller sees every write that was acknowledged before its `not_before`. A copy is dated by the time at
+//! which its request was sent, and that request is a linearizable read, so a member that lags catches up first.
+//!
+//! Pods that start together share requests. There is no watch per object: a node may only see the objects that its pods name.
 
 use std::{
     collections::HashMap,
@@ -23,13 +25,16 @@ use parking_lot::Mutex;
 use super::{Cluster, ClusterError, ClusterResult, trust_bundles};
 use crate::identity::PodIdentity;
 
-/// The maximum age of a cached object when a container starts. It is short, so that users who have just changed the
-/// object see their change.
-pub const FRESH: Duration = Duration::from_millis(500);
-/// The maximum age of a cached object when mounted volumes are refreshed.
-pub const RECENT: Duration = Duration::from_secs(5);
+/// The maximum age of a cached object that any caller accepts.
+const RECENT: Duration = Duration::from_secs(5);
 /// The time after which an unused object is dropped. It is short, because no caller accepts one older than [`RECENT`].
 const FORGET_AFTER: Duration = Duration::from_secs(10);
+
+/// The `not_before` of a caller that can do with a copy that is a few seconds old.
+pub fn recently() -> Instant {
+    let now = Instant::now();
+    now.checked_sub(RECENT).unwrap_or(now)
+}
 
 pub struct Objects {
     cluster: Arc<dyn Cluster>,
@@ -75,18 +80,19 @@ impl<T> Cache<T> {
     async fn get(
         &self,
         (namespace, name): (&str, &str),
-        max_age: Duration,
+        not_before: Instant,
         fetch: impl Future<Output = ClusterResult<T>>,
     ) -> ClusterResult<Arc<T>> {
         let slot = self.slot(namespace, name, Instant::now());
         let mut slot = slot.lock().await;
-        if let Some((at, result)) = &*slot
-            && at.elapsed() <= max_age
+        if let Some((sent_at, result)) = &*slot
+            && *sent_at >= not_before
         {
             return result.clone();
         }
+        let sent_at = Instant::now();
         let result = fetch.await.map(Arc::new);
-        *slot = Some((Instant::now(), result.clone()));
+        *slot = Some((sent_at, result.clone()));
         result
     }
 }
@@ -107,10 +113,10 @@ impl Objects {
         &self,
         namespace: &str,
         name: &str,
-        max_age: Duration,
+        not_before: Instant,
     ) -> ClusterResult<Arc<ConfigMap>> {
         let fetch = self.cluster.config_map(namespace, name);
-        let result = self.config_maps.get((namespace, name), max_age, fetch).await;
+        let result = self.config_maps.get((namespace, name), not_before, fetch).await;
         result.map_err(|error| as_kubelet(error, "configmap", name))
     }
 
@@ -125,32 +131,37 @@ impl Objects {
         self.cluster.account_token(pod, account, audience, seconds).await
     }
 
-    pub async fn secret(&self, namespace: &str, name: &str, max_age: Duration) -> ClusterResult<Arc<Secret>> {
+    pub async fn secret(
+        &self,
+        namespace: &str,
+        name: &str,
+        not_before: Instant,
+    ) -> ClusterResult<Arc<Secret>> {
         let fetch = self.cluster.secret(namespace, name);
-        let result = self.secrets.get((namespace, name), max_age, fetch).await;
+        let result = self.secrets.get((namespace, name), not_before, fetch).await;
         result.map_err(|error| as_kubelet(error, "secret", name))
     }
 
     /// The runtime handler for pods of this RuntimeClass. It is read from the object, except for built-in names that
     /// need none.
-    pub async fn runtime_handler(&self, class: &str) -> ClusterResult<String> {
+    pub async fn runtime_handler(&self, class: &str, not_before: Instant) -> ClusterResult<String> {
         if class.is_empty() || RUNTIME_HANDLERS.contains(&class) {
             return Ok(class.to_owned());
         }
         let fetch = self.cluster.runtime_class(class);
-        let result = self.runtime_classes.get(("", class), RECENT, fetch).await;
+        let result = self.runtime_classes.get(("", class), not_before, fetch).await;
         let found = result.map_err(|error| as_kubelet(error, "RuntimeClass", class))?;
         Ok(found.handler.clone())
     }
 
     /// The certificates of one ClusterTrustBundle, as PEM.
-    pub async fn trust_anchors(&self, name: &str, max_age: Duration) -> ClusterResult<Arc<String>> {
+    pub async fn trust_anchors(&self, name: &str, not_before: Instant) -> ClusterResult<Arc<String>> {
         const KIND: &str = "while getting ClusterTrustBundle: clustertrustbundle.certificates.k8s.io";
         let fetch = async {
             let found = self.cluster.trust_bundle(name).await;
             found.map(|bundle| trust_bundles::unite(&[bundle], &self.certificate_order))
         };
-        let result = self.trust_anchors.get(("", name), max_age, fetch).await;
+        let result = self.trust_anchors.get(("", name), not_before, fetch).await;
         result.map_err(|error| as_kubelet(error, KIND, name))
     }
 
@@ -159,7 +170,7 @@ impl Objects {
         &self,
         signer: &str,
         selector: Option<&LabelSelector>,
-        max_age: Duration,
+        not_before: Instant,
     ) -> ClusterResult<Arc<String>> {
         const NONE: &str = "combination of signerName and labelSelector matched zero ClusterTrustBundles";
         if selector.is_none() {
@@ -175,7 +186,7 @@ impl Objects {
             }
             Ok(trust_bundles::unite(&found, &self.certificate_order))
         };
-        self.trust_anchors.get((signer, &selector), max_age, fetch).await
+        self.trust_anchors.get((signer, &selector), not_before, fetch).await
     }
 }
 
@@ -199,5 +210,19 @@ mod tests {
         let used = Arc::downgrade(&cache.slot("shop", "used", start + FORGET_AFTER / 2));
         cache.slot("shop", "other", start + FORGET_AFTER);
         assert_eq!((unused.strong_count(), used.strong_count()), (0, 1));
+    }
+
+    #[tokio::test]
+    async fn a_response_is_shared_only_with_pods_that_arrived_before_its_request() {
+        let (cache, key) = (Cache::<&str>::default(), ("shop", "login"));
+        let (early, mut late) = (Instant::now(), None);
+        let overtaken = async {
+            // The server has read the old value. It changes, and a pod arrives, before the response does.
+            late = Some(Instant::now());
+            Ok("old")
+        };
+        cache.get(key, early, overtaken).await.unwrap();
+        assert_eq!(*cache.get(key, early, async { Ok("new") }).await.unwrap(), "old");
+        assert_eq!(*cache.get(key, late.unwrap(), async { Ok("new") }).await.unwrap(), "new");
     }
 }

@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
+    time::Instant,
 };
 
 use k8s_cri::v1 as cri;
@@ -16,7 +17,7 @@ use super::{
     field_path::{self, Addresses},
 };
 use crate::{
-    cluster::{ClusterError, FRESH, Objects},
+    cluster::{ClusterError, Objects},
     pod::{
         PodView,
         resources::{self, Allocatable},
@@ -135,6 +136,8 @@ pub struct Sources<'a> {
     pub services: &'a BTreeMap<String, String>,
     pub addresses: &'a Addresses,
     pub allocatable: Allocatable,
+    /// ConfigMaps and Secrets must have been read at this time or later.
+    pub not_before: Instant,
 }
 
 impl Sources<'_> {
@@ -229,7 +232,7 @@ impl Sources<'_> {
     }
 
     async fn config_map(&self, name: &str, optional: Option<bool>) -> Result<Option<Arc<ConfigMap>>, String> {
-        match self.objects.config_map(&self.pod.identity.namespace, name, FRESH).await {
+        match self.objects.config_map(&self.pod.identity.namespace, name, self.not_before).await {
             Ok(config_map) => Ok(Some(config_map)),
             Err(ClusterError::NotFound(_)) if optional == Some(true) => Ok(None),
             Err(error) => Err(error.to_string()),
@@ -237,7 +240,7 @@ impl Sources<'_> {
     }
 
     async fn secret(&self, name: &str, optional: Option<bool>) -> Result<Option<Arc<Secret>>, String> {
-        match self.objects.secret(&self.pod.identity.namespace, name, FRESH).await {
+        match self.objects.secret(&self.pod.identity.namespace, name, self.not_before).await {
             Ok(secret) => Ok(Some(secret)),
             Err(ClusterError::NotFound(_)) if optional == Some(true) => Ok(None),
             Err(error) => Err(error.to_string()),
@@ -276,6 +279,7 @@ mod tests {
             services: &services,
             addresses: &addresses,
             allocatable: Allocatable::default(),
+            not_before: Instant::now(),
         };
         sources.environment(&pod.containers()[0]).await
     }

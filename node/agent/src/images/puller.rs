@@ -5,6 +5,7 @@
 
 use std::{
     collections::HashMap,
+    ops::Range,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -25,7 +26,7 @@ use super::{
     pull_records::{PullRecords, PullSecrets},
 };
 use crate::{
-    cluster::{Cluster, ClusterImage, ClusterResult, FRESH, Objects},
+    cluster::{Cluster, ClusterImage, ClusterResult, Objects},
     pod::{Backoff, CONTAINER_DELAYS, PodView, Role, Waiting},
     runtime::{Runtime, RuntimeError},
     status::{EventKind, Events},
@@ -65,7 +66,8 @@ struct FlightKey {
     credentials: String,
 }
 
-type Flight = Arc<tokio::sync::Mutex<Option<(Instant, Outcome)>>>;
+/// The last fetch: the times of its start and end, and its outcome.
+type Flight = Arc<tokio::sync::Mutex<Option<(Range<Instant>, Outcome)>>>;
 type Outcome = Result<Arrival, PullFailure>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -292,16 +294,20 @@ impl ImagePuller {
     ) -> Outcome {
         let fingerprint = format!("{secrets:?}");
         let digest = offer.as_ref().ok().and_then(Option::as_ref).map(|offer| offer.digest.clone());
+        // The tag may have been pushed since an earlier pull began, however recent that is.
+        let not_before = (policy == Policy::Always && digest.is_none()).then(Instant::now);
         let flight = self.flight(FlightKey { image: image.into(), digest, policy, credentials: fingerprint });
         let mut flight = flight.lock().await;
-        if let Some((at, outcome)) = &*flight
-            && at.elapsed() < SHARE_FOR
+        if let Some((time, outcome)) = &*flight
+            && time.end.elapsed() < SHARE_FOR
+            && (outcome.is_err() || not_before.is_none_or(|not_before| time.start >= not_before))
         {
             // For this pod, an image that another pod has pulled was already present.
             return outcome.clone().map(|arrival| Arrival { pulled_in: None, ..arrival });
         }
+        let started = Instant::now();
         let outcome = self.fetch(image, policy, offer, secrets, announce).await;
-        *flight = Some((Instant::now(), outcome.clone()));
+        *flight = Some((started..Instant::now(), outcome.clone()));
         outcome
     }
 
@@ -439,9 +445,9 @@ impl ImagePuller {
     }
 
     async fn credentials(&self, pod: &PodView, image: &str) -> Vec<cri::AuthConfig> {
-        let mut credentials = Vec::new();
+        let (mut credentials, not_before) = (Vec::new(), Instant::now());
         for reference in pod.spec().image_pull_secrets.iter().flatten() {
-            match self.objects.secret(&pod.identity.namespace, &reference.name, FRESH).await {
+            match self.objects.secret(&pod.identity.namespace, &reference.name, not_before).await {
                 Ok(secret) => credentials.extend(auth_for(image, &secret)),
                 Err(error) => {
                     let message = format!(

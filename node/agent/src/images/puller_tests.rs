@@ -288,3 +288,12 @@ async fn the_node_s_copy_goes_with_the_image_of_a_namespace() {
     }
     assert_eq!(fixture.runtime.list_images().await.unwrap().len(), 2);
 }
+
+#[tokio::test]
+async fn the_policy_always_reuses_no_pull_from_before_the_pod() {
+    let fixture = fixture();
+    for pulls in 1..=2 {
+        fixture.ensure("example.com/x:1", "Always").await.unwrap();
+        assert_eq!(fixture.runtime.count("pull example.com/x:1"), pulls);
+    }
+}

@@ -27,7 +27,7 @@ use std::{
     fs,
     os::unix::fs::{FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
-    time::Duration,
+    time::Instant,
 };
 
 use futures::future::join_all;
@@ -103,8 +103,8 @@ pub struct VolumeSources<'a> {
     pub addresses: &'a Addresses,
     pub allocatable: Allocatable,
     pub budget: TextBudget<'a>,
-    /// The maximum age of a cached ConfigMap or Secret.
-    pub max_age: Duration,
+    /// ConfigMaps and Secrets must have been read at this time or later.
+    pub not_before: Instant,
 }
 
 impl VolumeSources<'_> {
@@ -284,9 +284,9 @@ impl VolumeSources<'_> {
         mode: i32,
     ) -> Result<Payload, String> {
         let found = if let Some(name) = &source.name {
-            self.objects.trust_anchors(name, self.max_age).await
+            self.objects.trust_anchors(name, self.not_before).await
         } else if let Some(signer) = &source.signer_name {
-            self.objects.trust_anchors_of(signer, source.label_selector.as_ref(), self.max_age).await
+            self.objects.trust_anchors_of(signer, source.label_selector.as_ref(), self.not_before).await
         } else {
             return Err("ClusterTrustBundle projection requires either name or signerName to be set".into());
         };
@@ -301,7 +301,8 @@ impl VolumeSources<'_> {
 
     async fn config_map(&self, source: &ConfigMapProjection, mode: i32) -> Result<Payload, String> {
         let is_optional = source.optional == Some(true);
-        let found = self.objects.config_map(&self.pod.identity.namespace, &source.name, self.max_age).await;
+        let found =
+            self.objects.config_map(&self.pod.identity.namespace, &source.name, self.not_before).await;
         let config_map = match found {
             Ok(config_map) => config_map,
             Err(ClusterError::NotFound(_)) if is_optional => return Ok(Payload::new()),
@@ -326,12 +327,12 @@ impl VolumeSources<'_> {
 
     async fn secret(&self, source: &SecretProjection, mode: i32) -> Result<Payload, String> {
         let is_optional = source.optional == Some(true);
-        let secret = match self.objects.secret(&self.pod.identity.namespace, &source.name, self.max_age).await
-        {
-            Ok(secret) => secret,
-            Err(ClusterError::NotFound(_)) if is_optional => return Ok(Payload::new()),
-            Err(error) => return Err(error.to_string()),
-        };
+        let secret =
+            match self.objects.secret(&self.pod.identity.namespace, &source.name, self.not_before).await {
+                Ok(secret) => secret,
+                Err(ClusterError::NotFound(_)) if is_optional => return Ok(Payload::new()),
+                Err(error) => return Err(error.to_string()),
+            };
         let data = secret.data.as_ref();
         let Some(items) = source.items.as_deref().filter(|items| !items.is_empty()) else {
             return self.copy(

@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    cluster::FRESH,
     csi::{Drivers, KubeletDir},
     fakes::{FakeCluster, TempDir},
 };
@@ -49,7 +48,7 @@ async fn set_up_from(
         addresses: &Addresses::default(),
         allocatable: Allocatable::default(),
         budget: memory.budget(&pod),
-        max_age: FRESH,
+        not_before: Instant::now(),
     };
     sources.set_up().await
 }

@@ -8,7 +8,6 @@ use k8s_cri::v1 as cri;
 
 use super::Worker;
 use crate::{
-    cluster::FRESH,
     container_config::{check_hostname, sandbox_config},
     identity::PodIdentity,
     lifecycle::hooks,
@@ -118,6 +117,7 @@ impl Worker {
         match result {
             Ok(()) => drop(self.holds.remove(&key)),
             Err(Failed { retry_in }) => {
+                self.arrived_at = None;
                 let now = Timestamp::now();
                 let backoff = Backoff::next(self.holds.get(&key).map(|hold| hold.0), RETRY_DELAYS, now, now);
                 let until = now + retry_in.unwrap_or(backoff.delay.min(SignedDuration::from_secs(10)));
@@ -248,9 +248,11 @@ impl Worker {
             let message = "Pod sandbox changed, it will be killed and re-created.";
             self.context.node.events.pod(&self.pod.identity, EventKind::Normal, "SandboxChanged", message);
         }
+        let not_before = self.not_before();
         // Both wait for the API, so they do it at the same time.
         let (context, revision) = (self.context.clone(), self.pod.revision());
-        let (mounted, ()) = tokio::join!(self.set_up_volumes(FRESH), context.puller.learn_names(revision));
+        let (mounted, ()) =
+            tokio::join!(self.set_up_volumes(not_before), context.puller.learn_names(revision));
         mounted?;
         self.learn_image_kinds().await;
         let failed = |reason: String| {
@@ -269,7 +271,7 @@ impl Worker {
         let config = self.sandbox_config(attempt);
         check_hostname(&config).map_err(failed)?;
         let class = self.pod.spec().runtime_class_name.as_deref().unwrap_or_default();
-        let handler = self.context.objects.runtime_handler(class).await;
+        let handler = self.context.objects.runtime_handler(class, not_before).await;
         let handler = handler.map_err(|error| failed(error.to_string()))?;
         // Before the pod has an address, so that no packet passes that a policy forbids.
         let ruled = self.context.network.policies.wait(&self.pod.identity.uid);

@@ -70,7 +70,10 @@ pub struct Worker {
     /// Whether the API has sent a version of the pod whose status has not been compared with ours yet.
     has_unchecked_status: bool,
     volumes: Option<VolumePaths>,
-    /// The time at which the volumes were last created or refreshed.
+    /// When a new pod reached this node. `None` after its first start or failure: retries, restarts and later containers
+    /// read their ConfigMaps and Secrets again, because a user or an init container may just have changed them.
+    arrived_at: Option<Instant>,
+    /// The volumes have all changes that their sources had at this time.
     volumes_fresh_at: Option<Instant>,
     /// The results of image pulls made before the sandbox was created. Each is kept until its container starts.
     early_pulls: Vec<images::EarlyPull>,
@@ -122,6 +125,7 @@ impl Worker {
             observed: Arc::default(),
             is_stale: !sandbox_ids.is_empty(),
             has_containers: !sandbox_ids.is_empty(),
+            arrived_at: sandbox_ids.is_empty().then(Instant::now),
             shutdown: None,
             refresh_wanted: false,
             sandbox_ids,

@@ -1,6 +1,9 @@
 //! Starts a container: image, volumes, environment, hook.
 
-use std::{net::IpAddr, time::Duration};
+use std::{
+    net::IpAddr,
+    time::{Duration, Instant},
+};
 
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
@@ -8,7 +11,7 @@ use k8s_openapi::api::core::v1::Container;
 
 use super::{Worker, actions::Failed};
 use crate::{
-    cluster::FRESH,
+    cluster::recently,
     container_config::{ContainerInput, Environment, Sources, hosts_file},
     lifecycle::{hooks, termination_message},
     pod::{
@@ -26,6 +29,11 @@ const SHORT_CREATION: Duration = Duration::from_secs(1);
 const ADDRESS_LIMIT: Duration = Duration::from_secs(5);
 
 impl Worker {
+    /// The time of the oldest read of a ConfigMap or Secret that a start may use: never one from before the pod's arrival.
+    pub(super) fn not_before(&self) -> Instant {
+        self.arrived_at.map_or_else(Instant::now, |arrived_at| arrived_at.max(recently()))
+    }
+
     pub(super) async fn start_container(&mut self, start: &Start) -> Result<(), Failed> {
         let Some((container, role)) = self.pod.container(&start.name) else { return Ok(()) };
         let container = container.clone();
@@ -37,14 +45,16 @@ impl Worker {
                 return Err(Failed { retry_in: Some(missing.retry_in) });
             }
         };
+        let not_before = self.not_before();
+        self.arrived_at = None;
         // Volumes change while a pod runs only by refreshing; after an agent's restart they must be found again.
-        let is_fresh = self.volumes_fresh_at.is_some_and(|at| at.elapsed() <= FRESH);
+        let is_fresh = self.volumes_fresh_at.is_some_and(|at| at >= not_before);
         let has_mounts = container.volume_mounts.as_ref().is_some_and(|mounts| !mounts.is_empty())
             || container.volume_devices.as_ref().is_some_and(|devices| !devices.is_empty());
         if self.volumes.is_none() || (has_mounts && !is_fresh) {
-            self.set_up_volumes(FRESH).await?;
+            self.set_up_volumes(not_before).await?;
         }
-        let input = self.container_input(start, image_ref, &volume_images, &container).await;
+        let input = self.container_input(start, image_ref, &volume_images, &container, not_before).await;
         let config =
             input.map_err(|reason| self.start_failed(start, role, "CreateContainerConfigError", &reason))?;
         if let Some(lost_at) = self.observed.latest(&start.name).and_then(|record| record.lost_worker()) {
@@ -213,6 +223,7 @@ impl Worker {
         image_ref: String,
         volume_images: &volumes::VolumeImages,
         container: &Container,
+        not_before: Instant,
     ) -> Result<cri::ContainerConfig, String> {
         self.check_user(container, &image_ref).await?;
         self.context.network.services.wait_synced().await;
@@ -225,6 +236,7 @@ impl Worker {
             services: &services,
             addresses: &addresses,
             allocatable: self.context.allocatable.within(self.pod.spec()),
+            not_before,
         };
         let environment: Environment = sources.environment(container).await?;
         if !environment.skipped.is_empty() {

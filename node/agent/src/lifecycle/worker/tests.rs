@@ -747,3 +747,34 @@ async fn a_retry_signal_ends_the_backoff_of_failed_steps() {
     worker.take_updates();
     assert!(worker.holds.is_empty());
 }
+
+#[tokio::test]
+async fn a_container_starts_and_restarts_with_a_secret_that_has_just_changed() {
+    let fixture = fixture(json!({
+        "volumes": [{ "name": "v", "secret": { "secretName": "login" } }],
+        "containers": [{
+            "name": "web", "image": "x",
+            "envFrom": [{ "secretRef": { "name": "login" } }],
+            "volumeMounts": [{ "name": "v", "mountPath": "/v" }],
+        }],
+    }));
+    let check = |fixture: &Fixture, expected: &str| {
+        let config = fixture.runtime.last_config();
+        let variable = config.envs.iter().find(|variable| variable.key == "KEY").unwrap();
+        assert_eq!(AsRef::<[u8]>::as_ref(&variable.value), expected.as_bytes());
+        let mount = config.mounts.iter().find(|mount| mount.container_path == "/v").unwrap();
+        assert_eq!(std::fs::read_to_string(format!("{}/KEY", mount.host_path)).unwrap(), expected);
+    };
+    // Another pod has just read the old value.
+    fixture.cluster.add_secret("ns", "login", &[("KEY", "leaked")]);
+    fixture.context.objects.secret("ns", "login", Instant::now()).await.unwrap();
+    fixture.cluster.add_secret("ns", "login", &[("KEY", "second")]);
+    let fixture = fixture.start();
+    fixture.until_status("/phase", "Running").await;
+    check(&fixture, "second");
+
+    fixture.cluster.add_secret("ns", "login", &[("KEY", "third")]);
+    fixture.exit("web", 1);
+    fixture.until("the restart", |fixture| fixture.runtime.count("start web") == 2).await;
+    check(&fixture, "third");
+}

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Worker, actions::Failed, report::remove};
 use crate::{
-    cluster::RECENT,
+    cluster::recently,
     status::EventKind,
     volumes::{self, MountFailure, VolumeSources},
 };
@@ -22,11 +22,11 @@ impl Worker {
             && self.memory.termination.is_none()
         {
             // Failures are already reported; mounted volumes stay as they are.
-            let _ = Box::pin(self.set_up_volumes(RECENT)).await;
+            let _ = Box::pin(self.set_up_volumes(recently())).await;
         }
     }
 
-    pub(super) async fn set_up_volumes(&mut self, max_age: Duration) -> Result<(), Failed> {
+    pub(super) async fn set_up_volumes(&mut self, not_before: Instant) -> Result<(), Failed> {
         self.refuse_device_claims()?;
         let addresses = self.addresses();
         let sources = VolumeSources {
@@ -39,12 +39,12 @@ impl Worker {
             addresses: &addresses,
             allocatable: self.context.allocatable.within(self.pod.spec()),
             budget: self.context.storage.texts.budget(&self.pod),
-            max_age,
+            not_before,
         };
         match sources.set_up().await {
             Ok(paths) => {
                 self.volumes = Some(paths);
-                self.volumes_fresh_at = Some(Instant::now());
+                self.volumes_fresh_at = Some(not_before);
                 Ok(())
             }
             Err(failures) => {

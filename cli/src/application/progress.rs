@@ -1,10 +1,14 @@
 //! Reads from an Application how far the cluster is with a command's write, and puts a failure into words.
 
-use k8s_openapi::{api::apps::v1::Deployment, apimachinery::pkg::apis::meta::v1::Condition};
+use k8s_openapi::{
+    api::{apps::v1::Deployment, core::v1::Pod},
+    apimachinery::pkg::apis::meta::v1::Condition,
+};
 use naru_application::{
     Application, VersionRecord,
     conditions::{READY, REFUSED, SECRETS_FAILED, VERSION_FAILED},
     names::ApplicationName,
+    secrets,
 };
 use naru_model::Object as _;
 
@@ -60,6 +64,13 @@ pub fn is_rolled_out(deployment: &Deployment) -> bool {
         status.observed_generation >= deployment.metadata.generation
             && counts.iter().all(|count| count.unwrap_or(0) == deployment.spec.replicas.unwrap_or(1))
     })
+}
+
+/// Whether the pod runs, and was made for other secrets than the application's Deployments have now.
+pub fn runs_with_old_secrets(pod: &Pod, deployments: &[Deployment]) -> bool {
+    let hash = pod.metadata.annotations.as_ref().and_then(|all| all.get(secrets::HASH)).map(String::as_str);
+    naru_model::pod::phase(pod) == "Running"
+        && deployments.iter().any(|deployment| secrets::hash_in(&deployment.spec.template) != hash)
 }
 
 pub fn condition<'a>(application: &'a Application, type_: &str) -> Option<&'a Condition> {
@@ -148,5 +159,19 @@ mod tests {
             "failed quota: all: must specify limits.cpu: deploy a fix, or \
              withdraw the failed one with `naru rollback web -n shop`"
         );
+    }
+
+    #[test]
+    fn only_a_running_pod_with_another_hash_has_old_secrets() {
+        let metadata = |hash: &str| json!({ "annotations": { secrets::HASH: hash } });
+        let deployments =
+            json!([{ "spec": { "selector": {}, "template": { "metadata": metadata("new") } } }]);
+        let deployments: Vec<Deployment> = serde_json::from_value(deployments).unwrap();
+        for (hash, phase, expected) in
+            [("old", "Running", true), ("new", "Running", false), ("old", "Failed", false)]
+        {
+            let pod = json!({ "metadata": metadata(hash), "status": { "phase": phase } });
+            assert_eq!(runs_with_old_secrets(&serde_json::from_value(pod).unwrap(), &deployments), expected);
+        }
     }
 }

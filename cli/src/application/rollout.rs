@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{
     Application, Exposure,
     conditions::{CERTIFICATE_FAILED, CERTIFICATE_READY},
     names::Track,
 };
-use naru_model::pod::is_unreachable;
+use naru_model::{Object as _, pod::is_unreachable};
 use tokio::time::Instant;
 
 use super::{
@@ -27,7 +27,7 @@ const PROGRESS_DEADLINE_SECONDS: i32 = 180;
 /// The time beyond the progress deadline in which a controller, perhaps of a new leader, must report the failure.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(30);
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_mins(1);
-/// How long to wait for the pods of the old version to exit. Nodes stop sending them requests within this time.
+/// How long to wait for the pods of the old version to exit, unless they have old secrets.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between reports of progress. A faster rollout shows none.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ pub async fn finish_within(
         if is_public {
             gateway::confirm_route(&api.client, &name.namespace, &name.name).await?;
         }
-        drain(api).await;
+        drain(api, goal, timeout).await?;
         let live = with_certificate(api, live).await;
         eprintln!("naru: {}", outcome(api, &live));
         let Some(url) = live.status.and_then(|status| status.url) else { return Ok(()) };
@@ -167,15 +167,41 @@ pub async fn observed(api: &ApplicationApi, mut live: Application) -> anyhow::Re
 }
 
 /// Gives the pods that a rollout has replaced a moment to exit, so that the user's next request gets to a new one.
-pub async fn drain(api: &ApplicationApi) {
-    let started = Instant::now();
-    let is_exiting = |pod: &Pod| pod.metadata.deletion_timestamp.is_some() && !is_unreachable(pod);
-    let exited = async {
-        while api.list::<Pod>().await.is_ok_and(|pods| pods.iter().any(is_exiting)) {
-            poll_delay(started).await;
+///
+/// Pods with old secrets must exit: until then, an open connection or a node that lags can bring them requests.
+pub async fn drain(api: &ApplicationApi, goal: &Goal<'_>, timeout: Option<Duration>) -> anyhow::Result<()> {
+    let (started, timeout) = (Instant::now(), timeout.unwrap_or_else(|| default_timeout(goal.written)));
+    let mut is_announced = false;
+    loop {
+        let mut exiting = match api.list::<Pod>().await {
+            Ok(pods) => pods,
+            Err(_) if goal.secrets_version.is_none() => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        exiting.retain(|pod| pod.metadata.deletion_timestamp.is_some());
+        if exiting.is_empty() {
+            return Ok(());
         }
-    };
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT, exited).await;
+        if started.elapsed() > DRAIN_TIMEOUT || exiting.iter().all(is_unreachable) {
+            let deployments = api.list::<Deployment>().await?;
+            exiting.retain(|pod| progress::runs_with_old_secrets(pod, &deployments));
+            let Some(pod) = exiting.iter().find(|pod| !is_unreachable(pod)).map(Pod::name) else {
+                for pod in exiting.iter().map(Pod::name) {
+                    eprintln!(
+                        "naru: warning: the node of the pod {pod} is unreachable, and may still run it with the old secrets"
+                    );
+                }
+                return Ok(());
+            };
+            if started.elapsed() > timeout {
+                bail!("the pod {pod} still runs with the old secrets after {timeout:?}; {}", carries_on(api));
+            }
+            if !std::mem::replace(&mut is_announced, true) {
+                eprintln!("naru: waiting for the pods with the old secrets to exit");
+            }
+        }
+        poll_delay(started).await;
+    }
 }
 
 /// Sleeps between two polls. The delay is short next to the time that the user has waited already.

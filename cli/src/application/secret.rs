@@ -93,7 +93,7 @@ async fn taken_up(
     loop {
         let live = rollout::settled(api, goal, timeout).await?;
         let Some(failure) = progress::failure(&live) else {
-            rollout::drain(api).await;
+            rollout::drain(api, goal, timeout).await?;
             return Ok(live);
         };
         let is_served = live.status.as_ref().is_some_and(|status| status.version.is_some());
@@ -104,7 +104,7 @@ async fn taken_up(
         if api.list::<Deployment>().await?.iter().all(progress::is_rolled_out) {
             let failure = progress::describe_failure(&api.application, &live).unwrap_or_default();
             eprintln!("naru: warning: {}", output::printable(&failure, &[]));
-            rollout::drain(api).await;
+            rollout::drain(api, goal, timeout).await?;
             return Ok(live);
         }
         rollout::poll_delay(started).await;

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The pod annotation with a salted hash of the Secret's values, so that new values make new pods.
-pub(crate) const HASH: &str = "deploy.naru.dev/secrets";
+pub const HASH: &str = "deploy.naru.dev/secrets";
 
 const RUNTIME_CONFIG_VOLUME: &str = "naru-runtime-config";
 const RUNTIME_CONFIG_FILE: &str = "runtime-config.toml";

@@ -17,7 +17,7 @@ use k8s_openapi::{
 use super::{
     addresses::{AddressRange, AddressSet, ranges_of},
     budget::{Direction, Grant, MAX_CHAIN_ENTRIES, MAX_RANGES, Usage},
-    table::{Part, PodRules, PortRange, Protocol, Rule, pod_part},
+    table::{IN_USE, Part, PodRules, PortRange, Protocol, Rule, pod_part, with_twin},
 };
 use crate::selector::Selector;
 
@@ -47,6 +47,14 @@ pub struct PodTemplate {
 
 type NamedPorts = BTreeMap<(Protocol, String), u16>;
 
+/// The source addresses of a node's own connections to pods of other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NodeAddresses {
+    pub own: IpAddr,
+    /// Used for packets that take the tunnel: the first address of the node's pod CIDR.
+    pub in_tunnel: IpAddr,
+}
+
 /// The API objects from which rules are compiled.
 #[derive(Debug, Clone, Copy)]
 pub struct Cluster<'a> {
@@ -54,6 +62,7 @@ pub struct Cluster<'a> {
     /// The labels of each namespace.
     pub namespaces: &'a BTreeMap<String, Labels>,
     pub pods: &'a BTreeMap<Key, Pod>,
+    pub nodes: &'a BTreeMap<String, NodeAddresses>,
 }
 
 /// Short names for table entries. An entry keeps its name as long as it stands for the same policy or peers.
@@ -102,7 +111,7 @@ impl<'a> Cluster<'a> {
         let mut usages = BTreeMap::<&str, Usage<'a>>::new();
         let mut ignored = Vec::new();
         for (key, policy) in self.policies {
-            compiler.parts.insert("in use".to_owned(), Part::InUse);
+            compiler.parts.insert(IN_USE.to_owned(), Part::InUse);
             let Some(spec) = &policy.spec else { continue };
             let usage = usages.entry(key.0.as_str()).or_default();
             let fits = usage.charge_rules(spec);
@@ -125,6 +134,10 @@ impl<'a> Cluster<'a> {
             for grant in grants {
                 isolate(&mut pods, grant.pod, grant.direction).insert(grant.part);
             }
+        }
+        // A pod without an entry would keep its last rules.
+        for pod in self.pods.values().filter(|pod| pod.is_ruled) {
+            pods.entry(&*pod.uid).or_insert_with(|| PodRules::unrestricted(&pod.uid));
         }
         let Compiler { names, mut parts, contested, stems, .. } = compiler;
         names.known.retain(|_, name| parts.contains_key(name) || stems.contains(name));
@@ -248,7 +261,12 @@ impl<'a> Compiler<'a, '_> {
             let ports = Ports::new(rule.ports.as_deref().unwrap_or_default());
             let named = ports.names.iter().filter_map(|name| port_of(named, name));
             if let Some(ports) = ports.with(named) {
-                compiled.push(self.rule(namespace, rule.from.as_deref().unwrap_or_default(), ports)?);
+                compiled.push(self.rule(
+                    Direction::Ingress,
+                    namespace,
+                    rule.from.as_deref().unwrap_or_default(),
+                    ports,
+                )?);
             }
         }
         Some(self.add_rules(format!("ingress {namespace}/{name} {named:?}"), compiled))
@@ -272,7 +290,7 @@ impl<'a> Compiler<'a, '_> {
                 self.stems.insert(stem);
             }
             if let Some(ports) = ports.with([]) {
-                compiled.push(self.rule(namespace, to, ports)?);
+                compiled.push(self.rule(Direction::Egress, namespace, to, ports)?);
             }
             if compiled.len() > MAX_CHAIN_ENTRIES {
                 return None;
@@ -303,14 +321,28 @@ impl<'a> Compiler<'a, '_> {
     }
 
     /// A rule for these peers, or for any peer if there are none.
-    fn rule(&mut self, namespace: &str, peers: &[NetworkPolicyPeer], ports: Vec<PortRange>) -> Option<Rule> {
+    fn rule(
+        &mut self,
+        direction: Direction,
+        namespace: &str,
+        peers: &[NetworkPolicyPeer],
+        ports: Vec<PortRange>,
+    ) -> Option<Rule> {
         if peers.is_empty() {
             return Some(Rule { peers: None, ports });
         }
-        let name = self.add_peers(meaning(namespace, peers), |compiler| {
-            let blocks = peers.iter().filter_map(|peer| peer.ip_block.as_ref()).flat_map(ranges_of);
-            let pods = compiler.cluster.pods_of(namespace, peers);
-            blocks.chain(pods.into_iter().flat_map(|pod| compiler.ranges(pod))).collect()
+        // A block that admits a node does so on every route, although its address in the tunnel is among those of pods.
+        let admits_nodes =
+            direction == Direction::Ingress && peers.iter().any(|peer| peer.ip_block.is_some());
+        let name = self.add_peers(format!("{} {admits_nodes}", meaning(namespace, peers)), |compiler| {
+            let blocks: AddressSet =
+                peers.iter().filter_map(|peer| peer.ip_block.as_ref()).flat_map(ranges_of).collect();
+            let nodes =
+                compiler.cluster.nodes.values().filter(|node| admits_nodes && blocks.contains(node.own));
+            let nodes = nodes.flat_map(|node| with_twin(node.in_tunnel)).map(|address| (address, address));
+            let pods =
+                compiler.cluster.pods_of(namespace, peers).into_iter().flat_map(|pod| compiler.ranges(pod));
+            blocks.ranges().iter().copied().chain(nodes).chain(pods).collect()
         })?;
         Some(Rule { peers: Some(name), ports })
     }

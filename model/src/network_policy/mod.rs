@@ -19,5 +19,5 @@ mod tests;
 
 pub use addresses::{AddressRange, AddressSet};
 pub use budget::{MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES};
-pub use compile::{Cluster, Compiled, Key, Labels, Names, Pod, PodTemplate};
+pub use compile::{Cluster, Compiled, Key, Labels, Names, NodeAddresses, Pod, PodTemplate};
 pub use table::{Part, PodRules, PolicyTable, PortRange, Protocol, Rule, pod_part, with_twin};

@@ -1,7 +1,10 @@
 //! The compiled policies, which decide whether a connection is allowed.
+//!
+//! **Invariant:** only a new entry lifts a running pod's restrictions. A pod that is deleted by force loses its entry while it
+//! still runs, so the table keeps a copy of its last rules.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -9,7 +12,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::AddressSet;
+use super::{AddressSet, MAX_RANGES};
 use crate::loopback;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -97,6 +100,25 @@ pub struct PodRules {
     pub egress: Option<BTreeSet<String>>,
 }
 
+impl PodRules {
+    /// The rules of a pod that no policy selects.
+    pub fn unrestricted(uid: &str) -> Self {
+        Self { uid: uid.to_owned(), addresses: Vec::new(), ingress: None, egress: None }
+    }
+
+    /// Rules that allow nothing.
+    pub fn isolated(uid: &str) -> Self {
+        Self { ingress: Some(BTreeSet::new()), egress: Some(BTreeSet::new()), ..Self::unrestricted(uid) }
+    }
+
+    fn is_restricted(&self) -> bool {
+        self.ingress.is_some() || self.egress.is_some()
+    }
+}
+
+/// The name of the entry [`Part::InUse`].
+pub(super) const IN_USE: &str = "in use";
+
 /// An entry of the table. Agents send only the entries that change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
@@ -110,31 +132,119 @@ pub enum Part {
     Pod(PodRules),
 }
 
+/// The rules of a started pod that has no entry.
+#[derive(Debug, Clone)]
+struct KeptRules {
+    /// The pod's entry, and those that it refers to. These are renamed to `POD/NAME`, because agents reuse names.
+    parts: HashMap<String, Arc<Part>>,
+    /// The number of rules, ports and address ranges.
+    size: usize,
+}
+
+impl KeptRules {
+    fn new(pod: PodRules) -> Self {
+        Self { parts: HashMap::from([(pod_part(&pod.uid), Arc::new(Part::Pod(pod)))]), size: 0 }
+    }
+
+    fn copy(pod: &PodRules, table: &PolicyTable) -> Self {
+        let rename = |name: &String| format!("{}/{name}", pod_part(&pod.uid));
+        let [ingress, egress] = [&pod.ingress, &pod.egress]
+            .map(|names| names.as_ref().map(|names| names.iter().map(rename).collect::<BTreeSet<_>>()));
+        let mut kept = Self::new(PodRules { ingress, egress, ..PodRules::unrestricted(&pod.uid) });
+        for name in pod.ingress.iter().chain(&pod.egress).flatten() {
+            let mut rules = table.rules(name).to_vec();
+            for rule in &mut rules {
+                kept.size += 1 + rule.ports.len();
+                if let Some(peers) = &rule.peers
+                    && let Some(part) = table.parts.get(peers)
+                    && kept.parts.insert(rename(peers), part.clone()).is_none()
+                {
+                    kept.size += table.peers(peers).map_or(0, |peers| peers.ranges().len());
+                }
+                rule.peers = rule.peers.as_ref().map(rename);
+            }
+            kept.parts.insert(rename(name), Arc::new(Part::Rules(rules)));
+        }
+        kept
+    }
+}
+
 /// The NetworkPolicy rules that one node needs.
 #[derive(Debug, Clone, Default)]
 pub struct PolicyTable {
     parts: BTreeMap<String, Arc<Part>>,
     /// The addresses of pods that this node has started, by uid. The API server learns of them later.
     started: HashMap<String, Ipv4Addr>,
-    /// The entry name for the pod at each address. The entry does not exist if the pod has no rules.
+    /// The addresses in `started` whose sandboxes have stopped.
+    stopped: HashSet<Ipv4Addr>,
+    /// By the name of the pod's entry.
+    kept: HashMap<String, KeptRules>,
+    is_in_use: bool,
+    /// The entry name for the pod at each address. The entry need not exist while there are no policies.
     by_address: HashMap<IpAddr, String>,
 }
 
 impl PolicyTable {
-    /// Drops all entries, before a full set is loaded.
-    pub fn clear(&mut self) {
-        self.parts.clear();
+    /// As [`Self::change`], but also removes all other entries.
+    pub fn replace(&mut self, changes: impl IntoIterator<Item = (String, Option<Part>)>) {
+        let removals: Vec<_> = self.parts.keys().map(|name| (name.clone(), None)).collect();
+        self.change(removals.into_iter().chain(changes));
     }
 
     /// Replaces entries by name; `None` removes one.
     pub fn change(&mut self, changes: impl IntoIterator<Item = (String, Option<Part>)>) {
+        // The last change of each entry counts.
+        let changes: HashMap<_, _> = changes.into_iter().collect();
+        for (name, part) in &changes {
+            match part {
+                Some(_) => _ = self.kept.remove(name),
+                None => self.keep_rules(name),
+            }
+        }
         for (name, part) in changes {
             match part {
                 Some(part) => _ = self.parts.insert(name, Arc::new(part)),
                 None => _ = self.parts.remove(&name),
             }
         }
+        let unknown: Vec<_> = self.started.keys().filter(|uid| self.is_unknown(uid)).cloned().collect();
+        for uid in &unknown {
+            self.isolate(uid);
+        }
         self.find_addresses();
+        self.update_in_use();
+    }
+
+    /// Copies the rules of the entry `name`, if it is that of a running pod. Copies are in no namespace's budget, so they
+    /// have one of their own, beyond which the pod is isolated.
+    fn keep_rules(&mut self, name: &str) {
+        let Some(Part::Pod(pod)) = self.parts.get(name).map(|part| &**part) else { return };
+        if !self.is_running(&pod.uid) {
+            return;
+        }
+        let mut copy = KeptRules::copy(pod, self);
+        if copy.size + self.kept.values().map(|kept| kept.size).sum::<usize>() > MAX_RANGES {
+            copy = KeptRules::new(PodRules::isolated(&pod.uid));
+        }
+        self.kept.insert(name.to_owned(), copy);
+    }
+
+    fn is_running(&self, uid: &str) -> bool {
+        self.started.get(uid).is_some_and(|address| !self.stopped.contains(address))
+    }
+
+    /// Whether a running pod left the API before this table got its rules. While there are policies, all others have an entry.
+    fn is_unknown(&self, uid: &str) -> bool {
+        self.parts.contains_key(IN_USE) && self.is_running(uid) && self.part(&pod_part(uid)).is_none()
+    }
+
+    fn isolate(&mut self, uid: &str) {
+        self.kept.insert(pod_part(uid), KeptRules::new(PodRules::isolated(uid)));
+    }
+
+    fn update_in_use(&mut self) {
+        let mut parts = self.parts.values().chain(self.kept.values().flat_map(|kept| kept.parts.values()));
+        self.is_in_use = parts.any(|part| !matches!(&**part, Part::Pod(pod) if !pod.is_restricted()));
     }
 
     /// Applies the rules of the pod `uid` to `address` from now on.
@@ -151,29 +261,45 @@ impl PolicyTable {
             }
         }
         self.by_address.extend(with_twin(address.into()).into_iter().map(|address| (address, name.clone())));
+        self.stopped.remove(&address);
+        if self.is_unknown(uid) {
+            self.isolate(uid);
+        }
+    }
+
+    /// Records that nothing runs at the address any more, so that its pod's rules need not outlive their entry.
+    pub fn stop_pod(&mut self, address: Ipv4Addr) {
+        self.stopped.insert(address);
     }
 
     /// Records that the address no longer belongs to a pod.
     pub fn end_pod(&mut self, address: Ipv4Addr) {
-        self.started.retain(|_, started| *started != address);
+        let ended: Vec<_> = self.started.extract_if(|_, started| *started == address).collect();
+        for (uid, _) in ended {
+            if self.kept.remove(&pod_part(&uid)).is_some() {
+                self.update_in_use();
+            }
+        }
+        self.stopped.remove(&address);
         for address in with_twin(address.into()) {
             self.by_address.remove(&address);
         }
     }
 
-    /// Whether there are policies in the cluster.
+    /// Whether there are policies in the cluster, or a pod has kept the rules of some.
     pub fn is_in_use(&self) -> bool {
-        !self.parts.is_empty()
+        self.is_in_use
     }
 
     /// Whether a policy selects the pod.
     pub fn has_rules(&self, uid: &str) -> bool {
-        self.parts.contains_key(&pod_part(uid))
+        matches!(self.part(&pod_part(uid)), Some(Part::Pod(pod)) if pod.is_restricted())
     }
 
     /// The entry with this name.
     pub fn part(&self, name: &str) -> Option<&Part> {
-        self.parts.get(name).map(|part| &**part)
+        let kept = || self.kept.get(name.split('/').next()?)?.parts.get(name);
+        self.parts.get(name).or_else(kept).map(|part| &**part)
     }
 
     /// The rules of a policy, by entry name.
@@ -214,8 +340,8 @@ impl PolicyTable {
     }
 
     fn pod(&self, address: IpAddr) -> Option<&PodRules> {
-        match &**self.parts.get(self.by_address.get(&address)?)? {
-            Part::Pod(pod) => Some(pod),
+        match self.part(self.by_address.get(&address)?)? {
+            Part::Pod(pod) if pod.is_restricted() => Some(pod),
             _ => None,
         }
     }

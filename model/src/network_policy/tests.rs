@@ -10,8 +10,8 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
 use super::{
-    Cluster, Compiled, Key, Labels, MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES, Names, Part, Pod, PodTemplate,
-    PolicyTable, Protocol, with_twin,
+    Cluster, Compiled, Key, Labels, MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES, Names, NodeAddresses, Part,
+    Pod, PodRules, PodTemplate, PolicyTable, Protocol, pod_part, with_twin,
 };
 
 fn pod(app: &str, address: &str, port: u16) -> Pod {
@@ -49,7 +49,9 @@ fn compile(spec: &Value, pods: &BTreeMap<Key, Pod>, names: &mut Names) -> Compil
     let labels = |team: &str| Labels::from([("team".to_owned(), team.to_owned())]);
     let namespaces =
         BTreeMap::from([("shop".to_owned(), labels("sales")), ("office".to_owned(), labels("desk"))]);
-    Cluster { policies: &policies, namespaces: &namespaces, pods }.compile(names)
+    let node = NodeAddresses { own: [192, 168, 7, 2].into(), in_tunnel: [10, 5, 64, 0].into() };
+    let nodes = BTreeMap::from([("birch".to_owned(), node)]);
+    Cluster { policies: &policies, namespaces: &namespaces, pods, nodes: &nodes }.compile(names)
 }
 
 fn table(spec: &Value) -> PolicyTable {
@@ -161,11 +163,16 @@ fn a_pod_s_rules_hold_for_the_address_that_it_starts_with() {
 
 #[test]
 fn only_pods_of_the_node_get_rules() {
-    let (policies, namespaces, pods) = (BTreeMap::new(), BTreeMap::new(), pods());
-    let cluster = Cluster { policies: &policies, namespaces: &namespaces, pods: &pods };
-    assert!(cluster.compile(&mut Names::default()).parts.is_empty());
-    let names: Vec<_> = parts(&ingress(json!([{}]))).into_keys().collect();
-    assert_eq!(names, ["1", "in use", "pod back-10.5.0.1"]);
+    let mut pods = pods();
+    for ((_, name), pod) in &mut pods {
+        pod.is_ruled = name != "front";
+    }
+    let parts = compile(&ingress(json!([{}])), &pods, &mut Names::default()).parts;
+    assert_eq!(parts["pod other-10.5.0.3"], Part::Pod(PodRules::unrestricted("other-10.5.0.3")));
+    assert_eq!(
+        parts.into_keys().collect::<Vec<_>>(),
+        ["1", "in use", "pod back-10.5.0.1", "pod other-10.5.0.3"]
+    );
 }
 
 #[test]
@@ -233,7 +240,8 @@ fn cost(specs: Vec<Value>, pods: u16) -> (usize, usize, usize) {
     let namespaces = BTreeMap::from([("shop".to_owned(), Labels::new())]);
     let pods = many_pods(pods);
     let Compiled { parts, ignored, .. } =
-        Cluster { policies: &policies, namespaces: &namespaces, pods: &pods }.compile(&mut Names::default());
+        Cluster { policies: &policies, namespaces: &namespaces, pods: &pods, nodes: &BTreeMap::new() }
+            .compile(&mut Names::default());
     let (mut ranges, mut chains) = (0, BTreeSet::new());
     for part in parts.values() {
         match part {
@@ -294,4 +302,71 @@ fn the_largest_accepted_policies_make_bounded_sets_and_chains() {
             assert!(ranges <= MAX_RANGES && entries <= MAX_CHAIN_ENTRIES, "{name}: {ranges}, {entries}");
         }
     }
+}
+
+#[test]
+fn a_block_that_admits_a_node_admits_it_through_the_tunnel() {
+    let block = |cidr: &str| json!([{ "ipBlock": { "cidr": cidr } }]);
+    let (node, pod) = ("10.5.64.0 > 10.5.0.1:80", "10.5.64.1 > 10.5.0.1:80");
+    check(ingress(json!([{ "from": block("192.168.7.0/24") }])), &[node], &[pod]);
+    check(ingress(json!([{ "from": block("192.168.8.0/24") }])), &[], &[node]);
+    check(egress(json!([{ "to": block("192.168.7.0/24") }])), &[], &["10.5.0.1 > 10.5.64.0:80"]);
+}
+
+const BACK: &str = "back-10.5.0.1";
+
+/// A table in which the pod `back` runs, and may connect only to a public range.
+fn table_with_running_pod() -> PolicyTable {
+    let mut table = table(&egress(json!([{ "to": [{ "ipBlock": { "cidr": "192.0.2.0/24" } }] }])));
+    table.start_pod(BACK, [10, 5, 0, 1].into());
+    table
+}
+
+/// Whether the address of `back` reaches that range, and a private one.
+fn reach(table: &PolicyTable) -> [bool; 2] {
+    ["192.0.2.1:80", "192.168.0.1:80"]
+        .map(|server| table.allows([10, 5, 0, 1].into(), Protocol::Tcp, server.parse().unwrap()))
+}
+
+#[test]
+fn a_pod_that_has_left_the_api_keeps_its_rules_until_it_ends() {
+    let mut table = table_with_running_pod();
+    table.change([(pod_part(BACK), None)]);
+    assert_eq!(reach(&table), [true, false]);
+
+    // A new agent uses the same names for other rules.
+    let mut others = parts(&egress(json!([{ "to": [{ "ipBlock": { "cidr": "0.0.0.0/0" } }] }])));
+    others.remove(&pod_part(BACK));
+    table.replace(others.into_iter().map(|(name, part)| (name, Some(part))));
+    assert_eq!(reach(&table), [true, false]);
+
+    // The cluster's last policy is deleted.
+    table.replace([]);
+    assert_eq!((reach(&table), table.is_in_use(), table.pods().count()), ([true, false], true, 2));
+    table.end_pod([10, 5, 0, 1].into());
+    assert_eq!((reach(&table), table.is_in_use()), ([true, true], false));
+}
+
+#[test]
+fn no_rules_are_kept_for_a_pod_that_has_stopped_or_that_no_policy_selects() {
+    let mut table = table_with_running_pod();
+    table.replace([(pod_part(BACK), Some(Part::Pod(PodRules::unrestricted(BACK))))]);
+    assert_eq!((reach(&table), table.is_in_use()), ([true, true], false));
+
+    let mut table = table_with_running_pod();
+    table.stop_pod([10, 5, 0, 1].into());
+    table.replace([]);
+    assert!(!table.is_in_use());
+}
+
+#[test]
+fn a_running_pod_whose_rules_were_never_known_is_isolated() {
+    let mut starting = table(&ingress(json!([])));
+    starting.start_pod("deleted", [10, 5, 0, 1].into());
+    assert_eq!(reach(&starting), [false, false]);
+
+    let mut adopted = PolicyTable::default();
+    adopted.start_pod("deleted", [10, 5, 0, 1].into());
+    adopted.replace(parts(&ingress(json!([]))).into_iter().map(|(name, part)| (name, Some(part))));
+    assert_eq!(reach(&adopted), [false, false]);
 }

@@ -4,7 +4,8 @@
 //! `host`, the kernel checks all others by the same table (`policy_rules`). In mode `loopback` there are no others: every pod
 //! is WebAssembly, and the table has the pods of all nodes.
 //!
-//! **Invariant:** a pod's rules hold for its address before anything of it runs ([`Network::start_policies`]).
+//! **Invariant:** a pod's rules hold for its address before anything of it runs ([`Network::start_policies`]), and until
+//! it has stopped, even if it leaves the API earlier.
 //!
 //! Specification: <https://kubernetes.io/docs/concepts/services-networking/network-policies/>
 
@@ -64,12 +65,7 @@ impl PartChange {
     /// The entry after this change. An unreadable one stays as it is in `table`. If it is new, it allows nothing.
     fn resolve(self, name: &str, table: &PolicyTable) -> Option<Part> {
         let strictest = || match name.strip_prefix(pod_part("").as_str()) {
-            Some(uid) => Part::Pod(PodRules {
-                uid: uid.to_owned(),
-                addresses: Vec::new(),
-                ingress: Some(BTreeSet::new()),
-                egress: Some(BTreeSet::new()),
-            }),
+            Some(uid) => Part::Pod(PodRules::isolated(uid)),
             None => Part::Rules(Vec::new()),
         };
         match self {
@@ -161,6 +157,11 @@ impl Network {
         }
     }
 
+    /// Records that all containers of the pod with this address have exited for good.
+    pub fn stop_policies(&self, address: Ipv4Addr) {
+        self.policies_mut().table.stop_pod(address);
+    }
+
     /// Expects every pod to have a network namespace from now on: packets from or to the host itself are the node's,
     /// even if it has an address in the pod range.
     pub fn expect_namespaces(&self) {
@@ -234,9 +235,10 @@ impl Network {
                 };
                 let parts: Vec<_> = changes.parts.into_iter().map(resolve).collect();
                 if changes.is_whole {
-                    table.clear();
+                    table.replace(parts);
+                } else {
+                    table.change(parts);
                 }
-                table.change(parts);
             });
             self.policies_mut().is_synced = true;
         }

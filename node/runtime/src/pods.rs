@@ -337,6 +337,9 @@ impl Pods {
         let stops = self.members(&sandbox.id).into_iter().map(|container| terminate(container, FORCED));
         futures::future::join_all(stops).await;
         if was_ready {
+            if let Some(address) = sandbox.own_address {
+                self.network.stop_policies(address);
+            }
             if let (Ok(linux), Some(shared)) = (&self.linux, sandbox.linux.get())
                 && sandbox.has_plugins()
             {

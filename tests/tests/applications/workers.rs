@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use naru_tests::{
     Cluster, Options,
-    applications::{Fixture, Pod},
+    applications::{Fixture, Guest, Pod},
     bench, eventually, linux, signal, write_guest,
 };
 use rustix::process::Signal;
@@ -291,4 +291,39 @@ async fn frequent_calls_within_a_worker_follow_network_policies() {
     }
     fixture.apply("{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny}, spec: {podSelector: {}, policyTypes: [Egress]}}");
     caller.eventually(often, "error: *").await;
+}
+
+#[tokio::test]
+async fn a_pod_that_outlives_its_namespace_keeps_its_rules_and_shares_no_worker_with_the_next() {
+    let fixture = Fixture::start(&["spin5"]).await;
+    let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
+    fixture.run(Pod::new("callee", "spin5:v1").env("NAME", "callee")).await;
+    let fetch = format!("fetch | http://{}:8080/ | env | NAME", kubectl.pod_field("callee", ".status.podIP"));
+    let start = async || {
+        kubectl.apply("{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {naru.dev/isolation: process}}}");
+        kubectl.run(&["-n", "shop", "wait", "--for=create", "serviceaccount/default"]).ok();
+        kubectl.apply(
+            "{apiVersion: v1, kind: Pod, metadata: {name: p, namespace: shop}, spec: {terminationGracePeriodSeconds: 3600, \
+             containers: [{name: c, image: 'spin5:v1', ports: [{containerPort: 8080}], \
+             lifecycle: {preStop: {sleep: {seconds: 3600}}}}]}}",
+        );
+        kubectl.run(&["-n", "shop", "wait", "--for=condition=Ready", "pod/p", "--timeout=60s"]).ok();
+        let address = kubectl.run(&["-n", "shop", "get", "pod/p", "-o", "jsonpath={.status.podIP}"]).ok();
+        let guest = Guest::at(&format!("{address}:8080"));
+        guest.eventually(&fetch, "200 callee").await;
+        guest
+    };
+    let old = start().await;
+    kubectl.apply(
+        "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny, namespace: shop}, \
+         spec: {podSelector: {}, policyTypes: [Egress]}}",
+    );
+    old.eventually(&fetch, "error: *").await;
+    kubectl.run(&["-n", "shop", "delete", "pod/p", "--force", "--grace-period=0"]).ok();
+    kubectl.run(&["delete", "namespace", "shop", "--timeout=60s"]).ok();
+
+    // Once the new pod gets a response, the node knows that the policy is gone.
+    start().await;
+    old.check(&[(fetch.as_str(), "error: *")]).await;
+    assert_eq!(workers_of(cluster).len(), 2);
 }

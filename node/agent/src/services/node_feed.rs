@@ -137,7 +137,7 @@ fn agent_address(node: Node) -> Option<SocketAddr> {
 }
 
 /// The node's name, and its address and pod CIDR. `None` while it lacks a pod CIDR or an IPv4 address.
-fn node_range(node: Node) -> (String, Option<NodeRange>) {
+pub(super) fn node_range(node: Node) -> (String, Option<NodeRange>) {
     let name = node.metadata.name.unwrap_or_default();
     let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();
     let mut internal =

@@ -3,6 +3,9 @@
 //! Most clusters have no policies, so pods and namespaces are only watched once there is one. Of a pod, little is kept: pods with the
 //! same labels and ports share them.
 //!
+//! The data plane lets a running pod keep its rules unless it gets others. So without policies, the node's own pods are
+//! listed once, to lift the restrictions of those that are still in the API.
+//!
 //! No pod starts before the data plane knows the rules for it, and no container before the rules for others name the pod's address:
 //! workers wait at the [`PolicyGate`].
 
@@ -18,19 +21,19 @@ use futures::{
     stream::{BoxStream, SelectAll},
 };
 use k8s_openapi::api::{
-    core::v1::{Namespace, ObjectReference, Pod as ApiPod},
+    core::v1::{Namespace, Node, ObjectReference, Pod as ApiPod},
     networking::v1::NetworkPolicy,
 };
 use kube::{api::ApiResource, runtime::watcher};
 use naru_model::network_policy::{
-    Cluster, Compiled, Key, Labels, MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES, Names, Part, Pod, PodTemplate,
-    Protocol, with_twin,
+    Cluster, Compiled, Key, Labels, MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES, Names, NodeAddresses, Part,
+    Pod, PodTemplate, Protocol, with_twin,
 };
 use naru_protocol::dataplane::{self as wire, update_request::Update};
 use serde::Deserialize;
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
 
-use super::single_objects::apply_event;
+use super::{node_feed, single_objects::apply_event};
 use crate::{
     cluster::{KubeClient, Listed},
     status::{EventKind, Events},
@@ -99,7 +102,9 @@ pub struct Policies {
     /// The watched objects. Moved out during a compilation.
     objects: Objects,
     policy_events: BoxStream<'static, ApplyEvent>,
-    /// Events of pods and namespaces. Empty while there are no policies.
+    /// Whether `other_events` are those for a cluster with policies.
+    has_policies: bool,
+    /// Events of pods, namespaces and nodes. Without policies, only those of one list of this node's pods.
     other_events: SelectAll<BoxStream<'static, ApplyEvent>>,
     /// When the next compilation is due.
     compile_at: Option<Instant>,
@@ -140,6 +145,10 @@ pub struct Scope {
 struct Objects {
     policies: Listed<Key, Arc<NetworkPolicy>>,
     namespaces: Listed<String, Labels>,
+    terminating_namespaces: HashSet<String>,
+    nodes: Listed<String, NodeAddresses>,
+    /// The policies of the last compilation.
+    in_force: BTreeMap<Key, Arc<NetworkPolicy>>,
     pods: Listed<Key, Pod>,
     templates: HashSet<Arc<PodTemplate>>,
     names: Names,
@@ -147,8 +156,24 @@ struct Objects {
 
 impl Objects {
     fn are_complete(&self) -> bool {
-        let has_others = self.pods.is_complete() && self.namespaces.is_complete();
-        self.policies.is_complete() && (self.policies.objects().is_empty() || has_others)
+        let has_peers = self.namespaces.is_complete() && self.nodes.is_complete();
+        self.policies.is_complete()
+            && self.pods.is_complete()
+            && (self.policies.objects().is_empty() || has_peers)
+    }
+
+    /// Updates the policies in force. The deletion of a namespace removes its pods before its policies, but their watches
+    /// may report that in the other order, which would free a pod that still runs.
+    fn update_in_force(&mut self) {
+        let Self { policies, namespaces, terminating_namespaces, in_force, pods, .. } = self;
+        terminating_namespaces.retain(|name| namespaces.objects().contains_key(name));
+        in_force.retain(|(namespace, _), _| {
+            let first_pod = || pods.objects().range((namespace.clone(), String::new())..).next();
+            let is_deleted =
+                terminating_namespaces.contains(namespace) || !namespaces.objects().contains_key(namespace);
+            is_deleted && first_pod().is_some_and(|(key, _)| key.0 == *namespace)
+        });
+        in_force.extend(policies.objects().clone());
     }
 }
 
@@ -175,6 +200,7 @@ impl Policies {
             events,
             scope,
             objects: Objects::default(),
+            has_policies: false,
             other_events: SelectAll::new(),
             compile_at: None,
             compiling: None,
@@ -250,24 +276,39 @@ impl Policies {
         updates
     }
 
-    /// Watches pods and namespaces while there are policies. Returns whether this call started the watches.
+    /// Starts and stops the other watches. Returns whether the first policy has just appeared.
     fn follow_others(&mut self) -> bool {
         let has_policies = !self.objects.policies.objects().is_empty();
-        if has_policies && self.other_events.is_empty() {
-            self.other_events.push(self.watch_pods());
-            self.other_events.push(self.watch_namespaces());
-            return true;
-        }
-        if !has_policies && !self.other_events.is_empty() {
-            self.other_events = SelectAll::new();
+        let is_changed = std::mem::replace(&mut self.has_policies, has_policies) != has_policies;
+        if is_changed {
+            self.other_events.clear();
             self.objects =
                 Objects { policies: std::mem::take(&mut self.objects.policies), ..Objects::default() };
         }
-        false
+        if has_policies {
+            if is_changed {
+                let watches = [self.watch_pods(config()), self.watch_namespaces(), self.watch_nodes()];
+                self.other_events.extend(watches);
+            }
+        } else if self.objects.pods.is_complete() {
+            self.other_events.clear();
+        } else if self.other_events.is_empty() {
+            let own = config().fields(&format!("spec.nodeName={}", self.scope.node_name));
+            self.other_events.push(self.watch_pods(own));
+        }
+        has_policies && is_changed
     }
 
-    fn watch_pods(&self) -> BoxStream<'static, ApplyEvent> {
-        let events = self.client.watch_custom::<WatchedPod>(&ApiResource::erase::<ApiPod>(&()), config());
+    fn watch_nodes(&self) -> BoxStream<'static, ApplyEvent> {
+        let events = self.client.watch::<Node>(config()).map(|event| -> ApplyEvent {
+            // 403: a cluster other than Naru's may not let a node read the others.
+            Box::new(move |objects| apply_event(&mut objects.nodes, event, &[403], node_addresses))
+        });
+        events.boxed()
+    }
+
+    fn watch_pods(&self, config: watcher::Config) -> BoxStream<'static, ApplyEvent> {
+        let events = self.client.watch_custom::<WatchedPod>(&ApiResource::erase::<ApiPod>(&()), config);
         let scope = self.scope.clone();
         let events = events.map(move |event| -> ApplyEvent {
             let scope = scope.clone();
@@ -284,8 +325,13 @@ impl Policies {
         let events = events.map(|event| -> ApplyEvent {
             Box::new(move |objects| {
                 apply_event(&mut objects.namespaces, event, &[], |namespace: Namespace| {
-                    let labels = namespace.metadata.labels.unwrap_or_default();
-                    (namespace.metadata.name.unwrap_or_default(), Some(labels))
+                    let name = namespace.metadata.name.unwrap_or_default();
+                    if namespace.metadata.deletion_timestamp.is_none() {
+                        objects.terminating_namespaces.remove(&name);
+                    } else {
+                        objects.terminating_namespaces.insert(name.clone());
+                    }
+                    (name, Some(namespace.metadata.labels.unwrap_or_default()))
                 })
             })
         });
@@ -308,8 +354,10 @@ impl Objects {
     fn compile(mut self, old: Option<&Parts>) -> Compilation {
         let began = Instant::now();
         self.templates.retain(|template| Arc::strong_count(template) > 1);
+        self.update_in_force();
         let cluster = Cluster {
-            policies: self.policies.objects(),
+            policies: &self.in_force,
+            nodes: self.nodes.objects(),
             namespaces: self.namespaces.objects(),
             pods: self.pods.objects(),
         };
@@ -351,6 +399,15 @@ fn upsert((name, part): (&String, &Part)) -> Vec<Update> {
         Update::UpsertPolicy(wire::PolicyPart { name, json, has_more: index < last })
     };
     pieces.enumerate().map(piece).collect()
+}
+
+fn node_addresses(node: Node) -> (String, Option<NodeAddresses>) {
+    let (name, range) = node_feed::node_range(node);
+    let addresses = range.and_then(|range| {
+        let (first, _) = range.pod_cidr.split_once('/')?;
+        Some(NodeAddresses { own: range.address.parse().ok()?, in_tunnel: first.parse().ok()? })
+    });
+    (name, addresses)
 }
 
 fn config() -> watcher::Config {
@@ -501,5 +558,25 @@ mod tests {
             _ => panic!("{update:?}"),
         });
         assert_eq!(pieces.collect::<Vec<_>>(), [(true, true), (true, true), (true, false)]);
+    }
+
+    #[test]
+    fn the_policies_of_a_terminating_namespace_outlast_its_pods() {
+        for is_terminating in [false, true] {
+            let (mut objects, key) = (Objects::default(), ("shop".to_owned(), "web".to_owned()));
+            let pod =
+                Pod { uid: "u".into(), template: Arc::default(), addresses: Box::default(), is_ruled: true };
+            objects.namespaces.set(key.0.clone(), Some(Labels::new()));
+            objects.terminating_namespaces.extend(is_terminating.then(|| key.0.clone()));
+            objects.pods.set(key.clone(), Some(pod));
+            objects.policies.set(key.clone(), Some(Arc::default()));
+            objects.update_in_force();
+            objects.policies.set(key.clone(), None);
+            objects.update_in_force();
+            assert_eq!(objects.in_force.contains_key(&key), is_terminating);
+            objects.pods.set(key, None);
+            objects.update_in_force();
+            assert!(objects.in_force.is_empty());
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `naru tenant create`: a namespace for strangers, as docs/concepts/tenants.md describes.
+//! `naru tenant create`: a confined namespace, as docs/concepts/tenants.md describes.
 //!
 //! The command can be repeated: it creates the objects that are missing, and leaves those that an administrator has edited.
 
@@ -6,11 +6,14 @@ use std::{fmt::Debug, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::{
-    core::v1::{LimitRange, Namespace, ResourceQuota},
+    core::v1::{LimitRange, Namespace, ResourceQuota, Service},
     networking::v1::NetworkPolicy,
 };
 use kube::{Api, api::PostParams, runtime::wait::await_condition};
-use naru_model::pod::PROCESS_ISOLATION;
+use naru_model::{
+    loopback::{self, Block},
+    pod::PROCESS_ISOLATION,
+};
 use naru_routing::entrance::TENANT;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -37,7 +40,9 @@ pub async fn run(args: TenantArgs) -> anyhow::Result<()> {
         found.metadata.labels.is_some_and(|labels| labels.get(TENANT).is_some_and(|value| value == "true")),
         "the namespace {namespace} exists, and is no tenant's: choose another name"
     );
-    create_if_missing(&Api::<NetworkPolicy>::namespaced(client.clone(), &namespace), egress_policy()).await?;
+    let policies = Api::<NetworkPolicy>::namespaced(client.clone(), &namespace);
+    create_if_missing(&policies, egress_policy()).await?;
+    create_if_missing(&policies, ingress_policy(address_block(client.clone()).await?)).await?;
     create_if_missing(&Api::<LimitRange>::namespaced(client.clone(), &namespace), default_limits()).await?;
     let quotas = Api::<ResourceQuota>::namespaced(client, &namespace);
     for quota in [quota(), affinity_quota()] {
@@ -84,6 +89,34 @@ fn egress_policy() -> Value {
     json!({
         "metadata": { "name": NAME },
         "spec": { "podSelector": {}, "policyTypes": ["Egress"], "egress": [{ "to": peers }] },
+    })
+}
+
+/// The cluster's addresses, which include that of the API's Service.
+async fn address_block(client: kube::Client) -> anyhow::Result<Block> {
+    let service = Api::<Service>::namespaced(client, "default").get("kubernetes").await;
+    let spec = service.context("cannot read the Service kubernetes")?.spec;
+    spec.and_then(|spec| Block::of(spec.cluster_ip?.parse().ok()?))
+        .context("the Service kubernetes has no address of a Naru cluster")
+}
+
+/// Refuses the pods of other tenants, even if their own policy fails. The blocks admit nodes, with their gateways, and clients
+/// outside the cluster. Policies only add to each other, so this is an object of its own, which the tenant can make stricter.
+fn ingress_policy(block: Block) -> Value {
+    let pool = block.pod_pool();
+    let ipv4 = pool.map(|range| range.to_string());
+    let ipv6: Vec<_> =
+        pool.into_iter().filter_map(loopback::ipv6_range).map(|range| range.to_string()).collect();
+    // In a rule of their own, these peers are the same for all tenants, and nodes store them once.
+    let others = json!([
+        { "namespaceSelector": { "matchExpressions": [{ "key": TENANT, "operator": "NotIn", "values": ["true"] }] } },
+        { "ipBlock": { "cidr": "0.0.0.0/0", "except": ipv4 } },
+        { "ipBlock": { "cidr": "::/0", "except": ipv6 } },
+    ]);
+    let rules = json!([{ "from": [{ "podSelector": {} }] }, { "from": others }]);
+    json!({
+        "metadata": { "name": format!("{NAME}-ingress") },
+        "spec": { "podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules },
     })
 }
 

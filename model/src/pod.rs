@@ -27,6 +27,12 @@ pub const PROCESS_ISOLATION: (&str, &str) = ("naru.dev/isolation", "process");
 /// pods of namespaces that enforce the Pod Security level `restricted`.
 pub const NO_LINK_LOCAL: (&str, &str) = ("naru.dev/link-local", "deny");
 
+/// The label of a tenant's namespace, and its value. Admission copies it to the namespace's pods as an annotation.
+pub const TENANT_MARK: (&str, &str) = ("naru.dev/tenant", "true");
+
+/// The annotation with the uid of the namespace, which admission gives to pods with [`PROCESS_ISOLATION`].
+pub const NAMESPACE_UID: &str = "naru.dev/namespace-uid";
+
 /// RuntimeClass names that work without a RuntimeClass object, so that manifests written for other Wasm
 /// runtimes apply unchanged. Except for [`ISOLATED_HANDLER`] and [`SPIN_HANDLERS`], they select nothing: the
 /// image decides how a container runs.

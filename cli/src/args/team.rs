@@ -21,7 +21,7 @@ pub struct TenantArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum TenantCommand {
-    /// Create a namespace for code and people that you do not trust: confined, with quotas, and without access to the others.
+    /// Create a confined namespace with quotas and network policies. It does not yet hold against a hostile user.
     Create {
         /// The name of the new namespace.
         #[arg(value_parser = namespace)]

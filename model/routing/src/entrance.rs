@@ -32,7 +32,7 @@ pub const TLS: &str = "gateway.naru.dev/tls";
 /// The Namespace annotation with further domains that belong to it, separated by commas. Each includes the names below it.
 pub const DOMAINS: &str = "gateway.naru.dev/domains";
 /// The Namespace label, with the value `true`, that keeps it from using any host name outside its own domains.
-pub const TENANT: &str = "naru.dev/tenant";
+pub const TENANT: &str = naru_model::pod::TENANT_MARK.0;
 
 /// The settings of the entrance.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -93,6 +93,16 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
         .check(&[("kv | default | set | a | 1", "ok"), ("fetch | http://ledger.default | path", "error: *")])
         .await;
 
+    // Another tenant is refused even without its own policy for egress.
+    cluster.naru(&["tenant", "create", "rival"]).ok();
+    cluster.kubectl().run(&["delete", "networkpolicy/tenant", "-n", "rival"]).ok();
+    cluster.naru(&["deploy", &program, "--name", "spy", "-n", "rival"]).ok();
+    let spy = Guest::at(&gateway).header("host", "spy.rival.localhost");
+    spy.eventually("fetch | http://ledger.default | path", "200 /").await;
+    spy.check(&[("fetch | http://back.shop | path", "error: *")]).await;
+    cluster.kubectl().run(&["label", "namespace", "rival", "naru.dev/tenant-"]).ok();
+    spy.eventually("fetch | http://back.shop | path", "200 /").await;
+
     let kubectl = stranger.kubectl();
     let policy = |types: &str| {
         let manifest = format!(

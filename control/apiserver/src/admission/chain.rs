@@ -58,7 +58,7 @@ pub(super) trait Plugin: Send + Sync {
     }
 }
 
-static PLUGINS: [&dyn Plugin; 14] = [
+static PLUGINS: [&dyn Plugin; 15] = [
     &super::annotations::OwnAnnotations,
     &limit_ranger::LimitRanger,
     &mountable_secrets::MountableSecrets,
@@ -69,6 +69,7 @@ static PLUGINS: [&dyn Plugin; 14] = [
     &runtime_class::RuntimeClasses,
     &super::isolation::Isolation,
     &pod_security::PodSecurity,
+    &super::tenant_pods::TenantPods,
     &ingress::DefaultIngressClass,
     &ingress::HostOwnership,
     &topology::PodTopologyLabels,

@@ -43,6 +43,7 @@ mod service_account;
 mod storage;
 mod templates;
 mod tenant_egress;
+pub mod tenant_pods;
 #[cfg(test)]
 mod tests;
 pub mod topology;

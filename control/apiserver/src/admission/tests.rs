@@ -1,6 +1,7 @@
 //! Admission in the path that every write takes.
 
 mod applications;
+mod tenants;
 
 use std::sync::Arc;
 

@@ -14,6 +14,7 @@ use super::{
     field_ownership::Owners,
     path::{Outcome, Registry, WriteError, is_finished, release},
 };
+use crate::admission::tenant_pods::cap_grace_period;
 use naru_access::audit::Level;
 use naru_model::{ApiError, Delete, rfc3339::whole_seconds};
 use naru_store::{Change, Entry, Op, Precondition, StoreError};
@@ -102,7 +103,8 @@ impl Registry {
         let finalizers = new_finalizers(options, new.meta(), kind.behavior().orphans_by_default);
         new.meta_mut().finalizers = (!finalizers.is_empty()).then_some(finalizers);
         let grace = grace_period(new.meta(), options, || {
-            kind.grace_period_seconds(&*old, options.grace_period_seconds)
+            let seconds = kind.grace_period_seconds(&*old, options.grace_period_seconds)?;
+            Some(cap_grace_period(&self.store().snapshot(), call, seconds))
         });
         let is_new = new.meta().deletion_timestamp.is_none();
         match grace {

@@ -17,10 +17,14 @@ use naru_files::guest_files;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{context::WorkerContext, orphan::orphan, worker::Worker};
+use super::{
+    context::WorkerContext,
+    orphan::{self, orphan},
+    worker::Worker,
+};
 use crate::{
     cluster::{KubeClient, WatchEvent},
-    identity::{ANNOTATION_POD_GRACE, PodIdentity},
+    identity::PodIdentity,
     pod::{
         Inbox, PodView, Workers,
         observed_pod::{ObservedPod, RunState},
@@ -121,9 +125,9 @@ impl PodManager {
         };
         for sandbox in sandboxes {
             let Some(identity) = PodIdentity::from_labels(&sandbox.labels) else { continue };
-            let grace = sandbox.annotations.get(ANNOTATION_POD_GRACE).and_then(|text| text.parse().ok());
+            let grace = orphan::grace_seconds(&sandbox.annotations);
             let uid = identity.uid.clone();
-            let entry = self.adopted.entry(uid).or_insert((identity, grace.unwrap_or(30), Vec::new()));
+            let entry = self.adopted.entry(uid).or_insert((identity, grace, Vec::new()));
             entry.2.push(sandbox.id);
         }
     }

@@ -12,6 +12,7 @@ use super::{
     observed_pod::ObservedPod,
     pod_view::{PodView, ProbeKind},
     probe_stats::ProbeStats,
+    reconcile::Termination,
 };
 use crate::identity::PodIdentity;
 
@@ -100,6 +101,14 @@ struct InboxState {
     is_interrupting: bool,
     /// The grace period of the termination in progress, if any. A shorter one interrupts it.
     grace_seconds: Option<i64>,
+    is_tenant: bool,
+}
+
+impl InboxState {
+    /// Whether a forced termination would start one, or shorten the one in progress.
+    fn can_be_forced(&self) -> bool {
+        self.grace_seconds.is_none_or(|running| Termination::FORCED_GRACE_SECONDS < running)
+    }
 }
 
 impl Inbox {
@@ -119,7 +128,7 @@ impl Inbox {
     pub fn push_gone(&self) {
         self.notify(|state| {
             state.updates.is_gone = true;
-            state.grace_seconds.is_none()
+            state.grace_seconds.is_none() || state.is_tenant && state.can_be_forced()
         });
     }
 
@@ -179,7 +188,7 @@ impl Inbox {
     pub fn push_eviction(&self, why: String) {
         self.notify(|state| {
             state.updates.eviction = Some(why);
-            state.grace_seconds.is_none()
+            state.can_be_forced()
         });
     }
 
@@ -214,6 +223,15 @@ impl Inbox {
         let mut state = self.state.lock();
         (state.is_woken, state.is_interrupting) = (false, false);
         std::mem::take(&mut state.updates)
+    }
+
+    /// Records that the pod is a tenant's. This outlasts a worker that fails.
+    pub fn mark_as_tenant(&self) {
+        self.state.lock().is_tenant = true;
+    }
+
+    pub fn is_tenant(&self) -> bool {
+        self.state.lock().is_tenant
     }
 
     pub fn set_grace(&self, grace_seconds: Option<i64>) {

@@ -131,6 +131,17 @@ impl PodView {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 
+    /// Whether the pod is in a tenant's namespace.
+    pub fn is_tenant(&self) -> bool {
+        let (key, value) = naru_model::pod::TENANT_MARK;
+        self.pod
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(key))
+            .is_some_and(|found| found == value)
+    }
+
     /// Seconds that the pod's containers may take to stop.
     pub fn grace_seconds(&self) -> i64 {
         let spec_grace = self.spec().termination_grace_period_seconds.unwrap_or(30);

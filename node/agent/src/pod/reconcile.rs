@@ -87,6 +87,19 @@ pub struct Termination {
     pub grace_seconds: i64,
 }
 
+impl Termination {
+    /// The grace period of an evicted pod, and of a tenant's pod that has left the API, whatever their specs say.
+    pub const FORCED_GRACE_SECONDS: i64 = 1;
+
+    /// Applies a shorter grace period from `now` on. The deadline never moves to a later time.
+    pub fn shorten(&mut self, grace_seconds: i64, now: Timestamp) {
+        if grace_seconds < self.grace_seconds {
+            let left = self.grace_seconds.saturating_sub(now.duration_since(self.since).as_secs()).max(0);
+            (self.grace_seconds, self.since) = (grace_seconds.min(left), now);
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     /// The pod was deleted. Its last status is reported before it is removed from the API.
@@ -526,7 +539,10 @@ fn terminate(pod: &PodView, observed: &ObservedPod, termination: &Termination, n
     let is_sidecar =
         |record: &ContainerRecord| matches!(pod.container(&record.name), Some((_, Role::Sidecar)));
     let live: Vec<_> = observed.containers.iter().filter(is_live).collect();
-    let (sidecars, others): (Vec<_>, Vec<_>) = live.into_iter().partition(|record| is_sidecar(record));
+    // Each sidecar gets the minimum time in its turn, with which a tenant could outlast any grace period.
+    let is_ordered = !pod.is_tenant() || grace_seconds > MINIMUM_GRACE_SECONDS;
+    let (sidecars, others): (Vec<_>, Vec<_>) =
+        live.into_iter().partition(|record| is_ordered && is_sidecar(record));
 
     let mut plan = Plan::default();
     if !others.is_empty() {

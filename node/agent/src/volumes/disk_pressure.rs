@@ -191,7 +191,7 @@ async fn candidates(context: &NodeContext, stop: &CancellationToken) -> Vec<Cand
         };
         let spec = report.pod.spec();
         let priority = spec.priority.unwrap_or_default();
-        if priority >= CRITICAL_PRIORITY || report.pod.is_being_deleted() {
+        if priority >= CRITICAL_PRIORITY {
             continue;
         }
         let used = Usage::of(&report.pod, &observed, context, stop).await.total();

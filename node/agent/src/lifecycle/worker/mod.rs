@@ -47,8 +47,6 @@ const RESIZE_AGAIN_AFTER: SignedDuration = SignedDuration::from_secs(5);
 /// Kubernetes' default grace period, used when the pod's own is unknown.
 const GONE_GRACE_SECONDS: i64 = 30;
 const REQUEUE_DELAY: SignedDuration = SignedDuration::from_secs(1);
-/// The grace period of an evicted pod, whatever its spec says.
-const EVICTION_GRACE_SECONDS: i64 = 1;
 /// A pod without updates for this long is idle.
 const REST_AFTER: SignedDuration = SignedDuration::from_secs(2);
 
@@ -372,17 +370,28 @@ impl Worker {
         self.shutdown = Some(request);
     }
 
-    /// Terminates the pod at once, unless it is already terminating.
+    /// Terminates the pod at once. A termination in progress keeps its cause.
     fn evict(&mut self, why: String) {
-        if self.memory.termination.is_none() {
-            self.context.node.events.pod(&self.pod.identity, EventKind::Warning, "Evicted", why.clone());
-            self.memory.failure = Some(PodFailure { reason: "Evicted".into(), message: why });
-            self.begin_termination(Cause::Evicted, Timestamp::now());
+        let now = Timestamp::now();
+        match &mut self.memory.termination {
+            Some(termination) if termination.grace_seconds <= Termination::FORCED_GRACE_SECONDS => return,
+            Some(termination) => {
+                termination.shorten(Termination::FORCED_GRACE_SECONDS, now);
+                self.inbox.set_grace(Some(termination.grace_seconds));
+            }
+            None => {
+                self.memory.failure = Some(PodFailure { reason: "Evicted".into(), message: why.clone() });
+                self.begin_termination(Cause::Evicted, now);
+            }
         }
+        self.context.node.events.pod(&self.pod.identity, EventKind::Warning, "Evicted", why);
     }
 
     /// Stores the pod from the API, with the sizes that it is granted. Returns true if its spec changed.
     fn set_pod(&mut self, desired: PodView) -> bool {
+        if desired.is_tenant() {
+            self.inbox.mark_as_tenant();
+        }
         let (pod, pending) = if resize::has_same_sizes(&desired, &self.pod) {
             (desired.clone(), None)
         } else {
@@ -404,22 +413,25 @@ impl Worker {
             (false, true) => Cause::Deleted,
             (false, false) => return,
         };
-        let grace_seconds = self.pod.grace_seconds();
+        let grace_seconds = self.grace_seconds(cause);
         match &mut self.memory.termination {
             Some(termination) => {
                 termination.cause = cause;
-                if grace_seconds < termination.grace_seconds {
-                    (termination.grace_seconds, termination.since) = (grace_seconds, now);
-                }
+                termination.shorten(grace_seconds, now);
             }
             None => self.begin_termination(cause, now),
         }
         self.inbox.set_grace(self.memory.termination.as_ref().map(|termination| termination.grace_seconds));
     }
 
+    fn grace_seconds(&self, cause: Cause) -> i64 {
+        // No quota counts a pod that has left the API.
+        let is_forced = cause == Cause::Evicted || cause == Cause::Gone && self.inbox.is_tenant();
+        if is_forced { Termination::FORCED_GRACE_SECONDS } else { self.pod.grace_seconds() }
+    }
+
     fn begin_termination(&mut self, cause: Cause, now: Timestamp) {
-        let grace_seconds =
-            if cause == Cause::Evicted { EVICTION_GRACE_SECONDS } else { self.pod.grace_seconds() };
+        let grace_seconds = self.grace_seconds(cause);
         if cause == Cause::DeadlineExceeded {
             let (reason, message) =
                 ("DeadlineExceeded", "Pod was active on the node longer than the specified deadline");

@@ -692,21 +692,53 @@ async fn on_a_full_disk_only_the_status_of_a_terminated_pod_stays() {
     assert_eq!(state.terminated.unwrap().exit_code, 0);
 }
 
-#[tokio::test]
-async fn an_eviction_does_not_interrupt_a_running_termination() {
-    let hook = json!({ "preStop": { "sleep": { "seconds": 1 } } });
-    let fixture = fixture(json!({
-        "activeDeadlineSeconds": 1,
-        "containers": [{ "name": "web", "image": "x", "lifecycle": hook }],
-    }))
-    .start();
+/// A deleted pod whose preStop hook sleeps for an hour.
+async fn terminating_slowly(annotations: Value) -> Fixture {
+    let hook = json!({ "preStop": { "sleep": { "seconds": 3600 } } });
+    let mut fixture = fixture(json!({ "containers": [{ "name": "web", "image": "x", "lifecycle": hook }] }));
+    fixture.pod["metadata"]["annotations"] = annotations;
+    let mut fixture = fixture.start();
+    fixture.until_status("/phase", "Running").await;
+    fixture.delete(3600);
+    fixture.until_event("Killing: Stopping container web").await;
     fixture
-        .until_event("DeadlineExceeded: Pod was active on the node longer than the specified deadline")
-        .await;
+}
+
+#[tokio::test]
+async fn an_eviction_shortens_a_termination_in_progress() {
+    let fixture = terminating_slowly(json!({})).await;
     fixture.inbox.push_eviction("too much".into());
-    fixture.until("the stop", |fixture| fixture.runtime.running("web").is_none()).await;
-    // All of the grace period would be left if the hook had been cancelled.
-    assert_eq!(fixture.runtime.count("stop web 30"), 0);
+    fixture.until("the stop", |fixture| fixture.runtime.count("stop web 2") == 1).await;
+    fixture.until_event("Evicted: too much").await;
+}
+
+#[tokio::test]
+async fn a_tenant_s_terminating_pod_is_killed_when_it_leaves_the_api() {
+    let fixture = terminating_slowly(json!({ "naru.dev/tenant": "true" })).await;
+    fixture.inbox.push_gone();
+    fixture.until("the stop", |fixture| fixture.runtime.count("stop web 2") == 1).await;
+}
+
+#[tokio::test]
+async fn only_a_tenant_s_pod_loses_its_grace_period_when_it_is_deleted_by_force() {
+    for is_tenant in [true, false] {
+        let mut fixture = fixture(json!({ "terminationGracePeriodSeconds": 300 }));
+        fixture.pod["metadata"]["annotations"] = json!({ "naru.dev/tenant": is_tenant.to_string() });
+        let fixture = fixture.start();
+        fixture.until_status("/phase", "Running").await;
+        fixture.inbox.push_gone();
+        fixture.until("the stop", |fixture| fixture.runtime.running("web").is_none()).await;
+        assert_eq!(fixture.runtime.calls().contains(&"stop web 2".to_owned()), is_tenant);
+    }
+}
+
+#[test]
+fn a_shorter_grace_period_never_postpones_the_deadline() {
+    let since = Timestamp::UNIX_EPOCH;
+    let mut termination = Termination { cause: Cause::Deleted, since, grace_seconds: 300 };
+    let now = since + SignedDuration::from_secs(290);
+    termination.shorten(299, now);
+    assert_eq!((termination.since, termination.grace_seconds), (now, 10));
 }
 
 #[tokio::test]

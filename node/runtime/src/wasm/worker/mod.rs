@@ -29,7 +29,7 @@ use std::{
 pub use container::{PreparedComponent, PreparedContainer, RemoteContainer};
 use link::{Link, Worker};
 use naru_linux_containers::Cgroups;
-use naru_model::pod::{ISOLATED_HANDLER, PROCESS_ISOLATION};
+use naru_model::pod::{ISOLATED_HANDLER, NAMESPACE_UID, PROCESS_ISOLATION};
 use naru_wasi_shim::{Descriptors, Engine, EngineSettings, Origin};
 use naru_worker_protocol::WorkerSettings;
 use parking_lot::Mutex;
@@ -52,7 +52,8 @@ const DEDICATED_INSTANCES: u32 = 256;
 pub enum TrustGroup {
     /// All that demand nothing else.
     Shared,
-    Namespace(String),
+    /// The uid tells a namespace from an earlier one of its name, whose worker may still run.
+    Namespace { name: String, uid: Option<String> },
     /// By the id of its sandbox.
     Pod(String),
 }
@@ -63,7 +64,8 @@ impl TrustGroup {
         if sandbox.runtime_handler == ISOLATED_HANDLER {
             Self::Pod(sandbox.id.clone())
         } else if sandbox.config.annotations.get(key).is_some_and(|found| found == value) {
-            Self::Namespace(sandbox.metadata().namespace)
+            let uid = sandbox.config.annotations.get(NAMESPACE_UID).cloned();
+            Self::Namespace { name: sandbox.metadata().namespace, uid }
         } else {
             Self::Shared
         }
@@ -79,7 +81,7 @@ impl fmt::Display for TrustGroup {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Shared => write!(formatter, "shared"),
-            Self::Namespace(name) => write!(formatter, "namespace/{name}"),
+            Self::Namespace { name, .. } => write!(formatter, "namespace/{name}"),
             Self::Pod(id) => write!(formatter, "sandbox/{id}"),
         }
     }

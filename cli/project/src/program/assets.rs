@@ -32,11 +32,7 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
     }
     // A directory of migrations may also contain the assets.
     private.retain(|path| path.starts_with(&root));
-    let ignore_file = root.join(IGNORE_FILE);
-    if ignore_file.exists() {
-        std::fs::read(&ignore_file).with_context(|| format!("cannot read {}", ignore_file.display()))?;
-    }
-    let ignored = [Gitignore::read_file(&root, IGNORE_FILE)];
+    let ignored = [Gitignore::read_file(&root, IGNORE_FILE)?];
     let is_public = |path: &Path| {
         let is_private = |path: &Path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -46,8 +42,8 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
             && !path.ancestors().take_while(|path| *path != root).any(is_private)
     };
     let mut untracked = HashSet::new();
-    if assets.contains_project {
-        let found = IgnoredFiles::find(&root, IGNORE_FILE, |path| !is_public(path));
+    if let Some(project) = &assets.gitignore_root {
+        let found = IgnoredFiles::find(&root, project, IGNORE_FILE, |path| !is_public(path))?;
         if let Some(warning) = found.warning {
             eprintln!("naru: warning: {warning}");
         }
@@ -123,7 +119,7 @@ mod tests {
         symlink("docs", dir.join("latest")).unwrap();
 
         let assets =
-            Assets { dir: dir.clone(), fallback: None, is_handler_first: false, contains_project: false };
+            Assets { dir: dir.clone(), fallback: None, is_handler_first: false, gitignore_root: None };
         let listing = list(&assets, &[dir.join("sql"), dir.join("prod.toml")]).unwrap();
         let expected: Vec<_> = public.into_iter().chain(["latest/a.html"]).map(Path::new).collect();
         assert_eq!(listing.files().collect::<Vec<_>>(), expected);
@@ -140,6 +136,8 @@ mod tests {
             ("credentials.json", ""),
             ("dist/a.js", ""),
             ("docs/.gitignore", "notes.txt"),
+            ("docs/a.html", ""),
+            ("docs/credentials.json", ""),
             ("docs/notes.txt", ""),
             ("notes.txt", ""),
         ] {
@@ -148,12 +146,14 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         symlink("dist/a.js", project.path().join("link")).unwrap();
-        let files = |dir: PathBuf, contains_project| {
-            let assets = Assets { dir, fallback: None, is_handler_first: false, contains_project };
+        let files = |dir: PathBuf, follows_git: bool| {
+            let gitignore_root = follows_git.then(|| project.path().to_owned());
+            let assets = Assets { dir, fallback: None, is_handler_first: false, gitignore_root };
             let listing = list(&assets, &[]).unwrap();
             listing.files().map(|path| path.display().to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(files(project.path().to_owned(), true), ["bundle.js", "notes.txt"]);
+        assert_eq!(files(project.path().to_owned(), true), ["bundle.js", "docs/a.html", "notes.txt"]);
+        assert_eq!(files(project.path().join("docs"), true), ["a.html"]);
         assert_eq!(files(project.path().join("dist"), false), ["a.js"]);
     }
 }

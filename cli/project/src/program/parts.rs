@@ -32,9 +32,8 @@ pub struct Assets {
     pub fallback: Option<Fallback>,
     /// Whether the module gets every request, even those for which there is a file.
     pub is_handler_first: bool,
-    /// Whether the project is in this directory, so that the files which Git ignores are private. Elsewhere, those are usually
-    /// the output of a build.
-    pub contains_project: bool,
+    /// The project's directory, if the files that Git ignores are private. `None` where they may be the output of a build.
+    pub gitignore_root: Option<PathBuf>,
 }
 
 /// The response to a request for which there is no file.

@@ -214,7 +214,7 @@ fn assets_that_could_have_no_effect_are_refused() {
                 dir: dir.path().join(site),
                 fallback,
                 is_handler_first,
-                contains_project: false,
+                gitignore_root: None,
             }),
             ..ImageParts::default()
         };

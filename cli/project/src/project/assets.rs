@@ -20,7 +20,7 @@ const PROJECT_FILES: &str = "Cargo.lock Cargo.toml Containerfile Dockerfile Gemf
 /// A static site of the files in `dir`. A `404.html` takes precedence over the `fallback`.
 pub fn site(dir: PathBuf, fallback: Option<Fallback>) -> Built {
     let fallback = if dir.join("404.html").is_file() { Some(Fallback::NotFoundPage) } else { fallback };
-    let assets = Assets { dir, fallback, is_handler_first: false, contains_project: false };
+    let assets = Assets { dir, fallback, is_handler_first: false, gitignore_root: None };
     Built::Parts(ImageParts { assets: Some(assets), ..ImageParts::default() })
 }
 
@@ -30,7 +30,13 @@ pub fn named_dir(dir: &Path, file: Option<&ProjectFile>) -> Option<PathBuf> {
 }
 
 /// Adds the `settings` to the result of the project in `dir`. They take precedence over those of its kind.
-pub fn apply(built: Built, dir: &Path, settings: Option<&AssetSettings>) -> anyhow::Result<Built> {
+/// `has_build` says whether the project has a command that may write assets.
+pub fn apply(
+    built: Built,
+    dir: &Path,
+    settings: Option<&AssetSettings>,
+    has_build: bool,
+) -> anyhow::Result<Built> {
     let mut parts = match (built, settings) {
         (Built::Parts(parts), _) => parts,
         (built, None) => return Ok(built),
@@ -56,13 +62,14 @@ pub fn apply(built: Built, dir: &Path, settings: Option<&AssetSettings>) -> anyh
             is_handler_first: settings
                 .handler_first
                 .unwrap_or(found.is_some_and(|found| found.is_handler_first)),
-            contains_project: false,
+            gitignore_root: None,
         });
     }
     if let Some(assets) = &mut parts.assets {
         check_link(dir, &assets.dir)?;
-        assets.contains_project = assets.dir.canonicalize().is_ok_and(|real| dir.starts_with(real));
-        if parts.module.is_some() && assets.contains_project {
+        let contains_project = assets.dir.canonicalize().is_ok_and(|real| dir.starts_with(real));
+        assets.gitignore_root = (contains_project || !has_build).then(|| dir.to_owned());
+        if parts.module.is_some() && contains_project {
             eprintln!(
                 "naru: warning: the assets contain the project, so its source code is public: move them to a directory of \
                  their own"
@@ -90,22 +97,4 @@ fn check_link(dir: &Path, path: &Path) -> anyhow::Result<()> {
 pub fn private_paths(dir: &Path, file: Option<&ProjectFile>) -> Vec<PathBuf> {
     let named = file.into_iter().flat_map(|file| file.migrations.iter().chain(&file.runtime_config));
     named.map(|path| dir.join(path)).chain(PROJECT_FILES.split(' ').map(|name| dir.join(name))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_assets_at_the_project_s_root_contain_it() {
-        let project = tempfile::tempdir().unwrap();
-        let dir = project.path().canonicalize().unwrap();
-        std::fs::create_dir(dir.join("dist")).unwrap();
-        for (name, expected) in [(".", true), ("dist", false)] {
-            let Built::Parts(parts) = apply(site(dir.join(name), None), &dir, None).unwrap() else {
-                panic!("a site has parts");
-            };
-            assert_eq!(parts.assets.unwrap().contains_project, expected, "{name}");
-        }
-    }
 }

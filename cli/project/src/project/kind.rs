@@ -17,6 +17,11 @@ pub trait Kind: Send + Sync {
     /// The file by which the project was recognized. `naru dev` detects the project again when it changes.
     fn manifest(&self) -> &Path;
 
+    /// Whether its manifest names a command of the user's, which may write any files.
+    fn has_build_command(&self) -> bool {
+        false
+    }
+
     /// The name in the manifest, which need not be valid for a Service.
     fn declared_name(&self) -> anyhow::Result<Option<String>> {
         Ok(None)

@@ -288,7 +288,20 @@ impl Project {
                 "`output` in {FILE_NAME} is a directory: name static files as `assets` instead"
             );
         }
-        assets::apply(built, &self.dir, self.file().and_then(|file| file.assets.as_ref()))
+        assets::apply(
+            built,
+            &self.dir,
+            self.file().and_then(|file| file.assets.as_ref()),
+            self.has_build_command(),
+        )
+    }
+
+    /// A script `build` counts even if Naru does not run it, since the user may have.
+    fn has_build_command(&self) -> bool {
+        self.build_setting(|build| build.command.as_ref()).is_some()
+            || self.kind.has_build_command()
+            || manifest::read_json(&self.dir.join("package.json"))
+                .is_ok_and(|package| package["scripts"]["build"].is_string())
     }
 
     async fn run_build(&self) -> anyhow::Result<Built> {

@@ -158,3 +158,21 @@ async fn one_command_at_a_time_uses_the_build_directory() {
     drop(held);
     assert!(site.lock_build().await.is_some());
 }
+
+#[tokio::test]
+async fn ignored_files_are_published_only_where_a_build_may_have_written_them() {
+    let (named, wrangler) = (("naru.toml", "assets = 'web'"), ("wrangler.toml", "assets.directory = 'web'"));
+    for (files, is_published) in [
+        (vec![INDEX], false),
+        (vec![named], false),
+        (vec![wrangler], false),
+        (vec![VITE, ("naru.toml", "assets = '.'")], false),
+        (vec![VITE, named], true),
+        (vec![("naru.toml", "assets = 'web'\nbuild.command = 'hugo'")], true),
+        (vec![("wrangler.toml", "assets.directory = 'web'\nbuild.command = 'hugo'")], true),
+    ] {
+        let (_parent, found) = project(&files);
+        let Built::Parts(parts) = found.unwrap().unwrap().built().await.unwrap() else { panic!("no parts") };
+        assert_eq!(parts.assets.unwrap().gitignore_root.is_none(), is_published, "{files:?}");
+    }
+}

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use glob::{MatchOptions, Pattern};
 use walkdir::{DirEntry, WalkDir};
 
-use crate::gitignore::Gitignore;
+use crate::gitignore::{GitConfig, Gitignore};
 
 const OUTPUT_NAMES: [&str; 5] = ["target", "node_modules", "__pycache__", "Cargo.lock", "package-lock.json"];
 
@@ -90,18 +90,21 @@ fn resolved(path: &Path) -> PathBuf {
 
 /// `root`, and the paths below it that are source code.
 fn walk(root: &Path, excluded: &[PathBuf]) -> impl Iterator<Item = PathBuf> {
-    // Those of the directories that lead to the current entry.
-    let mut gitignores = if root.is_dir() { Gitignore::above(root) } else { Vec::new() };
-    let above = gitignores.len();
+    // This runs ten times a second, so Git is not queried for its settings. A missed rule only costs a needless build.
+    let config = GitConfig::default();
+    let mut gitignores =
+        if root.is_dir() { Gitignore::above(root, root, &config).unwrap_or_default() } else { Vec::new() };
     let is_wanted = move |entry: &DirEntry| {
         let (path, is_dir) = (entry.path(), entry.file_type().is_dir());
-        gitignores.truncate(above + entry.depth());
+        Gitignore::keep_those_above(&mut gitignores, path);
         let is_ignored = Gitignore::any_ignores(&gitignores, path, is_dir);
         let is_excluded = excluded.iter().any(|other| other == path);
         if entry.depth() > 0 && (is_ignored || is_excluded || !is_source(entry)) {
             return false;
         }
-        gitignores.extend(is_dir.then(|| Gitignore::read(path)));
+        if is_dir {
+            gitignores.extend(Gitignore::read(path, &config).ok());
+        }
         true
     };
     WalkDir::new(root).into_iter().filter_entry(is_wanted).flatten().map(DirEntry::into_path)

@@ -114,6 +114,10 @@ impl Kind for JavaScript {
         Ok((self.entry.is_some() || self.has_build_script()).then_some(Toolchain::Node).into_iter().collect())
     }
 
+    fn has_build_command(&self) -> bool {
+        self.wrangler.build.is_some()
+    }
+
     async fn build(&self) -> anyhow::Result<Built> {
         self.run_own_build().await?;
         if let Some(entry) = &self.entry {
@@ -337,7 +341,7 @@ mod tests {
             dir: dist.clone(),
             fallback: Some(Fallback::NotFoundPage),
             is_handler_first: false,
-            contains_project: false,
+            gitignore_root: None,
         };
         let parts = ImageParts { assets: Some(assets), ..ImageParts::default() };
         assert!(kind.built().await.unwrap_err().to_string().contains("./dist does not exist"));

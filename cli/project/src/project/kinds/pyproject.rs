@@ -60,6 +60,10 @@ impl Kind for Pyproject {
         Ok(vec![Toolchain::Python])
     }
 
+    fn has_build_command(&self) -> bool {
+        true
+    }
+
     async fn build(&self) -> anyhow::Result<Built> {
         let Some(line) = text_at(&read_toml(&self.manifest)?, &COMMAND_KEY) else {
             bail!(

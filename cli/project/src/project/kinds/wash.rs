@@ -83,6 +83,10 @@ impl Kind for Wash {
         Ok(Toolchain::of_command(&self.command).into_iter().collect())
     }
 
+    fn has_build_command(&self) -> bool {
+        true
+    }
+
     async fn build(&self) -> anyhow::Result<Built> {
         // `wash new` installs the packages, so a clone of the project lacks them.
         if Toolchain::of_command(&self.command) == Some(Toolchain::Node)

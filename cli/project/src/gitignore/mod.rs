@@ -1,0 +1,195 @@
+//! Git's ignore rules: <https://git-scm.com/docs/gitignore>.
+//!
+//! The crate `ignore` matches the patterns, so they also apply without Git, and outside a repository. A rule that cannot be
+//! read is an error, because skipping it could publish a private file.
+
+mod dialect; // Where Git's patterns differ from the crate's.
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::HashSet,
+    ffi::OsStr,
+    io::ErrorKind,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::Context as _;
+use ignore::gitignore::{GitignoreBuilder, gitconfig_excludes_path};
+use walkdir::WalkDir;
+
+/// Maximum number of paths in a warning.
+const MAX_NAMED: usize = 5;
+
+/// The settings of Git that affect which files it ignores.
+#[derive(Default)]
+pub struct GitConfig {
+    /// The user's own rules. A relative path starts at the top of the repository.
+    excludes_file: Option<PathBuf>,
+    ignores_case: bool,
+}
+
+/// The rules of one directory.
+pub struct Gitignore {
+    dir: PathBuf,
+    matcher: ignore::gitignore::Gitignore,
+}
+
+impl GitConfig {
+    /// Queries Git if it is installed: the crate reads neither the repository's configuration nor included files.
+    fn read(dir: &Path) -> Self {
+        let get = |kind: &str, key: &str| {
+            let output =
+                Command::new("git").args(["config", kind, "--get", key]).current_dir(dir).output().ok()?;
+            output.status.success().then(|| OsStr::from_bytes(output.stdout.trim_ascii_end()).to_owned())
+        };
+        Self {
+            excludes_file: get("--path", "core.excludesFile")
+                .map(PathBuf::from)
+                .or_else(gitconfig_excludes_path),
+            ignores_case: get("--bool", "core.ignoreCase").is_some_and(|value| value == "true"),
+        }
+    }
+}
+
+impl Gitignore {
+    /// The rules of `.gitignore` in `dir`, and of `info/exclude` if `dir` is the top of a repository.
+    pub fn read(dir: &Path, config: &GitConfig) -> anyhow::Result<Self> {
+        Self::build(dir, &[git_dir(dir).join("info/exclude"), dir.join(".gitignore")], config)
+    }
+
+    /// The rules of a file in `dir` that only has Git's syntax; none if there is no such file.
+    pub fn read_file(dir: &Path, name: &str) -> anyhow::Result<Self> {
+        Self::build(dir, &[dir.join(name)], &GitConfig::default())
+    }
+
+    /// The user's rules, and those of the directories above `root`, the weakest first. They begin at the top of the
+    /// repository, or else at `project`. Directories that ignore `root` as a whole do not count, since the user has chosen it.
+    pub fn above(root: &Path, project: &Path, config: &GitConfig) -> anyhow::Result<Vec<Self>> {
+        let user_rules = |top: &Path| {
+            Self::build(top, config.excludes_file.as_ref().map(|file| top.join(file)).as_slice(), config)
+        };
+        let repository = root.ancestors().find(|dir| dir.join(".git").exists());
+        'tops: for top in repository.into_iter().chain([project]) {
+            let Ok(names) = root.strip_prefix(top) else { continue };
+            let (mut all, mut dir) = (vec![user_rules(top)?], top.to_owned());
+            for name in names {
+                all.push(Self::read(&dir, config)?);
+                dir.push(name);
+                if Self::any_ignores(&all, &dir, true) {
+                    continue 'tops;
+                }
+            }
+            return Ok(all);
+        }
+        Ok(vec![user_rules(root)?])
+    }
+
+    /// Whether `path` is ignored, by the last of `all` that has a rule for it.
+    pub fn any_ignores(all: &[Self], path: &Path, is_dir: bool) -> bool {
+        all.iter().rev().find_map(|rules| rules.ignores(path, is_dir)) == Some(true)
+    }
+
+    /// Drops the rules of the directories that a walk has left on its way to `path`.
+    pub fn keep_those_above(all: &mut Vec<Self>, path: &Path) {
+        all.retain(|rules| path.starts_with(&rules.dir));
+    }
+
+    fn build(dir: &Path, files: &[PathBuf], config: &GitConfig) -> anyhow::Result<Self> {
+        let mut builder = GitignoreBuilder::new(".");
+        builder.case_insensitive(config.ignores_case)?;
+        for file in files {
+            let bytes = match std::fs::read(file) {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory
+                    ) =>
+                {
+                    continue;
+                }
+                read => read.with_context(|| format!("cannot read {}", file.display()))?,
+            };
+            let text = String::from_utf8_lossy(&bytes);
+            let lines = text.trim_start_matches('\u{feff}').lines().enumerate();
+            for (index, line) in lines.filter(|(_, line)| !line.starts_with('#')) {
+                let context = || format!("cannot use line {} of {}", index + 1, file.display());
+                if let Some(pattern) = dialect::adapt(line).with_context(context)? {
+                    builder.add_line(None, &pattern).with_context(context)?;
+                }
+            }
+        }
+        let matcher =
+            builder.build().with_context(|| format!("cannot use the ignore rules of {}", dir.display()))?;
+        Ok(Self { dir: dir.to_owned(), matcher })
+    }
+
+    /// Whether `path` is ignored, by the last rule that matches it. `None` if none does.
+    fn ignores(&self, path: &Path, is_dir: bool) -> Option<bool> {
+        // Bytes that are not UTF-8 are replaced as they were in the patterns.
+        let relative = path.strip_prefix(&self.dir).ok()?.to_string_lossy();
+        let matched = self.matcher.matched(&*relative, is_dir);
+        (!matched.is_none()).then(|| matched.is_ignore())
+    }
+}
+
+/// The files and directories of a project that Git ignores. They often have credentials.
+pub struct IgnoredFiles {
+    /// Canonical, and without the content of ignored directories.
+    pub paths: HashSet<PathBuf>,
+    /// Names them, and says how to deploy them.
+    pub warning: Option<String>,
+}
+
+impl IgnoredFiles {
+    /// Searches the canonical `root`, apart from the paths for which `is_skipped`. The rules in its file `overrides` take
+    /// precedence over Git's, and the paths that those ignore cause no warning.
+    pub fn find(
+        root: &Path,
+        project: &Path,
+        overrides: &str,
+        is_skipped: impl Fn(&Path) -> bool,
+    ) -> anyhow::Result<Self> {
+        let (own, config) = (Gitignore::read_file(root, overrides)?, GitConfig::read(root));
+        let mut rules = Gitignore::above(root, project, &config)?;
+        rules.push(Gitignore::read(root, &config)?);
+        let (mut paths, mut names) = (HashSet::new(), Vec::new());
+        let walk = WalkDir::new(root).min_depth(1).sort_by_file_name();
+        let mut entries = walk.into_iter().filter_entry(|entry| !is_skipped(entry.path()));
+        while let Some(entry) = entries.next() {
+            let entry = entry.with_context(|| format!("cannot read the files of {}", root.display()))?;
+            let (path, is_dir) = (entry.path(), entry.file_type().is_dir());
+            Gitignore::keep_those_above(&mut rules, path);
+            let own_rule = own.ignores(path, is_dir);
+            if own_rule.unwrap_or_else(|| Gitignore::any_ignores(&rules, path, is_dir)) {
+                let relative = path.strip_prefix(root)?;
+                names.extend(own_rule.is_none().then(|| relative.display().to_string()));
+                paths.insert(path.to_owned());
+                if is_dir {
+                    entries.skip_current_dir();
+                }
+            } else if is_dir {
+                rules.push(Gitignore::read(path, &config)?);
+            }
+        }
+        let warning = names.first().map(|first: &String| {
+            let first = glob::Pattern::escape(first);
+            let more = if names.len() > MAX_NAMED { " and more" } else { "" };
+            format!(
+                "files that Git ignores are not deployed: {}{more}; to deploy one, add a line such as `!/{first}` to \
+                 {overrides}",
+                names[..names.len().min(MAX_NAMED)].join(", ")
+            )
+        });
+        Ok(Self { paths, warning })
+    }
+}
+
+/// The repository's `.git`. In a worktree or submodule, that is a file which leads to it.
+fn git_dir(top: &Path) -> PathBuf {
+    let read = |file: PathBuf| std::fs::read_to_string(file).unwrap_or_default();
+    let dir = top.join(read(top.join(".git")).strip_prefix("gitdir:").map_or(".git", str::trim));
+    dir.join(read(dir.join("commondir")).trim())
+}

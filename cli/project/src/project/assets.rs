@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 use super::{
     file::{AssetSettings, FILE_NAME, ProjectFile},
     kind::Built,
+    server_code,
 };
 use crate::program::{Assets, Fallback, ImageParts};
 
@@ -67,6 +68,9 @@ pub fn apply(
     }
     if let Some(assets) = &mut parts.assets {
         check_link(dir, &assets.dir)?;
+        if let Some(warning) = check_server_code(dir, &assets.dir, parts.module.is_some())? {
+            eprintln!("naru: warning: {warning}");
+        }
         let contains_project = assets.dir.canonicalize().is_ok_and(|real| dir.starts_with(real));
         assets.gitignore_root = (contains_project || !has_build).then(|| dir.to_owned());
         if parts.module.is_some() && contains_project {
@@ -77,6 +81,32 @@ pub fn apply(
         }
     }
     Ok(Built::Parts(parts))
+}
+
+/// Fails if the project in `dir` has functions that would be dropped or published. Returns a warning for code that may be in use
+/// all the same: a handler can import functions, and a build can render pages with a server's entry.
+pub fn check_server_code(dir: &Path, assets: &Path, has_handler: bool) -> anyhow::Result<Option<String>> {
+    let name = |path: PathBuf| path.strip_prefix(dir).unwrap_or(&path).display().to_string();
+    if has_handler {
+        if let Some(code) = server_code::hosted_function(assets).map(name) {
+            bail!(
+                "{code} is server code, and would be published: move it out of the directory of the assets"
+            );
+        }
+        let code = server_code::hosted_function(dir).map(name);
+        return Ok(code.map(|code| format!("{code} runs only if the handler calls it")));
+    }
+    if let Some(code) = server_code::dropped(dir, assets).map(name) {
+        bail!(
+            "{code} is server code, which a static site would not run: call it from a handler with `export default \
+             {{ fetch }}`, and name that as `main` in a wrangler file; or, if the site is safe without it, deploy a \
+             directory that has only the public files"
+        );
+    }
+    let entry = server_code::entry(dir).map(name);
+    Ok(entry.map(|entry| {
+        format!("{entry} seems to be a server's entry, but is not run: only the assets are deployed")
+    }))
 }
 
 /// Fails if a path that seems to be in the project `dir` leads out of it.

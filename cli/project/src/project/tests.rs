@@ -128,6 +128,7 @@ async fn a_refusal_names_its_cause_and_a_next_step() {
         (vec![package(r#"{"scripts": {"start": "node a.js"}}"#)], "needs Node.js", "add a Dockerfile"),
         (vec![package("{}")], "no script \"build\"", "add a Dockerfile"),
         (vec![INDEX, ("config.php", "")], "publish config.php", "as `assets`"),
+        (vec![INDEX, ("a/b/login.php", "")], "publish a/b/login.php", "as `assets`"),
         (vec![INDEX, ("app.js", "server.listen(80)")], "publish app.js", "as `assets`"),
         (vec![VITE], "index.html in dist", "`assets` in naru.toml"),
         (vec![("spin.toml", ""), file("assets = 'web'")], "Spin application cannot have `assets`", "remove"),
@@ -175,4 +176,48 @@ async fn ignored_files_are_published_only_where_a_build_may_have_written_them() 
         let Built::Parts(parts) = found.unwrap().unwrap().built().await.unwrap() else { panic!("no parts") };
         assert_eq!(parts.assets.unwrap().gitignore_root.is_none(), is_published, "{files:?}");
     }
+}
+
+#[tokio::test]
+async fn no_kind_of_site_is_deployed_without_its_functions() {
+    let sites =
+        [INDEX, VITE, ("naru.toml", "assets = 'dist'"), ("wrangler.toml", "assets.directory = 'dist'")];
+    let dist = ("dist/index.html", "");
+    for site in sites {
+        for code in [
+            vec![("functions/_middleware.js", "export * from '../guard.js'")],
+            vec![("functions/api/hello.ts", "export const onRequestGet = hello")],
+            vec![("api/user.js", "export default (req, res) => {}")],
+            vec![("api/v1/user.py", ""), ("vercel.json", "{}")],
+            vec![("middleware.ts", "export default function middleware(request) {}")],
+            vec![("netlify/edge-functions/guard.ts", "")],
+            vec![("lambda/a.js", ""), ("netlify.toml", "functions.directory = 'lambda'")],
+            vec![(if site == INDEX { "_worker.js" } else { "dist/_worker.js" }, "")],
+        ] {
+            let error = built(&[vec![site, dist], code.clone()].concat()).await.unwrap_err();
+            assert!(error.contains(&format!("{} is server code", code[0].0)), "{site:?}: {error}");
+        }
+        let client =
+            ("api/client.js", "export default (request) => fetch(request).then((res) => res.json())");
+        built(&[site, dist, client, ("functions/index.html", "onRequest")]).await.unwrap();
+    }
+}
+
+#[test]
+fn server_code_that_may_be_in_use_gets_a_warning_unless_it_is_among_the_assets() {
+    let check = |code: (&str, &str), has_handler| {
+        let (_parent, found) = project(&[VITE, INDEX, code]);
+        let dir = found.unwrap().unwrap().dir;
+        assets::check_server_code(&dir, &dir.join("web"), has_handler).map(Option::unwrap_or_default)
+    };
+    let entry = ("worker/index.ts", "export default new Hono()");
+    assert!(check(entry, false).unwrap().starts_with("worker/index.ts seems to be a server's entry"));
+    assert_eq!(check(entry, true).unwrap(), "");
+    assert!(check(("functions/a.js", "onRequest"), true).unwrap().starts_with("functions/a.js runs only if"));
+    assert!(
+        check(("web/functions/a.js", "onRequest"), true)
+            .unwrap_err()
+            .to_string()
+            .contains("would be published")
+    );
 }

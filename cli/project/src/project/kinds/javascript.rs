@@ -58,11 +58,15 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     let wrangler = Wrangler::read(dir)?;
     let entry = match &wrangler {
         Some(Wrangler { main: Some(main), .. }) => Some(main.clone()),
-        Some(Wrangler { assets: Some(_), .. }) => None,
-        _ => match entry::find(dir, &read_package(dir)?, wrangler.is_some() || file.is_some()) {
-            Some(entry) => Some(entry),
-            None => return Ok(None),
-        },
+        Some(Wrangler { assets: Some(_), .. }) => entry::in_scripts(&read_package(dir)?),
+        _ => {
+            let (package, has_settings) = (read_package(dir)?, wrangler.is_some() || file.is_some());
+            let named = entry::in_scripts(&package).filter(|_| wrangler.is_some());
+            let Some(entry) = named.or_else(|| entry::find(dir, &package, has_settings)) else {
+                return Ok(None);
+            };
+            Some(entry)
+        }
     };
     let manifest = match (&wrangler, &entry) {
         (Some(wrangler), _) => wrangler.path.clone(),
@@ -257,6 +261,22 @@ mod tests {
         assert!(!is_found(&[hono, ("package.json", r#"{"scripts": {"build": "jco -o app.wasm"}}"#)]));
         let bun = ("package.json", r#"{"devDependencies": {"@types/bun": "1"}}"#);
         assert!(is_found(&[hono, bun]) && !is_found(&[hono, bun, ("Dockerfile", "")]));
+    }
+
+    #[test]
+    fn a_script_may_name_the_entry_beside_the_assets_of_a_wrangler_file() {
+        for (script, expected) in [
+            ("tsc && wrangler deploy --minify 'lib/a.ts'", Some("lib/a.ts")),
+            ("wrangler deploy && node notify.js", None),
+            ("wrangler deploy -c other.toml other.js", None),
+        ] {
+            let package = json!({ "scripts": { "deploy": script } });
+            assert_eq!(entry::in_scripts(&package), expected.map(PathBuf::from));
+            let text = package.to_string();
+            let dir = directory(&[("wrangler.toml", "assets.directory = 'web'"), (PACKAGE, text.as_str())]);
+            let toolchains = detect(dir.path(), None).unwrap().unwrap().toolchains().unwrap();
+            assert_eq!(toolchains.is_empty(), expected.is_none(), "only an entry is bundled: {script}");
+        }
     }
 
     #[test]

@@ -1,9 +1,6 @@
 //! A static site without a package manager: a directory with `index.html`, or one that `naru.toml` names as `assets`.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use async_trait::async_trait;
@@ -13,11 +10,8 @@ use crate::project::{
     assets,
     file::{FILE_NAME, ProjectFile},
     kind::{Built, Kind},
-    output,
+    output, server_code,
 };
-
-/// Parts of the names that a server's main script usually has.
-const ENTRY_NAMES: [&str; 5] = ["app.", "index.", "main.", "server.", "worker."];
 
 struct Site {
     dir: PathBuf,
@@ -35,33 +29,14 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     if !dir.join("index.html").is_file() {
         return Ok(None);
     }
-    if let Some(source) = server_source(dir) {
+    if let Some(source) = server_code::source(dir) {
+        let source = source.strip_prefix(dir)?.display();
         bail!(
             "a static site would publish {source}, which seems to be a server's source code: name the directory with the \
              public files as `assets` in {FILE_NAME}, or add a Dockerfile"
         );
     }
     Ok(Some(site(dir, "index.html", dir.to_owned(), file)))
-}
-
-/// A file in `dir` or its `src` that is probably not meant for browsers.
-fn server_source(dir: &Path) -> Option<String> {
-    let has_any = |text: &str, parts: &[&str]| parts.iter().any(|part| text.contains(part));
-    let is_for_server = |path: &PathBuf| match path.extension().and_then(|extension| extension.to_str()) {
-        Some("php" | "py" | "rb") => true,
-        Some("js" | "mjs" | "cjs" | "ts")
-            if has_any(&path.file_name().unwrap_or_default().to_string_lossy(), &ENTRY_NAMES) =>
-        {
-            let text = fs::read_to_string(path).unwrap_or_default();
-            has_any(&text, &[".listen(", "createServer(", "Bun.serve", "Deno.serve"])
-                || text.contains("export default")
-                    && has_any(&text, &["new Response(", "Response.json(", "new Hono"])
-        }
-        _ => false,
-    };
-    let entries = [dir.to_owned(), dir.join("src")].into_iter().filter_map(|dir| fs::read_dir(dir).ok());
-    let found = entries.flatten().flatten().map(|entry| entry.path()).filter(is_for_server).min()?;
-    Some(found.strip_prefix(dir).ok()?.display().to_string())
 }
 
 fn site(dir: &Path, manifest: &str, assets: PathBuf, file: Option<&ProjectFile>) -> Box<dyn Kind> {

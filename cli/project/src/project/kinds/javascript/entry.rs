@@ -6,16 +6,34 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use crate::project::server_code::{LISTENERS, SCRIPT_EXTENSIONS, has_extension};
+
 const STEMS: [&str; 6] = ["src/index", "src/worker", "index", "worker", "src/app", "src/server"];
 const EXTENSIONS: [&str; 6] = ["ts", "tsx", "mts", "js", "jsx", "mjs"];
-/// Texts by which a module opens a port itself.
-const LISTENERS: [&str; 5] = [".listen(", "createServer(", "@hono/node-server", "Bun.serve", "Deno.serve"];
 /// Routers that have a method `fetch`.
 const ROUTERS: [&str; 2] = ["hono", "itty-router"];
 /// Frameworks that need Node.js.
 const NODE_FRAMEWORKS: [&str; 5] = ["@nestjs/core", "express", "fastify", "koa", "next"];
 /// Packages for a runtime whose own APIs the project may use. Its Dockerfile is then the safer way.
 const OTHER_RUNTIMES: [&str; 3] = ["@hono/node-server", "@types/bun", "bun-types"];
+
+/// The entry that a script of the package gives to wrangler, as in `wrangler deploy --minify src/index.ts`.
+pub fn in_scripts(package: &Value) -> Option<PathBuf> {
+    let scripts = package["scripts"].as_object()?;
+    ["wrangler deploy ", "wrangler publish ", "wrangler dev "].into_iter().find_map(|command| {
+        scripts.values().find_map(|script| {
+            let arguments = script.as_str()?.split_once(command)?.1.split(['&', '|', ';']).next()?;
+            let words: Vec<_> =
+                arguments.split_whitespace().map(|word| word.trim_matches(['"', '\''])).collect();
+            // With another wrangler file, it is another Worker.
+            if words.iter().any(|word| *word == "-c" || word.starts_with("--config")) {
+                return None;
+            }
+            let mut paths = words.into_iter().filter(|word| !word.contains([':', '='])).map(PathBuf::from);
+            paths.find(|path| has_extension(path, &SCRIPT_EXTENSIONS))
+        })
+    })
+}
 
 /// The entry, relative to `dir`. Beside an `index.html`, scripts are taken to be for browsers, unless the project `has_settings`.
 pub fn find(dir: &Path, package: &Value, has_settings: bool) -> Option<PathBuf> {

@@ -1,0 +1,128 @@
+//! Recognizes server code beside static files. Deploying only the files would drop that code, which may be a login, and could
+//! publish its source.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use toml::Table;
+use walkdir::{DirEntry, WalkDir};
+
+pub const SCRIPT_EXTENSIONS: [&str; 8] = ["cjs", "cts", "js", "jsx", "mjs", "mts", "ts", "tsx"];
+/// Languages that no browser runs.
+const SERVER_EXTENSIONS: [&str; 4] = ["go", "php", "py", "rb"];
+/// Parts of the names that a server's main script usually has.
+const ENTRY_NAMES: [&str; 5] = ["app.", "index.", "main.", "server.", "worker."];
+/// Texts by which a module opens a port itself.
+pub const LISTENERS: [&str; 5] =
+    [".listen(", "createServer(", "@hono/node-server", "Bun.serve", "Deno.serve"];
+/// Texts by which a module makes responses.
+const RESPONDERS: [&str; 4] = ["new Response(", "Response.json(", "Response.redirect(", "new Hono"];
+/// Texts that tell a hosted function from a browser's script, which may be in a directory of the same name.
+const FUNCTION_SIGNS: [&str; 14] = [
+    "onRequest",
+    "exports.handler",
+    "export const handler",
+    "function handler(",
+    "function middleware(",
+    "class handler(",
+    "func Handler(",
+    "req, res",
+    "request, response",
+    "res.send(",
+    "res.status(",
+    "@netlify/",
+    "@vercel/",
+    "next/server",
+];
+
+/// A function that Cloudflare Pages, Netlify or Vercel would run for the site in `dir`.
+pub fn hosted_function(dir: &Path) -> Option<PathBuf> {
+    let is_for_vercel = dir.join("vercel.json").is_file() || dir.join(".vercel").is_dir();
+    let middleware = ["middleware.js", "middleware.ts", "src/middleware.js", "src/middleware.ts"];
+    // Each place, and whether all code there is known to be for a server.
+    let mut places = vec![(dir.join("functions"), false), (dir.join("api"), is_for_vercel)];
+    places.extend(middleware.map(|name| (dir.join(name), false)));
+    places.extend(netlify_dirs(dir).into_iter().map(|place| (place, true)));
+    places.into_iter().find_map(|(place, is_certain)| {
+        files(&place, usize::MAX).find(|path| is_code(path) && (is_certain || is_function(path)))
+    })
+}
+
+/// Server code that would not run if the project in `dir` were deployed as a static site of the directory `assets`.
+pub fn dropped(dir: &Path, assets: &Path) -> Option<PathBuf> {
+    // Frameworks write this file or directory beside their static files, for Cloudflare Pages.
+    let worker = Some(assets.join("_worker.js")).filter(|path| path.exists());
+    worker.or_else(|| hosted_function(dir)).or_else(|| hosted_function(assets))
+}
+
+/// A script in `dir` that seems to be the entry of a server.
+pub fn entry(dir: &Path) -> Option<PathBuf> {
+    ["", "src", "server", "worker"].iter().flat_map(|name| files(&dir.join(name), 1)).find(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if !has_extension(path, &SCRIPT_EXTENSIONS) || !has_any(&name, &ENTRY_NAMES) {
+            return false;
+        }
+        let text = read(path);
+        has_any(&text, &LISTENERS) || (text.contains("export default") && has_any(&text, &RESPONDERS))
+    })
+}
+
+/// A file in `dir` that is probably not meant for browsers.
+pub fn source(dir: &Path) -> Option<PathBuf> {
+    let mut usual =
+        ["", "src", "server", "api", "functions"].iter().flat_map(|name| files(&dir.join(name), 1));
+    usual
+        .find(|path| has_extension(path, &SERVER_EXTENSIONS))
+        .or_else(|| entry(dir))
+        // A web server runs PHP in any directory.
+        .or_else(|| files(dir, usize::MAX).find(|path| has_extension(path, &["php"])))
+}
+
+pub fn has_extension(path: &Path, extensions: &[&str]) -> bool {
+    path.extension().is_some_and(|own| extensions.iter().any(|extension| own == *extension))
+}
+
+/// Netlify's default directories for functions, and those that `netlify.toml` names.
+fn netlify_dirs(dir: &Path) -> Vec<PathBuf> {
+    let config: Table = toml::from_str(&read(&dir.join("netlify.toml"))).unwrap_or_default();
+    let keys = [("functions", "directory"), ("build", "functions"), ("build", "edge_functions")];
+    let named = keys.into_iter().filter_map(|(table, key)| config.get(table)?.get(key)?.as_str());
+    named
+        .chain(["netlify/functions", "netlify/edge-functions"])
+        .map(|name| dir.join(name.trim_start_matches('/')))
+        .collect()
+}
+
+fn is_code(path: &Path) -> bool {
+    has_extension(path, &SCRIPT_EXTENSIONS) || has_extension(path, &SERVER_EXTENSIONS)
+}
+
+fn is_function(path: &Path) -> bool {
+    // These names are routes, such as `[id].js`. The file may only export another module.
+    let (name, text) = (path.file_name().unwrap_or_default().to_string_lossy(), read(path));
+    name.starts_with("_middleware.")
+        || name.starts_with('[')
+        || has_any(&text, &FUNCTION_SIGNS)
+        || has_any(&text, &RESPONDERS)
+}
+
+/// The files at or below `path`, without hidden ones and packages.
+fn files(path: &Path, max_depth: usize) -> impl Iterator<Item = PathBuf> + use<> {
+    let is_wanted = |entry: &DirEntry| {
+        let name = entry.file_name().to_string_lossy();
+        entry.depth() == 0 || !(name.starts_with('.') || name == "node_modules")
+    };
+    let entries =
+        WalkDir::new(path).max_depth(max_depth).sort_by_file_name().into_iter().filter_entry(is_wanted);
+    entries.flatten().map(DirEntry::into_path).filter(|path| path.is_file())
+}
+
+fn read(path: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
+fn has_any(text: &str, parts: &[&str]) -> bool {
+    parts.iter().any(|part| text.contains(part))
+}

@@ -19,7 +19,7 @@ const MISSING: [(&str, &str); 6] = [
     ("intl.timeZone", "toLocaleTimeString with the option timeZone is not supported"),
     ("web.HTMLRewriter", "HTMLRewriter is not defined"),
     ("web.WebAssembly", "WebAssembly is not defined"),
-    ("web.WebSocketPair", "WebSocketPair is not defined"),
+    ("web.WebSocketPair", "WebSocketPair is not supported"),
     ("web.recursion1000", "RangeError: Maximum call stack size exceeded"),
 ];
 

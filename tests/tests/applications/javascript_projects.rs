@@ -33,6 +33,7 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
 
     let shop = project.deploy(&["--secret", "API_KEY=hunter2"]);
     assert_eq!(shop.get("/settings").await, "version one: EUR 3 hunter2");
+    assert_eq!(shop.get("/portable").await, "hunter2 object");
     let bundle = std::fs::read_to_string(project.dir.join(".naru/build/app/bundle.js")).unwrap();
     assert!(!bundle.contains("hunter2") && !bundle.contains("\"EUR\""));
     assert_eq!([shop.get("/terms.txt").await, shop.get("/terms").await], ["No refunds.\n"; 2]);

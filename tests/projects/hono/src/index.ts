@@ -2,6 +2,7 @@
 
 import { env } from "cloudflare:workers";
 import { Hono } from "hono";
+import { env as portableEnv } from "hono/adapter";
 import { getConnInfo } from "hono/cloudflare-workers";
 
 // These are read while the module loads.
@@ -10,6 +11,7 @@ const settings = `version one: ${env.CURRENCY} ${env.LIMITS.items} ${process.env
 const app = new Hono();
 
 app.get("/settings", (c) => c.text(settings));
+app.get("/portable", (c) => c.text(`${portableEnv(c).API_KEY} ${typeof portableEnv(c).DB}`));
 app.get("/client", (c) => c.text(getConnInfo(c).remote.address ?? "none"));
 app.get("/terms", (c) => c.env.ASSETS.fetch(new URL("/terms.txt", c.req.url)));
 

@@ -8,6 +8,7 @@ import { bindContext } from "../context.js";
 import { getRandomValues, random, randomUUID } from "../crypto/random.js";
 import { CryptoKey, subtle } from "../crypto/subtle.js";
 import { performance, timerFunctions } from "../timers.js";
+import { unsupported } from "../unsupported.js";
 import { Blob, File } from "./blob.js";
 import { structuredClone } from "./clone.js";
 import { console, reportError } from "./console.js";
@@ -47,12 +48,19 @@ function queueMicrotask(callback) {
   });
 }
 
+function WebSocketPair() {
+  throw unsupported("WebSocketPair");
+}
+
 const globals = {
   ...classes,
   ...timerFunctions,
   ...{ console, fetch, performance, queueMicrotask, reportError, structuredClone },
   crypto: { getRandomValues, randomUUID, subtle },
-  navigator: { userAgent: "Naru", language: "en-US" },
+  // Packages are bundled in their variants for Workers, and must detect the same runtime: in an unknown one, Hono's
+  // `env(c)` is empty. Hono reads the start of the user agent, and its older versions look for `WebSocketPair`.
+  navigator: { userAgent: "Cloudflare-Workers Naru", language: "en-US" },
+  WebSocketPair,
   self: globalThis,
 };
 

@@ -23,7 +23,7 @@ use crate::{
     args::NodeArgs,
     children::{RuntimeSpec, ensure_runtime, keep_runtime},
     data_lock::lock,
-    join, kubelet_dir,
+    formats, join, kubelet_dir,
     leftovers::HostRecord,
     node_credentials::NodeCredentials,
     node_dir, output,
@@ -50,8 +50,8 @@ pub async fn run(args: NodeArgs, mut settings: Settings) -> anyhow::Result<()> {
     naru_runtime::raise_file_limit(); // For the copies of the runtime's listening sockets.
     let data_dir = node_dir::choose(args.data_dir.clone(), args.name.as_deref())?;
     let name = node_dir::name(&data_dir, args.name.as_deref())?;
-    naru_files::data_dir::create(&data_dir)
-        .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
+    formats::check_node(&data_dir)?;
+    formats::create(&data_dir, formats::NODE)?;
     let _lock = lock(&data_dir)?;
     while !shutdown.is_cancelled() {
         let outcome =

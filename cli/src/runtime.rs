@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
     args::{CNI_CONF_DIR, RuntimeArgs},
-    cluster, log_file, output, signals,
+    cluster, formats, log_file, output, signals,
 };
 
 pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
@@ -20,6 +20,7 @@ pub async fn run(args: RuntimeArgs) -> anyhow::Result<()> {
     };
     // Containers have other working directories.
     let data_dir = std::path::absolute(data_dir)?;
+    formats::create(&data_dir, formats::RUNTIME)?;
     let socket = args.socket.unwrap_or_else(|| data_dir.join("runtime.sock"));
     let mut settings = RuntimeSettings::new(socket, data_dir);
     if let Some(commit) = output::build().commit.get(..8) {

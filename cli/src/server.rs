@@ -21,7 +21,7 @@ use crate::{
     args::{ApiArgs, ServerArgs},
     cluster,
     data_lock::lock,
-    entrance, host_addresses, inherited, join,
+    entrance, formats, host_addresses, inherited, join,
     loopback::{self, Claim},
     member, node_dir,
     other_clusters::OtherClusters,
@@ -38,6 +38,7 @@ const ENCRYPTION_FILE: &str = "encryption.yaml";
 pub async fn run(args: ServerArgs, mut settings: Settings) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;
     let data_dir = std::path::absolute(args.data_dir.clone().map_or_else(cluster::default_data_dir, Ok)?)?;
+    formats::check_server(&data_dir)?;
     naru_files::data_dir::create(&data_dir)
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
     naru_plane::finish_restore(&data_dir)?;

@@ -34,7 +34,7 @@ use crate::{
     children::{Runtime, RuntimeSpec},
     cluster,
     data_lock::lock,
-    entrance,
+    entrance, formats,
     gateway_port::GatewayPort,
     host_addresses, inherited,
     kubelet_dir::{self, KubeletDir},
@@ -98,6 +98,7 @@ async fn serve_with(
     let data_dir = args.data_dir.clone().map_or_else(cluster::default_data_dir, Ok)?;
     // Containers and users of the kubeconfig have other working directories.
     let data_dir = std::path::absolute(data_dir)?;
+    formats::check_cluster(&data_dir)?;
     naru_files::data_dir::create(&data_dir)
         .with_context(|| format!("cannot use the data directory {}", data_dir.display()))?;
     naru_plane::finish_restore(&data_dir)?;
@@ -267,7 +268,9 @@ impl Running {
         block: Block,
         index: u32,
     ) -> anyhow::Result<()> {
+        formats::check_node(dir)?;
         durable::create_dirs(dir, 0o777)
+            .and_then(|()| formats::NODE.record(dir))
             .with_context(|| format!("cannot use the data directory {}", dir.display()))?;
         if args.nodes == 1 {
             self.node_lock = Some(lock(dir)?);

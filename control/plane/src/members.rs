@@ -141,3 +141,30 @@ impl Transport for ProtocolTransport {
         Box::pin(dial_store(self.0.member.get().cloned(), self.1, address))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::tls::Tls;
+
+    #[tokio::test]
+    async fn only_members_with_the_same_protocol_version_connect() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::open(dir.path(), &[SERVER_NAME.into()]).unwrap();
+        let (tls, transport) = (Tls::new(&pki).unwrap(), Arc::new(MemberTransport::default()));
+        transport.use_certificates(&pki).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let error = async |protocol: &'static [u8]| {
+            let accept = async { tls.accept(listener.accept().await.unwrap().0).await };
+            let connect = ProtocolTransport(transport.clone(), protocol)
+                .connect(listener.local_addr().unwrap().to_string());
+            tokio::join!(accept, connect).1.err().map(|error| error.kind())
+        };
+        for protocol in MEMBER_PROTOCOLS {
+            assert_eq!(error(protocol).await, None);
+        }
+        assert_eq!(error(b"naru-member/1").await, Some(io::ErrorKind::Unsupported));
+    }
+}

@@ -49,9 +49,9 @@ pub use index::IndexBucket;
 pub use key::{Key, Scope};
 pub use members::{MemberSettings, MemberStatus, MemberStream, Role, Term, Transport};
 pub use metadata_json::{blank, differing};
-pub use raft::InitialVoters;
 #[cfg(any(test, fuzzing))]
 pub use raft::fuzzing;
+pub use raft::{InitialVoters, check_format};
 pub use snapshot::{Contents, Snapshot};
 pub use value::{Quota, VALUES, ValueWrite, incremented};
 pub use watch::{Event, EventKind, Lagged, Watch};

@@ -6,6 +6,7 @@ pub mod data_dir;
 pub mod deleted_files;
 mod disk_usage;
 pub mod durable;
+pub mod format;
 pub mod guest_files;
 pub mod memory_dir; // Volumes with text from the API.
 mod mounts; // Mount points, and file systems in memory.

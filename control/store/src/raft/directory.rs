@@ -3,18 +3,17 @@
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, ErrorKind, Read as _, Write as _},
-    num::NonZeroU32,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
+use naru_files::format::{Format, FormatError};
+
 use crate::StoreError;
 
-/// The on-disk format version of the data directory. Increase it when earlier builds could no longer read what this one
-/// writes.
-const FORMAT: u32 = 1;
-/// The file that records the format version. Directories from before versioning lack it and have version 1.
-const FORMAT_FILE: &str = "format";
+/// The format of a store's directory. It also stands for the meaning of the objects, values and rows in it.
+const FORMAT: Format = Format { version: 2, marker: LOCK_FILE };
+const LOCK_FILE: &str = "lock";
 
 /// A locked directory. Dropping this unlocks it.
 #[derive(Debug)]
@@ -23,7 +22,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Creates the directory if it is missing, and locks it. Refuses one with a newer format.
+    /// Creates the directory if it is missing, and locks it. Refuses one with another format.
     pub fn lock(dir: &Path) -> Result<Self, StoreError> {
         check_format(dir)?;
         check_replacement(dir)?;
@@ -33,12 +32,15 @@ impl Directory {
                 dir.display()
             ))
         };
-        let path = dir.join("lock");
+        let path = dir.join(LOCK_FILE);
         if path.exists() && !log_dir(dir).exists() && !accepts_loss(dir) {
             // The log's directory is always created before the lock file, so it was deleted.
             return Err(unusable(dir, &format!("{} is missing", log_dir(dir).display()), true));
         }
         fs::create_dir_all(log_dir(dir)).map_err(refuse)?;
+        if !path.exists() {
+            FORMAT.record(dir).map_err(refuse)?;
+        }
         let mut lock = OpenOptions::new()
             .read(true)
             .write(true)
@@ -81,37 +83,12 @@ fn check_replacement(dir: &Path) -> Result<(), StoreError> {
     )))
 }
 
-fn check_format(dir: &Path) -> Result<(), StoreError> {
-    let path = dir.join(FORMAT_FILE);
-    let version = match fs::read_to_string(&path) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
-        Err(error) => Err(error.to_string()),
-        Ok(text) => text.trim_end().parse::<NonZeroU32>().map_err(|error| error.to_string()),
-    };
-    match version {
-        Ok(version) if version.get() <= FORMAT => Ok(()),
-        Ok(version) => Err(StoreError::Unusable(format!(
-            "the data directory {} was made by a newer Naru (format {version}, this one reads up to {FORMAT}): start \
-             the newer version, or restore a backup from before the upgrade",
-            dir.display()
-        ))),
-        Err(error) => Err(unusable(dir, &format!("{} is corrupted: {error}", path.display()), false)),
-    }
-}
-
-/// Records the current version, if the directory does not have it yet. To be called before anything is
-/// written that earlier builds could not read.
-pub fn record_format(dir: &Path) -> io::Result<()> {
-    let (path, draft) = (dir.join(FORMAT_FILE), dir.join("format.new"));
-    let line = format!("{FORMAT}\n");
-    if fs::read_to_string(&path).is_ok_and(|text| text == line) {
-        return Ok(());
-    }
-    let mut file = File::create(&draft)?;
-    file.write_all(line.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(draft, path)?;
-    File::open(dir)?.sync_all()
+/// Refuses a store's directory that has another format than this build writes. Changes nothing.
+pub fn check_format(dir: &Path) -> Result<(), StoreError> {
+    FORMAT.check(dir).map_err(|error| match error {
+        FormatError::Corrupted(_) => unusable(dir, &error.to_string(), false),
+        _ => StoreError::Unusable(error.to_string()),
+    })
 }
 
 /// The error for a directory with damaged or missing files. With `is_loss`, it explains how to continue

@@ -103,7 +103,7 @@ pub use self::{
     codec::{decode_entry, encode_entry, entry_len},
     command::{Command, Reply},
     data::{DataStateMachine, Seed},
-    directory::{secondary_dir, set_introducer},
+    directory::{check_format, secondary_dir, set_introducer},
     messages::MembersChange,
     proposer::AllowedWriter,
     secondary::InitialVoters,
@@ -681,8 +681,7 @@ pub fn create(dir: &Path, view: &Snapshot, encryptor: Arc<Encryptor>) -> Result<
     let log = Log::open(&directory::log_dir(dir), &Expectation::default(), encryptor, reserve);
     log.map_err(|error| failed(&error))?;
     let id = u64::from(rand::random::<u32>()) + FIRST_MEMBER + 1;
-    directory::set_identity(dir, Identity { id, begins: true }).map_err(|error| failed(&error))?;
-    directory::record_format(dir).map_err(|error| failed(&error))
+    directory::set_identity(dir, Identity { id, begins: true }).map_err(|error| failed(&error))
 }
 
 /// The verified contents of a data directory.
@@ -715,7 +714,7 @@ impl Opened {
         let applied = saved.as_ref().and_then(|position| position.applied);
         check_log(dir, &log, saved.as_ref(), &expected)?;
         reserve.prepare();
-        directory::record_format(dir).and_then(|()| log.prepare(applied)).map_err(|error| {
+        log.prepare(applied).map_err(|error| {
             StoreError::Unusable(format!("{error}; the store needs some free disk space to start"))
         })?;
         directory::remove_accept_loss(dir);

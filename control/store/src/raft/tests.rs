@@ -220,27 +220,24 @@ async fn a_directory_that_cannot_be_written_to_is_refused() {
 }
 
 #[tokio::test]
-async fn a_directory_of_an_older_build_opens_and_one_of_a_newer_build_is_refused() {
+async fn a_directory_of_another_format_is_refused_and_left_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
     write(&store, vec![put("a", "1", Precondition::Any)]).await;
     store.close().await;
 
-    // The first builds did not record a version.
     let format = dir.path().join("format");
-    fs::remove_file(&format).unwrap();
-    let store = open(dir.path()).await;
-    assert_eq!(contents(&store.snapshot()), ["a=1@1"]);
-    store.close().await;
-    assert_eq!(fs::read(&format).unwrap(), b"1\n");
-
-    fs::write(&format, "3\n").unwrap();
-    let before = files(dir.path());
-    let reason = rejection(dir.path()).await;
-    let expected =
-        "was made by a newer Naru (format 3, this one reads up to 1): start the newer version, or restore";
-    assert!(reason.contains(expected), "{reason}");
-    assert_eq!(files(dir.path()), before);
+    for (version, expected) in [
+        (None, "an older Naru (format 1,"),
+        (Some("1\n"), "an older Naru (format 1,"),
+        (Some("1000\n"), "a newer Naru (format 1000,"),
+    ] {
+        version.map_or_else(|| fs::remove_file(&format), |version| fs::write(&format, version)).unwrap();
+        let before = files(dir.path());
+        let reason = rejection(dir.path()).await;
+        assert!(reason.contains(expected), "{reason}");
+        assert_eq!(files(dir.path()), before);
+    }
 }
 
 #[tokio::test]

@@ -114,11 +114,9 @@ impl OpenedData {
         }
         let dir = &self.settings.dir;
         self.settings.reserve.prepare();
-        directory::record_format(dir).and_then(|()| self.log.prepare(self.file.position().applied)).map_err(
-            |error| {
-                StoreError::Unusable(format!("{error}; the data store needs some free disk space to start"))
-            },
-        )?;
+        self.log.prepare(self.file.position().applied).map_err(|error| {
+            StoreError::Unusable(format!("{error}; the data store needs some free disk space to start"))
+        })?;
         directory::remove_accept_loss(dir);
         Ok(())
     }

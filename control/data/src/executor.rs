@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use naru_data_client::{DataService, Error, Record, Request, Response};
-use naru_store::{DataStore, DataView, Store};
+use naru_data_client::{
+    DataService, Error, Id, Record, Request, Response, blobs::BlobOperation, wire::encode_request,
+};
+use naru_store::{DataStore, DataView, Store, Usage};
 
 use crate::{
     blobs::{self, Blobs},
-    databases::{self, Databases},
+    databases::{self, Databases, Demand, Shortage},
     queues::{self, Queues},
     rows::{Clock, Rows},
     tenant::Tenant,
@@ -43,16 +45,39 @@ impl Executor {
         if !request.is_write() || matches!(request, Request::Database(..)) {
             return self.route(tenant, request).await;
         }
-        // The history of databases gives way to blobs and messages, as it does to commits.
-        let mut failures = 0;
-        loop {
-            let result = self.route(tenant, request.clone()).await;
-            let is_full = matches!(result, Err(Error::QuotaExceeded(_)));
-            if !is_full || self.databases.free_bytes(tenant, failures, None).await != Ok(true) {
+        let mut result = self.route(tenant, request.clone()).await;
+        if let Err(error @ Error::QuotaExceeded(_)) = result {
+            result = Box::pin(self.retry_at_quota(tenant, &request, error)).await;
+        }
+        if matches!(result, Err(Error::QuotaExceeded(_) | Error::NotFound(_)))
+            && let Some((store, id)) = upload(&request)
+        {
+            // If this fails, the upload is deleted once it is silent.
+            drop(Box::pin(self.blobs.execute(tenant, store, BlobOperation::Abort(id))).await);
+        }
+        result
+    }
+
+    /// The history of databases gives way to blobs and messages, as it does to commits. Returns `error` if the request
+    /// still does not fit.
+    async fn retry_at_quota(
+        &self,
+        tenant: &Tenant,
+        request: &Request,
+        error: Error,
+    ) -> Result<Response, Error> {
+        let demand = match request {
+            Request::Blob(_, BlobOperation::Append { .. }) => Demand::Part,
+            _ => Demand::Commit(Usage::row_bytes(0, encode_request(request).len())),
+        };
+        let mut shortage = Shortage::new(&self.databases, tenant, upload(request).map(|(_, id)| id));
+        while let Some(quota) = shortage.relieve(tenant.quota, demand).await? {
+            let result = self.route(&Tenant { quota, ..tenant.clone() }, request.clone()).await;
+            if !matches!(result, Err(Error::QuotaExceeded(_))) {
                 return result;
             }
-            failures += 1;
         }
+        Err(error)
     }
 
     async fn route(&self, tenant: &Tenant, request: Request) -> Result<Response, Error> {
@@ -86,6 +111,17 @@ impl Executor {
 impl DataService for LocalService {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
         Box::pin(self.executor.execute(&self.tenant, request))
+    }
+}
+
+/// The blob store and the id of the upload that a request belongs to.
+fn upload(request: &Request) -> Option<(&str, Id)> {
+    match request {
+        Request::Blob(
+            store,
+            BlobOperation::Append { content, .. } | BlobOperation::Finish { content, .. },
+        ) => Some((store.as_str(), *content)),
+        _ => None,
     }
 }
 

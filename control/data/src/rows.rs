@@ -50,11 +50,7 @@ impl Rows {
         match self.store.write(batch).await {
             Ok(()) => Ok(true),
             Err(DataError::Condition(_)) => Ok(false),
-            Err(DataError::NamespaceQuota) => Err(Error::QuotaExceeded(format!(
-                "the write exceeds the namespace's data quota of {} bytes; delete data, or raise naru.dev/data-bytes in a \
-                 ResourceQuota",
-                quota.map_or(0, |quota| quota.namespace_bytes)
-            ))),
+            Err(DataError::NamespaceQuota) => Err(over_quota(quota.map_or(0, |quota| quota.namespace_bytes))),
             Err(DataError::TotalQuota) => Err(Error::QuotaExceeded(format!(
                 "the write exceeds the cluster's data limit of {} bytes; delete data, or raise --max-data-size",
                 quota.map_or(0, |quota| quota.total_bytes)
@@ -65,6 +61,23 @@ impl Rows {
             Err(DataError::Store(error)) => Err(unavailable(error)),
         }
     }
+
+    /// As [`Rows::write`], for a batch that commits earlier parts. Those may have exceeded the quota, and the store checks
+    /// only batches that add bytes.
+    pub async fn write_last_part(&self, batch: DataBatch) -> Result<bool, Error> {
+        let used = self.local()?.namespace_usage(&batch.namespace).map_err(unavailable)?.bytes;
+        if let Some(quota) = batch.quota.filter(|quota| used > quota.namespace_bytes) {
+            return Err(over_quota(quota.namespace_bytes));
+        }
+        self.write(batch).await
+    }
+}
+
+fn over_quota(namespace_bytes: u64) -> Error {
+    Error::QuotaExceeded(format!(
+        "the write exceeds the namespace's data quota of {namespace_bytes} bytes; delete data, or raise \
+         naru.dev/data-bytes in a ResourceQuota"
+    ))
 }
 
 /// Runs reads that may wait for the disk on a thread for blocking work. A few small rows can be read directly.

@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::{DataService, Error, Id, Payload, UnixMillis};
+use crate::{DataService, Error, Id, Payload, Request, UnixMillis};
 
 /// The size of all chunks of an object but its last. With its key, a chunk fits into 256 KiB of the store's file.
 pub const CHUNK_BYTES: usize = 255 << 10;
@@ -88,6 +88,8 @@ pub enum BlobOperation {
     Size,
     /// Responds with [`BlobResponse::Count`]. Unlike the size, it is 0 as soon as the store is cleared.
     CountContainers,
+    /// Deletes the chunks of an upload. Has no effect if the upload is finished or unknown.
+    Abort(Id),
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -126,9 +128,12 @@ impl BlobOperation {
             Self::Rename { from, to } => {
                 check_names([&from.container, &from.object, &to.container, &to.object])
             }
-            Self::Read { .. } | Self::Append { .. } | Self::Clear | Self::Size | Self::CountContainers => {
-                Ok(())
-            }
+            Self::Read { .. }
+            | Self::Append { .. }
+            | Self::Abort(_)
+            | Self::Clear
+            | Self::Size
+            | Self::CountContainers => Ok(()),
         }
     }
 
@@ -174,6 +179,13 @@ pub struct ObjectWriter<'a> {
 impl<'a> ObjectWriter<'a> {
     pub fn new(service: &'a dyn DataService, store: &str) -> Self {
         Self { service, store: store.into(), content: Id::random(), index: 0, buffer: BytesMut::new() }
+    }
+
+    /// The request that frees the chunks at once, if the object will not be finished. `None` while the writer cannot
+    /// have sent any, not even during a [`ObjectWriter::write`] of `next_bytes`.
+    pub fn abort_request(&self, next_bytes: usize) -> Option<Request> {
+        let may_have_sent = self.index > 0 || self.buffer.len() + next_bytes > CHUNK_BYTES;
+        may_have_sent.then(|| Request::Blob(self.store.clone(), BlobOperation::Abort(self.content)))
     }
 
     /// Appends to the content. After an error, the writer must be dropped.

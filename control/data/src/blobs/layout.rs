@@ -7,6 +7,7 @@
 //! | `contents` | id | [`Content`] |
 //! | `chunks` | id, index | bytes |
 //! | `loose` | id | nothing: marks a content that no object names, so that collection reads no others |
+//! | `uploads` | id | nothing: marks a loose content that was never finished |
 
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ pub struct Layout {
     pub contents: Arc<str>,
     pub chunks: Arc<str>,
     pub loose: Arc<str>,
+    pub uploads: Arc<str>,
 }
 
 /// The state of the chunks with one id. It only moves down this list.
@@ -56,6 +58,7 @@ impl Layout {
             contents: space("contents"),
             chunks: space("chunks"),
             loose: space("loose"),
+            uploads: space("uploads"),
         }
     }
 
@@ -93,6 +96,11 @@ impl Layout {
     pub fn change_content(&self, batch: &mut DataBatch, id: Id, from: Option<Content>, to: Content) {
         batch.expect_unchanged(&self.contents, id.0.to_vec(), from.as_ref().map(encode));
         batch.put(&self.contents, id.0.to_vec(), encode(&to));
+        match (from, to) {
+            (None, Content::Uploading { .. }) => batch.put(&self.uploads, id.0.to_vec(), Bytes::new()),
+            (Some(_), Content::Live) => batch.delete(&self.uploads, id.0.to_vec()),
+            _ => {}
+        }
         if to == Content::Live {
             batch.delete(&self.loose, id.0.to_vec());
         } else {

@@ -5,6 +5,7 @@
 mod layout;
 #[cfg(test)]
 mod tests;
+pub mod uploads; // Unfinished uploads, as the quota sees them.
 mod writes;
 
 use std::{
@@ -107,6 +108,8 @@ impl Blobs {
             }
             _ => None,
         };
+        let is_last_part = matches!(operation, BlobOperation::Finish { index: 1.., .. });
+        let is_abort = matches!(operation, BlobOperation::Abort(_));
         let (is_append, operation) = (matches!(operation, BlobOperation::Append { .. }), Arc::new(operation));
         for _ in 0..WRITE_ATTEMPTS {
             let (view, now) = (self.rows.latest().await?, self.rows.clock.now());
@@ -116,8 +119,18 @@ impl Blobs {
             if batch.ops.is_empty() {
                 return Ok(response);
             }
-            match self.rows.write(batch).await {
+            let written = if is_last_part {
+                self.rows.write_last_part(batch).await
+            } else {
+                self.rows.write(batch).await
+            };
+            match written {
                 Ok(true) if is_append => return Ok(response),
+                Ok(true) if is_abort => {
+                    return uploads::delete_silent(&self.rows, tenant, UPLOAD_TIMEOUT, None)
+                        .await
+                        .map(|()| response);
+                }
                 Ok(true) => {
                     self.may_have_replaced.lock().insert(tenant.uid.clone());
                     return Ok(response);
@@ -137,30 +150,7 @@ impl Blobs {
 
     /// Deletes the chunks of replaced objects early, for a write that has failed at the quota. Their downloads fail.
     async fn free_replaced(&self, tenant: &Tenant) -> Result<(), Error> {
-        self.sweep(tenant, replaced_chunks).await
-    }
-
-    /// Applies the batches that `plan` makes for each store with loose contents. It takes and returns the id at which to go on.
-    async fn sweep(
-        &self,
-        tenant: &Tenant,
-        plan: impl Fn(&Layout, &DataView, Vec<u8>) -> Result<Sweep, Error> + Clone + Send + 'static,
-    ) -> Result<(), Error> {
-        let stores = Layout::stores_with(&self.rows.local()?, &tenant.uid, "loose")?;
-        for store in stores {
-            let mut next = Some(Vec::new());
-            while let Some(from) = next {
-                let (layout, view, plan) =
-                    (Layout::new(&tenant.uid, &store), self.rows.local()?, plan.clone());
-                let batch;
-                (batch, next) = blocking(move || plan(&layout, &view, from)).await?;
-                // After a refusal, an upload has gone on. The next pass takes the other contents.
-                if !batch.ops.is_empty() && !self.rows.write(batch).await? {
-                    break;
-                }
-            }
-        }
-        Ok(())
+        sweep(&self.rows, tenant, replaced_chunks).await
     }
 
     /// Deletes abandoned uploads, and the contents of replaced objects.
@@ -174,8 +164,31 @@ impl Blobs {
             });
             Arc::new(all.get(&tenant.uid).cloned().unwrap_or_default())
         };
-        self.sweep(tenant, move |layout, view, from| collection(layout, view, from, now, &downloads)).await
+        sweep(&self.rows, tenant, move |layout, view, from| collection(layout, view, from, now, &downloads))
+            .await
     }
+}
+
+/// Applies the batches that `plan` makes for each store with loose contents. It takes and returns the id at which to go on.
+async fn sweep(
+    rows: &Rows,
+    tenant: &Tenant,
+    plan: impl Fn(&Layout, &DataView, Vec<u8>) -> Result<Sweep, Error> + Clone + Send + 'static,
+) -> Result<(), Error> {
+    let stores = Layout::stores_with(&rows.local()?, &tenant.uid, "loose")?;
+    for store in stores {
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            let (layout, view, plan) = (Layout::new(&tenant.uid, &store), rows.local()?, plan.clone());
+            let batch;
+            (batch, next) = blocking(move || plan(&layout, &view, from)).await?;
+            // After a refusal, an upload has gone on. The next pass takes the other contents.
+            if !batch.ops.is_empty() && !rows.write(batch).await? {
+                break;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn read(
@@ -237,17 +250,7 @@ fn collection(
             Some(Content::Collected) => true,
             Some(Content::Live) | None => false,
         };
-        if !is_unneeded {
-            continue;
-        }
-        // From here on, the upload cannot be finished.
-        layout.change_content(&mut batch, id, state, Content::Collected);
-        if !delete_chunks(layout, view, id, &mut batch)? {
-            return Ok((batch, Some(id.0.to_vec())));
-        }
-        batch.delete(&layout.contents, id.0.to_vec());
-        batch.delete(&layout.loose, id.0.to_vec());
-        if batch.ops.len() >= COLLECTED_ROWS {
+        if is_unneeded && !delete_content(layout, view, id, state, &mut batch)? {
             return Ok((batch, Some(id.0.to_vec())));
         }
     }
@@ -266,6 +269,25 @@ fn replaced_chunks(layout: &Layout, view: &DataView, from: Vec<u8>) -> Result<Sw
         }
     }
     Ok((batch, None))
+}
+
+/// Adds the deletion of a content that is in this `state`. Returns false if the batch is full.
+fn delete_content(
+    layout: &Layout,
+    view: &DataView,
+    id: Id,
+    state: Option<Content>,
+    batch: &mut DataBatch,
+) -> Result<bool, Error> {
+    // From here on, the upload cannot be finished.
+    layout.change_content(batch, id, state, Content::Collected);
+    if !delete_chunks(layout, view, id, batch)? {
+        return Ok(false);
+    }
+    for space in [&layout.contents, &layout.loose, &layout.uploads] {
+        batch.delete(space, id.0.to_vec());
+    }
+    Ok(batch.ops.len() < COLLECTED_ROWS)
 }
 
 /// Adds the deletion of a content's chunks. Returns false if the batch is full first.

@@ -40,6 +40,7 @@ impl<'a> Writer<'a> {
             }
             BlobOperation::Delete { container, objects } => self.delete(container, objects)?,
             BlobOperation::Rename { from, to } => self.rename(from, to)?,
+            BlobOperation::Abort(content) => self.abort(*content)?,
             BlobOperation::Clear => {
                 let count = self.clear()?;
                 return Ok((self.batch, BlobResponse::Count(count)));
@@ -87,6 +88,16 @@ impl<'a> Writer<'a> {
         let uploading = Content::Uploading { chunks: index + 1, written: self.now };
         self.layout.change_content(&mut self.batch, content, state, uploading);
         self.batch.put(&self.layout.chunks, chunk_key(content, index), chunk.0.clone());
+        Ok(())
+    }
+
+    /// Only makes the upload impossible to finish. Deleting its chunks may take several batches.
+    fn abort(&mut self, content: Id) -> Result<(), Error> {
+        let state = self.layout.content(self.view, content)?;
+        if matches!(state, Some(Content::Uploading { .. })) {
+            self.batch.quota = None;
+            self.layout.change_content(&mut self.batch, content, state, Content::Collected);
+        }
         Ok(())
     }
 

@@ -6,17 +6,21 @@
 
 use bytes::Bytes;
 use naru_data_client::{Error, UnixMillis};
-use naru_store::DataBatch;
+use naru_store::{DataBatch, Usage};
 use serde::{Deserialize, Serialize};
 
 use super::{
     batch_sizes::SIZES,
     database::Database,
     layout::{self, CATALOG, EVERY_PASS, Entry, Point, Replaced, Table},
+    reads,
     retention::{DAY, MONTH, Policy},
     sweep::{self, Gap, Sweep},
 };
-use crate::rows::{decode, encode};
+use crate::rows::{decode, encode, unavailable};
+
+/// Maximum number of rows of each table that [`sheddable_bytes`] reads.
+const MAX_MEASURED_ROWS: usize = 10_000;
 
 /// The collector's row.
 #[derive(Default, Serialize, Deserialize)]
@@ -74,6 +78,36 @@ pub fn history_bytes(database: &Database) -> Result<u64, Error> {
     let staged: u64 = database.drafts()?.iter().map(|draft| draft.pages).sum();
     let rows = usage.rows.saturating_sub(u64::from(database.head().page_count) + staged);
     Ok(rows * (usage.bytes / usage.rows.max(1)))
+}
+
+/// An estimate of the bytes that shedding all history would free. It is slower and closer than [`history_bytes`]: it
+/// measures the small rows, and only takes pages to be of the same size.
+pub fn sheddable_bytes(database: &Database, policy: &Policy) -> Result<u64, Error> {
+    if oldest_sheddable(database, policy)?.is_none() {
+        return Ok(0);
+    }
+    let mut small = Usage::default();
+    for table in [Table::Expiries, Table::Lists, Table::Marks, Table::Versions] {
+        for row in database.rows(table, &[], &[])?.take(MAX_MEASURED_ROWS) {
+            let row = row?;
+            small.rows += 1;
+            small.bytes += Usage::row_bytes(row.key().len(), row.value().map_err(unavailable)?.len());
+        }
+    }
+    let drafts =
+        database.drafts()?.into_iter().map(|draft| Usage { rows: draft.pages + 1, bytes: draft.bytes });
+    let pages = drafts.chain([small]).fold(database.usage()?, |rest, part| Usage {
+        rows: rest.rows.saturating_sub(part.rows),
+        bytes: rest.bytes.saturating_sub(part.bytes),
+    });
+    let mut needed = u64::from(database.head().page_count);
+    for number in &policy.pinned {
+        if let Some(head) = database.replaced(*number)?.map(|version| version.point.head) {
+            let changed = reads::changed_pages(database, head.version)?;
+            needed += changed.map_or(u64::from(head.page_count), |changed| changed.len() as u64);
+        }
+    }
+    Ok(small.bytes + pages.rows.saturating_sub(needed) * (pages.bytes / pages.rows.max(1)))
 }
 
 /// The oldest version that the policy allows to drop early.

@@ -5,7 +5,7 @@ use naru_data_client::{
     Error, Id, UnixMillis,
     databases::{Head, Page, Version},
 };
-use naru_store::{Condition, DataBatch};
+use naru_store::{Condition, DataBatch, Usage};
 
 use super::{
     database::Database,
@@ -52,6 +52,7 @@ impl<'a> Edit<'a> {
             parts: 0,
             lists: 0,
             pages: 0,
+            bytes: 0,
             last_page: 0,
             truncation: None,
             touched: self.now,
@@ -64,8 +65,13 @@ impl<'a> Edit<'a> {
         let (space, generation, number) = (&self.database.space, draft.generation, draft.number);
         let key = |page, is_tombstone| PageKey { generation, page, number, is_tombstone }.encode();
         for page in pages {
-            self.batch.put(space, key(page.number, false), page.data.0.clone());
-            draft.last_page = draft.last_page.max(page.number);
+            let key = key(page.number, false);
+            // A page that is sent again replaces its row, and must not count twice.
+            if page.number > draft.last_page {
+                draft.bytes += Usage::row_bytes(key.len(), page.data.len());
+                draft.last_page = page.number;
+            }
+            self.batch.put(space, key, page.data.0.clone());
         }
         for page in truncated {
             self.batch.put(space, key(*page, true), Bytes::new());

@@ -98,6 +98,8 @@ pub struct Draft {
     pub parts: u32,
     pub lists: u64,
     pub pages: u64,
+    /// A lower bound for the bytes that its pages count towards the quota.
+    pub bytes: u64,
     /// The highest page that was written, or that a restore has looked at.
     pub last_page: u32,
     /// The new page count of a long truncation, and the page up to which tombstones are written.

@@ -18,6 +18,7 @@ mod locks;
 mod pins;
 mod reads;
 mod retention;
+mod shortage; // Writes at a full quota.
 mod sweep; // Deletes pages.
 #[cfg(test)]
 mod tests;
@@ -30,7 +31,7 @@ use naru_data_client::{
     Error, Id,
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse, DatabaseSummary, Version},
 };
-use naru_store::Quota;
+use naru_store::{DataBatch, DataOp, Quota, Usage};
 
 use self::{
     changes::{Change, Charge, Circumstances, Plan},
@@ -40,7 +41,7 @@ use self::{
     pins::{Pins, Purpose},
     retention::RECENT,
     turns::Turns,
-    upkeep::{MAX_ROUNDS, Upkeep},
+    upkeep::Upkeep,
 };
 use crate::{
     rows::{Rows, blocking},
@@ -48,6 +49,7 @@ use crate::{
 };
 
 pub use reads::export;
+pub use shortage::{Demand, Shortage};
 
 /// The most pages that are read without a thread for blocking work.
 const FEW_PAGES: usize = 4;
@@ -71,7 +73,8 @@ struct Writing<'a> {
     change: Arc<Change>,
     /// Whether a read index has passed since the request came.
     is_current: bool,
-    overdraws: bool,
+    /// The quota with an overdraft or a credit, for batches with this charge.
+    raised_quota: Option<(Charge, Quota)>,
 }
 
 enum Attempt {
@@ -80,7 +83,7 @@ enum Attempt {
     Advanced,
     /// The view was, or may have been, outdated.
     Stale,
-    Full(Error, Charge),
+    Full(Error, Charge, Demand),
 }
 
 impl Databases {
@@ -151,30 +154,6 @@ impl Databases {
         Upkeep { rows: &self.rows, pins: &self.pins, tenant, is_urgent: false, waiting: None }.pass().await
     }
 
-    /// Frees bytes after a write of any kind has failed at a quota for the time numbered `failures`, from 0: first garbage, then
-    /// the oldest history. Returns whether the write should be tried again. The draft of the commit `waiting` stays.
-    pub async fn free_bytes(
-        &self,
-        tenant: &Tenant,
-        failures: usize,
-        waiting: Option<Id>,
-    ) -> Result<bool, Error> {
-        let upkeep = Upkeep { rows: &self.rows, pins: &self.pins, tenant, is_urgent: true, waiting };
-        let before = upkeep.fill()?;
-        if failures >= MAX_ROUNDS || !upkeep.is_near_quota(before) {
-            return Ok(false);
-        }
-        let _turn = self.turns.take(&tenant.uid, &CATALOG).await;
-        if failures == 0 {
-            upkeep.collect_due().await?;
-        }
-        // Writes that fail together must not each shed history.
-        if upkeep.fill()?.namespace < before.namespace {
-            return Ok(true);
-        }
-        upkeep.shed(0).await
-    }
-
     async fn begin(
         &self,
         tenant: &Tenant,
@@ -219,8 +198,9 @@ impl Databases {
         change: Change,
     ) -> Result<DatabaseResponse, Error> {
         let mut writing =
-            Writing { tenant, space, change: Arc::new(change), is_current: false, overdraws: false };
-        let (mut stale_attempts, mut failures, mut quota_error) = (0, 0, None);
+            Writing { tenant, space, change: Arc::new(change), is_current: false, raised_quota: None };
+        let (mut stale_attempts, mut quota_error) = (0, None);
+        let mut shortage = Shortage::new(self, tenant, writing.change.commit_id());
         while stale_attempts < MAX_STALE_ATTEMPTS {
             match self.attempt(&writing).await? {
                 Attempt::Responded(response) => return Ok(response),
@@ -230,20 +210,40 @@ impl Databases {
                     writing.is_current = true;
                     stale_attempts += 1;
                 }
-                Attempt::Full(error, charge) => {
-                    // The first error has the quota without the overdraft.
+                Attempt::Full(error, charge, demand) => {
+                    // The first error has the quota without any overdraft or credit.
                     let error = quota_error.get_or_insert(error).clone();
-                    if charge == Charge::Rewrite && !writing.overdraws {
-                        writing.overdraws = true;
-                    } else if self.free_bytes(tenant, failures, writing.change.commit_id()).await? {
-                        failures += 1;
+                    let quota =
+                        if charge == Charge::Rewrite { with_overdraft(tenant.quota) } else { tenant.quota };
+                    let next = if charge == Charge::Rewrite && writing.raised_quota.is_none() {
+                        Some(quota)
                     } else {
+                        Box::pin(shortage.relieve(quota, demand)).await?
+                    };
+                    let Some(next) = next else {
+                        // If this fails, the collector deletes the draft once it is silent.
+                        drop(Box::pin(self.discard_draft(&writing)).await);
                         return Err(error);
-                    }
+                    };
+                    writing.raised_quota = Some((charge, next));
                 }
             }
         }
         Err(Error::Unavailable("the database changes too often; try again".into()))
+    }
+
+    /// Deletes the parts that a failed write has stored.
+    async fn discard_draft(&self, writing: &Writing<'_>) -> Result<(), Error> {
+        loop {
+            let database = Database::load(self.rows.local()?, &writing.tenant.uid, writing.space)?;
+            let draft =
+                database.drafts()?.into_iter().find(|draft| Some(draft.commit) == writing.change.commit_id());
+            let Some(draft) = draft else { return Ok(()) };
+            let batch = blocking(move || sweep::discard(&database, &draft)).await?;
+            if !self.rows.write(batch).await? {
+                return Ok(());
+            }
+        }
     }
 
     /// Plans on this member's view, and writes one batch.
@@ -271,15 +271,26 @@ impl Databases {
             Ok(Plan::Respond(response)) => return Ok(Attempt::Responded(response)),
             Err(error) => return Err(error),
         };
-        batch.quota = match charge {
-            Charge::Rewrite if writing.overdraws => Some(with_overdraft(tenant.quota)),
-            Charge::Growth | Charge::Rewrite => Some(tenant.quota),
-            Charge::Free => None,
+        batch.quota = match writing.raised_quota {
+            _ if charge == Charge::Free => None,
+            Some((raised_for, quota)) if raised_for == charge => Some(quota),
+            _ => Some(tenant.quota),
         };
-        match self.rows.write(batch).await {
+        let demand = match (&*writing.change, &response) {
+            (Change::Stage { .. }, _) | (_, Some(DatabaseResponse::Progress { .. })) => Demand::Part,
+            _ => Demand::Commit(written_bytes(&batch)),
+        };
+        let is_last_part = match &*writing.change {
+            Change::Commit(commit) => commit.parts > 0,
+            Change::Restore { .. } => matches!(demand, Demand::Commit(_)),
+            _ => false,
+        };
+        let written =
+            if is_last_part { self.rows.write_last_part(batch).await } else { self.rows.write(batch).await };
+        match written {
             Ok(true) => Ok(response.map_or(Attempt::Advanced, Attempt::Responded)),
             Ok(false) => Ok(Attempt::Stale),
-            Err(error @ Error::QuotaExceeded(_)) => Ok(Attempt::Full(error, charge)),
+            Err(error @ Error::QuotaExceeded(_)) => Ok(Attempt::Full(error, charge, demand)),
             Err(error) => Err(error),
         }
     }
@@ -291,6 +302,14 @@ async fn compute<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     if is_light { work() } else { blocking(work).await }
+}
+
+fn written_bytes(batch: &DataBatch) -> u64 {
+    let bytes = |op: &DataOp| match op {
+        DataOp::Put { key, value, .. } => Usage::row_bytes(key.len(), value.len()),
+        DataOp::Expect { .. } | DataOp::Delete { .. } => 0,
+    };
+    batch.ops.iter().map(bytes).sum()
 }
 
 fn with_overdraft(quota: Quota) -> Quota {

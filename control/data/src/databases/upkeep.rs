@@ -14,6 +14,7 @@ use super::{
     retention::Policy,
 };
 use crate::{
+    blobs::uploads,
     rows::{Rows, blocking, unavailable},
     tenant::Tenant,
 };
@@ -42,7 +43,18 @@ pub struct Upkeep<'a> {
 #[derive(Clone, Copy)]
 pub struct Fill {
     pub namespace: u64,
-    total: u64,
+    pub total: u64,
+}
+
+/// What a namespace's bytes are used for.
+pub struct Breakdown {
+    /// The usage without the namespace's unfinished writes.
+    pub committed: Fill,
+    /// The bytes of the unfinished write [`Upkeep::waiting`], and those of all others.
+    pub own_unfinished: u64,
+    pub other_unfinished: u64,
+    /// An estimate of the history that can be shed.
+    pub history: u64,
 }
 
 /// The history of a namespace that can be shed.
@@ -58,27 +70,30 @@ impl Upkeep<'_> {
     pub async fn pass(self) -> Result<(), Error> {
         self.collect_due().await?;
         let quota = self.tenant.quota;
+        let is_almost_full = |fill: Fill| {
+            fill.namespace > quota.namespace_bytes / 8 * 7 || fill.total > quota.total_bytes / 8 * 7
+        };
         for _ in 0..MAX_ROUNDS {
-            let fill = self.fill()?;
-            let spared = if fill.namespace > quota.namespace_bytes / 8 * 7 {
-                0
-            } else if fill.total > quota.total_bytes / 8 * 7 {
-                // Those who fill the cluster must not cost a small tenant its history.
-                quota.namespace_bytes / 32
-            } else {
-                break;
-            };
-            if !self.shed(spared).await? {
+            // The first check only saves the work of the second.
+            let needs_space =
+                is_almost_full(self.fill()?) && is_almost_full(self.breakdown().await?.committed);
+            // Shedding a small history would gain little, so that waits until a write needs the bytes.
+            if !needs_space || !self.shed(quota.namespace_bytes / 32).await? {
                 break;
             }
         }
         Ok(())
     }
 
+    /// Reads all databases with history and all unfinished uploads, so it is only for a namespace near a quota.
+    pub async fn breakdown(self) -> Result<Breakdown, Error> {
+        let (view, tenant, pins, policy) =
+            (self.rows.local()?, self.tenant.clone(), self.pins.clone(), self.policy(None));
+        blocking(move || breakdown(&view, &tenant, &pins, policy)).await
+    }
+
     pub fn fill(self) -> Result<Fill, Error> {
-        let view = self.rows.local()?;
-        let namespace = view.namespace_usage(&self.tenant.uid).map_err(unavailable)?.bytes;
-        Ok(Fill { namespace, total: view.total_usage().map_err(unavailable)?.bytes })
+        fill(&self.rows.local()?, self.tenant)
     }
 
     /// Whether a batch can fail at a quota. Otherwise the disk is full, which shedding does not help with.
@@ -156,6 +171,28 @@ fn scheduled(
     let keys = layout::schedule_key(EVERY_PASS, "")..layout::schedule_key(time.saturating_add(1), "");
     let rows = view.range(namespace, &CATALOG, keys).map_err(unavailable)?;
     Ok(rows.map(|row| Ok(layout::scheduled_space(row.map_err(unavailable)?.key()))))
+}
+
+fn fill(view: &DataView, tenant: &Tenant) -> Result<Fill, Error> {
+    let namespace = view.namespace_usage(&tenant.uid).map_err(unavailable)?.bytes;
+    Ok(Fill { namespace, total: view.total_usage().map_err(unavailable)?.bytes })
+}
+
+/// Every database that has drafts or history is in the schedule.
+fn breakdown(view: &DataView, tenant: &Tenant, pins: &Pins, mut policy: Policy) -> Result<Breakdown, Error> {
+    let (mut unfinished, mut history) = (uploads::sizes(view, tenant)?, 0);
+    for space in scheduled(view, &tenant.uid, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
+        let database = Database::load(view.clone(), &tenant.uid, &space)?;
+        policy.pinned = pins.pinned(&tenant.uid, &space, policy.is_urgent, policy.now);
+        history += collection::sheddable_bytes(&database, &policy)?;
+        unfinished.extend(database.drafts()?.iter().map(|draft| (draft.commit, draft.bytes)));
+    }
+    let all: u64 = unfinished.iter().map(|(_, bytes)| bytes).sum();
+    let own: u64 =
+        unfinished.iter().filter(|(id, _)| policy.waiting == Some(*id)).map(|(_, bytes)| bytes).sum();
+    let Fill { namespace, total } = fill(view, tenant)?;
+    let committed = Fill { namespace: namespace.saturating_sub(all), total: total.saturating_sub(all) };
+    Ok(Breakdown { committed, own_unfinished: own, other_unfinished: all - own, history })
 }
 
 /// Every database that has history is in the schedule.

@@ -219,7 +219,10 @@ fn adds_data(request: &Request) -> bool {
         Request::Database(_, DatabaseOperation::Delete)
             | Request::Blob(
                 _,
-                BlobOperation::Clear | BlobOperation::Delete { .. } | BlobOperation::DeleteContainer(_)
+                BlobOperation::Abort(_)
+                    | BlobOperation::Clear
+                    | BlobOperation::Delete { .. }
+                    | BlobOperation::DeleteContainer(_)
             )
             | Request::Queue(_, QueueOperation::Purge { .. } | QueueOperation::Retry(_))
     );

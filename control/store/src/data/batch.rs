@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
+use super::layout;
 use crate::{Change, Key, Op, Precondition, Quota, StoreError, VALUES};
 
 /// Operations on the rows of one namespace, which are applied in order, all or none.
@@ -87,6 +88,13 @@ pub struct Rejection(pub usize);
 /// A batch as the change of an [`Op`]. In that form it shares the proposer, the log and the messages with objects.
 #[derive(Debug, Clone)]
 pub struct DataWrite(pub(crate) Arc<DataBatch>);
+
+impl Usage {
+    /// The bytes that a row counts as, given the lengths of its key and value.
+    pub fn row_bytes(key_len: usize, value_len: usize) -> u64 {
+        layout::row_bytes(layout::ID_BYTES + key_len, value_len)
+    }
+}
 
 impl Rejection {
     pub const NAMESPACE_QUOTA: Self = Self(DataBatch::MAX_OPS);

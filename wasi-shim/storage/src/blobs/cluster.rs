@@ -5,7 +5,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use naru_data_client::{
-    DataService, Error,
+    DataService, Error, Request,
     blobs::{self, BlobOperation, BlobResponse, MAX_NAMES, ObjectHead, ObjectName, ObjectWriter},
 };
 use naru_wasm_engine::{ContainerContext, MemoryAccount, data_service};
@@ -20,6 +20,22 @@ pub struct ClusterBackend {
     service: Arc<dyn DataService>,
     name: Arc<str>,
     memory: Arc<MemoryAccount>,
+}
+
+/// Aborts an upload that fails or is cancelled, so that its chunks do not take up the namespace's quota.
+struct AbortUpload {
+    service: Arc<dyn DataService>,
+    request: Option<Request>,
+}
+
+impl Drop for AbortUpload {
+    fn drop(&mut self) {
+        if let (Some(request), Ok(runtime)) = (self.request.take(), tokio::runtime::Handle::try_current()) {
+            let service = self.service.clone();
+            // The call has a timeout. If it fails, the server deletes the silent upload later.
+            runtime.spawn(async move { service.call(request).await });
+        }
+    }
 }
 
 impl ClusterBackend {
@@ -128,14 +144,18 @@ impl Backend for ClusterBackend {
 
     async fn put(&self, path: &ObjectPath, mut content: Chunks) -> Result<(), BlobError> {
         let (mut writer, mut held) = (ObjectWriter::new(&*self.service, &self.name), None);
+        let mut abort = AbortUpload { service: self.service.clone(), request: None };
         while let Some(piece) = content.try_next().await? {
             // The writer's buffer, and its encoded form. Only the last piece is smaller than a chunk.
             if held.is_none() {
                 held = Some(memory::hold(&self.memory, 2 * piece.len().min(blobs::CHUNK_BYTES))?);
             }
+            abort.request = writer.abort_request(piece.len());
             writer.write(piece).await?;
         }
-        Ok(writer.finish(object_name(path), None).await?)
+        writer.finish(object_name(path), None).await?;
+        abort.request = None;
+        Ok(())
     }
 
     async fn delete(&self, container: &ContainerName, objects: Vec<ObjectPath>) -> Result<(), BlobError> {
@@ -173,4 +193,47 @@ impl From<Error> for BlobError {
 
 fn object_name(path: &ObjectPath) -> ObjectName {
     ObjectName { container: path.container.as_str().into(), object: path.name().into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt as _, future::BoxFuture};
+    use naru_data_client::Response;
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    struct Recorder(mpsc::UnboundedSender<Request>);
+
+    impl DataService for Recorder {
+        fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
+            self.0.send(request).unwrap();
+            Box::pin(std::future::ready(Ok(Response::Blob(BlobResponse::Done))))
+        }
+    }
+
+    #[tokio::test]
+    async fn an_upload_that_fails_or_is_cancelled_is_aborted() {
+        let path = ContainerName::new("c".into()).unwrap().object("a".into()).unwrap();
+        let endings: [(Chunks, bool); 3] = [
+            (stream::empty().boxed(), false),
+            (stream::iter([Err(BlobError::NoSuchObject)]).boxed(), true),
+            (stream::pending().boxed(), true),
+        ];
+        for (ending, is_aborted) in endings {
+            let (sender, mut requests) = mpsc::unbounded_channel();
+            let memory = Arc::new(MemoryAccount::new(1 << 30));
+            let backend = ClusterBackend { service: Arc::new(Recorder(sender)), name: "shop".into(), memory };
+            let content = stream::iter([Ok(Bytes::from(vec![0; blobs::CHUNK_BYTES + 1]))]).chain(ending);
+            drop(backend.put(&path, content.boxed()).now_or_never());
+            drop(backend);
+            let Some(Request::Blob(store, BlobOperation::Append { content, .. })) = requests.recv().await
+            else {
+                panic!("the first chunk was not sent")
+            };
+            let abort = Request::Blob(store, BlobOperation::Abort(content));
+            assert_eq!(requests.recv().await.unwrap() == abort, is_aborted);
+            assert_eq!(requests.recv().await, None);
+        }
+    }
 }

@@ -5,6 +5,7 @@ mod history;
 mod lock;
 mod model;
 mod quota;
+mod unfinished;
 
 use std::{
     collections::BTreeMap,

@@ -1,12 +1,12 @@
 use super::*;
-use crate::databases::retention::{DRAFT_SILENCE, HOUR, RECENT};
+use crate::databases::retention::{HOUR, RECENT};
 
-fn used(fixture: &Fixture) -> u64 {
+pub fn used(fixture: &Fixture) -> u64 {
     fixture.store().view().unwrap().namespace_usage(&fixture.tenant.uid).unwrap().bytes
 }
 
 /// A database of 20 pages, with a quota of this many times its size.
-async fn with_quota(times: u64) -> Fixture {
+pub async fn with_quota(times: u64) -> Fixture {
     let mut fixture = Fixture::new();
     fixture.write(&filled(1..=20, 0), 20).await;
     fixture.tenant.quota.namespace_bytes = times * used(&fixture);
@@ -61,7 +61,7 @@ async fn a_full_quota_allows_rewrites_and_deletions_within_a_bound() {
 }
 
 #[tokio::test]
-async fn a_restore_that_does_not_fit_keeps_its_source_and_soon_frees_its_copy() {
+async fn a_restore_that_does_not_fit_keeps_its_source_and_frees_its_copy() {
     let mut fixture = with_quota(2).await;
     let good = fixture.head().await.version;
     fixture.write(&filled(1..=20, 1), 20).await;
@@ -70,7 +70,6 @@ async fn a_restore_that_does_not_fit_keeps_its_source_and_soon_frees_its_copy() 
     assert!(matches!(fixture.call(restore.clone()).await, Ok(DatabaseResponse::Progress { .. })));
     assert!(matches!(fixture.call(restore).await, Err(Error::QuotaExceeded(_))));
 
-    fixture.advance(DRAFT_SILENCE + 1);
     fixture.write(&filled(21..=27, 2), 27).await;
     assert_eq!(fixture.read(good).await, Some(filled(1..=20, 0)));
 }

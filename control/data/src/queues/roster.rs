@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use naru_data_client::UnixMillis;
+use naru_data_client::{Error, UnixMillis};
 use naru_store::Key;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -14,6 +14,8 @@ use super::layout::ScheduleState;
 
 /// The resource of Queues in the cluster's store.
 pub const QUEUES: &str = "queues.naru.dev";
+/// How long an operation must keep failing before its error is shown, in milliseconds.
+const ERROR_GRACE: UnixMillis = 3000;
 
 /// No lock is held across an `await`.
 #[derive(Default)]
@@ -41,6 +43,11 @@ pub struct Handle {
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     pub stall_reason: Option<StallReason>,
+    /// The error of the worker's last step, and that of the last attempt to compute the status.
+    pub step_error: LastingError,
+    pub status_error: LastingError,
+    /// Consecutive failures to write the status.
+    pub rejected_statuses: u32,
     pub is_over_quota: bool,
     /// The numbers of deliveries in this term.
     pub succeeded: u64,
@@ -51,11 +58,20 @@ pub struct Report {
     pub last_event: Option<UnixMillis>,
 }
 
-/// The reason for which due messages are not delivered, with a sentence.
+/// Tracks consecutive failures of an operation. Brief ones, as during an election, are not shown.
+#[derive(Debug, Clone, Default)]
+pub struct LastingError {
+    failing_since: Option<UnixMillis>,
+    /// The latest error, once the failures have lasted for [`ERROR_GRACE`].
+    pub shown: Option<Error>,
+}
+
+/// Why due messages are not delivered, with a sentence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StallReason {
     NoReadyPod(String),
     Unreachable(String),
+    StoreError(Error),
 }
 
 /// The state of a queue's rows.
@@ -66,6 +82,16 @@ pub struct Observation {
     /// The earliest due time of a waiting message.
     pub first_due: Option<UnixMillis>,
     pub schedules: BTreeMap<String, ScheduleState>,
+}
+
+impl LastingError {
+    /// Records the outcome of an attempt. Returns whether the error to show has changed.
+    pub fn record(&mut self, error: Option<&Error>, now: UnixMillis) -> bool {
+        self.failing_since = error.map(|_| self.failing_since.unwrap_or(now));
+        let shown =
+            error.filter(|_| self.failing_since.is_some_and(|since| now.abs_diff(since) >= ERROR_GRACE));
+        std::mem::replace(&mut self.shown, shown.cloned()).as_ref() != shown
+    }
 }
 
 impl Roster {

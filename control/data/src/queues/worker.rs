@@ -115,6 +115,22 @@ impl Worker {
 
     /// Writes one batch, and begins its deliveries. `None` if there may be more to do.
     pub async fn step(&mut self) -> Result<Option<Idle>, Error> {
+        let result = self.write_batch().await;
+        // A step that only begins to look for a pod has written nothing, so it does not show that writes work again.
+        if matches!(result, Ok(Some(_))) && self.preparing.is_some() {
+            return result;
+        }
+        let mut report = self.handle.report.lock();
+        if report.step_error.record(result.as_ref().err(), self.context.rows.clock.now()) {
+            if let Some(error) = &report.step_error.shown {
+                tracing::warn!(queue = self.key.as_str(), %error, "cannot dispatch the messages of a Queue; will retry");
+            }
+            self.context.roster.mark_stale(&self.key);
+        }
+        result
+    }
+
+    async fn write_batch(&mut self) -> Result<Option<Idle>, Error> {
         let writes = self.writes.clone();
         let _turn = writes.acquire().await;
         self.read_spec();

@@ -41,7 +41,7 @@ async fn a_message_that_keeps_failing_is_kept_reported_and_can_be_retried() {
     let failed = fixture.failed(None).await;
     assert_eq!((failed[0].attempts, failed[0].last_error.as_deref()), (2, Some("status 500")));
     assert_eq!(fixture.failed(Some(id(1))).await, []);
-    let event = || status::observe(&leader.context, &key()).unwrap().event;
+    let event = || status::observe(&leader.context, &key()).event;
     assert!(event().unwrap().message.unwrap().contains("status 500"));
 
     assert_eq!(fixture.execute(QueueOperation::Retry(Some(id(2)))).await, Ok(QueueResponse::Count(0)));
@@ -52,7 +52,7 @@ async fn a_message_that_keeps_failing_is_kept_reported_and_can_be_retried() {
     leader.run().await;
 
     // The next event waits for ten minutes, and the message is kept for 14 days.
-    let has_event = || status::observe(&leader.context, &key()).unwrap().event.is_some();
+    let has_event = || status::observe(&leader.context, &key()).event.is_some();
     assert!(!has_event());
     fixture.advance(14 * 86_400 - 1);
     assert!(has_event());
@@ -165,13 +165,13 @@ async fn a_suspended_queue_accepts_messages_and_an_unchanged_status_is_not_writt
     fixture.now.fetch_add(1, SeqCst);
     fixture.send(1).await;
     leader.run().await;
-    let queue = status::observe(&leader.context, &key()).unwrap().queue.unwrap();
+    let queue = status::observe(&leader.context, &key()).queue.unwrap();
     let stored = queue.status.as_ref().unwrap();
     assert_eq!((stored.backlog, stored.conditions[0].reason.as_str()), (1, "Suspended"));
     assert_eq!(fixture.handlers.count(), 0);
     fixture.store(Some(&queue)).await;
     fixture.advance(60);
-    assert!(status::observe(&leader.context, &key()).unwrap().queue.is_none());
+    assert!(status::observe(&leader.context, &key()).queue.is_none());
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn the_dispatcher_follows_requests_and_objects_and_its_series_vanish() {
     let (context, mut registry) = (fixture.context(&fixture.queues), Registry::default());
     QueueMetrics::register(&mut registry).follow(&context);
     let scrape = || {
-        status::observe(&context, &key()).unwrap();
+        status::observe(&context, &key());
         let mut text = String::new();
         encode(&mut text, &registry).unwrap();
         text
@@ -210,4 +210,41 @@ async fn the_dispatcher_follows_requests_and_objects_and_its_series_vanish() {
     until(|| scrape().contains(QUEUE)).await;
     term.abort();
     until(|| !scrape().contains(QUEUE)).await;
+}
+
+#[tokio::test]
+async fn an_error_of_the_store_shows_in_the_status_while_it_lasts() {
+    // Only the worker reads the claims. The status needs the schedules, too.
+    for space in ["claims", "schedules"] {
+        let fixture = Fixture::new(QueueSpec::default()).await;
+        let mut leader = fixture.leader();
+        let (space, mut batch) = (Arc::from(format!("queues/{QUEUE}/{space}")), fixture.tenant.batch());
+        batch.put(&space, "damaged", "");
+        fixture.rows.write(batch.clone()).await.unwrap();
+        leader.worker.step().await.unwrap_err();
+        assert_eq!(leader.status().conditions[0].reason, "Ready");
+
+        fixture.advance(3);
+        let error = leader.worker.step().await.unwrap_err();
+        let shown = leader.status().conditions.remove(0);
+        assert_eq!(
+            (&*shown.status, &*shown.reason, shown.message),
+            ("False", "StoreError", error.to_string())
+        );
+
+        batch.delete(&space, "damaged");
+        fixture.rows.write(batch).await.unwrap();
+        leader.run().await;
+        assert_eq!(leader.status().conditions[0].reason, "Ready");
+    }
+}
+
+#[tokio::test]
+async fn a_status_that_keeps_being_rejected_causes_one_event() {
+    let leader = Fixture::new(QueueSpec::default()).await.leader();
+    let error = naru_model::ApiError::BadRequest("no statuses today".into());
+    let reject = || status::rejection_event(&leader.context, &key(), &Queue::default(), &error);
+    assert!(reject().is_none() && reject().is_none());
+    assert!(reject().unwrap().message.unwrap().contains("no statuses today"));
+    assert!(reject().is_none());
 }

@@ -197,7 +197,7 @@ impl Leader {
     }
 
     fn status(&self) -> QueueStatus {
-        status::observe(&self.context, &key()).unwrap().queue.unwrap().status.unwrap()
+        status::observe(&self.context, &key()).queue.unwrap().status.unwrap()
     }
 }
 

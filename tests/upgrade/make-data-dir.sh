@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Has a build of Naru write a small data directory, and packs it as data-dir-COMMIT.tar.gz beside this script. The test
+# Has a build of Naru write a small data directory, and packs it as data-dir-NAME.tar.gz beside this script. The test
 # `upgrade::data_directories_of_earlier_builds_are_opened` starts a cluster on each such file. Add one for each release.
 #
 # The keys in the file protect nothing. Its certificates may expire: a cluster replaces those when it starts.
 # Needs root, for namespaces that keep the host's name, addresses and paths out of the file.
-# usage: make-data-dir.sh COMMIT NARU HELLO.WASM KUBECTL
+# usage: make-data-dir.sh NAME NARU HELLO.WASM KUBECTL
 set -euo pipefail
-commit=${1:?the commit or tag of the build}
+name=${1:?the tag of the release, or format-N before the first one}
 naru=$(realpath "${2:?naru binary}") hello=$(realpath "${3:?the sample hello.wasm}") kubectl=$(realpath "${4:?kubectl}")
 here=$(cd "$(dirname "$0")" && pwd -P)
 if [ $$ != 1 ]; then
@@ -40,4 +40,4 @@ done
 # Compiled modules only fit one processor, the records of logs are absolute links, and a store makes its reserve again.
 rm -r naru/naru.log naru/nodes/*/{log-records,runtime.log,runtime/modules,runtime/runtime.pid} naru/server/store/{,keyvalue/}reserve
 tar --create --directory naru --sort=name --owner=0 --group=0 --numeric-owner . |
-  gzip -9 --no-name >"$here/data-dir-$commit.tar.gz"
+  gzip -9 --no-name >"$here/data-dir-$name.tar.gz"

@@ -1,4 +1,4 @@
-//! Upgrades from earlier builds: their data directories, and a running cluster of three hosts.
+//! Upgrades from earlier builds with the same formats: their data directories, and a running cluster of three hosts.
 
 use std::{
     io::Write as _,
@@ -67,7 +67,7 @@ async fn three_hosts_are_upgraded_under_load_in_soak() {
         host.server_is_ready().await;
     }
     for (host, load) in hosts.iter_mut().zip(&mut loads) {
-        // The earlier runtime cannot hand its sockets over, so only the other hosts must go on serving.
+        // While a host is drained, only the other hosts must go on serving.
         load.finish();
         kubectl.run(&["drain", &host.name, "--ignore-daemonsets", "--timeout=120s"]).ok();
         kubectl.run(&["rollout", "status", "deployment/hello", "--timeout=120s"]).ok();

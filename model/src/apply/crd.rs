@@ -32,6 +32,8 @@ impl Schema {
                 Some("integer" | "number") => Node::Scalar(Scalar::Numeric),
                 Some("boolean") => Node::Scalar(Scalar::Boolean),
                 Some("array") => return self.add_openapi_list(schema),
+                // Any JSON value: maps are merged, and everything else is replaced.
+                None if !is_object && schema["properties"].is_null() => Node::Deduced,
                 _ => return self.add_openapi_map(schema, is_object),
             }
         };

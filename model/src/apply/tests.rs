@@ -390,3 +390,30 @@ proptest! {
         prop_assert_eq!(union.intersection(&one), one);
     }
 }
+
+#[test]
+fn a_field_without_a_type_takes_any_json_and_may_change_its_type() {
+    let any = json!({ "x-kubernetes-preserve-unknown-fields": true });
+    let kind = ObjectType::of_custom_resource(&json!({ "type": "object", "properties": { "value": any } }));
+    let values =
+        [json!({ "a": 1 }), json!({ "b": [2] }), json!(["a", "b"]), json!("text"), json!(7), json!(true)];
+    for first in &values {
+        for second in &values {
+            let (mut managers, mut live) = (ManagedFields::default(), None);
+            for value in [first, second] {
+                let (versions, config) =
+                    (Versions { own: &kind, others: &|_, _| None }, json!({ "value": value }));
+                let applied = managers.apply(
+                    versions,
+                    live.as_ref(),
+                    &config,
+                    writer("x", ""),
+                    &Fields::default(),
+                    false,
+                );
+                live = Some(applied.unwrap());
+                assert_eq!(live, Some(config), "{first}, then {second}");
+            }
+        }
+    }
+}

@@ -86,13 +86,13 @@ impl ApiCall<'_> {
     pub fn check(&self, name: &str, errors: FieldErrors) -> Result<(), ApiError> {
         if errors.is_empty() { Ok(()) } else { Err(self.invalid(name, errors)) }
     }
-    /// Sets the namespace to that of the URL.
+    /// Sets the namespace to that of the URL. A cluster-scoped object loses its namespace, as in Kubernetes.
     ///
     /// # Errors
     /// The object names another namespace.
     pub fn set_namespace(&self, meta: &mut ObjectMeta) -> Result<(), ApiError> {
         if !self.served.info.namespaced {
-            // For cluster-scoped objects, validation reports a namespace.
+            meta.namespace = None;
             return Ok(());
         }
         match meta.namespace.as_deref() {

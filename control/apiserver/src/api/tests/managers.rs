@@ -149,3 +149,16 @@ async fn similar_objects_of_different_clients_have_different_managers() {
         assert_eq!(made["metadata"]["name"], format!("map-{number}"));
     }
 }
+
+#[tokio::test]
+async fn an_applied_cluster_scoped_object_loses_its_namespace() {
+    let cluster = Cluster::start().await;
+    let metadata = json!({ "name": "tea", "namespace": "shop" });
+    let role =
+        json!({ "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": metadata });
+    let path = "/apis/rbac.authorization.k8s.io/v1/clusterroles/tea?fieldManager=x";
+    for code in [201, 200] {
+        let stored = cluster.patch(path, APPLY, &role).await.expect(code);
+        assert_eq!(stored["metadata"]["namespace"], Value::Null);
+    }
+}

@@ -1,6 +1,6 @@
 //! The data store of a namespace, through the API server.
 
-use std::{error::Error as StdError, io, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -10,6 +10,7 @@ use kube::client::Body;
 use naru_data_client::{
     API_GROUP, DataService, Error, Request, Response, call_with_repetition, queues::QueueOperation, wire,
 };
+use naru_error_chain::find_cause;
 
 pub use crate::args::DataTarget;
 use crate::cluster;
@@ -111,16 +112,6 @@ fn interpret(status: StatusCode, body: &[u8]) -> Result<Response, Error> {
 
 /// Whether the request has certainly not reached a server.
 fn is_unsent(error: &kube::Error) -> bool {
-    let mut cause: Option<&(dyn StdError + 'static)> = Some(error);
-    while let Some(error) = cause {
-        if error.downcast_ref::<legacy::Error>().is_some_and(legacy::Error::is_connect) {
-            return true;
-        }
-        // The source of an `io::Error` skips the error that it wraps.
-        cause = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-            Some(wrapped) => Some(wrapped),
-            None => error.source(),
-        };
-    }
-    matches!(error, kube::Error::Auth(_))
+    find_cause::<legacy::Error>(error).is_some_and(legacy::Error::is_connect)
+        || matches!(error, kube::Error::Auth(_))
 }

@@ -1,6 +1,6 @@
 //! Handles one request: for a file of the page, for `/session`, or for an API path below `/cluster`.
 
-use std::{error::Error, net::IpAddr, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use bytes::Bytes;
 use http::{
@@ -9,6 +9,7 @@ use http::{
     uri::Authority,
 };
 use kube::{client::Body, config::AuthInfo};
+use naru_error_chain::root_cause;
 use serde_json::json;
 
 use crate::{
@@ -160,13 +161,6 @@ fn is_for_loopback(headers: &HeaderMap) -> bool {
         let host = authority.host().trim_matches(['[', ']']);
         host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
     })
-}
-
-fn root_cause(mut error: &dyn Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use naru_access::{auth::pki::RenewedIdentity, dialing, trust};
 use naru_connections::{enable_keepalive, real_port};
+use naru_error_chain::root_cause;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -38,16 +39,8 @@ pub enum UpstreamError {
     TimedOut(String),
     #[error("{}", dialing::connect_error(.0, .1))]
     Unreachable(String, io::Error),
-    #[error("{}", root(.0))]
+    #[error("{}", root_cause(.0))]
     Failed(hyper::Error),
-}
-
-fn root(error: &hyper::Error) -> String {
-    let mut cause: &dyn StdError = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
-    cause.to_string()
 }
 
 impl Upstream {

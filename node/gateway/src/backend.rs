@@ -21,6 +21,7 @@ use hyper_util::{
     rt::TokioIo,
 };
 use naru_connections::{BodyWith, real_address};
+use naru_error_chain::root_cause;
 use naru_network::{ActiveRequest, Choice, EndpointWatch, Frontend, Network, Progress, Protocol, Traffic};
 use naru_records::{CLIENT_HEADER, set_client_header};
 use naru_routing::{BackendService, BackendTls};
@@ -280,7 +281,7 @@ impl Backends {
             name_encoding(&mut request);
             self.plain.request(request).await
         };
-        response.map_err(|error| NoResponse { is_refused: error.is_connect(), reason: innermost(&error) })
+        response.map_err(|error| NoResponse { is_refused: error.is_connect(), reason: root_cause(&error) })
     }
 
     /// Counts a request or connection to an endpoint of another process, for its autoscaler and for its Service.
@@ -368,15 +369,6 @@ fn rebase(uri: &Uri, scheme: Scheme, authority: &str) -> Result<Uri, String> {
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let built = Uri::builder().scheme(scheme).authority(authority).path_and_query(path).build();
     built.map_err(|error| error.to_string())
-}
-
-/// The innermost cause: the outer ones only repeat that a request failed.
-pub fn innermost(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    cause.to_string()
 }
 
 fn connector() -> HttpConnector {

@@ -65,7 +65,6 @@ use router::Router;
 use shares::GatewayPools;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub use backend::innermost;
 pub use resend::{Delivery, Resendable};
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

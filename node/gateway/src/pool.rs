@@ -25,12 +25,13 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
+use naru_error_chain::root_cause;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::{
     Body, BoxError, NoResponse,
-    backend::{innermost, name_encoding},
+    backend::name_encoding,
     backend_stream::{BackendStream, Observer},
     resend::{BODY_TIMEOUT, Delivery, Resendable},
 };
@@ -177,9 +178,9 @@ impl Pool {
             };
             match error.take_message() {
                 Some(_) if was_used => {} // The endpoint had closed the connection.
-                Some(_) => return Err(not_accepted(innermost(&error.into_error()))),
+                Some(_) => return Err(not_accepted(root_cause(&error.into_error()))),
                 None if can_repeat && !error.error().is_parse() => is_repeat = true,
-                None => return Err(NoResponse::failed(innermost(&error.into_error()))),
+                None => return Err(NoResponse::failed(root_cause(&error.into_error()))),
             }
         }
     }

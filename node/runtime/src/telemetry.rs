@@ -74,7 +74,7 @@ impl Transport for HostTransport {
         };
         let client = self.0.get_or_try_init(connect).await?;
         let response = client.request(request.map(Full::new)).await;
-        let response = response.map_err(|error| TransportError::new(naru_gateway::innermost(&error)))?;
+        let response = response.map_err(|error| TransportError::new(naru_error_chain::root_cause(&error)))?;
         Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()))
     }
 

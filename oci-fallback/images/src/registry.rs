@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt as _, stream::BoxStream};
+use naru_error_chain::with_sources;
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use reqwest::{
@@ -64,8 +65,8 @@ impl RegistryError {
 
 impl From<reqwest::Error> for RegistryError {
     fn from(error: reqwest::Error) -> Self {
-        let mut reason = chain(&error);
-        // The TLS error is wrapped in I/O errors, which expose only its text.
+        let mut reason = with_sources(&error);
+        // These are the names of rustls' and webpki's errors.
         if reason.contains("InvalidContentType") {
             reason += "; the registry seems to speak plain HTTP: write `server = \"http://…\"` into \
                        /etc/naru/certs.d/REGISTRY/hosts.toml";
@@ -442,17 +443,4 @@ pub(crate) async fn succeeded(response: Response) -> Result<Response, RegistryEr
         _ if status.is_server_error() => RegistryError::Interrupted(said),
         _ => RegistryError::Refused(said),
     })
-}
-
-fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        source = error.source();
-    }
-    text
 }

@@ -4,6 +4,7 @@ use std::{path::Path, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes};
 use http::uri::PathAndQuery;
+use naru_error_chain::with_sources;
 use prost::Message;
 use tonic::{
     Code, Request, Status,
@@ -144,11 +145,6 @@ impl Client {
             }
         }
     }
-}
-
-fn with_sources(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
 /// A gRPC codec that passes encoded messages through unchanged.

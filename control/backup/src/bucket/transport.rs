@@ -4,6 +4,7 @@ use std::{error::Error, time::Duration};
 
 use http::Method;
 use http_body_util::{BodyExt as _, Limited};
+use naru_error_chain::root_cause;
 use object_store::{
     ClientOptions,
     client::{
@@ -68,11 +69,4 @@ fn request_error(error: reqwest::Error) -> HttpError {
 
 fn body_error(error: Box<dyn Error + Send + Sync>) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Interrupted, root_cause(&*error).into())
-}
-
-fn root_cause(mut error: &dyn Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }

@@ -1,6 +1,6 @@
 //! The calls to the CA. Each takes an order one step further, and never waits for the CA's work.
 
-use std::{error::Error as StdError, time::Duration};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::{StatusCode, Uri};
@@ -9,6 +9,7 @@ use instant_acme::{
     Identifier, Key, NewOrder, OrderStatus, Problem,
 };
 use k8s_openapi::jiff::Timestamp;
+use naru_error_chain::with_sources;
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
 
 use super::{
@@ -206,7 +207,7 @@ fn order_error(error: &Error, response: Option<ResponseHead>) -> OrderError {
     let (kind, detail) = match (error, status) {
         (Error::Api(problem), _) => (problem_type(problem), detail(problem)),
         (Error::Json(_), Some(status)) => ("", format!("HTTP status {status}, and no ACME response")),
-        _ => ("", printable(&causes(error))),
+        _ => ("", printable(&with_sources(error))),
     };
     let (reason, is_transient, message) = if kind == "rateLimited"
         || status == Some(StatusCode::TOO_MANY_REQUESTS)
@@ -247,11 +248,6 @@ fn is_about_host(problem: &Problem) -> bool {
 
 fn detail(problem: &Problem) -> String {
     printable(problem.detail.as_deref().or(problem.r#type.as_deref()).unwrap_or("no details"))
-}
-
-fn causes(error: &(dyn StdError + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// One line of ASCII, of a bounded length.

@@ -20,12 +20,12 @@ use kube::{
     api::{DeleteParams, ListParams, Patch, PostParams, Preconditions},
     client::Body,
 };
+use naru_error_chain::with_sources;
 use serde_json::Value;
 
 use super::{
     Cluster, ClusterError, ClusterResult, ImageListing, KubeClient,
     client::{decode, requests},
-    with_sources,
 };
 use crate::identity::PodIdentity;
 

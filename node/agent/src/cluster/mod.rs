@@ -29,6 +29,7 @@ use k8s_openapi::api::{
     node::v1::RuntimeClass,
     storage::v1::{CSIDriver, StorageClass, VolumeAttachment},
 };
+use naru_error_chain::with_sources;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -171,18 +172,4 @@ impl From<kube::Error> for ClusterError {
             other => Self::Unavailable(with_sources(&other)),
         }
     }
-}
-
-/// Formats an error and its sources on one line.
-pub fn with_sources(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        source = cause.source();
-    }
-    text
 }

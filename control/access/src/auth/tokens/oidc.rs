@@ -15,6 +15,7 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use k8s_openapi::jiff::Timestamp;
+use naru_error_chain::with_sources;
 use serde_json::Value;
 use tokio::{sync::Mutex, time::Instant};
 
@@ -239,7 +240,7 @@ impl Oidc {
         let failed = |what: String| format!("oidc: cannot get {url}: {what}");
         let uri: http::Uri = url.parse().map_err(|_| failed("not a URL".into()))?;
         let exchange = async {
-            let response = self.client.get(uri).await.map_err(|error| failed(chain(&error)))?;
+            let response = self.client.get(uri).await.map_err(|error| failed(with_sources(&error)))?;
             if !response.status().is_success() {
                 return Err(failed(response.status().to_string()));
             }
@@ -251,11 +252,6 @@ impl Oidc {
             .await
             .map_err(|_| failed("no response in time".into()))?
     }
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
 #[cfg(test)]

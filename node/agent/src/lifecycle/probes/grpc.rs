@@ -7,12 +7,12 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use jiff::SignedDuration;
 use naru_connections::real_address;
+use naru_error_chain::with_sources;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Request, Status, client::Grpc, transport::Endpoint};
 use tonic_prost::ProstCodec;
 
 use super::prober::USER_AGENT;
-use crate::cluster::with_sources;
 
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 const SERVING: i32 = 1;

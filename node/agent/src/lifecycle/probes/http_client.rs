@@ -1,8 +1,9 @@
 //! Sends HTTP requests for probes and hooks, each on a new connection and with a deadline. Errors read like Go's.
 
-use std::{error::Error as _, io, sync::LazyLock, time::Duration};
+use std::{io, sync::LazyLock, time::Duration};
 
 use naru_connections::real_port;
+use naru_error_chain::{find_cause, with_sources};
 use reqwest::{
     Client,
     header::{self, HeaderMap, HeaderName, HeaderValue},
@@ -106,12 +107,10 @@ impl HttpTarget {
 
     /// Why there is no response, in Go's words.
     fn reason(&self, error: &reqwest::Error) -> String {
-        let sources = || std::iter::successors(error.source(), |error| (*error).source());
-        let io = sources().find_map(|error| error.downcast_ref::<io::Error>());
-        match io {
+        match find_cause::<io::Error>(error) {
             _ if error.is_redirect() => TOO_MANY.into(),
             Some(io) if error.is_connect() => dial_error(&self.dialled(error), io),
-            _ if error.is_connect() || error.is_builder() => crate::cluster::with_sources(error),
+            _ if error.is_connect() || error.is_builder() => with_sources(error),
             _ => "EOF".into(),
         }
     }

@@ -2,18 +2,19 @@
 
 use std::{error::Error, io, net::SocketAddr};
 
+use naru_error_chain::{causes, find_cause, root_cause};
 use naru_wasi_shim::NetworkError;
 
 pub type ConnectError = Box<dyn Error + Send + Sync>;
 
 pub fn classify(endpoint: SocketAddr, error: &hyper_util::client::legacy::Error) -> NetworkError {
-    if let Some(limit) = causes(error).find_map(|cause| cause.downcast_ref::<NetworkError>())
+    if let Some(limit) = find_cause::<NetworkError>(error)
         && matches!(limit, NetworkError::LimitReached(_))
     {
         return limit.clone();
     }
-    let text = format!("{endpoint}: {}", reason(error));
-    match tls_error(error) {
+    let text = format!("{endpoint}: {}", root_cause(error));
+    match find_cause::<rustls::Error>(error) {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
             NetworkError::Certificate(format!(
                 "{endpoint}: its CA is not trusted; mount the CA's certificate, and name that file in SSL_CERT_FILE"
@@ -29,28 +30,7 @@ pub fn classify(endpoint: SocketAddr, error: &hyper_util::client::legacy::Error)
     }
 }
 
-fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    std::iter::successors(Some(error), |error| <dyn Error>::source(*error))
-}
-
-/// Finds the TLS error in a chain. An I/O error hides the error that it wraps, and reports that error's source as its
-/// own.
-fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    causes(error).find_map(|cause| {
-        let mut inner = Some(cause);
-        while let Some(error) = inner.and_then(|inner| inner.downcast_ref::<io::Error>()) {
-            inner = error.get_ref().map(|inner| inner as &(dyn Error + 'static));
-        }
-        inner?.downcast_ref()
-    })
-}
-
 fn is_timeout(error: &(dyn Error + 'static)) -> bool {
     let io = |cause: &(dyn Error + 'static)| cause.downcast_ref::<io::Error>().map(io::Error::kind);
     causes(error).filter_map(io).any(|kind| kind == io::ErrorKind::TimedOut)
-}
-
-/// The innermost cause: the outer ones only repeat that a request failed.
-fn reason(error: &(dyn Error + 'static)) -> String {
-    causes(error).last().map(ToString::to_string).unwrap_or_default()
 }

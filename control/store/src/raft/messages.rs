@@ -58,10 +58,56 @@ pub enum MembersChange {
     Move(u64, Peer),
 }
 
-/// The error for a sender that is not in the receiver's control plane.
-pub const LEFT_BEHIND: &str = "the control plane goes on without this member";
-/// The error for a request that is addressed to another member.
-pub const WRONG_MEMBER: &str = "another member has this address";
+/// Why a member rejected a request. Nothing was done.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PeerRejection {
+    /// The sender is not in the receiver's control plane.
+    #[error("the control plane goes on without this member")]
+    LeftBehind,
+    /// The request is addressed to another member.
+    #[error("another member has this address")]
+    WrongMember,
+    #[error("{}", StoreError::NoLeader)]
+    NoLeader,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl PeerRejection {
+    /// Writes the whole response. Its first byte is not 0, which stands for success.
+    pub fn write(&self, writer: &mut Writer) {
+        writer.u8(match self {
+            Self::Other(_) => 1,
+            Self::LeftBehind => 2,
+            Self::WrongMember => 3,
+            Self::NoLeader => 4,
+        });
+        writer.bytes(self.to_string().as_bytes());
+    }
+
+    /// Reads the start of a response. `None` if the request succeeded.
+    pub fn read(response: &mut Reader) -> Option<Self> {
+        Some(match response.u8() {
+            Ok(0) => return None,
+            Ok(2) => Self::LeftBehind,
+            Ok(3) => Self::WrongMember,
+            Ok(4) => Self::NoLeader,
+            _ => Self::Other(
+                response.text().map_or_else(|_| "malformed response".into(), |text| text.to_string()),
+            ),
+        })
+    }
+}
+
+impl From<anyhow::Error> for PeerRejection {
+    fn from(error: anyhow::Error) -> Self {
+        if matches!(error.downcast_ref::<StoreError>(), Some(StoreError::NoLeader)) {
+            return Self::NoLeader;
+        }
+        error.downcast().unwrap_or_else(|error| Self::Other(error.to_string()))
+    }
+}
+
 /// The error for a sender that is no longer in the member list.
 pub const REMOVED: &str =
     "this member was removed from the control plane; let it join again with another --data-dir";
@@ -328,5 +374,20 @@ mod tests {
         assert!(
             matches!(&outcomes[..], [Err(StoreError::NoLeader), Err(StoreError::Full(reason)), Err(StoreError::OutcomeUnknown)] if reason == "no room")
         );
+    }
+
+    #[test]
+    fn a_rejection_keeps_its_kind_whatever_its_text() {
+        let text = StoreError::NoLeader.to_string();
+        for (error, expected) in [
+            (anyhow::Error::from(StoreError::NoLeader), PeerRejection::NoLeader),
+            (PeerRejection::LeftBehind.into(), PeerRejection::LeftBehind),
+            (PeerRejection::WrongMember.into(), PeerRejection::WrongMember),
+            (StoreError::Refused(text.clone()).into(), PeerRejection::Other(text)),
+        ] {
+            let mut writer = Writer::default();
+            PeerRejection::from(error).write(&mut writer);
+            assert_eq!(PeerRejection::read(&mut Reader::new(writer.0.into())), Some(expected));
+        }
     }
 }

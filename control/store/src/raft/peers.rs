@@ -31,7 +31,7 @@ use super::{
     LogId, Peer, SnapshotMeta, Types, Vote,
     codec::{Malformed, Reader},
     data::{DataSnapshot, SnapshotChunks},
-    messages::{self, Envelope, Request},
+    messages::{self, Envelope, PeerRejection, Request},
     snapshot_stream::{self, ChunkPosition},
 };
 use crate::{DataView, MemberStatus, MemberStream, Scope, Transport, VALUES};
@@ -69,7 +69,7 @@ pub enum CallError {
     #[error("the member at {address} did not respond: {source}")]
     Lost { address: String, source: io::Error },
     #[error("{0}")]
-    Refused(String),
+    Refused(PeerRejection),
 }
 
 /// The connections to all other members. Clones share them.
@@ -178,13 +178,10 @@ impl PeersInner {
         let response = response.map_err(|source| CallError::Lost { address: address.clone(), source })?;
         self.keep(&address, stream);
         let mut response = Reader::new(response);
-        let rejection: Option<String> = match response.u8() {
-            Ok(0) => None,
-            _ => Some(response.text().map_or_else(|_| "malformed response".into(), |text| text.to_string())),
-        };
-        match rejection.as_deref() {
-            Some(messages::LEFT_BEHIND) => self.left_behind(&address),
-            Some(messages::WRONG_MEMBER) => (),
+        let rejection = PeerRejection::read(&mut response);
+        match &rejection {
+            Some(PeerRejection::LeftBehind) => self.left_behind(&address),
+            Some(PeerRejection::WrongMember) => (),
             _ => self.link(&address, |link| link.responded = Some((to, Instant::now()))),
         }
         rejection.map_or(Ok(response), |reason| Err(CallError::Refused(reason)))

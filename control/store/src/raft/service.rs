@@ -18,7 +18,7 @@ use super::{
     Command, Member, Peer, SnapshotMeta, SnapshotStream, StateMachine, Types, WRITE_TIMEOUT,
     codec::Writer,
     leadership::{Leader, has_lease, leader},
-    messages::{self, ANYONE, MembersChange, REMOVED, Request, WRONG_MEMBER},
+    messages::{self, ANYONE, MembersChange, PeerRejection, REMOVED, Request},
     peers::CallError,
     proposer::{self, AllowedWriter, Proposal},
     reserve::is_full,
@@ -39,8 +39,7 @@ impl Member {
             writer.u8(0);
             if let Err(reason) = Box::pin(self.handle(message, &mut writer)).await {
                 writer = Writer::default();
-                writer.u8(1);
-                writer.bytes(reason.to_string().as_bytes());
+                PeerRejection::from(reason).write(&mut writer);
             }
             messages::send(&mut stream, &writer.0).await?;
         }
@@ -59,9 +58,9 @@ impl Member {
         if envelope.to != self.id {
             // A new member's list is still empty, and lacks even the member itself.
             if is_member(self.id) && !is_member(envelope.from) {
-                anyhow::bail!(messages::LEFT_BEHIND);
+                anyhow::bail!(PeerRejection::LeftBehind);
             }
-            anyhow::bail!(WRONG_MEMBER);
+            anyhow::bail!(PeerRejection::WrongMember);
         }
         let is_for_leader =
             matches!(request, Request::Write(_) | Request::ReadPoint { .. } | Request::Change(_));
@@ -193,7 +192,7 @@ impl Member {
                 let id = Box::pin(self.change(MembersChange::Move(id, peer))).await?;
                 writer.u64(id);
             }
-            _ => anyhow::bail!(WRONG_MEMBER),
+            _ => anyhow::bail!(PeerRejection::WrongMember),
         }
         Ok(())
     }
@@ -277,10 +276,10 @@ impl Member {
                             return reply.u64().map_err(|error| StoreError::Internal(error.into()));
                         }
                         // A member that is not the leader also rejects the change, but the leader may accept it.
-                        Ok(Err(CallError::Refused(reason)))
-                            if reason != StoreError::NoLeader.to_string() && reason != WRONG_MEMBER =>
-                        {
-                            return Err(StoreError::Refused(reason));
+                        Ok(Err(CallError::Refused(
+                            reason @ (PeerRejection::LeftBehind | PeerRejection::Other(_)),
+                        ))) => {
+                            return Err(StoreError::Refused(reason.to_string()));
                         }
                         _ => (),
                     }

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::{
     LogId, Member, MembersChange, Peer,
     leadership::{Leader, leader},
-    messages::{self, ANYONE, REMOVED, Request},
+    messages::{self, ANYONE, PeerRejection, REMOVED, Request},
     peers::CallError,
 };
 use crate::StoreError;
@@ -107,8 +107,8 @@ impl Member {
         let change = Request::Change(MembersChange::Move(self.id, own));
         match self.peers.call(ANYONE, &contact, change).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(CallError::Refused(reason))) if reason != StoreError::NoLeader.to_string() => {
-                Err(StoreError::Refused(reason))
+            Ok(Err(CallError::Refused(reason))) if reason != PeerRejection::NoLeader => {
+                Err(StoreError::Refused(reason.to_string()))
             }
             _ => Err(StoreError::NoLeader),
         }

@@ -16,6 +16,14 @@ use super::{
 };
 use crate::identity::PodIdentity;
 
+/// Why a pod is evicted, with the message for its status.
+pub enum Eviction {
+    /// The node is short of memory or disk space.
+    NodePressure(String),
+    /// The pod has exceeded a limit of its own.
+    OverLimit(String),
+}
+
 /// All updates since the worker last took them. Only the latest of each kind is kept.
 #[derive(Default)]
 pub struct Updates {
@@ -30,7 +38,7 @@ pub struct Updates {
     /// Whether failed actions should be tried again now.
     pub retry: bool,
     /// Why the pod is evicted.
-    pub eviction: Option<String>,
+    pub eviction: Option<Eviction>,
     pub shutdown: Option<ShutdownRequest>,
 }
 
@@ -185,7 +193,7 @@ impl Inbox {
     }
 
     /// Terminates the pod as failed, for this reason.
-    pub fn push_eviction(&self, why: String) {
+    pub fn push_eviction(&self, why: Eviction) {
         self.notify(|state| {
             state.updates.eviction = Some(why);
             state.can_be_forced()

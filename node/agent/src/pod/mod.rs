@@ -17,7 +17,7 @@ mod workers; // The inboxes of all pods.
 
 pub use admission::{Admission, Rejection};
 pub use backoff::{Backoff, CONTAINER_DELAYS, RETRY_DELAYS};
-pub use inbox::{Inbox, Packed, Report, ShutdownRequest, Updates};
+pub use inbox::{Eviction, Inbox, Packed, Report, ShutdownRequest, Updates};
 pub use observed_pod::{ContainerRecord, ObservedPod, RunState};
 pub use pod_view::{PodView, ProbeKind, RestartPolicy, Role, definition_hash, event_path, init_role};
 pub use probe_stats::ProbeStats;

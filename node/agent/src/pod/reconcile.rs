@@ -52,6 +52,8 @@ pub struct Memory {
 pub struct PodFailure {
     pub reason: String,
     pub message: String,
+    /// Whether the node's shutdown or shortage stopped the pod, through no fault of its own.
+    pub is_disruption: bool,
 }
 
 /// Why a container waits.

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::RwLock;
 
 use super::{
-    inbox::{Inbox, Report},
+    inbox::{Eviction, Inbox, Report},
     observed_pod::ObservedPod,
     probe_stats::ProbeStats,
 };
@@ -71,10 +71,10 @@ impl Workers {
         }
     }
 
-    /// Evicts a pod from this node.
+    /// Evicts a pod because this node is under pressure.
     pub fn evict(&self, uid: &str, why: String) {
         if let Some(inbox) = self.inbox(uid) {
-            inbox.push_eviction(why);
+            inbox.push_eviction(Eviction::NodePressure(why));
         }
     }
 

@@ -20,6 +20,8 @@ use crate::pod::{
 
 /// The `status.reason` of a pod that has failed because its node shut down.
 pub const SHUTDOWN_REASON: &str = "Terminated";
+/// The reason of the condition `DisruptionTarget` of a pod that this node has stopped.
+const DISRUPTION_REASON: &str = "TerminationByKubelet";
 /// The beginning of the status message of a pod that was evicted under node pressure.
 pub const NODE_PRESSURE: &str = "The node was low on resource";
 
@@ -402,15 +404,25 @@ impl Draft<'_> {
         ];
         let restarting = self.restarting_all(status.phase.as_deref().unwrap_or_default());
         // Jobs tell a disruption from a failure by this condition.
-        let is_under_pressure =
-            status.message.as_ref().is_some_and(|message| message.starts_with(NODE_PRESSURE));
-        let disrupted = (is_under_pressure || status.reason.as_deref() == Some(SHUTDOWN_REASON)).then(|| {
-            let (reason, message) = (Some("TerminationByKubelet".into()), status.message.clone());
+        let disrupted = self.is_disrupted(status).then(|| {
+            let (reason, message) = (Some(DISRUPTION_REASON.into()), status.message.clone());
             ("DisruptionTarget", ConditionValue { holds: true, reason, message })
         });
         let disrupted = disrupted.or_else(|| Some(("DisruptionTarget", self.lost_by_node(status)?)));
         let outcomes = outcomes.into_iter().chain(self.resizing()).chain(restarting).chain(disrupted);
         outcomes.map(|(kind, outcome)| self.condition(kind, outcome, now)).collect()
+    }
+
+    /// Whether the pod has failed because of the node's shutdown or shortage.
+    fn is_disrupted(&self, status: &PodStatus) -> bool {
+        // After a restart of the agent, only the previous status knows.
+        let was_reported = || {
+            let mut conditions = self.old.conditions.iter().flatten();
+            conditions.any(|condition| condition.reason.as_deref() == Some(DISRUPTION_REASON))
+        };
+        // Only a failed pod has a reason.
+        status.reason.is_some()
+            && self.memory.failure.as_ref().map_or_else(was_reported, |failure| failure.is_disruption)
     }
 
     /// The disruption of a pod that has failed because the node lost a running container, with its worker or runtime.

@@ -45,7 +45,8 @@ impl Fixture {
     }
 
     fn failed(mut self, reason: &str, message: &str) -> Self {
-        self.memory.failure = Some(PodFailure { reason: reason.into(), message: message.into() });
+        self.memory.failure =
+            Some(PodFailure { reason: reason.into(), message: message.into(), is_disruption: false });
         self
     }
 
@@ -477,4 +478,16 @@ fn ephemeral_containers_have_a_status_and_do_not_affect_the_phase() {
     }] });
     let state = &lost.json()["ephemeralContainerStatuses"][0]["state"];
     assert_eq!(state["terminated"]["containerID"], "naru://gone");
+}
+
+#[test]
+fn only_an_eviction_for_the_node_s_sake_is_a_disruption_and_it_stays_one() {
+    let mut evicted =
+        fixture(json!({})).exited("web", 137).terminated(Cause::Evicted).failed("Evicted", "why");
+    assert!(!evicted.json().to_string().contains("DisruptionTarget"));
+    evicted.memory.failure.as_mut().unwrap().is_disruption = true;
+    assert_eq!(evicted.condition("DisruptionTarget"), "True TerminationByKubelet why");
+    evicted.old = evicted.json();
+    evicted.memory.failure = None;
+    assert_eq!(evicted.condition("DisruptionTarget"), "True TerminationByKubelet why");
 }

@@ -30,7 +30,7 @@ use crate::{
     identity::{PodIdentity, is_in_volume},
     node::NodeContext,
     pod::{
-        Inbox, ObservedPod, PodView,
+        Eviction, Inbox, ObservedPod, PodView,
         resources::{self, CRITICAL_PRIORITY},
     },
 };
@@ -268,9 +268,9 @@ impl Watched {
             usage.add_rest(&self.pod, &observed, &self.limits.config_maps, context, stop).await;
         }
         if let Some(why) = self.limits.exceeded_by(&usage) {
-            inbox.push_eviction(why);
+            inbox.push_eviction(Eviction::OverLimit(why));
         } else if let Some(why) = self.exceeded_memory(context, memory).await {
-            inbox.push_eviction(why);
+            inbox.push_eviction(Eviction::OverLimit(why));
         }
         tokio::time::sleep(DELAY).await;
     }

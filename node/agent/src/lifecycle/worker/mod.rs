@@ -30,7 +30,7 @@ use crate::{
     container_config::field_path::Addresses,
     identity::PodIdentity,
     pod::{
-        Backoff, Inbox, Packed, PodView, ProbeKind, Rejection, ShutdownRequest, Updates,
+        Backoff, Eviction, Inbox, Packed, PodView, ProbeKind, Rejection, ShutdownRequest, Updates,
         observed_pod::ObservedPod,
         reconcile::{Cause, Memory, PodFailure, Termination, reconcile},
         resize,
@@ -225,8 +225,11 @@ impl Worker {
             self.context.node.admission.set_node(node);
         }
         if let Err(Rejection { reason, message }) = self.context.node.admission.admit(&self.pod) {
-            let failure =
-                PodFailure { reason: reason.clone(), message: format!("Pod was rejected: {message}") };
+            let failure = PodFailure {
+                reason: reason.clone(),
+                message: format!("Pod was rejected: {message}"),
+                is_disruption: false,
+            };
             self.context.node.events.pod(&self.pod.identity, EventKind::Warning, reason, message);
             self.memory.failure = Some(failure);
             self.begin_termination(Cause::Finished, Timestamp::now());
@@ -359,7 +362,8 @@ impl Worker {
         if self.memory.termination.is_none() {
             // A pod that cannot resume fails, with the kubelet's words: a Job's work is not done, whatever the exit code.
             let message = "Pod was terminated in response to imminent node shutdown.".into();
-            self.memory.failure = Some(PodFailure { reason: SHUTDOWN_REASON.into(), message });
+            self.memory.failure =
+                Some(PodFailure { reason: SHUTDOWN_REASON.into(), message, is_disruption: true });
             self.begin_termination(Cause::NodeShutdown, now);
         }
         if let Some(termination) = &mut self.memory.termination {
@@ -371,7 +375,11 @@ impl Worker {
     }
 
     /// Terminates the pod at once. A termination in progress keeps its cause.
-    fn evict(&mut self, why: String) {
+    fn evict(&mut self, eviction: Eviction) {
+        let (why, is_disruption) = match eviction {
+            Eviction::NodePressure(why) => (why, true),
+            Eviction::OverLimit(why) => (why, false),
+        };
         let now = Timestamp::now();
         match &mut self.memory.termination {
             Some(termination) if termination.grace_seconds <= Termination::FORCED_GRACE_SECONDS => return,
@@ -380,7 +388,8 @@ impl Worker {
                 self.inbox.set_grace(Some(termination.grace_seconds));
             }
             None => {
-                self.memory.failure = Some(PodFailure { reason: "Evicted".into(), message: why.clone() });
+                self.memory.failure =
+                    Some(PodFailure { reason: "Evicted".into(), message: why.clone(), is_disruption });
                 self.begin_termination(Cause::Evicted, now);
             }
         }
@@ -436,7 +445,8 @@ impl Worker {
             let (reason, message) =
                 ("DeadlineExceeded", "Pod was active on the node longer than the specified deadline");
             self.context.node.events.pod(&self.pod.identity, EventKind::Normal, reason, message);
-            self.memory.failure = Some(PodFailure { reason: reason.into(), message: message.into() });
+            self.memory.failure =
+                Some(PodFailure { reason: reason.into(), message: message.into(), is_disruption: false });
         }
         self.memory.termination = Some(Termination { cause, since: now, grace_seconds });
         self.inbox.set_grace(Some(grace_seconds));

@@ -707,7 +707,7 @@ async fn terminating_slowly(annotations: Value) -> Fixture {
 #[tokio::test]
 async fn an_eviction_shortens_a_termination_in_progress() {
     let fixture = terminating_slowly(json!({})).await;
-    fixture.inbox.push_eviction("too much".into());
+    fixture.inbox.push_eviction(Eviction::OverLimit("too much".into()));
     fixture.until("the stop", |fixture| fixture.runtime.count("stop web 2") == 1).await;
     fixture.until_event("Evicted: too much").await;
 }

@@ -27,7 +27,7 @@ pub const MAX_CALLS: usize = 4096;
 pub const MAX_DELETED_FILES: usize = 4096;
 
 /// The reasons of [`Report::Warning`]s. The runtime limits a container's warnings by reason, so it accepts no others.
-pub const WARNING_REASONS: [&str; 18] = [
+pub const WARNING_REASONS: [&str; 19] = [
     "BlobStoreFailed",
     "BlobStoreRejected",
     "DatabaseDenied",
@@ -39,6 +39,7 @@ pub const WARNING_REASONS: [&str; 18] = [
     "KeyValueQuotaExceeded",
     "KeyValueRejected",
     "KeyValueUnavailable",
+    "MigrationEdited",
     "MissingImports",
     "QueueRejected",
     "QueueUnavailable",

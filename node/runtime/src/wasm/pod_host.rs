@@ -19,7 +19,7 @@ use crate::{
 /// The period in which a warning is not repeated.
 const PERIOD: Duration = Duration::from_mins(5);
 /// The reasons of warnings that are never repeated. A worker sends them again whenever it loads an idle container.
-const ONCE: [&str; 3] = ["MissingImports", "TemporaryDatabase", "TemporaryBlobStore"];
+const ONCE: [&str; 4] = ["MigrationEdited", "MissingImports", "TemporaryDatabase", "TemporaryBlobStore"];
 /// The most warnings of a container with one reason in a period.
 const MAX_PER_REASON: usize = 10;
 /// The length at which a message is cut off, in characters.

@@ -94,7 +94,28 @@ impl Databases {
 }
 
 async fn migrate_files(host: &Arc<SqliteHost>) -> Result<(), SettingsError> {
-    for migration in &host.context.settings.sqlite.migrations {
+    let settings = &host.context.settings.sqlite;
+    for label in &settings.labels {
+        if settings.migrations.iter().any(|migration| migration.database == *label) {
+            migrate_file(host, label).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn migrate_file(host: &Arc<SqliteHost>, label: &str) -> Result<(), SettingsError> {
+    let (permit, own_host, own_label) = (host.admit(false).await, host.clone(), label.to_owned());
+    let checked = job::run(&host.context, move || {
+        let _permit = permit;
+        let all = &own_host.context.settings.sqlite.migrations;
+        Ok(migrations::MigrationStatus::read(&own_host.open(&own_label)?, all, &own_label)?)
+    });
+    let status = with_timeout(checked).await.map_err(|error| {
+        SettingsError(format!("cannot check the migrations of {}: {error}", display_name(label)))
+    })?;
+    status.warn_of_edits(&host.context);
+    for index in status.pending {
+        let migration = &host.context.settings.sqlite.migrations[index];
         let (permit, own_host, own_migration) = (host.admit(false).await, host.clone(), migration.clone());
         let applied = job::run(&host.context, move || {
             let _permit = permit;

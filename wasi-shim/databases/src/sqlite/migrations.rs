@@ -1,14 +1,64 @@
 //! Applies each migration to a database once.
 
+use naru_wasm_engine::ContainerContext;
 use naru_wasm_settings::Migration;
+use ring::digest;
 use rusqlite::{
-    Connection,
+    Connection, OptionalExtension as _,
     fallible_iterator::FallibleIterator as _,
     hooks::{AuthAction, AuthContext, Authorization, TransactionOperation},
 };
 
-use super::{host::display_name, policy, statement};
+use super::{foreign_keys::KnownViolations, host::display_name, policy, statement};
 use crate::DatabaseError;
+
+/// How the migrations of a database compare with those that it has recorded. Both lists have indexes of migrations.
+#[derive(Default)]
+pub struct MigrationStatus {
+    pub pending: Vec<usize>,
+    /// Those that were applied with other SQL than they have now.
+    edited: Vec<usize>,
+}
+
+impl MigrationStatus {
+    /// Compares those `migrations` that are for the database with this label. Only reads.
+    pub fn read(connection: &Connection, migrations: &[Migration], label: &str) -> rusqlite::Result<Self> {
+        let has_table =
+            connection.prepare("SELECT 1 FROM sqlite_schema WHERE name = '_naru_migrations'")?.exists([])?;
+        let query =
+            has_table.then(|| connection.prepare("SELECT sha256 != ? FROM _naru_migrations WHERE name = ?"));
+        let (mut query, mut status) = (query.transpose()?, Self::default());
+        for (index, migration) in
+            migrations.iter().enumerate().filter(|(_, migration)| migration.database == label)
+        {
+            let is_edited: Option<Option<bool>> = match &mut query {
+                Some(query) => {
+                    query.query_row((checksum(migration), &migration.name), |row| row.get(0)).optional()?
+                }
+                None => None,
+            };
+            match is_edited {
+                None => status.pending.push(index),
+                Some(Some(true)) => status.edited.push(index),
+                Some(Some(false) | None) => (), // A row that a user has written may have no checksum.
+            }
+        }
+        Ok(status)
+    }
+
+    /// Reports the edited migrations in one event.
+    pub fn warn_of_edits(&self, context: &ContainerContext) {
+        let Some((&first, others)) = self.edited.split_first() else { return };
+        let Migration { name, database, .. } = &context.settings.sqlite.migrations[first];
+        let others = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+        let message = format!(
+            "the migration {name}{others} was edited after it was applied to {}, and is not applied again: undo the edit, \
+             and put the change into a new file",
+            display_name(database)
+        );
+        context.warn("MigrationEdited", message);
+    }
+}
 
 /// Applies a migration to a file. Closing the connection rolls back after an error.
 pub fn apply(mut connection: Connection, migration: &Migration) -> Result<(), DatabaseError> {
@@ -23,40 +73,23 @@ pub fn apply(mut connection: Connection, migration: &Migration) -> Result<(), Da
 pub fn begin(connection: &mut Connection, migration: &Migration) -> Result<bool, DatabaseError> {
     // Foreign keys cannot be turned off inside a transaction. With them, rebuilding a table deletes dependent rows.
     connection.execute_batch(
-        "PRAGMA foreign_keys = OFF; BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS _naru_migrations (name TEXT PRIMARY KEY)",
+        "PRAGMA foreign_keys = OFF; BEGIN IMMEDIATE; \
+         CREATE TABLE IF NOT EXISTS _naru_migrations (name TEXT PRIMARY KEY, sha256 BLOB)",
     )?;
     connection.authorizer(Some(authorize))?;
-    if connection.execute("INSERT OR IGNORE INTO _naru_migrations (name) VALUES (?)", [&migration.name])? == 0
-    {
+    let record = "INSERT OR IGNORE INTO _naru_migrations (name, sha256) VALUES (?, ?)";
+    if connection.execute(record, (&migration.name, checksum(migration)))? == 0 {
         return Ok(false);
     }
+    let violations = KnownViolations::read(connection)?;
     let mut statements = statement::batch(connection, &migration.sql)?;
     while let Some(mut statement) = statements.next()? {
         let mut rows = statement.raw_query();
         while rows.next()?.is_some() {}
     }
+    violations.refuse_others(connection)?;
     connection.authorizer(Some(|request: AuthContext<'_>| policy::authorize(request.action)))?;
     Ok(true)
-}
-
-/// The indexes of those `migrations` of the database with this label that are not applied. Only reads.
-pub fn pending(
-    connection: &Connection,
-    migrations: &[Migration],
-    label: &str,
-) -> rusqlite::Result<Vec<usize>> {
-    let has_table =
-        connection.prepare("SELECT 1 FROM sqlite_schema WHERE name = '_naru_migrations'")?.exists([])?;
-    let recorded = has_table.then(|| connection.prepare("SELECT 1 FROM _naru_migrations WHERE name = ?"));
-    let (mut recorded, mut pending) = (recorded.transpose()?, Vec::new());
-    for (index, migration) in
-        migrations.iter().enumerate().filter(|(_, migration)| migration.database == label)
-    {
-        if !recorded.as_mut().map_or(Ok(false), |recorded| recorded.exists([&migration.name]))? {
-            pending.push(index);
-        }
-    }
-    Ok(pending)
 }
 
 /// The message for a migration that has failed.
@@ -66,6 +99,12 @@ pub fn failure(migration: &Migration, reason: &str) -> String {
         migration.name,
         display_name(&migration.database)
     )
+}
+
+/// Ignores line endings, which differ between checkouts of the same file.
+fn checksum(migration: &Migration) -> Vec<u8> {
+    let sql = migration.sql.trim().replace("\r\n", "\n");
+    digest::digest(&digest::SHA256, sql.as_bytes()).as_ref().to_vec()
 }
 
 /// Skips the `BEGIN` and `COMMIT` that dumps contain.

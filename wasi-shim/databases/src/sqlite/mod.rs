@@ -7,6 +7,7 @@ mod capability;
 mod costly_functions; // Limits functions that cannot be interrupted.
 mod databases;
 mod files; // Limits the files that are opened.
+mod foreign_keys; // Checks them after a migration.
 mod host; // The queues and files of a container.
 mod job; // Limits time and CPU.
 mod migration_files; // The layouts of migration tools.

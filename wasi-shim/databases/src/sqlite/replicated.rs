@@ -153,16 +153,17 @@ impl ReplicatedDatabases {
         let (context, name, mut session) =
             (self.host.context.clone(), label.to_owned(), Session::new(database.clone()));
         let checking = session.execute(Intent::Read, move |connection| {
-            migrations::pending(connection, &context.settings.sqlite.migrations, &name)
+            migrations::MigrationStatus::read(connection, &context.settings.sqlite.migrations, &name)
         });
         let silent = Error::Unavailable(format!("it did not respond within {check_timeout:?}"));
         let checked = timeout(check_timeout, checking).await.unwrap_or_else(|_| Err(silent.into()));
-        let pending = checked.and_then(|pending| pending.map_err(VfsError::from)).map_err(|error| {
+        let status = checked.and_then(|status| status.map_err(VfsError::from)).map_err(|error| {
             MigrationError::new(error, |reason| {
                 format!("cannot check the migrations of {}: {reason}", display_name(label))
             })
         })?;
-        for index in pending {
+        status.warn_of_edits(&self.host.context);
+        for index in status.pending {
             let migration = &self.host.context.settings.sqlite.migrations[index];
             let failure = |reason: &str| migrations::failure(migration, reason);
             let reason = match timeout(TIMEOUT, self.apply(database, index)).await {

@@ -279,6 +279,63 @@ async fn each_migration_is_applied_once_and_completely() {
     }
 }
 
+/// Starts one container with files in `dir`, and one with replicated databases in `store`.
+async fn start_both(
+    dir: &TempDir,
+    store: &Arc<FakeStore>,
+    migrations: &[&str],
+) -> [Result<Container, String>; 2] {
+    [Container::start(dir.path(), migrations).await, Container::replica(store, migrations).await]
+}
+
+#[tokio::test]
+async fn a_migration_may_rebuild_a_table_but_not_break_a_foreign_key() {
+    let (dir, store) = (TempDir::new().unwrap(), FakeStore::new());
+    let schema = "CREATE TABLE users (id INTEGER PRIMARY KEY); INSERT INTO users VALUES (1), (2);
+        CREATE TABLE sessions (user REFERENCES users (id) ON DELETE CASCADE); INSERT INTO sessions VALUES (1), (2);
+        CREATE TABLE unfinished (a REFERENCES users (later))";
+    for container in start_both(&dir, &store, &[schema]).await {
+        let orphan = [("PRAGMA foreign_keys = OFF", "Ok"), ("INSERT INTO sessions VALUES (9)", "Ok")];
+        container.unwrap().check(&orphan).await;
+    }
+    let rebuild = |columns: &str| {
+        format!(
+            "CREATE TABLE new ({columns}); INSERT INTO new SELECT id FROM users; DROP TABLE users; ALTER TABLE new RENAME TO users"
+        )
+    };
+    for breaking in [
+        "PRAGMA foreign_keys = ON; DELETE FROM users WHERE id = 2",
+        "DELETE FROM sessions WHERE user = 9; DELETE FROM users WHERE id = 2",
+        "INSERT INTO sessions VALUES (3)",
+        "DROP TABLE users",
+        &rebuild("id"),
+    ] {
+        for refused in start_both(&dir, &store, &[schema, breaking]).await {
+            assert_contains(&refused.err().expect(breaking), "FOREIGN KEY constraint failed");
+        }
+    }
+    for container in start_both(&dir, &store, &[schema, &rebuild("id INTEGER PRIMARY KEY")]).await {
+        container
+            .unwrap()
+            .check(&[("SELECT count(*) FROM users JOIN sessions ON user = id", "Integer(2)")])
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn an_edited_migration_gets_a_warning() {
+    let (dir, store) = (TempDir::new().unwrap(), FakeStore::new());
+    for (sql, events) in [
+        ("CREATE TABLE t\n(a)", vec![]),
+        ("CREATE TABLE t\n(a, b)", vec!["MigrationEdited"]),
+        ("CREATE TABLE t\r\n(a)\r\n", vec![]),
+    ] {
+        for container in start_both(&dir, &store, &[sql]).await {
+            assert_eq!(container.unwrap().fixture.events(), events, "{sql}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_write_whose_result_exceeds_the_memory_is_rolled_back() {
     let (_dir, containers) = Container::both_with_table().await;

@@ -18,7 +18,7 @@ use http::Request;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use naru_files::durable::{self, Flush};
-use naru_oci_fallback::{Image, ImageFiles, ImageStore, Progress, PullAuth, PullError, Settings};
+use naru_oci_fallback::{Image, ImageFiles, ImageStore, Progress, PullAuth, PullError, Reach, Settings};
 use tempfile::{Builder, TempDir, TempPath};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
@@ -63,7 +63,7 @@ impl LocalImages {
 
     pub async fn pull(&self, image: &str, auth: PullAuth) -> anyhow::Result<Image> {
         let progress = Progress::default();
-        let pulling = self.images.pull_with_progress(image, auth, &progress);
+        let pulling = self.images.pull_with(image, auth, Reach::Anywhere, &progress);
         Ok(shown(&format!("pulling {image}"), &progress, pulling).await?)
     }
 

@@ -160,7 +160,7 @@ pub const SETTINGS: &[Setting] = &[
     own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),
     own("access.naru.dev/who", Field::Annotation, GRANTS, "The person or pipeline for whom `naru access grant` made the object."),
     own("naru.dev/isolation", Field::Annotation, POD, "A copy of the namespace's label."),
-    own("naru.dev/tenant", Field::Annotation, POD, "A copy of the namespace's label: the pod is killed once it has left the API."),
+    own("naru.dev/tenant", Field::Annotation, POD, "A copy of the namespace's label: the pod is killed once it has left the API, and its image pulls are confined."),
     own("naru.dev/namespace-uid", Field::Annotation, POD, "Keeps a namespace out of the worker of an earlier one with the same name."),
     own("naru.dev/localhost-tunnel", Field::Annotation, POD,
         "Guests' connections to localhost are offered to a port-forward of `naru dev` or `naru run` first."),

@@ -750,7 +750,7 @@ impl Runtime for FakeRuntime {
         Ok(self.state.lock().images.values().cloned().collect())
     }
 
-    async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>) -> RuntimeResult<String> {
+    async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>, _: bool) -> RuntimeResult<String> {
         let user = auth.map(|auth| format!(" as {}", auth.username)).unwrap_or_default();
         self.call(format!("pull {image}{user}"));
         if let Some(reason) = self.state.lock().failing_pulls.get(image) {

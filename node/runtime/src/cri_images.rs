@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use k8s_cri::v1::{self as cri, image_service_server::ImageService};
-use naru_oci_fallback::{Image, ImageKind, PullAuth, PullError};
+use naru_model::pod::TENANT_MARK;
+use naru_oci_fallback::{Image, ImageKind, Progress, PullAuth, PullError, Reach};
 use naru_protocol::{COMPILING, WASM};
 use tonic::{Request, Response, Status};
 
@@ -57,9 +58,15 @@ impl ImageService for CriImages {
         let request = request.into_inner();
         let name = name(request.image)?;
         let auth = auth(request.auth.unwrap_or_default())?;
+        let (key, value) = TENANT_MARK;
+        let annotation = request.sandbox_config.as_ref().and_then(|pod| pod.annotations.get(key));
+        let reach =
+            if annotation.is_some_and(|found| found == value) { Reach::Public } else { Reach::Anywhere };
         // In a task of its own: what was fetched stays when the caller gives up.
         let images = self.pods.images.clone();
-        let pulled = tokio::spawn(async move { images.pull(&name, auth).await }).await;
+        let pulled =
+            tokio::spawn(async move { images.pull_with(&name, auth, reach, &Progress::default()).await })
+                .await;
         let image = pulled.map_err(|error| Status::internal(error.to_string()))?.map_err(PodError::Image)?;
         respond(cri::PullImageResponse { image_ref: image.digest })
     }

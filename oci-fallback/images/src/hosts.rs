@@ -44,6 +44,8 @@ pub(crate) struct Host {
     /// Headers sent with each request to this host.
     pub headers: HeaderMap,
     pub is_mirror: bool,
+    /// Whether an administrator's settings name this host. Otherwise only the image's name does.
+    pub is_configured: bool,
     /// Whether this host may resolve tags to images.
     pub resolves: bool,
 }
@@ -142,7 +144,9 @@ impl Host {
         // The settings for all registries say nothing about this one's protocol.
         let has_tls = has_tls_settings && !config_dir.ends_with("_default");
         let scheme = if is_loopback(registry) && !has_tls { "http" } else { "https" };
-        Self::new(url.unwrap_or_else(|| format!("{scheme}://{registry}")), entry, config_dir)
+        let is_configured = url.is_some() || config_dir.file_name().is_some_and(|name| name != "_default");
+        let host = Self::new(url.unwrap_or_else(|| format!("{scheme}://{registry}")), entry, config_dir)?;
+        Ok(host.map(|host| Self { is_configured, ..host }))
     }
 
     /// `None` if the host may not be used for pulls.
@@ -158,6 +162,7 @@ impl Host {
             tls: entry.tls(config_dir)?,
             headers: entry.headers()?,
             is_mirror: false,
+            is_configured: true,
             resolves: may("resolve"),
         }))
     }

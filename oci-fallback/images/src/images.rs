@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
 
 use crate::{
-    Image, ImageKind, PendingFile, Progress, PullAuth, PullError, Settings, archive,
+    Image, ImageKind, PendingFile, Progress, PullAuth, PullError, Reach, Settings, archive,
     image_files::extracted_digests,
     manifest::{Descriptor, Layer},
     pending_file::VerifiedFile,
@@ -131,18 +131,20 @@ impl ImageStore {
     /// Pulls an image and verifies its digests. Content that is already stored is not downloaded again. From an index,
     /// the image for wasm is chosen, or else the one for this host.
     pub async fn pull(&self, reference: &str, auth: PullAuth) -> Result<Image, PullError> {
-        self.pull_with_progress(reference, auth, &Progress::default()).await
+        self.pull_with(reference, auth, Reach::Anywhere, &Progress::default()).await
     }
 
-    pub async fn pull_with_progress(
+    /// As [`Self::pull`], but connects only to addresses within `reach`, and reports its progress.
+    pub async fn pull_with(
         &self,
         reference: &str,
         auth: PullAuth,
+        reach: Reach,
         progress: &Progress,
     ) -> Result<Image, PullError> {
         let turn = self.shared.downloads.of(reference);
         let _turn = turn.lock().await;
-        pull::pull(self, reference, auth, progress, pull::Extent::Whole).await
+        pull::pull(self, reference, auth, progress, pull::Extent::Whole, reach).await
     }
 
     /// The `VOLUME`s of an image in a registry, or `None` if its config suggests WebAssembly. Downloads no layer, and adds no image.
@@ -151,7 +153,9 @@ impl ImageStore {
         reference: &str,
         auth: PullAuth,
     ) -> Result<Option<Vec<String>>, PullError> {
-        let image = pull::pull(self, reference, auth, &Progress::default(), pull::Extent::Config).await?;
+        let image =
+            pull::pull(self, reference, auth, &Progress::default(), pull::Extent::Config, Reach::Anywhere)
+                .await?;
         Ok(matches!(image.kind, ImageKind::Linux(_)).then_some(image.volumes))
     }
 

@@ -17,6 +17,7 @@ mod archive; // OCI layouts and `docker save` archives.
 mod compression; // gzip and zstd.
 mod download; // Resumable blob downloads.
 mod draft; // Builds an image from a manifest and its content.
+mod egress; // Where the requests of a pull may go.
 mod entries; // Reads untrusted tar archives.
 mod file_tree; // The paths of a Wasm image.
 #[cfg(any(test, fuzzing))]
@@ -42,6 +43,7 @@ mod unpack; // Layers as directories for overlayfs.
 mod volume; // An image as one read-only directory.
 
 pub use archive::is_archive;
+pub use egress::Reach;
 pub use file_tree::{FileEntry, FileTree};
 pub use image::{Image, ImageKind, LinuxImage, PullAuth, PullError, WasmLayout};
 pub use image_archive::{ArchivedBlob, ImageArchive, host_architecture};

@@ -6,7 +6,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use oci_spec::distribution::Reference;
 
 use crate::{
-    Image, ImageStore, Progress, PullAuth, PullError,
+    Image, ImageStore, Progress, PullAuth, PullError, Reach,
     download::{blocking, fetch},
     draft::{Draft, Names},
     hosts::Host,
@@ -32,6 +32,7 @@ pub(crate) async fn pull(
     auth: PullAuth,
     progress: &Progress,
     extent: Extent,
+    reach: Reach,
 ) -> Result<Image, PullError> {
     let reference = parse(name)?;
     let refused = |reason: String| PullError::Registry { image: name.to_owned(), reason };
@@ -43,7 +44,7 @@ pub(crate) async fn pull(
         // Credentials are for the registry, not for its mirrors.
         let auth = if host.is_mirror { PullAuth::Anonymous } else { auth.clone() };
         let is_public = matches!(auth, PullAuth::Anonymous);
-        let pull = Registry::new(&host, &reference, auth, Access::Pull).map(|registry| Pull {
+        let pull = Registry::new(&host, &reference, auth, Access::Pull, reach).map(|registry| Pull {
             source: if is_public {
                 registry.origin()
             } else {

@@ -6,7 +6,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio_util::io::ReaderStream;
 
 use crate::{
-    ImageStore, Progress, PullAuth, PullError,
+    ImageStore, Progress, PullAuth, PullError, Reach,
     download::blocking,
     hosts::Host,
     manifest::Descriptor,
@@ -33,8 +33,8 @@ pub(crate) async fn push(
     let hosts = Host::of(&target, &store.settings().registries).map_err(refused)?;
     let host = hosts.into_iter().find(|host| !host.is_mirror);
     let host = host.ok_or_else(|| refused("the settings of its registry don't allow it".to_owned()))?;
-    let registry =
-        Registry::new(&host, &target, auth, Access::Push).map_err(|failure| failure.pushing(to))?;
+    let registry = Registry::new(&host, &target, auth, Access::Push, Reach::Anywhere)
+        .map_err(|failure| failure.pushing(to))?;
 
     let (source, name) = (store.clone(), reference.to_owned());
     let package = blocking(move || Package::of(&source, &name)).await?;

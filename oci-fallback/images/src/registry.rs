@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt as _, stream::BoxStream};
-use naru_error_chain::with_sources;
+use naru_error_chain::{find_cause, with_sources};
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use reqwest::{
@@ -24,7 +24,12 @@ use reqwest::{
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use crate::{PullAuth, PullError, hosts::Host, manifest::MANIFESTS};
+use crate::{
+    PullAuth, PullError,
+    egress::{Egress, EgressError, Reach},
+    hosts::Host,
+    manifest::MANIFESTS,
+};
 
 /// The maximum size in bytes of manifests, configs, tokens and errors.
 pub(crate) const MAX_DOCUMENT: u64 = 4 << 20;
@@ -63,8 +68,17 @@ impl RegistryError {
     }
 }
 
+impl From<EgressError> for RegistryError {
+    fn from(error: EgressError) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
 impl From<reqwest::Error> for RegistryError {
     fn from(error: reqwest::Error) -> Self {
+        if let Some(denied) = find_cause::<EgressError>(&error) {
+            return Self::Refused(denied.to_string());
+        }
         let mut reason = with_sources(&error);
         // These are the names of rustls' and webpki's errors.
         if reason.contains("InvalidContentType") {
@@ -88,6 +102,7 @@ pub(crate) struct Registry {
     http: Client,
     /// The client for refresh tokens only. It follows no redirects, which would forward the request's body.
     oauth: Option<Client>,
+    egress: Egress,
     /// `https://registry/v2/repository/`
     base: Url,
     repository: String,
@@ -110,6 +125,7 @@ impl Registry {
         reference: &Reference,
         auth: PullAuth,
         access: Access,
+        reach: Reach,
     ) -> Result<Self, RegistryError> {
         let refused =
             |error: &dyn std::fmt::Display| RegistryError::Refused(format!("{}: {error}", host.url));
@@ -119,8 +135,11 @@ impl Registry {
             // A mirror of several registries needs to know which one is meant.
             base.query_pairs_mut().append_pair("ns", reference.registry());
         }
+        let egress = Egress::new(if host.is_configured { Reach::Anywhere } else { reach });
+        egress.check(&base)?;
         let builder = || {
-            naru_http_client::reqwest_builder(host.tls.clone())
+            egress
+                .confine(naru_http_client::reqwest_builder(host.tls.clone()))
                 .connect_timeout(CONNECT_TIMEOUT)
                 .user_agent(concat!("naru/", env!("CARGO_PKG_VERSION")))
         };
@@ -141,6 +160,7 @@ impl Registry {
         Ok(Self {
             http,
             oauth,
+            egress,
             base,
             repository,
             access,
@@ -319,6 +339,7 @@ impl Registry {
                 "the registry wants passwords sent in the clear to {realm}"
             )));
         }
+        self.egress.check(&realm)?;
         let response = self.request_token(realm, parameter("service"), parameter("scope"), basic).await?;
         let token = document(succeeded(response).await?).await?;
         #[derive(Deserialize)]

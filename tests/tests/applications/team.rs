@@ -104,6 +104,17 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
     spy.eventually("fetch | http://back.shop | path", "200 /").await;
 
     let kubectl = stranger.kubectl();
+    let inward = "{apiVersion: v1, kind: Pod, metadata: {name: inward, annotations: {naru.dev/tenant: 'false'}}, spec: {
+        securityContext: {runAsNonRoot: true, runAsUser: 1000, seccompProfile: {type: RuntimeDefault}},
+        containers: [{name: c, image: '127.0.0.1:1/x:1',
+            securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}}]}}";
+    kubectl.run_with(&["apply", "-f", "-"], inward).ok();
+    let is_refused = async || {
+        let pod = kubectl.run(&["get", "pod", "inward", "-o", "json"]).ok();
+        pod.contains("127.0.0.1 is not a public address").then_some(()).ok_or(pod)
+    };
+    eventually("the node refuses to pull from its own address", is_refused).await;
+
     let policy = |types: &str| {
         let manifest = format!(
             "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: own}}, spec: {{podSelector: {{}}, {types}}}}}"

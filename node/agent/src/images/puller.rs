@@ -63,7 +63,16 @@ struct FlightKey {
     /// The image's digest in the cluster's image store. A pull result for another digest is not reused.
     digest: Option<String>,
     policy: Policy,
-    credentials: String,
+    /// The fingerprint of the [`RegistryAccess`].
+    access: String,
+}
+
+/// What a pod may pull. Only pods with the same access share the outcome of a pull.
+#[derive(Debug, Default)]
+struct RegistryAccess {
+    secrets: PullSecrets,
+    /// Tenants reach only public addresses and configured registries.
+    is_tenant: bool,
 }
 
 /// The last fetch: the times of its start and end, and its outcome.
@@ -160,7 +169,7 @@ impl ImagePuller {
                 let offer = Ok(Some(image.clone()));
                 // A pod that needs the image retries, and reports the error.
                 let _ = self
-                    .fetch_once(&image.name, Policy::IfNotPresent, &offer, &PullSecrets::default(), || ())
+                    .fetch_once(&image.name, Policy::IfNotPresent, &offer, &RegistryAccess::default(), || ())
                     .await;
             }
             known = files;
@@ -274,13 +283,14 @@ impl ImagePuller {
         if let Ok(Some(_)) = offer {
             // The cluster's store needs neither a pull policy nor credentials, so all pods share the outcome.
             return self
-                .fetch_once(image, Policy::IfNotPresent, offer, &PullSecrets::default(), announce)
+                .fetch_once(image, Policy::IfNotPresent, offer, &RegistryAccess::default(), announce)
                 .await;
         }
         let names = pod.spec().image_pull_secrets.iter().flatten();
         let names = names.map(|secret| format!("{}/{}", pod.identity.namespace, secret.name)).collect();
         let secrets = PullSecrets { names, credentials: self.credentials(pod, image).await };
-        self.fetch_once(image, policy, offer, &secrets, announce).await
+        let access = RegistryAccess { secrets, is_tenant: pod.is_tenant() };
+        self.fetch_once(image, policy, offer, &access, announce).await
     }
 
     /// Waits for a fetch that is in flight, or fetches the image.
@@ -289,14 +299,14 @@ impl ImagePuller {
         image: &str,
         policy: Policy,
         offer: &Offer,
-        secrets: &PullSecrets,
+        access: &RegistryAccess,
         announce: impl Fn(),
     ) -> Outcome {
-        let fingerprint = format!("{secrets:?}");
+        let fingerprint = format!("{access:?}");
         let digest = offer.as_ref().ok().and_then(Option::as_ref).map(|offer| offer.digest.clone());
         // The tag may have been pushed since an earlier pull began, however recent that is.
         let not_before = (policy == Policy::Always && digest.is_none()).then(Instant::now);
-        let flight = self.flight(FlightKey { image: image.into(), digest, policy, credentials: fingerprint });
+        let flight = self.flight(FlightKey { image: image.into(), digest, policy, access: fingerprint });
         let mut flight = flight.lock().await;
         if let Some((time, outcome)) = &*flight
             && time.end.elapsed() < SHARE_FOR
@@ -306,7 +316,7 @@ impl ImagePuller {
             return outcome.clone().map(|arrival| Arrival { pulled_in: None, ..arrival });
         }
         let started = Instant::now();
-        let outcome = self.fetch(image, policy, offer, secrets, announce).await;
+        let outcome = self.fetch(image, policy, offer, access, announce).await;
         *flight = Some((started..Instant::now(), outcome.clone()));
         outcome
     }
@@ -324,9 +334,10 @@ impl ImagePuller {
         image: &str,
         policy: Policy,
         offer: &Offer,
-        secrets: &PullSecrets,
+        access: &RegistryAccess,
         announce: impl Fn(),
     ) -> Outcome {
+        let secrets = &access.secrets;
         let present = self.runtime.image_status(image).await;
         let present = present.map_err(|error| PullFailure::Pull(error.message))?;
         let started = Instant::now();
@@ -358,7 +369,7 @@ impl ImagePuller {
             recorded
                 .map_err(|error| PullFailure::Pull(format!("the node cannot record the pull: {error}")))?;
         }
-        let pulled = self.pull(image, &secrets.credentials).await;
+        let pulled = self.pull(image, &secrets.credentials, access.is_tenant).await;
         let (image_ref, auth) = pulled.map_err(|error| PullFailure::Pull(self.explain(image, error)))?;
         let status = self.runtime.image_status(&image_ref).await.ok().flatten();
         self.record(status.as_ref().map_or(&image_ref, |image| &image.id), auth, secrets).await;
@@ -427,12 +438,13 @@ impl ImagePuller {
         &self,
         image: &str,
         credentials: &'a [cri::AuthConfig],
+        is_tenant: bool,
     ) -> Result<(String, Option<&'a cri::AuthConfig>), RuntimeError> {
         let mut reasons = Vec::new();
         let mut code = tonic::Code::Unknown;
         let attempts = credentials.iter().map(Some).chain(credentials.is_empty().then_some(None));
         for auth in attempts {
-            match self.runtime.pull_image(image, auth.cloned()).await {
+            match self.runtime.pull_image(image, auth.cloned(), is_tenant).await {
                 Ok(image_ref) => return Ok((image_ref, auth)),
                 Err(error) => {
                     code = error.code;

@@ -283,8 +283,18 @@ impl Runtime for GrpcRuntime {
         Ok(in_time(self.images().list_images(cri::ListImagesRequest { filter: None })).await?.images)
     }
 
-    async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>) -> RuntimeResult<String> {
-        let request = cri::PullImageRequest { image: image_spec(image), auth, sandbox_config: None };
+    async fn pull_image(
+        &self,
+        image: &str,
+        auth: Option<cri::AuthConfig>,
+        is_tenant: bool,
+    ) -> RuntimeResult<String> {
+        let (key, value) = naru_model::pod::TENANT_MARK;
+        let sandbox_config = is_tenant.then(|| cri::PodSandboxConfig {
+            annotations: [(key.to_owned(), value.to_owned())].into(),
+            ..cri::PodSandboxConfig::default()
+        });
+        let request = cri::PullImageRequest { image: image_spec(image), auth, sandbox_config };
         Ok(self.images().pull_image(request).await?.into_inner().image_ref)
     }
 

@@ -116,7 +116,13 @@ pub trait Runtime: Send + Sync + 'static {
     /// Whether the image is WebAssembly; `None` if the node does not have it. Only Naru's runtime ever says `true`.
     async fn is_wasm(&self, image: &str) -> RuntimeResult<Option<bool>>;
     async fn list_images(&self) -> RuntimeResult<Vec<cri::Image>>;
-    async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>) -> RuntimeResult<String>;
+    /// With `is_tenant`, the pull is for a pod with [`naru_model::pod::TENANT_MARK`].
+    async fn pull_image(
+        &self,
+        image: &str,
+        auth: Option<cri::AuthConfig>,
+        is_tenant: bool,
+    ) -> RuntimeResult<String>;
     /// Removes a name, and the image with its last one. Running containers keep its content.
     async fn remove_image(&self, image: &str) -> RuntimeResult<()>;
     /// `digest` is that of `content`, or empty. An archive may lack the `stored_layers`.

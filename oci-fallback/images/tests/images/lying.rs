@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use naru_oci_fallback::{ImageStore, Limits, Progress, PullAuth, PullError, Settings};
+use naru_oci_fallback::{ImageStore, Limits, Progress, PullAuth, PullError, Reach, Settings};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::timeout;
@@ -374,4 +374,20 @@ async fn credentials_go_to_no_server_that_a_redirect_names() {
         store(dir.path()).pull(&registry.name(), auth).await.unwrap_err();
         assert!(!*is_requested.lock());
     }
+}
+
+#[tokio::test]
+async fn a_confined_pull_reaches_a_private_registry_only_if_it_is_configured() {
+    let (dir, config) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let registry = Registry::with_layer(WASM, |_, content| FakeResponse::new("200 OK", content));
+    let settings = Settings { registries: vec![config.path().into()], ..Settings::default() };
+    let store = ImageStore::open_with(dir.path(), settings).unwrap();
+    let (name, progress) = (registry.name(), Progress::default());
+    let confined_pull = || store.pull_with(&name, PullAuth::Anonymous, Reach::Public, &progress);
+    for next_dir in ["_default", &registry.address] {
+        let error = confined_pull().await.unwrap_err().to_string();
+        assert!(error.contains("127.0.0.1 is not a public address"), "{error}");
+        std::fs::create_dir(config.path().join(next_dir)).unwrap();
+    }
+    confined_pull().await.unwrap();
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use naru_oci_fallback::{ImageStore, Progress, PullAuth, PullError, Settings};
+use naru_oci_fallback::{ImageStore, Progress, PullAuth, PullError, Reach, Settings};
 use oci_client::{
     Reference,
     manifest::{ImageIndexEntry, OciImageIndex, OciManifest},
@@ -136,7 +136,7 @@ async fn a_linux_image_comes_with_its_layers_and_settings() {
     registry.push("sh:v1", &pushed, (IMAGE_CONFIG, &config)).await;
 
     let (store, progress, name) = (store(dir.path()), Progress::default(), registry.name("sh:v1"));
-    let image = store.pull_with_progress(&name, PullAuth::Anonymous, &progress).await.unwrap();
+    let image = store.pull_with(&name, PullAuth::Anonymous, Reach::Anywhere, &progress).await.unwrap();
     let size: usize = packed.iter().map(Vec::len).sum();
     assert_eq!((progress.done(), progress.total()), (size as u64, size as u64));
     assert_eq!(

@@ -1,15 +1,19 @@
 //! Clients that run programs in containers, or watch them: exec and attach.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use futures::{
-    StreamExt,
+    FutureExt as _, StreamExt,
     stream::{self, BoxStream},
 };
 use k8s_cri::v1 as cri;
 use naru_protocol::dataplane::{
     ExecStart, Exited, StreamRequest, StreamResponse, stream_request::Request, stream_response::Response,
 };
+use naru_shares::{Pool, Share};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -27,6 +31,9 @@ const MAX_OUTPUT: usize = 16 << 20;
 const SIZE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of messages with input that are held back while the size has not arrived.
 const MAX_EARLY_INPUT: usize = 8;
+
+/// Each of these commands holds a few descriptors of the runtime.
+static DETACHED: LazyLock<Pool> = LazyLock::new(|| Pool::new("commands without a client", 512));
 
 /// Messages from a client: the start of a program, then its input.
 type Requests = BoxStream<'static, Result<StreamRequest, Status>>;
@@ -57,24 +64,25 @@ impl Pods {
         }
     }
 
-    /// Starts the session that the first of `requests` describes, and serves it in the background until it ends or its
-    /// client disconnects.
+    /// Starts the session that the first of `requests` describes, and serves it in the background.
     pub(super) async fn stream(
         &self,
         mut requests: Requests,
     ) -> Result<mpsc::Receiver<Result<StreamResponse, Status>>, Status> {
         let first = requests.next().await.transpose()?.and_then(|first| first.request);
         let (sender, receiver) = mpsc::channel(8);
-        let session = match first {
+        let (session, detached) = match first {
             Some(Request::Exec(ExecStart { container_id, command, stdin, terminal })) => {
-                let (_, running) = self.running(&container_id)?;
+                let (container, running) = self.running(&container_id)?;
                 let request = ExecRequest { command, stdin, terminal: None };
                 if terminal {
                     // The client can send the size only after it has the response.
                     self.tasks.spawn(exec_with_terminal(running, request, requests, sender));
                     return Ok(receiver);
                 }
-                running.exec(request).await?
+                let pod = container.sandbox.config.metadata.as_ref();
+                let share = DETACHED.share(pod.map_or("", |pod| pod.namespace.as_str()));
+                (running.exec(request).await?, Some(share))
             }
             Some(Request::Attach(start)) => {
                 let (container, running) = self.running(&start.container_id)?;
@@ -84,11 +92,11 @@ impl Pods {
                     )
                     .into());
                 }
-                running.attach().await?
+                (running.attach().await?, None)
             }
             _ => return Err(Status::invalid_argument("the first message must say what to do")),
         };
-        self.tasks.spawn(serve(session, requests, sender));
+        self.tasks.spawn(serve(session, requests, sender, detached));
         Ok(receiver)
     }
 }
@@ -115,7 +123,9 @@ async fn exec_with_terminal(
     let started = running.exec(ExecRequest { terminal: Some(size.unwrap_or_default()), ..request }).await;
     drop(running);
     match started {
-        Ok(session) => serve(session, stream::iter(early).map(Ok).chain(requests).boxed(), responses).await,
+        Ok(session) => {
+            serve(session, stream::iter(early).map(Ok).chain(requests).boxed(), responses, None).await;
+        }
         Err(error) => _ = responses.send(Err(error.into())).await,
     }
 }
@@ -137,24 +147,40 @@ async fn collect(mut session: Session) -> Result<cri::ExecSyncResponse, PodError
 }
 
 /// Relays streams between a program and its client until the program exits or the client disconnects.
+///
+/// With a share of [`DETACHED`], the program outlives its client: it gets the rest of its input, and its output is discarded.
 async fn serve(
     session: Session,
     requests: Requests,
     responses: mpsc::Sender<Result<StreamResponse, Status>>,
+    detached: Option<Share>,
 ) {
     let Session { input, mut output, resize } = session;
-    let mut client = std::pin::pin!(feed(input, resize, requests));
+    let mut client = std::pin::pin!(feed(input, resize, requests).fuse());
     loop {
         let output = tokio::select! {
             output = output.next() => output,
-            () = &mut client => return,
-            () = responses.closed() => return,
+            () = &mut client => break,
+            () = responses.closed() => break,
         };
         let Some(output) = output else { return };
         let response = output.map(|output| StreamResponse { response: Some(response(output)) });
         if responses.send(response.map_err(Status::from)).await.is_err() {
+            break;
+        }
+    }
+    drop(responses);
+    let _permit = match detached.map(|share| share.try_take(1)) {
+        Some(Ok(permit)) => permit,
+        Some(Err(error)) => {
+            tracing::warn!(%error, "killing a command whose client has disconnected");
             return;
         }
+        None => return,
+    };
+    tokio::select! {
+        () = output.for_each(|_| std::future::ready(())) => {}
+        () = client.then(|()| std::future::pending::<()>()) => {}
     }
 }
 
@@ -166,7 +192,7 @@ fn response(output: Output) -> Response {
     }
 }
 
-/// Forwards the client's input. Returns when the client disconnects.
+/// Forwards the client's input. Returns when the client disconnects, and drops `input`, which closes a command's.
 async fn feed(mut input: Option<Box<dyn Input>>, resize: Option<Resize>, mut requests: Requests) {
     while let Some(Ok(message)) = requests.next().await {
         if let (Some(Request::Resize(size)), Some(resize)) = (&message.request, &resize) {
@@ -183,6 +209,44 @@ async fn feed(mut input: Option<Box<dyn Input>>, resize: Option<Resize>, mut req
         };
         if !is_open {
             input = None; // A program that takes no more input keeps running.
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::channel::mpsc::{UnboundedSender, unbounded};
+
+    use super::*;
+
+    struct RecordedInput(UnboundedSender<Vec<u8>>);
+
+    #[async_trait::async_trait]
+    impl Input for RecordedInput {
+        async fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+            self.0.unbounded_send(bytes.to_vec()).map_err(std::io::Error::other)
+        }
+
+        async fn close(&mut self) {
+            self.0.disconnect();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_command_outlives_its_client_within_the_share_of_its_namespace() {
+        let share = |capacity| Some(Pool::new("commands", capacity).share("shop"));
+        for (detached, runs_on) in [(share(8), true), (share(0), false), (None, false)] {
+            let ((input, received), (program, output)) = (unbounded(), unbounded());
+            let session =
+                Session { input: Some(Box::new(RecordedInput(input))), output: output.boxed(), resize: None };
+            let requests = stream::iter([Ok(StreamRequest { request: Some(Request::Stdin(b"sql".into())) })]);
+            let (responses, mut client) = mpsc::channel(1);
+            let serving = tokio::spawn(serve(session, requests.boxed(), responses, detached));
+            assert!(client.recv().await.is_none());
+            assert_eq!(received.collect::<Vec<_>>().await, [b"sql"]);
+            assert_eq!(program.unbounded_send(Ok(Output::Exited(0))).is_ok(), runs_on);
+            drop(program);
+            serving.await.unwrap();
         }
     }
 }

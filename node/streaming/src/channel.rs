@@ -72,6 +72,11 @@ impl Output {
         self.queue.push(Outgoing::Data { channel: self.channel, bytes: bytes.into() }).await
     }
 
+    /// Completes when the connection is gone.
+    pub async fn closed(&self) {
+        self.queue.0.closed().await;
+    }
+
     pub async fn end(&self) -> Result<(), Gone> {
         self.queue.push(Outgoing::End { channel: self.channel }).await
     }

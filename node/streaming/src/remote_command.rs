@@ -5,7 +5,12 @@
 //!
 //! Specification: <https://github.com/kubernetes/enhancements/tree/master/keps/sig-api-machinery/4006-transition-spdy-to-websockets>
 
-use std::{pin::pin, time::Duration};
+use std::{
+    convert::Infallible,
+    future::{pending, ready},
+    pin::pin,
+    time::Duration,
+};
 
 use futures::{StreamExt, stream::BoxStream};
 use naru_protocol::dataplane::{
@@ -46,6 +51,8 @@ const RESIZE: u32 = 4;
 
 /// The time limit for a client to open its streams.
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that a command has to read the input which its client sent before it disconnected.
+const LAST_INPUT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The streams that the client wants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -56,7 +63,7 @@ pub struct Options {
     pub tty: bool,
 }
 
-/// A handle to a program in the runtime. The program stops when `requests` is dropped.
+/// A handle to a program in the runtime. Dropping `requests` tells the runtime that the client has disconnected.
 pub struct Program {
     /// The command, for error messages: `[sh -c exit]`, as Go prints lists. None for attach, where the container's exit
     /// does not concern this connection.
@@ -121,12 +128,8 @@ pub async fn over_websocket<S: AsyncRead + AsyncWrite + Unpin>(
     let _ = session.stdout.as_ref().or(session.stderr.as_ref()).unwrap_or(&session.error).send("").await;
     let channels =
         websocket::channels(socket, vec![stdin, None, None, None, resize], Dialect::of(protocol), outgoing);
-    // The program stops when its client disconnects; the connection closes once all output is sent.
-    let mut channels = pin!(channels);
-    tokio::select! {
-        () = &mut channels => {}
-        () = session.serve(program) => channels.await,
-    }
+    // The connection closes once all output is sent.
+    tokio::join!(channels, session.serve(program));
 }
 
 pub async fn over_spdy(
@@ -143,12 +146,8 @@ pub async fn over_spdy(
             session.serve(program).await;
         }
         let _ = closing.push(Outgoing::Close).await; // It may be closed already.
-        std::future::pending::<()>().await;
     };
-    tokio::select! {
-        () = spdy::serve(reader, writer, sender, (queue, outgoing)) => {}
-        () = serving => {}
-    }
+    tokio::join!(spdy::serve(reader, writer, sender, (queue, outgoing)), serving);
 }
 
 impl Session {
@@ -186,12 +185,17 @@ impl Session {
         })
     }
 
-    /// Runs until the program has exited and all output is sent, or the client disconnects.
+    /// Runs until the program has exited and all output is sent, or the client disconnects. A command without a terminal
+    /// still gets the input that has arrived by then.
     async fn serve(self, program: Program) {
         let Self { stdin, resize, stdout, stderr, error, has_status } = self;
         let Program { command, requests, mut responses } = program;
-        let mut feeding =
-            pin!(async { tokio::join!(feed(stdin, requests.clone()), pass_sizes(resize, requests)).0 });
+        let outlives_client = command.is_some() && resize.is_none();
+        let (input, sizes) = (feed(stdin, requests.clone()), pass_sizes(resize, requests.clone()));
+        let mut feeding = pin!(async {
+            tokio::join!(input, sizes);
+            pending::<Infallible>().await
+        });
         let ended = async {
             while let Some(response) = responses.next().await {
                 let response = match response {
@@ -211,10 +215,24 @@ impl Session {
             Ok::<_, Gone>(success())
         };
         let status = tokio::select! {
-            status = ended => status,
+            biased;
+            () = error.closed() => Err(Gone),
             never = &mut feeding => match never {},
+            status = ended => status,
         };
-        let Ok(status) = status else { return };
+        let Ok(status) = status else {
+            if outlives_client {
+                // The runtime ends the responses after the last request. Dropping them earlier would cancel the call, and
+                // with it the input that is still in flight.
+                drop(requests);
+                tokio::select! {
+                    () = responses.for_each(|_| ready(())) => {}
+                    () = tokio::time::sleep(LAST_INPUT_TIMEOUT) => {}
+                    never = feeding => match never {},
+                }
+            }
+            return;
+        };
         // Whether the client still listens makes no difference any more.
         let said =
             if has_status { Some(status.to_string()) } else { status["message"].as_str().map(Into::into) };
@@ -234,9 +252,8 @@ async fn send(output: Option<&Output>, bytes: Vec<u8>) -> Result<(), Gone> {
     }
 }
 
-/// Forwards the client's stdin, including EOF. Keeps `requests` open, which tells the runtime that a client is
-/// connected.
-async fn feed(stdin: Option<Input>, requests: mpsc::Sender<StreamRequest>) -> std::convert::Infallible {
+/// Forwards the client's stdin, including EOF.
+async fn feed(stdin: Option<Input>, requests: mpsc::Sender<StreamRequest>) {
     use stream_request::Request;
     if let Some(mut stdin) = stdin {
         while let Some(bytes) = stdin.recv().await {
@@ -248,7 +265,6 @@ async fn feed(stdin: Option<Input>, requests: mpsc::Sender<StreamRequest>) -> st
         let request = StreamRequest { request: Some(Request::StdinEnd(true)) };
         let _ = requests.send(request).await; // A program that has exited needs no input.
     }
-    std::future::pending().await
 }
 
 /// Forwards the sizes of the client's terminal.

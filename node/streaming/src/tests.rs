@@ -180,3 +180,25 @@ async fn exec_works_in_all_older_protocol_versions() {
     let status = String::from_utf8(messages[2].clone().into_data().into()).unwrap();
     assert!(status.starts_with("\x03{") && status.contains("\"NonZeroExitCode\""), "{status}");
 }
+
+#[tokio::test]
+async fn a_command_gets_all_input_of_a_client_that_has_disconnected() {
+    let (ours, theirs) = tokio::io::duplex(1 << 20);
+    let mut socket = WebSocketStream::from_raw_socket(ours, Role::Client, None).await;
+    for byte in 0..10 {
+        socket.send(Message::binary(vec![0, byte])).await.unwrap();
+    }
+    drop(socket);
+    let (requests, mut requested) = tokio::sync::mpsc::channel(1);
+    let (respond, responses) = futures::channel::mpsc::unbounded();
+    let program = Program { command: Some("[tar]".into()), requests, responses: responses.boxed() };
+    let options = Options { stdin: true, stdout: true, stderr: true, tty: false };
+    let session = tokio::spawn(remote_command::over_websocket(theirs, "v4.channel.k8s.io", options, program));
+    for expected in (0..10).map(|byte| Request::Stdin(vec![byte])).chain([Request::StdinEnd(true)]) {
+        assert_eq!(requested.recv().await.unwrap().request, Some(expected));
+    }
+    assert_eq!(requested.recv().await, None);
+    assert!(!respond.is_closed(), "the call is not cancelled");
+    drop(respond);
+    session.await.unwrap();
+}

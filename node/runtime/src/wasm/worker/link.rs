@@ -58,8 +58,6 @@ const STATS_LIFETIME: Duration = Duration::from_micros(100);
 /// A worker's memory limit in bytes is this, plus twice the limits of its containers: the engine only estimates what the
 /// host holds for them.
 const BASE_MEMORY: u64 = 256 << 20;
-/// The reason for killing a worker that has no containers left.
-const NOT_NEEDED: &str = "it is not needed any more";
 /// How long the last messages of a worker that has exited are read.
 const DRAIN: Duration = Duration::from_millis(200);
 
@@ -89,8 +87,23 @@ pub struct Link {
     /// As of that request.
     pub descriptors: Mutex<Option<Descriptors>>,
     /// Why the worker has exited, or is being killed.
-    reason: OnceLock<String>,
+    reason: OnceLock<ExitReason>,
     exited: CancellationToken,
+}
+
+enum ExitReason {
+    /// The worker has no containers left.
+    NotNeeded,
+    Lost(String),
+}
+
+impl ExitReason {
+    fn as_str(&self) -> &str {
+        match self {
+            Self::NotNeeded => "it is not needed any more",
+            Self::Lost(reason) => reason,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -129,7 +142,8 @@ pub struct Worker(pub Arc<Link>);
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        self.0.kill(NOT_NEEDED);
+        self.0.reason.get_or_init(|| ExitReason::NotNeeded);
+        self.0.wake_supervisor();
     }
 }
 
@@ -193,7 +207,7 @@ impl Link {
 
     /// Whether the worker has exited, or is being killed, although it was needed.
     pub fn is_lost(&self) -> bool {
-        self.reason.get().is_some_and(|reason| reason != NOT_NEEDED)
+        matches!(self.reason.get(), Some(ExitReason::Lost(_)))
     }
 
     /// Completes when the process has been reaped, and its containers have exited.
@@ -203,7 +217,7 @@ impl Link {
 
     /// Kills the worker, without waiting for that.
     pub fn kill(&self, reason: &str) {
-        self.reason.get_or_init(|| reason.to_owned());
+        self.reason.get_or_init(|| ExitReason::Lost(reason.to_owned()));
         self.wake_supervisor();
     }
 
@@ -214,7 +228,7 @@ impl Link {
     /// The message for the containers of a worker that has exited.
     fn end_message(&self) -> String {
         let whose = if self.is_shared { "the node's shared" } else { "the container's" };
-        format!("{whose} worker process has ended: {}", self.reason.get().map_or("", String::as_str))
+        format!("{whose} worker process has ended: {}", self.reason.get().map_or("", ExitReason::as_str))
     }
 
     pub fn add(&self, id: ContainerId, container: Weak<dyn HostedContainer>) {
@@ -384,15 +398,15 @@ impl Link {
             ((), said) = &mut both => (reaped.await, said),
             status = &mut reaped => (status, tokio::time::timeout(DRAIN, both).await.unwrap_or_default().1),
         };
-        let reason = self
-            .reason
-            .get_or_init(|| format!("{} {said}", status.unwrap_or_default()).trim_end().to_owned());
+        let reason = self.reason.get_or_init(|| {
+            ExitReason::Lost(format!("{} {said}", status.unwrap_or_default()).trim_end().to_owned())
+        });
         let state = self.state.lock().take().unwrap_or_default();
         if !state.containers.is_empty() {
             tracing::warn!(
                 group = self.group,
                 containers = state.containers.len(),
-                reason,
+                reason = reason.as_str(),
                 "a worker has exited"
             );
         }
@@ -599,7 +613,7 @@ mod tests {
         for _ in 0..=MAX_QUEUED {
             link.send(&ToWorker::EndDrain { container: 0 });
         }
-        assert_eq!(link.reason.get().map(String::as_str), Some("it does not read its messages"));
+        assert_eq!(link.reason.get().map(ExitReason::as_str), Some("it does not read its messages"));
         link.exited().await;
     }
 

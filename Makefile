@@ -150,7 +150,8 @@ fuzz: setup-fuzz ## fuzzes each parser for a minute, or FUZZ_SECONDS; choose som
 docs: setup-docs ## the documentation as a site with search, in build/docs
 	@tools/docs.sh
 
-lint: setup-lint ## formatting and clippy, without a warning
+lint: setup-lint ## formatting, clippy, and the linters for JavaScript, Python and shell, without a warning
+	tools/lint.sh $(NARU_TOOLS)
 	cargo fmt --all --check
 	cargo clippy $(DEV) --all-targets -- -D warnings
 

@@ -14,7 +14,7 @@ case $prefix in /*) ;; *) echo "install: PREFIX must be an absolute path, not $p
 # systemd reads the units of a user from the home directory, and system units from elsewhere.
 case $prefix/ in
   "$HOME"/*) is_own=1 systemctl="systemctl --user" units=share/systemd/user data=%h/.naru ;;
-  *) is_own= systemctl=systemctl units=lib/systemd/system data=/var/lib/naru ;;
+  *) is_own='' systemctl=systemctl units=lib/systemd/system data=/var/lib/naru ;;
 esac
 
 # Each line: a file beside this script, and its path below the prefix.

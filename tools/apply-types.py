@@ -138,11 +138,11 @@ def code(t, wanted):
     if "scalar" in t:
         return SCALARS[t["scalar"]]
     if "list" in t:
-        l = t["list"]
-        element = code(l["elementType"], wanted)
-        if l.get("elementRelationship") != "associative":
+        items = t["list"]
+        element = code(items["elementType"], wanted)
+        if items.get("elementRelationship") != "associative":
             return f"[{element}]"
-        return (",".join(l["keys"]) if l.get("keys") else "=") + f"[{element}]"
+        return (",".join(items["keys"]) if items.get("keys") else "=") + f"[{element}]"
     m = t["map"]
     element = code(m["elementType"], wanted)
     # A map of anything that merges is what an untyped value is.

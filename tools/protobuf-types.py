@@ -37,7 +37,9 @@ aliases, structs, constants, choices = {}, {}, {}, set()
 
 
 def files(repo, directory):
-    run = lambda *args: subprocess.run(["git", "-C", repo, *args], check=True, capture_output=True, text=True).stdout
+    def run(*args):
+        return subprocess.run(["git", "-C", repo, *args], check=True, capture_output=True, text=True).stdout
+
     for name in run("ls-tree", "--name-only", "HEAD", directory + "/").split():
         base = name.rsplit("/", 1)[-1]
         if base.endswith(".go") and "generated" not in base and not base.startswith("zz_") and "_test" not in base:

@@ -115,6 +115,9 @@ declare_needs() {
         ;;
       lint)
         declare_needs build
+        need shellcheck shellcheck ShellCheck
+        need npm npm nodejs-npm
+        need pip3 python3-pip
         has_linters || { rustup_add component clippy rustfmt && has_linters; } ||
           stop "Rust lacks clippy or rustfmt; install it from https://rustup.rs, and run \`rustup component add clippy rustfmt\`"
         ;;

@@ -87,7 +87,7 @@ def define():
     ):
         definitions.create_custom_resource_definition(definition(plural, kind, scope, group))
         name = f"{plural}.{group}"
-        eventually(name, lambda: any(
+        eventually(name, lambda name=name: any(
             condition.type == "Established" and condition.status == "True"
             for condition in definitions.read_custom_resource_definition(name).status.conditions or []))
     peering = {"apiVersion": "kopf.dev/v1", "kind": "ClusterKopfPeering", "metadata": {"name": "demo"}}

@@ -71,7 +71,7 @@ def differences(raw, decoded, path=""):
         for key in sorted(raw.keys() | decoded.keys()):
             yield from differences(raw.get(key), decoded.get(key), f"{path}.{key}")
     elif isinstance(raw, list) and isinstance(decoded, list) and len(raw) == len(decoded):
-        for index, pair in enumerate(zip(raw, decoded)):
+        for index, pair in enumerate(zip(raw, decoded, strict=True)):
             yield from differences(*pair, f"{path}[{index}]")
     elif raw != decoded and not (isinstance(raw, str) and re.match(r"\d{4}-\d\d-\d\dT", raw)):
         yield f"{path} from {raw!r} to {decoded!r}"
@@ -378,8 +378,8 @@ def custom_objects_are_used(caller):
                 {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": whole},
                  "subresources": {"status": {}, "scale": scale}}]}})
 
-        def is_served():
-            conditions = definitions.read_custom_resource_definition(f"{plural}.{group}").status.conditions
+        def is_served(name=f"{plural}.{group}"):
+            conditions = definitions.read_custom_resource_definition(name).status.conditions
             return {"Established"} <= {each.type for each in conditions or [] if each.status == "True"}
         eventually("the kind is served", is_served)
         where = {"group": group, "version": "v1", "plural": plural, "resource_plural": plural,

@@ -34,6 +34,7 @@ has_rules() { matches 'table inet naru' nft list tables; }
 
 # Calls the wasm and the Linux Service: from a Linux pod by name, and from the host by address.
 services_respond() {
+  # shellcheck disable=SC2046 # Each address is an argument.
   matches 'Hello.*linux' kubectl exec db -- timeout 10 wget -qO- http://hello/ http://web/ &&
     matches 'Hello.*linux' curl -sSm 10 $(kubectl get service hello web --output 'jsonpath={..clusterIP}')
 }
@@ -56,6 +57,7 @@ follow_advice() {
 }
 
 main_pids() { systemctl show --property MainPID --value naru-server naru-node | xargs; }
+# shellcheck disable=SC2046 # Each process is an argument.
 runs_installed_binary() { matches '^/usr/bin/naru./usr/bin/naru$' readlink $(printf '/proc/%s/exe ' $(main_pids)); }
 runtime_binary() { readlink "/proc/$(cat /var/lib/naru/nodes/vm/runtime/runtime.pid)/exe"; }
 linux_containers() { kubectl get pods web db --output 'jsonpath={..containerStatuses[*].containerID} {..restartCount}'; }

@@ -12,8 +12,9 @@ const STACK_BYTES = 240 << 10;
 /**
  * The fields of `JSRuntime`, of 32 bits each: the two equal links of the empty `tmp_obj_list`, `gc_phase`,
  * `malloc_gc_threshold`, `stack_size`, `stack_top` (just below 1 MiB), `stack_limit`, and an unset `current_exception`.
+ * A lookbehind is matched from right to left, so the reference stands before its group.
  */
-const FIELDS = /(?<=(.{4})\1\0{4}.{4}\0{4})..\x0f\0{9}\x04/gs;
+const FIELDS = /(?<=\1(.{4})\0{4}.{4}\0{4})..\x0f\0{9}\x04/gs;
 
 /** Changes the bytes of `component`. */
 export function limitStack(component) {

@@ -53,6 +53,7 @@ export async function loadApplication() {
   };
   // The wrapper allows `await` at the top level. It has no line of its own, so stack traces have the bundle's numbers.
   const source = decodeUtf8(readFile(BUNDLE)).replace(/^#!/, "//");
+  // oxlint-disable-next-line no-eval -- Running the application's code is the interpreter's job.
   await (0, eval)(`(async function () { "use strict"; ${source}\n})`)();
   if (typeof handler !== "function") throw new TypeError(`${BUNDLE} has registered no handler`);
   return handler;

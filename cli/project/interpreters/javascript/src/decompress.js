@@ -13,6 +13,7 @@ export class Decompressor {
   #onData;
   #inflate;
 
+  /** @param {Uint8Array} dictionary */
   constructor(windowBits, onData, dictionary = new Uint8Array()) {
     this.#options = { windowBits, dictionary, raw: windowBits < 0, chunkSize: CHUNK_BYTES };
     this.#onData = onData;

@@ -33,7 +33,7 @@ export class Blobs {
       if (!first) return null;
       const line = lineOf(first);
       const isWhole = first.length < firstBytes;
-      const info = isWhole && line ? { size: first.length } : this.#info(name);
+      const info = isWhole && line ? { size: first.length, createdAt: undefined } : this.#info(name);
       const isCurrent = () => (line ? this.#beginsWith(name, line) : isSameBlob(info, this.#info(name)));
       if (!info || (isWhole ? info.size !== first.length : !isCurrent())) continue;
       const start = line?.length ?? 0;

@@ -11,6 +11,7 @@ function install() {
   if (!globalThis[Symbol.for("naru.rewritten")]) throw unsupported("AsyncLocalStorage in this bundle");
   isInstalled = true;
   const { then } = Promise.prototype;
+  // oxlint-disable-next-line no-thenable -- This is the method of real promises.
   Promise.prototype.then = function (onFulfilled, onRejected) {
     return then.call(this, bindContext(onFulfilled), bindContext(onRejected));
   };

@@ -43,7 +43,7 @@ const util = {
   deprecate: (deprecated) => deprecated,
 };
 
-function sleep(delay, value, { signal } = {}) {
+function sleep(delay, value, { signal = undefined } = {}) {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();
     signal?.addEventListener("abort", () => reject(signal.reason));

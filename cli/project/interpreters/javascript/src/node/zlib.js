@@ -7,12 +7,12 @@ import { Buffer } from "./buffer.js";
 import { withCallback } from "./callback.js";
 
 function compressing(compress) {
-  return (input, { level = -1, dictionary }, onData) =>
+  return (input, { level = -1, dictionary = undefined }, onData) =>
     onData(compress(input, { level: level < 0 ? 6 : level, dictionary, mtime: 0 }));
 }
 
 function decompressing(format) {
-  return (input, { dictionary }, onData) => {
+  return (input, { dictionary = undefined }, onData) => {
     const decompressor = new Decompressor(WINDOW_BITS[format], onData, dictionary && view(dictionary));
     decompressor.push(input);
     decompressor.finish();

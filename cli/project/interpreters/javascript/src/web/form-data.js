@@ -11,7 +11,8 @@ export class FormData extends PairList {
   [CONVERT](value, fileName) {
     if (!(value instanceof Blob)) return String(value);
     if (value instanceof File && fileName === undefined) return value;
-    return new File([value], fileName ?? "blob", { type: value.type, lastModified: value.lastModified });
+    const lastModified = value instanceof File ? value.lastModified : undefined;
+    return new File([value], fileName ?? "blob", { type: value.type, lastModified });
   }
 }
 

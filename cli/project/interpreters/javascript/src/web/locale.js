@@ -85,7 +85,7 @@ function sortKey(text) {
 
 function compare(left, right) {
   const [a, b] = [sortKey(String(left)), sortKey(String(right))];
-  return (a > b) - (a < b);
+  return Number(a > b) - Number(a < b);
 }
 
 define(String, "localeCompare", compare, 1);

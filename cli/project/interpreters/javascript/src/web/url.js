@@ -18,7 +18,7 @@ function split(href) {
   const match = NORMAL.exec(href);
   if (!match) return undefined;
   const [, protocol, hostname, port = "", pathname, search = ""] = match;
-  if (port === DEFAULT_PORTS[protocol] || port > 65535) return undefined;
+  if (port === DEFAULT_PORTS[protocol] || Number(port) > 65535) return undefined;
   if (hostname.includes("xn--") || DOT_SEGMENT.test(pathname)) return undefined;
   const host = port ? `${hostname}:${port}` : hostname;
   const origin = `${protocol}//${host}`;
@@ -121,6 +121,7 @@ function parseQuery(query) {
 }
 
 export class URLSearchParams extends PairList {
+  /** @param {any} init */
   constructor(init = "") {
     super();
     if (typeof init !== "object" || init === null) {
@@ -142,7 +143,7 @@ export class URLSearchParams extends PairList {
   }
 
   sort() {
-    this[PAIRS].sort(([a], [b]) => (a > b) - (a < b));
+    this[PAIRS].sort(([a], [b]) => Number(a > b) - Number(a < b));
     this[ON_CHANGE]?.();
   }
 

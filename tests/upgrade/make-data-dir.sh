@@ -39,5 +39,7 @@ done
 
 # Compiled modules only fit one processor, the records of logs are absolute links, and a store makes its reserve again.
 rm -r naru/naru.log naru/nodes/*/{log-records,runtime.log,runtime/modules,runtime/runtime.pid} naru/server/store/{,keyvalue/}reserve
+# This setting is an absolute path outside the data directory.
+sed -i /^kubelet-dir/d naru/settings.toml
 tar --create --directory naru --sort=name --owner=0 --group=0 --numeric-owner . |
   gzip -9 --no-name >"$here/data-dir-$name.tar.gz"

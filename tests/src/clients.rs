@@ -23,18 +23,22 @@ pub struct Clients {
     /// `None` in a cluster of the test's own.
     namespace: Option<String>,
     is_cold: bool,
+    /// The length of the log when the test began, in bytes.
+    log_start: usize,
 }
 
 impl Clients {
     pub(crate) fn for_new_cluster(is_cold: bool) -> Self {
         let dir = set_up_test();
-        Self { files: ClusterFiles { dir: dir.path().into() }, dir, namespace: None, is_cold }
+        Self { files: ClusterFiles { dir: dir.path().into() }, dir, namespace: None, is_cold, log_start: 0 }
     }
 
     pub(crate) fn for_shared_cluster(files: ClusterFiles, namespace: &str) -> Self {
         let mut config = Kubeconfig::read_from(files.kubeconfig()).expect("a kubeconfig");
         config.contexts[0].context.as_mut().expect("a context").namespace = Some(namespace.into());
-        let clients = Self { dir: set_up_test(), files, namespace: Some(namespace.into()), is_cold: false };
+        let log_start = files.log().len();
+        let clients =
+            Self { dir: set_up_test(), files, namespace: Some(namespace.into()), is_cold: false, log_start };
         fs::write(clients.kubeconfig(), serde_yaml::to_string(&config).expect("YAML"))
             .expect("the temp dir is writable");
         clients
@@ -67,9 +71,9 @@ impl Clients {
         if self.namespace.is_some() { self.temp_dir().join("kubeconfig") } else { self.files.kubeconfig() }
     }
 
-    /// The standard error of the whole cluster.
+    /// The standard error of the whole cluster, since the test began.
     pub fn log(&self) -> String {
-        self.files.log()
+        self.files.log().get(self.log_start..).unwrap_or_default().to_owned()
     }
 
     /// A client for direct HTTP requests to the API.

@@ -142,6 +142,8 @@ async fn impersonation_can_be_limited_to_some_requests() {
     let account = &format!("--serviceaccount={namespace}:deputy");
     admin(&["create", "clusterrolebinding", "as-jane", "--clusterrole=as-jane", account]);
     admin(&["create", "rolebinding", "look-as", "--role=look-as", account]);
+    // The deputy may not use discovery as Jane. This fills the cache that both kubectls share.
+    admin(&["get", "pods"]);
     let token = admin(&["create", "token", "deputy"]);
     let deputy = kubectl_as(&namespace, "deputy", &format!("token: {}", token.trim()));
     let act = |args: &[&str], user: &str| deputy.run(&[&["--as", user], args].concat());

@@ -218,34 +218,6 @@ async fn all_controllers_together_roll_out_undo_and_delete_a_deployment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn creating_a_thousand_pods_needs_few_status_and_endpoint_writes() {
-    let cluster = Cluster::start().await;
-    add_node(&cluster).await;
-    let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
-    cluster
-        .create::<Service>(json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec}))
-        .await;
-    let before = cluster.client.store().snapshot().revision();
-    let started = Instant::now();
-    cluster.create::<Deployment>(deployment("web", 1000, "hello:1")).await;
-    cluster.until("a thousand pods", |cluster| cluster.list::<Pod>().len() == 1000).await;
-    println!("a thousand pods were created after {:?}", started.elapsed());
-    cluster.until("the rollout", |cluster| cluster.is_rolled_out("web", "hello:1")).await;
-    cluster.until("a thousand endpoints", |cluster| cluster.ready_endpoints() == 1000).await;
-    println!("and available after {:?}", started.elapsed());
-    let writes = cluster.client.store().snapshot().revision().0 - before.0;
-    println!("{writes} writes");
-    // Three writes per pod come from the kubelet and the API. The rest are statuses, slices and events.
-    assert!((3000..4500).contains(&writes), "{writes} writes for a thousand pods");
-    assert!(cluster.list::<Event>().len() < 100);
-    assert!(cluster.list::<EndpointSlice>().len() < 25);
-    let patch = Patch::Merge(json!({"spec": {"replicas": 0}}));
-    cluster.client.patch::<Deployment>("default", "web", "", patch).await.unwrap();
-    cluster.until("no pods", |cluster| cluster.list::<Pod>().is_empty()).await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_namespace_deletes_its_contents() {
     let cluster = Cluster::start().await;
     add_node(&cluster).await;
@@ -305,4 +277,36 @@ async fn deleted_pods_are_recreated_and_orphan_deletion_keeps_pods() {
     assert!(orphan.metadata.owner_references.is_none());
     assert_eq!(cluster.list::<Pod>().len(), 3);
     cluster.stop().await;
+}
+
+mod system {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn creating_a_thousand_pods_needs_few_status_and_endpoint_writes() {
+        let cluster = Cluster::start().await;
+        add_node(&cluster).await;
+        let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
+        cluster
+            .create::<Service>(json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec}))
+            .await;
+        let before = cluster.client.store().snapshot().revision();
+        let started = Instant::now();
+        cluster.create::<Deployment>(deployment("web", 1000, "hello:1")).await;
+        cluster.until("a thousand pods", |cluster| cluster.list::<Pod>().len() == 1000).await;
+        println!("a thousand pods were created after {:?}", started.elapsed());
+        cluster.until("the rollout", |cluster| cluster.is_rolled_out("web", "hello:1")).await;
+        cluster.until("a thousand endpoints", |cluster| cluster.ready_endpoints() == 1000).await;
+        println!("and available after {:?}", started.elapsed());
+        let writes = cluster.client.store().snapshot().revision().0 - before.0;
+        println!("{writes} writes");
+        // Three writes per pod come from the kubelet and the API. The rest are statuses, slices and events.
+        assert!((3000..4500).contains(&writes), "{writes} writes for a thousand pods");
+        assert!(cluster.list::<Event>().len() < 100);
+        assert!(cluster.list::<EndpointSlice>().len() < 25);
+        let patch = Patch::Merge(json!({"spec": {"replicas": 0}}));
+        cluster.client.patch::<Deployment>("default", "web", "", patch).await.unwrap();
+        cluster.until("no pods", |cluster| cluster.list::<Pod>().is_empty()).await;
+        cluster.stop().await;
+    }
 }

@@ -334,50 +334,6 @@ impl Dice {
     }
 }
 
-/// Random rollouts, with slow kubelets, changes in between, and controllers running in any order.
-#[test]
-fn random_rollouts_never_exceed_max_surge_or_max_unavailable() {
-    for seed in 0..60 {
-        let mut dice = Dice(seed);
-        let replicas = i32::try_from(dice.roll(12)).unwrap() + 1;
-        let surge = i32::try_from(dice.roll(4)).unwrap();
-        let unavailable = i32::try_from(dice.roll(4)).unwrap();
-        let mut cluster =
-            SimulatedCluster { pods_terminate_slowly: dice.roll(2) == 0, ..SimulatedCluster::default() };
-        let mut deployment = deployment(replicas);
-        deployment.spec.strategy = Some(rolling(IntOrString::Int(surge), IntOrString::Int(unavailable)));
-        cluster.add(deployment);
-        complete(&mut cluster);
-        cluster.finish_pods();
-        complete(&mut cluster);
-        let unavailable = if surge == 0 && unavailable == 0 { 1 } else { unavailable.min(replicas) };
-        for version in 2..5 {
-            set_image(&mut cluster, &format!("hello:{version}"));
-            for _ in 0..dice.roll(60) {
-                one_thing_happens(&mut cluster, &mut dice);
-                let active =
-                    i32::try_from(cluster.list::<Pod>().iter().filter(|pod| is_active(pod)).count()).unwrap();
-                let ready = cluster.list::<Pod>();
-                let ready =
-                    ready.iter().filter(|pod| is_active(pod) && naru_model::pod::is_ready(pod)).count();
-                assert!(active <= replicas + surge, "seed {seed}: {active} pods for {replicas}+{surge}");
-                let least = replicas - unavailable;
-                assert!(
-                    i32::try_from(ready).unwrap() >= least,
-                    "seed {seed}: {ready} ready, {least} are due"
-                );
-            }
-        }
-        for _ in 0..3 {
-            cluster.finish_pods();
-            complete(&mut cluster);
-        }
-        let last = sets(&cluster).pop().unwrap();
-        assert_eq!(last, ("hello:4".into(), replicas), "seed {seed}");
-        assert_eq!(progressing(&cluster).reason.as_deref(), Some("NewReplicaSetAvailable"), "seed {seed}");
-    }
-}
-
 fn one_thing_happens(cluster: &mut SimulatedCluster, dice: &mut Dice) {
     let pick = |dice: &mut Dice, count: usize| usize::try_from(dice.roll(count as u64)).unwrap();
     match dice.roll(5) {
@@ -415,5 +371,58 @@ fn a_deployment_with_a_long_name_gets_pods() {
         cluster.reconcile(&SETS, &key_of::<ReplicaSet>("default", set.name()));
         let prefix = cluster.list::<Pod>()[0].metadata.generate_name.clone().unwrap();
         assert!(subdomain_name(&prefix, true).is_empty(), "{prefix}");
+    }
+}
+
+mod system {
+    use super::*;
+
+    /// Random rollouts, with slow kubelets, changes in between, and controllers running in any order.
+    #[test]
+    fn random_rollouts_never_exceed_max_surge_or_max_unavailable() {
+        for seed in 0..60 {
+            let mut dice = Dice(seed);
+            let replicas = i32::try_from(dice.roll(12)).unwrap() + 1;
+            let surge = i32::try_from(dice.roll(4)).unwrap();
+            let unavailable = i32::try_from(dice.roll(4)).unwrap();
+            let mut cluster =
+                SimulatedCluster { pods_terminate_slowly: dice.roll(2) == 0, ..SimulatedCluster::default() };
+            let mut deployment = deployment(replicas);
+            deployment.spec.strategy = Some(rolling(IntOrString::Int(surge), IntOrString::Int(unavailable)));
+            cluster.add(deployment);
+            complete(&mut cluster);
+            cluster.finish_pods();
+            complete(&mut cluster);
+            let unavailable = if surge == 0 && unavailable == 0 { 1 } else { unavailable.min(replicas) };
+            for version in 2..5 {
+                set_image(&mut cluster, &format!("hello:{version}"));
+                for _ in 0..dice.roll(60) {
+                    one_thing_happens(&mut cluster, &mut dice);
+                    let active =
+                        i32::try_from(cluster.list::<Pod>().iter().filter(|pod| is_active(pod)).count())
+                            .unwrap();
+                    let ready = cluster.list::<Pod>();
+                    let ready =
+                        ready.iter().filter(|pod| is_active(pod) && naru_model::pod::is_ready(pod)).count();
+                    assert!(active <= replicas + surge, "seed {seed}: {active} pods for {replicas}+{surge}");
+                    let least = replicas - unavailable;
+                    assert!(
+                        i32::try_from(ready).unwrap() >= least,
+                        "seed {seed}: {ready} ready, {least} are due"
+                    );
+                }
+            }
+            for _ in 0..3 {
+                cluster.finish_pods();
+                complete(&mut cluster);
+            }
+            let last = sets(&cluster).pop().unwrap();
+            assert_eq!(last, ("hello:4".into(), replicas), "seed {seed}");
+            assert_eq!(
+                progressing(&cluster).reason.as_deref(),
+                Some("NewReplicaSetAvailable"),
+                "seed {seed}"
+            );
+        }
     }
 }

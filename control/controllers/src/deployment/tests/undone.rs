@@ -81,59 +81,6 @@ impl Woken {
     }
 }
 
-/// Rollouts of an image that never becomes ready, undone at random moments. Nothing is reconciled without an event, so
-/// anything that a controller misses would never be corrected.
-#[test]
-fn an_undone_rollout_deletes_all_pods_that_never_became_available() {
-    for seed in 0..200 {
-        let mut dice = Dice(seed);
-        let replicas = i32::try_from(dice.roll(6)).unwrap() + 1;
-        let (surge, unavailable) = (dice.roll(3), dice.roll(3));
-        let mut cluster =
-            SimulatedCluster { pods_terminate_slowly: dice.roll(2) == 0, ..SimulatedCluster::default() };
-        let mut deployment = deployment(replicas);
-        let [surge, unavailable] =
-            [surge, unavailable].map(|count| IntOrString::Int(i32::try_from(count).unwrap()));
-        deployment.spec.strategy = Some(rolling(surge, unavailable));
-        cluster.add(deployment);
-        let mut woken = Woken::new();
-        // Sometimes, the first image is not ready either when the second one comes.
-        let is_first_ready = dice.roll(3) > 0;
-        let good_pods_get_ready = |cluster: &mut SimulatedCluster| {
-            for pod in cluster.list::<Pod>() {
-                let is_good = pod.spec.as_ref().unwrap().containers[0].image.as_deref() == Some("hello:1");
-                if is_good && is_active(&pod) && !naru_model::pod::is_ready(&pod) {
-                    cluster.set_ready("default", pod.name(), true);
-                }
-            }
-        };
-        woken.rest(&mut cluster, &mut dice);
-        if is_first_ready {
-            good_pods_get_ready(&mut cluster);
-            woken.rest(&mut cluster, &mut dice);
-        }
-        set_image(&mut cluster, "hello:broken");
-        for _ in 0..dice.roll(30) {
-            woken.step(&mut cluster, &mut dice);
-        }
-        set_image(&mut cluster, "hello:1");
-        for _ in 0..20 {
-            woken.rest(&mut cluster, &mut dice);
-            good_pods_get_ready(&mut cluster);
-            cluster.finish_pods();
-        }
-        woken.rest(&mut cluster, &mut dice);
-        let left = sets(&cluster);
-        assert!(
-            left.iter().all(|(image, count)| *count == if image == "hello:1" { replicas } else { 0 }),
-            "seed {seed}: {left:?}"
-        );
-        let pods = cluster.list::<Pod>();
-        assert_eq!(pods.len(), usize::try_from(replicas).unwrap(), "seed {seed}");
-        assert_eq!(progressing(&cluster).reason.as_deref(), Some("NewReplicaSetAvailable"), "seed {seed}");
-    }
-}
-
 /// As in Kubernetes: after a rollback, no pods of the other set are deleted until those of the restored
 /// template are available.
 #[test]
@@ -149,4 +96,66 @@ fn an_undone_rollout_keeps_the_newer_pods_until_the_older_are_available() {
     assert_eq!(sets(&cluster), [("hello:2".into(), 1), ("hello:1".into(), 3)]);
     complete(&mut cluster);
     assert_eq!(sets(&cluster), [("hello:2".into(), 0), ("hello:1".into(), 3)]);
+}
+
+mod system {
+    use super::*;
+
+    /// Rollouts of an image that never becomes ready, undone at random moments. Nothing is reconciled without an event, so
+    /// anything that a controller misses would never be corrected.
+    #[test]
+    fn an_undone_rollout_deletes_all_pods_that_never_became_available() {
+        for seed in 0..200 {
+            let mut dice = Dice(seed);
+            let replicas = i32::try_from(dice.roll(6)).unwrap() + 1;
+            let (surge, unavailable) = (dice.roll(3), dice.roll(3));
+            let mut cluster =
+                SimulatedCluster { pods_terminate_slowly: dice.roll(2) == 0, ..SimulatedCluster::default() };
+            let mut deployment = deployment(replicas);
+            let [surge, unavailable] =
+                [surge, unavailable].map(|count| IntOrString::Int(i32::try_from(count).unwrap()));
+            deployment.spec.strategy = Some(rolling(surge, unavailable));
+            cluster.add(deployment);
+            let mut woken = Woken::new();
+            // Sometimes, the first image is not ready either when the second one comes.
+            let is_first_ready = dice.roll(3) > 0;
+            let good_pods_get_ready = |cluster: &mut SimulatedCluster| {
+                for pod in cluster.list::<Pod>() {
+                    let is_good =
+                        pod.spec.as_ref().unwrap().containers[0].image.as_deref() == Some("hello:1");
+                    if is_good && is_active(&pod) && !naru_model::pod::is_ready(&pod) {
+                        cluster.set_ready("default", pod.name(), true);
+                    }
+                }
+            };
+            woken.rest(&mut cluster, &mut dice);
+            if is_first_ready {
+                good_pods_get_ready(&mut cluster);
+                woken.rest(&mut cluster, &mut dice);
+            }
+            set_image(&mut cluster, "hello:broken");
+            for _ in 0..dice.roll(30) {
+                woken.step(&mut cluster, &mut dice);
+            }
+            set_image(&mut cluster, "hello:1");
+            for _ in 0..20 {
+                woken.rest(&mut cluster, &mut dice);
+                good_pods_get_ready(&mut cluster);
+                cluster.finish_pods();
+            }
+            woken.rest(&mut cluster, &mut dice);
+            let left = sets(&cluster);
+            assert!(
+                left.iter().all(|(image, count)| *count == if image == "hello:1" { replicas } else { 0 }),
+                "seed {seed}: {left:?}"
+            );
+            let pods = cluster.list::<Pod>();
+            assert_eq!(pods.len(), usize::try_from(replicas).unwrap(), "seed {seed}");
+            assert_eq!(
+                progressing(&cluster).reason.as_deref(),
+                Some("NewReplicaSetAvailable"),
+                "seed {seed}"
+            );
+        }
+    }
 }

@@ -40,26 +40,6 @@ struct Model {
     expired: usize,
 }
 
-#[tokio::test]
-async fn every_readable_version_is_that_of_the_model() {
-    let (mut applied, mut refused, mut expired) = (0, 0, 0);
-    for seed in 0..SEEDS {
-        println!("seed {seed}");
-        let mut model = Model::new(seed);
-        for step in 0..STEPS {
-            model.step().await;
-            if step % 10 == 0 {
-                model.check().await;
-            }
-        }
-        model.check_that_all_space_is_freed().await;
-        applied += model.applied.len();
-        refused += model.refused.len();
-        expired += model.expired;
-    }
-    assert!(applied > 200 && refused > 5 && expired > 100, "{applied}, {refused}, {expired}");
-}
-
 impl Model {
     fn new(seed: u64) -> Self {
         let store = DataStore::in_memory();
@@ -290,4 +270,28 @@ impl Model {
 
 fn load(client: &Fixture) -> Database {
     Database::load(client.store().view().unwrap(), &client.tenant.uid, &layout::space(&client.name)).unwrap()
+}
+
+mod system {
+    use super::*;
+
+    #[tokio::test]
+    async fn every_readable_version_is_that_of_the_model() {
+        let (mut applied, mut refused, mut expired) = (0, 0, 0);
+        for seed in 0..SEEDS {
+            println!("seed {seed}");
+            let mut model = Model::new(seed);
+            for step in 0..STEPS {
+                model.step().await;
+                if step % 10 == 0 {
+                    model.check().await;
+                }
+            }
+            model.check_that_all_space_is_freed().await;
+            applied += model.applied.len();
+            refused += model.refused.len();
+            expired += model.expired;
+        }
+        assert!(applied > 200 && refused > 5 && expired > 100, "{applied}, {refused}, {expired}");
+    }
 }

@@ -21,7 +21,8 @@ const NO_CONTAINER: &str = "error: *container not found*";
 
 #[tokio::test]
 async fn the_data_store_keeps_the_contract_and_outlives_pods() {
-    let fixture = Fixture::shared(&["wasmcloud"]);
+    // Its thousand commits would compete with those of other tests in a shared data store.
+    let fixture = Fixture::start(&["wasmcloud"]).await;
     let guest = fixture.run(pod("a").annotation("blobs", "shop")).await;
     check_contract(&guest).await;
     guest

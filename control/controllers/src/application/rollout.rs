@@ -164,7 +164,7 @@ impl<'a> Rollout<'a> {
                 let node = pod.brief.node_name.as_deref().unwrap_or_default();
                 return RolloutState::NodeLost(format!("its node {node} does not respond"));
             }
-            (None, true, None) => return RolloutState::Waiting(None),
+            (None, true, None) => return RolloutState::Waiting(self.replica_failure()),
         };
         let since = since.max(attempt).max(attempt.and(inputs.cache.started())).unwrap_or(inputs.now);
         let (remaining, refusal) =
@@ -188,6 +188,12 @@ impl<'a> Rollout<'a> {
     fn progress_reason(&self) -> Option<&str> {
         let conditions = self.deployment.status.as_ref()?.conditions.as_ref();
         condition::find(conditions, "Progressing").map(IsCondition::reason)
+    }
+
+    /// Why the Deployment cannot scale one of its ReplicaSets, which may be that of an earlier version.
+    fn replica_failure(&self) -> Option<String> {
+        let conditions = self.deployment.status.as_ref()?.conditions.as_ref();
+        condition::find(conditions, "ReplicaFailure").map(|found| shortened(found.message()))
     }
 
     fn failure_of(&self, pod: &Pod) -> Option<PodFailure> {

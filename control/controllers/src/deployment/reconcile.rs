@@ -143,8 +143,14 @@ impl Reconciliation<'_> {
         let writes =
             |sets: Vec<&WorkingSet>| sets.into_iter().map(|set| write_set(set, &about)).collect::<Vec<_>>();
         let (grow, shrink) = (writes(grow), writes(shrink));
-        let status = self.status_write();
-        let is_status_first = self.view.last_failure.is_some();
+        let stalled = self.stalled_status();
+        let is_status_first = stalled.is_some() || self.view.last_failure.is_some();
+        let status = if stalled.is_some() {
+            (stalled != self.deployment.status)
+                .then(|| Write::update_status(Deployment { status: stalled, ..self.deployment.clone() }))
+        } else {
+            self.status_write()
+        };
         if is_status_first {
             plan.then(status.clone());
         }

@@ -19,6 +19,7 @@ const PROGRESSING: &str = "Progressing";
 const AVAILABLE: &str = "Available";
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
+const FAILED_UPDATE: &str = "FailedUpdate";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const NEW_SET_AVAILABLE: &str = "NewReplicaSetAvailable";
 const PAUSED: &str = "DeploymentPaused";
@@ -31,7 +32,15 @@ pub struct Progress {
 
 impl Progress {
     pub fn start(deployment: &Deployment) -> Self {
-        Self { status: deployment.status.clone().unwrap_or_default(), requeue_after: None }
+        let mut progress =
+            Self { status: deployment.status.clone().unwrap_or_default(), requeue_after: None };
+        if progress
+            .condition(REPLICA_FAILURE)
+            .is_some_and(|failure| failure.reason.as_deref() == Some(FAILED_UPDATE))
+        {
+            progress.remove(REPLICA_FAILURE);
+        }
+        progress
     }
 
     fn condition(&self, type_: &str) -> Option<&DeploymentCondition> {
@@ -79,6 +88,18 @@ impl Reconciliation<'_> {
             }
             _ => (),
         }
+    }
+
+    /// The stored status with the error, while updates of ReplicaSets keep failing. The new status would claim progress.
+    pub fn stalled_status(&self) -> Option<DeploymentStatus> {
+        // A failed creation has a condition of its own.
+        let error = self.view.lasting_failure.filter(|_| self.view.last_failure.is_none())?;
+        let set = self.sets.iter().find(|set| set.original.is_some() && set.is_changed())?;
+        let message = format!("Failed to update replica set \"{}\": {error}", set.set.name());
+        let mut stored =
+            Progress { status: self.deployment.status.clone().unwrap_or_default(), requeue_after: None };
+        stored.set(self.condition(REPLICA_FAILURE, "True", FAILED_UPDATE, message));
+        Some(stored.status)
     }
 
     pub fn record_set_found(&mut self, name: &str) {

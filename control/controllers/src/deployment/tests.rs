@@ -119,6 +119,27 @@ fn deployed(replicas: i32) -> SimulatedCluster {
 }
 
 #[test]
+fn a_replica_set_that_cannot_be_updated_is_reported_until_it_can() {
+    let mut cluster = SimulatedCluster::default();
+    cluster.add(deployment(1));
+    let key = key_of::<Deployment>("default", "web");
+    let failure = |cluster: &mut SimulatedCluster| {
+        for _ in 0..3 {
+            cluster.reconcile(&DEPLOYMENTS, &key);
+            cluster.now += std::time::Duration::from_secs(5);
+        }
+        let status = web(cluster).status.clone()?;
+        condition::find(status.conditions.as_ref(), "ReplicaFailure")?.message.clone()
+    };
+    assert_eq!(failure(&mut cluster), None);
+    cluster.is_broken = |action| matches!(action, Action::Update(_));
+    cluster.edit::<Deployment>("default", "web", |deployment| deployment.spec.replicas = Some(2));
+    assert!(failure(&mut cluster).unwrap().ends_with("no webhook"));
+    cluster.is_broken = |_| false;
+    assert_eq!(failure(&mut cluster), None);
+}
+
+#[test]
 fn a_new_deployment_creates_one_replica_set_and_an_event() {
     let mut cluster = SimulatedCluster::default();
     cluster.add(deployment(3));

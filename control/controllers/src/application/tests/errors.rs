@@ -1,7 +1,7 @@
 //! Writes that fail, and the advice for pods that do not start.
 
 use k8s_openapi::api::{
-    apps::v1::ReplicaSet,
+    apps::v1::{Deployment, ReplicaSet},
     core::v1::{LimitRange, Pod, ResourceQuota},
 };
 use naru_model::Object as _;
@@ -29,6 +29,20 @@ fn any_error_is_shown_once_it_lasts_and_until_it_ends() {
     fixture.cluster.is_broken = |_| false;
     fixture.wait(10);
     assert_eq!(fixture.ready(), "Available: version 1 serves");
+}
+
+#[test]
+fn an_error_that_keeps_the_old_version_from_stopping_is_shown() {
+    let mut fixture = Fixture::with(json!({ "image": "v1" }));
+    fixture.cluster.is_broken = |action| matches!(action, Action::Update(Body::ReplicaSet(_)));
+    fixture.deploy(json!({ "image": "v2" }));
+    let deployment = fixture.cluster.list::<Deployment>().remove(0);
+    let failure = json!([{ "type": "ReplicaFailure", "status": "True", "message": ERROR }]);
+    fixture.cluster.report::<Deployment>("default", deployment.name(), |deployment| {
+        deployment.status.get_or_insert_default().conditions = from(failure);
+    });
+    fixture.cluster.reconcile(&APPLICATIONS, &key());
+    assert!(fixture.ready().ends_with(ERROR), "{}", fixture.ready());
 }
 
 #[test]

@@ -82,7 +82,9 @@ impl Gitignore {
                     continue 'tops;
                 }
             }
-            return Ok(all);
+            if root == top || !Self::ignore_all_in(&all, root) {
+                return Ok(all);
+            }
         }
         Ok(vec![user_rules(root)?])
     }
@@ -95,6 +97,16 @@ impl Gitignore {
     /// Drops the rules of the directories that a walk has left on its way to `path`.
     pub fn keep_those_above(all: &mut Vec<Self>, path: &Path) {
         all.retain(|rules| path.starts_with(&rules.dir));
+    }
+
+    /// Whether `all` leave only hidden files in `dir`, as `dist/*` does.
+    fn ignore_all_in(all: &[Self], dir: &Path) -> bool {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let mut paths =
+            entries.filter(|entry| !entry.file_name().as_bytes().starts_with(b".")).map(|entry| entry.path());
+        // The made-up name tells a rule for every file from rules that happen to match those that exist.
+        Self::any_ignores(all, &dir.join("any file"), false)
+            && paths.all(|path| Self::any_ignores(all, &path, path.is_dir()))
     }
 
     fn build(dir: &Path, files: &[PathBuf], config: &GitConfig) -> anyhow::Result<Self> {
@@ -127,7 +139,7 @@ impl Gitignore {
     }
 
     /// Whether `path` is ignored, by the last rule that matches it. `None` if none does.
-    fn ignores(&self, path: &Path, is_dir: bool) -> Option<bool> {
+    pub fn ignores(&self, path: &Path, is_dir: bool) -> Option<bool> {
         // Bytes that are not UTF-8 are replaced as they were in the patterns.
         let relative = path.strip_prefix(&self.dir).ok()?.to_string_lossy();
         let matched = self.matcher.matched(&*relative, is_dir);
@@ -145,12 +157,14 @@ pub struct IgnoredFiles {
 
 impl IgnoredFiles {
     /// Searches the canonical `root`, apart from the paths for which `is_skipped`. The rules in its file `overrides` take
-    /// precedence over Git's, and the paths that those ignore cause no warning.
+    /// precedence over Git's, and the paths that those ignore cause no warning. An ignored file or directory for
+    /// which `is_exempt` counts as not ignored, with all its content.
     pub fn find(
         root: &Path,
         project: &Path,
         overrides: &str,
         is_skipped: impl Fn(&Path) -> bool,
+        is_exempt: impl Fn(&Path) -> bool,
     ) -> anyhow::Result<Self> {
         let (own, config) = (Gitignore::read_file(root, overrides)?, GitConfig::read(root));
         let mut rules = Gitignore::above(root, project, &config)?;
@@ -164,9 +178,11 @@ impl IgnoredFiles {
             Gitignore::keep_those_above(&mut rules, path);
             let own_rule = own.ignores(path, is_dir);
             if own_rule.unwrap_or_else(|| Gitignore::any_ignores(&rules, path, is_dir)) {
-                let relative = path.strip_prefix(root)?;
-                names.extend(own_rule.is_none().then(|| relative.display().to_string()));
-                paths.insert(path.to_owned());
+                if !is_exempt(path) {
+                    let relative = path.strip_prefix(root)?;
+                    names.extend(own_rule.is_none().then(|| relative.display().to_string()));
+                    paths.insert(path.to_owned());
+                }
                 if is_dir {
                     entries.skip_current_dir();
                 }

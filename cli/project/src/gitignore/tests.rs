@@ -52,7 +52,7 @@ fn check(root: &Path, project: &Path, files: &[(impl AsRef<str>, bool)]) {
     for (name, _) in files {
         write(root, name.as_ref(), "");
     }
-    let found = IgnoredFiles::find(root, project, ".own", |path| path.ends_with(".git")).unwrap();
+    let found = IgnoredFiles::find(root, project, ".own", |path| path.ends_with(".git"), |_| false).unwrap();
     let is_ignored = |name: &str| root.join(name).ancestors().any(|path| found.paths.contains(path));
     let wrong = files.iter().filter(|(name, expected)| is_ignored(name.as_ref()) != *expected);
     let wrong: Vec<&str> = wrong.map(|(name, _)| name.as_ref()).collect();
@@ -70,7 +70,7 @@ fn a_pattern_that_cannot_be_used_is_an_error() {
     for pattern in [r"[a\]]", "[z-a]"] {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), "x/.gitignore", &format!("a\n{pattern}"));
-        let error = IgnoredFiles::find(dir.path(), dir.path(), ".own", |_| false).err().unwrap();
+        let error = IgnoredFiles::find(dir.path(), dir.path(), ".own", |_| false, |_| false).err().unwrap();
         assert!(error.to_string().starts_with("cannot use line 2 of"), "{error}");
     }
 }

@@ -5,10 +5,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+use walkdir::WalkDir;
 
 use super::{Assets, Fallback, layer::Listing};
-use crate::gitignore::{Gitignore, IgnoredFiles};
+use crate::{
+    gitignore::{Gitignore, IgnoredFiles},
+    server_code,
+};
 
 /// Further files to leave out, in Git's syntax. It is also read by Cloudflare's tools.
 const IGNORE_FILE: &str = ".assetsignore";
@@ -16,6 +20,8 @@ const IGNORE_FILE: &str = ".assetsignore";
 const PRIVATE_NAMES: [&str; 4] = ["naru.toml", "runtime-config.toml", "node_modules", "_worker.js"];
 /// The usual endings of the names of files with secrets or private keys.
 const SECRET_ENDINGS: [&str; 6] = [".env", ".key", "key.pem", "id_ecdsa", "id_ed25519", "id_rsa"];
+/// The extensions by which the output of a build is recognized.
+const BUILT_EXTENSIONS: [&str; 5] = ["css", "html", "js", "mjs", "wasm"];
 /// Rules for other hosts.
 const RULE_FILES: [&str; 2] = ["_headers", "_redirects"];
 
@@ -43,7 +49,8 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
     };
     let mut untracked = HashSet::new();
     if let Some(project) = &assets.gitignore_root {
-        let found = IgnoredFiles::find(&root, project, IGNORE_FILE, |path| !is_public(path))?;
+        let is_exempt = |path: &Path| assets.has_build_output && seems_built(path);
+        let found = IgnoredFiles::find(&root, project, IGNORE_FILE, |path| !is_public(path), is_exempt)?;
         if let Some(warning) = found.warning {
             eprintln!("naru: warning: {warning}");
         }
@@ -52,6 +59,14 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
     let listing = Listing::read(&root, |path| {
         is_public(path) && !path.ancestors().any(|path| untracked.contains(path))
     })?;
+    let is_leaked = |path: &Path| server_code::is_source(path) && ignored[0].ignores(path, false).is_none();
+    if let Some(source) = listing.files().find(|path| is_leaked(&root.join(path))) {
+        let source = source.display();
+        bail!(
+            "{source} in the assets {dir} seems to be a server's source code, and would be published: add it or its \
+             directory to {IGNORE_FILE} there, or add `!/{source}` if it is meant for visitors"
+        );
+    }
     for link in &listing.outward_links {
         eprintln!("naru: warning: the link {} leaves the assets, so it is not served", link.display());
     }
@@ -71,6 +86,14 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
         None => {}
     }
     Ok(listing)
+}
+
+/// Whether `path` is a script, style sheet or page, or a directory with one.
+fn seems_built(path: &Path) -> bool {
+    WalkDir::new(path)
+        .into_iter()
+        .flatten()
+        .any(|entry| server_code::has_extension(entry.path(), &BUILT_EXTENSIONS))
 }
 
 fn is_private_name(name: &str) -> bool {
@@ -118,8 +141,13 @@ mod tests {
         }
         symlink("docs", dir.join("latest")).unwrap();
 
-        let assets =
-            Assets { dir: dir.clone(), fallback: None, is_handler_first: false, gitignore_root: None };
+        let assets = Assets {
+            dir: dir.clone(),
+            fallback: None,
+            is_handler_first: false,
+            gitignore_root: None,
+            has_build_output: false,
+        };
         let listing = list(&assets, &[dir.join("sql"), dir.join("prod.toml")]).unwrap();
         let expected: Vec<_> = public.into_iter().chain(["latest/a.html"]).map(Path::new).collect();
         assert_eq!(listing.files().collect::<Vec<_>>(), expected);
@@ -130,7 +158,7 @@ mod tests {
         let project = tempfile::tempdir().unwrap();
         for (name, text) in [
             (".git/HEAD", ""),
-            (".gitignore", "credentials.json\n/dist\n*.js"),
+            (".gitignore", "credentials.json\n/dist\n/out/*\n*.js"),
             (IGNORE_FILE, "!/bundle.js"),
             ("bundle.js", ""),
             ("credentials.json", ""),
@@ -139,21 +167,55 @@ mod tests {
             ("docs/a.html", ""),
             ("docs/credentials.json", ""),
             ("docs/notes.txt", ""),
+            ("docs/built.js", ""),
             ("notes.txt", ""),
+            ("out/data.json", ""),
         ] {
             let path = project.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
         symlink("dist/a.js", project.path().join("link")).unwrap();
-        let files = |dir: PathBuf, follows_git: bool| {
-            let gitignore_root = follows_git.then(|| project.path().to_owned());
-            let assets = Assets { dir, fallback: None, is_handler_first: false, gitignore_root };
+        let files = |dir: PathBuf, has_build_output: bool| {
+            let gitignore_root = Some(project.path().to_owned());
+            let assets =
+                Assets { dir, fallback: None, is_handler_first: false, gitignore_root, has_build_output };
             let listing = list(&assets, &[]).unwrap();
             listing.files().map(|path| path.display().to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(files(project.path().to_owned(), true), ["bundle.js", "docs/a.html", "notes.txt"]);
-        assert_eq!(files(project.path().join("docs"), true), ["a.html"]);
+        assert_eq!(files(project.path().to_owned(), false), ["bundle.js", "docs/a.html", "notes.txt"]);
+        assert_eq!(files(project.path().join("docs"), false), ["a.html"]);
         assert_eq!(files(project.path().join("dist"), false), ["a.js"]);
+        assert_eq!(files(project.path().join("docs"), true), ["a.html", "built.js"]);
+        assert_eq!(files(project.path().join("out"), false), ["data.json"]);
+    }
+
+    #[test]
+    fn a_server_s_source_is_published_only_on_request() {
+        let count = |name: &str, text: &str, rule: &str| {
+            let dir = tempfile::tempdir().unwrap();
+            fs::create_dir(dir.path().join("backend")).unwrap();
+            for (name, text) in [("index.html", ""), (name, text), (IGNORE_FILE, rule)] {
+                fs::write(dir.path().join(name), text).unwrap();
+            }
+            let assets = Assets {
+                dir: dir.path().into(),
+                fallback: None,
+                is_handler_first: false,
+                gitignore_root: None,
+                has_build_output: false,
+            };
+            list(&assets, &[]).map(|listing| listing.files().count())
+        };
+        for (name, text) in [
+            ("backend/login.php", ""),
+            ("backend/app.py", ""),
+            ("backend/server.js", "require('express')().listen(80)"),
+        ] {
+            assert!(count(name, text, "").unwrap_err().to_string().starts_with(name));
+            assert_eq!(count(name, text, "backend").unwrap(), 1);
+            assert_eq!(count(name, text, &format!("!/{name}")).unwrap(), 2);
+        }
+        assert_eq!(count("main.js", "history.listen(render)", "").unwrap(), 2);
     }
 }

@@ -32,8 +32,10 @@ pub struct Assets {
     pub fallback: Option<Fallback>,
     /// Whether the module gets every request, even those for which there is a file.
     pub is_handler_first: bool,
-    /// The project's directory, if the files that Git ignores are private. `None` where they may be the output of a build.
+    /// The project's directory, where Git's rules begin outside a repository. They do not apply without it.
     pub gitignore_root: Option<PathBuf>,
+    /// Whether a build may have written scripts, styles or pages here. Those are published although Git ignores them.
+    pub has_build_output: bool,
 }
 
 /// The response to a request for which there is no file.

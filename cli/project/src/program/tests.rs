@@ -215,6 +215,7 @@ fn assets_that_could_have_no_effect_are_refused() {
                 fallback,
                 is_handler_first,
                 gitignore_root: None,
+                has_build_output: false,
             }),
             ..ImageParts::default()
         };

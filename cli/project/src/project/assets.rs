@@ -7,9 +7,11 @@ use anyhow::{Context as _, bail, ensure};
 use super::{
     file::{AssetSettings, FILE_NAME, ProjectFile},
     kind::Built,
+};
+use crate::{
+    program::{Assets, Fallback, ImageParts},
     server_code,
 };
-use crate::program::{Assets, Fallback, ImageParts};
 
 /// The files in a project's own directory that describe it, or that its tools write.
 const PROJECT_FILES: &str = "Cargo.lock Cargo.toml Containerfile Dockerfile Gemfile Gemfile.lock Makefile bun.lock bun.lockb \
@@ -21,7 +23,8 @@ const PROJECT_FILES: &str = "Cargo.lock Cargo.toml Containerfile Dockerfile Gemf
 /// A static site of the files in `dir`. A `404.html` takes precedence over the `fallback`.
 pub fn site(dir: PathBuf, fallback: Option<Fallback>) -> Built {
     let fallback = if dir.join("404.html").is_file() { Some(Fallback::NotFoundPage) } else { fallback };
-    let assets = Assets { dir, fallback, is_handler_first: false, gitignore_root: None };
+    let assets =
+        Assets { dir, fallback, is_handler_first: false, gitignore_root: None, has_build_output: false };
     Built::Parts(ImageParts { assets: Some(assets), ..ImageParts::default() })
 }
 
@@ -64,6 +67,7 @@ pub fn apply(
                 .handler_first
                 .unwrap_or(found.is_some_and(|found| found.is_handler_first)),
             gitignore_root: None,
+            has_build_output: false,
         });
     }
     if let Some(assets) = &mut parts.assets {
@@ -72,7 +76,8 @@ pub fn apply(
             eprintln!("naru: warning: {warning}");
         }
         let contains_project = assets.dir.canonicalize().is_ok_and(|real| dir.starts_with(real));
-        assets.gitignore_root = (contains_project || !has_build).then(|| dir.to_owned());
+        assets.gitignore_root = Some(dir.to_owned());
+        assets.has_build_output = has_build && !contains_project;
         if parts.module.is_some() && contains_project {
             eprintln!(
                 "naru: warning: the assets contain the project, so its source code is public: move them to a directory of \

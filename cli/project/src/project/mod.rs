@@ -17,7 +17,6 @@ mod packages; // Installs the dependencies of npm and Python projects.
 mod process; // Runs a tool so that it stops with us.
 #[cfg(test)]
 mod reference; // Generates the reference page of `naru.toml`.
-mod server_code; // Finds the code that a static site would drop.
 mod spin;
 #[cfg(test)]
 mod tests;

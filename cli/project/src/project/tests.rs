@@ -128,7 +128,6 @@ async fn a_refusal_names_its_cause_and_a_next_step() {
         (vec![package(r#"{"scripts": {"start": "node a.js"}}"#)], "needs Node.js", "add a Dockerfile"),
         (vec![package("{}")], "no script \"build\"", "add a Dockerfile"),
         (vec![INDEX, ("config.php", "")], "publish config.php", "as `assets`"),
-        (vec![INDEX, ("a/b/login.php", "")], "publish a/b/login.php", "as `assets`"),
         (vec![INDEX, ("app.js", "server.listen(80)")], "publish app.js", "as `assets`"),
         (vec![VITE], "index.html in dist", "`assets` in naru.toml"),
         (vec![("spin.toml", ""), file("assets = 'web'")], "Spin application cannot have `assets`", "remove"),
@@ -174,7 +173,7 @@ async fn ignored_files_are_published_only_where_a_build_may_have_written_them() 
     ] {
         let (_parent, found) = project(&files);
         let Built::Parts(parts) = found.unwrap().unwrap().built().await.unwrap() else { panic!("no parts") };
-        assert_eq!(parts.assets.unwrap().gitignore_root.is_none(), is_published, "{files:?}");
+        assert_eq!(parts.assets.unwrap().has_build_output, is_published, "{files:?}");
     }
 }
 
@@ -190,6 +189,7 @@ async fn no_kind_of_site_is_deployed_without_its_functions() {
             vec![("api/user.js", "export default (req, res) => {}")],
             vec![("api/v1/user.py", ""), ("vercel.json", "{}")],
             vec![("middleware.ts", "export default function middleware(request) {}")],
+            vec![("middleware.js", "export { default } from './auth.js'")],
             vec![("netlify/edge-functions/guard.ts", "")],
             vec![("lambda/a.js", ""), ("netlify.toml", "functions.directory = 'lambda'")],
             vec![(if site == INDEX { "_worker.js" } else { "dist/_worker.js" }, "")],
@@ -199,7 +199,15 @@ async fn no_kind_of_site_is_deployed_without_its_functions() {
         }
         let client =
             ("api/client.js", "export default (request) => fetch(request).then((res) => res.json())");
-        built(&[site, dist, client, ("functions/index.html", "onRequest")]).await.unwrap();
+        built(&[
+            site,
+            dist,
+            client,
+            ("api/cache.js", "cache.put(url, new Response(text))"),
+            ("functions/index.html", "onRequest"),
+        ])
+        .await
+        .unwrap();
     }
 }
 

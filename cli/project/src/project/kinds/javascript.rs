@@ -362,6 +362,7 @@ mod tests {
             fallback: Some(Fallback::NotFoundPage),
             is_handler_first: false,
             gitignore_root: None,
+            has_build_output: false,
         };
         let parts = ImageParts { assets: Some(assets), ..ImageParts::default() };
         assert!(kind.built().await.unwrap_err().to_string().contains("./dist does not exist"));

@@ -10,8 +10,9 @@ use crate::project::{
     assets,
     file::{FILE_NAME, ProjectFile},
     kind::{Built, Kind},
-    output, server_code,
+    output,
 };
+use crate::server_code;
 
 struct Site {
     dir: PathBuf,

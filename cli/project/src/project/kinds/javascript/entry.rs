@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::project::server_code::{LISTENERS, SCRIPT_EXTENSIONS, has_extension};
+use crate::server_code::{LISTENERS, SCRIPT_EXTENSIONS, has_extension};
 
 const STEMS: [&str; 6] = ["src/index", "src/worker", "index", "worker", "src/app", "src/server"];
 const EXTENSIONS: [&str; 6] = ["ts", "tsx", "mts", "js", "jsx", "mjs"];

@@ -269,7 +269,8 @@ impl Wrangler {
             !is_handler_first || self.main.is_some(),
             "`run_worker_first` needs `main`: add that, or remove it"
         );
-        self.assets = Some(Assets { dir, fallback, is_handler_first, gitignore_root: None });
+        self.assets =
+            Some(Assets { dir, fallback, is_handler_first, gitignore_root: None, has_build_output: false });
         self.ignored_keys.extend(ignored("assets.", &keys));
         Ok(())
     }

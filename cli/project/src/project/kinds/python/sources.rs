@@ -27,7 +27,7 @@ pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
             "{INSTANCE_DIR}/ is not deployed, since it may have secrets: give settings with --env and --secret"
         ));
     }
-    let ignored = IgnoredFiles::find(dir, dir, IGNORE_FILE, |path| is_skipped(dir, path))?;
+    let ignored = IgnoredFiles::find(dir, dir, IGNORE_FILE, |path| is_skipped(dir, path), |_| false)?;
     warnings.extend(ignored.warning);
     let is_left_out = |path: &Path| is_skipped(dir, path) || ignored.paths.contains(path);
     let mut entries = WalkDir::new(dir).follow_links(true).sort_by_file_name().into_iter();

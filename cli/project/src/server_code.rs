@@ -19,6 +19,12 @@ pub const LISTENERS: [&str; 5] =
     [".listen(", "createServer(", "@hono/node-server", "Bun.serve", "Deno.serve"];
 /// Texts by which a module makes responses.
 const RESPONDERS: [&str; 4] = ["new Response(", "Response.json(", "Response.redirect(", "new Hono"];
+/// Modules with which a script serves HTTP.
+const SERVER_MODULES: [&str; 8] =
+    ["express", "fastify", "hono", "http", "https", "koa", "node:http", "node:https"];
+/// Texts by which a module exports a handler.
+const HANDLER_EXPORTS: [&str; 8] =
+    ["export default", "module.exports", " GET(", " GET =", " POST(", " POST =", " PUT(", " DELETE("];
 /// Texts that tell a hosted function from a browser's script, which may be in a directory of the same name.
 const FUNCTION_SIGNS: [&str; 14] = [
     "onRequest",
@@ -43,7 +49,13 @@ pub fn hosted_function(dir: &Path) -> Option<PathBuf> {
     let middleware = ["middleware.js", "middleware.ts", "src/middleware.js", "src/middleware.ts"];
     // Each place, and whether all code there is known to be for a server.
     let mut places = vec![(dir.join("functions"), false), (dir.join("api"), is_for_vercel)];
-    places.extend(middleware.map(|name| (dir.join(name), false)));
+    places.extend(middleware.map(|name| {
+        let path = dir.join(name);
+        // In `src`, the name is also common in code for browsers.
+        let is_certain =
+            !name.starts_with("src/") && (is_for_vercel || read(&path).contains("export { default"));
+        (path, is_certain)
+    }));
     places.extend(netlify_dirs(dir).into_iter().map(|place| (place, true)));
     places.into_iter().find_map(|(place, is_certain)| {
         files(&place, usize::MAX).find(|path| is_code(path) && (is_certain || is_function(path)))
@@ -73,11 +85,26 @@ pub fn entry(dir: &Path) -> Option<PathBuf> {
 pub fn source(dir: &Path) -> Option<PathBuf> {
     let mut usual =
         ["", "src", "server", "api", "functions"].iter().flat_map(|name| files(&dir.join(name), 1));
-    usual
-        .find(|path| has_extension(path, &SERVER_EXTENSIONS))
-        .or_else(|| entry(dir))
-        // A web server runs PHP in any directory.
-        .or_else(|| files(dir, usize::MAX).find(|path| has_extension(path, &["php"])))
+    usual.find(|path| has_extension(path, &SERVER_EXTENSIONS)).or_else(|| entry(dir))
+}
+
+/// Whether a file anywhere among the assets is a server's source. The signs are stricter than those of [`entry`], because a
+/// bundle for browsers contains almost any text.
+pub fn is_source(path: &Path) -> bool {
+    let stem = format!("{}.", path.file_stem().unwrap_or_default().to_string_lossy());
+    let is_server_script = || {
+        let text = read(path).replace('\'', "\"");
+        let imports = |name: &&str| {
+            text.contains(&format!("require(\"{name}\")")) || text.contains(&format!("from \"{name}\""))
+        };
+        has_any(&text, &["Bun.serve(", "Deno.serve("])
+            || (SERVER_MODULES.iter().any(imports)
+                && (has_any(&text, &LISTENERS) || has_any(&text, &RESPONDERS)))
+    };
+    has_extension(path, &["php"])
+        || ENTRY_NAMES.contains(&stem.as_str())
+            && (has_extension(path, &SERVER_EXTENSIONS)
+                || has_extension(path, &SCRIPT_EXTENSIONS) && is_server_script())
 }
 
 pub fn has_extension(path: &Path, extensions: &[&str]) -> bool {
@@ -105,7 +132,7 @@ fn is_function(path: &Path) -> bool {
     name.starts_with("_middleware.")
         || name.starts_with('[')
         || has_any(&text, &FUNCTION_SIGNS)
-        || has_any(&text, &RESPONDERS)
+        || (has_any(&text, &RESPONDERS) && has_any(&text, &HANDLER_EXPORTS))
 }
 
 /// The files at or below `path`, without hidden ones and packages.

@@ -269,3 +269,15 @@ async fn an_image_outlives_its_tag_while_a_version_has_its_digest() {
     assert_eq!(fixture.content(), ("web".into(), 1));
     assert!(library.blob(&digest).is_none());
 }
+
+#[tokio::test]
+async fn removing_a_tag_keeps_the_image_of_a_version() {
+    let fixture = Fixture::new().await;
+    let library = fixture.collector.library.clone();
+    let body = stream::iter([Ok::<_, String>(Bytes::from("\0asmdeployed"))]);
+    let digest = library.import("web:v1", None, body, Timestamp::UNIX_EPOCH).await.unwrap().digest;
+    let application = json!({ "metadata": {}, "status": { "history": [{ "imageDigest": digest }] } });
+    fixture.write("applications.naru.dev", "shop", "web", Some(application)).await;
+    library.remove("web:v1").await.unwrap();
+    assert!(library.blob(&digest).is_some());
+}

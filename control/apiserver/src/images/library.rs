@@ -353,12 +353,14 @@ impl ImageLibrary {
         Ok(image)
     }
 
-    /// Removes an image name, and those of its blobs that no other name refers to.
+    /// Removes an image name, and those of its blobs that no other name or version of an Application refers to.
     pub async fn remove(&self, name: &str) -> Result<(), LibraryError> {
         let _turn = self.turn.lock().await;
         let image = self.find(name).ok_or_else(|| LibraryError::NotFound(name.into()))?;
         let remove = Op { key: key(name), precondition: Precondition::Any, change: Change::Delete };
-        self.store.transact(vec![remove]).await?;
+        let mut writes = vec![remove];
+        writes.extend(superseded::untagged(&self.latest().await?, image.clone()).as_ref().map(put));
+        self.store.transact(writes).await?;
         self.remove_unless_named(&image.blobs());
         Ok(())
     }

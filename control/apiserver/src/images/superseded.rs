@@ -11,7 +11,11 @@ use super::entry::{self, IMAGES, LibraryImage};
 /// The entry `REPOSITORY@DIGEST` to add for the image that `new` replaces, if a version needs one.
 pub fn replaced_by(view: &Snapshot, new: &LibraryImage) -> Option<LibraryImage> {
     let stored = view.get(&entry::key(&new.name))?;
-    let old = entry::image(&stored).filter(|old| old.digest != new.digest)?;
+    untagged(view, entry::image(&stored).filter(|old| old.digest != new.digest)?)
+}
+
+/// The entry `REPOSITORY@DIGEST` to add for an image that loses its tag, if a version needs one.
+pub fn untagged(view: &Snapshot, old: LibraryImage) -> Option<LibraryImage> {
     let name = format!("{}@{}", image_name::repository(&old.name), old.digest);
     let is_needed = view.get(&entry::key(&name)).is_none() && recorded_digests(view).contains(&old.digest);
     is_needed.then_some(LibraryImage { name, is_superseded: true, ..old })

@@ -74,7 +74,9 @@ async fn change(
     };
     let goal =
         Goal { written: &application, secrets_version: secrets_version.as_deref(), is_version_fixed: false };
-    let live = rollout::watch(api, taken_up(api, &goal, timeout)).await.context("the secrets are changed")?;
+    let live = rollout::watch(api, taken_up(api, &goal, timeout))
+        .await
+        .context("the secrets are stored, but pods with the old ones may still serve")?;
     for variable in remove.iter().filter(|secret| live.spec.version.env.contains_key(*secret)) {
         eprintln!("naru: {name} also has a plain variable {variable}, which applies again");
     }

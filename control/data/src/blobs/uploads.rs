@@ -1,5 +1,7 @@
 //! Measures and deletes the uploads of a namespace that are not finished.
 
+use std::sync::Arc;
+
 use naru_data_client::{Error, Id, UnixMillis, blobs::CHUNK_BYTES};
 use naru_store::{DataBatch, DataRow, DataView, Usage};
 
@@ -14,14 +16,14 @@ use crate::{
 };
 
 /// The id of each unfinished upload, with the bytes that its chunks count towards the quota.
-pub fn sizes(view: &DataView, tenant: &Tenant) -> Result<Vec<(Id, u64)>, Error> {
+pub fn sizes(view: &DataView, namespace: &Arc<str>) -> Result<Vec<(Id, u64)>, Error> {
     let mut sizes = Vec::new();
-    for store in Layout::stores_with(view, &tenant.uid, "uploads")? {
-        let layout = Layout::new(&tenant.uid, &store);
-        for row in view.prefix(&tenant.uid, &layout.uploads, &[]).map_err(unavailable)? {
+    for store in Layout::stores_with(view, namespace, "uploads")? {
+        let layout = Layout::new(namespace, &store);
+        for row in view.prefix(namespace, &layout.uploads, &[]).map_err(unavailable)? {
             let id = upload_id(&row.map_err(unavailable)?)?;
             // Chunks are written and deleted in order, so their indexes have no gaps.
-            let mut chunks = view.prefix(&tenant.uid, &layout.chunks, &id.0).map_err(unavailable)?;
+            let mut chunks = view.prefix(namespace, &layout.chunks, &id.0).map_err(unavailable)?;
             let Some(first) = chunks.next().transpose().map_err(unavailable)? else { continue };
             let last = chunks.next_back().transpose().map_err(unavailable)?;
             let count = last.map_or(0, |last| chunk_index(&last) - chunk_index(&first)) + 1;

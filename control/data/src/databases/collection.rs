@@ -6,13 +6,13 @@
 
 use bytes::Bytes;
 use naru_data_client::{Error, UnixMillis};
-use naru_store::{DataBatch, Usage};
+use naru_store::{DataBatch, DataRow, Usage};
 use serde::{Deserialize, Serialize};
 
 use super::{
     batch_sizes::SIZES,
     database::Database,
-    layout::{self, CATALOG, EVERY_PASS, Entry, Point, Replaced, Table},
+    layout::{self, CATALOG, EVERY_PASS, Entry, PageKey, Point, Replaced, Table},
     reads,
     retention::{DAY, MONTH, Policy},
     sweep::{self, Gap, Sweep},
@@ -110,6 +110,48 @@ pub fn sheddable_bytes(database: &Database, policy: &Policy) -> Result<u64, Erro
     Ok(small.bytes + pages.rows.saturating_sub(needed) * (pages.bytes / pages.rows.max(1)))
 }
 
+/// A lower bound for the bytes that shedding all history would free. Pages are compressed, so only reading them tells.
+/// Stops counting at `enough`.
+pub fn measure_history(database: &Database, policy: &Policy, enough: u64) -> Result<u64, Error> {
+    if oldest_sheddable(database, policy)?.is_none() {
+        return Ok(0);
+    }
+    let size = |row: &DataRow| {
+        row.value().map(|value| Usage::row_bytes(row.key().len(), value.len())).map_err(unavailable)
+    };
+    let mut kept = vec![database.state.current];
+    for number in &policy.pinned {
+        kept.extend(database.replaced(*number)?.map(|version| version.point));
+    }
+    let drafts = database.drafts()?;
+    let mut bytes = 0;
+    for row in database.rows(Table::Versions, &[], &[])?.take(MAX_MEASURED_ROWS) {
+        let row = row?;
+        if !policy.pinned.contains(&layout::field(row.key(), 0)) {
+            bytes += size(&row)?;
+        }
+    }
+    let mut newer: Option<PageKey> = None;
+    for row in database.rows(Table::Pages, &[], &[])?.rev() {
+        if bytes >= enough {
+            break;
+        }
+        let row = row?;
+        let key = PageKey::decode(row.key());
+        if drafts.iter().any(|draft| draft.number == key.number) {
+            continue;
+        }
+        let successor =
+            newer.replace(key).filter(|next| (next.generation, next.page) == (key.generation, key.page));
+        let versions = key.number..successor.map_or(u64::MAX, |next| next.number);
+        if !kept.iter().any(|point| point.generation == key.generation && versions.contains(&point.number()))
+        {
+            bytes += size(&row)?;
+        }
+    }
+    Ok(bytes)
+}
+
 /// The oldest version that the policy allows to drop early.
 pub fn oldest_sheddable(database: &Database, policy: &Policy) -> Result<Option<Replaced>, Error> {
     for version in database.versions(0, u64::MAX)? {
@@ -176,7 +218,10 @@ impl Collector<'_> {
 
     /// Drops the oldest versions early: up to the policy's horizon, or while the history exceeds its budget.
     fn shed(&mut self) -> Result<bool, Error> {
-        if self.policy.horizon.is_none() && history_bytes(self.database)? <= self.policy.budget {
+        // A write at the quota may still fail, so it leaves the budget to the periodic pass.
+        if self.policy.horizon.is_none()
+            && (self.policy.is_urgent || history_bytes(self.database)? <= self.policy.budget)
+        {
             return Ok(false);
         }
         let Some(oldest) = oldest_sheddable(self.database, self.policy)? else { return Ok(false) };

@@ -94,9 +94,11 @@ impl<'a> Shortage<'a> {
         let would_fit = match demand {
             Demand::Part => false,
             Demand::Commit(bytes) => {
-                let after = |used: u64| (used + own_unfinished + bytes).saturating_sub(history);
-                after(committed.namespace) <= quota.namespace_bytes
-                    && after(committed.total + other_unfinished) <= quota.total_bytes
+                let excess = |used: u64, limit: u64| (used + own_unfinished + bytes).saturating_sub(limit);
+                let needed = excess(committed.namespace, quota.namespace_bytes)
+                    .max(excess(committed.total + other_unfinished, quota.total_bytes));
+                // The estimate only saves the work of measuring.
+                needed <= history && upkeep.can_free(needed).await?
             }
         };
         // After rewrites or a lowered quota, the history has to go whatever becomes of this write.

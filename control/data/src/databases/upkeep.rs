@@ -71,14 +71,17 @@ impl Upkeep<'_> {
         self.collect_due().await?;
         let quota = self.tenant.quota;
         let is_almost_full = |fill: Fill| {
-            fill.namespace > quota.namespace_bytes / 8 * 7 || fill.total > quota.total_bytes / 8 * 7
+            is_almost(fill.namespace, quota.namespace_bytes) || is_almost(fill.total, quota.total_bytes)
         };
+        // Shedding a small history would gain little, so that waits until a write needs the bytes.
+        let spared = quota.namespace_bytes / 32;
         for _ in 0..MAX_ROUNDS {
-            // The first check only saves the work of the second.
-            let needs_space =
-                is_almost_full(self.fill()?) && is_almost_full(self.breakdown().await?.committed);
-            // Shedding a small history would gain little, so that waits until a write needs the bytes.
-            if !needs_space || !self.shed(quota.namespace_bytes / 32).await? {
+            // The first two checks only save the work of the third.
+            let fill = self.fill()?;
+            let needs_space = is_almost_full(fill)
+                && fill.namespace >= spared
+                && is_almost_full(self.committed_fill().await?);
+            if !needs_space || !self.shed(spared).await? {
                 break;
             }
         }
@@ -90,6 +93,45 @@ impl Upkeep<'_> {
         let (view, tenant, pins, policy) =
             (self.rows.local()?, self.tenant.clone(), self.pins.clone(), self.policy(None));
         blocking(move || breakdown(&view, &tenant, &pins, policy)).await
+    }
+
+    /// Whether shedding all history is certain to free `bytes`. May read every page key of the namespace.
+    pub async fn can_free(self, mut bytes: u64) -> Result<bool, Error> {
+        let (view, namespace, pins, mut policy) =
+            (self.rows.local()?, self.tenant.uid.clone(), self.pins.clone(), self.policy(None));
+        blocking(move || {
+            for space in scheduled(&view, &namespace, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
+                let database = Database::load(view.clone(), &namespace, &space)?;
+                policy.pinned = pins.pinned(&namespace, &space, policy.is_urgent, policy.now);
+                bytes = bytes.saturating_sub(collection::measure_history(&database, &policy, bytes)?);
+                if bytes == 0 {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
+    /// The usage without the unfinished writes of any namespace.
+    async fn committed_fill(self) -> Result<Fill, Error> {
+        let (view, tenant) = (self.rows.local()?, self.tenant.clone());
+        blocking(move || {
+            let mut fill = fill(&view, &tenant)?;
+            for namespace in view.namespaces().map_err(unavailable)? {
+                let is_own = namespace == tenant.uid;
+                // The others matter only near the cluster's limit.
+                if is_own || is_almost(fill.total, tenant.quota.total_bytes) {
+                    let bytes = unfinished(&view, &namespace)?.iter().map(|(_, bytes)| bytes).sum();
+                    fill.total = fill.total.saturating_sub(bytes);
+                    if is_own {
+                        fill.namespace = fill.namespace.saturating_sub(bytes);
+                    }
+                }
+            }
+            Ok(fill)
+        })
+        .await
     }
 
     pub fn fill(self) -> Result<Fill, Error> {
@@ -178,14 +220,27 @@ fn fill(view: &DataView, tenant: &Tenant) -> Result<Fill, Error> {
     Ok(Fill { namespace, total: view.total_usage().map_err(unavailable)?.bytes })
 }
 
+fn is_almost(bytes: u64, limit: u64) -> bool {
+    bytes > limit / 8 * 7
+}
+
+/// The id and the bytes of each upload and draft.
+fn unfinished(view: &DataView, namespace: &Arc<str>) -> Result<Vec<(Id, u64)>, Error> {
+    let mut sizes = uploads::sizes(view, namespace)?;
+    for space in scheduled(view, namespace, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
+        let drafts = Database::load(view.clone(), namespace, &space)?.drafts()?;
+        sizes.extend(drafts.iter().map(|draft| (draft.commit, draft.bytes)));
+    }
+    Ok(sizes)
+}
+
 /// Every database that has drafts or history is in the schedule.
 fn breakdown(view: &DataView, tenant: &Tenant, pins: &Pins, mut policy: Policy) -> Result<Breakdown, Error> {
-    let (mut unfinished, mut history) = (uploads::sizes(view, tenant)?, 0);
+    let (unfinished, mut history) = (unfinished(view, &tenant.uid)?, 0);
     for space in scheduled(view, &tenant.uid, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
         let database = Database::load(view.clone(), &tenant.uid, &space)?;
         policy.pinned = pins.pinned(&tenant.uid, &space, policy.is_urgent, policy.now);
         history += collection::sheddable_bytes(&database, &policy)?;
-        unfinished.extend(database.drafts()?.iter().map(|draft| (draft.commit, draft.bytes)));
     }
     let all: u64 = unfinished.iter().map(|(_, bytes)| bytes).sum();
     let own: u64 =

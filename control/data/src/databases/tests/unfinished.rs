@@ -121,3 +121,38 @@ async fn pages_that_are_staged_again_earn_no_quota() {
     let written = fixture.database("other").try_write(&filled(1..=50, 1), 50).await;
     assert!(matches!(written, Err(Error::QuotaExceeded(_))), "{written:?}");
 }
+
+#[tokio::test]
+async fn a_history_of_small_pages_is_not_shed_for_a_write_that_would_still_not_fit() {
+    let mut fixture = Fixture::new();
+    for _ in 0..10 {
+        fixture.advance(HOUR);
+        let mut small = commit(Some(fixture.head().await.version), &filled(1..=20, 0), 20);
+        for page in &mut small.pages {
+            page.data = vec![1; 30].into();
+        }
+        fixture.send(small).await.unwrap();
+    }
+    fixture.write(&filled(1..=200, 1), 200).await;
+    fixture.tenant.quota.namespace_bytes = used(&fixture) + 10_000;
+    let before = fixture.kept().await;
+    let written = fixture.database("other").try_write(&filled(1..=50, 1), 50).await;
+    assert!(matches!(written, Err(Error::QuotaExceeded(_))), "{written:?}");
+    assert_eq!(fixture.kept().await, before);
+}
+
+#[tokio::test]
+async fn an_upload_that_fills_the_cluster_costs_other_namespaces_no_history() {
+    let mut fixture = Fixture::with_history().await;
+    fixture.tenant.quota.total_bytes = 2_600_000;
+    let (before, mut neighbour) = (fixture.kept().await, fixture.database("other"));
+    neighbour.tenant.uid = "neighbour".into();
+    let content = neighbour.upload(6).await.unwrap();
+    fixture.collect().await;
+    assert_eq!(fixture.kept().await, before);
+
+    neighbour.blob(BlobOperation::CreateContainer { container: "c".into(), created: None }).await.unwrap();
+    neighbour.finish(content, 6, 1).await.unwrap();
+    fixture.collect().await;
+    assert!(fixture.kept().await.len() < before.len());
+}

@@ -166,6 +166,21 @@ pub async fn observed(api: &ApplicationApi, mut live: Application) -> anyhow::Re
     Ok(live)
 }
 
+/// A host that is only cut off from the control plane goes on serving, so a command that sets secrets has not succeeded.
+fn report_unreachable(pod: &Pod, goal: &Goal<'_>) -> anyhow::Result<()> {
+    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
+    let problem = format!(
+        "the node {node} is unreachable, and may still run the pod {} with the old secrets: reconnect its host, or turn it \
+         off and run `kubectl delete node {node}`",
+        pod.name()
+    );
+    if goal.secrets_version.is_some() {
+        bail!(problem);
+    }
+    eprintln!("naru: warning: {problem}");
+    Ok(())
+}
+
 /// Gives the pods that a rollout has replaced a moment to exit, so that the user's next request gets to a new one.
 ///
 /// Pods with old secrets must exit: until then, an open connection or a node that lags can bring them requests.
@@ -186,12 +201,7 @@ pub async fn drain(api: &ApplicationApi, goal: &Goal<'_>, timeout: Option<Durati
             let deployments = api.list::<Deployment>().await?;
             exiting.retain(|pod| progress::runs_with_old_secrets(pod, &deployments));
             let Some(pod) = exiting.iter().find(|pod| !is_unreachable(pod)).map(Pod::name) else {
-                for pod in exiting.iter().map(Pod::name) {
-                    eprintln!(
-                        "naru: warning: the node of the pod {pod} is unreachable, and may still run it with the old secrets"
-                    );
-                }
-                return Ok(());
+                return exiting.first().map_or(Ok(()), |pod| report_unreachable(pod, goal));
             };
             if started.elapsed() > timeout {
                 bail!("the pod {pod} still runs with the old secrets after {timeout:?}; {}", carries_on(api));
@@ -254,4 +264,21 @@ fn outcome(api: &ApplicationApi, live: &Application) -> String {
 
 fn carries_on(api: &ApplicationApi) -> String {
     format!("the cluster carries on: see `naru status {}`", api.application.arguments())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_secrets_on_an_unreachable_node_fail_only_a_command_that_sets_secrets() {
+        let written = Application::new("shop", "web", naru_application::ApplicationSpec::default());
+        let report = |secrets_version| {
+            report_unreachable(
+                &Pod::default(),
+                &Goal { written: &written, secrets_version, is_version_fixed: false },
+            )
+        };
+        assert!(report(Some("20")).is_err() && report(None).is_ok());
+    }
 }

@@ -98,10 +98,22 @@ pub fn is_source(path: &Path) -> bool {
             text.contains(&format!("require(\"{name}\")")) || text.contains(&format!("from \"{name}\""))
         };
         has_any(&text, &["Bun.serve(", "Deno.serve("])
+            || (text.contains("export default {")
+                && text.contains(" fetch(req")
+                && has_any(&text, &RESPONDERS))
             || (SERVER_MODULES.iter().any(imports)
                 && (has_any(&text, &LISTENERS) || has_any(&text, &RESPONDERS)))
     };
+    let is_pages_function = || {
+        path.iter().any(|name| name == "functions")
+            && has_extension(path, &SCRIPT_EXTENSIONS)
+            && has_any(
+                &read(path),
+                &["export async function onRequest", "export function onRequest", "export const onRequest"],
+            )
+    };
     has_extension(path, &["php"])
+        || is_pages_function()
         || ENTRY_NAMES.contains(&stem.as_str())
             && (has_extension(path, &SERVER_EXTENSIONS)
                 || has_extension(path, &SCRIPT_EXTENSIONS) && is_server_script())

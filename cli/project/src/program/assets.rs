@@ -194,7 +194,7 @@ mod tests {
     fn a_server_s_source_is_published_only_on_request() {
         let count = |name: &str, text: &str, rule: &str| {
             let dir = tempfile::tempdir().unwrap();
-            fs::create_dir(dir.path().join("backend")).unwrap();
+            fs::create_dir_all(dir.path().join("backend/functions")).unwrap();
             for (name, text) in [("index.html", ""), (name, text), (IGNORE_FILE, rule)] {
                 fs::write(dir.path().join(name), text).unwrap();
             }
@@ -210,6 +210,8 @@ mod tests {
         for (name, text) in [
             ("backend/login.php", ""),
             ("backend/app.py", ""),
+            ("backend/functions/a.js", "export function onRequest() {}"),
+            ("backend/worker.js", "export default { fetch(request) { return new Response() } }"),
             ("backend/server.js", "require('express')().listen(80)"),
         ] {
             assert!(count(name, text, "").unwrap_err().to_string().starts_with(name));

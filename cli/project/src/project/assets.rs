@@ -79,9 +79,13 @@ pub fn apply(
         assets.gitignore_root = Some(dir.to_owned());
         assets.has_build_output = has_build && !contains_project;
         if parts.module.is_some() && contains_project {
+            ensure!(
+                assets.dir.join(".assetsignore").is_file(),
+                "the assets contain the project, so the handler's source code would be public: move them to a directory of \
+                 their own, or list the private files in .assetsignore"
+            );
             eprintln!(
-                "naru: warning: the assets contain the project, so its source code is public: move them to a directory of \
-                 their own"
+                "naru: warning: the assets contain the project, so all source code that .assetsignore does not list is public"
             );
         }
     }

@@ -229,3 +229,11 @@ fn server_code_that_may_be_in_use_gets_a_warning_unless_it_is_among_the_assets()
             .contains("would be published")
     );
 }
+
+#[tokio::test]
+async fn assets_that_contain_a_handler_s_project_need_a_list_of_private_files() {
+    let files =
+        [("naru.toml", "assets = '.'\nbuild.output = 'a.wasm'"), ("a.wasm", ""), (".assetsignore", "src")];
+    assert!(built(&files[..2]).await.unwrap_err().contains("source code would be public"));
+    built(&files).await.unwrap();
+}

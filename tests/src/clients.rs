@@ -1,4 +1,4 @@
-//! What a test can do with any cluster, its own or a shared one.
+//! Clients for a test cluster, whether the test owns it or shares it.
 
 use std::{
     fs,

@@ -31,7 +31,7 @@ pub enum DataUse {
     Unknown { reason: String },
 }
 
-/// What calls a WebAssembly program.
+/// The kind of event that starts a WebAssembly program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trigger {
     Http,

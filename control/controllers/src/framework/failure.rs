@@ -1,4 +1,4 @@
-//! What the next reconcile of a key learns about the failure of its last plan.
+//! The failure of a plan, which is passed to the next reconcile of the same key.
 
 use std::time::Duration;
 

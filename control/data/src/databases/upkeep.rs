@@ -46,7 +46,7 @@ pub struct Fill {
     pub total: u64,
 }
 
-/// What a namespace's bytes are used for.
+/// A namespace's storage usage, by purpose.
 pub struct Breakdown {
     /// The usage without the namespace's unfinished writes.
     pub committed: Fill,

@@ -67,7 +67,7 @@ struct FlightKey {
     access: String,
 }
 
-/// What a pod may pull. Only pods with the same access share the outcome of a pull.
+/// A pod's access to registries. Only pods with the same access share the outcome of a pull.
 #[derive(Debug, Default)]
 struct RegistryAccess {
     secrets: PullSecrets,

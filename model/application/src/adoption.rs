@@ -16,7 +16,7 @@ use crate::{
     names::{ApplicationName, TRACK},
     requests,
     scaling::{self, POD_IDLE_TIMEOUT},
-    secrets,
+    secrets, service_container,
     template::{
         DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
         program_name, unpatched,
@@ -43,6 +43,7 @@ pub fn adopted_version(
         };
     }
     let pod = live.spec.get_or_insert_default();
+    service_container::remove(pod);
     secrets::remove(name, pod);
     claim::unmount(name, pod);
     scaling::remove_tolerations(pod);
@@ -62,8 +63,13 @@ fn fields_of(template: &PodTemplateSpec) -> Version {
     let Some(pod) = &template.spec else { return Version::default() };
     let Some(container) = main_container(pod) else { return Version::default() };
 
-    let programs =
-        [ProgramKind::Stateless, ProgramKind::Stateful, ProgramKind::Subscriber, ProgramKind::Process];
+    let programs = [
+        ProgramKind::Stateless,
+        ProgramKind::Stateful,
+        ProgramKind::Subscriber,
+        ProgramKind::WithService,
+        ProgramKind::Process,
+    ];
     let program = annotated(PROGRAM).unwrap_or_default();
     let args = container.args.iter().flatten().map(|arg| unescaped(arg));
     let plain = container.env.iter().flatten().filter(|variable| variable.value_from.is_none());

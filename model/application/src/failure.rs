@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 
-use crate::names::CONTAINER;
+use crate::{names::CONTAINER, service_container};
 
 /// The reason for which a pod that is not ready will not become so by waiting, in one line.
 pub fn is_failure(pod: &Pod) -> Option<String> {
@@ -15,10 +15,11 @@ pub fn is_failure(pod: &Pod) -> Option<String> {
         return Some(explained(status.reason.clone().unwrap_or("Failed".into()), status.message.as_ref()));
     }
     containers(pod).find_map(|container| {
-        if let Some(exit) = failed_exit(container) {
+        if let Some(exit) = failed_exit(pod, container) {
+            let subject = if is_service(pod, container) { "its service" } else { "it" };
             let reason = exit.reason.as_deref().unwrap_or("Error");
             return Some(explained(
-                format!("it exited with code {} ({reason})", exit.exit_code),
+                format!("{subject} exited with code {} ({reason})", exit.exit_code),
                 exit.message.as_ref(),
             ));
         }
@@ -29,9 +30,14 @@ pub fn is_failure(pod: &Pod) -> Option<String> {
     })
 }
 
+/// The last exit of a service that has been started again.
+pub fn last_service_exit(pod: &Pod) -> Option<&ContainerStateTerminated> {
+    failed_exit(pod, containers(pod).find(|container| is_service(pod, container))?)
+}
+
 /// The termination message of the pod's failed container: usually the end of its log.
 pub fn failure_log(pod: &Pod) -> Option<&str> {
-    containers(pod).find_map(failed_exit)?.message.as_deref()
+    containers(pod).find_map(|container| failed_exit(pod, container))?.message.as_deref()
 }
 
 /// The line of a message that is most likely to say why. A log, which ends with a line end, has it last; a trap has it first.
@@ -46,11 +52,15 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
         .flatten()
 }
 
-fn failed_exit(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+fn is_service(pod: &Pod, container: &ContainerStatus) -> bool {
+    container.name == service_container::NAME && pod.spec.as_ref().is_some_and(service_container::is_in)
+}
+
+fn failed_exit<'a>(pod: &Pod, container: &'a ContainerStatus) -> Option<&'a ContainerStateTerminated> {
     let exit =
         container.state.iter().chain(&container.last_state).find_map(|state| state.terminated.as_ref())?;
     match exit.reason.as_deref() {
-        Some("Completed") if container.name != CONTAINER => None,
+        Some("Completed") if container.name != CONTAINER && !is_service(pod, container) => None,
         // The node has lost the container, and starts it again. If that keeps happening, the container waits in a back-off.
         Some("WorkerLost" | "ContainerStatusUnknown") => None,
         _ => Some(exit),

@@ -20,6 +20,7 @@ pub mod route;
 mod scaling;
 mod schema; // OpenAPI schemas in Kubernetes' form.
 pub mod secrets;
+pub mod service_container;
 mod spec;
 mod status;
 mod template;
@@ -28,7 +29,7 @@ mod validation;
 pub use adoption::adopted_version;
 pub use cron_times::{CronTimes, ScheduleError};
 pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
-pub use failure::{failure_log, is_failure};
+pub use failure::{failure_log, is_failure, last_service_exit};
 pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
 pub use objects::{deployment, internal_address, service};
 pub use scaling::{keep_awake, scales_to_zero};

@@ -10,7 +10,7 @@ use k8s_openapi::{
 use serde_json::json;
 
 use crate::{
-    ApplicationSpec, Exposure, Version, claim,
+    ApplicationSpec, Exposure, ProgramKind, Version, claim,
     manifest::typed,
     names::{ApplicationName, Track},
     scaling,
@@ -23,7 +23,7 @@ pub(crate) const SERVICE_PORT: i32 = 80;
 const TCP_PORT_NAME: &str = "tcp";
 /// The number of old ReplicaSets that are kept. Rollbacks do not need them.
 const KEPT_SETS: i32 = 5;
-/// The time for which a program without a port must run before it counts as ready. It has no probe.
+/// The time for which a service or a program without a port must run before it counts as ready. It has no probe.
 const WORKER_READY_SECONDS: i32 = 3;
 
 /// The track's Deployment with `template`, which is that of `version`.
@@ -48,7 +48,8 @@ pub fn deployment(
     let is_exclusive = template.spec.as_ref().is_some_and(|pod| claim::is_exclusive(name, pod));
     deployment.spec.template = template;
     scaling::apply(spec, version.program.unwrap_or_default(), &mut deployment);
-    if is_exclusive {
+    let has_service = version.program == Some(ProgramKind::WithService);
+    if is_exclusive || has_service {
         deployment.spec.replicas = deployment.spec.replicas.min(Some(1));
     }
 
@@ -63,7 +64,7 @@ pub fn deployment(
         deployment.spec.strategy = Some(typed(strategy));
     }
     let min_ready_seconds = &mut deployment.spec.min_ready_seconds;
-    if spec.expose == Some(Exposure::None) {
+    if has_service || spec.expose == Some(Exposure::None) {
         *min_ready_seconds = (*min_ready_seconds).max(Some(WORKER_READY_SECONDS));
     } else if *min_ready_seconds == Some(WORKER_READY_SECONDS) {
         *min_ready_seconds = None;

@@ -38,8 +38,9 @@ impl<'a> Idling<'a> {
         let exposure = spec.expose.unwrap_or_default();
         let is_chosen = spec.idle_timeout.is_some() || spec.scale_to_zero;
         let runs_by_default = spec.replicas.is_some() || exposure == Exposure::Tcp;
-        let cannot_idle =
-            program == ProgramKind::Subscriber || exposure == Exposure::None || spec.replicas == Some(0);
+        let cannot_idle = matches!(program, ProgramKind::Subscriber | ProgramKind::WithService)
+            || exposure == Exposure::None
+            || spec.replicas == Some(0);
         let timeout = spec.idle_timeout.as_deref().unwrap_or(DEFAULT_IDLE_TIMEOUT);
         if cannot_idle || (runs_by_default && !is_chosen) {
             Self::Never

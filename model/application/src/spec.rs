@@ -140,6 +140,9 @@ pub enum ProgramKind {
     Stateful,
     /// WebAssembly with a message trigger. It never idles, and may also serve HTTP.
     Subscriber,
+    /// A wasmCloud workload whose service runs beside its components, as the container `service`. It has one replica, and
+    /// never idles.
+    WithService,
     /// A Linux container or a WebAssembly command, which a node cannot unload.
     #[default]
     Process,

@@ -18,7 +18,7 @@ use crate::{
     names::{ApplicationName, CONTAINER, Track},
     requests,
     scaling::{self, Idling, POD_IDLE_TIMEOUT},
-    secrets,
+    secrets, service_container,
 };
 
 /// The name of the container's port. The Service refers to it by name, so that versions may differ in its number.
@@ -58,6 +58,8 @@ pub enum TemplatePatchError {
     NoTemplate(String),
     #[error("it removes the container {CONTAINER}")]
     RemovesContainer,
+    #[error("it names the container service, which is a copy of {CONTAINER}: patch that instead")]
+    NamesService,
 }
 
 /// The template of the track's pods for `version`, without the API's defaults. The version in `spec` is not used.
@@ -91,6 +93,12 @@ pub fn pod_template(
     secrets::add(name, &context.secret_keys, pod);
     if let Some(storage) = &spec.storage {
         claim::mount(name, storage, pod);
+    }
+    if version.program == Some(ProgramKind::WithService) {
+        if pod.containers.iter().any(|container| container.name == service_container::NAME) {
+            return Err(TemplatePatchError::NamesService);
+        }
+        service_container::add(pod);
     }
     scaling::add_tolerations(pod);
     if context.is_restricted {
@@ -126,6 +134,7 @@ pub(crate) fn program_name(program: ProgramKind) -> &'static str {
         ProgramKind::Stateless => "stateless",
         ProgramKind::Stateful => "stateful",
         ProgramKind::Subscriber => "subscriber",
+        ProgramKind::WithService => "with-service",
         ProgramKind::Process => "process",
     }
 }

@@ -189,6 +189,10 @@ fn scaling(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
     let idling = [("idleTimeout", spec.idle_timeout.is_some()), ("scaleToZero", spec.scale_to_zero)];
     if spec.version.program == Some(ProgramKind::Subscriber) {
         forbid(&idling, "the program subscribes to messages, so it is never idle", path, errors);
+    } else if spec.version.program == Some(ProgramKind::WithService) {
+        forbid(&idling, "the program has a service, so it is never idle", path, errors);
+        let copies = [("replicas", spec.replicas > Some(1)), ("canary", spec.canary.is_some())];
+        forbid(&copies, "the program has a service, so it runs as one pod: remove this", path, errors);
     } else if spec.expose == Some(Exposure::None) {
         forbid(&idling, "the application has no port, so nothing could wake it", path, errors);
     }
@@ -292,6 +296,7 @@ mod tests {
             ),
             (json!({ "canary": { "percent": 101 }, "tls": {} }), "canary.percent tls.secretName"),
             (json!({ "expose": "None", "port": 80, "scaleToZero": true }), "port scaleToZero"),
+            (json!({ "program": "WithService", "replicas": 2 }), "replicas"),
             (json!({ "program": "Subscriber", "idleTimeout": "1m" }), "idleTimeout"),
             (
                 json!({ "replicas": -1, "idleTimeout": "10ms", "progressDeadlineSeconds": 0 }),

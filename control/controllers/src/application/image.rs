@@ -4,7 +4,7 @@
 //! gets that digest, which replaces the pod: with the tag, even a restart of its container could change the image.
 
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use naru_application::names::CONTAINER;
+use naru_application::{names::CONTAINER, service_container};
 use naru_model::image_name::ImageName;
 
 /// Adds `digest` to the main image if that has none. Without a digest, the pods look up what the tag means now.
@@ -19,6 +19,9 @@ pub fn pin(template: &mut PodTemplateSpec, digest: Option<&str>) {
     }
     main.image_pull_policy
         .get_or_insert_with(|| if digest.is_some() { "IfNotPresent" } else { "Always" }.into());
+    if let Some(pod) = template.spec.as_mut().filter(|pod| service_container::is_in(pod)) {
+        service_container::add(pod);
+    }
 }
 
 /// The digest in the name of the main image.

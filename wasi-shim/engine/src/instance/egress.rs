@@ -215,7 +215,7 @@ impl Egress {
     }
 }
 
-const COMPONENT_LIST: &str = "the component's allowed_outbound_hosts";
+const COMPONENT_LIST: &str = "the component's allowed_outbound_hosts (for wasmCloud, allowedHosts)";
 const POD_LIST: &str = "the pod's annotation wasm.naru.dev/allowed-outbound-hosts";
 
 /// Scheme, host and port.

@@ -120,8 +120,10 @@ fn world_and_trigger(kind: ModuleKind) -> (&'static str, &'static str) {
         ModuleKind::Http02 => ("wasi:http/proxy@0.2", "http"),
         ModuleKind::Http03 => ("wasi:http/service@0.3", "http"),
         ModuleKind::SpinHttp => ("fermyon:spin/http-trigger", "http"),
-        ModuleKind::Message => ("fermyon:spin/redis-trigger", "redis"),
-        ModuleKind::AsyncMessage => ("spin:up/redis-trigger", "redis"),
+        ModuleKind::Redis => ("fermyon:spin/redis-trigger", "redis"),
+        ModuleKind::AsyncRedis => ("spin:up/redis-trigger", "redis"),
+        ModuleKind::Mqtt => ("spin:mqtt-trigger/spin-mqtt", "mqtt"),
+        ModuleKind::Messaging => ("wasmcloud:messaging/handler@0.2", "messaging"),
         ModuleKind::Cron => ("fermyon:spin-cron/spin-cron@2", "cron"),
     }
 }

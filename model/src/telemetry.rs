@@ -97,6 +97,8 @@ pub enum PeerKind {
     Sql,
     /// The server's address, without credentials.
     Redis,
+    /// The address of an MQTT broker or NATS server, without credentials, or `pod`.
+    Broker,
     /// All peers beyond a workload's limit. The name is empty.
     Other,
 }

@@ -113,10 +113,15 @@ pub fn is_blobstore(import: &str) -> bool {
     Blobstore::IMPORTS.iter().any(|prefix| import.starts_with(prefix))
 }
 
+/// Whether a guest that imports this interface can send messages with `wasmcloud:messaging`.
+pub fn is_messaging(import: &str) -> bool {
+    import.starts_with("wasmcloud:messaging/consumer@0.2.")
+}
+
 /// Starts a container.
 pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Container, StartError> {
     Container::start(engine, spec, |context, trigger| {
-        Box::pin(naru_wasm_databases::subscribe(context, trigger.url.expose(), &trigger.channel))
+        Box::pin(naru_wasm_databases::subscribe(context, trigger))
     })
     .await
 }

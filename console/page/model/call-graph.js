@@ -11,6 +11,7 @@ const PEER_KINDS = new Map([
   ['blob', 'Blob container'],
   ['sql', 'SQL database'],
   ['redis', 'Redis'],
+  ['broker', 'Message broker'],
   ['other', 'Further peers'],
 ]);
 

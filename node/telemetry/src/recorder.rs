@@ -195,6 +195,7 @@ impl RecordSink for ContainerRecorder {
             Backend::Blob => PeerKind::Blob,
             Backend::Sql => PeerKind::Sql,
             Backend::Redis => PeerKind::Redis,
+            Backend::Broker => PeerKind::Broker,
         };
         self.pod.record_call(kind, peer, is_error);
     }

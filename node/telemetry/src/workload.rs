@@ -92,7 +92,7 @@ impl Records {
         let (now, is_error) = (record.period.end, record.is_error());
         let status = match record.trigger {
             _ if is_error => 500,
-            Trigger::Message => 200,
+            Trigger::Message(_) => 200,
             Trigger::Http(_) => record.status,
         };
         // A call between the components of an application is part of its caller's request.

@@ -27,9 +27,10 @@ pub const MAX_CALLS: usize = 4096;
 pub const MAX_DELETED_FILES: usize = 4096;
 
 /// The reasons of [`Report::Warning`]s. The runtime limits a container's warnings by reason, so it accepts no others.
-pub const WARNING_REASONS: [&str; 19] = [
+pub const WARNING_REASONS: [&str; 21] = [
     "BlobStoreFailed",
     "BlobStoreRejected",
+    "BrokerUnavailable",
     "DatabaseDenied",
     "DatabaseLimitExceeded",
     "DatabaseUnavailable",
@@ -39,6 +40,7 @@ pub const WARNING_REASONS: [&str; 19] = [
     "KeyValueQuotaExceeded",
     "KeyValueRejected",
     "KeyValueUnavailable",
+    "MessageDropped",
     "MigrationEdited",
     "MissingImports",
     "QueueRejected",

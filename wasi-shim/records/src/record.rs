@@ -59,6 +59,8 @@ pub enum Backend {
     Blob,
     Sql,
     Redis,
+    /// An MQTT broker, a NATS server, or messaging within the pod.
+    Broker,
 }
 
 /// The spans that all requests have are kept as numbers, so that most records allocate nothing but their path.
@@ -92,12 +94,39 @@ pub struct RequestRecord {
     pub dropped_spans: u64,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Trigger {
     /// With the [`method_name`].
     Http(#[serde(deserialize_with = "known_method")] Word),
-    #[default]
-    Message,
+    Message(MessagingSystem),
+}
+
+impl Default for Trigger {
+    fn default() -> Self {
+        Self::Message(MessagingSystem::Pod)
+    }
+}
+
+/// The kind of broker that carries a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum MessagingSystem {
+    Redis,
+    Mqtt,
+    Nats,
+    /// The message stays within its pod.
+    Pod,
+}
+
+impl MessagingSystem {
+    /// OpenTelemetry's `messaging.system`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Redis => "redis",
+            Self::Mqtt => "mqtt",
+            Self::Nats => "nats",
+            Self::Pod => "naru",
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -138,7 +167,7 @@ impl RequestFailure {
 impl RequestRecord {
     /// Also true if the client gave up before the response began.
     pub fn is_error(&self) -> bool {
-        let is_abandoned = self.status == 0 && self.trigger != Trigger::Message;
+        let is_abandoned = self.status == 0 && matches!(self.trigger, Trigger::Http(_));
         self.status >= 500 || self.failure.is_some() || is_abandoned
     }
 
@@ -197,9 +226,9 @@ impl RequestRecord {
                 span.set("url.path", self.path.clone());
                 set_status(&mut span, self.status);
             }
-            Trigger::Message => {
+            Trigger::Message(system) => {
                 (span.name, span.kind) = (format!("process {}", self.path).into(), SpanKind::Consumer);
-                span.set("messaging.system", "redis");
+                span.set("messaging.system", system.name());
                 span.set("messaging.destination.name", self.path.clone());
             }
         }

@@ -6,8 +6,8 @@ use http::{HeaderName, HeaderValue, Request};
 use parking_lot::Mutex;
 
 use crate::{
-    GatewayHop, Period, RecordSink, RequestFailure, RequestRecord, Span, SpanId, SpanKind, Timestamp,
-    TraceContext, Trigger, method_name, truncated,
+    GatewayHop, MessagingSystem, Period, RecordSink, RequestFailure, RequestRecord, Span, SpanId, SpanKind,
+    Timestamp, TraceContext, Trigger, method_name, truncated,
 };
 
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -67,8 +67,8 @@ impl Recording {
         Self::new(sink, record, incoming, trace_state)
     }
 
-    pub fn of_message(sink: Arc<dyn RecordSink>, channel: &str) -> Arc<Self> {
-        let record = begin(&*sink, None, Trigger::Message, channel);
+    pub fn of_message(sink: Arc<dyn RecordSink>, system: MessagingSystem, channel: &str) -> Arc<Self> {
+        let record = begin(&*sink, None, Trigger::Message(system), channel);
         Self::new(sink, record, None, None)
     }
 
@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn work_after_the_response_can_fail_a_request_but_does_not_prolong_it() {
         let sink = Arc::new(Sink(None, Mutex::default()));
-        let recording = Recording::of_message(sink.clone(), "orders");
+        let recording = Recording::of_message(sink.clone(), MessagingSystem::Redis, "orders");
         recording.end();
         let responded_at = Timestamp::now();
         while Timestamp::now() == responded_at {}
@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn a_call_is_below_the_guests_open_span() {
         let sink = Arc::new(Sink(None, Mutex::default()));
-        let recording = Recording::of_message(sink.clone(), "orders");
+        let recording = Recording::of_message(sink.clone(), MessagingSystem::Redis, "orders");
         let own = recording.context().span_id;
         recording.begin_guest_span(SpanId(7));
         recording.clone().begin_call("inside").end(None::<&str>);

@@ -5,6 +5,7 @@
 
 mod allowed_hosts;
 mod assets;
+mod messaging;
 mod secret;
 mod triggers;
 mod variables;
@@ -18,9 +19,12 @@ use std::{
 
 pub use allowed_hosts::{AllowedHosts, InvalidHost};
 pub use assets::{ASSET_INDEX, AssetFallback, AssetFile, AssetIndex, AssetSettings};
+pub use messaging::{MessagingBackend, NATS_URL};
 pub use secret::Secret;
 use serde::{Deserialize, Serialize};
-pub use triggers::{CronTrigger, HttpTarget, HttpTrigger, MessageTrigger, StaticResponse, Triggers};
+pub use triggers::{
+    Broker, CronTrigger, HttpTarget, HttpTrigger, MessageTrigger, MqttSubscription, StaticResponse, Triggers,
+};
 pub use variables::{is_injected, is_variable_name, variable_in};
 
 /// The label of the store and of the database that every guest has unless its manifest says otherwise.
@@ -43,6 +47,7 @@ pub struct ContainerSettings {
     pub application_store: Option<String>,
     pub blob_store: BlobStore,
     pub sqlite: SqliteSettings,
+    pub messaging: MessagingBackend,
     /// The application whose queues guests send to: `mail` then means the Queue `shop.mail`. With `None`, guests use the
     /// names of the namespace's Queues.
     pub queue_owner: Option<String>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Secret;
+use crate::{MessagingBackend, Secret};
 
 /// An application's triggers. They name components by their ids.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -21,6 +21,11 @@ impl Triggers {
     /// Whether the application is called by HTTP requests. The ticks of cron triggers arrive as such.
     pub fn serves_http(&self) -> bool {
         !self.http.is_empty() || !self.crons.is_empty()
+    }
+
+    /// Whether messages come from outside of the pod. None of those could wake an idle container.
+    pub fn subscribe_to_server(&self, messaging: &MessagingBackend) -> bool {
+        self.messages.iter().any(|trigger| !trigger.is_within_pod(messaging))
     }
 }
 
@@ -46,12 +51,46 @@ pub struct StaticResponse {
     pub body: Option<String>,
 }
 
-/// A subscription to a Redis channel.
+/// A component's subscription to messages.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MessageTrigger {
     pub component: String,
-    pub url: Secret,
+    pub broker: Broker,
+    /// A Redis channel, an MQTT topic filter, or any number of NATS subjects with commas between them.
     pub channel: String,
+}
+
+impl MessageTrigger {
+    /// Whether only the guests of the same pod can send its messages.
+    pub fn is_within_pod(&self, messaging: &MessagingBackend) -> bool {
+        self.broker == Broker::Messaging && matches!(messaging, MessagingBackend::Pod { .. })
+    }
+}
+
+/// The source of a trigger's messages. It also decides which export of the component handles them.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Broker {
+    Redis {
+        url: Secret,
+    },
+    Mqtt(MqttSubscription),
+    /// The container's [`MessagingBackend`].
+    Messaging,
+}
+
+/// The settings of Spin's MQTT trigger.
+///
+/// Specification: <https://github.com/spinframework/spin-trigger-mqtt>
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MqttSubscription {
+    pub url: Secret,
+    /// Empty for an anonymous client.
+    pub username: Secret,
+    pub password: Secret,
+    /// With 0, the broker never disconnects a silent client.
+    pub keep_alive_seconds: u16,
+    /// The highest quality of service: 0, 1 or 2.
+    pub qos: u8,
 }
 
 /// Spin's cron trigger. Its times come from a Queue, whose deliveries go to `/.naru/schedules/NAME`.

@@ -1,8 +1,6 @@
 //! An application as one container runs it: with the values of its variables, and with the components that it retains.
 
-use naru_wasm_settings::{
-    AllowedHosts, ComponentSettings, Grant, HttpTarget, HttpTrigger, MessageTrigger, Secret, Triggers,
-};
+use naru_wasm_settings::{AllowedHosts, ComponentSettings, Grant, HttpTarget, HttpTrigger, Secret, Triggers};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -10,12 +8,11 @@ use crate::{
     error::ManifestError,
     locked::{LockedApplication, LockedComponent, Rights, Trigger},
     templates::Variables,
+    trigger_settings::{MAX_SETTING, TriggerSettings},
 };
 
 /// The environment variable that lists the components to run, separated by commas.
 const RETAIN: &str = "SPIN_COMPONENTS_TO_RETAIN";
-/// The longest setting of a trigger, in bytes. One of the application is copied to each trigger.
-pub const MAX_SETTING: usize = 4096;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Application {
@@ -80,27 +77,18 @@ impl LockedApplication {
         for trigger in triggers {
             let kind = trigger.trigger_type.as_str();
             let places = [&trigger.trigger_config, &self.metadata.triggers[kind], &self.metadata.trigger];
-            let setting = |name: &str| {
-                let value = places.iter().find_map(|settings| settings[name].as_str());
-                value.ok_or_else(|| format!("a trigger of type {kind} has no {name}")).and_then(|value| {
-                    if value.len() > MAX_SETTING {
-                        Err(format!("a trigger's {name} is too long"))
-                    } else {
-                        Ok(value)
-                    }
-                })
-            };
+            let settings = TriggerSettings { kind, places, variables };
             match kind {
-                "http" => resolved.http.push(trigger.http(setting("base").unwrap_or("/"))?),
-                "redis" => resolved.messages.push(MessageTrigger {
-                    component: setting("component")?.to_owned(),
-                    url: Secret::new(variables.expand(setting("address")?)?),
-                    channel: variables.expand(setting("channel")?)?,
-                }),
+                "http" => {
+                    resolved.http.push(trigger.http(settings.optional("base")?.as_deref().unwrap_or("/"))?)
+                }
+                "redis" => resolved.messages.push(settings.redis()?),
+                "mqtt" => resolved.messages.push(settings.mqtt()?),
+                "messaging" => resolved.messages.push(settings.messaging()?),
                 "cron" => {}
                 _ => {
                     return Err(format!(
-                        "it has a trigger of type {kind}; this runtime has http, redis, cron, and command by itself"
+                        "it has a trigger of type {kind}; this runtime has http, redis, mqtt, cron, and command by itself"
                     ));
                 }
             }

@@ -11,9 +11,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    application::{Application, MAX_SETTING},
+    application::Application,
     error::ManifestError,
     locked::{FileContent, LockedApplication, MAX_COMPONENTS, MAX_TRIGGERS},
+    trigger_settings::MAX_SETTING,
 };
 
 /// The most [`entries`] of a response. A file has five, and an image can have 100,000 files.

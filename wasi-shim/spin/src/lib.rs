@@ -13,6 +13,7 @@ mod runtime_config;
 mod source;
 mod templates;
 mod toml_file;
+mod trigger_settings;
 
 pub use application::{Application, Component};
 pub use dependency::{Dependency, Inheritance};
@@ -20,6 +21,6 @@ pub use description::{Description, respond};
 pub use error::{ManifestError, RuntimeConfigError};
 pub use locked::{FileContent, LockedApplication};
 pub use manifest::Manifest;
-pub use naru_wasm_settings::CronTrigger;
+pub use naru_wasm_settings::{CronTrigger, NATS_URL};
 pub use runtime_config::RuntimeConfig;
 pub use source::Source;

@@ -117,8 +117,16 @@ impl LockedApplication {
         self.triggers.iter().any(|trigger| matches!(trigger.trigger_type.as_str(), "http" | "cron"))
     }
 
+    /// Whether a component handles messages of Redis, MQTT or `wasmcloud:messaging`.
     pub fn has_message_trigger(&self) -> bool {
-        self.triggers.iter().any(|trigger| trigger.trigger_type == "redis")
+        self.triggers
+            .iter()
+            .any(|trigger| matches!(trigger.trigger_type.as_str(), "redis" | "mqtt" | "messaging"))
+    }
+
+    /// Whether a component handles messages of `wasmcloud:messaging`.
+    pub fn has_messaging_trigger(&self) -> bool {
+        self.triggers.iter().any(|trigger| trigger.trigger_type == "messaging")
     }
 
     /// Whether a component may open a SQLite database.

@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
-use naru_records::{Recording, RequestFailure};
+use naru_records::{MessagingSystem, Recording, RequestFailure};
 use naru_tasks::BackoffSchedule;
 use naru_wasm_engine::{
     Admission, ContainerContext, Lease, Metered, ModuleKind, RequestEvent, SubscriptionError, failure_of,
@@ -100,7 +100,11 @@ async fn receive(
 /// Calls the guest, and writes its failure to the log and to the message's record.
 async fn handle(container: Arc<Lifecycle>, source: usize, channel: &str, message: Vec<u8>) {
     let name = format!("a message of {channel}");
-    let record = container.context.host.records().map(|sink| Recording::of_message(sink.clone(), channel));
+    let record = container
+        .context
+        .host
+        .records()
+        .map(|sink| Recording::of_message(sink.clone(), MessagingSystem::Redis, channel));
     let mut lease = match container.sources[source].lease(Admission::Queued).await {
         Ok(lease) => lease,
         Err(error) => {
@@ -149,7 +153,7 @@ fn end(record: Option<Arc<Recording>>, failure: Option<RequestFailure>) {
 }
 
 async fn call(lease: &mut Lease, kind: ModuleKind, message: Vec<u8>) -> wasmtime::Result<Result<(), String>> {
-    if kind == ModuleKind::AsyncMessage {
+    if kind == ModuleKind::AsyncRedis {
         let (result,): (Result<(), AsyncHandlerError>,) = lease.call(kind, (message,)).await?;
         Ok(result.map_err(|error| format!("{error:?}")))
     } else {

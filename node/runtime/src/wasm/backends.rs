@@ -82,6 +82,7 @@ impl BackendMounts {
             allowed_hosts: options.allowed_outbound_hosts,
             requests: options.requests,
             assets: None,
+            messaging: Default::default(),
             manifest_bytes: 0,
             gateway_tokens: Default::default(),
             key_value_stores: stores.map(|(label, name)| (label, KeyValueStore::Cluster { name })).collect(),

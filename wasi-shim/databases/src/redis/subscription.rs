@@ -7,6 +7,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use naru_wasm_engine::{ContainerContext, SubscriptionError};
+use naru_wasm_settings::{Broker, MessageTrigger};
 use tokio::{io::AsyncBufReadExt as _, time::timeout};
 
 use super::{
@@ -25,10 +26,13 @@ const PING_AFTER: Duration = Duration::from_secs(10);
 /// error.
 pub async fn subscribe(
     context: &Arc<ContainerContext>,
-    url: &str,
-    channel: &str,
+    trigger: &MessageTrigger,
 ) -> Result<BoxStream<'static, Result<Vec<u8>, SubscriptionError>>, SubscriptionError> {
-    let address = RedisAddress::parse(url).map_err(|error| SubscriptionError(format!("Redis: {error}")))?;
+    let MessageTrigger { broker: Broker::Redis { url }, channel, .. } = trigger else {
+        return Err(SubscriptionError("this runtime subscribes only to Redis".into()));
+    };
+    let address =
+        RedisAddress::parse(url.expose()).map_err(|error| SubscriptionError(format!("Redis: {error}")))?;
     let subscribed = with_timeout(async {
         let mut session = RedisSession::connect(context, &context.egress, &address).await?;
         session.exchange(&[RedisCommand::new("SUBSCRIBE").arg(channel)]).await?;

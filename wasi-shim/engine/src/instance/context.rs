@@ -6,7 +6,7 @@ use http::{Request, Response, request::Parts};
 use naru_records::{Recording, SpanId};
 use naru_wasm_settings::ContainerSettings;
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     egress::Egress,
@@ -48,6 +48,8 @@ pub struct ContainerContext {
     pub open_files: Arc<OpenFiles>,
     /// Cancelled when the container exits. Tasks of backends must end then.
     pub killed: CancellationToken,
+    /// Has a token for each message from within the pod that the container has accepted, and not yet handled.
+    pub pod_messages: TaskTracker,
     /// Set if the components can call each other.
     pub application: OnceLock<Weak<dyn Application>>,
     /// Set if the container has static files.
@@ -107,6 +109,7 @@ impl ContainerContext {
             cpu: Arc::new(cpu),
             open_files,
             killed: CancellationToken::new(),
+            pod_messages: TaskTracker::new(),
             application: OnceLock::new(),
             assets: OnceLock::new(),
             pool_shares: PoolShares::default(),

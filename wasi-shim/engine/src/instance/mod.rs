@@ -17,6 +17,7 @@ mod environment;
 mod failure;
 mod guest;
 mod instance_requests;
+mod message;
 mod mounts;
 mod network;
 mod network_error;
@@ -32,12 +33,13 @@ pub use environment::{CapabilityStates, Environment, FileOwner, Program, Streams
 pub use failure::{OutOfCpuTime, Termination, failure_of};
 pub use guest::Guest;
 pub use instance_requests::InstanceRequests;
+pub use message::{Message, Messages, SubscriptionError};
 pub use mounts::{HostDir, Mount, MountError, OpenDir, OpenMount};
 pub use network::{
     HttpBody, NetworkNamespace, PodHost, PodNetwork, Protocol, RequestEvent, RequestObserver, create_socket,
     create_socket_and_wait, source_address,
 };
-pub use network_error::{NetworkError, SubscriptionError};
+pub use network_error::NetworkError;
 pub use output::{Backpressure, LogStream, LogWriter};
 pub use pipe::{PipeReader, PipeWriter, Stdin};
 pub use request_scope::{BackendCall, RequestScope};

@@ -27,11 +27,6 @@ pub enum NetworkError {
     Other(String),
 }
 
-/// Why a subscription to a channel has failed, or has not begun. The message names the server.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct SubscriptionError(pub String);
-
 impl NetworkError {
     pub const OUT_OF_MEMORY: Self = Self::LimitReached(
         "the container's memory limit leaves nothing for more outgoing requests; they are refused",

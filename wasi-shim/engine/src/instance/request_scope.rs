@@ -20,10 +20,10 @@ tokio::task_local! {
 /// The request on whose behalf a host function runs, if there is one.
 pub struct RequestScope(pub Option<Arc<Recording>>);
 
-/// A guest's call to a store or database.
+/// A guest's call to a store, database or broker.
 pub struct BackendCall<'a> {
     pub backend: Backend,
-    /// OpenTelemetry's `db.system.name`.
+    /// OpenTelemetry's `db.system.name`, or `messaging.system`.
     pub system: &'static str,
     pub operation: Cow<'static, str>,
     /// The store's name or the server's address, without credentials.
@@ -87,8 +87,12 @@ impl BackendCall<'_> {
     fn begin(&self, request: Arc<Recording>) -> OpenSpan {
         let peer = truncated(self.peer, MAX_PEER);
         let mut open = request.begin_call([&*self.operation, peer].join(" "));
-        open.span.set("db.system.name", self.system);
-        open.span.set("db.operation.name", Value::Text(self.operation.clone()));
+        let (system, operation) = match self.backend {
+            Backend::Broker => ("messaging.system", "messaging.operation.name"),
+            _ => ("db.system.name", "db.operation.name"),
+        };
+        open.span.set(system, self.system);
+        open.span.set(operation, Value::Text(self.operation.clone()));
         open.span.set("naru.peer", peer.to_owned());
         if let Some(statement) = self.statement {
             open.span.set("db.query.text", truncated(statement, Self::MAX_STATEMENT).to_owned());

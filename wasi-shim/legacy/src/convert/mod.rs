@@ -24,8 +24,15 @@ use wit_component::ComponentEncoder;
 use self::{core_module::CoreModule, world::FIRST_ABI_HANDLERS};
 
 /// The interfaces whose exports take precedence over `_start`.
-const ENTRY_POINTS: [&str; 4] =
-    ["wasi:http/", "wasi:cli/run", "fermyon:spin/inbound-", "spin:redis/inbound-"];
+const ENTRY_POINTS: [&str; 5] = [
+    "wasi:http/",
+    "wasi:cli/run",
+    "fermyon:spin/inbound-",
+    "spin:redis/inbound-",
+    "wasmcloud:messaging/handler",
+];
+/// The same for the functions that worlds export without an interface.
+const BARE_ENTRY_POINTS: [&str; 2] = ["handle-message", "handle-cron-event"];
 const ALLOCATORS: [&str; 3] = ["cabi_realloc", "canonical_abi_realloc", "cm32p2_realloc"];
 
 /// The most imports of a module. wit-component searches the whole world for each import and each export.
@@ -62,6 +69,7 @@ pub fn convert(wasm: &[u8]) -> Result<Option<Vec<u8>>, ConvertError> {
 fn adapter_for(module: &CoreModule<'_>) -> Option<&'static [u8]> {
     let is_entry_point = |name: &str| {
         FIRST_ABI_HANDLERS.iter().any(|handler| handler.export == name)
+            || BARE_ENTRY_POINTS.iter().any(|function| name.rsplit(']').next() == Some(*function))
             || ENTRY_POINTS.iter().any(|interface| name.contains(interface))
     };
     if module.exports.iter().any(|export| is_entry_point(export.name)) {

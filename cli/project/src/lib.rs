@@ -16,6 +16,7 @@ mod gitignore;
 mod needs; // From a project and flags to an application's spec.
 mod program; // What `run`, `dev` and `deploy` start.
 mod project; // Builds source code.
+mod registry; // Fetches components with `wash` or `wkg`.
 mod server_code; // Finds the code that a static site would drop or publish.
 mod template; // The projects of `naru new`.
 mod user_cache;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::source::Source;
+use crate::source::{Package, Source};
 
 /// An entry of `dependencies`.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl<'a> Dependency<'a> {
                 format!("its dependency {name} names the component \"{id}\", which is missing or has dependencies itself")
             })?),
             // Here, a string is a version and not a path.
-            (None, None) if entry.is_string() => Source::Package,
+            (None, None) if entry["digest"].is_null() => Source::Package(Package::of(entry, parts(name)[0])),
             (None, None) => Source::of(entry),
         };
         let inherits = match (&entry["inherit_configuration"], inherits_all) {

@@ -23,4 +23,4 @@ pub use locked::{FileContent, LockedApplication};
 pub use manifest::Manifest;
 pub use naru_wasm_settings::{CronTrigger, NATS_URL};
 pub use runtime_config::RuntimeConfig;
-pub use source::Source;
+pub use source::{Package, Source};

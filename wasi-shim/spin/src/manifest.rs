@@ -107,7 +107,7 @@ impl LockedApplication {
                 None => Err(ManifestError(format!("its source {path} is not in the image"))),
             },
             Source::Url { digest, .. } if known.contains(digest) => Ok(digest.to_owned()),
-            Source::Url { .. } | Source::Package => Err(ManifestError(
+            Source::Url { .. } | Source::Package(_) => Err(ManifestError(
                 "its source is not in the image: add the file at any path, or use `spin registry push`"
                     .into(),
             )),

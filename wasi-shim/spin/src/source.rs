@@ -11,8 +11,29 @@ pub enum Source<'a> {
         url: &'a str,
         digest: &'a str,
     },
-    /// In a registry of components.
-    Package,
+    Package(Package<'a>),
+}
+
+/// A package in a registry of components. A name or version that the manifest lacks is empty.
+#[derive(Debug, Clone, Copy)]
+pub struct Package<'a> {
+    /// With its namespace, such as `shop:tax`.
+    pub name: &'a str,
+    /// A semantic version. For a dependency, it may be a requirement such as `^1.2`.
+    pub version: &'a str,
+    /// The registry's host. Without one, the user's configuration decides.
+    pub registry: Option<&'a str>,
+}
+
+impl<'a> Package<'a> {
+    /// `entry` is a table, or only a version.
+    pub(crate) fn of(entry: &'a Value, default_name: &'a str) -> Self {
+        Self {
+            name: entry["package"].as_str().unwrap_or(default_name),
+            version: entry.as_str().or(entry["version"].as_str()).unwrap_or_default(),
+            registry: entry["registry"].as_str(),
+        }
+    }
 }
 
 impl<'a> Source<'a> {
@@ -20,7 +41,7 @@ impl<'a> Source<'a> {
         match (source.as_str(), source["digest"].as_str()) {
             (Some(path), _) => Self::Path(path),
             (None, Some(digest)) => Self::Url { url: source["url"].as_str().unwrap_or_default(), digest },
-            (None, None) => Self::Package,
+            (None, None) => Self::Package(Package::of(source, "")),
         }
     }
 }

@@ -14,6 +14,7 @@ use super::{
     Content, MAX_BYTES, Program, Trigger, check, compose::compose, download, imports_blobs, read, read_file,
     service_name,
 };
+use crate::registry::RemoteComponent;
 
 /// The most directory entries that are searched for the files of an application.
 const MAX_ENTRIES: usize = 500_000;
@@ -135,9 +136,26 @@ impl Blobs {
             Source::Url { url, digest } => {
                 download::cached(url, digest, self.remaining, &download::cache_dir()?)?
             }
-            Source::Package => bail!("its source is not a file: download it, and make the file its source"),
+            Source::Package(package) => {
+                ensure!(
+                    !package.name.is_empty() && !package.version.is_empty(),
+                    "a source must be a path, a `url` with a `digest`, or a `package` with a `version`"
+                );
+                let temporary = tempfile::tempdir().context("cannot create a temporary directory")?;
+                let file = temporary.path().join("component.wasm");
+                RemoteComponent::Package(package).fetch(&file)?;
+                return Ok((package.name.into(), read(&file, self.remaining)?));
+            }
         };
-        ensure!(path.exists(), "{} does not exist: build it first, as `spin build` does", path.display());
+        if !path.exists() {
+            let renamed = path.to_string_lossy().replace("/wasm32-wasi/", "/wasm32-wasip1/");
+            let remedy = if Path::new(&renamed).exists() {
+                "Rust has renamed its target, so replace wasm32-wasi with wasm32-wasip1 in the manifest"
+            } else {
+                "build it first, as `spin build` and `naru dev` do"
+            };
+            bail!("{} does not exist: {remedy}", path.display());
+        }
         let wasm = read(&path, self.remaining)?;
         Ok((path, wasm))
     }
@@ -152,11 +170,6 @@ impl Blobs {
         if !dependencies.is_empty() {
             let mut files = Vec::new();
             for dependency in dependencies {
-                let name = dependency.name;
-                ensure!(
-                    !matches!(dependency.source, Source::Package),
-                    "its dependency {name} is in a registry: download it, as `wkg get` does, and name the file as its `path`"
-                );
                 files.push((dependency, self.read_source(dir, dependency.source)?.1));
             }
             wasm = compose(wasm, files)?;

@@ -36,7 +36,11 @@ pub fn warnings(
     let others =
         OTHER_MANIFESTS.into_iter().filter(|name| dir.join(name).is_file() && !manifest.ends_with(name));
     let mut warnings: Vec<_> = others
-        .map(|name| format!("{name} has no effect in Naru: put the settings that you need into naru.toml"))
+        .map(|name| {
+            let exception =
+                if name == "wasmcloud.toml" { ", apart from its Rust target and WIT" } else { "" };
+            format!("{name} has no effect in Naru{exception}: put the settings that you need into naru.toml")
+        })
         .collect();
     let keys = spin_manifest.map(ignored_keys).unwrap_or_default();
     if !keys.is_empty() {

@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use toml::Table;
 
-use super::toolchain::Toolchain;
+use super::{build_command::BuildCommand, toolchain::Toolchain};
 use crate::program::ImageParts;
 
 /// A project of one kind, such as a Cargo package. It is made by its detector in [`super::kinds`], and knows its directory.
@@ -33,7 +33,12 @@ pub trait Kind: Send + Sync {
         Ok(Table::new())
     }
 
-    /// The tools that [`Kind::build`] needs.
+    /// The commands of its manifest that [`Kind::build`] runs. The project checks their tools, and fetches their WIT packages.
+    fn commands(&self) -> anyhow::Result<Vec<BuildCommand>> {
+        Ok(Vec::new())
+    }
+
+    /// The other tools that [`Kind::build`] needs.
     fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
         Ok(Vec::new())
     }

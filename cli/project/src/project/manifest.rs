@@ -3,12 +3,17 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use toml::Table;
+use toml::{Table, Value};
+
+/// The value at a dotted key.
+pub fn value_at<'a>(table: &'a Table, keys: &[&str]) -> Option<&'a Value> {
+    let (first, others) = keys.split_first()?;
+    others.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
+}
 
 /// The string at a dotted key.
 pub fn text_at(table: &Table, keys: &[&str]) -> Option<String> {
-    let (first, others) = keys.split_first()?;
-    others.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))?.as_str().map(String::from)
+    value_at(table, keys)?.as_str().map(String::from)
 }
 
 pub fn read_toml(file: &Path) -> anyhow::Result<Table> {

@@ -3,7 +3,9 @@
 //! A project needs no `naru.toml`: its language's manifest says what it is. All output of the tools goes to stderr.
 //! Not here: reading what was built (`program`).
 
+mod advice; // The remedy for a build that has failed.
 mod assets; // Static files, for any kind.
+mod build_command;
 pub mod file; // `naru.toml`.
 mod git;
 mod ignored; // Finds settings for other hosts.
@@ -17,13 +19,15 @@ mod packages; // Installs the dependencies of npm and Python projects.
 mod process; // Runs a tool so that it stops with us.
 #[cfg(test)]
 mod reference; // Generates the reference page of `naru.toml`.
+mod rust_target;
 mod spin;
 #[cfg(test)]
 mod tests;
 mod toolchain;
+mod wit; // Fetches WIT packages.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     path::{Path, PathBuf},
 };
@@ -34,12 +38,13 @@ use tokio::sync::OnceCell;
 use toml::Table;
 
 use crate::{dotenv, flags::ProgramArgs, program::service_name};
+use build_command::BuildCommand;
 use file::{Build, FILE_NAME, ProjectFile};
 pub use kind::Built;
 use kind::Kind;
 use kinds::ChosenKind;
 use output::MissingOutput;
-use toolchain::Toolchain;
+use wit::MissingPackages;
 
 /// The TOML files that stand for their directory. Any other is a Spin manifest.
 const DIRECTORY_MANIFESTS: [&str; 4] = [FILE_NAME, "Cargo.toml", "pyproject.toml", "wrangler.toml"];
@@ -54,6 +59,8 @@ pub struct Project {
     file: Option<ProjectFile>,
     /// Set once all toolchains have been found.
     has_tools: OnceCell<()>,
+    /// Set after the one attempt to fetch WIT packages. Without a network, each save under `naru dev` would wait for another.
+    has_fetched: OnceCell<()>,
 }
 
 impl Project {
@@ -104,7 +111,15 @@ impl Project {
             }
         };
         let refusal = refusal.map(|error| format!("{error:#}"));
-        Ok(Some(Self { dir: dir.to_owned(), kind, refusal, name, file, has_tools: OnceCell::new() }))
+        Ok(Some(Self {
+            dir: dir.to_owned(),
+            kind,
+            refusal,
+            name,
+            file,
+            has_tools: OnceCell::new(),
+            has_fetched: OnceCell::new(),
+        }))
     }
 
     /// The name in `naru.toml`; or else the manifest's or the directory's, changed so that it is valid for a Service.
@@ -248,18 +263,39 @@ impl Project {
     /// The first missing tool, with the command that installs it.
     pub fn check_tools(&self) -> LocalBoxFuture<'_, anyhow::Result<()>> {
         let check = async move {
-            let command = self.build_setting(|build| build.command.as_ref());
-            let mut toolchains: Vec<_> =
-                command.and_then(|line| Toolchain::of_command(line)).into_iter().collect();
-            if command.is_none() || !self.kind.is_replaced_by_command() {
-                toolchains.extend(self.kind.toolchains()?);
+            for (command, manifest) in self.commands()? {
+                command.check(&manifest).await?;
             }
-            for toolchain in toolchains {
-                toolchain.check(&self.dir).await?;
+            if self.runs_build_of_kind() {
+                for toolchain in self.kind.toolchains()? {
+                    toolchain.check(&self.dir).await?;
+                }
             }
             anyhow::Ok(())
         };
         Box::pin(async move { self.has_tools.get_or_try_init(|| check).await.copied() })
+    }
+
+    fn runs_build_of_kind(&self) -> bool {
+        self.build_setting(|build| build.command.as_ref()).is_none() || !self.kind.is_replaced_by_command()
+    }
+
+    /// The user's commands that a build runs, each with the file that has it.
+    fn commands(&self) -> anyhow::Result<Vec<(BuildCommand, PathBuf)>> {
+        let own = self.build_setting(|build| build.command.as_ref()).map(|line| BuildCommand {
+            line: line.clone(),
+            dir: self.dir.clone(),
+            output: output::named(&self.dir, self.file()),
+            output_key: "build.output",
+        });
+        let mut commands: Vec<_> =
+            own.map(|command| (command, self.dir.join(FILE_NAME))).into_iter().collect();
+        if self.runs_build_of_kind() {
+            commands.extend(
+                self.kind.commands()?.into_iter().map(|command| (command, self.manifest().to_owned())),
+            );
+        }
+        Ok(commands)
     }
 
     /// Keeps other commands from rewriting `.naru/build` until the result is dropped. Without that, a save under `naru dev`
@@ -271,7 +307,21 @@ impl Project {
     /// Builds the project. Dropping the future stops the tools.
     pub(crate) async fn build(&self) -> anyhow::Result<Built> {
         self.check_tools().await?;
-        let built = self.run_build().await.map_err(|error| self.explain_missing(error));
+        let commands = self.commands()?;
+        // A Dockerfile's build has its own tools.
+        let own_dir = (!self.is_linux()).then_some(self.dir());
+        let dirs: BTreeSet<_> =
+            commands.iter().map(|(command, _)| command.dir.as_path()).chain(own_dir).collect();
+        let fetch = async {
+            for missing in dirs.iter().filter_map(|dir| MissingPackages::find(dir)) {
+                missing.fetch().await;
+            }
+        };
+        self.has_fetched.get_or_init(|| fetch).await;
+        let built = match self.run_build().await {
+            Ok(built) => Ok(built),
+            Err(error) => Err(advice::explain(self.explain_missing(error), &commands, &dirs).await),
+        };
         self.add_assets(built.with_context(|| format!("cannot build {}", self.name))?)
     }
 

@@ -1,13 +1,48 @@
 //! Runs a build tool in a process group of its own, so that a cancelled build leaves no compiler running.
 
-use std::process::{ExitStatus, Stdio};
+use std::{
+    fmt,
+    path::PathBuf,
+    process::{ExitStatus, Stdio},
+};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 /// The exit code of a shell that did not find a command.
 const NOT_FOUND: i32 = 127;
+
+/// A tool has exited without success. Its own errors are on stderr.
+#[derive(Debug)]
+pub struct ToolFailure {
+    pub name: String,
+    /// The directory in which it ran, unless that is this process's.
+    pub dir: Option<PathBuf>,
+    status: ExitStatus,
+}
+
+impl ToolFailure {
+    /// Whether a shell did not find a program.
+    pub fn lacks_program(&self) -> bool {
+        self.status.code() == Some(NOT_FOUND)
+    }
+}
+
+impl fmt::Display for ToolFailure {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A command may be a whole script.
+        let name = self.name.trim();
+        let name = name.split_once('\n').map_or(name.into(), |(first, _)| format!("{first} …"));
+        if self.lacks_program() {
+            write!(formatter, "`{name}` needs a program that is missing: install the one named above")
+        } else {
+            write!(formatter, "`{name}` failed ({}): fix the errors above", self.status)
+        }
+    }
+}
+
+impl std::error::Error for ToolFailure {}
 
 /// The command that runs `line` in a shell.
 pub fn shell(line: &str) -> Command {
@@ -32,18 +67,11 @@ async fn finish(name: &str, command: &mut Command) -> anyhow::Result<String> {
     let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
     let output = child.wait_with_output().await.with_context(|| format!("cannot wait for `{name}`"))?;
     group.0 = None; // The id is free for other processes now.
-    check(name, output.status)?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-fn check(name: &str, status: ExitStatus) -> anyhow::Result<()> {
-    // A command may be a whole script.
-    let name = name.trim().split_once('\n').map_or(name.trim().into(), |(first, _)| format!("{first} …"));
-    match status.code() {
-        Some(0) => Ok(()),
-        Some(NOT_FOUND) => bail!("`{name}` needs a program that is missing: install the one named above"),
-        _ => bail!("`{name}` failed ({status}): fix the errors above"),
+    if !output.status.success() {
+        let dir = command.as_std().get_current_dir().map(PathBuf::from);
+        return Err(ToolFailure { name: name.into(), dir, status: output.status }.into());
     }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Terminates its processes when it is dropped.

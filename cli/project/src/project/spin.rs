@@ -9,15 +9,23 @@ use toml::{Table, Value};
 pub struct BuildStep {
     pub command: String,
     pub workdir: String,
+    /// The file of its component, relative to the manifest.
+    pub source: Option<String>,
 }
 
 /// The commands of all components, in the manifest's order.
 pub fn build_steps(manifest: &Table) -> Vec<BuildStep> {
     let mut steps = Vec::new();
-    for build in components(manifest).into_iter().filter_map(|component| component.get("build")) {
+    for component in components(manifest) {
+        let Some(build) = component.get("build") else { continue };
+        let source = component.get("source").and_then(Value::as_str);
         let workdir = build.get("workdir").and_then(Value::as_str).unwrap_or_default();
         for command in members(build.get("command")).into_iter().filter_map(Value::as_str) {
-            steps.push(BuildStep { command: command.into(), workdir: workdir.into() });
+            steps.push(BuildStep {
+                command: command.into(),
+                workdir: workdir.into(),
+                source: source.map(String::from),
+            });
         }
     }
     steps

@@ -5,9 +5,15 @@ use std::{path::Path, process::Stdio};
 use anyhow::{bail, ensure};
 use tokio::process::Command;
 
+use super::rust_target::{self, CargoBuild, OLD_WASIP1, WASIP1};
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Toolchain {
-    Rust { target: &'static str },
+    Rust {
+        target: &'static str,
+    },
+    /// It installs its target by itself.
+    CargoComponent,
     Node,
     Python,
 }
@@ -15,13 +21,14 @@ pub enum Toolchain {
 impl Toolchain {
     /// The toolchain that a shell command needs, where that is plain to see.
     pub fn of_command(line: &str) -> Option<Self> {
+        if let Some(build) = CargoBuild::parse(line) {
+            if build.is_component {
+                return Some(Self::CargoComponent);
+            }
+            return Some(Self::Rust { target: rust_target::named_in(&build.target?)? });
+        }
         let words: Vec<_> = line.split([' ', '=']).collect();
         match words[..] {
-            ["cargo", "build", ..] => {
-                let target =
-                    ["wasm32-wasip1", "wasm32-wasip2"].into_iter().find(|target| words.contains(target))?;
-                Some(Self::Rust { target })
-            }
             ["npm" | "npx", ..] => Some(Self::Node),
             _ => None,
         }
@@ -30,22 +37,13 @@ impl Toolchain {
     /// Checks the tools in the project's `dir`, where a file may choose their version.
     pub async fn check(self, dir: &Path) -> anyhow::Result<()> {
         match self {
-            Self::Rust { target } => {
-                let libraries = query(dir, "rustc", &["--print", "target-libdir", "--target", target]).await;
-                match libraries.filter(|_| is_installed("cargo")) {
-                    Some(libraries) if Path::new(libraries.trim()).is_dir() => {}
-                    Some(_) if is_installed("rustup") => {
-                        bail!(
-                            "Rust's target {target} is missing: install it with `rustup target add {target}`"
-                        )
-                    }
-                    None if is_installed("rustup") => bail!(
-                        "rustup has no working Rust: install it with `rustup toolchain install stable --target {target}`"
-                    ),
-                    _ => bail!(
-                        "Rust for {target} is missing: install it with \
-                         `curl -sSf https://sh.rustup.rs | sh -s -- --target {target}`"
-                    ),
+            Self::Rust { target } => check_rust(dir, target).await?,
+            Self::CargoComponent => {
+                if query(dir, "cargo", &["component", "--version"]).await.is_none() {
+                    check_rust(dir, WASIP1).await?;
+                    bail!(
+                        "cargo-component is missing: install it with `cargo install --locked cargo-component`"
+                    );
                 }
             }
             Self::Node => ensure!(
@@ -62,6 +60,44 @@ impl Toolchain {
         }
         Ok(())
     }
+}
+
+async fn check_rust(dir: &Path, target: &str) -> anyhow::Result<()> {
+    let libraries = query(dir, "rustc", &["--print", "target-libdir", "--target", target]).await;
+    let libraries = libraries.filter(|_| is_installed("cargo"));
+    if libraries.as_ref().is_some_and(|libraries| Path::new(libraries.trim()).is_dir()) {
+        return Ok(());
+    }
+    ensure!(
+        is_installed("rustup"),
+        "Rust for {target} is missing: install it with `curl -sSf https://sh.rustup.rs | sh -s -- --target {target}`"
+    );
+    match (libraries, rust_target::toolchain_file(dir)) {
+        (Some(_), file) => {
+            let place = file.map(|_| format!(" in {}", dir.display())).unwrap_or_default();
+            bail!("Rust's target {target} is missing: install it with `rustup target add {target}`{place}")
+        }
+        (None, Some(file)) => {
+            let is_old = std::fs::read_to_string(&file).is_ok_and(|text| rust_target::names_old(&text));
+            let renaming = is_old.then(|| format!("; from Rust 1.84 on, replace {OLD_WASIP1} with {WASIP1}"));
+            bail!(
+                "the Rust that {} names is missing, or has no {target}: run `rustup toolchain install` beside that file, or \
+                 name another version there{}",
+                file.display(),
+                renaming.unwrap_or_default()
+            )
+        }
+        (None, None) => {
+            bail!(
+                "rustup has no working Rust: install it with `rustup toolchain install stable --target {target}`"
+            )
+        }
+    }
+}
+
+/// Whether the Rust in `dir` works, and no longer knows [`OLD_WASIP1`].
+pub async fn lacks_old_target(dir: &Path) -> bool {
+    query(dir, "rustc", &["--print", "target-list"]).await.is_some_and(|list| !rust_target::names_old(&list))
 }
 
 /// The standard output of a program; `None` if it is missing or fails.

@@ -2,25 +2,34 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 use async_trait::async_trait;
 use serde::Deserialize;
 use tokio::process::Command;
 
-use super::{Detected, unsupported::refusal};
+use super::{Detected, dockerfile, unsupported::refusal};
 use crate::project::{
     file::ProjectFile,
     kind::{Built, Kind},
-    manifest::{read_toml, text_at},
+    manifest::{read_toml, text_at, value_at},
     output, process,
-    toolchain::Toolchain,
+    rust_target::{self, CargoBuild, OLD_WASIP1, WASIP1, WASIP2},
+    toolchain::{Toolchain, lacks_old_target},
 };
 
 const MANIFEST: &str = "Cargo.toml";
-const TARGET: &str = "wasm32-wasip2";
 /// Crates that only programs for WASI depend on.
-const WASI_CRATES: [&str; 8] =
-    ["spin-sdk", "wasi", "wasip2", "wasip3", "wasmcloud-component", "wit-bindgen", "wstd", "wstd-axum"];
+const WASI_CRATES: [&str; 9] = [
+    "spin-sdk",
+    "wasi",
+    "wasip2",
+    "wasip3",
+    "wasmcloud-component",
+    "wit-bindgen",
+    "wit-bindgen-rt",
+    "wstd",
+    "wstd-axum",
+];
 
 /// Crates with which a server listens on a socket of its own.
 const SERVER_CRATES: [&str; 6] = ["axum", "actix-web", "rocket", "warp", "poem", "tokio"];
@@ -29,15 +38,13 @@ struct Cargo {
     dir: PathBuf,
     manifest: PathBuf,
     output: Option<PathBuf>,
+    /// The command of `naru.toml`.
+    command: Option<String>,
 }
 
 /// Finds only a package that is known to be for WASI.
 pub fn detect_wasm(dir: &Path, file: Option<&ProjectFile>) -> Detected {
-    let has_crate = find_dependency(&dir.join(MANIFEST), &WASI_CRATES).is_some();
-    let config = read_toml(&dir.join(".cargo/config.toml")).unwrap_or_default();
-    let has_target =
-        text_at(&config, &["build", "target"]).is_some_and(|target| target.starts_with("wasm32-wasi"));
-    if has_crate || has_target { detect(dir, file) } else { Ok(None) }
+    if is_for_wasi(dir) { detect(dir, file) } else { Ok(None) }
 }
 
 pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
@@ -45,7 +52,34 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     if !manifest.is_file() {
         return Ok(None);
     }
-    Ok(Some(Box::new(Cargo { dir: dir.to_owned(), manifest, output: output::named(dir, file) })))
+    Ok(Some(Box::new(Cargo {
+        dir: dir.to_owned(),
+        manifest,
+        output: output::named(dir, file),
+        command: file.and_then(|file| file.build.command.clone()),
+    })))
+}
+
+/// A toolchain file does not count: a server for Linux may list a target for its plugins there.
+fn is_for_wasi(dir: &Path) -> bool {
+    find_dependency(&dir.join(MANIFEST), &WASI_CRATES).is_some()
+        || is_for_cargo_component(dir)
+        || rust_target::configured(dir).is_some_and(|target| target.starts_with(OLD_WASIP1))
+}
+
+fn is_for_cargo_component(dir: &Path) -> bool {
+    read_toml(&dir.join(MANIFEST))
+        .is_ok_and(|manifest| value_at(&manifest, &["package", "metadata", "component"]).is_some())
+}
+
+/// Whether the package has a module `bindings` that cargo-component has yet to generate.
+fn lacks_bindings(dir: &Path) -> bool {
+    let declares = |name: &&str| {
+        std::fs::read_to_string(dir.join(name)).is_ok_and(|text| text.contains("mod bindings;"))
+    };
+    is_for_cargo_component(dir)
+        && ["src/lib.rs", "src/main.rs"].iter().any(declares)
+        && !["src/bindings.rs", "src/bindings"].iter().any(|name| dir.join(name).exists())
 }
 
 /// The first of `names` on which a manifest depends.
@@ -57,15 +91,37 @@ fn find_dependency(manifest: &Path, names: &[&'static str]) -> Option<&'static s
 }
 
 /// Adds the next step to the `error` of a build, if the package is a server for Linux.
-fn explain_failure(error: anyhow::Error, manifest: &Path) -> anyhow::Error {
-    let (None, Some(name)) =
-        (find_dependency(manifest, &WASI_CRATES), find_dependency(manifest, &SERVER_CRATES))
-    else {
+fn explain_failure(error: anyhow::Error, dir: &Path) -> anyhow::Error {
+    let Some(name) = find_dependency(&dir.join(MANIFEST), &SERVER_CRATES) else { return error };
+    if is_for_wasi(dir) || dockerfile::FILE_NAMES.iter().any(|file| dir.join(file).is_file()) {
         return error;
-    };
+    }
     let refusal = refusal(&format!("{MANIFEST} has {name}, whose server does not compile to WebAssembly"));
     let port = if name == "axum" { "; or serve the router with the crate wstd-axum" } else { "" };
     anyhow!("{refusal}{port}")
+}
+
+impl Cargo {
+    /// The project's own target, if that is one for WASI.
+    fn target(&self) -> &'static str {
+        let output =
+            self.output.as_ref().and_then(|path| path.strip_prefix(&self.dir).unwrap_or(path).to_str());
+        let is_component = self.cargo_build().is_some_and(|build| build.is_component);
+        let named = self.command.as_deref().into_iter().chain(output).find_map(rust_target::named_in);
+        named
+            .or_else(|| rust_target::named_in(&rust_target::of_package(&self.dir)?))
+            .unwrap_or(if is_component { WASIP1 } else { WASIP2 })
+    }
+
+    fn cargo_build(&self) -> Option<CargoBuild> {
+        CargoBuild::parse(self.command.as_ref()?)
+    }
+
+    /// [`Cargo::target`], by the name that the project's Rust knows.
+    async fn known_target(&self) -> &'static str {
+        let target = self.target();
+        if target == OLD_WASIP1 && lacks_old_target(&self.dir).await { WASIP1 } else { target }
+    }
 }
 
 #[async_trait(?Send)]
@@ -79,18 +135,40 @@ impl Kind for Cargo {
     }
 
     fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
-        Ok(vec![Toolchain::Rust { target: TARGET }])
+        rust_target::refuse_wasmedge(&self.dir, "")?;
+        // The old name is checked by the build, which may replace it.
+        let target = self.target();
+        let rust = (target != OLD_WASIP1).then_some(Toolchain::Rust { target });
+        Ok(rust.into_iter().chain(lacks_bindings(&self.dir).then_some(Toolchain::CargoComponent)).collect())
     }
 
     async fn build(&self) -> anyhow::Result<Built> {
-        build(&self.dir, self.output.clone()).await.map(Built::File)
+        let target = self.known_target().await;
+        if self.target() == OLD_WASIP1 {
+            ensure!(
+                target == OLD_WASIP1
+                    || !self.output.iter().any(|path| rust_target::names_old(&path.to_string_lossy())),
+                "Rust has renamed the target {OLD_WASIP1}: replace it with {WASIP1} in `build.output` of naru.toml"
+            );
+            Toolchain::Rust { target }.check(&self.dir).await?;
+        }
+        if let Some(own) = rust_target::of_package(&self.dir).filter(|own| own != target) {
+            eprintln!("naru: building for {target} in place of the project's target {}", own.escape_debug());
+        }
+        if lacks_bindings(&self.dir) {
+            let line = "cargo component bindings";
+            process::run(line, process::shell(line).current_dir(&self.dir)).await?;
+        }
+        build(&self.dir, target, self.output.clone()).await.map(Built::File)
     }
 
     async fn built(&self) -> anyhow::Result<Built> {
-        let path = match &self.output {
-            Some(path) => path.clone(),
-            None => usual_output(&self.dir, &self.declared_name()?.unwrap_or_default()),
-        };
+        if let Some(path) = &self.output {
+            return output::require(path.clone()).map(Built::File);
+        }
+        let profile_dir = self.cargo_build().map_or_else(|| "release".into(), |build| build.profile_dir);
+        let subdir = Path::new(self.known_target().await).join(profile_dir);
+        let path = usual_output(&self.dir, &subdir, &self.declared_name()?.unwrap_or_default());
         output::require(path).map(Built::File)
     }
 
@@ -100,12 +178,12 @@ impl Kind for Cargo {
 }
 
 /// Returns `output`, or else the only program that cargo wrote.
-async fn build(dir: &Path, output: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+async fn build(dir: &Path, target: &str, output: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     // Only cargo knows its target directory, so it reports its files. The compiler's errors still go to stderr.
     let mut command = Command::new("cargo");
-    command.args(["build", "--release", "--target", TARGET, "--message-format=json-render-diagnostics"]);
+    command.args(["build", "--release", "--target", target, "--message-format=json-render-diagnostics"]);
     let messages = process::output("cargo build", command.current_dir(dir)).await;
-    let messages = messages.map_err(|error| explain_failure(error, &dir.join(MANIFEST)))?;
+    let messages = messages.map_err(|error| explain_failure(error, dir))?;
     if let Some(output) = output {
         return Ok(output);
     }
@@ -121,10 +199,10 @@ async fn build(dir: &Path, output: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 }
 
 /// The file of the package in `dir`, found without cargo, which a host that only deploys may lack.
-fn usual_output(dir: &Path, package: &str) -> PathBuf {
+/// `subdir` is below the target directory, such as `wasm32-wasip2/release`.
+fn usual_output(dir: &Path, subdir: &Path, package: &str) -> PathBuf {
     // A library has `_` for each `-`. A workspace has its target directory above the package.
-    let files =
-        [package.replace('-', "_"), package.into()].map(|name| format!("{TARGET}/release/{name}.wasm"));
+    let files = [package.replace('-', "_"), package.into()].map(|name| subdir.join(format!("{name}.wasm")));
     let targets: Vec<_> = match std::env::var_os("CARGO_TARGET_DIR") {
         Some(target) => vec![dir.join(target)],
         None => dir
@@ -161,11 +239,13 @@ mod tests {
         let explained = |dependencies: &str| {
             let manifest = dir.path().join(MANIFEST);
             std::fs::write(&manifest, format!("[dependencies]\n{dependencies}")).unwrap();
-            explain_failure(anyhow!("it failed"), &manifest).to_string()
+            explain_failure(anyhow!("it failed"), dir.path()).to_string()
         };
         let error = explained("tokio = '1'\naxum = '0.8'");
         assert!(["has axum", "Dockerfile", "wstd-axum"].iter().all(|text| error.contains(text)), "{error}");
         assert_eq!(explained("axum = '0.8'\nwstd-axum = '0.6'"), "it failed");
+        std::fs::write(dir.path().join("Dockerfile"), "").unwrap();
+        assert_eq!(explained("tokio = '1'"), "it failed");
     }
 
     #[test]

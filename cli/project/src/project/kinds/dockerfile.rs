@@ -24,7 +24,7 @@ use crate::{
     user_cache,
 };
 
-const FILE_NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
+pub const FILE_NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
 /// The time for Docker's daemon to respond.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(10);
 /// The hexadecimal digits of the directory's digest in the tag of the built image.

@@ -7,12 +7,12 @@ use async_trait::async_trait;
 
 use super::Detected;
 use crate::project::{
+    build_command::BuildCommand,
     file::ProjectFile,
     kind::{Built, Kind},
     manifest::{read_toml, text_at},
     output, process,
     spin::{BuildStep, build_steps, watch_patterns},
-    toolchain::Toolchain,
 };
 
 struct Spin {
@@ -43,13 +43,18 @@ impl Kind for Spin {
         Ok(text_at(&manifest, &["application", "name"]).or_else(|| text_at(&manifest, &["name"])))
     }
 
-    fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
-        let steps = build_steps(&read_toml(&self.manifest)?);
-        Ok(steps.iter().filter_map(|step| Toolchain::of_command(&step.command)).collect())
+    fn commands(&self) -> anyhow::Result<Vec<BuildCommand>> {
+        let command = |step: BuildStep| BuildCommand {
+            line: step.command,
+            dir: self.dir.join(step.workdir),
+            output: step.source.map(PathBuf::from),
+            output_key: "source",
+        };
+        Ok(build_steps(&read_toml(&self.manifest)?).into_iter().map(command).collect())
     }
 
     async fn build(&self) -> anyhow::Result<Built> {
-        for BuildStep { command, workdir } in build_steps(&read_toml(&self.manifest)?) {
+        for BuildStep { command, workdir, .. } in build_steps(&read_toml(&self.manifest)?) {
             let dir = self.dir.join(workdir);
             ensure!(dir.is_dir(), "the workdir {} does not exist: correct it in the manifest", dir.display());
             process::run(&command, process::shell(&command).current_dir(dir)).await?;

@@ -1,6 +1,4 @@
 //! A wasmCloud project, whose `.wash/config.yaml` has the command that builds its component.
-//!
-//! Not here: fetching WIT packages, which `wash build` does first.
 
 use std::{
     collections::BTreeMap,
@@ -13,6 +11,7 @@ use serde::Deserialize;
 
 use super::Detected;
 use crate::project::{
+    build_command::BuildCommand,
     file::ProjectFile,
     kind::{Built, Kind},
     manifest::{package_name, read_json, read_toml, text_at},
@@ -79,8 +78,13 @@ impl Kind for Wash {
         Ok(cargo_manifest.and_then(|manifest| text_at(&manifest, &["package", "name"])).or_else(npm_name))
     }
 
-    fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
-        Ok(Toolchain::of_command(&self.command).into_iter().collect())
+    fn commands(&self) -> anyhow::Result<Vec<BuildCommand>> {
+        Ok(vec![BuildCommand {
+            line: self.command.clone(),
+            dir: self.dir.clone(),
+            output: Some(self.output.clone()),
+            output_key: "build.component_path",
+        }])
     }
 
     fn has_build_command(&self) -> bool {

@@ -21,7 +21,9 @@
 //!
 //! Not here: pulling images, pods, restarts, probes, Service addresses.
 
-use naru_wasm_capabilities::{Arguments, Config, Files, Logging, OpenTelemetry, OutgoingHttp, Sockets};
+use naru_wasm_capabilities::{
+    Arguments, Config, Files, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
+};
 pub use naru_wasm_databases::{MigrationError, read_migrations};
 use naru_wasm_databases::{Postgres, Redis, Sqlite};
 pub use naru_wasm_engine::{
@@ -48,6 +50,7 @@ fn extensions() -> Extensions {
         .with::<Sockets>()
         .with::<OutgoingHttp>()
         .with::<Config>()
+        .with::<LinkNames>()
         .with::<Logging>()
         .with::<OpenTelemetry>()
         .with::<KeyValue>()

@@ -18,11 +18,9 @@ use kube::{
     Api, Client,
     api::{DeleteParams, ListParams, PostParams, Preconditions},
 };
-use naru_application::{
-    Application,
-    names::{ApplicationName, FILE_KEYS},
-};
+use naru_application::{Application, names::ApplicationName};
 use naru_model::Object;
+use naru_project::Needs;
 
 use super::{
     retry::{is_transient, retry, status_code},
@@ -268,13 +266,22 @@ fn rebased(wanted: &Application, current: Application) -> Option<Application> {
     if !is_unchanged && current.spec != wanted.spec {
         return None;
     }
-    let mut metadata = current.metadata;
-    let annotations = metadata.annotations.get_or_insert_default();
-    match wanted.metadata.annotations.as_ref().and_then(|all| all.get(FILE_KEYS)) {
-        Some(keys) => annotations.insert(FILE_KEYS.into(), keys.clone()),
-        None => annotations.remove(FILE_KEYS),
-    };
-    Some(Application { metadata, spec: wanted.spec.clone(), ..Application::default() })
+    let mut rebased =
+        Application { metadata: current.metadata, spec: wanted.spec.clone(), ..Application::default() };
+    copy_annotations(wanted.metadata.annotations.as_ref(), &mut rebased);
+    Some(rebased)
+}
+
+/// Makes the [`Needs::ANNOTATIONS`] of `application` equal to those in `source`, and keeps its other annotations.
+pub fn copy_annotations(source: Option<&BTreeMap<String, String>>, application: &mut Application) {
+    let mut annotations = application.metadata.annotations.take().unwrap_or_default();
+    for key in Needs::ANNOTATIONS {
+        match source.and_then(|source| source.get(key)) {
+            Some(value) => annotations.insert(key.into(), value.clone()),
+            None => annotations.remove(key),
+        };
+    }
+    application.metadata.annotations = Some(annotations).filter(|annotations| !annotations.is_empty());
 }
 
 #[cfg(test)]

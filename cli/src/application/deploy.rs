@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::PostParams;
 use naru_application::{
     Application, Canary, Exposure, Version, VersionState,
-    names::{ApplicationName, FILE_KEYS, RUNTIME_CONFIG_KEY},
+    names::{ApplicationName, RUNTIME_CONFIG_KEY},
 };
 use naru_model::{
     Object as _,
@@ -202,7 +202,7 @@ impl Plan {
         args: &DeployArgs,
         commit: Option<String>,
     ) -> anyhow::Result<Self> {
-        let Needs { mut spec, mut secrets, removed_secrets, migrations, runtime_config, file_keys, .. } =
+        let Needs { mut spec, mut secrets, removed_secrets, migrations, runtime_config, annotations, .. } =
             needs;
         let mut application =
             current.unwrap_or_else(|| Application::new(&name.namespace, &name.name, Default::default()));
@@ -239,15 +239,7 @@ impl Plan {
 
         application.spec = spec;
         application.status = None;
-        if !file_keys.is_empty() {
-            application
-                .metadata
-                .annotations
-                .get_or_insert_default()
-                .insert(FILE_KEYS.into(), json!(file_keys).to_string());
-        } else if let Some(annotations) = &mut application.metadata.annotations {
-            annotations.remove(FILE_KEYS);
-        }
+        api::copy_annotations(Some(&annotations), &mut application);
         let mut errors = FieldErrors::default();
         naru_application::validate(&application, &mut errors);
         ensure!(errors.is_empty(), "cannot deploy {}: {}", name.name, summary(&errors.0));
@@ -280,9 +272,7 @@ impl Plan {
         }
         let wanted = &self.application;
         let mut application = Application::new(wanted.namespace(), wanted.name(), wanted.spec.clone());
-        let file_keys = wanted.metadata.annotations.as_ref().and_then(|all| all.get(FILE_KEYS));
-        application.metadata.annotations =
-            file_keys.map(|keys| [(FILE_KEYS.to_owned(), keys.clone())].into());
+        api::copy_annotations(wanted.metadata.annotations.as_ref(), &mut application);
         let objects: Vec<Value> =
             self.migrations.iter().map(|map| json!(map)).chain([json!(application)]).collect();
         match format {

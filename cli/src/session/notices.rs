@@ -16,6 +16,8 @@ use kube::{
 };
 use parking_lot::Mutex;
 
+use crate::output;
+
 /// The most lines that are remembered. Then all may be printed again.
 const MAX_REMEMBERED: usize = 10_000;
 /// How long a probe may fail before that is reported, in seconds.
@@ -50,7 +52,7 @@ impl Notices {
             printed.clear();
         }
         if printed.insert(line.to_owned()) {
-            eprintln!("naru: {line}");
+            eprintln!("naru: {}", output::printable(line, &['\n']));
         }
     }
 }

@@ -15,6 +15,8 @@ pub const TRACK: &str = "deploy.naru.dev/track";
 pub const AUTHOR: &str = "deploy.naru.dev/author";
 /// The Application's annotation with the settings that came from `naru.toml`, as a JSON list of its keys.
 pub const FILE_KEYS: &str = "deploy.naru.dev/file-keys";
+/// The annotation of an Application with the missing imports that are waived, as a JSON array.
+pub const ALLOW_MISSING: &str = "deploy.naru.dev/allow-missing";
 /// The key of the [Secret](ApplicationName::secrets) with Spin's runtime configuration. It is a file, and no variable.
 pub const RUNTIME_CONFIG_KEY: &str = ".runtime-config.toml";
 

@@ -126,7 +126,10 @@ async fn a_spin_application_gets_its_variables_and_named_stores() {
     shop.write("naru.toml", "env.GREETING = 'hi'\nstores.carts = 'shared'");
     assert!(shop.deploy("spin-prod.toml", &[]).refused().contains("`false` failed"));
 
-    let deployed = shop.deploy("spin-prod.toml", &["--no-build", "--secret", "TOKEN=t"]);
+    let flags = ["--no-build", "--secret", "TOKEN=t", "--allow-missing", "fermyon:spin/llm"];
+    let refused = shop.deploy("spin-prod.toml", &flags[..3]).refused();
+    assert!(refused.contains("the component web imports fermyon:spin/llm@2.0.0"), "{refused}");
+    let deployed = shop.deploy("spin-prod.toml", &flags);
     assert!(deployed.stderr.contains("no effect in Naru: component.*.ai_models"), "{deployed:?}");
     let script =
         "env | GREETING\nvariable | token\nkv | cache | set | a | own\nkv | carts | set | a | common";

@@ -71,6 +71,9 @@ pub struct LockedComponent {
 /// Older versions of Spin write `null` for empty lists.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Rights {
+    /// Naru has no LLM. The list only shows that the component means to call one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ai_models: Option<Vec<String>>,
     pub allowed_outbound_hosts: Option<Vec<String>>,
     pub allowed_http_hosts: Option<Vec<String>>,
     pub key_value_stores: Option<Vec<String>>,
@@ -132,6 +135,10 @@ impl LockedApplication {
     /// Whether a component may open a SQLite database.
     pub fn uses_sqlite(&self) -> bool {
         self.components.iter().any(|component| component.metadata.databases.iter().flatten().next().is_some())
+    }
+
+    pub fn components(&self) -> &[LockedComponent] {
+        &self.components
     }
 
     /// The digests of the components' WebAssembly files.

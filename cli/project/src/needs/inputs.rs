@@ -48,6 +48,7 @@ impl Inputs {
             tls_secret: args.tls_secret.clone(),
             port: args.port.and_then(NonZeroU16::new),
             health_path: args.health_path.clone(),
+            allow_missing: given(&args.allow_missing),
             scaling: Scaling {
                 replicas: args.replicas.and_then(NonZeroU16::new),
                 idle_timeout: args.idle_timeout.clone(),

@@ -18,7 +18,8 @@ use super::{
 };
 
 /// Each key of `naru.toml` with its flag, and its path in the spec. The values of those without a path are not merged here.
-const KEYS: [(&str, &str, &[&str]); 20] = [
+const KEYS: [(&str, &str, &[&str]); 21] = [
+    ("allow-missing", "--allow-missing", &[]),
     ("args", "-- ARGS", &["args"]),
     ("expose", "--expose", &["expose"]),
     ("health-path", "--health-path", &["healthPath"]),
@@ -150,9 +151,7 @@ impl Merged {
 }
 
 pub fn recorded_keys(target: &Target<'_>) -> BTreeSet<String> {
-    let application = target.existing.and_then(|existing| existing.application.as_ref());
-    let text = application.and_then(|application| application.metadata.annotations.as_ref()?.get(FILE_KEYS));
-    text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    target.recorded(FILE_KEYS)
 }
 
 /// The keys that `flags` replace: `--replicas` alone stops the idling, and a flag for idling alone ends a fixed number of pods.

@@ -5,6 +5,7 @@
 //! Not here: building (`project`), and the objects that stand for a spec (`naru_application`).
 
 mod behavior; // Fits exposure and scaling to the program. Pure.
+mod imports; // Refuses missing imports that are not waived. Pure.
 mod inputs; // Reads the flags, and the files that they name.
 mod merge; // Merges the file and the flags into the current spec. Pure.
 mod migrations;
@@ -20,7 +21,7 @@ use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_application::{
     Application, ApplicationSpec,
-    names::{ApplicationName, RUNTIME_CONFIG_KEY},
+    names::{ALLOW_MISSING, ApplicationName, FILE_KEYS, RUNTIME_CONFIG_KEY},
 };
 use naru_oci_fallback::content_digest;
 use serde_json::json;
@@ -47,8 +48,8 @@ pub struct Needs {
     pub migrations: BTreeMap<String, String>,
     /// Spin's runtime configuration, if it is to be set.
     pub runtime_config: Option<String>,
-    /// The keys whose values are from `naru.toml`.
-    pub file_keys: BTreeSet<String>,
+    /// The values of [`Needs::ANNOTATIONS`]. One that is absent is to be removed.
+    pub annotations: BTreeMap<String, String>,
     /// Whether the program is known to have SQLite databases or blobs in the data store.
     pub uses_data_store: bool,
     /// Warnings and notices, for stderr.
@@ -74,6 +75,10 @@ pub struct Existing {
 }
 
 impl Needs {
+    /// The annotations in which a deployment leaves lists for the next one: the keys whose values are from `naru.toml`, and
+    /// the waivers of missing imports.
+    pub const ANNOTATIONS: [&str; 2] = [FILE_KEYS, ALLOW_MISSING];
+
     /// The needs under `naru dev` and `naru run`. Reads the files that the settings name.
     pub fn of_session(
         source: &Source,
@@ -90,10 +95,11 @@ impl Needs {
     /// Pure. Leaves the spec's canary, commit, restart time and deadline as they are.
     ///
     /// # Errors
-    /// If a setting would have no effect, or data would have no place.
+    /// If a setting would have no effect, data would have no place, or an import is missing.
     pub fn derive(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<Self> {
         let mut merged = Merged::new(inputs, target)?;
         merged.spec.version.image.clone_from(&target.image);
+        let waivers = imports::check(&mut merged, target)?;
         schedules::fit(&mut merged, target)?;
         behavior::fit(&mut merged, target)?;
         ensure!(
@@ -107,6 +113,8 @@ impl Needs {
         check_hidden_variables(&mut merged, inputs, target)?;
         check_build_time_variables(&mut merged, inputs, target)?;
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
+        let lists =
+            Self::ANNOTATIONS.into_iter().zip([file_keys, waivers]).filter(|(_, list)| !list.is_empty());
         Ok(Self {
             uses_data_store: storage::uses_data_store(target.data_use),
             spec,
@@ -114,7 +122,7 @@ impl Needs {
             removed_secrets,
             migrations: inputs.migrations.clone(),
             runtime_config: inputs.runtime_config.clone(),
-            file_keys,
+            annotations: lists.map(|(key, list)| (key.to_owned(), json!(list).to_string())).collect(),
             notes: inputs.warnings.iter().map(|warning| format!("warning: {warning}")).chain(notes).collect(),
         })
     }
@@ -123,6 +131,14 @@ impl Needs {
 impl Target<'_> {
     fn current(&self) -> Option<&ApplicationSpec> {
         self.existing?.application.as_ref().map(|application| &application.spec)
+    }
+
+    /// The list that the last deployment has left in one of [`Needs::ANNOTATIONS`].
+    fn recorded(&self, annotation: &str) -> BTreeSet<String> {
+        let application = self.existing.and_then(|existing| existing.application.as_ref());
+        let text =
+            application.and_then(|application| application.metadata.annotations.as_ref()?.get(annotation));
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
     fn has_secret(&self, name: &str) -> bool {

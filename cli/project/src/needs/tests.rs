@@ -1,12 +1,14 @@
 use std::fs;
 
 use clap::Parser;
-use naru_application::names::FILE_KEYS;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::*;
-use crate::{flags::DeploymentArgs, program::Trigger};
+use crate::{
+    flags::DeploymentArgs,
+    program::{Missing, Trigger},
+};
 
 #[derive(Parser)]
 struct CommandLine {
@@ -66,8 +68,7 @@ impl Fixture {
         let mut spec = json!(needs.spec);
         spec.as_object_mut().unwrap().retain(|key, _| key != "image" && key != "program");
         let mut application = Application::new("shop", "web", needs.spec);
-        application.metadata.annotations =
-            Some([(FILE_KEYS.into(), json!(needs.file_keys).to_string())].into());
+        application.metadata.annotations = Some(needs.annotations);
         self.existing.application = Some(application);
         self.existing.secret_names.retain(|name| !needs.removed_secrets.contains(name));
         self.existing.secret_names.extend(needs.secrets.into_keys());
@@ -94,7 +95,15 @@ impl Fixture {
 }
 
 fn wasm(trigger: Trigger, sqlite: bool, blobs: bool) -> DataUse {
-    DataUse::Wasm { sqlite, blobs, is_spin: false, volumes: Vec::new(), trigger, crons: Vec::new() }
+    DataUse::Wasm {
+        sqlite,
+        blobs,
+        is_spin: false,
+        volumes: Vec::new(),
+        trigger,
+        crons: Vec::new(),
+        missing: Vec::new(),
+    }
 }
 
 fn service() -> Fixture {
@@ -255,6 +264,7 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
         volumes: Vec::new(),
         trigger,
         crons: Vec::new(),
+        missing: Vec::new(),
     });
     spin.check_refused(None, "--storage-path /data", "see no volumes");
     spin.check_refused(None, "--idle-timeout 5s", "never idle");
@@ -318,10 +328,54 @@ fn a_left_over_claim_is_used_again_with_its_size() {
 
     let mut unknown = Fixture::new(DataUse::Unknown { reason: "denied".into() });
     unknown.check(None, "", json!({}));
+    unknown.check_note("cannot check the imports of the image (denied)");
     unknown.check_note("cannot tell whether the image stores data in files (denied)");
     unknown.existing = Existing { claim: claim(json!({})), ..Existing::default() };
     unknown.check(None, "", json!({}));
     unknown.check_note("which this one does not use");
+}
+
+fn service_without(imports: Option<&[&str]>) -> Fixture {
+    let mut web = service();
+    let DataUse::Wasm { missing, .. } = &mut web.data_use else { unreachable!() };
+    let imports = imports.map(|names| names.iter().map(ToString::to_string).collect());
+    missing.push(Missing { importer: "web.wasm".into(), imports });
+    web
+}
+
+#[test]
+fn each_missing_import_needs_a_waiver_of_its_name() {
+    let mut web = service_without(Some(&["a:b/c@1.0.0#send", "env::accept with another signature"]));
+    let both = "--allow-missing a:b/c --allow-missing env::accept";
+    web.check_refused(None, "", "web.wasm imports a:b/c@1.0.0#send, env::accept with");
+    web.check_refused(Some("allow-missing = ['a:b/c']"), "", both);
+    let file = |name: &str| format!("allow-missing = ['env::accept', '{name}']");
+    for name in ["a:b", "a:b/c@1", "a:b/c@2.0.0", "a:b/c@1.0.0#other", "*", ""] {
+        web.check_refused(Some(&file(name)), "", &format!("names {name}, which matches no missing import"));
+    }
+    for name in ["a:b/c", "a:b/c@1.0.0", "a:b/c@1.0.0#send"] {
+        web.check(Some(&file(name)), "", json!({}));
+        web.check_note("`allow-missing` in naru.toml allows that, but such a call fails");
+    }
+    web.check(None, &format!("{both} --allow-missing x"), json!({}));
+    web.check_note(&format!("names x, which matches no missing import: give only {both}"));
+
+    service_without(Some(&["env::'$(id)"])).check_refused(None, "", r"--allow-missing 'env::'\''$(id)'");
+    let mut late = service_without(None);
+    late.check(None, "--allow-missing x", json!({}));
+    late.check_note("cannot check the imports of web.wasm");
+    assert!(!late.notes.contains("matches no"), "{}", late.notes);
+}
+
+#[test]
+fn a_waiver_lasts_until_it_is_unset_or_leaves_the_file() {
+    let mut web = service_without(Some(&["a:b/c"]));
+    web.check(None, "--allow-missing a:b/c", json!({}));
+    web.check(Some(""), "", json!({}));
+    web.check_refused(None, "--unset allow-missing", "imports a:b/c");
+    web.check(Some("allow-missing = ['a:b/c']"), "", json!({}));
+    web.check(None, "", json!({}));
+    web.check_refused(Some(""), "", "imports a:b/c");
 }
 
 #[test]

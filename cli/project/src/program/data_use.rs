@@ -1,12 +1,15 @@
-//! Finds out where a program may write data that must last, and what calls it.
+//! Finds out where a program may write data that must last, what calls it, and which imports it lacks.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use naru_oci_fallback::{Image, ImageArchive, ImageFiles, ImageKind, WasmLayout};
 use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_sqlite};
 use naru_wasm_spin::{CronTrigger, LockedApplication};
 
-use super::read_file;
+use super::{missing::Missing, read_file};
 use crate::checks::container_dir;
 
 /// Where a program may write data that must last.
@@ -21,6 +24,7 @@ pub enum DataUse {
         volumes: Vec<String>,
         trigger: Trigger,
         crons: Vec<CronTrigger>,
+        missing: Vec<Missing>,
     },
     /// A WebAssembly image whose files this process cannot read.
     WasmImage,
@@ -92,6 +96,7 @@ impl DataUse {
                 volumes: absolute(&image.volumes),
                 trigger: Trigger::of_file(&inspection),
                 crons: Vec::new(),
+                missing: vec![Missing::of_file("the image".into(), &inspection)],
             });
         }
         if image.is_static_site() {
@@ -102,23 +107,25 @@ impl DataUse {
                 volumes: Vec::new(),
                 trigger: Trigger::StaticSite,
                 crons: Vec::new(),
+                missing: Vec::new(),
             });
         }
         anyhow::ensure!(*layout != WasmLayout::Files, "its entrypoint is not one of its WebAssembly files");
         let (locked, files) = read_spin(file, *layout)?;
-        let mut blobs = false;
+        let mut inspections = BTreeMap::new();
         for digest in locked.component_digests().collect::<BTreeSet<_>>() {
-            blobs |= imports_blobs(&inspect(&files.content(digest)?)?);
+            inspections.insert(digest.to_owned(), inspect(&files.content(digest)?)?);
         }
         let trigger = Trigger::new(locked.serves_http(), locked.has_message_trigger());
         let crons = locked.cron_triggers()?;
         Ok(Self::Wasm {
             sqlite: locked.uses_sqlite(),
-            blobs,
+            blobs: inspections.values().any(imports_blobs),
             is_spin: true,
             volumes: Vec::new(),
             trigger,
             crons,
+            missing: Missing::of_application(&locked, &inspections),
         })
     }
 }

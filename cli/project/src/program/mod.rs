@@ -9,6 +9,7 @@ mod compose; // The dependencies of Spin's components.
 mod data_use;
 mod download; // Components that a Spin manifest names by URL.
 mod layer;
+mod missing; // Imports that Naru does not provide.
 mod pack; // Packs an image from its parts.
 mod parts;
 mod spin; // Packs the directory of a Spin application.
@@ -22,6 +23,7 @@ pub use archive::{Extent, SplitArchive};
 use bytes::Bytes;
 pub use data_use::{DataUse, Trigger};
 use data_use::{imports_blobs, imports_sqlite};
+pub use missing::{Missing, short_name};
 use naru_model::image_name::{self, ImageName};
 use naru_oci_fallback::content_digest;
 use naru_wasi_shim::Inspection;
@@ -43,6 +45,7 @@ pub struct Program {
     /// `None` for an image, which is not read.
     trigger: Option<Trigger>,
     crons: Vec<CronTrigger>,
+    missing: Vec<Missing>,
 }
 
 /// The form in which a program reaches a cluster.
@@ -58,7 +61,7 @@ pub enum Content {
 
 impl Program {
     /// Loads a `.wasm` file, or a Spin application whose components are built, given by its directory or manifest. Any
-    /// other text is the name of an image. Warns on stderr of imports that Naru does not provide. Blocks.
+    /// other text is the name of an image. Blocks.
     pub(crate) fn load(text: &str) -> anyhow::Result<Self> {
         let path = Path::new(text);
         let manifest = path.join("spin.toml");
@@ -86,7 +89,7 @@ impl Program {
     pub(crate) fn of_image(text: &str) -> anyhow::Result<Self> {
         let image = ImageName::parse(text).map_err(|reason| anyhow!("{reason}"))?;
         let (name, content) = (service_name(image.base_name()), Content::Image(text.to_owned()));
-        Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None, crons: Vec::new() })
+        Ok(Self::uninspected(name, content))
     }
 
     /// The Linux image in an OCI or Docker archive, which stays open. `name` must be valid for a Service. Blocks.
@@ -94,7 +97,19 @@ impl Program {
         let archive = File::open(path).map_err(anyhow::Error::from).and_then(SplitArchive::of_file);
         let archive = archive.with_context(|| format!("cannot use the image of {name}"))?;
         let (name, content) = (name.to_owned(), Content::Linux(Arc::new(archive)));
-        Ok(Self { name, content, uses_sqlite: false, uses_blobs: false, trigger: None, crons: Vec::new() })
+        Ok(Self::uninspected(name, content))
+    }
+
+    fn uninspected(name: String, content: Content) -> Self {
+        Self {
+            name,
+            content,
+            uses_sqlite: false,
+            uses_blobs: false,
+            trigger: None,
+            crons: Vec::new(),
+            missing: Vec::new(),
+        }
     }
 
     fn of_file(path: &Path) -> anyhow::Result<Self> {
@@ -118,6 +133,7 @@ impl Program {
             uses_blobs: imports_blobs(&inspection),
             trigger: Some(Trigger::of_file(&inspection)),
             crons: Vec::new(),
+            missing: vec![Missing::of_file(file.to_string(), &inspection)],
         })
     }
 
@@ -138,6 +154,7 @@ impl Program {
                 volumes: Vec::new(),
                 trigger: self.trigger.unwrap_or(Trigger::Command),
                 crons: self.crons.clone(),
+                missing: self.missing.clone(),
             },
         }
     }
@@ -182,11 +199,7 @@ fn read(path: &Path, limit: u64) -> anyhow::Result<Vec<u8>> {
 
 /// Checks that Naru can run the content of a WebAssembly file.
 fn check(path: &Path, wasm: &[u8]) -> anyhow::Result<Inspection> {
-    let inspection = naru_wasi_shim::check(wasm).with_context(|| format!("cannot run {}", path.display()))?;
-    if let Some(missing) = inspection.missing.as_ref().filter(|missing| !missing.0.is_empty()) {
-        eprintln!("naru: warning: {} {missing}", path.display());
-    }
-    Ok(inspection)
+    naru_wasi_shim::check(wasm).with_context(|| format!("cannot run {}", path.display()))
 }
 
 /// Changes a text so that it is a valid name for a Service.

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use tar::EntryType;
 
 use super::{
-    Content, Fallback, ImageParts, MAX_BYTES, Program, Trigger, assets, check, imports_blobs, imports_sqlite,
+    Content, Fallback, ImageParts, MAX_BYTES, Missing, Program, Trigger, assets, check, imports_blobs,
+    imports_sqlite,
     layer::{Layer, Listing, header},
     read_file,
 };
@@ -48,6 +49,7 @@ impl Program {
             uses_blobs: inspection.as_ref().is_some_and(imports_blobs),
             trigger: Some(trigger),
             crons: Vec::new(),
+            missing: inspection.iter().map(|module| Missing::of_file("the program".into(), module)).collect(),
         })
     }
 }

@@ -7,12 +7,13 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use naru_oci_fallback::{SpinArchive, content_digest};
+use naru_wasi_shim::Inspection;
 use naru_wasm_spin::{Dependency, Manifest, ManifestError, Source};
 use walkdir::WalkDir;
 
 use super::{
-    Content, MAX_BYTES, Program, Trigger, check, compose::compose, download, imports_blobs, read, read_file,
-    service_name,
+    Content, MAX_BYTES, Missing, Program, Trigger, check, compose::compose, download, imports_blobs, read,
+    read_file, service_name,
 };
 use crate::registry::RemoteComponent;
 
@@ -35,7 +36,7 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
         components: BTreeMap::new(),
         files: BTreeMap::new(),
         remaining: MAX_BYTES,
-        has_blobstore_import: false,
+        inspections: BTreeMap::new(),
     };
     let locked = manifest.lock(&paths, |source, dependencies| {
         blobs.add_component(dir, source, dependencies).map_err(|error| ManifestError(format!("{error:#}")))
@@ -63,9 +64,10 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
             is_spin: true,
         },
         uses_sqlite: locked.uses_sqlite(),
-        uses_blobs: blobs.has_blobstore_import,
+        uses_blobs: blobs.inspections.values().any(imports_blobs),
         trigger: Some(Trigger::new(locked.serves_http(), locked.has_message_trigger())),
         crons: locked.cron_triggers()?,
+        missing: Missing::of_application(&locked, &blobs.inspections),
     })
 }
 
@@ -126,7 +128,7 @@ struct Blobs {
     files: BTreeMap<String, Vec<u8>>,
     /// In bytes.
     remaining: u64,
-    has_blobstore_import: bool,
+    inspections: BTreeMap<String, Inspection>,
 }
 
 impl Blobs {
@@ -180,7 +182,7 @@ impl Blobs {
         }
         let digest = content_digest(&wasm);
         if !self.components.contains_key(&digest) {
-            self.has_blobstore_import |= imports_blobs(&check(&path, &wasm)?);
+            self.inspections.insert(digest.clone(), check(&path, &wasm)?);
             self.remaining -= wasm.len() as u64;
             self.components.insert(digest.clone(), wasm);
         }

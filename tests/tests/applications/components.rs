@@ -77,6 +77,20 @@ async fn configuration_comes_from_the_environment_and_log_records_go_to_the_pods
 }
 
 #[tokio::test]
+async fn only_the_link_name_default_is_accepted() {
+    let fixture = Fixture::shared(&["wasmcloud"]);
+    let guest = fixture.run(Pod::new("links", "wasmcloud:v1")).await;
+    let steps = [
+        ("link | default", "ok"),
+        ("link1 | default", "ok"),
+        ("link | cache", "error: *no link named*cache*"),
+    ];
+    guest.check(&steps).await;
+    assert_matches(&guest.try_call("link1 | archive").await.unwrap_err(), "500 *");
+    fixture.logged("links", "there is no link named \"archive\"").await;
+}
+
+#[tokio::test]
 async fn the_files_of_an_image_lie_beneath_the_writes_of_each_container() {
     let fixture = Fixture::shared(&[]);
     let files: [(&str, &[u8]); 5] = [

@@ -18,12 +18,9 @@ async fn a_python_application_uses_variables_the_default_store_and_sqlite() {
 
     // Python components import all of Spin's interfaces.
     let missing = fixture.event("python", "MissingImports").await;
-    for interface in ["fermyon:spin/llm@2.0.0", "spin:mqtt/mqtt@3.0.0", "spin:mysql/mysql@3.0.0"] {
-        assert_eq!(missing.matches(interface).count(), 1, "{missing}");
-    }
-    for provided in ["postgres", "redis", "sqlite", "key", "variables", "config"] {
-        assert!(!missing.contains(provided), "{missing}");
-    }
+    assert!(missing.contains("imports fermyon:spin/llm@2.0.0, which"), "{missing}");
+    let planned = fixture.cluster.naru(&["deploy", "python:v1", "--env", "GREETING=hello", "--dry-run"]);
+    assert!(planned.code == 0 && !planned.stderr.contains("import"), "{planned:?}");
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ mod javascript_interpreter;
 mod javascript_projects;
 mod key_value;
 mod legacy;
+mod missing_imports;
 mod python_projects;
 mod replicated_sqlite;
 mod requests;

@@ -1,5 +1,6 @@
 //! Runs scripts with wasmCloud's SDK.
 
+mod links;
 mod naru_key_value;
 
 use std::{
@@ -48,6 +49,8 @@ fn execute(command: &[&str]) -> Result {
     match command {
         ["config"] => show(config::get_all().map(sorted)),
         ["config", name] => show(config::get(name)),
+        ["link", name] => links::choose(name),
+        ["link1", name] => links::choose_in_first_version(name),
         ["sleep", millis] => Ok(std::thread::sleep(Duration::from_millis(millis.parse()?)).show()),
         ["log", name, context, text] => {
             let levels =

@@ -12,6 +12,7 @@ mod error;
 mod interface;
 mod pool;
 mod postgres;
+mod rdbms;
 mod redis;
 mod reservation;
 mod spans;

@@ -12,9 +12,9 @@ use wasmtime::{Result, component::Resource};
 use super::{
     address::PostgresAddress,
     encode,
-    older_types::{ParameterV2, UnversionedError, V2, V3},
-    session::{Fetch, PostgresSession, Response},
-    types::{Column, Error, Parameter, RowSet, V4, Version},
+    older_types::{V2, V3},
+    session::{PostgresSession, Response},
+    types::{Error, Parameter, V4, Version},
 };
 use crate::{
     DatabaseError, Reservation, by_address,
@@ -23,6 +23,7 @@ use crate::{
         into_stream, returning,
     },
     pool::{Pool, Pooled},
+    rdbms::{Column, Fetch, ParameterV2, RowSet, StatementFailed, UnversionedError},
     spans::StatementSummary,
     transport,
 };
@@ -38,11 +39,6 @@ type PostgresHandle = Arc<Mutex<Pooled<PostgresSession>>>;
 type Pending<T> = BoxFuture<'static, Result<T, Error>>;
 /// The arguments of `query` and `execute`.
 type Statement<V> = (Resource<PostgresHandle>, String, Vec<<V as Version>::Parameter>);
-
-/// An error as spans show it. The server's message may quote values.
-#[derive(Debug, thiserror::Error)]
-#[error("the statement failed")]
-struct StatementFailed(Error);
 
 struct ConnectionBuilder {
     address: String,

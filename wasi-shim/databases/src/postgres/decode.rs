@@ -10,8 +10,8 @@ use postgres_protocol::{
 };
 use tokio_postgres::{fallible_iterator::FallibleIterator as _, types::Type};
 
-use super::types::{BoundKind, Column, DataType, Date, Interval, Range, Time, Value};
-use crate::{DatabaseError, Reservation};
+use super::types::{BoundKind, DataType, Date, Interval, Range, Time, Value};
+use crate::{DatabaseError, Reservation, rdbms::Column};
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 /// 2000-01-01, from which PostgreSQL counts, as a day of the common era.

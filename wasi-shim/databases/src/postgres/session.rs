@@ -14,10 +14,17 @@ use tokio_postgres::config::TargetSessionAttrs;
 use super::{
     address::{PostgresAddress, Server},
     decode, encode, startup,
-    types::{Column, DataType, Error, QueryError, Value},
+    types::{DataType, Error, QueryError, Value},
     wire::{Wire, server_error},
 };
-use crate::{DatabaseError, Reservation, error::with_timeout, interface::Rows, pool::Poolable, transport};
+use crate::{
+    DatabaseError, Reservation,
+    error::with_timeout,
+    interface::Rows,
+    pool::Poolable,
+    rdbms::{Column, Fetch},
+    transport,
+};
 
 pub struct PostgresSession {
     pub address: Arc<PostgresAddress>,
@@ -36,13 +43,6 @@ enum SessionState {
     InTransaction,
     /// A response is outstanding. The state remains if a call fails or is cancelled.
     InFlight,
-}
-
-/// Whether the caller needs the rows of a result.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Fetch {
-    Rows,
-    Count,
 }
 
 #[derive(Debug)]

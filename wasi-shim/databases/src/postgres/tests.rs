@@ -4,10 +4,13 @@ use super::{
     address::PostgresAddress,
     encode,
     fuzzing::postgres_messages,
-    session::{Fetch, PostgresSession, Response},
+    session::{PostgresSession, Response},
     types::Error,
 };
-use crate::testing::{Fixture, assert_contains, fake_server};
+use crate::{
+    rdbms::Fetch,
+    testing::{Fixture, assert_contains, fake_server},
+};
 
 fn message(tag: u8, body: &[u8]) -> Vec<u8> {
     [&[tag][..], &(body.len() as u32 + 4).to_be_bytes(), body].concat()

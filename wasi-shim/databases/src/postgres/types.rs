@@ -67,21 +67,6 @@ pub struct Interval {
     pub months: i32,
 }
 
-#[derive(Debug, ComponentType, Lower)]
-#[component(record)]
-pub struct Column<D> {
-    pub name: String,
-    #[component(name = "data-type")]
-    pub data_type: D,
-}
-
-#[derive(ComponentType, Lower)]
-#[component(record)]
-pub struct RowSet<D, V> {
-    pub columns: Vec<Column<D>>,
-    pub rows: Vec<Vec<V>>,
-}
-
 /// The types of one major version of the interface.
 pub trait Version: 'static {
     type Parameter: Into<Parameter> + Lift;

@@ -177,6 +177,7 @@ declare_needs() {
         # The tests know these by Debian's names and paths. Ubuntu's Chromium is a snap.
         want docker-registry docker-registry -
         want '/usr/lib/postgresql/*/bin/postgres' postgresql -
+        want /usr/sbin/mariadbd mariadb-server -
         want /usr/lib/cni/bridge containernetworking-plugins -
         want pebble-challtestsrv pebble -
         want promtool prometheus -

@@ -124,6 +124,18 @@ def redis():
     yield b"*6\r\n+OK\r\n-ERR no\r\n:-12\r\n$-1\r\n*1\r\n*0\r\n$3\r\nabc\r\n"
 
 
+def mysql():
+    greeting = b"\n8.4.0\0" + bytes(13) + b"\0\x82\x2d\2\0\x08\0\x15" + bytes(23) + b"caching_sha2_password\0"
+    # An RSA key whose modulus has almost only ones.
+    key = b"\1-----BEGIN PUBLIC KEY-----\nMIGfMA0GCSqGSIb3DQEBAQUAA4GNADCBiQKBgQD" + b"/" * 170 + b"wIDAQAB\n-----END PUBLIC KEY-----\n"
+    ok, eof = bytes(7), b"\xfe\0\0\x08\0"
+    for login in ([b"\1\3"], [b"\1\4", key], [b"\xfemysql_native_password\0" + bytes(21)]):
+        for column_type, value in {3: bytes(4), 12: b"\0", 253: b"\1a"}.items():
+            column = b"\3def\0\0\0\1a\0\x0c" + bytes(6) + bytes([column_type]) + bytes(5)
+            packets = [greeting, *login, ok, bytes(12), b"\1", column, eof, b"\0\0" + value, eof, b"\xff\x28\4#42000no"]
+            yield b"".join(struct.pack("<I", len(packet)) + packet for packet in packets)
+
+
 def postgres():
     def message(tag, body):
         return tag + struct.pack(">I", len(body) + 4) + body
@@ -155,7 +167,7 @@ def bridge_frames():
 
 
 for target in (
-    bridge_frames, cel, data, json_body, key_value, layer, postgres, protobuf, proxy_protocol, raft_message, redis, registry_response,
+    bridge_frames, cel, data, json_body, key_value, layer, mysql, postgres, protobuf, proxy_protocol, raft_message, redis, registry_response,
     spdy, worker_message, yaml,
 ):
     directory = Path(sys.argv[1], target.__name__)

@@ -8,7 +8,7 @@
 //! | `records` | the record of a request, its spans and `traceparent`; the gateway uses it, too |
 //! | `engine` | compiles and links modules, leases out instances, limits CPU and memory; the trait `Capability` |
 //! | `capabilities` | files, sockets, outgoing HTTP, configuration, logging, `wasi:otel` |
-//! | `storage`, `databases` | key-value stores and blobs; SQLite, PostgreSQL and Redis |
+//! | `storage`, `databases` | key-value stores and blobs; SQLite, PostgreSQL, MySQL and Redis |
 //! | `vfs` | SQLite on the pages of the cluster's data store |
 //! | `legacy` | turns core modules into components; two older ABIs |
 //! | `triggers` | containers, and what calls their guests: commands, HTTP with Spin's routes, messages |
@@ -25,7 +25,7 @@ use naru_wasm_capabilities::{
     Arguments, Config, Files, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
 };
 pub use naru_wasm_databases::{MigrationError, read_migrations};
-use naru_wasm_databases::{Postgres, Redis, Sqlite};
+use naru_wasm_databases::{Mysql, Postgres, Redis, Sqlite};
 pub use naru_wasm_engine::{
     AccessError, Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine,
     EngineKind, EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits,
@@ -57,6 +57,7 @@ fn extensions() -> Extensions {
         .with::<Blobstore>()
         .with::<Sqlite>()
         .with::<Postgres>()
+        .with::<Mysql>()
         .with::<Redis>()
         .with::<SpinHttp>()
         .with::<WasiCandidate>()

@@ -60,6 +60,7 @@ fn ports(line: &str, before: &str, after: &str) -> Option<(u16, u16)> {
         match scheme.rsplit(|character: char| !character.is_ascii_alphabetic()).next()? {
             "http" => 80,
             "https" => 443,
+            "mysql" => 3306,
             "postgres" | "postgresql" => POSTGRES_PORT,
             "redis" | "rediss" | "valkey" | "valkeys" => 6379,
             _ => return None,
@@ -83,6 +84,7 @@ mod tests {
         for (text, expected) in [
             ("['postgres://localhost', 'redis://127.0.0.1:7000']", "localhost:5432, localhost:7000"),
             ("url = \"redis://:secret@localhost/1\"", "localhost:6379"),
+            ("mysql://ada@localhost/shop", "localhost:3306"),
             ("host=localhost user=ada", "localhost:5432"),
             ("port=5433 host=127.0.0.1", "localhost:5433"),
             ("*://[::1]:8000..8010", "localhost:8000-8009"),

@@ -15,5 +15,5 @@ pub use guest::{Guest, assert_matches};
 pub use image::{Image, guest_bytes};
 pub use pod::Pod;
 pub use seaweedfs::SeaweedFs;
-pub use servers::{Postgres, Redis, Server};
+pub use servers::{MariaDb, Postgres, Redis, Server};
 pub use spin_app::SpinApp;

@@ -1,4 +1,4 @@
-//! Debian's Redis, PostgreSQL and image registry, on loopback. Start them first: a test without them is skipped.
+//! Debian's Redis, PostgreSQL, MariaDB and image registry, on loopback. Start them first: a test without them is skipped.
 
 use std::{
     fs::{self, File},
@@ -197,5 +197,55 @@ impl Postgres {
             .filter(|path| path.exists())
             .max();
         Command::new(path.unwrap_or_else(|| naru_test_needs::skip("the package postgresql")))
+    }
+}
+
+/// A MariaDB server with the database `shop`, and the superuser `app` with the password `PASSWORD`.
+pub struct MariaDb {
+    pub server: Server,
+}
+
+impl MariaDb {
+    const PROGRAM: &str = "/usr/sbin/mariadbd";
+
+    /// Starts a server that never flushes, with further arguments of `mariadbd`.
+    pub async fn start(args: &[&str]) -> Self {
+        naru_test_needs::file(Self::PROGRAM);
+        let server = Server::launch("ready for connections", |dir, port| {
+            let command = |program: &str| {
+                let mut command = Command::new(program);
+                command.args(["--no-defaults", "--skip-name-resolve", "--debug-no-sync"]);
+                command.args(["--innodb-log-file-size=4M", "--innodb-flush-log-at-trx-commit=0"]);
+                // A server that starts removes the temporary tables of others from its `tmpdir`.
+                command.arg(format!("--datadir={}/data", dir.display())).env("TMPDIR", dir);
+                command
+            };
+            finish(
+                command("mariadb-install-db")
+                    .args(["--skip-test-db", "--auth-root-authentication-method=normal"]),
+            )
+            .ok();
+            let mut server = command(Self::PROGRAM);
+            server.args(rustix::process::geteuid().is_root().then_some("--user=root"));
+            server.args(["--bind-address=127.0.0.1", "--port", port, "--socket=socket"]).args(args);
+            server
+        });
+        let mariadb = Self { server: server.await };
+        mariadb.sql(
+            "CREATE DATABASE shop CHARACTER SET utf8mb4; GRANT ALL ON *.* TO app IDENTIFIED BY 'PASSWORD'",
+        );
+        mariadb
+    }
+
+    /// A Service on port 3306.
+    pub fn service(&self, name: &str) -> String {
+        self.server.service(name, 3306)
+    }
+
+    /// The trimmed output of `mariadb`, without headers.
+    pub fn sql(&self, statements: &str) -> String {
+        let mut command = Command::new("mariadb");
+        command.args(["--no-defaults", "--user=root", "--socket=data/socket", "-NBe", statements]);
+        finish(command.current_dir(&self.server.dir)).ok().trim().to_owned()
     }
 }

@@ -1,10 +1,12 @@
-//! SQLite, PostgreSQL and Redis through Spin's SDKs, and the Redis trigger.
+//! SQLite, PostgreSQL, MySQL and Redis through Spin's SDKs, and the Redis trigger.
+
+mod mysql;
 
 use std::{fs, process::Stdio};
 
 use naru_tests::{
     Namespace, Options,
-    applications::{Fixture, Guest, Pod, Postgres, Redis, SpinApp, assert_matches},
+    applications::{Fixture, Guest, MariaDb, Pod, Postgres, Redis, SpinApp, assert_matches},
     eventually, naru_binary, signal,
 };
 use rustix::process::Signal;
@@ -131,10 +133,17 @@ async fn check_naru_run(fixture: &Fixture<Namespace>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guests_use_postgres_and_redis_and_survive_their_failures() {
     let (mut postgres, mut redis) = (Postgres::start().await, Redis::start(&REDIS_USER).await);
-    let (redis_certificate, _) = write_certificate(redis.server.dir.path(), "redis");
-    let env = vec![("SSL_CERT_FILE", &*redis_certificate.leak())];
+    let (certificate, _) = write_certificate(redis.server.dir.path(), &["redis", "mysql"]);
+    let mariadb = MariaDb::start(&[
+        "--ssl-cert",
+        &certificate,
+        "--ssl-key",
+        &certificate.replace("server.crt", "server.key"),
+    ])
+    .await;
+    let env = vec![("SSL_CERT_FILE", &*certificate.leak())];
     let fixture = Fixture::start_with(Options { env, ..Options::default() }, &["spin5", "spin7"]).await;
-    fixture.apply(&(postgres.service("postgres") + &redis.service("redis")));
+    fixture.apply(&(postgres.service("postgres") + &redis.service("redis") + &mariadb.service("mysql")));
     let (spin5, spin7) = (fixture.run(pod("spin5")).await, fixture.run(pod("spin7")).await);
     postgres.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE ROLE reader");
     for guest in [&spin5, &spin7] {
@@ -144,9 +153,10 @@ async fn guests_use_postgres_and_redis_and_survive_their_failures() {
         check_redis(guest, &redis).await;
     }
     check_older_postgres_interfaces(&spin5).await;
+    mysql::check_tls(&spin7).await;
     check_egress(&fixture, &spin7).await;
     check_postgres_tls(&spin7, &postgres).await;
-    check_hung_databases(&fixture, &spin7, &postgres).await;
+    check_hung_databases(&fixture, &spin7, &postgres, &mariadb).await;
 
     // One pod calls while the servers are down. The other still has dead connections in its pools afterwards.
     spin7.check(&[OPEN_POSTGRES, OPEN_REDIS]).await;
@@ -321,27 +331,36 @@ async fn check_egress(fixture: &Fixture, peer: &Guest) {
     isolated.eventually(&postgres, denied).await;
     isolated.check(&[(&format!("{redis}/1"), denied)]).await;
 
-    let hosts = json!({"metadata": {"allowed_outbound_hosts": ["postgres://postgres", "redis://redis"]}});
+    let hosts = json!({"metadata": {"allowed_outbound_hosts": ["postgres://postgres", "redis://redis", "mysql://mysql"]}});
     let app = SpinApp::new("shop").component("a", "spin5", hosts).component("b", "spin5", json!({}));
     fixture.import("shop:v1", &app.route("/", "a").route("/b", "b").image());
     let (shop, denied) = (fixture.run(Pod::spin("shop", "shop:v1")).await, "error: *allowed outbound hosts*");
     let steps = [
         OPEN_POSTGRES,
         OPEN_REDIS,
+        mysql::OPEN,
         (&format!("pg | open | {POSTGRES}?hostaddr=127.0.0.1"), denied),
         (&format!("pg | open | {POSTGRES}?host=other"), denied),
         ("redis | open | redis://redis:6380", "error: Error::InvalidAddress"),
     ];
     shop.check(&steps).await;
     // The other component does not get the connections that are now in the pools.
-    shop.path("/b").check(&[(OPEN_POSTGRES.0, denied), (OPEN_REDIS.0, "error: Error::InvalidAddress")]).await;
+    shop.path("/b")
+        .check(&[
+            (OPEN_POSTGRES.0, denied),
+            (mysql::OPEN.0, denied),
+            (OPEN_REDIS.0, "error: Error::InvalidAddress"),
+        ])
+        .await;
     fixture.event("shop", "EgressDenied").await;
 }
 
 /// Writes `server.crt` and `server.key` for the owner of `dir`. Returns the certificate's path and text.
-fn write_certificate(dir: &std::path::Path, name: &str) -> (String, String) {
+fn write_certificate(dir: &std::path::Path, names: &[&str]) -> (String, String) {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
-    let issued = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+    let issued =
+        rcgen::generate_simple_self_signed(names.iter().map(ToString::to_string).collect::<Vec<_>>())
+            .unwrap();
     for (file, pem) in [("server.crt", issued.cert.pem()), ("server.key", issued.signing_key.serialize_pem())]
     {
         fs::write(dir.join(file), pem).unwrap();
@@ -352,7 +371,8 @@ fn write_certificate(dir: &std::path::Path, name: &str) -> (String, String) {
 }
 
 async fn check_postgres_tls(guest: &Guest, postgres: &Postgres) {
-    let ca = write_certificate(&postgres.server.dir.path().join("data"), "postgres").1.replace('\n', "\\n");
+    let ca =
+        write_certificate(&postgres.server.dir.path().join("data"), &["postgres"]).1.replace('\n', "\\n");
     postgres.sql("ALTER SYSTEM SET ssl = on");
     postgres.sql("SELECT pg_reload_conf()");
     becomes("PostgreSQL offers TLS", "on", || postgres.sql("SHOW ssl")).await;
@@ -393,7 +413,7 @@ async fn check_redis_tls(guest: &Guest, redis: &Redis) {
 }
 
 /// Takes the 30 seconds of the timeout, almost without CPU time.
-async fn check_hung_databases(fixture: &Fixture, guest: &Guest, postgres: &Postgres) {
+async fn check_hung_databases(fixture: &Fixture, guest: &Guest, postgres: &Postgres, mariadb: &MariaDb) {
     let limits = json!({"resources": {"limits": {"cpu": "50m"}}});
     let throttled = fixture.run(Pod::new("throttled", "spin5:v1").container(limits)).await;
     let hang = async |guest: &Guest, open, command: &str| {
@@ -403,6 +423,7 @@ async fn check_hung_databases(fixture: &Fixture, guest: &Guest, postgres: &Postg
     let endless = format!("sqlite | query | {NUMBERS} SELECT max(i) FROM n");
     tokio::join!(
         hang(guest, OPEN_POSTGRES, "pg | query | SELECT pg_sleep(1000)"),
+        hang(guest, mysql::OPEN, "mysql | query | SELECT SLEEP(1000)"),
         hang(guest, OPEN_REDIS, "redis | execute | BLPOP | empty | 0"),
         hang(&throttled, OPEN_SQLITE, &endless),
         async {
@@ -412,6 +433,8 @@ async fn check_hung_databases(fixture: &Fixture, guest: &Guest, postgres: &Postg
         },
     );
     becomes("the statement is cancelled", "0", sleepers).await;
+    becomes("the connection is killed", "Com_kill\t1", || mariadb.sql("SHOW GLOBAL STATUS LIKE 'Com_kill'"))
+        .await;
     assert_matches(&fixture.event("throttled", "DatabaseUnavailable").await, "*timed out*");
 }
 

@@ -1,4 +1,4 @@
-//! The database capabilities: [`Sqlite`], [`Postgres`] and [`Redis`], in every version of Spin's interfaces.
+//! The database capabilities: [`Sqlite`], [`Postgres`], [`Mysql`] and [`Redis`], in every version of Spin's interfaces.
 //!
 //! Invariants:
 //! - A connection carries no state from one user to the next.
@@ -10,6 +10,7 @@
 mod by_address;
 mod error;
 mod interface;
+mod mysql;
 mod pool;
 mod postgres;
 mod rdbms;
@@ -22,6 +23,9 @@ mod testing;
 mod transport;
 
 pub use error::DatabaseError;
+pub use mysql::Mysql;
+#[cfg(any(test, fuzzing))]
+pub use mysql::fuzzing::mysql_packets;
 pub use postgres::Postgres;
 #[cfg(any(test, fuzzing))]
 pub use postgres::fuzzing::postgres_messages;

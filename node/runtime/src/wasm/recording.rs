@@ -165,8 +165,10 @@ fn bindings(interface: &str, settings: &ContainerSettings, program: &Program) ->
         | "wasi:sockets/instance-network"
         | "wasi:sockets/types"
         | "fermyon:spin/http"
+        | "fermyon:spin/mysql"
         | "fermyon:spin/postgres"
         | "fermyon:spin/redis"
+        | "spin:mysql/mysql"
         | "spin:postgres/postgres"
         | "spin:redis/redis" => destinations(settings.allowed_hosts.as_ref(), own.allowed_hosts.as_ref()),
         _ => Vec::new(),

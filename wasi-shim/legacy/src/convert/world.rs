@@ -103,6 +103,7 @@ impl World {
         let (interface, function) = match (import.module, import.name) {
             ("wasi-outbound-http", "request") => ("http", "send-request"),
             ("spin-config", function) => ("config", function),
+            ("outbound-mysql", function) => ("mysql", function),
             ("outbound-pg", function) => ("postgres", function),
             ("outbound-redis", function) => ("redis", function),
             same @ ("key-value" | "sqlite", _) => same,

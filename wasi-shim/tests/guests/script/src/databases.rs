@@ -47,9 +47,9 @@ macro_rules! sqlite_parameters {
     };
 }
 
-/// Parses the parameters of a major version of the PostgreSQL interface.
+/// Parses the parameters of a major version of the PostgreSQL interface. `unsigned` is for MySQL's.
 #[macro_export]
-macro_rules! postgres_parameters {
+macro_rules! rdbms_parameters {
     (2, $api:ident, $fields:expr, $($newer:tt)*) => {{
         use $api::ParameterValue as Value;
         $crate::parameters! { $fields,
@@ -66,9 +66,15 @@ macro_rules! postgres_parameters {
             $($newer)*
         }
     }};
+    (unsigned, $api:ident, $fields:expr,) => {
+        $crate::rdbms_parameters! { 2, $api, $fields,
+            ("long", length) => Value::Str("x".repeat(length.parse()?)),
+            ("uint64", text) => Value::Uint64(text.parse()?),
+        }
+    };
     (3, $api:ident, $fields:expr, $($newer:tt)*) => {{
         use $crate::item;
-        $crate::postgres_parameters! { 2, $api, $fields,
+        $crate::rdbms_parameters! { 2, $api, $fields,
             ("date", text) => Value::Date((item(text, 0)?, item(text, 1)?, item(text, 2)?)),
             ("time", text) => Value::Time((item(text, 0)?, item(text, 1)?, item(text, 2)?, item(text, 3)?)),
             ("datetime", text) => {
@@ -86,7 +92,7 @@ macro_rules! postgres_parameters {
         fn range<T>(mut bounds: Vec<Option<T>>) -> (Bound<T>, Bound<T>) {
             (bounds[0].take().zip(Some(Inclusive)), bounds[1].take().zip(Some(Exclusive)))
         }
-        $crate::postgres_parameters! { 3, $api, $fields,
+        $crate::rdbms_parameters! { 3, $api, $fields,
             ("uuid", text) => Value::Uuid(text.into()),
             ("jsonb", text) => Value::Jsonb(text.into()),
             ("decimal", text) => Value::Decimal(text.into()),
@@ -105,7 +111,7 @@ macro_rules! postgres_parameters {
 }
 
 #[macro_export]
-macro_rules! postgres_columns {
+macro_rules! rdbms_columns {
     ($columns:expr) => {{
         let columns =
             $columns.iter().map(|column| format!("{}:{}", column.name, $crate::variant(&column.data_type)));

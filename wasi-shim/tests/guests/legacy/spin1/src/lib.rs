@@ -14,6 +14,7 @@ wai_bindgen_rust::export!("wai/spin-http.wai");
 wai_bindgen_rust::export!("wai/spin-redis.wai");
 wai_bindgen_rust::import!("wai/key-value.wai");
 wai_bindgen_rust::import!("wai/other-host.wai");
+wai_bindgen_rust::import!("wai/outbound-mysql.wai");
 wai_bindgen_rust::import!("wai/outbound-pg.wai");
 wai_bindgen_rust::import!("wai/outbound-redis.wai");
 wai_bindgen_rust::import!("wai/spin-config.wai");
@@ -56,6 +57,10 @@ fn execute(command: &[&str]) -> Result {
             let result = sqlite::execute(connection, sql, &[sqlite::ValueParam::Text(text)]);
             sqlite::close(connection);
             Ok(rows(result?.rows))
+        }
+        ["mysql", url, "query", sql] => Ok(rows(outbound_mysql::query(url, sql, &[])?.rows)),
+        ["mysql", url, "execute", sql, text] => {
+            show(outbound_mysql::execute(url, sql, &[outbound_mysql::ValueParam::Str(text)]))
         }
         ["pg", url, sql] => Ok(rows(outbound_pg::query(url, sql, &[])?.rows)),
         ["pg", url, sql, text] => {

@@ -9,7 +9,7 @@ use spin_sdk::{
     llm,
     wit::{
         pg3, pg4, sqlite3,
-        v2::{postgres as pg2, redis, sqlite as sqlite2},
+        v2::{mysql, postgres as pg2, redis, sqlite as sqlite2},
         wasi::{config::store as config, keyvalue},
     },
 };
@@ -26,6 +26,7 @@ struct Handles {
     cas: Option<keyvalue::atomics::Cas>,
     sqlite2: Option<sqlite2::Connection>,
     sqlite3: Option<sqlite3::Connection>,
+    mysql: Option<mysql::Connection>,
     pg2: Option<pg2::Connection>,
     pg3: Option<pg3::Connection>,
     pg4: Option<pg4::Connection>,
@@ -58,6 +59,7 @@ async fn execute(handles: &mut Handles, command: &[&str]) -> Result {
         }
         ["sqlite", operation @ ..] => sqlite3(&mut handles.sqlite3, operation),
         ["sqlite2", operation @ ..] => sqlite2(&mut handles.sqlite2, operation),
+        ["mysql", operation @ ..] => mysql(&mut handles.mysql, operation),
         ["pg2", operation @ ..] => pg2(&mut handles.pg2, operation),
         ["pg3", operation @ ..] => pg3(&mut handles.pg3, operation),
         ["pg", operation @ ..] => pg4(&mut handles.pg4, operation),
@@ -117,17 +119,17 @@ macro_rules! sqlite {
 sqlite!(sqlite2);
 sqlite!(sqlite3);
 
-macro_rules! postgres {
+macro_rules! rdbms {
     ($api:ident, $version:tt) => {
         fn $api(slot: &mut Option<$api::Connection>, operation: &[&str]) -> Result {
             let connection = connection!(slot, operation, |url| $api::Connection::open(url));
             let [verb, sql, fields @ ..] = operation else { return unknown(operation) };
-            let parameters = script::postgres_parameters!($version, $api, fields,);
+            let parameters = script::rdbms_parameters!($version, $api, fields,);
             match *verb {
                 "execute" => show(connection.execute(sql, &parameters)),
                 "query" => Ok(rows(connection.query(sql, &parameters)?.rows)),
                 "columns" => {
-                    show(connection.query(sql, &parameters).map(|set| script::postgres_columns!(set.columns)))
+                    show(connection.query(sql, &parameters).map(|set| script::rdbms_columns!(set.columns)))
                 }
                 _ => unknown(operation),
             }
@@ -135,9 +137,10 @@ macro_rules! postgres {
     };
 }
 
-postgres!(pg2, 2);
-postgres!(pg3, 3);
-postgres!(pg4, 4);
+rdbms!(mysql, unsigned);
+rdbms!(pg2, 2);
+rdbms!(pg3, 3);
+rdbms!(pg4, 4);
 
 script::redis_conversions!(redis);
 

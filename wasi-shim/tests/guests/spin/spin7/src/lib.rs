@@ -10,6 +10,7 @@ use spin_sdk::{
     http::{self, Request, body::IncomingBodyExt as _},
     key_value::Store,
     llm,
+    mysql::wit::mysql,
     pg::wit::postgres,
     redis::wit::redis,
     sqlite::wit::sqlite,
@@ -21,6 +22,7 @@ use spin_sdk::{
 struct Handles {
     cas: Option<keyvalue::atomics::Cas>,
     sqlite: Option<sqlite::Connection>,
+    mysql: Option<mysql::Connection>,
     postgres: Option<postgres::Connection>,
     redis: Option<redis::Connection>,
 }
@@ -53,6 +55,7 @@ async fn execute(handles: &mut Handles, command: &[&str]) -> Result {
         ["kv", store, operation @ ..] => key_value(Store::open(store).await?, operation).await,
         ["wasi-kv", store, operation @ ..] => wasi_key_value(&mut handles.cas, store, operation),
         ["sqlite", operation @ ..] => sqlite(&mut handles.sqlite, operation).await,
+        ["mysql", operation @ ..] => mysql(&mut handles.mysql, operation).await,
         ["pg", "open", url, certificate] => {
             let builder = postgres::ConnectionBuilder::new(url);
             builder.set_ca_root(&certificate.replace("\\n", "\n"))?;
@@ -107,21 +110,28 @@ async fn sqlite(slot: &mut Option<sqlite::Connection>, operation: &[&str]) -> Re
     }
 }
 
-async fn postgres(slot: &mut Option<postgres::Connection>, operation: &[&str]) -> Result {
-    let connection = connection!(slot, operation, |url| postgres::Connection::open_async(url.into()).await);
-    let [verb, sql, ref fields @ ..] = *operation else { return unknown(operation) };
-    let parameters = script::postgres_parameters!(4, postgres, fields,);
-    match verb {
-        "execute" => show(connection.execute_async(sql.into(), parameters).await),
-        "query" | "columns" => {
-            let (columns, stream, result) = connection.query_async(sql.into(), parameters).await?;
-            let values = stream.collect().await;
-            result.await?;
-            Ok(if verb == "query" { rows(values) } else { script::postgres_columns!(columns) })
+macro_rules! rdbms {
+    ($api:ident, $version:tt, $open:ident, $execute:ident, $query:ident) => {
+        async fn $api(slot: &mut Option<$api::Connection>, operation: &[&str]) -> Result {
+            let connection = connection!(slot, operation, |url| $api::Connection::$open(url.into()).await);
+            let [verb, sql, ref fields @ ..] = *operation else { return unknown(operation) };
+            let parameters = script::rdbms_parameters!($version, $api, fields,);
+            match verb {
+                "execute" => show(connection.$execute(sql.into(), parameters).await),
+                "query" | "columns" => {
+                    let (columns, stream, result) = connection.$query(sql.into(), parameters).await?;
+                    let values = stream.collect().await;
+                    result.await?;
+                    Ok(if verb == "query" { rows(values) } else { script::rdbms_columns!(columns) })
+                }
+                _ => unknown(operation),
+            }
         }
-        _ => unknown(operation),
-    }
+    };
 }
+
+rdbms!(mysql, unsigned, open, execute, query);
+rdbms!(postgres, 4, open_async, execute_async, query_async);
 
 script::redis_conversions!(redis);
 

@@ -2,6 +2,7 @@
 //! flush every write.
 //!
 //! Each request connects, and runs one statement or sends one message. With `--quick`, the run is short and only prints.
+//! With `--mysql`, it only prints the CPU time of a query to MySQL.
 
 use std::{
     fmt::Write as _,
@@ -10,8 +11,8 @@ use std::{
 
 use naru_tests::{
     api::{Api, MERGE},
-    applications::{Fixture, Guest, Pod, Postgres, Redis},
-    bench::{LoadFigures, Samples, Table, private_mib, report},
+    applications::{Fixture, Guest, MariaDb, Pod, Postgres, Redis},
+    bench::{LoadFigures, Samples, Table, cpu_seconds, private_mib, report, wrk_script},
     eventually_within, guest,
     hosts::Network,
     members::{CONFIG_MAPS, NAMES, config_map, leader},
@@ -23,6 +24,7 @@ const ROWS: usize = 10_000;
 const QUEUES: &str = "/apis/naru.dev/v1alpha1/namespaces/default/queues";
 const SQLITE: &str = "sqlite | open | default\\nsqlite | query | ";
 const POSTGRES: &str = "pg | open | postgres://app:PASSWORD@postgres/postgres\\npg | query | ";
+const MYSQL: &str = "mysql | open | mysql://app:PASSWORD@mysql/shop\\nmysql | query | ";
 /// In a script, `KEY` is a random number below [`ROWS`].
 const SELECT: &str = "SELECT note FROM notes WHERE id = $1 | int:KEY";
 const INSERT: &str =
@@ -54,6 +56,10 @@ fn main() {
     };
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let mut table = Table::new(&["what", "Naru", "peer", "× peer", "target"]);
+    runtime().block_on(mysql(&settings, &mut table));
+    if std::env::args().any(|arg| arg == "--mysql") {
+        return println!("{table}");
+    }
     runtime().block_on(one_member(&settings, &mut table));
     // The second runtime's threads start later, so that they are in the same network namespace.
     let network = Network::start();
@@ -65,13 +71,58 @@ fn main() {
     }
 }
 
-async fn one_member(settings: &Settings, table: &mut Table) {
-    let redis = Redis::start(&["--appendonly", "yes", "--appendfsync", "always"]).await;
+/// The CPU time of all of Naru's processes for a request with one query, including the reset of its connection.
+async fn mysql(settings: &Settings, table: &mut Table) {
+    let (mariadb, postgres) = (MariaDb::start(&[]).await, postgres_with_notes().await);
+    mariadb.sql(&format!(
+        "USE shop; CREATE TABLE notes (id bigint PRIMARY KEY, note text);
+         INSERT INTO notes SELECT seq, md5(seq) FROM seq_1_to_{ROWS}"
+    ));
+    let fixture = Fixture::start(&["spin7"]).await;
+    fixture.apply(&[mariadb.service("mysql"), postgres.service("postgres")].join("\n---\n"));
+    let guest = fixture.run(Pod::new("guest", "spin7:v1")).await;
+    let select = SELECT.replace("int:", "int64:");
+    let scripts = [format!("{MYSQL}{}", select.replace("$1", "?")), format!("{POSTGRES}{select}")];
+    let micros_per_request = |script: &str| {
+        let before = cpu_seconds(fixture.cluster.pid());
+        let [per_second, ..] =
+            wrk_script(&format!("http://{}/", guest.address), &lua(script), CONNECTIONS, settings.seconds);
+        (cpu_seconds(fixture.cluster.pid()) - before) * 1e6 / (per_second * settings.seconds as f64)
+    };
+    for script in &scripts {
+        guest.eventually(&script.replace("\\n", "\n").replace("KEY", "1"), "ok\nStr(*").await;
+        // This run fills the pool.
+        micros_per_request(script);
+    }
+    let mut samples = [Samples::default(), Samples::default()];
+    for _ in 0..settings.rounds {
+        for (script, samples) in scripts.iter().zip(&mut samples) {
+            samples.push(micros_per_request(script));
+        }
+    }
+    let [ours, peer] = samples.map(|samples| samples.median());
+    let what = "MySQL and PostgreSQL: Naru's CPU time for a row by key, µs";
+    table.row(&[
+        what,
+        &format!("{ours:.0}"),
+        &format!("{peer:.0}"),
+        &format!("{:.2}", ours / peer),
+        "≤ 1.5 ×",
+    ]);
+}
+
+async fn postgres_with_notes() -> Postgres {
     let postgres = Postgres::start_with(&[]).await;
     postgres.sql(&format!(
         "CREATE TABLE notes (id bigserial PRIMARY KEY, note text);
          INSERT INTO notes (note) SELECT md5(n::text) FROM generate_series(1, {ROWS}) n"
     ));
+    postgres
+}
+
+async fn one_member(settings: &Settings, table: &mut Table) {
+    let redis = Redis::start(&["--appendonly", "yes", "--appendfsync", "always"]).await;
+    let postgres = postgres_with_notes().await;
     let fixture = Fixture::start(&["spin7"]).await;
     fixture.apply(&[redis.service("redis"), postgres.service("postgres")].join("\n---\n"));
     let guest = fixture.run(Pod::new("guest", "spin7:v1").annotation("sqlite", "bench")).await;
@@ -161,20 +212,30 @@ async fn measure<const N: usize>(settings: &Settings, subjects: [Subject<'_>; N]
     let mut results = [(); N].map(|()| LoadFigures::default());
     for _ in 0..settings.rounds {
         for (Subject { api, guest, script }, figures) in subjects.iter().zip(&mut results) {
-            let body = script.replace("KEY", &format!("' .. math.random(1, {ROWS}) .. '"));
-            // The guest reports errors with status 200.
-            let lua = format!(
-                "function request() return wrk.format('POST', '/', {{Host = 'bench.test'}}, '{body}') end
-                 function response(_, _, body)
-                   if not (body:find('^ok') or body:find('^202')) or body:find('error: ') then print(body) os.exit(1) end
-                 end"
-            );
             figures
-                .measure(api, format!("http://{}/", guest.address), lua, CONNECTIONS, settings.seconds)
+                .measure(
+                    api,
+                    format!("http://{}/", guest.address),
+                    lua(script),
+                    CONNECTIONS,
+                    settings.seconds,
+                )
                 .await;
         }
     }
     results
+}
+
+/// The program with which `wrk` sends a script.
+fn lua(script: &str) -> String {
+    let body = script.replace("KEY", &format!("' .. math.random(1, {ROWS}) .. '"));
+    // The guest reports errors with status 200.
+    format!(
+        "function request() return wrk.format('POST', '/', {{Host = 'bench.test'}}, '{body}') end
+         function response(_, _, body)
+           if not (body:find('^ok') or body:find('^202')) or body:find('error: ') then print(body) os.exit(1) end
+         end"
+    )
 }
 
 /// Resumes the queue, and returns the deliveries per second.

@@ -26,6 +26,11 @@ pub trait Capability: 'static {
     /// Measures the host memory behind the capability's handles, if it cannot be counted when it is allocated.
     const WEIGH_HANDLE: Option<WeighHandle> = None;
 
+    /// Whether the container's settings need [`Capability::configure`] even without any of [`Capability::IMPORTS`].
+    fn is_required(_context: &ContainerContext) -> bool {
+        false
+    }
+
     /// Defines every version of the interface. Called once for each engine.
     fn link(linkers: &mut Linkers) -> wasmtime::Result<()>;
 
@@ -41,6 +46,7 @@ impl Extensions {
     pub fn with<C: Capability>(mut self) -> Self {
         self.capabilities.push(Registration {
             imports: C::IMPORTS,
+            is_required: C::is_required,
             link: C::link,
             configure: |context, states| {
                 states.containers.push((TypeId::of::<C>(), Box::new(Arc::new(C::configure(context)?))));

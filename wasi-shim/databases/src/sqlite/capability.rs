@@ -48,6 +48,11 @@ impl Capability for Sqlite {
 
     const IMPORTS: &'static [&'static str] = &["fermyon:spin/sqlite", "spin:sqlite/"];
 
+    /// Another container, or `naru db`, may use the tables.
+    fn is_required(context: &ContainerContext) -> bool {
+        !context.settings.sqlite.migrations.is_empty()
+    }
+
     fn link(linkers: &mut Linkers) -> Result<()> {
         define_unversioned(&mut linkers.components.instance("fermyon:spin/sqlite")?)?;
         define_connection(&mut linkers.components.instance("fermyon:spin/sqlite@2.0.0")?)?;

@@ -44,6 +44,7 @@ pub struct Extensions {
 #[derive(Debug, Clone)]
 pub(crate) struct Registration {
     pub imports: &'static [&'static str],
+    pub is_required: fn(&ContainerContext) -> bool,
     pub link: fn(&mut Linkers) -> wasmtime::Result<()>,
     pub configure: fn(&Arc<ContainerContext>, &mut CapabilityStates) -> Result<(), SettingsError>,
 }
@@ -72,7 +73,10 @@ impl Extensions {
         let is_imported = |prefix: &&str| imports.iter().any(|name| name.starts_with(prefix));
         let mut states = CapabilityStates::default();
         for capability in &self.capabilities {
-            if capability.imports.is_empty() || capability.imports.iter().any(is_imported) {
+            if capability.imports.is_empty()
+                || capability.imports.iter().any(is_imported)
+                || (capability.is_required)(context)
+            {
                 (capability.configure)(context, &mut states)?;
             }
         }

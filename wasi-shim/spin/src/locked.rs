@@ -43,6 +43,8 @@ pub struct Metadata {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Variable {
     pub default: Option<String>,
+    #[serde(default)]
+    pub secret: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

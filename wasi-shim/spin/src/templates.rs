@@ -2,16 +2,19 @@
 
 use std::{cell::Cell, collections::BTreeMap};
 
-use naru_wasm_settings::variable_in;
+use naru_wasm_settings::{is_injected, variable_in};
 
 use crate::locked::Variable;
 
 /// The most bytes that variables may add to all templates of an application.
 const MAX_EXPANSION: usize = 8 << 20;
+/// The most missing variables that an error names.
+const MAX_NAMED: usize = 50;
 
 /// The variables of an application, with their values from a container's environment.
 pub struct Variables<'a> {
     values: BTreeMap<&'a str, Option<&'a str>>,
+    declared: &'a BTreeMap<String, Variable>,
     budget: Cell<usize>,
 }
 
@@ -20,7 +23,7 @@ impl<'a> Variables<'a> {
         let values = declared
             .iter()
             .map(|(name, variable)| (name.as_str(), variable_in(env, name).or(variable.default.as_deref())));
-        Self { values: values.collect(), budget: Cell::new(MAX_EXPANSION) }
+        Self { values: values.collect(), declared, budget: Cell::new(MAX_EXPANSION) }
     }
 
     /// Fails if any required variable has no value.
@@ -48,9 +51,20 @@ impl<'a> Variables<'a> {
             .values
             .get(name)
             .ok_or_else(|| format!("a template uses the undeclared variable \"{name}\""))?;
-        value.ok_or_else(|| {
-            let variable = name.to_ascii_uppercase();
-            format!("the required variable \"{name}\" has no value: set SPIN_VARIABLE_{variable} in the container's env")
-        })
+        value.ok_or_else(|| self.missing())
+    }
+
+    /// The error that names all required variables without a value, each with its flag.
+    fn missing(&self) -> String {
+        let missing = self.declared.iter().filter(|(name, _)| self.values[name.as_str()].is_none());
+        let flags = missing.take(MAX_NAMED).map(|(name, variable)| {
+            let name = format!("{name:.100}").to_ascii_uppercase();
+            let prefix = if is_injected(&name, "") { "SPIN_VARIABLE_" } else { "" };
+            format!("--{} {prefix}{name}=VALUE", if variable.secret { "secret" } else { "env" })
+        });
+        format!(
+            "required variables have no value: give `{}`, or set them in the env of a plain pod",
+            flags.collect::<Vec<_>>().join(" ")
+        )
     }
 }

@@ -59,3 +59,8 @@ fn positive_duration(text: &str) -> Result<SignedDuration, String> {
     let duration = parse_go(text).map_err(|error| error.to_string())?;
     if duration.is_positive() { Ok(duration) } else { Err("must be above zero".into()) }
 }
+
+/// Whether the name ends in `.sql`, in any case.
+pub fn is_sql(path: impl AsRef<std::path::Path>) -> bool {
+    path.as_ref().extension().is_some_and(|extension| extension.eq_ignore_ascii_case("sql"))
+}

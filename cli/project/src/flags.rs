@@ -78,8 +78,8 @@ pub struct ProgramArgs {
     /// An environment variable that is kept in a Secret; a name alone takes its value from this shell. May be repeated.
     #[arg(long, value_name = "NAME[=VALUE]")]
     pub secret: Vec<String>,
-    /// A directory of migrations for the SQLite database. Each is applied once, in the order of their numbers.
-    #[arg(long, value_name = "DIR")]
+    /// A directory of migrations for the SQLite database, or one .sql file. Each is applied once, in the order of their numbers.
+    #[arg(long, value_name = "PATH")]
     pub migrations: Option<PathBuf>,
     /// Spin's runtime configuration, which names backends such as Redis and S3. It is kept in a Secret.
     #[arg(long, value_name = "FILE")]

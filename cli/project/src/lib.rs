@@ -25,6 +25,6 @@ mod watch; // Notices changed files, for `naru dev`.
 pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
 pub use needs::{Existing, Inputs, Needs, Source, Target};
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
-pub use project::{Project, default_application_name};
+pub use project::{Project, UnappliedSchema, default_application_name};
 pub use template::{Language, Template};
 pub use watch::{Sources, Watched};

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::{
     api::{self, ApplicationApi},
     retry::{retry, status_code},
-    rollout,
+    rollout, schema,
 };
 use crate::{
     args::{DeployArgs, ManifestFormat},
@@ -74,6 +74,14 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         && let Some(architecture) = image::node_architecture(cluster).await
     {
         project.set_architecture(architecture);
+    }
+    if let Some(project) = source.project()
+        && !args.settings.unset.iter().any(|key| key == "migrations")
+        && let Some(unapplied) = project.unapplied_schema(&args.settings.program)
+    {
+        let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| project.name()))?;
+        let api = cluster.as_ref().map(|cluster| ApplicationApi::new(cluster, name.clone()));
+        schema::check(&unapplied, &name, api.as_ref(), &args.cluster).await?;
     }
     // The build may write files that Git does not ignore.
     let commit = match source.project() {

@@ -20,6 +20,7 @@ mod retry; // Repeats requests after transient errors.
 mod rollback;
 mod rollout; // Waits for a write to take effect.
 mod route; // The type of HTTPRoutes.
+mod schema; // Stops a deployment that would have no tables.
 mod secret;
 mod secret_input; // The arguments, standard input and prompt of `naru secret set`.
 mod status;

@@ -17,6 +17,16 @@ pub struct NamespaceArgs {
     pub namespace: Option<String>,
 }
 
+impl NamespaceArgs {
+    /// The flags that name an application in another command. Without the namespace or the kubeconfig, that command could
+    /// change another cluster's data.
+    pub fn application_flags(&self, name: &str) -> String {
+        let namespace = self.namespace.iter().map(|namespace| format!("-n {namespace}"));
+        let kubeconfig = self.kubeconfig.iter().map(|path| format!("--kubeconfig {}", path.display()));
+        [format!("--app {name}")].into_iter().chain(namespace).chain(kubeconfig).collect::<Vec<_>>().join(" ")
+    }
+}
+
 #[derive(Debug, Args)]
 pub struct PromoteArgs {
     /// The application [default: that of the project in this directory].

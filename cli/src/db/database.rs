@@ -129,22 +129,15 @@ impl<'a> Database<'a> {
             "the namespace {} has no database {}: see `naru db ls {}`; a guest's first write or `naru db import` creates one",
             self.cluster.namespace,
             self.name,
-            application_flags(&self.name.owner, self.target)
+            self.target.cluster.application_flags(&self.name.owner)
         )
     }
 
     /// The flags that name this database in another command.
     pub fn flags(&self) -> String {
-        let flags = application_flags(&self.name.owner, self.target);
+        let flags = self.target.cluster.application_flags(&self.name.owner);
         if self.name.label == "default" { flags } else { format!("{flags} --database {}", self.name.label) }
     }
-}
-
-/// A command that lacked the namespace or the kubeconfig could change another cluster's database.
-fn application_flags(name: &str, target: &DataTarget) -> String {
-    let namespace = target.cluster.namespace.iter().map(|namespace| format!("-n {namespace}"));
-    let kubeconfig = target.cluster.kubeconfig.iter().map(|path| format!("--kubeconfig {}", path.display()));
-    [format!("--app {name}")].into_iter().chain(namespace).chain(kubeconfig).collect::<Vec<_>>().join(" ")
 }
 
 pub fn bytes(page_count: u32) -> u64 {

@@ -181,6 +181,12 @@ impl Session {
     ) -> anyhow::Result<ProgramPod> {
         let data_use = self.data_use(source, program).await;
         let needs = Needs::of_session(source, program, &data_use, &self.settings.program)?;
+        ensure!(
+            self.settings.migrations.is_empty()
+                || !matches!(data_use, DataUse::Wasm { sqlite: false, .. } | DataUse::Linux { .. }),
+            "{} uses no SQLite database: leave out --sqlite",
+            self.name
+        );
         self.notices.set_own_probes(
             needs.spec.version.health_path.is_some() || needs.spec.version.pod_template_patch.is_some(),
         );
@@ -189,12 +195,19 @@ impl Session {
         }
         let parts = self.create_parts(program, &needs, launch).await?;
         let has_queues = self.apply_queues(&needs.spec).await?;
+        let flag = self.settings.kubeconfig.as_ref().map(|path| format!(" --kubeconfig {}", path.display()));
+        let data_flags = format!("--app {}{}", self.objects.data_owner(), flag.unwrap_or_default());
         if launch == Launch::Replaceable && (has_queues || needs.uses_data_store) {
-            let flag =
-                self.settings.kubeconfig.as_ref().map(|path| format!(" --kubeconfig {}", path.display()));
-            let (owner, flag) = (self.objects.data_owner(), flag.unwrap_or_default());
-            self.notices
-                .print(&format!("`naru db` and `naru queue` reach its data with --app {owner}{flag}"));
+            self.notices.print(&format!("`naru db` and `naru queue` reach its data with {data_flags}"));
+        }
+        if parts.migrations.is_none()
+            && let Some(schema) =
+                source.project().and_then(|project| project.unapplied_schema(&self.settings.program))
+        {
+            let remedy = schema.remedy(&data_flags);
+            self.notices.print(&format!(
+                "warning: the database starts without tables, and nothing applies {schema}: {remedy}"
+            ));
         }
         let tunnel = LocalhostTunnel {
             pods: self.pods.clone(),
@@ -218,8 +231,10 @@ impl Session {
     /// Reading an image may take as long as pulling it, so that is done only to check settings which depend on it.
     async fn data_use(&self, source: &Source, program: &Program) -> DataUse {
         let flags = &self.settings.program;
-        let is_for_wasm =
-            flags.migrations.is_some() || flags.runtime_config.is_some() || flags.request_timeout.is_some();
+        let is_for_wasm = flags.migrations.is_some()
+            || !self.settings.migrations.is_empty()
+            || flags.runtime_config.is_some()
+            || flags.request_timeout.is_some();
         if program.serves_http().is_some() || source.project().is_some() || is_for_wasm {
             image::data_use(program, Some(&self.cluster)).await
         } else {

@@ -96,9 +96,13 @@ impl Inputs {
             let path = file.as_ref()?.get(key)?.as_str().filter(|_| unset.iter().all(|name| name != key))?;
             Some(project?.dir().join(path))
         };
-        let migrations_dir = args.migrations.clone().or_else(|| path_in_file("migrations"));
+        let migrations_path = args.migrations.clone().or_else(|| path_in_file("migrations"));
         let config_file = args.runtime_config.clone().or_else(|| path_in_file("runtime-config"));
-        let migrations = migrations_dir.as_deref().map(migrations::read).transpose().context("migrations")?;
+        let migrations =
+            migrations_path.as_deref().map(migrations::read).transpose().context("migrations")?;
+        if let Some(project) = project.filter(|_| migrations.is_some()) {
+            project.check_takes_migrations()?;
+        }
         let runtime_config = config_file.as_deref().map(read_runtime_config).transpose()?;
         let mut warnings = source.warnings();
         warnings.extend(runtime_config.as_deref().and_then(ignored_paths));

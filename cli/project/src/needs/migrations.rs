@@ -1,4 +1,4 @@
-//! Reads a directory of migrations.
+//! Reads a directory of migrations, or one file.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -7,24 +7,56 @@ use naru_model::validation::names::config_map_key;
 use naru_wasi_shim::MigrationError;
 use walkdir::WalkDir;
 
+use crate::checks::is_sql;
+
+/// The manifests that declare databases. The SQL files beside one have no order, and may not all be migrations.
+const MANIFESTS: [&str; 4] = ["spin.toml", "wrangler.json", "wrangler.jsonc", "wrangler.toml"];
+
 /// The SQL of each migration by its name, as the data of a ConfigMap. Warns on stderr of files that it leaves out.
-pub fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+pub fn read(path: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+    let files = match (path.parent(), path.file_name()) {
+        (Some(dir), Some(name)) if path.is_file() => {
+            ensure!(is_sql(path), "{} is neither a directory nor a .sql file", path.display());
+            check_inside(path, &dir.join(".").canonicalize()?)?;
+            read_files(dir, &[name.to_string_lossy().into_owned()])?
+        }
+        _ => read_files(path, &list(path)?)?,
+    };
+    ensure!(!files.is_empty(), "{} has no .sql file to apply", path.display());
+    Ok(files)
+}
+
+/// The files are uploaded, and a project may be somebody else's.
+fn check_inside(path: &Path, real_dir: &Path) -> anyhow::Result<()> {
+    ensure!(
+        path.canonicalize()?.starts_with(real_dir),
+        "{} is a link that leaves the directory: copy the file instead",
+        path.display()
+    );
+    Ok(())
+}
+
+/// The files in `dir` and below it, relative to it, without hidden ones.
+fn list(dir: &Path) -> anyhow::Result<Vec<String>> {
+    ensure!(
+        !MANIFESTS.iter().any(|name| dir.join(name).is_file()),
+        "{} is a whole project: name its .sql file, or a directory with only migrations",
+        dir.display()
+    );
     let entries = WalkDir::new(dir).min_depth(1).follow_links(true).sort_by_file_name().into_iter();
     let mut paths = Vec::new();
     let real_dir = dir.canonicalize().with_context(|| format!("cannot read {}", dir.display()))?;
     for entry in entries.filter_entry(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
         let entry = entry.with_context(|| format!("cannot read {}", dir.display()))?;
-        // The files are uploaded, and a project may be somebody else's.
-        let is_inside = entry.path().canonicalize()?.starts_with(&real_dir);
-        ensure!(
-            is_inside,
-            "{} is a link that leaves the directory: copy the file instead",
-            entry.path().display()
-        );
+        check_inside(entry.path(), &real_dir)?;
         if !entry.file_type().is_dir() {
             paths.push(entry.path().strip_prefix(dir)?.to_string_lossy().into_owned());
         }
     }
+    Ok(paths)
+}
+
+fn read_files(dir: &Path, paths: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     let read_file = |path: &str| {
         if path.contains('/') || is_sql(path) {
             fs::read_to_string(dir.join(path))
@@ -33,7 +65,7 @@ pub fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
             Ok(String::new())
         }
     };
-    let migrations = naru_wasi_shim::read_migrations("", &paths, read_file)?;
+    let migrations = naru_wasi_shim::read_migrations("", paths, read_file)?;
     let mut files = BTreeMap::new();
     for migration in migrations {
         let name = migration.name;
@@ -50,12 +82,7 @@ pub fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, String>> {
             eprintln!("naru: warning: the migrations leave out {name}, which is not a .sql file");
         }
     }
-    ensure!(!files.is_empty(), "{} has no .sql file to apply", dir.display());
     Ok(files)
-}
-
-fn is_sql(name: &str) -> bool {
-    Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("sql"))
 }
 
 #[cfg(test)]
@@ -66,7 +93,23 @@ mod tests {
     fn a_link_to_a_file_outside_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/etc/passwd", dir.path().join("1_a.sql")).unwrap();
-        assert!(read(dir.path()).unwrap_err().to_string().contains("leaves the directory"));
+        for path in [dir.path(), &dir.path().join("1_a.sql")] {
+            assert!(read(path).unwrap_err().to_string().contains("leaves the directory"));
+        }
+    }
+
+    #[test]
+    fn one_file_is_read_without_those_beside_it() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["schema.sql", "wipe.sql", "spin.toml"] {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
+        assert_eq!(
+            read(&dir.path().join("schema.sql")).unwrap().into_keys().collect::<Vec<_>>(),
+            ["schema.sql"]
+        );
+        assert!(read(&dir.path().join("spin.toml")).unwrap_err().to_string().contains("nor a .sql file"));
+        assert!(read(dir.path()).unwrap_err().to_string().contains("name its .sql file"));
     }
 
     #[test]

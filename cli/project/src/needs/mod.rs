@@ -151,6 +151,10 @@ impl Target<'_> {
 /// The directory of `--migrations` is not remembered: whoever can write the Application would choose files of this host.
 fn name_migrations(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
     let name = &target.name.name;
+    if let DataUse::Wasm { sqlite: false, is_spin, .. } = target.data_use {
+        let lack = if *is_spin { "declares no SQLite database" } else { "imports no SQLite interface" };
+        return merged.exclude(&["migrations"], &format!("{name} {lack}"));
+    }
     if !inputs.migrations.is_empty() {
         let digest = content_digest(json!(inputs.migrations).to_string().as_bytes());
         merged.spec.version.migrations =
@@ -159,7 +163,7 @@ fn name_migrations(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) ->
         let is_same_program = target.current().is_some_and(|current| current.version.image == target.image);
         ensure!(
             merged.file_keys.contains("migrations") || (is_same_program && !inputs.is_project),
-            "{name} has migrations, and new ones would be missed: give --migrations again, or name their directory as \
+            "{name} has migrations, and new ones would be missed: give --migrations again, or name them as \
              `migrations` in naru.toml; `--unset migrations` stops applying any"
         );
         merged

@@ -191,7 +191,12 @@ fn no_secret_hides_a_variable_unnoticed() {
 
 #[test]
 fn migrations_never_go_stale() {
-    let (mut web, file) = (service(), Some("migrations = 'sql'"));
+    service().check_refused(
+        None,
+        "--migrations @/sql",
+        "imports no SQLite interface: leave out --migrations",
+    );
+    let (mut web, file) = (Fixture::new(wasm(Trigger::Http, true, false)), Some("migrations = 'sql'"));
     let first = web.deploy(None, "--migrations @/sql").unwrap();
     web.check_refused(None, "", "give --migrations again");
     web.check(file, "", first.clone());

@@ -55,7 +55,7 @@ pub struct ProjectFile {
     /// A path that must respond with success before a pod gets requests, such as `/healthz`. Flag: `--health-path`.
     #[serde(deserialize_with = "url_path")]
     pub health_path: Option<String>,
-    /// A directory of migrations for the SQLite database. Each is applied once. Flag: `--migrations`.
+    /// A directory of migrations for the SQLite database, or one .sql file. Each is applied once. Flag: `--migrations`.
     pub migrations: Option<String>,
     /// A file with Spin's runtime configuration, which names backends such as Redis and S3. It is kept with the application's
     /// secrets. Flag: `--runtime-config`.

@@ -1,7 +1,7 @@
 //! The interface of a kind of project, and the result of its build.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
@@ -62,6 +62,11 @@ pub trait Kind: Send + Sync {
 
     /// Chooses the processor that a Linux image is built for.
     fn set_architecture(&mut self, _architecture: String) {}
+
+    /// The labels of the SQLite databases that its manifest declares.
+    fn databases(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
 
     /// Whether its manifest is Spin's.
     fn is_spin(&self) -> bool {

@@ -20,6 +20,7 @@ mod process; // Runs a tool so that it stops with us.
 #[cfg(test)]
 mod reference; // Generates the reference page of `naru.toml`.
 mod rust_target;
+mod schema; // Finds SQL files that nothing applies.
 mod spin;
 #[cfg(test)]
 mod tests;
@@ -44,6 +45,8 @@ pub use kind::Built;
 use kind::Kind;
 use kinds::ChosenKind;
 use output::MissingOutput;
+use schema::DEFAULT_DATABASE;
+pub use schema::UnappliedSchema;
 use wit::MissingPackages;
 
 /// The TOML files that stand for their directory. Any other is a Spin manifest.
@@ -165,6 +168,7 @@ impl Project {
         patterns.extend(self.kind.manifest().file_name().map(|name| name.to_string_lossy().into_owned()));
         if let Some(file) = &self.file {
             patterns.extend(file.migrations.iter().map(|dir| format!("{}/**/*", dir.trim_end_matches('/'))));
+            patterns.extend(file.migrations.iter().filter(|path| self.dir.join(path).is_file()).cloned());
             patterns.extend(file.runtime_config.clone());
         }
         Some(patterns.iter().map(|pattern| pattern.trim_start_matches("./").to_owned()).collect())
@@ -206,6 +210,26 @@ impl Project {
         let secrets = dotenv::read(&path)?.into_iter().filter(|(name, _)| !variables.contains_key(name));
         // Of two secrets with one name, the later counts.
         flags.secret.splice(..0, secrets.map(|(name, value)| format!("{name}={value}")));
+        Ok(())
+    }
+
+    /// Its SQL files, if its manifest declares a database, and neither its files nor `flags` name migrations.
+    pub fn unapplied_schema(&self, flags: &ProgramArgs) -> Option<UnappliedSchema> {
+        if flags.migrations.is_some() || self.file().is_some_and(|file| file.migrations.is_some()) {
+            return None;
+        }
+        UnappliedSchema::find(&self.dir, self.kind.databases())
+    }
+
+    /// Fails if its manifest declares only databases that get no migrations.
+    pub(crate) fn check_takes_migrations(&self) -> anyhow::Result<()> {
+        let databases = self.kind.databases();
+        ensure!(
+            databases.is_empty() || databases.contains(DEFAULT_DATABASE),
+            "migrations are for the database \"{DEFAULT_DATABASE}\", which {} does not declare: leave them out, and apply the \
+             SQL with `naru db sql --database LABEL`",
+            self.name
+        );
         Ok(())
     }
 

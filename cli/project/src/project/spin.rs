@@ -1,8 +1,10 @@
 //! The components and build commands in a `spin.toml`, of version 1 or 2.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use toml::{Table, Value};
+
+use super::manifest::read_toml;
 
 /// A shell command, and its directory relative to the manifest.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,6 +54,15 @@ pub fn watch_patterns(manifest: &Table) -> Option<Vec<String>> {
         }
     }
     Some(patterns)
+}
+
+/// The labels of the SQLite databases of all components. Empty if `file` is not a manifest.
+pub fn databases(file: &Path) -> BTreeSet<String> {
+    let manifest = read_toml(file).unwrap_or_default();
+    let lists = components(&manifest)
+        .into_iter()
+        .map(|component| component.get("sqlite_databases").or(component.get("databases")));
+    lists.flat_map(members).filter_map(Value::as_str).map(String::from).collect()
 }
 
 /// The tables of all components, also of those inside triggers.

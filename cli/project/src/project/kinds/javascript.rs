@@ -9,7 +9,10 @@ mod cron; // Converts Cloudflare's expressions.
 mod entry; // Finds the entry of a project without `main`.
 mod wrangler; // Reads the wrangler file.
 
-use std::path::{Component, Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Component, Path, PathBuf},
+};
 
 use anyhow::{Context as _, ensure};
 use async_trait::async_trait;
@@ -25,6 +28,7 @@ use crate::{
         kind::{Built, Kind},
         manifest::{package_name, read_json},
         output, packages, process,
+        schema::DEFAULT_DATABASE,
         toolchain::Toolchain,
     },
 };
@@ -148,6 +152,11 @@ impl Kind for JavaScript {
             parts.is_interpreted = true;
         }
         Ok(Built::Parts(parts))
+    }
+
+    fn databases(&self) -> BTreeSet<String> {
+        let has_database = self.entry.is_some() && !self.wrangler.d1_databases.is_empty();
+        has_database.then(|| DEFAULT_DATABASE.into()).into_iter().collect()
     }
 
     fn local_secrets(&self) -> Option<PathBuf> {

@@ -1,6 +1,9 @@
 //! A Spin application, whose manifest has the commands that build its components.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use anyhow::ensure;
 use async_trait::async_trait;
@@ -12,7 +15,7 @@ use crate::project::{
     kind::{Built, Kind},
     manifest::{read_toml, text_at},
     output, process,
-    spin::{BuildStep, build_steps, watch_patterns},
+    spin::{BuildStep, build_steps, databases, watch_patterns},
 };
 
 struct Spin {
@@ -68,6 +71,10 @@ impl Kind for Spin {
 
     fn is_replaced_by_command(&self) -> bool {
         true
+    }
+
+    fn databases(&self) -> BTreeSet<String> {
+        databases(if self.output.is_file() { &self.output } else { &self.manifest })
     }
 
     fn is_spin(&self) -> bool {

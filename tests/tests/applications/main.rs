@@ -19,6 +19,7 @@ mod key_value;
 mod legacy;
 mod missing_imports;
 mod python_projects;
+mod remedies;
 mod replicated_sqlite;
 mod requests;
 mod sample;

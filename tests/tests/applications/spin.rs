@@ -296,7 +296,7 @@ async fn a_faulty_application_does_not_start_and_its_pod_says_why() {
     let outside = |path: &std::path::Path| format!("{}{}", [".."; 20].join("/"), path.display());
     let planted = fixture.cluster.temp_dir().join("planted");
     let cases = [
-        ("variable", app().variable("api_key", None).image(), "api_key"),
+        ("variable", app().variable("api_key", None).image(), "API_KEY"),
         ("template", with(json!({"config": {"a": "{{ undeclared }}"}})), "undeclared"),
         ("host", with(json!({"metadata": {"allowed_outbound_hosts": ["no-scheme"]}})), "no-scheme"),
         ("route", app().route("/a", "nobody").image(), "nobody"),

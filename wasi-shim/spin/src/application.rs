@@ -20,6 +20,35 @@ pub struct Application {
     pub components: Vec<Component>,
     /// `None` if the only component is a command.
     pub triggers: Option<Triggers>,
+    /// Whether it is a wasmCloud workload. Its components then have the container's environment already.
+    #[serde(default)]
+    pub is_workload: bool,
+    /// The id of the component that is for a second container. `triggers` are those of the others.
+    pub service: Option<String>,
+}
+
+impl Application {
+    /// The part that a container runs whose `command` begins with this word: all, unless there is a service.
+    ///
+    /// # Errors
+    /// If there is a service, and the word is neither `components` nor `service`: the pod would leave it out.
+    pub fn part(mut self, command: Option<&str>) -> Result<Self, ManifestError> {
+        let is_service = command == Some("service");
+        let Some(id) = self.service.take() else {
+            let error = "it has no service, which the container's command names";
+            return if is_service { Err(ManifestError(error.into())) } else { Ok(self) };
+        };
+        if !is_service && command != Some("components") {
+            return Err(ManifestError(
+                "its workload has a service: give the Application `program: WithService`, or the pod two containers with \
+                 the commands `components` and `service`"
+                    .into(),
+            ));
+        }
+        self.components.retain(|component| (component.settings.id == id) == is_service);
+        self.triggers.take_if(|_| is_service);
+        Ok(self)
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -50,23 +79,35 @@ impl LockedApplication {
         let is_retained = |trigger: &&Trigger| {
             retained.is_empty() || trigger.component().is_none_or(|id| retained.contains(&id))
         };
-        let triggers: Vec<_> = self.triggers.iter().filter(is_retained).collect();
+        let mut triggers: Vec<_> = self.triggers.iter().filter(is_retained).collect();
         let mut components = Vec::new();
         for (index, component) in self.components.iter().enumerate() {
             if triggers.iter().any(|trigger| trigger.component() == Some(&component.id)) {
-                let resolved = component.resolve(index, &variables);
+                let resolved = if self.is_workload() {
+                    component.resolve_in_workload(env)
+                } else {
+                    component.resolve(index, &variables)
+                };
                 components
                     .push(resolved.map_err(|error| {
                         ManifestError(format!("component \"{}\": {error}", component.id))
                     })?);
             }
         }
+        let service = self.separate_service().map(str::to_owned);
+        triggers.retain(|trigger| service.is_none() || trigger.component() != service.as_deref());
         let triggers = match triggers.as_slice() {
             [] => return Err(ManifestError("its Spin application has no triggers".into())),
             [only] if only.trigger_type == "command" => None,
             triggers => Some(self.resolve_triggers(triggers, &variables).map_err(ManifestError)?),
         };
-        Ok(Application { name: self.metadata.name.clone(), components, triggers })
+        Ok(Application {
+            name: self.metadata.name.clone(),
+            components,
+            triggers,
+            is_workload: self.is_workload(),
+            service,
+        })
     }
 
     fn resolve_triggers(&self, triggers: &[&Trigger], variables: &Variables<'_>) -> Result<Triggers, String> {
@@ -131,6 +172,16 @@ impl Trigger {
 }
 
 impl LockedComponent {
+    fn resolve_in_workload(&self, shared: &[(String, String)]) -> Result<Component, String> {
+        let env = self.workload_env(shared);
+        Ok(Component {
+            digest: self.source.digest.clone().ok_or("its source has no digest")?,
+            files: None,
+            settings: self.workload_settings(&env)?,
+            env: env.into_iter().collect(),
+        })
+    }
+
     fn resolve(&self, index: usize, variables: &Variables<'_>) -> Result<Component, String> {
         let values = self
             .config

@@ -1,4 +1,5 @@
-//! Reads Spin applications: the locked form in images, `spin.toml`, and the runtime configuration.
+//! Reads Spin applications: the locked form in images, `spin.toml`, and the runtime configuration. A wasmCloud
+//! workload has the locked form, too.
 //!
 //! Pure: the caller reads the files.
 
@@ -14,6 +15,7 @@ mod source;
 mod templates;
 mod toml_file;
 mod trigger_settings;
+mod workload;
 
 pub use application::{Application, Component};
 pub use dependency::{Dependency, Inheritance};
@@ -24,3 +26,4 @@ pub use manifest::Manifest;
 pub use naru_wasm_settings::{CronTrigger, NATS_URL};
 pub use runtime_config::RuntimeConfig;
 pub use source::{Package, Source};
+pub use workload::{WorkloadRole, WorkloadSettings};

@@ -37,6 +37,9 @@ pub struct Metadata {
     pub triggers: Value,
     /// The settings of the only type of trigger, from Spin 1.
     pub trigger: Value,
+    /// Whether it is a wasmCloud workload. Spin has no such key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub workload: bool,
 }
 
 /// A variable without a default is required.
@@ -81,6 +84,9 @@ pub struct Rights {
     pub key_value_stores: Option<Vec<String>>,
     #[serde(alias = "sqlite_databases")]
     pub databases: Option<Vec<String>>,
+    /// In a workload, the names of the container's variables that the component does not see.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub withheld: BTreeSet<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

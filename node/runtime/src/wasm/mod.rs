@@ -151,8 +151,10 @@ impl Wasm {
         let memory_limit = limits(resources).memory_bytes.unwrap_or(self.engine.default_memory_limit());
         let (env, namespace) = (request.env(), request.sandbox.metadata().namespace);
         let is_env_shared = spin::shares_environment(&request.sandbox.config.labels);
+        let command = request.config.command.first().cloned();
+        let container = spin::ContainerInputs { env, is_env_shared, command, memory_limit };
         let read = self.engine.with_manifest_reader(&namespace, move |reader| {
-            spin::read(reader, &files, &file, layout, env, is_env_shared, memory_limit)
+            spin::read(reader, &files, &file, layout, container)
         });
         read.await.and_then(|application| application).map_err(|error| error.to_string())
     }
@@ -233,19 +235,23 @@ impl Wasm {
             let module = self.module(&file, &digest, reuse, request).await;
             let module =
                 module.map_err(|error| failed(format!("component \"{}\": {error}", program.settings.id)))?;
-            if application.triggers.is_none() {
+            if application.triggers.is_none() || application.is_workload {
                 program.args.extend_from_slice(&config.args);
             }
             components.push(ComponentSpec { module, program });
         }
-        Ok(Ok(Loaded {
+        let loaded = Loaded {
             application: Some(application.name),
             manifest_bytes: application.kept_bytes,
             components,
             triggers: application.triggers,
             files,
             image_files,
-        }))
+        };
+        if application.is_workload {
+            return loaded.into_workload(request).await.map(Ok).map_err(PodError::Start);
+        }
+        Ok(Ok(loaded))
     }
 
     /// Reports the image as being compiled until the result is dropped.
@@ -301,6 +307,22 @@ impl Loaded {
         } else {
             options.idle_timeout.ok_or("it had no idle timeout when it was created")
         }
+    }
+
+    /// Gives the components of a wasmCloud workload the files, ports and default store that a plain module gets.
+    async fn into_workload(mut self, request: CreateRequest<'_>) -> Result<Self, String> {
+        let modules = self.components.iter().map(|component| &component.module);
+        let module = modules.max_by_key(|module| (module.has_file_system(), module.kind().is_http()));
+        let module = module.cloned().ok_or("its workload has no component")?;
+        let plain = Self::plain(request, module, Vec::new(), self.files, None).await?;
+        let shared = &plain.components[0].program;
+        for ComponentSpec { program, .. } in &mut self.components {
+            program.env = environment::limited(std::mem::take(&mut program.env));
+            program.mounts.clone_from(&shared.mounts);
+            program.working_dir.clone_from(&shared.working_dir);
+            program.owner = shared.owner;
+        }
+        Ok(Self { application: None, files: plain.files, ..self })
     }
 
     /// A single module without a manifest, which gets the container's arguments, environment and mounts.

@@ -1,4 +1,4 @@
-//! Reads a Spin application from its image.
+//! Reads a Spin application or a wasmCloud workload from its image.
 //!
 //! A confined process parses the manifest, and its response is hostile. Paths are checked by [`FileTree`], and digests name
 //! only the files of the image.
@@ -23,6 +23,7 @@ const MAX_DESCRIPTION: u64 = 16 << 20;
 
 pub struct SpinApplication {
     pub name: String,
+    pub is_workload: bool,
     pub components: Vec<SpinComponent>,
     pub triggers: Option<Triggers>,
     /// The memory that the node needs for the variables, routes and other settings.
@@ -42,22 +43,36 @@ pub fn shares_environment(labels: &HashMap<String, String>) -> bool {
     manager.is_some_and(|manager| matches!(manager.as_str(), "naru-deploy" | "naru-run"))
 }
 
-/// Reads the application for a container with this environment and this limit in bytes. `file` is the image's file. See
-/// [`shares_environment`] for `is_env_shared`. Blocks.
+/// The properties of a container on which its application depends.
+pub struct ContainerInputs {
+    pub env: Vec<(String, String)>,
+    /// See [`shares_environment`].
+    pub is_env_shared: bool,
+    /// The first word of its command, which selects a part of a workload.
+    pub command: Option<String>,
+    /// In bytes.
+    pub memory_limit: u64,
+}
+
+/// Reads the application for a container. `file` is the image's file. Blocks.
 pub fn read(
     reader: &ManifestReader,
     files: &ImageFiles,
     file: &Path,
     layout: WasmLayout,
-    env: Vec<(String, String)>,
-    is_env_shared: bool,
-    memory_limit: u64,
+    container: ContainerInputs,
 ) -> io::Result<SpinApplication> {
+    let ContainerInputs { env, is_env_shared, command, memory_limit } = container;
     let mut shared = if is_env_shared { environment::limited(env.clone()) } else { Vec::new() };
     shared.retain(|(name, value)| !name.starts_with("SPIN_VARIABLE_") && !is_injected(name, value));
     let description = description(files, file, layout)?;
     let (application, kept_bytes) =
         description.application(env, |request| reader.read(request)).map_err(io::Error::other)?;
+    let application = application.part(command.as_deref()).map_err(io::Error::other)?;
+    let is_workload = application.is_workload;
+    if is_workload {
+        shared.clear();
+    }
     // The runtime and the worker have each component's copy twice: as environment, and as variables.
     let shared_bytes: usize =
         shared.iter().map(|(name, value)| name.len() + value.len() + VARIABLE_BYTES).sum();
@@ -95,7 +110,13 @@ pub fn read(
             program,
         });
     }
-    Ok(SpinApplication { name: application.name, components, triggers: application.triggers, kept_bytes })
+    Ok(SpinApplication {
+        name: application.name,
+        is_workload,
+        components,
+        triggers: application.triggers,
+        kept_bytes,
+    })
 }
 
 /// Reports the Queue that each cron trigger needs. Only an Application gets them by itself.

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::PostParams;
 use naru_application::{
-    Application, Canary, Exposure, Version, VersionState,
+    Application, Canary, Exposure, ProgramKind, Version, VersionState,
     names::{ApplicationName, RUNTIME_CONFIG_KEY},
 };
 use naru_model::{
@@ -225,6 +225,11 @@ impl Plan {
             spec.version.restarted_at = Some(Timestamp::now().to_string());
         }
         if spec.canary.is_some() {
+            ensure!(
+                spec.version.program != Some(ProgramKind::WithService),
+                "{} has a service, which a canary would run a second time: leave out --canary",
+                name.name
+            );
             ensure!(
                 spec.expose.unwrap_or_default() == Exposure::Public,
                 "{} is not public, so it has no requests to share with a canary: leave out --canary",

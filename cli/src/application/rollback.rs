@@ -1,7 +1,9 @@
 //! `naru rollback`: writes a version that has served before into the spec.
 
 use anyhow::{Context as _, bail, ensure};
-use naru_application::{Application, Canary, VersionRecord, VersionState, claim::patched_stores};
+use naru_application::{
+    Application, Canary, ProgramKind, VersionRecord, VersionState, claim::patched_stores,
+};
 
 use super::{api::ApplicationApi, progress::Goal, rollout};
 use crate::{args::RollbackArgs, output};
@@ -23,6 +25,11 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     );
     let mut wanted = current.clone();
     (wanted.spec.version, wanted.spec.canary) = (record.version.clone(), canary.map(|(_, share)| share));
+    if record.version.program == Some(ProgramKind::WithService) {
+        let spec = &mut wanted.spec;
+        (spec.replicas, spec.idle_timeout, spec.scale_to_zero) = (spec.replicas.min(Some(1)), None, false);
+        eprintln!("naru: version {} has a service, so it has one replica and never idles", record.number);
+    }
     let secrets = api.secret_names().await?;
     let written = api.write(&wanted).await?;
 

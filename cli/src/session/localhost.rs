@@ -45,6 +45,8 @@ pub struct LocalhostTunnel {
     pub named: NamedPorts,
     /// Whether ports that are not named are forwarded, too.
     pub allows_all: bool,
+    /// Whether the pod has a service. Ports that are not named may then be the service's, and stay the pod's.
+    pub has_service: bool,
     pub notices: Arc<Notices>,
 }
 
@@ -113,7 +115,7 @@ impl LocalhostTunnel {
     /// Connects to a port of this host if the program may, and notifies the user.
     async fn connect(&self, port: u16) -> Option<TcpStream> {
         let program = &self.program;
-        if port == self.own_port {
+        if port == self.own_port || (self.has_service && !self.named.contains(port)) {
             return None;
         }
         if !self.named.contains(port) && !self.allows_all {

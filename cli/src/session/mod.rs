@@ -33,7 +33,9 @@ use kube::{
     Api, Resource, ResourceExt as _,
     api::{DeleteParams, ListParams, Patch, PatchParams, PostParams},
 };
-use naru_application::{ApplicationSpec, TemplateContext, names::RUNTIME_CONFIG_KEY, queue::Queue};
+use naru_application::{
+    ApplicationSpec, ProgramKind, TemplateContext, names::RUNTIME_CONFIG_KEY, queue::Queue,
+};
 use naru_project::{DataUse, Needs, Program, Source};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -216,6 +218,7 @@ impl Session {
             own_port: parts.port,
             named: named_ports(source, &needs),
             allows_all: self.is_temporary,
+            has_service: needs.spec.version.program == Some(ProgramKind::WithService),
             notices: Arc::clone(&self.notices),
         };
         if matches!(data_use, DataUse::Wasm { .. }) {

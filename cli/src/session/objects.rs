@@ -13,7 +13,7 @@ use naru_application::{
     names::{ApplicationName, Track},
     pod_template,
     queue::Queue,
-    queue_specs,
+    queue_specs, service_container,
 };
 use naru_keyvalue::OWNED_STORE_PREFIX;
 use naru_project::service_name;
@@ -155,6 +155,9 @@ impl Objects {
         mount_volumes(&mut pod, parts);
         if let Some(storage) = &spec.storage {
             mount_data(&mut pod, storage, parts.claim);
+        }
+        if spec.version.program == Some(ProgramKind::WithService) {
+            service_container::add(&mut pod);
         }
         Ok(Pod { metadata, spec: Some(pod), status: None })
     }

@@ -15,7 +15,7 @@ use kube::{
     api::{ApiResource, AttachParams, LogParams, Object},
     runtime::wait::await_condition,
 };
-use naru_application::names::CONTAINER;
+use naru_application::{names::CONTAINER, service_container};
 use tokio::io::AsyncWriteExt as _;
 
 use super::{
@@ -84,7 +84,8 @@ impl ProgramPod {
             Some(Object { metadata, spec, status, .. }) => {
                 let spec =
                     PodSpec { node_name: spec["nodeName"].as_str().map(Into::into), ..PodSpec::default() };
-                PodState::of(&Pod { metadata, spec: Some(spec), status })
+                let pod = Pod { metadata, spec: Some(spec), status };
+                if self.tunnel.has_service { PodState::with_service(&pod) } else { PodState::of(&pod) }
             }
             None => PodState::Deleted,
         };
@@ -112,17 +113,19 @@ impl ProgramPod {
     /// Copies the pod's log to standard output, and serves its connections to localhost, until the program ends.
     pub async fn attend(&self) -> anyhow::Result<LogEnd> {
         tokio::select! {
-            end = self.follow_log() => end,
+            end = self.follow_log(CONTAINER) => end,
+            Ok(end @ (LogEnd::Exited(_) | LogEnd::OutputClosed)) = self.follow_log(service_container::NAME),
+                if self.tunnel.has_service => Ok(end),
             never = self.tunnel.serve() => match never {},
         }
     }
 
-    async fn follow_log(&self) -> anyhow::Result<LogEnd> {
+    async fn follow_log(&self, container: &str) -> anyhow::Result<LogEnd> {
         let (mut text, mut end) = (LogText::new(), None);
         loop {
             let since_time = text.resume();
             let params = LogParams {
-                container: Some(CONTAINER.into()),
+                container: Some(container.into()),
                 follow: true,
                 timestamps: true,
                 since_time,

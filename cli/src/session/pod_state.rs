@@ -3,7 +3,7 @@
 use std::{fmt, net::IpAddr};
 
 use k8s_openapi::api::core::v1::Pod;
-use naru_application::names::CONTAINER;
+use naru_application::{names::CONTAINER, service_container};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum PodState {
@@ -36,13 +36,27 @@ impl fmt::Display for Exit {
 
 impl PodState {
     pub fn of(pod: &Pod) -> Self {
+        Self::of_container(pod, CONTAINER)
+    }
+
+    /// For a pod with a service. Its program runs only while both containers do, so any exit of the service is a failure.
+    pub fn with_service(pod: &Pod) -> Self {
+        match (Self::of(pod), Self::of_container(pod, service_container::NAME)) {
+            (Self::Running | Self::Ready { .. }, Self::Exited(Exit { code, reason })) => {
+                Self::Exited(Exit { code: code.max(1), reason: format!("its service exited: {reason}") })
+            }
+            (Self::Running | Self::Ready { .. }, state) | (state, _) => state,
+        }
+    }
+
+    fn of_container(pod: &Pod, name: &str) -> Self {
         if pod.metadata.deletion_timestamp.is_some() {
             return Self::Deleted;
         }
         let Some(status) = &pod.status else { return Self::Starting };
         let condition =
             |kind: &str| status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
-        let container = status.container_statuses.iter().flatten().find(|status| status.name == CONTAINER);
+        let container = status.container_statuses.iter().flatten().find(|status| status.name == name);
         let container = container.and_then(|container| container.state.clone()).unwrap_or_default();
         if let Some(end) = container.terminated {
             let reason = end.message.or(end.reason).unwrap_or_default();

@@ -34,6 +34,14 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     if kind == ProgramKind::Subscriber {
         merged.exclude(&IDLING_KEYS, &format!("{name} subscribes to messages, so it is never idle"))?;
     }
+    if kind == ProgramKind::WithService && target.existing.is_some() {
+        let reason = format!("{name} has a service");
+        merged.exclude(&IDLING_KEYS, &reason)?;
+        if merged.spec.replicas > Some(1) {
+            merged.exclude(&["scaling.replicas"], &reason)?;
+        }
+        merged.notes.push(format!("{reason}, so it has one replica and never idles"));
+    }
     ensure!(
         kind != ProgramKind::Process
             || matches!(exposure, Exposure::Tcp | Exposure::None)
@@ -100,10 +108,13 @@ fn program_kind(data_use: &DataUse, previous: Option<ProgramKind>) -> ProgramKin
     match data_use {
         DataUse::Wasm { trigger: Trigger::Command, .. } | DataUse::Linux { .. } => ProgramKind::Process,
         DataUse::Wasm { trigger: Trigger::Messages { .. }, .. } => ProgramKind::Subscriber,
+        DataUse::Wasm { trigger: Trigger::WithService { .. }, .. } => ProgramKind::WithService,
         DataUse::Wasm { volumes, .. } if volumes.is_empty() => ProgramKind::Stateless,
         DataUse::Wasm { .. } => ProgramKind::Stateful,
         DataUse::WasmImage => previous.unwrap_or(ProgramKind::Stateless),
-        DataUse::Unknown { .. } => previous.unwrap_or(ProgramKind::Process),
+        DataUse::Unknown { .. } => {
+            previous.filter(|kind| *kind != ProgramKind::WithService).unwrap_or(ProgramKind::Process)
+        }
     }
 }
 
@@ -126,7 +137,10 @@ fn choose_exposure(
     }
     let had_port = target.current().is_some_and(|current| current.expose != Some(Exposure::None));
     let remedy = match trigger {
-        Trigger::Http | Trigger::StaticSite | Trigger::Messages { and_http: true } => return Ok(()),
+        Trigger::Http
+        | Trigger::StaticSite
+        | Trigger::Messages { and_http: true }
+        | Trigger::WithService { and_http: true } => return Ok(()),
         Trigger::Messages { and_http: false } => {
             ensure!(
                 !is_given,
@@ -135,7 +149,7 @@ fn choose_exposure(
             );
             "give --expose none"
         }
-        Trigger::Command => {
+        Trigger::Command | Trigger::WithService { and_http: false } => {
             let is_said_to_listen = is_given
                 || spec.version.port.is_some()
                 || ["hosts", "health-path"].iter().any(|key| merged.given.contains_key(*key))
@@ -150,7 +164,7 @@ fn choose_exposure(
         !had_port,
         "this version of {name} is not an HTTP service, and would take the application offline: {remedy}"
     );
-    if target.existing.is_some() && *trigger == Trigger::Command {
+    if target.existing.is_some() && !matches!(trigger, Trigger::Messages { .. }) {
         merged.notes.push(format!(
             "{name} is not an HTTP service, so it gets no URL; if it listens on a socket, give --expose public and --port"
         ));

@@ -15,7 +15,10 @@ use serde_json::{Value, json};
 use super::{Source, migrations};
 use crate::{
     flags::{DeploymentArgs, ProgramArgs, variable},
-    project::file::{Limits, ProjectFile, Scaling, Storage},
+    project::{
+        DeclaredValues,
+        file::{Limits, ProjectFile, Scaling, Storage},
+    },
 };
 
 /// The tables of `naru.toml` whose entries are merged one by one.
@@ -32,6 +35,8 @@ pub struct Inputs {
     pub(super) flags: Settings,
     pub(super) unset: Vec<String>,
     pub(super) secrets: BTreeMap<String, String>,
+    /// Its secrets are among `secrets`, too.
+    pub(super) declared: DeclaredValues,
     pub(super) migrations: BTreeMap<String, String>,
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
@@ -106,11 +111,20 @@ impl Inputs {
         let runtime_config = config_file.as_deref().map(read_runtime_config).transpose()?;
         let mut warnings = source.warnings();
         warnings.extend(runtime_config.as_deref().and_then(ignored_paths));
+        let mut secrets = read_secrets(&args.secret)?;
+        let mut declared = project.map(|project| project.declared_values()).transpose()?.unwrap_or_default();
+        declared.secrets.retain(|name, _| !secrets.contains_key(name) && !unset.contains(name));
+        secrets.extend(declared.secrets.clone());
+        ensure!(
+            declared.secrets.keys().all(|name| is_secret_name(name)),
+            "the name of a secret of the workload may have letters, digits, '-', '_' and '.': rename it"
+        );
         Ok(Self {
             file,
             flags: settings(&flags),
             unset,
-            secrets: read_secrets(&args.secret)?,
+            secrets,
+            declared,
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),
@@ -139,11 +153,17 @@ fn given(values: &[String]) -> Option<Vec<String>> {
     (!values.is_empty()).then(|| values.to_vec())
 }
 
+fn is_secret_name(name: &str) -> bool {
+    config_map_key(name).is_empty() && name != RUNTIME_CONFIG_KEY
+}
+
 fn read_secrets(texts: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     let secrets = texts.iter().map(|text| variable(text).context("--secret"));
     let secrets: BTreeMap<_, _> = secrets.collect::<Result<_, _>>()?;
-    let is_valid = |name: &String| config_map_key(name).is_empty() && name != RUNTIME_CONFIG_KEY;
-    ensure!(secrets.keys().all(is_valid), "--secret: a name may have letters, digits, '-', '_' and '.'");
+    ensure!(
+        secrets.keys().all(|name| is_secret_name(name)),
+        "--secret: a name may have letters, digits, '-', '_' and '.'"
+    );
     Ok(secrets)
 }
 

@@ -14,6 +14,7 @@ mod source;
 mod storage; // Decides what the claim keeps. Pure.
 #[cfg(test)]
 mod tests;
+mod workload; // The open values and the messages of a wasmCloud workload. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,6 +111,7 @@ impl Needs {
         );
         name_migrations(&mut merged, inputs, target)?;
         storage::fit(&mut merged, target)?;
+        workload::check(&mut merged, inputs, target)?;
         check_hidden_variables(&mut merged, inputs, target)?;
         check_build_time_variables(&mut merged, inputs, target)?;
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;

@@ -80,6 +80,7 @@ impl Source {
         let load = move || match built {
             Built::File(path) => Program::load(path.to_str().context("the project's path is not UTF-8")?),
             Built::Parts(parts) => Program::of_parts(&parts, &name, &private),
+            Built::Workload(components) => Program::of_workload(&components, &name),
             Built::Archive(path) => Program::of_archive(&path, &name),
         };
         tokio::task::spawn_blocking(load).await?

@@ -102,6 +102,7 @@ fn wasm(trigger: Trigger, sqlite: bool, blobs: bool) -> DataUse {
         volumes: Vec::new(),
         trigger,
         crons: Vec::new(),
+        needs_nats: false,
         missing: Vec::new(),
     }
 }
@@ -115,6 +116,33 @@ fn linux(volumes: &[&str]) -> Fixture {
         volumes: volumes.iter().map(ToString::to_string).collect(),
         ports: Vec::new(),
     })
+}
+
+#[test]
+fn a_service_means_one_replica_that_never_idles() {
+    let mut web = service();
+    web.check(None, "--replicas 3", json!({ "replicas": 3 }));
+    web.data_use = wasm(Trigger::WithService { and_http: true }, false, false);
+    web.check_refused(None, "--replicas 2", "web has a service: leave out --replicas");
+    web.check_refused(None, "--idle-timeout 1m", "web has a service: leave out --idle-timeout");
+    web.check(None, "", json!({}));
+    web.check_note("one replica and never idles");
+}
+
+#[test]
+fn a_workload_needs_its_open_values_and_its_server_once() {
+    let mut web = service();
+    let DataUse::Wasm { needs_nats, .. } = &mut web.data_use else { unreachable!() };
+    *needs_nats = true;
+    fs::create_dir(web.dir.path().join(".wash")).unwrap();
+    web.write(
+        ".wash/config.yaml",
+        "workload: {environment: {secretFrom: [a]}}\nsecrets: {a: {fromEnv: [NARU_A, NARU_B]}}",
+    );
+    web.check_refused(None, "", "--secret NARU_A=VALUE --secret NARU_B=VALUE");
+    web.check_refused(None, "--secret NARU_A=1 --secret NARU_B=2", "--secret NATS_URL=");
+    web.check(None, "--secret NARU_A=1 --secret NARU_B=2 --secret NATS_URL=nats://a", json!({}));
+    web.check(None, "", json!({}));
 }
 
 #[test]
@@ -269,6 +297,7 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
         volumes: Vec::new(),
         trigger,
         crons: Vec::new(),
+        needs_nats: false,
         missing: Vec::new(),
     });
     spin.check_refused(None, "--storage-path /data", "see no volumes");

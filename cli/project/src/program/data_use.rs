@@ -6,7 +6,7 @@ use std::{
 };
 
 use naru_oci_fallback::{Image, ImageArchive, ImageFiles, ImageKind, WasmLayout};
-use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_sqlite};
+use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_messaging, is_sqlite};
 use naru_wasm_spin::{CronTrigger, LockedApplication};
 
 use super::{missing::Missing, read_file};
@@ -25,6 +25,8 @@ pub enum DataUse {
         trigger: Trigger,
         crons: Vec<CronTrigger>,
         missing: Vec<Missing>,
+        /// Whether it uses `wasmcloud:messaging`, and its pod has only one end of that.
+        needs_nats: bool,
     },
     /// A WebAssembly image whose files this process cannot read.
     WasmImage,
@@ -43,6 +45,10 @@ pub enum Trigger {
     Messages {
         and_http: bool,
     },
+    /// A wasmCloud workload whose service runs beside handlers of requests or messages.
+    WithService {
+        and_http: bool,
+    },
     /// It is started once, and may listen on a socket.
     Command,
     /// There is no WebAssembly: the host serves the image's files.
@@ -52,7 +58,13 @@ pub enum Trigger {
 impl Trigger {
     /// Whether Naru serves HTTP for the program.
     pub fn serves_http(self) -> bool {
-        matches!(self, Self::Http | Self::StaticSite | Self::Messages { and_http: true })
+        matches!(
+            self,
+            Self::Http
+                | Self::StaticSite
+                | Self::Messages { and_http: true }
+                | Self::WithService { and_http: true }
+        )
     }
 
     pub(super) fn of_file(inspection: &Inspection) -> Self {
@@ -60,7 +72,14 @@ impl Trigger {
         Self::new(is(ModuleKind::is_http), is(ModuleKind::is_message))
     }
 
-    pub(super) fn new(has_http: bool, has_messages: bool) -> Self {
+    pub(super) fn of_application(locked: &LockedApplication) -> Self {
+        if locked.separate_service().is_some() {
+            return Self::WithService { and_http: locked.serves_http() };
+        }
+        Self::new(locked.serves_http(), locked.has_message_trigger())
+    }
+
+    fn new(has_http: bool, has_messages: bool) -> Self {
         match (has_http, has_messages) {
             (and_http, true) => Self::Messages { and_http },
             (true, false) => Self::Http,
@@ -97,6 +116,7 @@ impl DataUse {
                 trigger: Trigger::of_file(&inspection),
                 crons: Vec::new(),
                 missing: vec![Missing::of_file("the image".into(), &inspection)],
+                needs_nats: imports_messaging(&inspection),
             });
         }
         if image.is_static_site() {
@@ -108,6 +128,7 @@ impl DataUse {
                 trigger: Trigger::StaticSite,
                 crons: Vec::new(),
                 missing: Vec::new(),
+                needs_nats: false,
             });
         }
         anyhow::ensure!(*layout != WasmLayout::Files, "its entrypoint is not one of its WebAssembly files");
@@ -116,12 +137,13 @@ impl DataUse {
         for digest in locked.component_digests().collect::<BTreeSet<_>>() {
             inspections.insert(digest.to_owned(), inspect(&files.content(digest)?)?);
         }
-        let trigger = Trigger::new(locked.serves_http(), locked.has_message_trigger());
+        let trigger = Trigger::of_application(&locked);
         let crons = locked.cron_triggers()?;
         Ok(Self::Wasm {
-            sqlite: locked.uses_sqlite(),
+            sqlite: uses_sqlite(&locked, &inspections),
+            needs_nats: needs_nats(&locked, &inspections),
             blobs: inspections.values().any(imports_blobs),
-            is_spin: true,
+            is_spin: !locked.is_workload(),
             volumes: Vec::new(),
             trigger,
             crons,
@@ -134,6 +156,24 @@ impl DataUse {
 fn absolute(volumes: &[String]) -> Vec<String> {
     let paths = volumes.iter().filter_map(|path| container_dir(&format!("/{path}")).ok());
     paths.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// `inspections` has the application's components, by digest.
+pub fn uses_sqlite(locked: &LockedApplication, inspections: &BTreeMap<String, Inspection>) -> bool {
+    if locked.is_workload() { inspections.values().any(imports_sqlite) } else { locked.uses_sqlite() }
+}
+
+/// Whether no component would get the application's messages, or none would send the first one.
+pub fn needs_nats(locked: &LockedApplication, inspections: &BTreeMap<String, Inspection>) -> bool {
+    let has_publisher = locked.components().iter().any(|component| {
+        let inspection = component.source.digest.as_ref().and_then(|digest| inspections.get(digest));
+        inspection.is_some_and(imports_messaging) && !locked.only_handles_messages(&component.id)
+    });
+    has_publisher != locked.has_messaging_trigger()
+}
+
+pub fn imports_messaging(inspection: &Inspection) -> bool {
+    inspection.imports.iter().any(|import| is_messaging(import))
 }
 
 pub fn imports_sqlite(inspection: &Inspection) -> bool {

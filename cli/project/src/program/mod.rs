@@ -15,6 +15,7 @@ mod parts;
 mod spin; // Packs the directory of a Spin application.
 #[cfg(test)]
 mod tests;
+mod workload; // Packs a wasmCloud workload.
 
 use std::{fs::File, io::Read as _, path::Path, sync::Arc};
 
@@ -22,13 +23,14 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 pub use archive::{Extent, SplitArchive};
 use bytes::Bytes;
 pub use data_use::{DataUse, Trigger};
-use data_use::{imports_blobs, imports_sqlite};
+use data_use::{imports_blobs, imports_messaging, imports_sqlite};
 pub use missing::{Missing, short_name};
 use naru_model::image_name::{self, ImageName};
 use naru_oci_fallback::content_digest;
 use naru_wasi_shim::Inspection;
 use naru_wasm_spin::CronTrigger;
 pub use parts::{Assets, Fallback, FileLayer, ImageParts};
+pub use workload::{ComponentSource, Start, WorkloadComponent};
 
 /// Maximum size of a program's files, in bytes. They are held in memory.
 const MAX_BYTES: u64 = 512 << 20;
@@ -46,6 +48,7 @@ pub struct Program {
     trigger: Option<Trigger>,
     crons: Vec<CronTrigger>,
     missing: Vec<Missing>,
+    needs_nats: bool,
 }
 
 /// The form in which a program reaches a cluster.
@@ -109,6 +112,7 @@ impl Program {
             trigger: None,
             crons: Vec::new(),
             missing: Vec::new(),
+            needs_nats: false,
         }
     }
 
@@ -134,6 +138,7 @@ impl Program {
             trigger: Some(Trigger::of_file(&inspection)),
             crons: Vec::new(),
             missing: vec![Missing::of_file(file.to_string(), &inspection)],
+            needs_nats: imports_messaging(&inspection),
         })
     }
 
@@ -155,6 +160,7 @@ impl Program {
                 trigger: self.trigger.unwrap_or(Trigger::Command),
                 crons: self.crons.clone(),
                 missing: self.missing.clone(),
+                needs_nats: self.needs_nats,
             },
         }
     }

@@ -10,7 +10,7 @@ use tar::EntryType;
 
 use super::{
     Content, Fallback, ImageParts, MAX_BYTES, Missing, Program, Trigger, assets, check, imports_blobs,
-    imports_sqlite,
+    imports_messaging, imports_sqlite,
     layer::{Layer, Listing, header},
     read_file,
 };
@@ -47,6 +47,7 @@ impl Program {
             content: Content::Local { digest, bytes: bytes.into(), is_archive: true, is_spin: false },
             uses_sqlite: inspection.as_ref().is_some_and(imports_sqlite),
             uses_blobs: inspection.as_ref().is_some_and(imports_blobs),
+            needs_nats: inspection.as_ref().is_some_and(imports_messaging),
             trigger: Some(trigger),
             crons: Vec::new(),
             missing: inspection.iter().map(|module| Missing::of_file("the program".into(), module)).collect(),

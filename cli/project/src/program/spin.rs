@@ -8,12 +8,12 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use naru_oci_fallback::{SpinArchive, content_digest};
 use naru_wasi_shim::Inspection;
-use naru_wasm_spin::{Dependency, Manifest, ManifestError, Source};
+use naru_wasm_spin::{Dependency, LockedApplication, Manifest, ManifestError, Source};
 use walkdir::WalkDir;
 
 use super::{
-    Content, MAX_BYTES, Missing, Program, Trigger, check, compose::compose, download, imports_blobs, read,
-    read_file, service_name,
+    Content, MAX_BYTES, Missing, Program, Trigger, check, compose::compose, data_use, download,
+    imports_blobs, read, read_file, service_name,
 };
 use crate::registry::RemoteComponent;
 
@@ -32,12 +32,7 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
     // Each path stands for its file's digest at first, so that only the files which a pattern selects are read.
     let paths = candidates.iter().map(|path| (path.as_str(), path.as_str())).collect();
     let named = named_paths(dir, &manifest)?;
-    let mut blobs = Blobs {
-        components: BTreeMap::new(),
-        files: BTreeMap::new(),
-        remaining: MAX_BYTES,
-        inspections: BTreeMap::new(),
-    };
+    let mut blobs = Blobs::new();
     let locked = manifest.lock(&paths, |source, dependencies| {
         blobs.add_component(dir, source, dependencies).map_err(|error| ManifestError(format!("{error:#}")))
     });
@@ -54,21 +49,7 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
         );
         *file = blobs.add_file(&real)?;
     }
-    let archive = SpinArchive::pack(&locked.to_json(), &blobs.components, &blobs.files)?;
-    Ok(Program {
-        name: service_name(locked.name()),
-        content: Content::Local {
-            digest: archive.digest,
-            bytes: archive.bytes.into(),
-            is_archive: true,
-            is_spin: true,
-        },
-        uses_sqlite: locked.uses_sqlite(),
-        uses_blobs: blobs.inspections.values().any(imports_blobs),
-        trigger: Some(Trigger::new(locked.serves_http(), locked.has_message_trigger())),
-        crons: locked.cron_triggers()?,
-        missing: Missing::of_application(&locked, &blobs.inspections),
-    })
+    blobs.into_program(&locked)
 }
 
 /// The files that the manifest's patterns may select, by their paths from `dir`.
@@ -123,7 +104,7 @@ fn named_paths(dir: &Path, manifest: &Manifest) -> anyhow::Result<Vec<PathBuf>> 
 }
 
 /// The content of an application, by digest.
-struct Blobs {
+pub struct Blobs {
     components: BTreeMap<String, Vec<u8>>,
     files: BTreeMap<String, Vec<u8>>,
     /// In bytes.
@@ -132,6 +113,35 @@ struct Blobs {
 }
 
 impl Blobs {
+    pub fn new() -> Self {
+        Self {
+            components: BTreeMap::new(),
+            files: BTreeMap::new(),
+            remaining: MAX_BYTES,
+            inspections: BTreeMap::new(),
+        }
+    }
+
+    /// Packs the image of `locked`, whose digests are those of this content.
+    pub fn into_program(self, locked: &LockedApplication) -> anyhow::Result<Program> {
+        let archive = SpinArchive::pack(&locked.to_json(), &self.components, &self.files)?;
+        Ok(Program {
+            name: service_name(locked.name()),
+            content: Content::Local {
+                digest: archive.digest,
+                bytes: archive.bytes.into(),
+                is_archive: true,
+                is_spin: !locked.is_workload(),
+            },
+            uses_sqlite: data_use::uses_sqlite(locked, &self.inspections),
+            needs_nats: data_use::needs_nats(locked, &self.inspections),
+            uses_blobs: self.inspections.values().any(imports_blobs),
+            trigger: Some(Trigger::of_application(locked)),
+            crons: locked.cron_triggers()?,
+            missing: Missing::of_application(locked, &self.inspections),
+        })
+    }
+
     fn read_source(&self, dir: &Path, source: Source<'_>) -> anyhow::Result<(PathBuf, Vec<u8>)> {
         let path = match source {
             Source::Path(path) => dir.join(path),
@@ -175,14 +185,16 @@ impl Blobs {
                 files.push((dependency, self.read_source(dir, dependency.source)?.1));
             }
             wasm = compose(wasm, files)?;
-            ensure!(
-                wasm.len() as u64 <= self.remaining,
-                "with its dependencies, the application is too large"
-            );
         }
+        self.add_wasm(&path, wasm)
+    }
+
+    /// Checks and adds a composed component, which errors call `path`. Returns its digest.
+    pub fn add_wasm(&mut self, path: &Path, wasm: Vec<u8>) -> anyhow::Result<String> {
+        ensure!(wasm.len() as u64 <= self.remaining, "with its dependencies, the application is too large");
         let digest = content_digest(&wasm);
         if !self.components.contains_key(&digest) {
-            self.inspections.insert(digest.clone(), check(&path, &wasm)?);
+            self.inspections.insert(digest.clone(), check(path, &wasm)?);
             self.remaining -= wasm.len() as u64;
             self.components.insert(digest.clone(), wasm);
         }

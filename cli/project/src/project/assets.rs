@@ -49,6 +49,11 @@ pub fn apply(
         {
             ImageParts { module: Some(path), ..ImageParts::default() }
         }
+        (Built::Workload(_), _) => {
+            bail!(
+                "a wasmCloud workload cannot have `assets`: remove that from {FILE_NAME}, and serve the files with a component"
+            )
+        }
         _ => bail!(
             "`assets` in {FILE_NAME} is only for one WebAssembly component, or a static site: remove it"
         ),

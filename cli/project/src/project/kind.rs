@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use toml::Table;
 
 use super::{build_command::BuildCommand, toolchain::Toolchain};
-use crate::program::ImageParts;
+use crate::program::{ImageParts, WorkloadComponent};
 
 /// A project of one kind, such as a Cargo package. It is made by its detector in [`super::kinds`], and knows its directory.
 #[async_trait(?Send)]
@@ -94,6 +94,11 @@ pub trait Kind: Send + Sync {
         None
     }
 
+    /// Reads the secrets that its manifest declares for the cluster.
+    fn declared_values(&self) -> anyhow::Result<DeclaredValues> {
+        Ok(DeclaredValues::default())
+    }
+
     /// Removes a file with variables or secrets from the result of the build, if that has copied it.
     fn withhold(&self, _file: &Path) -> anyhow::Result<()> {
         Ok(())
@@ -110,6 +115,15 @@ pub trait Kind: Send + Sync {
     }
 }
 
+/// The values that a manifest declares, and that are no part of the image.
+#[derive(Default)]
+pub struct DeclaredValues {
+    /// By name.
+    pub secrets: BTreeMap<String, String>,
+    /// The names that this process's environment should have had, each with the flag that gives it instead.
+    pub unset: BTreeMap<String, &'static str>,
+}
+
 /// The result of a build.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Built {
@@ -117,6 +131,8 @@ pub enum Built {
     File(PathBuf),
     /// Files that are packed into a WebAssembly image.
     Parts(ImageParts),
+    /// The components of a wasmCloud workload.
+    Workload(Vec<WorkloadComponent>),
     /// An OCI or Docker archive of one Linux image.
     Archive(PathBuf),
 }

@@ -41,8 +41,8 @@ use toml::Table;
 use crate::{dotenv, flags::ProgramArgs, program::service_name};
 use build_command::BuildCommand;
 use file::{Build, FILE_NAME, ProjectFile};
-pub use kind::Built;
 use kind::Kind;
+pub use kind::{Built, DeclaredValues};
 use kinds::ChosenKind;
 use output::MissingOutput;
 use schema::DEFAULT_DATABASE;
@@ -231,6 +231,11 @@ impl Project {
             self.name
         );
         Ok(())
+    }
+
+    /// See [`Kind::declared_values`].
+    pub(crate) fn declared_values(&self) -> anyhow::Result<DeclaredValues> {
+        self.kind.declared_values()
     }
 
     /// See [`Kind::build_time_variables`].

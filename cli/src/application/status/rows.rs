@@ -6,7 +6,7 @@ use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{
     Application,
     conditions::{CERTIFICATE_READY, READY, VERSION_FAILED, WRITE_FAILED},
-    is_failure,
+    is_failure, last_service_exit,
     names::{ApplicationName, CONTAINER, Track},
     scales_to_zero,
 };
@@ -152,6 +152,8 @@ fn observe(
         (if ready_replicas > 0 { "degraded" } else { "failing" }, Some(problem))
     } else if let Some(problem) = waiting_reason(deployment, &pods).or(failed_requests) {
         ("failing", Some(problem))
+    } else if let Some(problem) = pods.iter().find_map(|pod| recent_service_exit(pod)) {
+        ("degraded", Some(problem))
     } else if replicas == 0 {
         (if scales_to_zero(deployment) { "asleep" } else { "stopped" }, None)
     } else if !progress::is_rolled_out(deployment) {
@@ -186,6 +188,13 @@ fn count_pods<'a>(pods: &[&'a Pod], unreachable_nodes: &[String]) -> (usize, BTr
         }
     }
     (ready, silent_nodes)
+}
+
+/// The exit of a service that runs again, if that was in the last ten minutes.
+fn recent_service_exit(pod: &Pod) -> Option<String> {
+    let exited_at = last_service_exit(pod)?.finished_at.as_ref()?.0;
+    let is_recent = jiff::Timestamp::now().duration_since(exited_at).as_mins() < 10;
+    is_failure(pod).filter(|_| is_recent).map(|cause| format!("{cause}; it was started again"))
 }
 
 /// The reason for which a pod of the Deployment crashes, is refused, or has no node.

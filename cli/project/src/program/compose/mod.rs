@@ -6,6 +6,7 @@
 //! Spin uses wac-graph. We use wasm-compose, which shares its parser and encoder with wasmtime.
 
 mod capabilities; // The interfaces behind each key of `inherit_configuration`.
+pub mod siblings; // The components of a wasmCloud workload, which are not isolated.
 mod stub;
 #[cfg(test)]
 mod tests;

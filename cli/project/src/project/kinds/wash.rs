@@ -1,69 +1,101 @@
-//! A wasmCloud project, whose `.wash/config.yaml` has the command that builds its component.
+//! A wasmCloud project, whose `.wash/config.yaml` has the command that builds its components, and their settings.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+mod config;
+mod values;
+mod workload;
 
-use anyhow::Context as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
 use async_trait::async_trait;
-use serde::Deserialize;
+use serde_json::json;
+use toml::Table;
 
 use super::Detected;
+use crate::program::WorkloadComponent;
 use crate::project::{
     build_command::BuildCommand,
     file::ProjectFile,
-    kind::{Built, Kind},
+    kind::{Built, DeclaredValues, Kind},
     manifest::{package_name, read_json, read_toml, text_at},
     output, packages, process,
     toolchain::Toolchain,
 };
+use config::{WashConfig, WashVolume};
 
-const MANIFEST: &str = ".wash/config.yaml";
-/// The sections that say nothing about how the component runs.
-const BUILD_SECTIONS: [&str; 3] = ["version", "new", "wit"];
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct WashConfig {
-    build: Option<WashBuild>,
-    #[serde(flatten)]
-    others: BTreeMap<String, serde_yaml::Value>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct WashBuild {
-    command: Option<String>,
-    env: BTreeMap<String, String>,
-    component_path: Option<PathBuf>,
-}
+/// In wash's order of precedence.
+const MANIFESTS: [&str; 4] =
+    [".wash/config.yaml", ".wash/config.yml", ".wash/config.json", ".wash/config.toml"];
 
 struct Wash {
     dir: PathBuf,
     manifest: PathBuf,
+    /// One of [`MANIFESTS`].
+    manifest_name: &'static str,
+    config: WashConfig,
+    /// Empty if the configuration has none.
     command: String,
-    env: BTreeMap<String, String>,
     output: PathBuf,
-    ignored_sections: Vec<String>,
+    /// `storage.paths` of `naru.toml`.
+    kept_paths: Option<Vec<String>>,
 }
 
-/// Leaves a project without `build.command` to the kind of its language.
+/// Leaves a project to the kind of its language if the configuration says neither how to build it, nor how it runs.
 pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
-    let manifest = dir.join(MANIFEST);
-    if !manifest.is_file() {
+    let Some(manifest_name) = MANIFESTS.into_iter().find(|name| dir.join(name).is_file()) else {
+        return Ok(None);
+    };
+    let manifest = dir.join(manifest_name);
+    let config = WashConfig::read(&manifest).with_context(|| format!("{manifest_name} is invalid"))?;
+    let (build, dev) = (&config.build, &config.dev);
+    let (command, path) = match &build.command {
+        Some(command) => (command.clone(), build.component_path.clone()),
+        None => (
+            dev.command.clone().unwrap_or_default(),
+            dev.component_path.clone().or(build.component_path.clone()),
+        ),
+    };
+    if command.is_empty() && !config.is_workload() && dev.volumes.is_empty() {
         return Ok(None);
     }
-    let text = std::fs::read_to_string(&manifest).with_context(|| format!("cannot read {MANIFEST}"))?;
-    let config: Option<WashConfig> =
-        serde_yaml::from_str(&text).with_context(|| format!("{MANIFEST} is invalid"))?;
-    let WashConfig { build, others } = config.unwrap_or_default();
-    let Some(WashBuild { command: Some(command), env, component_path }) = build else { return Ok(None) };
     let by_default = || format!("{}.wasm", dir.file_name().unwrap_or_default().to_string_lossy()).into();
-    let output =
-        output::named(dir, file).unwrap_or_else(|| dir.join(component_path.unwrap_or_else(by_default)));
-    let ignored_sections = others.into_keys().filter(|key| !BUILD_SECTIONS.contains(&key.as_str())).collect();
-    Ok(Some(Box::new(Wash { dir: dir.to_owned(), manifest, command, env, output, ignored_sections })))
+    let output = output::named(dir, file).unwrap_or_else(|| dir.join(path.unwrap_or_else(by_default)));
+    let kept_paths = file.and_then(|file| file.storage.paths.clone());
+    Ok(Some(Box::new(Wash {
+        dir: dir.to_owned(),
+        manifest,
+        manifest_name,
+        config,
+        command,
+        output,
+        kept_paths,
+    })))
+}
+
+impl Wash {
+    fn resolve(&self) -> anyhow::Result<(Vec<WorkloadComponent>, DeclaredValues)> {
+        let checked = self.config.check_keys().and_then(|()| self.check_volumes());
+        let resolved = checked.and_then(|()| workload::resolve(&self.config, &self.dir, &self.output));
+        resolved.with_context(|| format!("cannot use {}", self.manifest_name))
+    }
+
+    /// A volume becomes a kept directory, which starts empty. The user must agree to that if the host's has files.
+    fn check_volumes(&self) -> anyhow::Result<()> {
+        for WashVolume { host_path, guest_path } in &self.config.dev.volumes {
+            let mut entries = std::fs::read_dir(self.dir.join(host_path)).into_iter().flatten().flatten();
+            let is_settled = match &self.kept_paths {
+                Some(paths) => paths.iter().any(|kept| Path::new(guest_path).starts_with(kept)),
+                None => entries.all(|entry| entry.file_name().to_string_lossy().starts_with(".git")),
+            };
+            ensure!(
+                is_settled,
+                "the files of the volume {} are not deployed: to start with an empty directory that is kept, add \
+                 {guest_path:?} to `storage.paths` in naru.toml",
+                host_path.display()
+            );
+        }
+        Ok(())
+    }
 }
 
 #[async_trait(?Send)]
@@ -92,6 +124,11 @@ impl Kind for Wash {
     }
 
     async fn build(&self) -> anyhow::Result<Built> {
+        ensure!(
+            !self.command.is_empty(),
+            "{} has no build.command: add it, or give --no-build",
+            self.manifest_name
+        );
         // `wash new` installs the packages, so a clone of the project lacks them.
         if Toolchain::of_command(&self.command) == Some(Toolchain::Node)
             && self.dir.join("package.json").is_file()
@@ -99,13 +136,31 @@ impl Kind for Wash {
             packages::install_with_npm(&self.dir).await?;
         }
         let mut shell = process::shell(&self.command);
-        shell.current_dir(&self.dir).env("WASH_COMPONENT_PATH", &self.output).envs(&self.env);
+        shell.current_dir(&self.dir).env("WASH_COMPONENT_PATH", &self.output).envs(&self.config.build.env);
         process::run(&self.command, &mut shell).await?;
         self.built().await.map_err(|error| output::unwritten(error, &self.command, &self.dir))
     }
 
     async fn built(&self) -> anyhow::Result<Built> {
-        output::require(self.output.clone()).map(Built::File)
+        let ((components, _), output) = (self.resolve()?, output::require(self.output.clone())?);
+        Ok(if self.config.is_workload() { Built::Workload(components) } else { Built::File(output) })
+    }
+
+    fn settings(&self) -> anyhow::Result<Table> {
+        let (dev, mut settings) = (&self.config.dev, json!({}));
+        if !dev.volumes.is_empty() {
+            settings["storage"]["paths"] =
+                dev.volumes.iter().map(|volume| volume.guest_path.as_str()).collect();
+        }
+        // A service without handlers is a plain command, which would be scaled to zero if it had a URL.
+        if dev.service {
+            settings["scaling"]["replicas"] = 1.into();
+        }
+        Ok(serde_json::from_value(settings)?)
+    }
+
+    fn declared_values(&self) -> anyhow::Result<DeclaredValues> {
+        Ok(self.resolve()?.1)
     }
 
     fn is_replaced_by_command(&self) -> bool {
@@ -113,16 +168,19 @@ impl Kind for Wash {
     }
 
     fn outputs(&self) -> Vec<PathBuf> {
-        // wasmCloud's templates write their bundles and bindings there.
-        ["dist", "generated"].iter().map(|name| self.dir.join(name)).collect()
+        // wasmCloud's templates write their bundles and bindings there, in the package of each component.
+        let dev = &self.config.dev;
+        let files = dev.components.iter().flat_map(|component| &component.file).chain(&dev.service_file);
+        let packages =
+            files.chain([&self.output]).filter_map(|file| Some(self.dir.join(file.parent()?.parent()?)));
+        packages
+            .chain([self.dir.clone()])
+            .flat_map(|dir| ["dist", "generated"].map(|name| dir.join(name)))
+            .collect()
     }
 
     fn warnings(&self) -> Vec<String> {
-        let sections = self.ignored_sections.join(", ");
-        let warning = format!(
-            "these sections of {MANIFEST} have no effect in Naru: {sections}; put the settings that you need into naru.toml"
-        );
-        if sections.is_empty() { Vec::new() } else { vec![warning] }
+        self.config.warnings(self.manifest_name)
     }
 }
 
@@ -133,7 +191,7 @@ mod tests {
     fn project(config: &str) -> (tempfile::TempDir, Option<Box<dyn Kind>>) {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join(".wash")).unwrap();
-        std::fs::write(dir.path().join(MANIFEST), config).unwrap();
+        std::fs::write(dir.path().join(MANIFESTS[0]), config).unwrap();
         let kind = detect(dir.path(), None).unwrap();
         (dir, kind)
     }
@@ -148,13 +206,61 @@ mod tests {
         assert!(kind.built().await.is_err());
         assert_eq!(kind.build().await.unwrap(), Built::File(component.clone()));
         assert_eq!(std::fs::read_to_string(component).unwrap(), "built\n");
-        assert!(kind.warnings()[0].contains("have no effect in Naru: dev;"));
+        assert!(kind.warnings().is_empty());
     }
 
     #[test]
     fn a_configuration_without_a_command_decides_nothing() {
         for config in ["", "new: {command: npm install}", "build: {component_path: a.wasm}"] {
             assert!(project(config).1.is_none(), "{config}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_component_has_its_own_values_and_only_the_names_of_secrets() {
+        let (dir, kind) = project(
+            "build: {component_path: a.env}\n\
+             workload: {config: {a: 1, b: 1}, environment: {config: {C: 1}, configFrom: [c]}, allowedHosts: [a]}\n\
+             dev: {components: [{name: job, file: a, config: {b: 2, subscriptions: x}, environment: {secretFrom: [s]}}]}\n\
+             configs: {c: {file: a.env}}\n\
+             secrets: {s: {inline: {TOKEN: hunter2}, fromEnv: [NARU_TEST_UNSET]}, unused: {file: absent}}",
+        );
+        std::fs::write(dir.path().join("a.env"), "# note\nC = two $words\n").unwrap();
+        let kind = kind.unwrap();
+        let Built::Workload(components) = kind.built().await.unwrap() else { panic!("no workload") };
+        assert!(!format!("{components:?}").contains("hunter2"));
+        let (main, job) = (&components[0].settings, &components[1].settings);
+        assert_eq!(
+            [&main.config["b"], &job.config["a"], &job.config["b"], &job.env["C"]],
+            ["1", "1", "2", "two $words"]
+        );
+        assert!(main.withheld.contains("TOKEN") && job.withheld.is_empty() && job.allowed_hosts.is_some());
+        assert_eq!(components[1].subscriptions, "x");
+        let declared = kind.declared_values().unwrap();
+        assert_eq!(
+            [declared.secrets["TOKEN"].as_str(), declared.unset["NARU_TEST_UNSET"]],
+            ["hunter2", "--secret"]
+        );
+    }
+
+    #[test]
+    fn a_key_without_effect_is_refused_or_named() {
+        for (config, expected) in [
+            ("dev:", ""),
+            ("dev: {host_plugins: [], volumes: [{host_path: data, guest_path: /data}]}", ""),
+            ("dev: {data_nats_url: 'nats://a'}", "the secret NATS_URL"),
+            ("dev: {host_plugins: [{id: a}]}", "does not support dev.host_plugins"),
+            ("workload: {allowed_hosts: [a]}", "does not support workload.allowed_hosts"),
+            ("workload: {config: {subscriptions: a, consumer_group: b}}", "does not support consumer_group"),
+            ("dev: {volumes: [{host_path: .wash, guest_path: /data}]}", "are not deployed"),
+            ("workload: {environment: {configFrom: [a]}}\nconfigs: {a: {dir: ..}}", "leads out of"),
+        ] {
+            let (_dir, kind) = project(&format!("build: {{command: make}}\n{config}"));
+            let kind = kind.unwrap();
+            let text = kind
+                .declared_values()
+                .map_or_else(|error| format!("{error:#}"), |_| kind.warnings().concat());
+            assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{config}: {text}");
         }
     }
 }

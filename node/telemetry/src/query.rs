@@ -71,15 +71,18 @@ fn array(items: impl Iterator<Item = impl Serialize>) -> Vec<u8> {
 }
 
 fn workload(workload: &Arc<Workload>, now: Timestamp, seconds: i64) -> Option<api::Workload> {
+    let subscription_failure =
+        workload.subscription_failures.lock().iter().find_map(|failure| failure.upgrade());
     let without_records = api::Workload {
         namespace: workload.namespace.clone(),
         name: workload.name.clone(),
         idle_pods: workload.idle_pods.load(Relaxed),
+        subscription_failure: subscription_failure.as_deref().map(str::to_owned),
         ..api::Workload::default()
     };
     let locked = workload.records.lock();
     let Some(records) = locked.as_ref() else {
-        return (without_records.idle_pods > 0).then_some(without_records);
+        return without_records.has_pod_state().then_some(without_records);
     };
     Some(api::Workload {
         intervals: records.intervals.report(now, seconds),

@@ -10,7 +10,9 @@ use std::{
 };
 
 use naru_model::telemetry::{ComponentImports, PeerKind};
-use naru_records::{Backend, Period, RecordSink, RequestRecord, Sampler, SpanId, Timestamp, truncated};
+use naru_records::{
+    Backend, Period, RecordSink, RequestRecord, Sampler, SpanId, SubscriptionState, Timestamp, truncated,
+};
 use parking_lot::Mutex;
 
 use crate::{
@@ -36,6 +38,8 @@ pub struct ContainerRecorder {
     pod: Arc<PodRecorder>,
     origin: Arc<Origin>,
     tracer: Option<Tracer>,
+    /// The workload lists it for as long as it is here.
+    subscription_failure: Mutex<Option<Arc<str>>>,
     /// The start of the incomplete last line of stdout and of stderr.
     unfinished: Mutex<[Vec<u8>; 2]>,
 }
@@ -54,11 +58,22 @@ impl PodRecorder {
 
     pub fn container(self: &Arc<Self>, name: &str, tracer: Option<Tracer>) -> ContainerRecorder {
         let origin = Arc::new(Origin { pod: self.name.clone(), container: name.to_owned() });
-        ContainerRecorder { pod: self.clone(), origin, tracer, unfinished: Mutex::default() }
+        ContainerRecorder {
+            pod: self.clone(),
+            origin,
+            tracer,
+            subscription_failure: Mutex::default(),
+            unfinished: Mutex::default(),
+        }
     }
 
     pub fn namespace(&self) -> &str {
         &self.workload.namespace
+    }
+
+    /// Such as `deployment.web`.
+    pub fn workload_name(&self) -> &str {
+        &self.workload.name
     }
 
     pub fn belongs_to(&self, namespace: &str, workload: &str) -> bool {
@@ -187,6 +202,18 @@ impl RecordSink for ContainerRecorder {
         }
         let origin = self.origin.clone();
         self.pod.update(record.period.end, |records| records.add_request(origin, record));
+    }
+
+    fn record_subscriptions(&self, state: SubscriptionState) {
+        let failure = if let SubscriptionState::Failed(message) = state {
+            Some(Arc::<str>::from(message))
+        } else {
+            None
+        };
+        let mut all = self.pod.workload.subscription_failures.lock();
+        all.extend(failure.as_ref().map(Arc::downgrade));
+        *self.subscription_failure.lock() = failure;
+        all.retain(|failure| failure.strong_count() > 0);
     }
 
     fn record_call(&self, backend: Backend, peer: &str, is_error: bool) {

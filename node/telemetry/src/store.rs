@@ -63,8 +63,14 @@ impl Store {
             self.sweep(&mut workloads, Timestamp::now());
         }
         let new = |(namespace, name): &(String, String)| {
-            let (records, idle_pods) = Default::default();
-            Arc::new(Workload { namespace: namespace.clone(), name: name.clone(), records, idle_pods })
+            let (records, idle_pods, subscription_failures) = Default::default();
+            Arc::new(Workload {
+                namespace: namespace.clone(),
+                name: name.clone(),
+                records,
+                idle_pods,
+                subscription_failures,
+            })
         };
         workloads.by_name.entry((namespace.to_owned(), name.to_owned())).or_insert_with_key(new).clone()
     }

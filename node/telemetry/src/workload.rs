@@ -31,6 +31,8 @@ pub struct Workload {
     pub records: Mutex<Option<Box<Records>>>,
     /// The number of its pods on this node that idle in place.
     pub idle_pods: AtomicU32,
+    /// The reason for each of its containers that gets no messages now. Locked only briefly.
+    pub subscription_failures: Mutex<Vec<std::sync::Weak<str>>>,
 }
 
 #[derive(Default)]

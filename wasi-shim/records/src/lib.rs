@@ -18,8 +18,8 @@ pub use client_header::{CLIENT_HEADER, set_client_header, take_client_header};
 pub use delivery::{DELIVERY_TOKEN, is_reserved_path};
 pub use failure_response::{REQUEST_ID, failure_line, failure_response};
 pub use record::{
-    Backend, CAUSES, GatewayHop, MessagingSystem, RecordSink, RequestFailure, RequestRecord, Trigger,
-    method_name,
+    Backend, CAUSES, GatewayHop, MessagingSystem, RecordSink, RequestFailure, RequestRecord,
+    SubscriptionState, Trigger, method_name,
 };
 pub use recording::{Arrival, OpenSpan, Recording};
 pub use span::{Attribute, Span, SpanEvent, SpanKind, Value, truncated};

@@ -51,6 +51,19 @@ pub trait RecordSink: Send + Sync + 'static {
 
     /// Counts a call to the store or server `peer`, also outside of requests.
     fn record_call(&self, backend: Backend, peer: &str, is_error: bool);
+
+    /// Records the worst state among the container's subscriptions to servers. Never called if it has none.
+    fn record_subscriptions(&self, _state: SubscriptionState) {}
+}
+
+/// The state of a subscription to a broker. A worse one compares as greater.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub enum SubscriptionState {
+    Active,
+    /// Its first attempt has no result yet.
+    Pending,
+    /// With a message for the user. It is being retried.
+    Failed(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -5,6 +5,7 @@ mod data; // One application's data and queues.
 mod objects; // Reads the namespace.
 mod rows; // The state of each version. Pure.
 mod traffic; // Requests, errors and latency. Pure.
+mod warnings; // Failed calls to databases and brokers. Pure.
 
 use kube::api::ListParams;
 use naru_application::names::ApplicationName;
@@ -104,6 +105,6 @@ fn cells(row: &TrackStatus) -> [String; 9] {
 /// The lines below the table.
 fn notes(row: &TrackStatus) -> Vec<String> {
     let problems = row.problem.iter().chain(&row.rollout_problem).chain(&row.certificate_problem);
-    let notes = problems.chain(&row.data_notes);
+    let notes = problems.chain(&row.warnings).chain(&row.data_notes);
     notes.map(|note| format!("{}: {note}", title(row))).collect()
 }

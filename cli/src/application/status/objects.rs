@@ -5,7 +5,7 @@ use http::Request;
 use k8s_openapi::{
     api::{
         apps::v1::Deployment,
-        core::v1::{ConfigMap, PersistentVolumeClaim, Pod},
+        core::v1::{ConfigMap, Event, PersistentVolumeClaim, Pod},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
@@ -25,12 +25,18 @@ pub struct NamespaceObjects {
     pub claims: Vec<PersistentVolumeClaim>,
     pub config_maps: Vec<ObjectMeta>,
     pub telemetry: WorkloadList,
+    /// The warning events of all pods, and the time at which they were read.
+    pub warnings: Vec<Event>,
+    pub read_at: jiff::Timestamp,
 }
 
 impl NamespaceObjects {
     /// Repeats no request, so that the caller can fall back on stale reads at once.
     pub async fn read(client: &Client, namespace: &str, params: ListParams) -> anyhow::Result<Self> {
         let applications = list(client, namespace, &params).await?;
+        // The state does not depend on events, which a user may lack the right to read.
+        let warnings =
+            list(client, namespace, &params.clone().fields("type=Warning")).await.unwrap_or_default();
         let params = &params.labels(MANAGED);
         let claims = list::<PersistentVolumeClaim>(client, namespace, params).await?;
         let config_maps = list::<ConfigMap>(client, namespace, params).await?;
@@ -38,6 +44,8 @@ impl NamespaceObjects {
         let telemetry = client.request(Request::get(url).body(Vec::new())?).await;
         Ok(Self {
             applications,
+            warnings,
+            read_at: jiff::Timestamp::now(),
             deployments: list(client, namespace, params).await?,
             pods: list(client, namespace, params).await?,
             claims,

@@ -22,6 +22,7 @@ use super::{
     claim,
     objects::NamespaceObjects,
     traffic::{mostly_failed, p95_seconds},
+    warnings,
 };
 use crate::application::progress;
 
@@ -39,6 +40,8 @@ pub struct TrackStatus {
     /// The reason for which the spec is not in place, such as a version that has failed.
     pub rollout_problem: Option<String>,
     pub certificate_problem: Option<String>,
+    /// Recent failures of calls to databases and brokers.
+    pub warnings: Vec<String>,
     /// The node whose disk has the only copy of the application's claim.
     pub local_volume_node: Option<String>,
     /// Sentences about the data in its claim.
@@ -146,11 +149,14 @@ fn observe(
     let failed_requests = mostly_failed(intervals).map(|(errors, requests)| {
         format!("{errors} of its last {requests} requests have failed: see `naru logs {}`", name.arguments())
     });
+    let subscription_failure = traffic.and_then(|traffic| traffic.subscription_failure.clone());
     let (state, problem) = if !silent_nodes.is_empty() {
         let problem =
             format!("it has pods on nodes that do not respond: {}", Vec::from_iter(silent_nodes).join(", "));
         (if ready_replicas > 0 { "degraded" } else { "failing" }, Some(problem))
-    } else if let Some(problem) = waiting_reason(deployment, &pods).or(failed_requests) {
+    } else if let Some(problem) =
+        subscription_failure.or_else(|| waiting_reason(deployment, &pods)).or(failed_requests)
+    {
         ("failing", Some(problem))
     } else if let Some(problem) = pods.iter().find_map(|pod| recent_service_exit(pod)) {
         ("degraded", Some(problem))
@@ -167,6 +173,7 @@ fn observe(
     let image = containers.find(|container| container.name == CONTAINER).and_then(|main| main.image.clone());
     TrackStatus {
         problem,
+        warnings: warnings::recent(&objects.warnings, &pods, objects.read_at),
         ready_replicas,
         replicas,
         requests: intervals.iter().map(|interval| interval.requests).sum(),

@@ -20,6 +20,7 @@ pub struct WorkloadTraffic {
     pub metadata: ObjectMeta,
     pub intervals: Vec<Interval>,
     pub idle_pods: usize,
+    pub subscription_failure: Option<String>,
 }
 
 /// The numbers of the latest errors and requests, if most of these requests have failed. Older intervals are left out, so

@@ -89,7 +89,16 @@ async fn get(
 }
 
 fn object(workload: Workload) -> Value {
-    let Workload { namespace, name, intervals, calls, routes, last_active_at, idle_pods } = workload;
+    let Workload {
+        namespace,
+        name,
+        intervals,
+        calls,
+        routes,
+        last_active_at,
+        idle_pods,
+        subscription_failure,
+    } = workload;
     json!({
         "apiVersion": format!("{GROUP}/{VERSION}"),
         "kind": "Workload",
@@ -99,5 +108,6 @@ fn object(workload: Workload) -> Value {
         "routes": routes,
         "lastActiveAt": last_active_at,
         "idlePods": idle_pods,
+        "subscriptionFailure": subscription_failure,
     })
 }

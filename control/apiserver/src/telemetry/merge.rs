@@ -13,11 +13,12 @@ impl Workloads {
     /// Adds one node's share of a workload, without what precedes `since`.
     pub fn add(&mut self, mut share: Workload, since: Timestamp) {
         let has_records = share.last_active_at >= since;
-        if !has_records && share.idle_pods == 0 {
+        if !has_records && !share.has_pod_state() {
             return;
         }
         let sum = self.0.entry((share.namespace, share.name)).or_default();
         sum.idle_pods = sum.idle_pods.saturating_add(share.idle_pods);
+        sum.subscription_failure = sum.subscription_failure.take().or(share.subscription_failure);
         if !has_records {
             return;
         }
@@ -156,6 +157,7 @@ mod tests {
             routes: Vec::new(),
             last_active_at: at(last_active),
             idle_pods: 0,
+            subscription_failure: None,
         }
     }
 

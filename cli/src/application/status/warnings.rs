@@ -1,0 +1,52 @@
+//! The recent failures of an application's calls to databases and brokers, from the events of its pods.
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Event, Pod};
+use naru_model::duration::human;
+
+const REASONS: [&str; 5] =
+    ["BrokerUnavailable", "DatabaseLimitExceeded", "DatabaseUnavailable", "EgressDenied", "MessageDropped"];
+/// Nodes repeat the event of a lasting failure every five minutes.
+const RECENT: SignedDuration = SignedDuration::from_mins(10);
+
+/// The latest warning of each kind. An event does not say whether its cause is gone, so each has its age.
+pub fn recent(events: &[Event], pods: &[&Pod], now: Timestamp) -> Vec<String> {
+    let latest = |reason: &str| {
+        let (age, message) = events
+            .iter()
+            .filter(|event| event.reason.as_deref() == Some(reason))
+            .filter(|event| pods.iter().any(|pod| pod.metadata.uid == event.involved_object.uid))
+            .filter_map(|event| {
+                Some((now.duration_since(event.last_timestamp.as_ref()?.0), event.message.as_ref()?))
+            })
+            .min()?;
+        (age < RECENT).then(|| format!("{} ago: {message}", human(age.max(SignedDuration::ZERO))))
+    };
+    REASONS.into_iter().filter_map(latest).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_the_latest_recent_warning_of_the_pods_is_shown() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let events = [
+            ("own", "BrokerUnavailable", 980),
+            ("own", "BrokerUnavailable", 990),
+            ("own", "MessageDropped", 1),
+            ("other", "EgressDenied", 999),
+        ];
+        let events = events.map(|(uid, reason, second)| {
+            let mut event = json!({ "metadata": {}, "involvedObject": { "uid": uid }, "reason": reason });
+            (event["message"], event["lastTimestamp"]) = (json!("refused"), json!(at(second).to_string()));
+            from_value::<Event>(event).unwrap()
+        });
+        let mut pod = Pod::default();
+        pod.metadata.uid = Some("own".into());
+        assert_eq!(recent(&events, &[&pod], at(1000)), ["10s ago: refused"]);
+    }
+}

@@ -8,7 +8,7 @@
 //! | `records` | the record of a request, its spans and `traceparent`; the gateway uses it, too |
 //! | `engine` | compiles and links modules, leases out instances, limits CPU and memory; the trait `Capability` |
 //! | `capabilities` | files, sockets, outgoing HTTP, configuration, logging, `wasi:otel` |
-//! | `storage`, `databases` | key-value stores and blobs; SQLite, PostgreSQL, MySQL and Redis |
+//! | `storage`, `databases` | key-value stores and blobs; SQLite, PostgreSQL, MySQL and Redis; MQTT and `wasmcloud:messaging` |
 //! | `vfs` | SQLite on the pages of the cluster's data store |
 //! | `legacy` | turns core modules into components; two older ABIs |
 //! | `triggers` | containers, and what calls their guests: commands, HTTP with Spin's routes, messages |
@@ -24,8 +24,8 @@
 use naru_wasm_capabilities::{
     Arguments, Config, Files, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
 };
+use naru_wasm_databases::{Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite};
 pub use naru_wasm_databases::{MigrationError, read_migrations};
-use naru_wasm_databases::{Mysql, Postgres, Redis, Sqlite};
 pub use naru_wasm_engine::{
     AccessError, Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine,
     EngineKind, EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits,
@@ -59,6 +59,8 @@ fn extensions() -> Extensions {
         .with::<Postgres>()
         .with::<Mysql>()
         .with::<Redis>()
+        .with::<Mqtt>()
+        .with::<Messaging>()
         .with::<SpinHttp>()
         .with::<WasiCandidate>()
         .with_converter(Converter {
@@ -119,13 +121,13 @@ pub fn is_blobstore(import: &str) -> bool {
 
 /// Whether a guest that imports this interface can send messages with `wasmcloud:messaging`.
 pub fn is_messaging(import: &str) -> bool {
-    import.starts_with("wasmcloud:messaging/consumer@0.2.")
+    Messaging::IMPORTS.iter().any(|prefix| import.starts_with(prefix))
 }
 
 /// Starts a container.
 pub async fn start(engine: &Engine, spec: ContainerSpec) -> Result<Container, StartError> {
-    Container::start(engine, spec, |context, trigger| {
-        Box::pin(naru_wasm_databases::subscribe(context, trigger))
+    Container::start(engine, spec, |context, trigger, closing| {
+        Box::pin(naru_wasm_databases::subscribe(context, trigger, closing))
     })
     .await
 }

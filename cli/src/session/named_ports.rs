@@ -60,6 +60,9 @@ fn ports(line: &str, before: &str, after: &str) -> Option<(u16, u16)> {
         match scheme.rsplit(|character: char| !character.is_ascii_alphabetic()).next()? {
             "http" => 80,
             "https" => 443,
+            "mqtt" => 1883,
+            "mqtts" => 8883,
+            "nats" | "tls" => 4222,
             "mysql" => 3306,
             "postgres" | "postgresql" => POSTGRES_PORT,
             "redis" | "rediss" | "valkey" | "valkeys" => 6379,

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use naru_records::{Arrival, Backend, Period, RequestRecord, Sampler, SpanId};
+use naru_records::{Arrival, Backend, Period, RequestRecord, Sampler, SpanId, SubscriptionState};
 use naru_wasi_shim::{
     Descriptors, EngineKind, ExitStatus, FileOwner, Limits, LogStream, NetworkError, NextTier, Protocol,
     RequestEvent, Reuse, Stats,
@@ -283,6 +283,7 @@ pub enum Report {
         is_error: bool,
     },
     Counts(Counter, Counts),
+    Subscriptions(SubscriptionState),
     DatagramFrom(SocketAddr),
     Exited(ExitStatus, Stats),
 }

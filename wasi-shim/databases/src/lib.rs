@@ -1,4 +1,5 @@
 //! The database capabilities: [`Sqlite`], [`Postgres`], [`Mysql`] and [`Redis`], in every version of Spin's interfaces.
+//! The clients of brokers share their transport and limits: [`Mqtt`], [`Messaging`], and [`subscribe`] for triggers.
 //!
 //! Invariants:
 //! - A connection carries no state from one user to the next.
@@ -7,9 +8,12 @@
 //!
 //! Not here: retries of a statement that may have had an effect. Only the guest knows whether it may run twice.
 
+mod broker;
 mod by_address;
 mod error;
 mod interface;
+mod messaging;
+mod mqtt;
 mod mysql;
 mod pool;
 mod postgres;
@@ -18,11 +22,14 @@ mod redis;
 mod reservation;
 mod spans;
 mod sqlite;
+mod subscribe;
 #[cfg(test)]
 mod testing;
 mod transport;
 
 pub use error::DatabaseError;
+pub use messaging::Messaging;
+pub use mqtt::Mqtt;
 pub use mysql::Mysql;
 #[cfg(any(test, fuzzing))]
 pub use mysql::fuzzing::mysql_packets;
@@ -31,6 +38,7 @@ pub use postgres::Postgres;
 pub use postgres::fuzzing::postgres_messages;
 #[cfg(any(test, fuzzing))]
 pub use redis::fuzzing::redis_reply;
-pub use redis::{Redis, RedisClient, RedisCommand, RedisConnection, RedisReply, RedisValue, subscribe};
+pub use redis::{Redis, RedisClient, RedisCommand, RedisConnection, RedisReply, RedisValue};
 pub use reservation::Reservation;
 pub use sqlite::{MigrationError, Sqlite, read_migrations};
+pub use subscribe::subscribe;

@@ -1,15 +1,22 @@
 //! The byte stream to a database server.
 
+use std::time::Duration;
+
 use futures::FutureExt as _;
 use naru_wasm_engine::Connection;
+use percent_encoding::percent_decode_str;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use url::Url;
 
 use crate::DatabaseError;
 
 /// The longest connection string, in bytes.
 pub const MAX_ADDRESS: usize = 8 << 10;
+
+/// The time without messages after which a broker must respond to a ping.
+pub const PING_AFTER: Duration = Duration::from_secs(10);
 
 pub trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
@@ -17,6 +24,32 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for T {}
 
 /// A connection with or without TLS.
 pub type Transport = BufReader<Box<dyn Socket>>;
+
+/// Parses a server's URL. `None` also if it is too long or ambiguous.
+pub fn parse_url(text: &str) -> Option<Url> {
+    let url = Url::parse(Some(text).filter(|text| text.len() <= MAX_ADDRESS)?).ok()?;
+    // After an unescaped `#` or `?` in a password, the parsed host is a part of the credentials.
+    (!url[url::Position::AfterPort..].contains('@')).then_some(url)
+}
+
+/// The decoded user and password of a URL.
+pub fn credentials(url: &Url) -> (Option<String>, Option<String>) {
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    (Some(url.username()).filter(|user| !user.is_empty()).map(decode), url.password().map(decode))
+}
+
+/// If `has_tls`, the server must have a certificate for `host` from one of the node's CAs.
+pub async fn with_tls_if(
+    has_tls: bool,
+    connection: Connection,
+    host: &str,
+) -> Result<Transport, DatabaseError> {
+    Ok(if has_tls {
+        buffered(start_tls(connection, host, verified_tls("")?).await?)
+    } else {
+        buffered(connection)
+    })
+}
 
 pub fn buffered(socket: impl Socket + 'static) -> Transport {
     BufReader::new(Box::new(socket))

@@ -121,7 +121,7 @@ impl LockedApplication {
             let settings = TriggerSettings { kind, places, variables };
             match kind {
                 "http" => {
-                    resolved.http.push(trigger.http(settings.optional("base")?.as_deref().unwrap_or("/"))?)
+                    resolved.http.push(trigger.http(settings.optional("base")?.as_deref().unwrap_or("/"))?);
                 }
                 "redis" => resolved.messages.push(settings.redis()?),
                 "mqtt" => resolved.messages.push(settings.mqtt()?),

@@ -35,6 +35,9 @@ use crate::{
     message::{self, Subscribe},
 };
 
+const NO_SUBSCRIPTIONS: &str = "the component's handler of wasmcloud:messaging gets no messages: deploy its project, whose \
+                                .wash/config.yaml names the subscriptions";
+
 #[derive(Clone)]
 pub struct ComponentSpec {
     pub module: Arc<Module>,
@@ -150,6 +153,11 @@ impl Container {
         // Stops the tasks of capabilities if the start fails.
         let unless_started = context.killed.clone().drop_guard();
         warn_of_missing_imports(&context, &components);
+        if triggers.is_none()
+            && components.iter().any(|component| component.module.kinds().any(ModuleKind::is_messaging))
+        {
+            context.warn("SubscriptionFailed", NO_SUBSCRIPTIONS);
+        }
         let (stdin, input) = spec.stdin.then(Stdin::new).unzip();
         let is_log_shared = !entry_points.iter().any(|(_, kind)| kind.is_command());
         let (assets, environments) = {
@@ -180,9 +188,10 @@ impl Container {
         if lifecycle.command().is_some_and(|source| !command::start(&lifecycle, source)) {
             return Err(StartError::NoCapacity);
         }
-        for trigger in triggers.into_iter().flat_map(|triggers| triggers.messages) {
-            lifecycle.tasks.spawn(message::run(lifecycle.clone(), trigger, subscribe));
-        }
+        let messages = triggers.map(|triggers| triggers.messages).unwrap_or_default();
+        message::start(&lifecycle, messages, subscribe)
+            .await
+            .map_err(|error| StartError::Configuration(error.0))?;
         unless_started.disarm();
         Ok(container)
     }
@@ -204,10 +213,11 @@ impl Container {
         self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, listener).map_err(ListenError))
     }
 
-    /// Makes a wasi:http container exit, unless it has a connection, a request or a running guest. Returns whether it has
-    /// exited. The connections that wait in its listeners stay there.
+    /// Makes a wasi:http container exit, unless it has a connection, a request, a message or a running guest. Returns whether
+    /// it has exited. The connections that wait in its listeners stay there.
     pub fn exit_if_unused(&self) -> bool {
-        let is_unused = self.0.server.as_ref().is_some_and(|server| server.clients.close_if_idle());
+        let is_unused = self.lifecycle().context.pod_messages.is_empty()
+            && self.0.server.as_ref().is_some_and(|server| server.clients.close_if_idle());
         if is_unused {
             self.lifecycle().terminate(&Termination::Exit(0));
         }
@@ -319,6 +329,7 @@ impl Container {
                 if let Some(server) = &self.0.server {
                     server.clients.close_when_idle().await;
                 }
+                container.finish_messages().await;
                 container.terminate(&Termination::Exit(0));
             }
             self.wait().await
@@ -388,8 +399,10 @@ fn entry_points(
         let kind = component.module.kinds().find(|kind| !kind.is_message() && !kind.is_cron());
         let kind = kind.ok_or(if component.module.kind().is_cron() {
             "the component handles cron events: it needs a Spin manifest that names the times"
+        } else if component.module.kind().is_messaging() {
+            NO_SUBSCRIPTIONS
         } else {
-            "the component handles Redis messages: it needs a Spin manifest that names the channel"
+            "the component handles Redis or MQTT messages: it needs a Spin manifest that names the channel"
         })?;
         return Ok(vec![(0, kind)]);
     };
@@ -411,7 +424,8 @@ fn entry_points(
         }
     }
     for trigger in &triggers.messages {
-        add(&trigger.component, "Redis", ModuleKind::is_message)?;
+        let (handler, is_wanted) = message::handler_for(&trigger.broker);
+        add(&trigger.component, handler, is_wanted)?;
     }
     for trigger in &triggers.crons {
         add(&trigger.component, "cron", ModuleKind::is_cron)?;

@@ -37,10 +37,14 @@ pub struct Lifecycle {
     /// One for each component and type of trigger.
     pub sources: Vec<InstanceSource>,
     pub stopping: CancellationToken,
+    /// Cancelled when a stopping container has finished its requests, and the messages that those have sent within the pod.
+    pub drained: CancellationToken,
     /// The container's token, or that of an exec.
     pub killed: CancellationToken,
-    /// The listeners and subscriptions, for which a stopping container waits.
+    /// The listeners, for which a stopping container waits.
     pub tasks: TaskTracker,
+    /// The subscriptions and their handlers, for which it waits last.
+    pub message_tasks: TaskTracker,
     pub exited: watch::Sender<Option<ExitStatus>>,
 }
 
@@ -51,8 +55,8 @@ impl Lifecycle {
         sources: Vec<InstanceSource>,
         killed: CancellationToken,
     ) -> Arc<Self> {
-        let (stopping, tasks, exited) = Default::default();
-        Arc::new(Self { engine, context, sources, stopping, killed, tasks, exited })
+        let (stopping, drained, tasks, message_tasks, exited) = Default::default();
+        Arc::new(Self { engine, context, sources, stopping, drained, killed, tasks, message_tasks, exited })
     }
 
     /// The only component, if the container is a command.
@@ -64,6 +68,15 @@ impl Lifecycle {
     pub fn source_of(&self, component: &str, has_kind: fn(ModuleKind) -> bool) -> Option<usize> {
         let is_named = |source: &InstanceSource| source.environment.program.settings.id == component;
         self.sources.iter().position(|source| is_named(source) && has_kind(source.kind))
+    }
+
+    /// Ends the subscriptions, after the messages that the container has accepted.
+    pub async fn finish_messages(&self) {
+        self.context.pod_messages.close();
+        self.context.pod_messages.wait().await;
+        self.drained.cancel();
+        self.message_tasks.close();
+        self.message_tasks.wait().await;
     }
 
     /// Kills all guests. A command reports its exit once its guest is gone.
@@ -82,6 +95,7 @@ impl Lifecycle {
             is_first
         });
         self.stopping.cancel();
+        self.drained.cancel();
         self.killed.cancel();
         self.sources.iter().for_each(InstanceSource::close);
     }

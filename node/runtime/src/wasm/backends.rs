@@ -9,8 +9,8 @@ use k8s_cri::v1 as cri;
 use naru_protocol::WasmOptions;
 use naru_wasi_shim::{MigrationError, PodHost, is_blobstore, is_key_value, is_sqlite, read_migrations};
 use naru_wasm_settings::{
-    BlobStore, ComponentSettings, ContainerSettings, DEFAULT_LABEL, DataDir, Grant, KeyValueStore, Migration,
-    SqliteSettings,
+    BlobStore, ComponentSettings, ContainerSettings, DEFAULT_LABEL, DataDir, Grant, KeyValueStore,
+    MessagingBackend, Migration, NATS_URL, Secret, SqliteSettings,
 };
 use naru_wasm_spin::RuntimeConfig;
 
@@ -137,6 +137,21 @@ impl BackendMounts {
         }
         Ok(settings)
     }
+}
+
+/// The backend of `wasmcloud:messaging` for a container with the variables `env`, in the pod `uid` of a `workload`.
+pub fn messaging(
+    env: &[(String, String)],
+    options: &WasmOptions,
+    uid: String,
+    workload: &str,
+) -> MessagingBackend {
+    let Some((_, url)) = env.iter().rfind(|(name, _)| name == NATS_URL) else {
+        return MessagingBackend::Pod { uid };
+    };
+    // A canary is another workload of the same application.
+    let application = options.queues.as_deref().unwrap_or(workload).to_owned();
+    MessagingBackend::Nats { url: Secret::new(url), application }
 }
 
 /// Checks that the stores and databases in a component's manifest exist, as Spin does at its start.

@@ -1,4 +1,5 @@
-//! Lets a service load its application before its pod becomes ready, if its image has the label `dev.naru.initialize`.
+//! The steps before a pod becomes ready: a service whose image has the label `dev.naru.initialize` loads its application,
+//! and brokers confirm the subscriptions of a subscriber.
 //!
 //! The container runs meanwhile, so its start holds up no other pod, and its log and tunnels work. Its CRI status has the reason
 //! [`naru_protocol::INITIALIZING`]. A container that wakes is not initialized again: its pod is ready, and a request waits.
@@ -6,7 +7,7 @@
 use std::time::Duration;
 
 use http::{Request, StatusCode, header};
-use naru_records::Arrival;
+use naru_records::{Arrival, SubscriptionState};
 use naru_tasks::BackoffSchedule;
 use naru_wasi_shim::{ExitReason, ExitStatus, HttpBody};
 
@@ -20,6 +21,16 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const BACKOFF: BackoffSchedule = BackoffSchedule::new(Duration::from_secs(1), Duration::from_secs(15));
 /// The time for the guest's last output after a failure.
 const GRACE: Duration = Duration::from_secs(1);
+/// The time in which a subscription may fail without consequences. Its broker or Service may be as new as the pod.
+const SUBSCRIPTION_GRACE: Duration = Duration::from_secs(10);
+
+/// The steps that a container needs.
+#[derive(Debug, Clone, Copy)]
+pub struct Initialization {
+    pub loads_application: bool,
+    pub subscribes: bool,
+    pub on_failure: OnFailure,
+}
 
 /// The reaction to a failed initialization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,11 +54,51 @@ impl OnFailure {
     }
 }
 
+impl Initialization {
+    pub fn is_needed(self) -> bool {
+        self.loads_application || self.subscribes
+    }
+
+    /// # Errors
+    /// The status with which the container has exited instead.
+    pub async fn run(self, container: &RemoteContainer) -> Result<(), ExitStatus> {
+        if self.loads_application {
+            load_application(container, self.on_failure).await?;
+        }
+        if self.subscribes {
+            let state = tokio::select! {
+                state = settled_subscriptions(container, self.on_failure) => state,
+                status = container.wait() => return Err(status),
+            };
+            if let Some(SubscriptionState::Failed(message)) = state {
+                return Err(exit(container, message).await);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Waits until all subscriptions are active, or one has a failure for which the container exits.
+async fn settled_subscriptions(
+    container: &RemoteContainer,
+    on_failure: OnFailure,
+) -> Option<SubscriptionState> {
+    let mut states = container.subscriptions();
+    let _ = tokio::time::timeout(
+        SUBSCRIPTION_GRACE,
+        states.wait_for(|state| *state == SubscriptionState::Active),
+    )
+    .await;
+    let settled = states.wait_for(|state| match state {
+        SubscriptionState::Active => true,
+        SubscriptionState::Pending => false,
+        SubscriptionState::Failed(_) => on_failure == OnFailure::Exit,
+    });
+    settled.await.ok().as_deref().cloned()
+}
+
 /// Returns when the service has responded with success.
-///
-/// # Errors
-/// The status with which the container has exited instead.
-pub async fn run(container: &RemoteContainer, on_failure: OnFailure) -> Result<(), ExitStatus> {
+async fn load_application(container: &RemoteContainer, on_failure: OnFailure) -> Result<(), ExitStatus> {
     let mut failures: u32 = 0;
     loop {
         let arrival = Arrival { delivery_timeout: Some(TIMEOUT), ..Arrival::default() };

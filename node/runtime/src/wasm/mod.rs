@@ -8,7 +8,7 @@ mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
 mod files; // A container's own files on disk.
 mod image_mounts; // Mounts for an image's links and `VOLUME`s.
-mod initialization; // Loads a service's application before it is ready.
+mod initialization; // The steps before a container is ready.
 mod labels; // The labels `dev.naru.*` of an image.
 mod lifecycle; // A container from its start to its exit.
 mod listeners; // The sockets on which services listen.
@@ -41,7 +41,7 @@ use async_trait::async_trait;
 use backends::BackendMounts;
 use blocking::blocking;
 use files::{ContainerFiles, Root};
-use initialization::OnFailure;
+use initialization::{Initialization, OnFailure};
 use k8s_cri::v1::{ContainerConfig, PodSandboxConfig};
 use labels::{INITIALIZE, ImageLabels};
 use lifecycle::{CreatedWasm, limits};
@@ -299,8 +299,8 @@ impl Loaded {
     }
 
     /// The idle timeout that takes effect, or the reason why the container never idles.
-    fn idle_timeout(&self, options: &WasmOptions) -> Result<Duration, &'static str> {
-        if self.triggers.as_ref().is_some_and(|triggers| !triggers.messages.is_empty()) {
+    fn idle_timeout(&self, options: &WasmOptions, subscribes: bool) -> Result<Duration, &'static str> {
+        if subscribes {
             Err("it subscribes to messages")
         } else if !self.is_http() {
             Err("it is a command, which runs until it exits")
@@ -430,7 +430,19 @@ impl Backend for Wasm {
             )));
         }
         let attempt = config.metadata.as_ref().map_or(0, |metadata| metadata.attempt);
-        let initialization = labels.initializes.then_some(OnFailure::of_attempt(attempt));
+        let messaging = backends::messaging(
+            &request.env(),
+            &options,
+            sandbox.metadata().uid,
+            sandbox.recorder.workload_name(),
+        );
+        let subscribes =
+            loaded.triggers.as_ref().is_some_and(|triggers| triggers.subscribe_to_server(&messaging));
+        let initialization = Initialization {
+            loads_application: labels.initializes,
+            subscribes,
+            on_failure: OnFailure::of_attempt(attempt),
+        };
         let assets = loaded.assets(labels).await.map_err(unusable)?;
         let http_ports = if loaded.is_http() {
             let is_spin =
@@ -450,7 +462,7 @@ impl Backend for Wasm {
         });
         file_warnings::send(request, &loaded, &trust, &*host);
         let reuse = reuse::limited(reuse, &loaded.components, &*host);
-        let idle_timeout = loaded.idle_timeout(&options);
+        let idle_timeout = loaded.idle_timeout(&options, subscribes);
         let Loaded { application, manifest_bytes, components, triggers, files, image_files } = loaded;
         let backend_mounts = BackendMounts::resolve(&config.mounts).map_err(PodError::Start)?;
         let (own_dir, events) = (self.dir.join(id), Arc::clone(&host));
@@ -465,7 +477,10 @@ impl Backend for Wasm {
             let _turn = turn;
             let settings = backend_mounts.settings(options, application.as_deref(), &own_dir, &*events);
             settings.map(|settings| {
-                (ContainerSettings { assets, manifest_bytes, gateway_tokens, ..settings }, backend_mounts)
+                (
+                    ContainerSettings { messaging, assets, manifest_bytes, gateway_tokens, ..settings },
+                    backend_mounts,
+                )
             })
         });
         let (settings, backend_mounts) = read.await.map_err(PodError::Invalid)?;

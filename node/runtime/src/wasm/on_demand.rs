@@ -40,7 +40,7 @@ use tokio::{
 use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    initialization::{self, OnFailure},
+    initialization::Initialization,
     listeners::Listeners,
     local_containers::LocalContainer,
     outgoing::Outgoing,
@@ -73,8 +73,7 @@ pub struct Placement {
     pub engine: Engine,
     /// The container's idle timeout, or the reason why it never idles.
     pub idle_timeout: Result<Duration, &'static str>,
-    /// `None` if the container needs no initialization.
-    pub initialization: Option<OnFailure>,
+    pub initialization: Initialization,
 }
 
 pub struct OnDemandContainer {
@@ -206,18 +205,20 @@ impl OnDemandContainer {
     /// # Errors
     /// The status with which the container has exited instead.
     async fn initialize(&self, container: &RemoteContainer) -> Result<(), ExitStatus> {
-        let Some(on_failure) = self.placement.initialization else { return Ok(()) };
+        if !self.placement.initialization.is_needed() {
+            return Ok(());
+        }
         tokio::select! {
             biased;
             _ = self.stopping.wait() => return Err(container.wait().await),
-            outcome = initialization::run(container, on_failure) => outcome?,
+            outcome = self.placement.initialization.run(container) => outcome?,
         }
         let _ = self.initialized.set(());
         Ok(())
     }
 
     pub fn is_initializing(&self) -> bool {
-        self.placement.initialization.is_some() && !self.initialized.initialized()
+        self.placement.initialization.is_needed() && !self.initialized.initialized()
     }
 
     /// Never completes for a container that needs no initialization.

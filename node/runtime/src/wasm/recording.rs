@@ -9,7 +9,9 @@ use naru_model::telemetry::{ComponentImports, Import};
 use naru_records::SpanId;
 use naru_telemetry::{ContainerRecorder, ResponseBody, TraceSettings, Transport, TransportError};
 use naru_wasi_shim::{LogStream, LogWriter, NetworkError, PodHost as _, Program};
-use naru_wasm_settings::{AllowedHosts, BlobStore, ContainerSettings, DataDir, KeyValueStore};
+use naru_wasm_settings::{
+    AllowedHosts, BlobStore, ContainerSettings, DataDir, KeyValueStore, MessagingBackend,
+};
 
 use super::{log::LogFile, outgoing::Outgoing, pod_host::ContainerHost, worker::PreparedComponent};
 use crate::sandbox::Sandbox;
@@ -148,6 +150,10 @@ fn bindings(interface: &str, settings: &ContainerSettings, program: &Program) ->
             Some(variables) => variables.keys().map(|name| format!("the variable {name}")).collect(),
             None => vec!["the container's environment variables".into()],
         },
+        "wasmcloud:messaging/consumer" => match settings.messaging {
+            MessagingBackend::Pod { .. } => vec!["the pod's handlers".into()],
+            MessagingBackend::Nats { .. } => vec!["a NATS server".into()],
+        },
         "wasi:filesystem/preopens" => {
             let mounts = program.mounts.iter();
             mounts
@@ -165,6 +171,8 @@ fn bindings(interface: &str, settings: &ContainerSettings, program: &Program) ->
         | "wasi:sockets/instance-network"
         | "wasi:sockets/types"
         | "fermyon:spin/http"
+        | "fermyon:spin/mqtt"
+        | "spin:mqtt/mqtt"
         | "fermyon:spin/mysql"
         | "fermyon:spin/postgres"
         | "fermyon:spin/redis"

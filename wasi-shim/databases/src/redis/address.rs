@@ -3,9 +3,8 @@
 use std::fmt;
 
 use percent_encoding::percent_decode_str;
-use url::Url;
 
-use crate::{DatabaseError, transport::MAX_ADDRESS};
+use crate::{DatabaseError, transport};
 
 #[derive(Clone, PartialEq)]
 pub struct RedisAddress {
@@ -25,11 +24,7 @@ impl RedisAddress {
     }
 
     fn parts(url: &str) -> Option<Self> {
-        let url = Url::parse(Some(url).filter(|url| url.len() <= MAX_ADDRESS)?).ok()?;
-        // After an unescaped `#` or `?` in a password, the parsed host is a part of the credentials.
-        if url[url::Position::AfterPort..].contains('@') {
-            return None;
-        }
+        let url = transport::parse_url(url)?;
         let user = Some(url.username()).filter(|user| !user.is_empty() && url.password().is_some());
         Some(Self {
             has_tls: match url.scheme() {

@@ -33,13 +33,7 @@ impl RedisSession {
         address: &RedisAddress,
     ) -> Result<Self, DatabaseError> {
         let connection = egress.connect(address.scheme(), &address.host, address.port).await?;
-        let transport = if address.has_tls {
-            transport::buffered(
-                transport::start_tls(connection, &address.host, transport::verified_tls("")?).await?,
-            )
-        } else {
-            transport::buffered(connection)
-        };
+        let transport = transport::with_tls_if(address.has_tls, connection, &address.host).await?;
         let (context, has_state, is_in_flight, is_demoted) = (context.clone(), false, false, false);
         let mut session =
             Self { context, address: address.clone(), transport, has_state, is_in_flight, is_demoted };

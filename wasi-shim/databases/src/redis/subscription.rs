@@ -1,13 +1,9 @@
 //! The messages of a Redis channel.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use futures::{
-    StreamExt as _,
-    stream::{self, BoxStream},
-};
-use naru_wasm_engine::{ContainerContext, SubscriptionError};
-use naru_wasm_settings::{Broker, MessageTrigger};
+use futures::{StreamExt as _, stream};
+use naru_wasm_engine::{ContainerContext, Message, Messages, SubscriptionError};
 use tokio::{io::AsyncBufReadExt as _, time::timeout};
 
 use super::{
@@ -15,24 +11,14 @@ use super::{
     resp::{RedisCommand, RedisValue},
     session::RedisSession,
 };
-use crate::{DatabaseError, error::with_timeout};
+use crate::{DatabaseError, error::with_timeout, transport::PING_AFTER};
 
-/// The time without messages after which the server must respond to a `PING`.
-const PING_AFTER: Duration = Duration::from_secs(10);
-
-/// Subscribes to a channel, and returns once the server has confirmed that.
-///
-/// The stream reads from the socket only while it is polled, so a backlog stays on the server. It ends after its first
-/// error.
 pub async fn subscribe(
     context: &Arc<ContainerContext>,
-    trigger: &MessageTrigger,
-) -> Result<BoxStream<'static, Result<Vec<u8>, SubscriptionError>>, SubscriptionError> {
-    let MessageTrigger { broker: Broker::Redis { url }, channel, .. } = trigger else {
-        return Err(SubscriptionError("this runtime subscribes only to Redis".into()));
-    };
-    let address =
-        RedisAddress::parse(url.expose()).map_err(|error| SubscriptionError(format!("Redis: {error}")))?;
+    url: &str,
+    channel: &str,
+) -> Result<Messages, SubscriptionError> {
+    let address = RedisAddress::parse(url).map_err(|error| SubscriptionError(format!("Redis: {error}")))?;
     let subscribed = with_timeout(async {
         let mut session = RedisSession::connect(context, &context.egress, &address).await?;
         session.exchange(&[RedisCommand::new("SUBSCRIBE").arg(channel)]).await?;
@@ -48,7 +34,7 @@ pub async fn subscribe(
     Ok(messages.boxed())
 }
 
-async fn next_message(session: &mut RedisSession) -> Result<Vec<u8>, DatabaseError> {
+async fn next_message(session: &mut RedisSession) -> Result<Message, DatabaseError> {
     use RedisValue::{Array, Bytes};
     loop {
         if timeout(PING_AFTER, session.transport.fill_buf()).await.is_err() {
@@ -61,10 +47,11 @@ async fn next_message(session: &mut RedisSession) -> Result<Vec<u8>, DatabaseErr
         };
         if let Array(replies) = &mut reply.value
             && let [Array(fields)] = &mut replies[..]
-            && let [Bytes(kind), _channel, Bytes(payload)] = &mut fields[..]
+            && let [Bytes(kind), Bytes(channel), Bytes(payload)] = &mut fields[..]
             && kind == b"message"
         {
-            return Ok(std::mem::take(payload));
+            let (topic, body) = (String::from_utf8_lossy(channel).into_owned(), std::mem::take(payload));
+            return Ok(Message { topic, body, reply_to: None, guard: Box::new(reply.memory) });
         }
     }
 }

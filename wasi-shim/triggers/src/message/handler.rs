@@ -1,39 +1,27 @@
-//! The message trigger: calls a component for each message of a Redis channel.
+//! Calls a guest's handler for one message.
 //!
-//! Messages of one channel are handled in order. Redis delivers each at most once, so those published while the connection is
-//! down are lost.
-//!
-//! Specification: <https://spinframework.dev/v3/redis-trigger>
+//! Specifications: <https://spinframework.dev/v3/redis-trigger>, <https://github.com/spinframework/spin-trigger-mqtt>,
+//! <https://github.com/wasmCloud/wasmCloud/tree/main/wit/messaging>
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use naru_records::{MessagingSystem, Recording, RequestFailure};
-use naru_tasks::BackoffSchedule;
 use naru_wasm_engine::{
-    Admission, ContainerContext, Lease, Metered, ModuleKind, RequestEvent, SubscriptionError, failure_of,
+    Admission, InstanceSource, Lease, Message, Metered, ModuleKind, NoInstance, failure_of,
 };
-use naru_wasm_settings::MessageTrigger;
 use tokio::sync::oneshot;
-use wasmtime::component::{ComponentType, Lift};
+use wasmtime::component::{ComponentType, Lift, Lower};
 
 use crate::lifecycle::Lifecycle;
 
-const RECONNECT: BackoffSchedule = BackoffSchedule::new(Duration::from_millis(100), Duration::from_secs(5));
-
-/// Subscribes to a channel.
-pub type Subscribe = for<'a> fn(
-    &'a Arc<ContainerContext>,
-    &'a MessageTrigger,
-) -> BoxFuture<'a, Result<Messages, SubscriptionError>>;
-
-type Messages = BoxStream<'static, Result<Vec<u8>, SubscriptionError>>;
+/// The delay before a message that got no instance queues again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, ComponentType, Lift)]
 #[component(enum)]
 #[repr(u8)]
 #[allow(dead_code, reason = "guests make the values, and we only print them")]
-enum HandlerError {
+enum RedisError {
     #[component(name = "success")]
     Success,
     #[component(name = "error")]
@@ -43,7 +31,7 @@ enum HandlerError {
 #[derive(Debug, ComponentType, Lift)]
 #[component(variant)]
 #[allow(dead_code, reason = "guests make the values, and we only print them")]
-enum AsyncHandlerError {
+enum AsyncRedisError {
     #[component(name = "invalid-address")]
     InvalidAddress,
     #[component(name = "too-many-connections")]
@@ -54,61 +42,46 @@ enum AsyncHandlerError {
     Other(String),
 }
 
-/// Handles the messages of one subscription until the container stops.
-pub async fn run(container: Arc<Lifecycle>, trigger: MessageTrigger, subscribe: Subscribe) {
-    let source =
-        container.source_of(&trigger.component, ModuleKind::is_message).expect("each trigger has a source");
-    let (context, channel, stopping) = (&container.context, &trigger.channel, &container.stopping);
-    // No message could wake the pod, so a subscription counts as a request in flight.
-    context.network.observe(RequestEvent::Began);
-    let mut failures = 0;
-    while let Some(subscribed) = stopping.run_until_cancelled(subscribe(context, &trigger)).await {
-        let failed = match subscribed {
-            Ok(messages) => {
-                failures = 0;
-                context.log_line(&format!("subscribed to the channel {channel}"));
-                receive(&container, source, channel, messages).await.err()
-            }
-            Err(error) => Some(error),
-        };
-        if let Some(error) = failed {
-            context.warn(
-                "SubscriptionFailed",
-                format!("no messages from the channel {channel}, retrying: {error}"),
-            );
-        }
-        failures += 1;
-        stopping.run_until_cancelled(tokio::time::sleep(RECONNECT.after_failures(failures))).await;
-    }
-    context.network.observe(RequestEvent::Ended);
+#[derive(ComponentType, Lift)]
+#[component(variant)]
+enum MqttError {
+    #[component(name = "other")]
+    Other(String),
 }
 
-async fn receive(
-    container: &Arc<Lifecycle>,
-    source: usize,
-    channel: &str,
-    mut messages: Messages,
-) -> Result<(), SubscriptionError> {
-    while let Some(message) = container.stopping.run_until_cancelled(messages.next()).await {
-        let message =
-            message.ok_or_else(|| SubscriptionError("the server closed the connection".into()))??;
-        handle(container.clone(), source, channel, message).await;
-    }
-    Ok(())
+#[derive(ComponentType, Lower)]
+#[component(record)]
+struct MqttMetadata {
+    topic: String,
+}
+
+#[derive(ComponentType, Lower)]
+#[component(record)]
+struct BrokerMessage {
+    subject: String,
+    body: Vec<u8>,
+    #[component(name = "reply-to")]
+    reply_to: Option<String>,
 }
 
 /// Calls the guest, and writes its failure to the log and to the message's record.
-async fn handle(container: Arc<Lifecycle>, source: usize, channel: &str, message: Vec<u8>) {
-    let name = format!("a message of {channel}");
+pub async fn handle(container: Arc<Lifecycle>, source: usize, system: MessagingSystem, message: Message) {
+    let name = format!("a message of {:.200}", message.topic);
     let record = container
         .context
         .host
         .records()
-        .map(|sink| Recording::of_message(sink.clone(), MessagingSystem::Redis, channel));
-    let mut lease = match container.sources[source].lease(Admission::Queued).await {
+        .map(|sink| Recording::of_message(sink.clone(), system, &message.topic));
+    // The sender of a request may be a guest of this container, which holds its memory until it has the response.
+    let admission = Admission::at_depth(message.reply_to.is_some().into());
+    let leased = container.killed.run_until_cancelled(instance(&container.sources[source], admission)).await;
+    let Some(leased) = leased else { return end(record, Some(killed())) };
+    let mut lease = match leased {
         Ok(lease) => lease,
         Err(error) => {
-            container.context.log_line_for(record.as_ref(), &format!("{name} was dropped: {error}"));
+            let text = format!("{name} was dropped: {error}");
+            container.context.log_line_for(record.as_ref(), &text);
+            container.context.warn("MessageDropped", text);
             return end(record, Some(RequestFailure::new("overloaded", &error.to_string(), "")));
         }
     };
@@ -135,13 +108,28 @@ async fn handle(container: Arc<Lifecycle>, source: usize, channel: &str, message
                 });
                 Some(failure_of(&error))
             }
-            None => Some(RequestFailure::new("killed", "the container was stopped", "")),
+            None => Some(killed()),
         };
         end(record, failure);
         drop(running);
     };
     run.clone().spawn(Metered::new(run, Box::pin(guest)));
     let _ = finished.await;
+}
+
+/// Waits beyond the queue's timeout while the component's other messages take the capacity.
+async fn instance(source: &InstanceSource, admission: Admission) -> Result<Lease, NoInstance> {
+    loop {
+        match source.lease(admission).await {
+            Err(_) if source.count() > 0 => {}
+            leased => return leased,
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+fn killed() -> RequestFailure {
+    RequestFailure::new("killed", "the container was stopped", "")
 }
 
 fn end(record: Option<Arc<Recording>>, failure: Option<RequestFailure>) {
@@ -152,12 +140,27 @@ fn end(record: Option<Arc<Recording>>, failure: Option<RequestFailure>) {
     record.end();
 }
 
-async fn call(lease: &mut Lease, kind: ModuleKind, message: Vec<u8>) -> wasmtime::Result<Result<(), String>> {
-    if kind == ModuleKind::AsyncRedis {
-        let (result,): (Result<(), AsyncHandlerError>,) = lease.call(kind, (message,)).await?;
-        Ok(result.map_err(|error| format!("{error:?}")))
-    } else {
-        let (result,): (Result<(), HandlerError>,) = lease.call(kind, (message,)).await?;
-        Ok(result.map_err(|error| format!("{error:?}")))
-    }
+async fn call(lease: &mut Lease, kind: ModuleKind, message: Message) -> wasmtime::Result<Result<(), String>> {
+    let Message { topic, body, reply_to, guard: _guard } = message;
+    Ok(match kind {
+        ModuleKind::Messaging => {
+            let (result,): (Result<(), String>,) =
+                lease.call(kind, (BrokerMessage { subject: topic, body, reply_to },)).await?;
+            result
+        }
+        // From version 3 on, the function is `async`, under the same name. wasmtime calls both alike.
+        ModuleKind::Mqtt => {
+            let (result,): (Result<(), MqttError>,) =
+                lease.call(kind, (body, MqttMetadata { topic })).await?;
+            result.map_err(|MqttError::Other(text)| text)
+        }
+        ModuleKind::AsyncRedis => {
+            let (result,): (Result<(), AsyncRedisError>,) = lease.call(kind, (body,)).await?;
+            result.map_err(|error| format!("{error:?}"))
+        }
+        _ => {
+            let (result,): (Result<(), RedisError>,) = lease.call(kind, (body,)).await?;
+            result.map_err(|error| format!("{error:?}"))
+        }
+    })
 }

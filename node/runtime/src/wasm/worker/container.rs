@@ -18,7 +18,7 @@ use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use http::{Request, Response};
 use naru_network::Traffic;
-use naru_records::{Arrival, Period, RecordSink, RequestRecord, Timestamp, truncated};
+use naru_records::{Arrival, Period, RecordSink, RequestRecord, SubscriptionState, Timestamp, truncated};
 use naru_shares::{Permit, Pool};
 use naru_wasi_shim::{
     Engine, EngineKind, ExitReason, ExitStatus, HttpBody, Limits, LogStream, LogWriter, Module, ModuleCode,
@@ -131,6 +131,7 @@ pub struct RemoteContainer {
     token: Mutex<Option<OwnedFd>>,
     next_tier_queries: AtomicUsize,
     access_queries: Semaphore,
+    subscriptions: watch::Sender<SubscriptionState>,
     exited: watch::Sender<Option<ExitStatus>>,
 }
 
@@ -199,6 +200,7 @@ impl RemoteContainer {
             token: Mutex::default(),
             next_tier_queries: AtomicUsize::new(0),
             access_queries: Semaphore::new(MAX_ACCESS_QUERIES),
+            subscriptions: watch::Sender::new(SubscriptionState::Pending),
             exited: watch::Sender::new(None),
         });
         link.add(container.id, Arc::<Self>::downgrade(&container));
@@ -214,6 +216,11 @@ impl RemoteContainer {
     ) -> Result<T, String> {
         let reply = tokio::time::timeout(TIMEOUT, self.link.call(self.id, command, descriptors)).await;
         reply.map_err(|_| "the container's worker process does not respond")?
+    }
+
+    /// The worst state among its subscriptions to servers.
+    pub fn subscriptions(&self) -> watch::Receiver<SubscriptionState> {
+        self.subscriptions.subscribe()
     }
 
     pub async fn wait(&self) -> ExitStatus {
@@ -479,6 +486,8 @@ impl RemoteContainer {
 
     fn exit(&self, code: i32, reason: ExitReason, message: String) {
         if self.release() {
+            // From now on, the exit says what is wrong.
+            self.records.record_subscriptions(SubscriptionState::Pending);
             self.exited.send_replace(Some(ExitStatus {
                 code,
                 reason,
@@ -644,6 +653,13 @@ impl HostedContainer for RemoteContainer {
                 self.network().record_call(service.as_deref(), || truncated(&host, 300).to_owned(), is_error);
             }
             Report::Counts(counter, counts) => self.record_counts(counter, counts),
+            Report::Subscriptions(mut state) => {
+                if let SubscriptionState::Failed(message) = &mut state {
+                    *message = truncated(message, MAX_ERROR).to_owned();
+                }
+                self.records.record_subscriptions(state.clone());
+                self.subscriptions.send_replace(state);
+            }
             Report::DatagramFrom(sender) => self.network().record_sender(sender),
             Report::Exited(status, stats) => {
                 self.set_stats(stats);

@@ -203,8 +203,7 @@ fn check_build_time_variables(
     inputs: &Inputs,
     target: &Target<'_>,
 ) -> anyhow::Result<()> {
-    const REMEDY: &str =
-        "read variables in the handler, or make it a WSGI or ASGI application without [tool.naru] build";
+    const REMEDY: &str = "read variables in the handler";
     let Some(places) = &inputs.build_time_variables else { return Ok(()) };
     let kept = target.existing.into_iter().flat_map(|existing| &existing.secret_names);
     let kept = kept.filter(|name| *name != RUNTIME_CONFIG_KEY && !merged.removed_secrets.contains(*name));

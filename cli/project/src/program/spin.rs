@@ -164,7 +164,7 @@ impl Blobs {
             let remedy = if Path::new(&renamed).exists() {
                 "Rust has renamed its target, so replace wasm32-wasi with wasm32-wasip1 in the manifest"
             } else {
-                "build it first, as `spin build` and `naru dev` do"
+                "build it first, as `spin build` and `naru dev` do; if `build.command` writes another file, correct the manifest"
             };
             bail!("{} does not exist: {remedy}", path.display());
         }

@@ -9,8 +9,8 @@ use super::{
     toolchain::{Toolchain, lacks_old_target},
 };
 
-/// The files in which a command such as `make` may find the target.
-const SCRIPTS: [&str; 5] = ["Justfile", "Makefile", "build.sh", "justfile", "package.json"];
+/// The files in which a command such as `make` or `cargo leptos` may find the target.
+const SCRIPTS: [&str; 6] = ["Cargo.toml", "Justfile", "Makefile", "build.sh", "justfile", "package.json"];
 
 /// A shell command in a manifest or in `naru.toml`.
 pub struct BuildCommand {

@@ -17,6 +17,7 @@ mod manifest;
 mod output;
 mod packages; // Installs the dependencies of npm and Python projects.
 mod process; // Runs a tool so that it stops with us.
+mod python_variables;
 #[cfg(test)]
 mod reference; // Generates the reference page of `naru.toml`.
 mod rust_target;

@@ -7,13 +7,53 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use tokio::process::Command;
 
-use super::{manifest::read_json, process};
+use super::{
+    manifest::read_json,
+    process,
+    toolchain::{COMPONENTIZE_PY, Toolchain, is_installed},
+};
 
 /// The name of the copy.
 const INSTALLED: &str = ".naru-installed";
 /// The lock files of other package managers than npm.
 const OTHER_LOCKS: [(&str, &str); 4] =
     [("pnpm-lock.yaml", "pnpm"), ("yarn.lock", "yarn"), ("bun.lock", "bun"), ("bun.lockb", "bun")];
+
+/// Returns the shell that runs the build command `line` in `dir`, after installing the packages that it needs.
+///
+/// Spin and wash leave that step to the user, so a clone of their projects lacks the packages.
+pub async fn shell(line: &str, dir: &Path) -> anyhow::Result<Command> {
+    match Toolchain::of_command(line) {
+        Some(Toolchain::Node) if dir.join("package.json").is_file() && !is_npm_install(line) => {
+            install_with_npm(dir).await?;
+        }
+        // One on the PATH belongs to an environment that the user has chosen.
+        Some(Toolchain::ComponentizePy) if !is_installed(COMPONENTIZE_PY) => {
+            return python_shell(line, dir).await;
+        }
+        _ => {}
+    }
+    let mut command = process::shell(line);
+    command.current_dir(dir);
+    Ok(command)
+}
+
+/// Whether a shell command begins by installing the packages of npm.
+pub fn is_npm_install(line: &str) -> bool {
+    let words: Vec<_> = line.split([' ', ';', '&']).collect();
+    matches!(words[..], ["npm", "install" | "i" | "ci", ..])
+}
+
+/// Returns the shell that runs `line` in `dir` and its `.venv`, after installing `requirements.txt` there.
+pub async fn python_shell(line: &str, dir: &Path) -> anyhow::Result<Command> {
+    let environment = install_with_pip(dir).await?;
+    let inherited = std::env::var_os("PATH").unwrap_or_default();
+    let path = [environment.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
+    let path = std::env::join_paths(path).context("the project's path must not contain a colon")?;
+    let mut command = process::shell(line);
+    command.env("VIRTUAL_ENV", environment).env("PATH", path).current_dir(dir);
+    Ok(command)
+}
 
 /// Installs the packages, and runs the script `build`.
 pub async fn build_with_npm(dir: &Path) -> anyhow::Result<()> {
@@ -58,7 +98,7 @@ fn other_manager(dir: &Path) -> Option<(&Path, &'static str, &'static str)> {
 }
 
 /// Returns the directory of the virtual environment.
-pub async fn install_with_pip(dir: &Path) -> anyhow::Result<PathBuf> {
+async fn install_with_pip(dir: &Path) -> anyhow::Result<PathBuf> {
     let (requirements, environment) = ([dir.join("requirements.txt")], dir.join(".venv"));
     if !requirements[0].exists() {
         return Ok(environment);

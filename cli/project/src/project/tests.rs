@@ -81,6 +81,52 @@ async fn a_spin_build_stops_at_the_first_command_that_fails() {
     assert!(project.dir.join("web/one").exists() && !project.dir.join("web/two").exists());
 }
 
+#[tokio::test]
+async fn a_spin_build_needs_the_packages_of_npm_unless_it_installs_them() {
+    for (commands, expected) in
+        [("'npm run build'", "run `yarn install`"), ("'npm -v; exit 3', 'npm ci'", "exit 3` failed")]
+    {
+        let manifest = format!("component.a.build = {{ workdir = 'web', command = [{commands}] }}");
+        let (_parent, found) =
+            project(&[("spin.toml", manifest.as_str()), ("web/package.json", "{}"), ("web/yarn.lock", "")]);
+        let error = found.unwrap().unwrap().kind.build().await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_spin_component_in_python_is_built_in_its_virtual_environment() {
+    let manifest = "component.a.build = { workdir = 'web', command = 'componentize-py app' }";
+    let (_parent, found) = project(&[
+        ("spin.toml", manifest),
+        ("web/app.py", "KEY = os.getenv('KEY')"),
+        ("web/app", "touch ${VIRTUAL_ENV:?}/built"),
+        ("web/.venv/bin/activate", ""),
+    ]);
+    let project = found.unwrap().unwrap();
+    assert_eq!(project.build_time_variables().unwrap()["KEY"], "app.py, line 1");
+    // The developer's own would be preferred.
+    if !toolchain::is_installed(toolchain::COMPONENTIZE_PY) {
+        assert!(project.build().await.unwrap_err().to_string().ends_with("web/requirements.txt"));
+        std::os::unix::fs::symlink("/bin/sh", project.dir.join("web/.venv/bin/componentize-py")).unwrap();
+        project.build().await.unwrap();
+        assert!(project.dir.join("web/.venv/built").exists());
+    }
+}
+
+#[tokio::test]
+async fn rust_for_a_browser_is_not_built_with_cargo_alone() {
+    for (manifest, step) in [
+        ("dependencies.leptos = '0.8'", "trunk build"),
+        ("[package.metadata.leptos]", "add a Dockerfile"),
+        ("dependencies.wasi = '0.14'\n[package.metadata.leptos]", "as `assets`"),
+    ] {
+        let (_parent, found) = project(&[("Cargo.toml", manifest), INDEX]);
+        let error = found.unwrap().unwrap().check_tools().await.unwrap_err().to_string();
+        assert!(error.contains(step), "{error}");
+    }
+}
+
 /// The result of the last build, as its module and its assets by their relative paths, and its fallback.
 async fn built(files: &[(&str, &str)]) -> Result<(String, Option<Fallback>), String> {
     let (_parent, project) = project(files);
@@ -122,6 +168,7 @@ async fn a_refusal_names_its_cause_and_a_next_step() {
     let (package, file) =
         (|text: &'static str| ("package.json", text), |text: &'static str| ("naru.toml", text));
     for (files, cause, step) in [
+        (vec![("go.mod", ""), ("wasmcloud.toml", "")], "builds this component", "under [build]"),
         (vec![("go.mod", ""), INDEX], "go.mod (Go)", "add a Dockerfile"),
         (vec![package(r#"{"dependencies": {"express": "5"}}"#), INDEX], "server express", "add a Dockerfile"),
         (vec![package(r#"{"dependencies": {"next": "16"}}"#)], "Next.js", "add a Dockerfile"),

@@ -7,6 +7,9 @@ use tokio::process::Command;
 
 use super::rust_target::{self, CargoBuild, OLD_WASIP1, WASIP1};
 
+/// The program that makes components of Python, and its package.
+pub const COMPONENTIZE_PY: &str = "componentize-py";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Toolchain {
     Rust {
@@ -14,6 +17,8 @@ pub enum Toolchain {
     },
     /// It installs its target by itself.
     CargoComponent,
+    CargoLeptos,
+    ComponentizePy,
     Node,
     Python,
 }
@@ -27,8 +32,13 @@ impl Toolchain {
             }
             return Some(Self::Rust { target: rust_target::named_in(&build.target?)? });
         }
-        let words: Vec<_> = line.split([' ', '=']).collect();
+        let words: Vec<_> = line
+            .split_whitespace()
+            .skip_while(|word| word.contains('=') && !word.starts_with("PATH="))
+            .collect();
         match words[..] {
+            ["cargo", "leptos", ..] => Some(Self::CargoLeptos),
+            [COMPONENTIZE_PY, ..] => Some(Self::ComponentizePy),
             ["npm" | "npx", ..] => Some(Self::Node),
             _ => None,
         }
@@ -51,15 +61,44 @@ impl Toolchain {
                 "Node.js with npm is missing: install it {}",
                 installation("npm", "nodejs-npm")
             ),
-            // Debian packages the module that fills a virtual environment separately.
-            Self::Python => ensure!(
-                query(dir, "python3", &["-c", "import ensurepip"]).await.is_some(),
-                "Python with venv is missing: install it {}",
-                installation("python3-venv", "python3")
-            ),
+            Self::Python => check_python(dir).await?,
+            Self::ComponentizePy => check_componentize_py(dir).await?,
+            Self::CargoLeptos => {
+                ensure!(
+                    query(dir, "cargo", &["leptos", "--help"]).await.is_some(),
+                    "cargo-leptos is missing: install it with `cargo install --locked cargo-leptos`"
+                );
+                check_rust(dir, "wasm32-unknown-unknown").await?;
+            }
         }
         Ok(())
     }
+}
+
+async fn check_python(dir: &Path) -> anyhow::Result<()> {
+    // Debian packages the module that fills a virtual environment separately.
+    ensure!(
+        query(dir, "python3", &["-c", "import ensurepip"]).await.is_some(),
+        "Python with venv is missing: install it {}",
+        installation("python3-venv", "python3")
+    );
+    Ok(())
+}
+
+/// Also passes if the build will install it.
+async fn check_componentize_py(dir: &Path) -> anyhow::Result<()> {
+    if is_installed(COMPONENTIZE_PY) || dir.join(".venv/bin").join(COMPONENTIZE_PY).is_file() {
+        return Ok(());
+    }
+    let requirements = dir.join("requirements.txt");
+    ensure!(
+        std::fs::read_to_string(&requirements)
+            .is_ok_and(|text| text.replace('_', "-").contains(COMPONENTIZE_PY)),
+        "{COMPONENTIZE_PY} is missing: activate the virtual environment that has it, or list it and the project's other \
+         packages in {}",
+        requirements.display()
+    );
+    check_python(dir).await
 }
 
 async fn check_rust(dir: &Path, target: &str) -> anyhow::Result<()> {
@@ -133,6 +172,8 @@ mod tests {
         assert_eq!(Toolchain::of_command("cargo build --target wasm32-wasip1 --release"), rust);
         assert_eq!(Toolchain::of_command("cargo build --target=wasm32-wasip1"), rust);
         assert_eq!(Toolchain::of_command("npm run build"), Some(Toolchain::Node));
+        assert_eq!(Toolchain::of_command("A=1 cargo leptos build && make"), Some(Toolchain::CargoLeptos));
+        assert_eq!(Toolchain::of_command("PATH=env/bin componentize-py componentize app"), None);
         assert_eq!(Toolchain::of_command("tinygo build -target=wasip1"), None);
     }
 }

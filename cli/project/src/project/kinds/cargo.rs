@@ -33,6 +33,8 @@ const WASI_CRATES: [&str; 9] = [
 
 /// Crates with which a server listens on a socket of its own.
 const SERVER_CRATES: [&str; 6] = ["axum", "actix-web", "rocket", "warp", "poem", "tokio"];
+/// Crates for programs that run in a browser.
+const BROWSER_CRATES: [&str; 3] = ["leptos", "wasm-bindgen", "yew"];
 
 struct Cargo {
     dir: PathBuf,
@@ -90,6 +92,26 @@ fn find_dependency(manifest: &Path, names: &[&'static str]) -> Option<&'static s
     names.iter().copied().find(|name| lists.iter().flatten().any(|list| list.get(*name).is_some()))
 }
 
+/// Fails for a package with code for browsers. A plain `cargo build` of it may succeed, but writes no pages or scripts.
+fn refuse_browser_build(dir: &Path) -> anyhow::Result<()> {
+    let manifest = dir.join(MANIFEST);
+    if value_at(&read_toml(&manifest)?, &["package", "metadata", "leptos"]).is_some() {
+        ensure!(
+            !is_for_wasi(dir),
+            "cargo-leptos builds this project: in naru.toml, name the `command` and the server's `output` under [build], \
+             and the site's directory as `assets`"
+        );
+        return Err(refusal(&format!("{MANIFEST} has a server of Leptos for Linux")));
+    }
+    let is_site = dir.join("index.html").is_file() && find_dependency(&manifest, &BROWSER_CRATES).is_some();
+    ensure!(
+        !is_site || is_for_wasi(dir),
+        "this project runs in a browser: build its site, as `trunk build --release` does, and run \
+         `naru deploy dist --name NAME`"
+    );
+    Ok(())
+}
+
 /// Adds the next step to the `error` of a build, if the package is a server for Linux.
 fn explain_failure(error: anyhow::Error, dir: &Path) -> anyhow::Error {
     let Some(name) = find_dependency(&dir.join(MANIFEST), &SERVER_CRATES) else { return error };
@@ -136,6 +158,7 @@ impl Kind for Cargo {
 
     fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
         rust_target::refuse_wasmedge(&self.dir, "")?;
+        refuse_browser_build(&self.dir)?;
         // The old name is checked by the build, which may replace it.
         let target = self.target();
         let rust = (target != OLD_WASIP1).then_some(Toolchain::Rust { target });

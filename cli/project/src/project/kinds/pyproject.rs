@@ -1,13 +1,11 @@
 //! A Python project whose `pyproject.toml` has the command that builds its component.
 
-mod variables;
-
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use async_trait::async_trait;
 
 use super::Detected;
@@ -15,7 +13,7 @@ use crate::project::{
     file::ProjectFile,
     kind::{Built, Kind},
     manifest::{read_toml, text_at},
-    output, packages, process,
+    output, packages, process, python_variables,
     toolchain::Toolchain,
 };
 
@@ -71,13 +69,7 @@ impl Kind for Pyproject {
                 self.output.display()
             );
         };
-        let environment = packages::install_with_pip(&self.dir).await?;
-        let inherited = std::env::var_os("PATH").unwrap_or_default();
-        let path = [environment.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
-        let path = std::env::join_paths(path).context("the project's path must not contain a colon")?;
-        let mut command = process::shell(&line);
-        process::run(&line, command.env("VIRTUAL_ENV", environment).env("PATH", path).current_dir(&self.dir))
-            .await?;
+        process::run(&line, &mut packages::python_shell(&line, &self.dir).await?).await?;
         self.built().await.map_err(|error| output::unwritten(error, &line, &self.dir))
     }
 
@@ -87,7 +79,7 @@ impl Kind for Pyproject {
 
     fn build_time_variables(&self) -> Option<BTreeMap<String, String>> {
         let command = text_at(&read_toml(&self.manifest).ok()?, &COMMAND_KEY)?;
-        Some(variables::read_at_import(&self.dir, &command))
+        Some(python_variables::read_at_import(&self.dir, &command))
     }
 
     fn is_replaced_by_command(&self) -> bool {

@@ -1,7 +1,7 @@
 //! A Spin application, whose manifest has the commands that build its components.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
@@ -14,8 +14,9 @@ use crate::project::{
     file::ProjectFile,
     kind::{Built, Kind},
     manifest::{read_toml, text_at},
-    output, process,
+    output, packages, process, python_variables,
     spin::{BuildStep, build_steps, databases, watch_patterns},
+    toolchain::{COMPONENTIZE_PY, Toolchain},
 };
 
 struct Spin {
@@ -57,16 +58,30 @@ impl Kind for Spin {
     }
 
     async fn build(&self) -> anyhow::Result<Built> {
-        for BuildStep { command, workdir, .. } in build_steps(&read_toml(&self.manifest)?) {
-            let dir = self.dir.join(workdir);
+        let commands = self.commands()?;
+        for BuildCommand { line, dir, .. } in &commands {
             ensure!(dir.is_dir(), "the workdir {} does not exist: correct it in the manifest", dir.display());
-            process::run(&command, process::shell(&command).current_dir(dir)).await?;
+            let has_own_install = Toolchain::of_command(line) == Some(Toolchain::Node)
+                && commands.iter().any(|other| other.dir == *dir && packages::is_npm_install(&other.line));
+            let mut shell =
+                if has_own_install { process::shell(line) } else { packages::shell(line, dir).await? };
+            process::run(line, shell.current_dir(dir)).await?;
         }
         self.built().await
     }
 
     async fn built(&self) -> anyhow::Result<Built> {
         output::require(self.output.clone()).map(Built::File)
+    }
+
+    /// `None` unless a module reads its environment during the build, since most use Spin's variables instead.
+    fn build_time_variables(&self) -> Option<BTreeMap<String, String>> {
+        let commands =
+            self.commands().ok()?.into_iter().filter(|command| command.line.contains(COMPONENTIZE_PY));
+        let places: BTreeMap<_, _> = commands
+            .flat_map(|command| python_variables::read_at_import(&command.dir, &command.line))
+            .collect();
+        (!places.is_empty()).then_some(places)
     }
 
     fn is_replaced_by_command(&self) -> bool {

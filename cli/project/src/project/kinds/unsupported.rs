@@ -3,10 +3,13 @@
 
 use std::path::Path;
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 
 use super::Detected;
-use crate::project::file::{FILE_NAME, ProjectFile};
+use crate::project::{
+    file::{FILE_NAME, ProjectFile},
+    wit::is_wasmcloud_project,
+};
 
 /// A file by which a language is recognized, and that language.
 const MANIFESTS: [(&str, &str); 13] = [
@@ -28,6 +31,11 @@ const OTHER_PYTHON: &str = "Python, without `app` or `create_app` in app.py, mai
 
 pub fn detect(dir: &Path, _: Option<&ProjectFile>) -> Detected {
     let Some(found) = find(dir) else { return Ok(None) };
+    ensure!(
+        !is_wasmcloud_project(dir) && !dir.join("wit").is_dir(),
+        "Naru does not know the command that builds this component: name it as `command`, and its .wasm file as `output`, \
+         under [build] in {FILE_NAME}"
+    );
     bail!(
         "{}; for a static site, name its directory as `assets` in {FILE_NAME}",
         refusal(&format!("the project has {found}, which Naru cannot build to WebAssembly"))

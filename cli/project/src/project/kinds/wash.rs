@@ -19,7 +19,6 @@ use crate::project::{
     kind::{Built, DeclaredValues, Kind},
     manifest::{package_name, read_json, read_toml, text_at},
     output, packages, process,
-    toolchain::Toolchain,
 };
 use config::{WashConfig, WashVolume};
 
@@ -129,14 +128,8 @@ impl Kind for Wash {
             "{} has no build.command: add it, or give --no-build",
             self.manifest_name
         );
-        // `wash new` installs the packages, so a clone of the project lacks them.
-        if Toolchain::of_command(&self.command) == Some(Toolchain::Node)
-            && self.dir.join("package.json").is_file()
-        {
-            packages::install_with_npm(&self.dir).await?;
-        }
-        let mut shell = process::shell(&self.command);
-        shell.current_dir(&self.dir).env("WASH_COMPONENT_PATH", &self.output).envs(&self.config.build.env);
+        let mut shell = packages::shell(&self.command, &self.dir).await?;
+        shell.env("WASH_COMPONENT_PATH", &self.output).envs(&self.config.build.env);
         process::run(&self.command, &mut shell).await?;
         self.built().await.map_err(|error| output::unwritten(error, &self.command, &self.dir))
     }

@@ -26,4 +26,5 @@ mod sample;
 mod spin;
 mod team;
 mod tenants;
+mod wasmcloud_workloads;
 mod workers;

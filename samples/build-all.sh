@@ -34,6 +34,7 @@ if [[ ${2:-} = --guests || ${2:-} = --story-guests ]]; then
     build guest-$name $guests/$name --component
   done
   build guest-wasmcloud $guests/wasmcloud --http $guests/script ../wasi-shim/storage/wit
+  build guest-messenger $guests/messenger --http $guests/script $guests/wasmcloud
   workspace=$guests/spin
   build guest-spin5-redis $workspace/spin5-redis
   build guest-spin7 $workspace/spin7 --http $guests/script

@@ -178,6 +178,8 @@ declare_needs() {
         want docker-registry docker-registry -
         want '/usr/lib/postgresql/*/bin/postgres' postgresql -
         want /usr/sbin/mariadbd mariadb-server -
+        want /usr/sbin/mosquitto mosquitto -
+        want /usr/sbin/nats-server nats-server -
         want /usr/lib/cni/bridge containernetworking-plugins -
         want pebble-challtestsrv pebble -
         want promtool prometheus -

@@ -2,6 +2,7 @@
 //!
 //! `wasi-shim/tests/guests/README.md` describes the guests and their scripts.
 
+mod brokers;
 mod fixture;
 mod guest;
 mod image;

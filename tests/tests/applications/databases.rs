@@ -356,7 +356,7 @@ async fn check_egress(fixture: &Fixture, peer: &Guest) {
 }
 
 /// Writes `server.crt` and `server.key` for the owner of `dir`. Returns the certificate's path and text.
-fn write_certificate(dir: &std::path::Path, names: &[&str]) -> (String, String) {
+pub fn write_certificate(dir: &std::path::Path, names: &[&str]) -> (String, String) {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
     let issued =
         rcgen::generate_simple_self_signed(names.iter().map(ToString::to_string).collect::<Vec<_>>())

@@ -2,6 +2,7 @@
 
 mod assets;
 mod blobs;
+mod brokers;
 mod calls;
 mod cluster_store;
 mod components;

@@ -141,3 +141,16 @@ macro_rules! redis_conversions {
         }
     };
 }
+
+/// Runs an operation on the MQTT connection in `$slot`. The last argument is `await` for an `async` interface.
+#[macro_export]
+macro_rules! mqtt {
+    ($slot:expr, $operation:ident, |$text:ident| $payload:expr $(, $wait:tt)?) => {{
+        use spin_sdk::mqtt::{Connection, Qos};
+        let slot = $slot;
+        let connection = $crate::connection!(slot, $operation, |url| Connection::open(url, "", "", 30)$(.$wait)?);
+        let ["publish", topic, qos, $text] = *$operation else { return $crate::unknown($operation) };
+        let qos = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce][qos.parse::<usize>()?];
+        $crate::show(connection.publish(topic, $payload, qos)$(.$wait)?)
+    }};
+}

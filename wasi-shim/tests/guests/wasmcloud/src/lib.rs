@@ -2,18 +2,12 @@
 
 mod links;
 mod naru_key_value;
+mod service;
 
-use std::{
-    pin::pin,
-    task::{Context, Poll, Waker},
-    time::Duration,
-};
+use std::time::Duration;
 
-use script::{Result, Script, Show as _, owned, show, sorted, unknown};
-use wasi::{
-    http::types::{Fields, IncomingRequest, OutgoingBody, OutgoingResponse, ResponseOutparam},
-    io::streams::{InputStream, OutputStream, StreamError},
-};
+use script::{Result, Show as _, owned, show, sorted, unknown};
+use service::{read, write};
 use wasmcloud_component::wasi::{
     blobstore::{
         blobstore,
@@ -24,26 +18,6 @@ use wasmcloud_component::wasi::{
     keyvalue,
     logging::logging::{Level, log},
 };
-
-struct Service;
-
-wasi::http::proxy::export!(Service);
-
-impl wasi::exports::http::incoming_handler::Guest for Service {
-    fn handle(request: IncomingRequest, out: ResponseOutparam) {
-        let (path, headers) = (request.path_with_query().unwrap_or_default(), request.headers().entries());
-        let body = read(request.consume().unwrap().stream().unwrap()).unwrap();
-        let run = pin!(Script { path, headers, body }.run(async |command| execute(command)));
-        let Poll::Ready(text) = run.poll(&mut Context::from_waker(Waker::noop())) else {
-            unreachable!("all commands block")
-        };
-        let response = OutgoingResponse::new(Fields::new());
-        let body = response.body().unwrap();
-        ResponseOutparam::set(out, Ok(response));
-        write(body.write().unwrap(), &text).unwrap();
-        OutgoingBody::finish(body, None).unwrap();
-    }
-}
 
 fn execute(command: &[&str]) -> Result {
     match command {
@@ -124,18 +98,4 @@ fn list(container: &Container) -> Result {
             return Ok(sorted(names).show());
         }
     }
-}
-
-fn read(stream: InputStream) -> std::result::Result<Vec<u8>, StreamError> {
-    let mut bytes = Vec::new();
-    loop {
-        match stream.blocking_read(1 << 16) {
-            Err(StreamError::Closed) => return Ok(bytes),
-            chunk => bytes.extend(chunk?),
-        }
-    }
-}
-
-fn write(stream: OutputStream, text: &str) -> std::result::Result<(), StreamError> {
-    text.as_bytes().chunks(4096).try_for_each(|chunk| stream.blocking_write_and_flush(chunk))
 }

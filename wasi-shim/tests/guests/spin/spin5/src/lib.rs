@@ -26,6 +26,7 @@ struct Handles {
     cas: Option<keyvalue::atomics::Cas>,
     sqlite2: Option<sqlite2::Connection>,
     sqlite3: Option<sqlite3::Connection>,
+    mqtt: Option<spin_sdk::mqtt::Connection>,
     mysql: Option<mysql::Connection>,
     pg2: Option<pg2::Connection>,
     pg3: Option<pg3::Connection>,
@@ -59,6 +60,7 @@ async fn execute(handles: &mut Handles, command: &[&str]) -> Result {
         }
         ["sqlite", operation @ ..] => sqlite3(&mut handles.sqlite3, operation),
         ["sqlite2", operation @ ..] => sqlite2(&mut handles.sqlite2, operation),
+        ["mqtt", operation @ ..] => script::mqtt!(&mut handles.mqtt, operation, |text| &Vec::from(text)),
         ["mysql", operation @ ..] => mysql(&mut handles.mysql, operation),
         ["pg2", operation @ ..] => pg2(&mut handles.pg2, operation),
         ["pg3", operation @ ..] => pg3(&mut handles.pg3, operation),

@@ -1,4 +1,6 @@
-//! A Redis trigger, built with version 7 of Spin's SDK.
+//! A Redis trigger and an MQTT trigger, built with version 7 of Spin's SDK.
+
+mod mqtt;
 
 #[spin_sdk::redis_subscriber]
 async fn handle(message: Vec<u8>) -> Result<(), &'static str> {

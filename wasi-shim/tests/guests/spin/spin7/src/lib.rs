@@ -22,6 +22,7 @@ use spin_sdk::{
 struct Handles {
     cas: Option<keyvalue::atomics::Cas>,
     sqlite: Option<sqlite::Connection>,
+    mqtt: Option<spin_sdk::mqtt::Connection>,
     mysql: Option<mysql::Connection>,
     postgres: Option<postgres::Connection>,
     redis: Option<redis::Connection>,
@@ -55,6 +56,7 @@ async fn execute(handles: &mut Handles, command: &[&str]) -> Result {
         ["kv", store, operation @ ..] => key_value(Store::open(store).await?, operation).await,
         ["wasi-kv", store, operation @ ..] => wasi_key_value(&mut handles.cas, store, operation),
         ["sqlite", operation @ ..] => sqlite(&mut handles.sqlite, operation).await,
+        ["mqtt", operation @ ..] => script::mqtt!(&mut handles.mqtt, operation, |text| text.into(), await),
         ["mysql", operation @ ..] => mysql(&mut handles.mysql, operation).await,
         ["pg", "open", url, certificate] => {
             let builder = postgres::ConnectionBuilder::new(url);

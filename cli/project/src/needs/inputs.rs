@@ -16,7 +16,7 @@ use super::{Source, migrations};
 use crate::{
     flags::{DeploymentArgs, ProgramArgs, variable},
     project::{
-        DeclaredValues,
+        DeclaredValues, LocalServers,
         file::{Limits, ProjectFile, Scaling, Storage},
     },
 };
@@ -40,6 +40,7 @@ pub struct Inputs {
     pub(super) migrations: BTreeMap<String, String>,
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
+    pub(super) local_servers: LocalServers,
     /// See [`crate::project::Project::build_time_variables`].
     pub(super) build_time_variables: Option<BTreeMap<String, String>>,
     pub(super) warnings: Vec<String>,
@@ -128,6 +129,7 @@ impl Inputs {
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),
+            local_servers: project.map(|project| project.local_servers()).unwrap_or_default(),
             build_time_variables: project.and_then(|project| project.build_time_variables()),
             warnings,
         })

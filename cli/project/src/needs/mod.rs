@@ -10,6 +10,7 @@ mod inputs; // Reads the flags, and the files that they name.
 mod merge; // Merges the file and the flags into the current spec. Pure.
 mod migrations;
 mod schedules; // Spin's cron triggers. Pure.
+mod servers; // Refuses databases and brokers on localhost. Pure.
 mod source;
 mod storage; // Decides what the claim keeps. Pure.
 #[cfg(test)]
@@ -113,6 +114,7 @@ impl Needs {
         storage::fit(&mut merged, target)?;
         workload::check(&mut merged, inputs, target)?;
         check_hidden_variables(&mut merged, inputs, target)?;
+        servers::check(&merged, inputs, target)?;
         check_build_time_variables(&mut merged, inputs, target)?;
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
         let lists =

@@ -306,6 +306,25 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
 }
 
 #[test]
+fn a_server_on_localhost_stops_a_deployment() {
+    let mut web = Fixture::new(wasm(Trigger::Http, false, false));
+    let mut deploy = |hosts: &str, url: &str, flags: &str| {
+        let manifest =
+            format!("variables.db.default = '{url}'\ncomponent.web.allowed_outbound_hosts = [{hosts}]");
+        web.write("spin.toml", &manifest);
+        web.deploy(None, flags).err().unwrap_or_default()
+    };
+    assert!(deploy("'mysql://localhost', 'https://*'", "", "").contains("mysql only on localhost"));
+    for other in ["mysql://db", "*://db:3306", "{{ db }}", "mysql://localhost.example.com"] {
+        assert_eq!(deploy(&format!("'mysql://localhost', '{other}'"), "http://localhost", ""), "");
+    }
+    let url = "postgresql://ada:secret@127.0.0.1:5432/shop";
+    assert!(deploy("", url, "").ends_with("give --secret DB=URL"));
+    assert_eq!(deploy("", url, "--secret SPIN_VARIABLE_DB=postgres://db"), "");
+    assert_eq!(deploy("", url, ""), "");
+}
+
+#[test]
 fn databases_and_blobs_get_no_claim() {
     let mut web = Fixture::new(wasm(Trigger::Http, true, true));
     web.check(None, "--no-storage", json!({}));

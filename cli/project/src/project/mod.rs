@@ -13,6 +13,7 @@ mod interpreter; // Builds an interpreter once for all projects.
 mod javascript_interpreter;
 mod kind;
 mod kinds;
+mod local_servers;
 mod manifest;
 mod output;
 mod packages; // Installs the dependencies of npm and Python projects.
@@ -45,6 +46,7 @@ use file::{Build, FILE_NAME, ProjectFile};
 use kind::Kind;
 pub use kind::{Built, DeclaredValues};
 use kinds::ChosenKind;
+pub use local_servers::LocalServers;
 use output::MissingOutput;
 use schema::DEFAULT_DATABASE;
 pub use schema::UnappliedSchema;
@@ -247,6 +249,12 @@ impl Project {
     /// The file by which its kind was recognized.
     pub(crate) fn manifest(&self) -> &Path {
         self.kind.manifest()
+    }
+
+    /// The databases and brokers that a Spin application expects on localhost.
+    pub(crate) fn local_servers(&self) -> LocalServers {
+        let table = manifest::read_toml(self.manifest()).ok().filter(|_| self.kind.is_spin());
+        LocalServers::find(&table.unwrap_or_default())
     }
 
     /// Whether it is built to a Linux image.

@@ -1,0 +1,33 @@
+//! Refuses a deployment that would look for its database or broker in its own pod.
+
+use anyhow::{bail, ensure};
+
+use super::{Inputs, Target, merge::Merged};
+
+pub(super) fn check(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+    // A session reaches the laptop's localhost, and a patch may add the server, or a proxy for it, to the pod.
+    if target.existing.is_none() || merged.spec.version.pod_template_patch.is_some() {
+        return Ok(());
+    }
+    let application = &target.name.name;
+    if let Some(protocol) = inputs.local_servers.confined_protocol {
+        bail!(
+            "{application} may use {protocol} only on localhost, which in a cluster is its own pod: put the server's host \
+             into the manifest's `allowed_outbound_hosts`, and into the address that the component connects to"
+        );
+    }
+    let is_set = |name: &String| {
+        merged.spec.version.env.contains_key(name)
+            || inputs.secrets.contains_key(name)
+            || (target.has_secret(name) && !merged.removed_secrets.contains(name))
+    };
+    let unset = inputs.local_servers.variables.iter();
+    let unset = unset.filter(|name| !is_set(name) && !is_set(&format!("SPIN_VARIABLE_{name}")));
+    let flags: Vec<_> = unset.map(|name| format!("--secret {name}=URL")).collect();
+    ensure!(
+        flags.is_empty(),
+        "by default, {application} uses a server on localhost, which in a cluster is its own pod: give {}",
+        flags.join(" ")
+    );
+    Ok(())
+}

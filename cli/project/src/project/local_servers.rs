@@ -1,0 +1,51 @@
+//! Finds the databases and brokers that a `spin.toml` expects on localhost.
+//!
+//! That suits a laptop. In a cluster, localhost is the pod, so the application would be ready and fail each query.
+
+use toml::{Table, Value};
+
+use super::spin::{components, members};
+
+const HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
+/// Other schemes of a protocol, such as `postgresql` and `rediss`, begin with these.
+const PROTOCOLS: [&str; 4] = ["mqtt", "mysql", "postgres", "redis"];
+
+/// The places in a manifest that name a server on localhost.
+#[derive(Default)]
+pub struct LocalServers {
+    /// A protocol for which a component's `allowed_outbound_hosts` has no other host.
+    pub confined_protocol: Option<&'static str>,
+    /// The application's variables whose default is the URL of such a server, in upper case.
+    pub variables: Vec<String>,
+}
+
+impl LocalServers {
+    pub(super) fn find(manifest: &Table) -> Self {
+        let variables = manifest.get("variables").and_then(Value::as_table).into_iter().flatten();
+        let variables = variables.filter_map(|(name, variable)| {
+            local_protocol(variable.get("default")?.as_str()?).map(|_| name.to_ascii_uppercase())
+        });
+        Self {
+            confined_protocol: components(manifest).into_iter().find_map(confined_protocol),
+            variables: variables.collect(),
+        }
+    }
+}
+
+fn confined_protocol(component: &Value) -> Option<&'static str> {
+    let entries = members(component.get("allowed_outbound_hosts")).into_iter().filter_map(Value::as_str);
+    let (local, others): (Vec<&str>, Vec<&str>) = entries.partition(|entry| local_protocol(entry).is_some());
+    // A template may expand to any scheme.
+    local.into_iter().filter_map(local_protocol).find(|protocol| {
+        !others.iter().any(|entry| entry.starts_with(*protocol) || entry.starts_with(['*', '{']))
+    })
+}
+
+/// The protocol of `url`, if that is the address of a database or broker on localhost.
+fn local_protocol(url: &str) -> Option<&'static str> {
+    let (scheme, rest) = url.split_once("://")?;
+    let address = rest.split(['/', '?']).next()?.rsplit('@').next()?;
+    let port = HOSTS.into_iter().find_map(|host| address.strip_prefix(host))?;
+    let protocol = PROTOCOLS.into_iter().find(|protocol| scheme.starts_with(*protocol))?;
+    (port.is_empty() || port.starts_with(':')).then_some(protocol)
+}

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
 use naru_application::{Application, conditions::SECRETS_FAILED};
-use naru_project::EnvironmentArgs;
+use naru_project::{EnvironmentArgs, claim_secrets};
 use tokio::time::Instant;
 
 use super::{
@@ -59,11 +59,16 @@ async fn change(
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
     let (name, arguments) = (&api.application.name, api.application.arguments());
-    let application = api.read().await?;
+    let mut application = api.read().await?;
     let known = api.secret_names().await?;
     // A mistaken argument may be a value.
     if let Some(index) = remove.iter().position(|secret| !known.contains(secret)) {
         bail!("name {} is not that of a secret of {name}: see `naru secret ls --app {arguments}`", index + 1);
+    }
+    if let Some(current) = &mut application
+        && claim_secrets(current, set)
+    {
+        *current = api.write(current).await?;
     }
     let secrets_version = api.change_secrets(set, remove).await?;
     let Some(application) = application else {

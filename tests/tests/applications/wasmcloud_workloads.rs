@@ -54,10 +54,11 @@ async fn a_service_runs_beside_the_handler_and_its_exit_is_a_failure() {
     .await;
     assert!(!namespace.kubectl().run(&["get", "applications,pods", "-o", "yaml"]).ok().contains("hunter2"));
 
+    namespace.naru(&["secret", "set", "TOKEN=live", "--app", "shop"]).ok();
     let error = namespace.naru(&["deploy", &with_service(&namespace, "command02")]).refused();
     assert!(error.contains("its service exited with code 0"), "{error}");
     let log = namespace.naru(&["logs", "shop"]).ok();
-    assert!(log.contains("A=file") && log.contains("TOKEN="), "{log}");
+    assert!(log.contains("A=file") && log.contains("TOKEN=live"), "{log}");
 
     namespace.naru(&["deploy", &project(&namespace, "spin5", ""), "--replicas", "2"]).ok();
     namespace.naru(&["rollback", "shop"]).ok();

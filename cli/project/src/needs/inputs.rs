@@ -114,7 +114,7 @@ impl Inputs {
         warnings.extend(runtime_config.as_deref().and_then(ignored_paths));
         let mut secrets = read_secrets(&args.secret)?;
         let mut declared = project.map(|project| project.declared_values()).transpose()?.unwrap_or_default();
-        declared.secrets.retain(|name, _| !secrets.contains_key(name) && !unset.contains(name));
+        declared.secrets.retain(|name, _| !secrets.contains_key(name));
         secrets.extend(declared.secrets.clone());
         ensure!(
             declared.secrets.keys().all(|name| is_secret_name(name)),

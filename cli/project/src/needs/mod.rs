@@ -35,6 +35,7 @@ use crate::{
 pub use inputs::Inputs;
 use merge::Merged;
 pub use source::Source;
+pub use workload::claim_secrets;
 
 /// The hexadecimal digits of the migrations' digest in the name of their ConfigMap.
 const DIGEST_DIGITS: usize = 12;
@@ -112,7 +113,8 @@ impl Needs {
         );
         name_migrations(&mut merged, inputs, target)?;
         storage::fit(&mut merged, target)?;
-        workload::check(&mut merged, inputs, target)?;
+        workload::check(&merged, inputs, target)?;
+        let secrets = workload::secrets(&mut merged, inputs, target)?;
         check_hidden_variables(&mut merged, inputs, target)?;
         servers::check(&merged, inputs, target)?;
         check_build_time_variables(&mut merged, inputs, target)?;
@@ -122,7 +124,7 @@ impl Needs {
         Ok(Self {
             uses_data_store: storage::uses_data_store(target.data_use),
             spec,
-            secrets: inputs.secrets.clone(),
+            secrets,
             removed_secrets,
             migrations: inputs.migrations.clone(),
             runtime_config: inputs.runtime_config.clone(),

@@ -130,6 +130,30 @@ fn a_service_means_one_replica_that_never_idles() {
 }
 
 #[test]
+fn a_workloads_secret_neither_replaces_the_users_nor_reaches_other_components() {
+    let mut web = service();
+    fs::create_dir(web.dir.path().join(".wash")).unwrap();
+    web.write(
+        ".wash/config.yaml",
+        "dev: {components: [{name: a, file: a, environment: {secretFrom: [a]}}]}\nsecrets: {a: {inline: {A: dev}}}",
+    );
+    for (flags, note) in [
+        ("", "sets the secrets A"),
+        ("", "sets the secrets A"),
+        ("--secret A=live", ""),
+        ("", "A keeps the value that you set"),
+        ("--unset A", "sets the secrets A"),
+    ] {
+        web.check(None, flags, json!({}));
+        web.check_note(note);
+    }
+    web.write(".wash/config.yaml", "build: {command: make}");
+    web.existing.application.as_mut().unwrap().spec.version.image = "web:v0".into();
+    web.check_refused(None, "", "remove it with --unset A");
+    web.check(None, "--unset A", json!({}));
+}
+
+#[test]
 fn a_workload_needs_its_open_values_and_its_server_once() {
     let mut web = service();
     let DataUse::Wasm { needs_nats, .. } = &mut web.data_use else { unreachable!() };

@@ -1,12 +1,21 @@
-//! The needs of a wasmCloud workload: the values that its configuration leaves open, and a server for its messages.
+//! The needs of a wasmCloud workload: its secrets, the values that its configuration leaves open, and a server for its messages.
+
+use std::collections::BTreeMap;
 
 use anyhow::ensure;
+use naru_application::{Application, names::FILE_KEYS};
 use naru_wasm_spin::NATS_URL;
 
 use super::{Inputs, Target, merge::Merged};
 use crate::program::DataUse;
 
-pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+/// Among the recorded [`FILE_KEYS`], the prefix of a secret whose value is from the configuration.
+const CONFIGURED: &str = "secret.";
+/// The same for a secret that only some components see.
+const SCOPED: &str = "component-secret.";
+
+/// Fails if a value or the server is missing.
+pub fn check(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
     let name = &target.name.name;
     let has_value = |key: &str| {
         inputs.secrets.contains_key(key)
@@ -25,9 +34,67 @@ pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyho
         "{name} uses wasmcloud:messaging, but its pod lacks a subscriber or a publisher: add that to dev.components of \
          .wash/config.yaml, or name a NATS server with --secret {NATS_URL}=nats://HOST:4222"
     );
-    let secrets: Vec<_> = inputs.declared.secrets.keys().map(String::as_str).collect();
-    if !secrets.is_empty() {
-        merged.notes.push(format!("the workload's configuration sets the secrets {}", secrets.join(", ")));
-    }
     Ok(())
+}
+
+/// The secrets to set: those of the flags, and those of the configuration for which the user has set no value.
+///
+/// # Errors
+/// If a secret of some components has left the configuration, so that all would see it.
+pub fn secrets(
+    merged: &mut Merged,
+    inputs: &Inputs,
+    target: &Target<'_>,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    let (declared, recorded) = (&inputs.declared, target.recorded(FILE_KEYS));
+    let is_kept =
+        |name: &str| target.has_secret(name) && merged.removed_secrets.iter().all(|removed| removed != name);
+    let is_flag = |name: &str| inputs.secrets.contains_key(name) && !declared.secrets.contains_key(name);
+    let is_same_image = target.current().is_some_and(|current| current.version.image == target.image);
+    let names_in = |prefix: &'static str| recorded.iter().filter_map(move |key| key.strip_prefix(prefix));
+
+    let mut scoped: Vec<&str> =
+        declared.is_scoped.iter().filter(|(_, is)| **is).map(|(name, _)| name.as_str()).collect();
+    for name in names_in(SCOPED).filter(|name| is_kept(name) && !declared.is_scoped.contains_key(*name)) {
+        ensure!(
+            is_same_image || is_flag(name),
+            "the secret {name} was for some components only, and has left the configuration: remove it with --unset {name}, \
+             or give it to all with --secret {name}=VALUE"
+        );
+        scoped.extend(is_same_image.then_some(name));
+    }
+    let earlier: Vec<&str> = names_in(CONFIGURED).filter(|name| is_kept(name) && !is_flag(name)).collect();
+    let (set, left): (Vec<&str>, Vec<&str>) = declared
+        .secrets
+        .keys()
+        .map(String::as_str)
+        .partition(|name| !is_kept(name) || earlier.contains(name));
+
+    merged.file_keys.retain(|key| !key.starts_with(CONFIGURED) && !key.starts_with(SCOPED));
+    merged.file_keys.extend(scoped.iter().map(|name| format!("{SCOPED}{name}")));
+    merged.file_keys.extend(earlier.iter().chain(&set).map(|name| format!("{CONFIGURED}{name}")));
+    if !set.is_empty() {
+        merged.notes.push(format!("the workload's configuration sets the secrets {}", set.join(", ")));
+    }
+    let mut secrets = inputs.secrets.clone();
+    for name in left {
+        secrets.remove(name);
+        merged.notes.push(format!(
+            "the secret {name} keeps the value that you set: --unset {name} returns to the configuration's"
+        ));
+    }
+    Ok(secrets)
+}
+
+/// Records that the user has set these secrets, so that no configuration replaces them. Returns whether that is a change.
+pub fn claim_secrets(application: &mut Application, secrets: &BTreeMap<String, String>) -> bool {
+    let Some(text) = application.metadata.annotations.as_mut().and_then(|all| all.get_mut(FILE_KEYS)) else {
+        return false;
+    };
+    let keys: Vec<String> = serde_json::from_str(text).unwrap_or_default();
+    let is_claimed =
+        |key: &String| key.strip_prefix(CONFIGURED).is_some_and(|name| secrets.contains_key(name));
+    let (claimed, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_claimed);
+    *text = serde_json::json!(others).to_string();
+    !claimed.is_empty()
 }

@@ -120,6 +120,8 @@ pub trait Kind: Send + Sync {
 pub struct DeclaredValues {
     /// By name.
     pub secrets: BTreeMap<String, String>,
+    /// For each secret, also an unset one, whether only some components see it.
+    pub is_scoped: BTreeMap<String, bool>,
     /// The names that this process's environment should have had, each with the flag that gives it instead.
     pub unset: BTreeMap<String, &'static str>,
 }

@@ -81,6 +81,10 @@ pub fn resolve(
         }
         components.push(WorkloadComponent { name: name.into(), source, start, settings, subscriptions });
     }
+    for name in all_secrets {
+        let is_scoped = components.iter().any(|component| component.settings.withheld.contains(&name));
+        resolver.declared.is_scoped.insert(name, is_scoped);
+    }
     Ok((components, resolver.declared))
 }
 

@@ -18,6 +18,7 @@ mod program; // What `run`, `dev` and `deploy` start.
 mod project; // Builds source code.
 mod registry; // Fetches components with `wash` or `wkg`.
 mod server_code; // Finds the code that a static site would drop or publish.
+mod shell; // Quotes the commands that messages suggest.
 mod template; // The projects of `naru new`.
 mod user_cache;
 mod watch; // Notices changed files, for `naru dev`.

@@ -11,7 +11,10 @@ use super::{
     Target,
     merge::{Merged, recorded_keys},
 };
-use crate::program::{DataUse, Missing, short_name};
+use crate::{
+    program::{DataUse, Missing, short_name},
+    shell::shell_word,
+};
 
 const KEY: &str = "allow-missing";
 /// The most imports that one message names.
@@ -125,12 +128,6 @@ fn remedy(used: &[&str], refused: &[Import<'_>]) -> String {
 
 /// The flags for a shell. The names in a core module can be any text.
 fn flags<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
-    let flag = |name: &str| {
-        if name.chars().all(|c| c.is_ascii_alphanumeric() || ":/@._-".contains(c)) {
-            format!("--{KEY} {name}")
-        } else {
-            format!("--{KEY} '{}'", name.replace('\'', r"'\''"))
-        }
-    };
+    let flag = |name: &str| format!("--{KEY} {}", shell_word(name));
     names.into_iter().map(flag).collect::<Vec<_>>().join(" ")
 }

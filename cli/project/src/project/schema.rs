@@ -13,6 +13,7 @@ use std::{
 use walkdir::WalkDir;
 
 use crate::checks::is_sql;
+use crate::shell::shell_word;
 
 /// The label of the database that gets an application's migrations.
 pub const DEFAULT_DATABASE: &str = "default";
@@ -92,13 +93,4 @@ fn creates_table(path: &Path) -> bool {
     let mut start = Vec::new();
     File::open(path).and_then(|file| file.take(SEARCHED_BYTES).read_to_end(&mut start)).is_ok()
         && String::from_utf8_lossy(&start).to_ascii_uppercase().contains("CREATE TABLE")
-}
-
-/// Quotes `text` if a shell would interpret it. Users paste these commands, and the project may be somebody else's.
-fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
-        text.into()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
 }

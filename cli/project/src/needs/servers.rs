@@ -1,4 +1,4 @@
-//! Refuses a deployment that would look for its database or broker in its own pod.
+//! Refuses a deployment that would look for another server in its own pod.
 
 use anyhow::{bail, ensure};
 
@@ -14,6 +14,14 @@ pub(super) fn check(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> an
         bail!(
             "{application} may use {protocol} only on localhost, which in a cluster is its own pod: put the server's host \
              into the manifest's `allowed_outbound_hosts`, and into the address that the component connects to"
+        );
+    }
+    let ports = &inputs.local_servers.confined_http_ports;
+    if let Some(port) = ports.first() {
+        ensure!(
+            merged.spec.version.port.is_some_and(|own| ports.contains(&own)),
+            "{application} may send HTTP only to localhost, which in a cluster is its own pod: if it calls itself, give \
+             --port {port}; otherwise put the server's host into the manifest's `allowed_outbound_hosts`, and into its URLs"
         );
     }
     let is_set = |name: &String| {

@@ -342,6 +342,9 @@ fn a_server_on_localhost_stops_a_deployment() {
     for other in ["mysql://db", "*://db:3306", "{{ db }}", "mysql://localhost.example.com"] {
         assert_eq!(deploy(&format!("'mysql://localhost', '{other}'"), "http://localhost", ""), "");
     }
+    assert!(deploy("'http://localhost:3000', 'redis://db'", "", "").contains("give --port 3000"));
+    assert_eq!(deploy("'http://localhost:3000', 'https://example.com'", "", ""), "");
+    assert_eq!(deploy("'http://localhost:3000'", "", "--port 3000"), "");
     let url = "postgresql://ada:secret@127.0.0.1:5432/shop";
     assert!(deploy("", url, "").ends_with("give --secret DB=URL"));
     assert_eq!(deploy("", url, "--secret SPIN_VARIABLE_DB=postgres://db"), "");

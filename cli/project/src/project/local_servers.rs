@@ -1,4 +1,4 @@
-//! Finds the databases and brokers that a `spin.toml` expects on localhost.
+//! Finds the servers that a `spin.toml` expects on localhost.
 //!
 //! That suits a laptop. In a cluster, localhost is the pod, so the application would be ready and fail each query.
 
@@ -15,6 +15,8 @@ const PROTOCOLS: [&str; 4] = ["mqtt", "mysql", "postgres", "redis"];
 pub struct LocalServers {
     /// A protocol for which a component's `allowed_outbound_hosts` has no other host.
     pub confined_protocol: Option<&'static str>,
+    /// The ports on localhost of the components that may send HTTP to no other host.
+    pub confined_http_ports: Vec<i32>,
     /// The application's variables whose default is the URL of such a server, in upper case.
     pub variables: Vec<String>,
 }
@@ -27,6 +29,11 @@ impl LocalServers {
         });
         Self {
             confined_protocol: components(manifest).into_iter().find_map(confined_protocol),
+            confined_http_ports: components(manifest)
+                .into_iter()
+                .filter_map(confined_http_ports)
+                .flatten()
+                .collect(),
             variables: variables.collect(),
         }
     }
@@ -39,6 +46,18 @@ fn confined_protocol(component: &Value) -> Option<&'static str> {
     local.into_iter().filter_map(local_protocol).find(|protocol| {
         !others.iter().any(|entry| entry.starts_with(*protocol) || entry.starts_with(['*', '{']))
     })
+}
+
+fn confined_http_ports(component: &Value) -> Option<Vec<i32>> {
+    let entries = members(component.get("allowed_outbound_hosts")).into_iter().filter_map(Value::as_str);
+    let local_port = |entry: &str| -> Option<i32> {
+        let (host, port) = entry.strip_prefix("http://")?.trim_end_matches('/').rsplit_once(':')?;
+        port.parse().ok().filter(|_| HOSTS.contains(&host))
+    };
+    entries
+        .filter(|entry| entry.starts_with("http") || entry.starts_with(['*', '{']))
+        .map(local_port)
+        .collect()
 }
 
 /// The protocol of `url`, if that is the address of a database or broker on localhost.

@@ -13,7 +13,15 @@ pub(super) fn check(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> an
     if let Some(protocol) = inputs.local_servers.confined_protocol {
         bail!(
             "{application} may use {protocol} only on localhost, which in a cluster is its own pod: put the server's host \
-             into the manifest's `allowed_outbound_hosts`, and into the address that the component connects to"
+             into the manifest's `allowed_outbound_hosts`, and into the address that the component connects to; or remove \
+             the entry if it is not used"
+        );
+    }
+    if let Some(key) = &inputs.local_servers.fixed_key {
+        bail!(
+            "{key:?} in the manifest of {application} names a server on localhost, which in a cluster is its own pod: put \
+             the server's host there, or remove the key and give --secret {}=URL",
+            key.to_ascii_uppercase().escape_debug()
         );
     }
     let ports = &inputs.local_servers.confined_http_ports;

@@ -349,6 +349,8 @@ fn a_server_on_localhost_stops_a_deployment() {
     assert!(deploy("", url, "").ends_with("give --secret DB=URL"));
     assert_eq!(deploy("", url, "--secret SPIN_VARIABLE_DB=postgres://db"), "");
     assert_eq!(deploy("", url, ""), "");
+    web.write("spin.toml", &format!("component.web.variables.db = '{url}'"));
+    assert!(web.deploy(None, "").unwrap_err().starts_with("\"db\" in the manifest"));
 }
 
 #[test]

@@ -17,6 +17,8 @@ pub struct LocalServers {
     pub confined_protocol: Option<&'static str>,
     /// The ports on localhost of the components that may send HTTP to no other host.
     pub confined_http_ports: Vec<i32>,
+    /// A key in a component's `variables` or `environment` whose value is the URL of such a server.
+    pub fixed_key: Option<String>,
     /// The application's variables whose default is the URL of such a server, in upper case.
     pub variables: Vec<String>,
 }
@@ -34,6 +36,7 @@ impl LocalServers {
                 .filter_map(confined_http_ports)
                 .flatten()
                 .collect(),
+            fixed_key: components(manifest).into_iter().find_map(fixed_key),
             variables: variables.collect(),
         }
     }
@@ -58,6 +61,13 @@ fn confined_http_ports(component: &Value) -> Option<Vec<i32>> {
         .filter(|entry| entry.starts_with("http") || entry.starts_with(['*', '{']))
         .map(local_port)
         .collect()
+}
+
+fn fixed_key(component: &Value) -> Option<String> {
+    // Version 1 of the manifest has `config` for `variables`.
+    let tables =
+        ["variables", "config", "environment"].into_iter().filter_map(|key| component.get(key)?.as_table());
+    tables.flatten().find_map(|(key, value)| local_protocol(value.as_str()?).map(|_| key.clone()))
 }
 
 /// The protocol of `url`, if that is the address of a database or broker on localhost.

@@ -113,9 +113,9 @@ impl Needs {
         );
         name_migrations(&mut merged, inputs, target)?;
         storage::fit(&mut merged, target)?;
-        workload::check(&merged, inputs, target)?;
         let secrets = workload::secrets(&mut merged, inputs, target)?;
-        check_hidden_variables(&mut merged, inputs, target)?;
+        workload::check(&merged, inputs, &secrets, target)?;
+        check_hidden_variables(&mut merged, inputs, &secrets, target)?;
         servers::check(&merged, inputs, target)?;
         check_build_time_variables(&mut merged, inputs, target)?;
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
@@ -179,15 +179,19 @@ fn name_migrations(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) ->
 }
 
 /// A secret takes precedence over the variable of its name.
-fn check_hidden_variables(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+fn check_hidden_variables(
+    merged: &mut Merged,
+    inputs: &Inputs,
+    secrets: &BTreeMap<String, String>,
+    target: &Target<'_>,
+) -> anyhow::Result<()> {
     let is_secret = |name: &&String| {
-        inputs.secrets.contains_key(*name)
-            || (target.has_secret(name) && !merged.removed_secrets.contains(*name))
+        secrets.contains_key(*name) || (target.has_secret(name) && !merged.removed_secrets.contains(*name))
     };
     let hidden: Vec<String> = merged.spec.version.env.keys().filter(is_secret).cloned().collect();
     for name in hidden {
         let key = format!("env.{name}");
-        match (inputs.flags.contains_key(&key), inputs.secrets.contains_key(&name)) {
+        match (inputs.flags.contains_key(&key), secrets.contains_key(&name)) {
             (true, true) => bail!("{name} is both a variable and a secret: give it once"),
             (true, false) => bail!(
                 "{name} is a secret, which would hide the variable: change it with --secret, or remove it with --unset {name}"

@@ -137,8 +137,10 @@ fn a_workloads_secret_neither_replaces_the_users_nor_reaches_other_components() 
         ".wash/config.yaml",
         "dev: {components: [{name: a, file: a, environment: {secretFrom: [a]}}]}\nsecrets: {a: {inline: {A: dev}}}",
     );
+    web.check(None, "--env A=live", json!({ "env": { "A": "live" } }));
+    web.check(None, "", json!({ "env": { "A": "live" } }));
     for (flags, note) in [
-        ("", "sets the secrets A"),
+        ("--unset A", "sets the secrets A"),
         ("", "sets the secrets A"),
         ("--secret A=live", ""),
         ("", "A keeps the value that you set"),
@@ -166,6 +168,7 @@ fn a_workload_needs_its_open_values_and_its_server_once() {
     web.check_refused(None, "", "--secret NARU_A=VALUE --secret NARU_B=VALUE");
     web.check_refused(None, "--secret NARU_A=1 --secret NARU_B=2", "--secret NATS_URL=");
     web.check(None, "--secret NARU_A=1 --secret NARU_B=2 --secret NATS_URL=nats://a", json!({}));
+    web.check_refused(None, "--secret NATS_URL=nats://localhost:4222", "names localhost");
     web.check(None, "", json!({}));
 }
 

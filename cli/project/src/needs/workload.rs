@@ -14,11 +14,16 @@ const CONFIGURED: &str = "secret.";
 /// The same for a secret that only some components see.
 const SCOPED: &str = "component-secret.";
 
-/// Fails if a value or the server is missing.
-pub fn check(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+/// Fails if a value or the server is missing. `secrets` are those to set.
+pub fn check(
+    merged: &Merged,
+    inputs: &Inputs,
+    secrets: &BTreeMap<String, String>,
+    target: &Target<'_>,
+) -> anyhow::Result<()> {
     let name = &target.name.name;
     let has_value = |key: &str| {
-        inputs.secrets.contains_key(key)
+        secrets.contains_key(key)
             || merged.spec.version.env.contains_key(key)
             || (target.has_secret(key) && merged.removed_secrets.iter().all(|removed| removed != key))
     };
@@ -33,6 +38,16 @@ pub fn check(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::R
         has_value(NATS_URL) || !matches!(target.data_use, DataUse::Wasm { needs_nats: true, .. }),
         "{name} uses wasmcloud:messaging, but its pod lacks a subscriber or a publisher: add that to dev.components of \
          .wash/config.yaml, or name a NATS server with --secret {NATS_URL}=nats://HOST:4222"
+    );
+    // A session reaches the laptop's localhost, and a patch may add the server to the pod.
+    let (version, is_deployed) = (&merged.spec.version, target.existing.is_some());
+    let url = secrets.get(NATS_URL).or(version.env.get(NATS_URL));
+    let host = url.and_then(|url| url.trim_end_matches('/').rsplit(['/', '@']).next()?.split(':').next());
+    ensure!(
+        !is_deployed
+            || version.pod_template_patch.is_some()
+            || !matches!(host, Some("localhost" | "127.0.0.1")),
+        "{NATS_URL} names localhost, which in a cluster is the pod of {name}: give --secret {NATS_URL}=nats://HOST:4222"
     );
     Ok(())
 }
@@ -64,11 +79,9 @@ pub fn secrets(
         scoped.extend(is_same_image.then_some(name));
     }
     let earlier: Vec<&str> = names_in(CONFIGURED).filter(|name| is_kept(name) && !is_flag(name)).collect();
-    let (set, left): (Vec<&str>, Vec<&str>) = declared
-        .secrets
-        .keys()
-        .map(String::as_str)
-        .partition(|name| !is_kept(name) || earlier.contains(name));
+    let (set, left): (Vec<&str>, Vec<&str>) = declared.secrets.keys().map(String::as_str).partition(|name| {
+        earlier.contains(name) || !(is_kept(name) || merged.spec.version.env.contains_key(*name))
+    });
 
     merged.file_keys.retain(|key| !key.starts_with(CONFIGURED) && !key.starts_with(SCOPED));
     merged.file_keys.extend(scoped.iter().map(|name| format!("{SCOPED}{name}")));
@@ -80,7 +93,7 @@ pub fn secrets(
     for name in left {
         secrets.remove(name);
         merged.notes.push(format!(
-            "the secret {name} keeps the value that you set: --unset {name} returns to the configuration's"
+            "{name} keeps the value that you set: --unset {name} returns to the configuration's"
         ));
     }
     Ok(secrets)

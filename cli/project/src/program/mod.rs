@@ -30,7 +30,7 @@ use naru_oci_fallback::content_digest;
 use naru_wasi_shim::Inspection;
 use naru_wasm_spin::CronTrigger;
 pub use parts::{Assets, Fallback, FileLayer, ImageParts};
-pub use workload::{ComponentSource, Start, WorkloadComponent};
+pub use workload::{ComponentSource, Start, WorkloadComponent, exports_message_handler};
 
 /// Maximum size of a program's files, in bytes. They are held in memory.
 const MAX_BYTES: u64 = 512 << 20;
@@ -125,6 +125,10 @@ impl Program {
         }
         let bytes = read_file(path)?;
         let inspection = check(path, &bytes)?;
+        ensure!(
+            !exports_message_handler(&bytes),
+            "by itself, {file} would get no messages: give a directory whose .wash/config.yaml names it as build.component_path"
+        );
         Ok(Self {
             name: service_name(&path.file_stem().unwrap_or_default().to_string_lossy()),
             content: Content::Local {

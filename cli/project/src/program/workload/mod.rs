@@ -14,6 +14,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use naru_wasi_shim::{Inspection, ModuleKind};
 use naru_wasm_spin::{LockedApplication, WorkloadRole, WorkloadSettings};
+use wasmparser::{Parser, Payload};
 
 use super::{
     MAX_BYTES, Program,
@@ -60,6 +61,25 @@ impl Program {
         let packed = lock(components, name).and_then(|(locked, blobs)| blobs.into_program(&locked));
         packed.with_context(|| format!("cannot load the workload {name}"))
     }
+}
+
+/// Whether the outermost component of `wasm` has a handler that only a workload calls. False for an invalid file.
+pub fn exports_message_handler(wasm: &[u8]) -> bool {
+    let mut depth = 0;
+    Parser::new(0).parse_all(wasm).map_while(Result::ok).any(|payload| {
+        match payload {
+            Payload::Version { .. } => depth += 1,
+            Payload::End(_) => depth -= 1,
+            Payload::ComponentExportSection(exports) if depth == 1 => {
+                return exports
+                    .into_iter()
+                    .flatten()
+                    .any(|export| export.name.name.starts_with(MESSAGE_HANDLER));
+            }
+            _ => {}
+        }
+        false
+    })
 }
 
 fn lock(components: &[WorkloadComponent], name: &str) -> anyhow::Result<(LockedApplication, Blobs)> {

@@ -16,7 +16,7 @@ const HTTP_IMPORTS: &[&str] =
 /// imports an interface which it affects.
 ///
 /// # Errors
-/// If two of them differ in a value, or in their allowed hosts.
+/// If two of them differ in a value, in a secret, or in their allowed hosts.
 pub fn merge(parts: &[(&WorkloadComponent, &[String])]) -> anyhow::Result<WorkloadSettings> {
     if let [(only, _)] = parts {
         return Ok(only.settings.clone());
@@ -40,7 +40,7 @@ pub fn merge(parts: &[(&WorkloadComponent, &[String])]) -> anyhow::Result<Worklo
     for (part, _) in parts {
         for name in &part.settings.withheld {
             match readers.iter().find(|reader| !reader.settings.withheld.contains(name)) {
-                Some(owner) => ensure!(!part.settings.env.contains_key(name), conflict(part, owner, name)),
+                Some(owner) => ensure!(!readers.contains(part), conflict(part, owner, name)),
                 None => _ = merged.withheld.insert(name.clone()),
             }
         }

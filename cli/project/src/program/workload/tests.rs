@@ -76,6 +76,14 @@ fn a_workload_that_cannot_run_whole_is_refused() {
 }
 
 #[test]
+fn a_message_handler_outside_a_workload_is_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = format!(r#"(component (instance $a) (export "{HANDLER}" (instance $a)))"#);
+    std::fs::write(&file, wat::parse_str(text).unwrap()).unwrap();
+    assert!(Program::of_file(file.path()).err().unwrap().to_string().contains("would get no messages"));
+}
+
+#[test]
 fn messaging_needs_a_server_unless_the_pod_has_both_ends() {
     let (web, worker): (Shape<'_>, Shape<'_>) =
         (("web", &[CONSUMER], &[HTTP]), ("worker", &[CONSUMER], &[HANDLER]));

@@ -12,7 +12,7 @@ use serde_json::json;
 use toml::Table;
 
 use super::Detected;
-use crate::program::WorkloadComponent;
+use crate::program::{WorkloadComponent, exports_message_handler, read_file};
 use crate::project::{
     build_command::BuildCommand,
     file::ProjectFile,
@@ -136,7 +136,8 @@ impl Kind for Wash {
 
     async fn built(&self) -> anyhow::Result<Built> {
         let ((components, _), output) = (self.resolve()?, output::require(self.output.clone())?);
-        Ok(if self.config.is_workload() { Built::Workload(components) } else { Built::File(output) })
+        let is_workload = self.config.is_workload() || exports_message_handler(&read_file(&output)?);
+        Ok(if is_workload { Built::Workload(components) } else { Built::File(output) })
     }
 
     fn settings(&self) -> anyhow::Result<Table> {
@@ -240,6 +241,8 @@ mod tests {
     fn a_key_without_effect_is_refused_or_named() {
         for (config, expected) in [
             ("dev:", ""),
+            ("workload: {environment: {config: {NATS_URL: a}}}", "would choose no server"),
+            ("workload: {environment: {configFrom: [a]}}\nconfigs: {a: {fromEnv: [HOME]}}", "copies $HOME"),
             ("dev: {host_plugins: [], volumes: [{host_path: data, guest_path: /data}]}", ""),
             ("dev: {data_nats_url: 'nats://a'}", "the secret NATS_URL"),
             ("dev: {host_plugins: [{id: a}]}", "does not support dev.host_plugins"),

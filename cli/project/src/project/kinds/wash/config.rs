@@ -182,7 +182,7 @@ impl WashConfig {
         Ok(())
     }
 
-    /// A sentence for each key of the file `manifest` that has no effect.
+    /// A sentence for each key of the file `manifest` that has no effect, or a surprising one.
     pub fn warnings(&self, manifest: &str) -> Vec<String> {
         let sentence =
             |key: &str, instead: &str| format!("{key} of {manifest} has no effect in Naru: {instead}");
@@ -201,7 +201,25 @@ impl WashConfig {
             .map(|package| {
                 sentence(&format!("the config for {package}"), "the cluster has its own backends")
             });
-        keys.chain(packages).collect()
+        keys.chain(packages).chain(self.outside_values()).collect()
+    }
+
+    /// A sentence about the values that go into the image from outside the project, which may be somebody else's.
+    fn outside_values(&self) -> Option<String> {
+        let sections = self.dev.components.iter().chain([&self.workload]);
+        let names = sections.flat_map(|section| &section.environment.config_from);
+        let mut places = Vec::new();
+        for source in names.filter_map(|name| self.configs.get(name)) {
+            let paths = source
+                .file
+                .iter()
+                .chain(&source.dir)
+                .filter(|path| path.is_absolute() || path.starts_with("~"));
+            places.extend(paths.map(|path| path.display().to_string()));
+            places.extend(source.from_env.iter().map(|name| format!("${name}")));
+        }
+        (!places.is_empty())
+            .then(|| format!("`configs` copies {} of this host into the image", places.join(", ")))
     }
 
     /// The dotted keys that are set, and that are neither used nor irrelevant.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use naru_wasm_spin::WorkloadSettings;
+use naru_wasm_spin::{NATS_URL, WorkloadSettings};
 
 use super::{
     config::{ComponentConfig, WashConfig},
@@ -69,6 +69,10 @@ pub fn resolve(
     let all_secrets: BTreeSet<_> = parts.iter().flat_map(|(.., layer)| layer.secrets.clone()).collect();
     let mut components = Vec::new();
     for (name, source, start, Layer { mut settings, secrets }) in parts {
+        ensure!(
+            !settings.env.contains_key(NATS_URL),
+            "as a variable in the image, {NATS_URL} would choose no server: move it into `secrets`, or give it with --secret"
+        );
         settings.withheld = &all_secrets - &secrets;
         let mut messaging = config.of_interface("wasmcloud:messaging");
         messaging.extend(settings.config.clone());

@@ -10,6 +10,7 @@ use http::{Request, StatusCode, header};
 use naru_records::{Arrival, SubscriptionState};
 use naru_tasks::BackoffSchedule;
 use naru_wasi_shim::{ExitReason, ExitStatus, HttpBody};
+use tokio::sync::watch;
 
 use super::worker::RemoteContainer;
 
@@ -29,6 +30,7 @@ const SUBSCRIPTION_GRACE: Duration = Duration::from_secs(10);
 pub struct Initialization {
     pub loads_application: bool,
     pub subscribes: bool,
+    pub serves_http: bool,
     pub on_failure: OnFailure,
 }
 
@@ -66,35 +68,33 @@ impl Initialization {
             load_application(container, self.on_failure).await?;
         }
         if self.subscribes {
-            let state = tokio::select! {
-                state = settled_subscriptions(container, self.on_failure) => state,
+            let failure = tokio::select! {
+                failure = self.subscription_failure(container.subscriptions()) => failure,
                 status = container.wait() => return Err(status),
             };
-            if let Some(SubscriptionState::Failed(message)) = state {
+            if let Some(message) = failure {
                 return Err(exit(container, message).await);
             }
         }
         Ok(())
     }
-}
 
-/// Waits until all subscriptions are active, or one has a failure for which the container exits.
-async fn settled_subscriptions(
-    container: &RemoteContainer,
-    on_failure: OnFailure,
-) -> Option<SubscriptionState> {
-    let mut states = container.subscriptions();
-    let _ = tokio::time::timeout(
-        SUBSCRIPTION_GRACE,
-        states.wait_for(|state| *state == SubscriptionState::Active),
-    )
-    .await;
-    let settled = states.wait_for(|state| match state {
-        SubscriptionState::Active => true,
-        SubscriptionState::Pending => false,
-        SubscriptionState::Failed(_) => on_failure == OnFailure::Exit,
-    });
-    settled.await.ok().as_deref().cloned()
+    /// Returns the failure for which the container exits, or `None` when it may become ready.
+    async fn subscription_failure(self, mut states: watch::Receiver<SubscriptionState>) -> Option<String> {
+        let active = states.wait_for(|state| *state == SubscriptionState::Active);
+        let _ = tokio::time::timeout(SUBSCRIPTION_GRACE, active).await;
+        // An outage of its broker must not take a site offline. A rollout has failed with the first run's exit by now.
+        if self.serves_http && self.on_failure == OnFailure::Retry {
+            return None;
+        }
+        let settled = states.wait_for(|state| match state {
+            SubscriptionState::Active => true,
+            SubscriptionState::Pending => false,
+            SubscriptionState::Failed(_) => self.on_failure == OnFailure::Exit,
+        });
+        let state = settled.await.ok()?.clone();
+        if let SubscriptionState::Failed(message) = state { Some(message) } else { None }
+    }
 }
 
 /// Returns when the service has responded with success.
@@ -139,6 +139,20 @@ async fn exit(container: &RemoteContainer, message: String) -> ExitStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn without_its_broker_a_first_run_exits_and_a_later_one_serves_its_http() {
+        let (_sender, states) = watch::channel(SubscriptionState::Failed("refused".into()));
+        for (attempt, serves_http, expected) in
+            [(0, true, Some(Some("refused".to_owned()))), (1, true, Some(None)), (1, false, None)]
+        {
+            let on_failure = OnFailure::of_attempt(attempt);
+            let steps =
+                Initialization { loads_application: false, subscribes: true, serves_http, on_failure };
+            let outcome = tokio::time::timeout(TIMEOUT, steps.subscription_failure(states.clone())).await;
+            assert_eq!(outcome.ok(), expected);
+        }
+    }
 
     #[test]
     fn only_a_first_run_exits_and_not_for_a_lack_of_capacity() {

@@ -441,6 +441,7 @@ impl Backend for Wasm {
         let initialization = Initialization {
             loads_application: labels.initializes,
             subscribes,
+            serves_http: loaded.is_http(),
             on_failure: OnFailure::of_attempt(attempt),
         };
         let assets = loaded.assets(labels).await.map_err(unusable)?;

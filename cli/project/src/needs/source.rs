@@ -107,6 +107,10 @@ impl Source {
             None => watched.add(dir),
         }
         watched.excluded.extend(project.outputs());
+        // Hidden directories are not searched.
+        if project.manifest().starts_with(dir.join(".wash")) {
+            watched.add(project.manifest());
+        }
         // Git may ignore these.
         for path in project.named_inputs() {
             watched.add(&path);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{ListParams, LogParams};
 use naru_application::{
-    Application, VersionRecord,
+    Application, VersionRecord, VersionState,
     conditions::WRITE_FAILED,
     names::{CONTAINER, Track},
 };
@@ -22,12 +22,21 @@ pub struct Reporter<'a> {
     api: &'a ApplicationApi,
     /// Events up to this revision are older than the command's write.
     since: Option<u64>,
+    /// Whether the write replaces a version that has failed, whose pods may repeat their error until they are deleted.
+    follows_failure: bool,
     shown: BTreeSet<String>,
 }
 
 impl<'a> Reporter<'a> {
     pub fn new(api: &'a ApplicationApi, written: &Application) -> Self {
-        Self { api, since: revision(written.metadata.resource_version.as_deref()), shown: BTreeSet::new() }
+        let latest = written.status.as_ref().and_then(|status| status.history.last());
+        let follows_failure = latest.is_some_and(|record| record.state == VersionState::Failed);
+        Self {
+            api,
+            follows_failure,
+            since: revision(written.metadata.resource_version.as_deref()),
+            shown: BTreeSet::new(),
+        }
     }
 
     pub fn show(&mut self, message: String) {
@@ -50,6 +59,9 @@ impl<'a> Reporter<'a> {
         let mut events = self.api.namespaced::<Event>().list(&params).await.ok()?.items;
         let revision_of = |event: &Event| revision(event.metadata.resource_version.as_deref());
         events.retain(|event| revision_of(event) > self.since);
+        if self.follows_failure {
+            events.retain(|event| event.reason.as_deref() != Some("Failed") || event.count <= Some(1));
+        }
         if events.is_empty() {
             return None;
         }

@@ -20,7 +20,8 @@ const OTHER_MANIFESTS: [&str; 7] = [
 const TOP_KEYS: &str = "spin_manifest_version spin_version application variables trigger component name version description authors";
 const APPLICATION_KEYS: &str = "name version description authors trigger tool";
 const VARIABLE_KEYS: &str = "default required secret description";
-const TRIGGER_KEYS: &str = "id component route base executor static_response address channel dependencies";
+const TRIGGER_KEYS: &str = "id component route base executor static_response address channel dependencies \
+                            topic qos username password keep_alive_interval cron_expression";
 const COMPONENT_KEYS: &str = "id trigger source description environment files exclude_files variables config dependencies \
                               dependencies_inherit_configuration \
                               allowed_outbound_hosts allowed_http_hosts key_value_stores sqlite_databases databases build tool";

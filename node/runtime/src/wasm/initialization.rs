@@ -73,7 +73,10 @@ impl Initialization {
                 status = container.wait() => return Err(status),
             };
             if let Some(message) = failure {
-                return Err(exit(container, message).await);
+                let status = exit(container, String::new()).await;
+                // A rollout names the log's last line as the cause.
+                container.log_line(&message);
+                return Err(status);
             }
         }
         Ok(())

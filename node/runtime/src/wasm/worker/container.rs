@@ -218,6 +218,11 @@ impl RemoteContainer {
         reply.map_err(|_| "the container's worker process does not respond")?
     }
 
+    /// Writes a line from the runtime to the container's log.
+    pub fn log_line(&self, text: &str) {
+        self.log.write(LogStream::Stderr, format!("naru: {text}\n").as_bytes());
+    }
+
     /// The worst state among its subscriptions to servers.
     pub fn subscriptions(&self) -> watch::Receiver<SubscriptionState> {
         self.subscriptions.subscribe()
@@ -673,7 +678,7 @@ impl HostedContainer for RemoteContainer {
     }
 
     fn lose(&self, message: String) {
-        self.log.write(LogStream::Stderr, format!("naru: {message}\n").as_bytes());
+        self.log_line(&message);
         self.exit(137, ExitReason::WorkerLost, message);
     }
 }

@@ -10,8 +10,9 @@ use naru_wasm_spin::LockedApplication;
 const LLM: [&str; 5] =
     ["fermyon:spin/llm", "llm::infer", "llm::generate-embeddings", "llm-infer", "llm-generate-embeddings"];
 
-/// The adapters and interpreters of Spin 2 import the sockets of this version of WASI for every program.
-const OLD_SOCKETS_VERSION: &str = "@0.2.0-rc-2023-10-18";
+/// The adapters and interpreters of Spin 2 import the sockets of WASI's release candidates for every program. Naru lacks
+/// all of `2023-10-18`, and the option `ipv6-only` of `2023-11-10`.
+const OLD_SOCKETS_VERSION: &str = "@0.2.0-rc-2023-";
 
 /// The missing imports of one component or core module, after composition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +73,7 @@ mod tests {
             assert!(is_exempt(llm, false) && !is_exempt(llm, true), "{llm}");
         }
         assert!(is_exempt("wasi:sockets/udp@0.2.0-rc-2023-10-18", true));
+        assert!(is_exempt("wasi:sockets/tcp@0.2.0-rc-2023-11-10#[method]tcp-socket.ipv6-only", true));
         for other in ["fermyon:spin/llm-tools", "wasi:sockets/tls@0.2.0", "wasi_snapshot_preview1::sock_open"]
         {
             assert!(!is_exempt(other, false), "{other}");

@@ -12,8 +12,7 @@ use std::{
 
 use walkdir::WalkDir;
 
-use crate::checks::is_sql;
-use crate::shell::shell_word;
+use crate::{checks::is_sql, shell::shell_word};
 
 /// The label of the database that gets an application's migrations.
 pub const DEFAULT_DATABASE: &str = "default";

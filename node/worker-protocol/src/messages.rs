@@ -197,6 +197,7 @@ pub struct Component {
     pub working_dir: Option<String>,
     pub mounts: Vec<MountPoint>,
     pub owner: Option<FileOwner>,
+    pub is_private: bool,
     pub settings: ComponentSettings,
 }
 

@@ -293,7 +293,8 @@ impl WorkerState {
         component: Component,
         descriptors: &mut impl Iterator<Item = OwnedFd>,
     ) -> Result<ComponentSpec, String> {
-        let Component { digest, engine, args, env, working_dir, mounts, owner, settings } = component;
+        let Component { digest, engine, args, env, working_dir, mounts, owner, is_private, settings } =
+            component;
         let mut next = || File::from(descriptors.next().expect("the runtime sends all descriptors"));
         let module = self.modules.load(digest, MachineCode { file: next(), engine }).await?;
         let mounts = mounts.into_iter().map(|point| Mount {
@@ -308,7 +309,15 @@ impl WorkerState {
         });
         Ok(ComponentSpec {
             module,
-            program: Program { args, env, working_dir, mounts: mounts.collect(), owner, settings },
+            program: Program {
+                args,
+                env,
+                working_dir,
+                mounts: mounts.collect(),
+                owner,
+                is_private,
+                settings,
+            },
         })
     }
 }

@@ -54,6 +54,10 @@ async fn a_service_runs_beside_the_handler_and_its_exit_is_a_failure() {
     .await;
     assert!(!namespace.kubectl().run(&["get", "applications,pods", "-o", "yaml"]).ok().contains("hunter2"));
 
+    let ip = namespace.kubectl().run(&["get", "pods", "-o", "jsonpath={.items[0].status.podIP}"]).ok();
+    assert_eq!(Guest::at(&format!("{}:8000", ip.trim())).call("env | A").await, "file");
+    assert!(Guest::at(&format!("{}:8080", ip.trim())).send("").await.is_err(), "the service is private");
+
     namespace.naru(&["secret", "set", "TOKEN=live", "--app", "shop"]).ok();
     let error = namespace.naru(&["deploy", &with_service(&namespace, "command02")]).refused();
     assert!(error.contains("its service exited with code 0"), "{error}");

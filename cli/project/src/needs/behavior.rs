@@ -40,9 +40,7 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         if merged.spec.replicas > Some(1) {
             merged.exclude(&["scaling.replicas"], &reason)?;
         }
-        merged.notes.push(format!(
-            "{reason}, so it has one replica and never idles; other pods can reach any port that it opens"
-        ));
+        merged.notes.push(format!("{reason}, so it has one replica and never idles"));
     }
     ensure!(
         kind != ProgramKind::Process

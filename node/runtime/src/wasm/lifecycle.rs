@@ -20,6 +20,7 @@ use naru_oci_fallback::ImageFiles;
 use naru_records::Arrival;
 use naru_telemetry::ContainerRecorder;
 use naru_wasi_shim::{HttpBody, Limits, Module, NetworkError};
+use tokio::time::Instant;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
@@ -39,6 +40,10 @@ use crate::{
     error::PodError,
 };
 
+/// The time for which a workload's service must run before it is ready. The node measures it, because the control plane may
+/// learn of an early exit too late to keep the last good version.
+const SERVICE_STARTUP: Duration = Duration::from_secs(3);
+
 /// The files and mounts that must exist while a container runs.
 type HeldFiles = (ContainerFiles, Option<Arc<ImageFiles>>, BackendMounts);
 
@@ -53,6 +58,8 @@ pub struct CreatedWasm {
     pub log: Arc<LogFile>,
     pub recorder: Arc<ContainerRecorder>,
     pub stdin_once: bool,
+    /// Whether it runs the service of a wasmCloud workload.
+    pub is_service: bool,
 }
 
 #[async_trait]
@@ -85,6 +92,7 @@ impl CreatedContainer for CreatedWasm {
             log: self.log,
             recorder: self.recorder,
             stdin_once: has_stdin.then_some(self.stdin_once),
+            ready_at: self.is_service.then(|| Instant::now() + SERVICE_STARTUP),
             _task: task,
             program_name,
             has_warned_of_exec: AtomicBool::default(),
@@ -104,6 +112,8 @@ struct RunningWasm {
     recorder: Arc<ContainerRecorder>,
     /// Whether stdin closes when the first attached client disconnects. `None` without stdin.
     stdin_once: Option<bool>,
+    /// See [`SERVICE_STARTUP`].
+    ready_at: Option<Instant>,
     _task: AbortOnDropHandle<()>,
     /// The first word of the command line.
     program_name: Option<String>,
@@ -162,10 +172,13 @@ impl RunningContainer for RunningWasm {
     }
 
     fn is_initializing(&self) -> bool {
-        self.container.is_initializing()
+        self.ready_at.is_some_and(|time| Instant::now() < time) || self.container.is_initializing()
     }
 
     async fn wait_until_initialized(&self) {
+        if let Some(time) = self.ready_at {
+            tokio::time::sleep_until(time).await;
+        }
         self.container.wait_until_initialized().await;
     }
 

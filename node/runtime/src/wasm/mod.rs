@@ -534,6 +534,7 @@ impl Backend for Wasm {
             log,
             recorder,
             stdin_once: config.stdin_once,
+            is_service: config.command == ["service"],
         }))
     }
 

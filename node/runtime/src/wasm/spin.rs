@@ -68,6 +68,9 @@ pub fn read(
     let description = description(files, file, layout)?;
     let (application, kept_bytes) =
         description.application(env, |request| reader.read(request)).map_err(io::Error::other)?;
+    // wasmCloud's services have no authentication, since only their workload reaches them there. Without an HTTP handler,
+    // the pod's port may be the service's.
+    let serves_http = application.triggers.as_ref().is_some_and(Triggers::serves_http);
     let application = application.part(command.as_deref()).map_err(io::Error::other)?;
     let is_workload = application.is_workload;
     if is_workload {
@@ -101,6 +104,7 @@ pub fn read(
             working_dir: None,
             mounts: mount.into_iter().collect(),
             owner: None,
+            is_private: is_workload && serves_http,
             settings: component.settings,
         };
         share(&shared, &mut program);

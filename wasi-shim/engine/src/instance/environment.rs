@@ -33,6 +33,8 @@ pub struct Program {
     pub mounts: Vec<Mount>,
     /// The owner of the files and directories that it creates. `None` for this process's user.
     pub owner: Option<FileOwner>,
+    /// Whether its TCP listeners accept connections from its own pod only.
+    pub is_private: bool,
     pub settings: ComponentSettings,
 }
 

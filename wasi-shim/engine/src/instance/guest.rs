@@ -336,6 +336,7 @@ fn is_allowed(pod: &Environment, sockets: &AtomicU32, address: SocketAddr, purpo
             is_own || address.ip().is_unspecified() && address.port() == 0
         }
         SocketAddrUse::TcpListen => is_own,
+        SocketAddrUse::TcpAccept if pod.program.is_private && !is_in_pod(pod, address) => false,
         // An accepted connection is a socket, too, and is closed if the container has too many.
         SocketAddrUse::TcpAccept => pod.open_socket(sockets),
         SocketAddrUse::UdpReceive => {
@@ -344,6 +345,11 @@ fn is_allowed(pod: &Environment, sockets: &AtomicU32, address: SocketAddr, purpo
         }
         SocketAddrUse::TcpConnect | SocketAddrUse::UdpSend => true,
     }
+}
+
+/// Without a network namespace, other loopback addresses are those of the node or of other pods.
+fn is_in_pod(pod: &Environment, peer: SocketAddr) -> bool {
+    peer.ip() == pod.network.address() || pod.network.namespace().is_some() && peer.ip().is_loopback()
 }
 
 impl WasiView for Guest {

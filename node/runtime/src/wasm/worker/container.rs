@@ -780,6 +780,7 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
             working_dir: program.working_dir,
             mounts: points,
             owner: program.owner,
+            is_private: program.is_private,
             settings: program.settings,
         });
     }

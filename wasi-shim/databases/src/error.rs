@@ -30,6 +30,9 @@ pub enum DatabaseError {
     /// The database is unreachable or broken. A write may still have been applied.
     #[error("{0}")]
     Connection(String),
+    /// Nothing was sent. This causes no event, which would hide that of the earlier call in `naru status`.
+    #[error("an earlier call on this connection did not finish; open a new connection")]
+    Interrupted,
 }
 
 impl DatabaseError {
@@ -37,14 +40,10 @@ impl DatabaseError {
         Self::Connection("the server's response violates the protocol".into())
     }
 
-    pub(crate) fn interrupted() -> Self {
-        Self::Connection("an earlier call on this connection did not finish; open a new connection".into())
-    }
-
     /// Sends the pod's event, if the error concerns its operator, and adds the database's name to the message.
     pub(crate) fn reported(self, context: &ContainerContext, database: &dyn Display) -> Self {
         let reason = match self {
-            Self::NotAllowed(_) | Self::Server(_) => return self,
+            Self::NotAllowed(_) | Self::Server(_) | Self::Interrupted => return self,
             Self::TooManyConnections | Self::OutOfMemory | Self::Full | Self::Limit(_) => {
                 "DatabaseLimitExceeded"
             }

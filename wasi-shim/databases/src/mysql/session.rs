@@ -83,7 +83,7 @@ impl MysqlSession {
     /// The outer error makes the connection unusable.
     async fn exchange(&mut self, statement: &Statement) -> Result<Result<MysqlRows, ErrorV2>, DatabaseError> {
         if std::mem::replace(&mut self.is_in_flight, true) {
-            return Err(DatabaseError::interrupted());
+            return Err(DatabaseError::Interrupted);
         }
         let result = match statement.run(&mut self.wire, &mut self.prepared).await {
             Err(error @ DatabaseError::Server(_)) => Err(error.into()),

@@ -113,7 +113,7 @@ impl PostgresSession {
 
     async fn exchange(&mut self, request: &[u8], fetch: Fetch) -> Result<Response, DatabaseError> {
         if std::mem::replace(&mut self.state, SessionState::InFlight) == SessionState::InFlight {
-            return Err(DatabaseError::interrupted());
+            return Err(DatabaseError::Interrupted);
         }
         transport::send(&mut self.wire.transport, request).await?;
         let memory = Reservation::new(&self.context.memory, 0)?;

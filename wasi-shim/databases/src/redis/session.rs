@@ -68,7 +68,7 @@ impl RedisSession {
         let mut memory = Reservation::new(&self.context.memory, 0)?;
         let mut request = memory.vec(commands.iter().map(RedisCommand::size).sum())?;
         if std::mem::replace(&mut self.is_in_flight, true) {
-            return Err(DatabaseError::interrupted());
+            return Err(DatabaseError::Interrupted);
         }
         for command in commands {
             command.encode(&mut request);

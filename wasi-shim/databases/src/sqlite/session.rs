@@ -119,7 +119,7 @@ impl FileSession {
         let state = self
             .open
             .as_ref()
-            .ok_or_else(DatabaseError::interrupted)?
+            .ok_or(DatabaseError::Interrupted)?
             .connection
             .transaction_state(Some("main"))?;
         let permit = host.admit(state != TransactionState::None).await;

@@ -116,10 +116,11 @@ async fn migrate_file(host: &Arc<SqliteHost>, label: &str) -> Result<(), Setting
     status.warn_of_edits(&host.context);
     for index in status.pending {
         let migration = &host.context.settings.sqlite.migrations[index];
-        let (permit, own_host, own_migration) = (host.admit(false).await, host.clone(), migration.clone());
+        let (permit, own_host) = (host.admit(false).await, host.clone());
         let applied = job::run(&host.context, move || {
             let _permit = permit;
-            migrations::apply(own_host.open(&own_migration.database)?, &own_migration)
+            let all = &own_host.context.settings.sqlite.migrations;
+            migrations::apply(own_host.open(&all[index].database)?, all, index)
         });
         with_timeout(applied)
             .await

@@ -60,17 +60,18 @@ impl MigrationStatus {
     }
 }
 
-/// Applies a migration to a file. Closing the connection rolls back after an error.
-pub fn apply(mut connection: Connection, migration: &Migration) -> Result<(), DatabaseError> {
-    if begin(&mut connection, migration)? {
+/// Applies the migration at `index` to a file. Closing the connection rolls back after an error.
+pub fn apply(mut connection: Connection, all: &[Migration], index: usize) -> Result<(), DatabaseError> {
+    if begin(&mut connection, all, index)? {
         connection.execute_batch("COMMIT")?;
     }
     Ok(())
 }
 
-/// Begins a transaction, and runs the migration and records its name in it. Returns false if it was applied before. The
-/// connection is only good for `COMMIT` afterwards.
-pub fn begin(connection: &mut Connection, migration: &Migration) -> Result<bool, DatabaseError> {
+/// Begins a transaction, and runs the migration at `index` and records its name in it. Returns false if that name was
+/// recorded before. The connection is only good for `COMMIT` afterwards.
+pub fn begin(connection: &mut Connection, all: &[Migration], index: usize) -> Result<bool, DatabaseError> {
+    let migration = &all[index];
     // Foreign keys cannot be turned off inside a transaction. With them, rebuilding a table deletes dependent rows.
     connection.execute_batch(
         "PRAGMA foreign_keys = OFF; BEGIN IMMEDIATE; \
@@ -81,15 +82,39 @@ pub fn begin(connection: &mut Connection, migration: &Migration) -> Result<bool,
     if connection.execute(record, (&migration.name, checksum(migration)))? == 0 {
         return Ok(false);
     }
+    if !is_renamed(connection, all, migration)? {
+        run(connection, migration)?;
+    }
+    connection.authorizer(Some(|request: AuthContext<'_>| policy::authorize(request.action)))?;
+    Ok(true)
+}
+
+/// Whether a migration that has just been recorded was applied under a name that is gone. A schema often begins with
+/// `DROP TABLE`, and gets a number when a second file joins it.
+///
+/// The old name stays recorded, for rollbacks. It stands for one new name only, so SQL can still be repeated on purpose.
+fn is_renamed(connection: &Connection, all: &[Migration], migration: &Migration) -> rusqlite::Result<bool> {
+    let mut query = connection.prepare("SELECT name FROM _naru_migrations WHERE sha256 = ?")?;
+    let (mut present, mut gone) = (0_u64, 0_u64);
+    for name in query.query_map([checksum(migration)], |row| row.get::<_, String>(0))? {
+        let name = name?;
+        if all.iter().any(|other| other.database == migration.database && other.name == name) {
+            present += 1;
+        } else {
+            gone += 1;
+        }
+    }
+    Ok(gone >= present)
+}
+
+fn run(connection: &Connection, migration: &Migration) -> Result<(), DatabaseError> {
     let violations = KnownViolations::read(connection)?;
     let mut statements = statement::batch(connection, &migration.sql)?;
     while let Some(mut statement) = statements.next()? {
         let mut rows = statement.raw_query();
         while rows.next()?.is_some() {}
     }
-    violations.refuse_others(connection)?;
-    connection.authorizer(Some(|request: AuthContext<'_>| policy::authorize(request.action)))?;
-    Ok(true)
+    violations.refuse_others(connection)
 }
 
 /// The message for a migration that has failed.

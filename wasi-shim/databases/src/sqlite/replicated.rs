@@ -198,7 +198,7 @@ impl ReplicatedDatabases {
     ) -> Result<Result<(), DatabaseError>, VfsError> {
         let (context, mut session) = (self.host.context.clone(), Session::new(database.clone()));
         let running = session.execute(Intent::Transaction, move |connection| {
-            migrations::begin(connection, &context.settings.sqlite.migrations[index])
+            migrations::begin(connection, &context.settings.sqlite.migrations, index)
         });
         match running.await? {
             Ok(true) => {}

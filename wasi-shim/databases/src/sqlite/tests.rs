@@ -323,6 +323,22 @@ async fn a_migration_may_rebuild_a_table_but_not_break_a_foreign_key() {
 }
 
 #[tokio::test]
+async fn a_renamed_migration_is_not_applied_again_but_a_repeated_one_is() {
+    let (dir, store) = (TempDir::new().unwrap(), FakeStore::new());
+    let schema = "DROP TABLE IF EXISTS t; CREATE TABLE t (a)";
+    for container in start_both(&dir, &store, &[schema]).await {
+        let writes =
+            [("INSERT INTO t VALUES (1)", "Ok"), ("UPDATE _naru_migrations SET name = 'schema.sql'", "Ok")];
+        container.unwrap().check(&writes).await;
+    }
+    for (migrations, rows) in [(&[schema][..], "Integer(1)"), (&[schema, schema][..], "Integer(0)")] {
+        for container in start_both(&dir, &store, migrations).await {
+            container.unwrap().check(&[("SELECT count(*) FROM t", rows)]).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn an_edited_migration_gets_a_warning() {
     let (dir, store) = (TempDir::new().unwrap(), FakeStore::new());
     for (sql, events) in [

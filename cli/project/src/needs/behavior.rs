@@ -33,6 +33,9 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     }
     if kind == ProgramKind::Subscriber {
         merged.exclude(&IDLING_KEYS, &format!("{name} subscribes to messages, so it is never idle"))?;
+        if target.existing.is_some() && previous != Some(kind) && merged.spec.replicas.is_none() {
+            merged.notes.push(format!("{name} subscribes to messages, so it never idles, and has one replica unless you give --replicas"));
+        }
     }
     if kind == ProgramKind::WithService && target.existing.is_some() {
         let reason = format!("{name} has a service");

@@ -77,6 +77,18 @@ async fn a_service_runs_beside_the_handler_and_its_exit_is_a_failure() {
 }
 
 #[tokio::test]
+async fn a_service_without_a_handler_is_private_until_it_gets_a_port() {
+    let namespace = Namespace::create();
+    let dir = project(&namespace, "relay", "dev: {service: true}");
+    namespace.naru(&["deploy", &dir]).ok();
+    let ip = namespace.kubectl().run(&["get", "pods", "-o", "jsonpath={.items[0].status.podIP}"]).ok();
+    assert!(Guest::at(&format!("{}:8080", ip.trim())).send("").await.is_err());
+
+    let url = namespace.naru(&["deploy", &dir, "--expose", "public", "--port", "8080"]).ok();
+    assert_eq!(at(&url).call("").await, "hello");
+}
+
+#[tokio::test]
 async fn a_session_runs_the_service_and_ends_with_it() {
     let namespace = Namespace::create();
     let mut command = naru_command();

@@ -321,6 +321,8 @@ impl Loaded {
             program.mounts.clone_from(&shared.mounts);
             program.working_dir.clone_from(&shared.working_dir);
             program.owner = shared.owner;
+            // A service without an HTTP handler is open only if the user has given the pod a port.
+            program.is_private |= request.sandbox.config.port_mappings.is_empty();
         }
         Ok(Self { application: None, files: plain.files, ..self })
     }

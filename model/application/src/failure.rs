@@ -42,7 +42,10 @@ pub fn failure_log(pod: &Pod) -> Option<&str> {
 
 /// The line of a message that is most likely to say why. A log, which ends with a line end, has it last; a trap has it first.
 fn cause(message: &str) -> Option<&str> {
-    if message.ends_with('\n') { message.trim_end().lines().next_back() } else { message.lines().next() }
+    // Rust prints this hint after the text of a panic.
+    let mut lines =
+        message.trim_end().lines().filter(|line| !line.starts_with("note: run with `RUST_BACKTRACE"));
+    if message.ends_with('\n') { lines.next_back() } else { lines.next() }
 }
 
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
@@ -90,6 +93,10 @@ mod tests {
             (
                 json!({ "terminated": { "exitCode": 1, "message": "starting\npermission denied\n" } }),
                 Some("it exited with code 1 (Error): permission denied"),
+            ),
+            (
+                json!({ "terminated": { "exitCode": 134, "message": "no port\nnote: run with `RUST_BACKTRACE=1`\n" } }),
+                Some("it exited with code 134 (Error): no port"),
             ),
         ] {
             let status = json!({ "name": "main", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state });

@@ -173,6 +173,18 @@ fn a_workload_needs_its_open_values_and_its_server_once() {
 }
 
 #[test]
+fn a_workload_without_a_service_has_no_server_on_localhost() {
+    let mut web = service();
+    fs::create_dir(web.dir.path().join(".wash")).unwrap();
+    let config = "workload: {config: {NEXT: 'http://localhost:8001/'}}";
+    web.write(".wash/config.yaml", &format!("{config}\ndev: {{service_file: a.wasm}}"));
+    web.check(None, "", json!({}));
+    web.write(".wash/config.yaml", config);
+    web.check_refused(None, "", "give --env NEXT=URL");
+    web.check(None, "--env NEXT=http://next", json!({ "env": { "NEXT": "http://next" } }));
+}
+
+#[test]
 fn each_key_reaches_the_spec_and_leaves_it_with_the_file() {
     let file = "
         expose = 'public'

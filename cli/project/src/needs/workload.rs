@@ -7,7 +7,7 @@ use naru_application::{Application, names::FILE_KEYS};
 use naru_wasm_spin::NATS_URL;
 
 use super::{Inputs, Target, merge::Merged};
-use crate::program::DataUse;
+use crate::{program::DataUse, project::is_local_url};
 
 /// Among the recorded [`FILE_KEYS`], the prefix of a secret whose value is from the configuration.
 const CONFIGURED: &str = "secret.";
@@ -40,14 +40,21 @@ pub fn check(
          .wash/config.yaml, or name a NATS server with --secret {NATS_URL}=nats://HOST:4222"
     );
     // A session reaches the laptop's localhost, and a patch may add the server to the pod.
-    let (version, is_deployed) = (&merged.spec.version, target.existing.is_some());
-    let url = secrets.get(NATS_URL).or(version.env.get(NATS_URL));
-    let host = url.and_then(|url| url.trim_end_matches('/').rsplit(['/', '@']).next()?.split(':').next());
+    let version = &merged.spec.version;
+    if target.existing.is_none() || version.pod_template_patch.is_some() {
+        return Ok(());
+    }
     ensure!(
-        !is_deployed
-            || version.pod_template_patch.is_some()
-            || !matches!(host, Some("localhost" | "127.0.0.1")),
+        !secrets.get(NATS_URL).or(version.env.get(NATS_URL)).is_some_and(|url| is_local_url(url)),
         "{NATS_URL} names localhost, which in a cluster is the pod of {name}: give --secret {NATS_URL}=nats://HOST:4222"
+    );
+    let local = inputs.declared.local_urls.iter().filter(|key| !has_value(key));
+    let flags: Vec<_> = local.map(|key| format!("--env {key}=URL")).collect();
+    ensure!(
+        flags.is_empty(),
+        "the configuration of {name} names localhost, which in a cluster is its own pod: give {}, and add the host to \
+         `allowedHosts` if it has that key; another application is at http://NAME",
+        flags.join(" ")
     );
     Ok(())
 }

@@ -124,6 +124,8 @@ pub struct DeclaredValues {
     pub is_scoped: BTreeMap<String, bool>,
     /// The names that this process's environment should have had, each with the flag that gives it instead.
     pub unset: BTreeMap<String, &'static str>,
+    /// The names whose value in the image is a URL on localhost, in a workload that has no service to listen there.
+    pub local_urls: BTreeSet<String>,
 }
 
 /// The result of a build.

@@ -72,9 +72,13 @@ fn fixed_key(component: &Value) -> Option<String> {
 
 /// The protocol of `url`, if that is the address of a database or broker on localhost.
 fn local_protocol(url: &str) -> Option<&'static str> {
-    let (scheme, rest) = url.split_once("://")?;
-    let address = rest.split(['/', '?']).next()?.rsplit('@').next()?;
-    let port = HOSTS.into_iter().find_map(|host| address.strip_prefix(host))?;
-    let protocol = PROTOCOLS.into_iter().find(|protocol| scheme.starts_with(*protocol))?;
-    (port.is_empty() || port.starts_with(':')).then_some(protocol)
+    PROTOCOLS.into_iter().find(|protocol| url.starts_with(*protocol) && is_local_url(url))
+}
+
+/// Whether `text` is a URL, of any scheme, whose host is localhost.
+pub fn is_local_url(text: &str) -> bool {
+    let address =
+        text.split_once("://").and_then(|(_, rest)| rest.split(['/', '?']).next()?.rsplit('@').next());
+    let port = HOSTS.into_iter().find_map(|host| address?.strip_prefix(host));
+    port.is_some_and(|port| port.is_empty() || port.starts_with(':'))
 }

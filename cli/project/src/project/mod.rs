@@ -46,7 +46,7 @@ use file::{Build, FILE_NAME, ProjectFile};
 use kind::Kind;
 pub use kind::{Built, DeclaredValues};
 use kinds::ChosenKind;
-pub use local_servers::LocalServers;
+pub use local_servers::{LocalServers, is_local_url};
 use output::MissingOutput;
 use schema::DEFAULT_DATABASE;
 pub use schema::UnappliedSchema;

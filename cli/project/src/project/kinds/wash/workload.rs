@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     program::{ComponentSource, Start, WorkloadComponent},
-    project::kind::DeclaredValues,
+    project::{kind::DeclaredValues, local_servers::is_local_url},
 };
 
 /// The settings of wasmCloud's subscriptions that Naru lacks.
@@ -84,6 +84,11 @@ pub fn resolve(
             );
         }
         components.push(WorkloadComponent { name: name.into(), source, start, settings, subscriptions });
+    }
+    if components.iter().all(|component| component.start != Start::Always) {
+        let values = components.iter().flat_map(|part| part.settings.config.iter().chain(&part.settings.env));
+        resolver.declared.local_urls =
+            values.filter(|(_, value)| is_local_url(value)).map(|(name, _)| name.clone()).collect();
     }
     for name in all_secrets {
         let is_scoped = components.iter().any(|component| component.settings.withheld.contains(&name));

@@ -24,6 +24,7 @@ mod user_cache;
 mod watch; // Notices changed files, for `naru dev`.
 
 pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
+pub use naru_wasm_spin::NATS_URL;
 pub use needs::{Existing, Inputs, Needs, Source, Target, claim_secrets};
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
 pub use project::{Project, UnappliedSchema, default_application_name};

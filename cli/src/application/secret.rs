@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
-use naru_application::{Application, conditions::SECRETS_FAILED};
-use naru_project::{EnvironmentArgs, claim_secrets};
+use naru_application::{Application, ProgramKind, conditions::SECRETS_FAILED};
+use naru_project::{EnvironmentArgs, NATS_URL, claim_secrets};
 use tokio::time::Instant;
 
 use super::{
@@ -65,6 +65,13 @@ async fn change(
     if let Some(index) = remove.iter().position(|secret| !known.contains(secret)) {
         bail!("name {} is not that of a secret of {name}: see `naru secret ls --app {arguments}`", index + 1);
     }
+    // Its handlers would stay ready, and get no messages. Only a deployment knows whether the pod has a publisher.
+    let program = application.as_ref().and_then(|current| current.spec.version.program);
+    ensure!(
+        !matches!(program, Some(ProgramKind::Subscriber | ProgramKind::WithService))
+            || remove.iter().all(|secret| secret != NATS_URL),
+        "{name} may get its messages through {NATS_URL}: remove that with `naru deploy --unset {NATS_URL}`, which checks it"
+    );
     if let Some(current) = &mut application
         && claim_secrets(current, set)
     {

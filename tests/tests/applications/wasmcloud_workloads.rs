@@ -58,7 +58,9 @@ async fn a_service_runs_beside_the_handler_and_its_exit_is_a_failure() {
     assert_eq!(Guest::at(&format!("{}:8000", ip.trim())).call("env | A").await, "file");
     assert!(Guest::at(&format!("{}:8080", ip.trim())).send("").await.is_err(), "the service is private");
 
-    namespace.naru(&["secret", "set", "TOKEN=live", "--app", "shop"]).ok();
+    namespace.naru(&["secret", "set", "TOKEN=live", "NATS_URL=nats://unused", "--app", "shop"]).ok();
+    let error = namespace.naru(&["secret", "rm", "NATS_URL", "--app", "shop"]).refused();
+    assert!(error.contains("naru deploy --unset NATS_URL"), "{error}");
     let error = namespace.naru(&["deploy", &with_service(&namespace, "command02")]).refused();
     assert!(error.contains("its service exited with code 0"), "{error}");
     let log = namespace.naru(&["logs", "shop"]).ok();

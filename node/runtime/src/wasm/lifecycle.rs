@@ -178,6 +178,9 @@ impl RunningContainer for RunningWasm {
     async fn wait_until_initialized(&self) {
         if let Some(time) = self.ready_at {
             tokio::time::sleep_until(time).await;
+            if !self.container.is_initializing() {
+                return;
+            }
         }
         self.container.wait_until_initialized().await;
     }

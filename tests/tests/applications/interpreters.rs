@@ -19,7 +19,15 @@ async fn a_python_application_uses_variables_the_default_store_and_sqlite() {
     // Python components import all of Spin's interfaces.
     let missing = fixture.event("python", "MissingImports").await;
     assert!(missing.contains("imports fermyon:spin/llm@2.0.0, which"), "{missing}");
-    let planned = fixture.cluster.naru(&["deploy", "python:v1", "--env", "GREETING=hello", "--dry-run"]);
+    let planned = fixture.cluster.naru(&[
+        "deploy",
+        "python:v1",
+        "--name",
+        "planned",
+        "--env",
+        "GREETING=hello",
+        "--dry-run",
+    ]);
     assert!(planned.code == 0 && !planned.stderr.contains("import"), "{planned:?}");
 }
 

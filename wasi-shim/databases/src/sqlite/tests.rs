@@ -188,7 +188,7 @@ async fn memory_stack_and_costly_functions_are_bounded() {
 #[tokio::test]
 async fn a_cancelled_statement_stops_and_is_rolled_back() {
     let (_dir, containers) = Container::both_with_table().await;
-    for container in &containers {
+    for (container, error) in containers.iter().zip(["Err(Interrupted)", "did not finish"]) {
         let mut session = container.open().await;
         container.check_on(&mut session, &[("BEGIN", "Ok"), ("INSERT INTO t VALUES (1)", "Ok")]).await;
         let cpu = &container.fixture.context.cpu;
@@ -199,7 +199,7 @@ async fn a_cancelled_statement_stops_and_is_rolled_back() {
             () = container.check_on(&mut session, &cases) => {}
             () = eventually("CPU time is charged", || cpu.used() > enough) => {}
         }
-        container.check_on(&mut session, &[("COMMIT", "did not finish")]).await;
+        container.check_on(&mut session, &[("COMMIT", error)]).await;
         container.check(&[("INSERT INTO t VALUES (2)", "Ok"), ("SELECT sum(a) FROM t", "Integer(2)")]).await;
     }
 }

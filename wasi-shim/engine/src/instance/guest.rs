@@ -157,13 +157,30 @@ impl Guest {
             self.memory.set_in_host(bytes.sum::<u64>().saturating_sub(FREE_HANDLE_BYTES))?;
         }
         let is_slice_over = self.run.is_slice_over();
-        if let Some(limit) = self.cpu_limit.filter(|limit| self.run.since_last_request() > *limit) {
-            return Err(OutOfCpuTime(limit).into());
-        }
+        self.check_cpu_time()?;
         if !is_slice_over {
             return Ok(UpdateDeadline::Continue(1));
         }
         Ok(UpdateDeadline::YieldCustom(self.run.slice_ticks(), Box::pin(self.run.clone().next_slice())))
+    }
+
+    fn check_cpu_time(&self) -> Result<(), OutOfCpuTime> {
+        let exceeded = self.cpu_limit.filter(|limit| self.run.since_last_request() > *limit);
+        exceeded.map_or(Ok(()), |limit| Err(OutOfCpuTime(limit)))
+    }
+
+    /// The CPU time that the current request may still take. `None` if it has no limit.
+    pub fn cpu_time_left(&self) -> Option<Duration> {
+        self.cpu_limit.map(|limit| limit.saturating_sub(self.run.since_last_request()))
+    }
+
+    /// Counts the CPU time of another thread towards the current request. That thread has called [`GuestRun::charge`].
+    ///
+    /// # Errors
+    /// The request has exceeded its limit, and must trap.
+    pub fn add_cpu_time(&self, time: Duration) -> Result<(), OutOfCpuTime> {
+        self.run.add_charged(time);
+        self.check_cpu_time()
     }
 
     pub fn run(&self) -> &Arc<GuestRun> {

@@ -402,6 +402,21 @@ impl GuestRun {
         Duration::from_nanos(self.computed.load(Relaxed).saturating_sub(self.last_request.load(Relaxed)))
     }
 
+    /// Charges CPU time to the container's limit and share. For a run of the host's own code, which [`Metered`] does not poll.
+    pub fn charge(&self, time: Duration) {
+        let nanos = time.as_nanos() as u64;
+        self.computed.fetch_add(nanos, Relaxed);
+        self.account.charge(nanos);
+        self.charge_share(&mut self.account.cpu.lock());
+    }
+
+    /// Counts CPU time towards the current request. Another run has charged it to the container.
+    pub(crate) fn add_charged(&self, time: Duration) {
+        for counter in [&self.computed, &self.charged] {
+            counter.fetch_add(time.as_nanos() as u64, Relaxed);
+        }
+    }
+
     /// The CPU time since the last call. To be called while [`Metered`] polls the guest.
     pub(crate) fn take_unrecorded(&self) -> Duration {
         charge_so_far(self);

@@ -1,0 +1,1 @@
+//! Cryptographic algorithms for guests.

@@ -24,20 +24,37 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 #[error("{0}")]
 pub struct TrustError(String);
 
+/// Whether a server's certificate must be for the name in the handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NameCheck {
+    Required,
+    /// Any certificate of a trusted CA is accepted, as with PostgreSQL's `verify-ca`.
+    Skipped,
+}
+
 /// A TLS client configuration that trusts the CAs in `pem`, or the host's CAs if `pem` is empty.
 pub fn client_tls(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TrustError> {
-    trusting(ca_certs(pem)?, pem)
+    client_tls_with(pem, false, NameCheck::Required)
 }
 
 /// A TLS client configuration that trusts both the given CAs and the host's.
 pub fn client_tls_with_native(
     pem: &[u8],
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TrustError> {
+    client_tls_with(pem, true, NameCheck::Required)
+}
+
+/// A TLS client configuration that trusts the CAs in `pem`, and the host's if `has_native` or if `pem` is empty.
+pub fn client_tls_with(
+    pem: &[u8],
+    has_native: bool,
+    name_check: NameCheck,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TrustError> {
     let mut roots = ca_certs(pem)?;
-    if !pem.is_empty() {
+    if has_native && !pem.is_empty() {
         roots.add_parsable_certificates(native().iter().cloned());
     }
-    trusting(roots, pem)
+    trusting(roots, pem, name_check)
 }
 
 /// A TLS client configuration that accepts every certificate.
@@ -63,9 +80,10 @@ pub fn tls_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
 fn trusting(
     roots: RootCertStore,
     pem: &[u8],
+    name_check: NameCheck,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TrustError> {
     let builder = tls_builder();
-    if pem.is_empty() {
+    if pem.is_empty() && name_check == NameCheck::Required {
         return Ok(builder.with_root_certificates(roots));
     }
     let issued =
@@ -73,7 +91,8 @@ fn trusting(
             .build()
             .map_err(|error| TrustError(error.to_string()))?;
     let given = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect();
-    Ok(builder.dangerous().with_custom_certificate_verifier(server_verifier(GivenOrIssued { issued, given })))
+    let verifier = server_verifier(GivenOrIssued { issued, given, name_check });
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier))
 }
 
 /// Accepts certificates that chain to a CA, and the given certificates themselves.
@@ -81,6 +100,7 @@ fn trusting(
 struct GivenOrIssued {
     issued: Arc<WebPkiServerVerifier>,
     given: Vec<CertificateDer<'static>>,
+    name_check: NameCheck,
 }
 
 impl ServerTrust for GivenOrIssued {
@@ -94,13 +114,20 @@ impl ServerTrust for GivenOrIssued {
         let verified = self.issued.verify_server_cert(certificate, intermediates, name, &[], now);
         // rustls returns `Other` for a CA certificate that a server uses as its own. Expired certificates and wrong
         // names have errors of their own, and are still rejected.
-        match verified {
+        let verified = match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
                 if self.given.contains(certificate) =>
             {
                 verify_given(certificate, name, now)
             }
             verified => verified.map(drop),
+        };
+        // The name is checked last, so this error means that all else is in order.
+        match verified {
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if self.name_check == NameCheck::Skipped => Ok(()),
+            verified => verified,
         }
     }
 }
@@ -196,7 +223,8 @@ mod tests {
             let provider = Arc::new(crypto_provider());
             let issued =
                 WebPkiServerVerifier::builder_with_provider(roots, provider).build().expect("usable");
-            let verifier = GivenOrIssued { issued, given: vec![ours.der().clone()] };
+            let verifier =
+                GivenOrIssued { issued, given: vec![ours.der().clone()], name_check: NameCheck::Required };
             let name = ServerName::try_from(name).expect("a name");
             let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
             match verifier.verify(shown.der(), &[], &name, now) {

@@ -1,6 +1,6 @@
 //! The one place from which triggers get instances.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use crate::{
     compile::{Module, ModuleKind, Reuse},
@@ -8,9 +8,12 @@ use crate::{
     idle_instances::IdleInstances,
     instance::Environment,
     lease::Lease,
-    limits::{Admission, CallDepth, FREE_TICKS, GuestRun, InstancePermit, NoInstance, Reservation},
+    limits::{
+        Admission, CallDepth, FREE_TICKS, GuestRun, InstancePermit, NoInstance, Reservation, event_loops,
+    },
     reuse_trial::ReuseTrial,
     tiers::{CodeSource, ModuleTiers, Tier},
+    warm_queue::{Instances, WarmQueue},
 };
 
 /// Requests per instance of a WASI 0.3 service by default, as in Spin and `wasmtime serve`.
@@ -25,6 +28,8 @@ pub struct InstanceSource {
     max_calls: u32,
     /// `None` if instances are not reused.
     idle: Option<Arc<IdleInstances>>,
+    /// `None` unless instances serve until they fail, as those of interpreters do.
+    warm: Option<Box<WarmQueue>>,
     trial: ReuseTrial,
 }
 
@@ -50,13 +55,21 @@ impl InstanceSource {
         if let Some(idle) = idle.as_ref().map(Arc::downgrade) {
             environment.context.queue.add_idle(move || idle.upgrade().iter().for_each(|idle| idle.clear()));
         }
-        Self { environment, kind, tiers, max_calls, idle, trial: ReuseTrial::default() }
+        let warm = (reuse == Reuse::UNLIMITED).then(|| Box::new(WarmQueue::new(event_loops::count())));
+        Self { environment, kind, tiers, max_calls, idle, warm, trial: ReuseTrial::default() }
     }
 
     /// A source of single-use instances of the same module, in another environment.
     pub fn with_environment(&self, environment: Arc<Environment>) -> Self {
         let (tiers, trial) = (self.tiers.clone(), ReuseTrial::default());
-        Self { environment, kind: self.kind, tiers, max_calls: 1, idle: None, trial }
+        Self { environment, kind: self.kind, tiers, max_calls: 1, idle: None, warm: None, trial }
+    }
+
+    /// Waits for an instance that has loaded its application. `None` if a new one is likely to be ready sooner.
+    pub async fn lease_warm(&self, admission: Admission) -> Option<Lease> {
+        let warm = self.warm.as_ref().filter(|_| admission == Admission::Queued)?;
+        self.environment.cpu.wait_for_quota().await;
+        warm.wait(self).await
     }
 
     /// An idle instance, or else a new one, which starts on the calling thread. Waits for CPU quota, memory and a place
@@ -126,16 +139,11 @@ impl InstanceSource {
         })
     }
 
-    fn take_idle(&self) -> Option<Lease> {
-        let mut lease = self.idle.as_ref()?.take()?;
-        lease.store.data().run().restart();
-        lease.store.set_epoch_deadline(FREE_TICKS);
-        Some(lease)
-    }
-
     fn new_lease(&self, tier: &Arc<Tier>, permit: InstancePermit, reservation: Reservation) -> Lease {
         let run = GuestRun::on_io_thread(self.environment.cpu.clone());
+        let current_use = self.warm.as_ref().map(|warm| warm.begin_load(self.count() == 0));
         let mut lease = Lease::new(tier, permit, &self.environment, run, self.max_calls);
+        lease.current_use = current_use;
         lease.store.data_mut().limit_for_requests(reservation);
         lease
     }
@@ -149,7 +157,15 @@ impl InstanceSource {
     }
 
     /// Takes back an instance whose calls have all succeeded, and keeps it for later ones if possible.
-    pub fn release(&self, mut lease: Lease) {
+    pub fn release(&self, lease: Lease) {
+        let ended = lease.current_use;
+        self.keep(lease);
+        if let Some((warm, ended)) = self.warm.as_ref().zip(ended) {
+            warm.end(ended, self);
+        }
+    }
+
+    fn keep(&self, mut lease: Lease) {
         if self.is_reused(&lease) {
             self.trial.record_success();
         }
@@ -200,5 +216,25 @@ impl InstanceSource {
     /// Drops the idle instances, and keeps none from now on.
     pub fn close(&self) {
         self.idle.iter().for_each(|idle| idle.close());
+    }
+}
+
+impl Instances for InstanceSource {
+    type Instance = Lease;
+
+    fn take_idle(&self) -> Option<Lease> {
+        let mut lease = self.idle.as_ref()?.take()?;
+        lease.store.data().run().restart();
+        lease.store.set_epoch_deadline(FREE_TICKS);
+        lease.current_use = self.warm.as_ref().map(|warm| warm.begin_reuse());
+        Some(lease)
+    }
+
+    fn count(&self) -> u64 {
+        self.tiers.count_instances()
+    }
+
+    fn cpu_time(&self) -> Duration {
+        self.environment.cpu.used()
     }
 }

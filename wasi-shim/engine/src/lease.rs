@@ -13,6 +13,7 @@ use crate::{
     instance::{Environment, Guest},
     limits::{CallPass, GuestRun, InstancePermit},
     tiers::Tier,
+    warm_queue::Use,
 };
 
 /// A store with its place in the instance pool. Dropping it destroys the instance.
@@ -23,6 +24,8 @@ pub struct Lease {
     /// The number of calls that the instance may still take.
     pub calls_left: u32,
     pub(crate) tier: Arc<Tier>,
+    /// `None` if no requests wait for instances of this source.
+    pub(crate) current_use: Option<Use>,
     /// The `TypedFunc` of the entry point, once the component is instantiated.
     entry_point: Option<Box<dyn Any + Send>>,
     _permit: InstancePermit,
@@ -39,7 +42,15 @@ impl Lease {
         calls_left: u32,
     ) -> Self {
         let store = Guest::store(tier.module.engine.wasmtime(), environment, run);
-        Self { store, calls_left, tier: tier.clone(), entry_point: None, _permit: permit, pass: None }
+        Self {
+            store,
+            calls_left,
+            tier: tier.clone(),
+            current_use: None,
+            entry_point: None,
+            _permit: permit,
+            pass: None,
+        }
     }
 
     /// The scheduling state of the instance.

@@ -21,6 +21,7 @@ mod lease;
 mod limits;
 mod reuse_trial;
 mod tiers;
+mod warm_queue;
 
 pub use capability::Capability;
 pub use compile::{

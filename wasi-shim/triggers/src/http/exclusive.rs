@@ -36,7 +36,11 @@ pub async fn serve(
     source: usize,
     request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NoInstance> {
-    let lease = in_flight.client.container.sources[source].lease(in_flight.admission()).await?;
+    let instances = &in_flight.client.container.sources[source];
+    let lease = match instances.lease_warm(in_flight.admission()).await {
+        Some(lease) => lease,
+        None => instances.lease(in_flight.admission()).await?,
+    };
     lease.admit(in_flight.record.as_ref());
     let (respond, mut response) = oneshot::channel();
     let run = lease.run();

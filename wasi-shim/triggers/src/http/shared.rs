@@ -152,7 +152,7 @@ impl SharedInstances {
             let (reply, replied) = oneshot::channel();
             let mut job =
                 Some(Job { request, record: in_flight.record.clone(), report: report.clone(), reply });
-            let reader = match self.assign(&in_flight, source, &mut job) {
+            let reader = match self.assign(&in_flight, source, &mut job).await {
                 Some(reader) => reader,
                 None => tokio::select! {
                     biased;
@@ -179,14 +179,15 @@ impl SharedInstances {
         }
     }
 
-    /// Gives the job to an instance, if that is possible without waiting.
-    fn assign(&self, in_flight: &InFlight, source: usize, job: &mut Option<Job>) -> Option<Reader> {
+    /// Gives the job to an instance, if that is possible without waiting for memory or for a slot.
+    async fn assign(&self, in_flight: &InFlight, source: usize, job: &mut Option<Job>) -> Option<Reader> {
         if self.prefers_sharing
             && let Some(reader) = self.join(event_loops::own(), job)
         {
             return Some(reader);
         }
-        match in_flight.client.container.sources[source].try_lease(in_flight.admission()) {
+        let (instances, admission) = (&in_flight.client.container.sources[source], in_flight.admission());
+        match instances.lease_warm(admission).await.or_else(|| instances.try_lease(admission)) {
             Some(lease) => Some(self.start(&in_flight.client, source, lease, job.take()?)),
             None => self.join_any(job),
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::{Request, StatusCode, header};
 use naru_records::{Arrival, SubscriptionState};
 use naru_tasks::BackoffSchedule;
-use naru_wasi_shim::{ExitReason, ExitStatus, HttpBody};
+use naru_wasi_shim::{ExitReason, ExitStatus, HttpBody, NetworkError};
 use tokio::sync::watch;
 
 use super::worker::RemoteContainer;
@@ -104,9 +104,7 @@ impl Initialization {
 async fn load_application(container: &RemoteContainer, on_failure: OnFailure) -> Result<(), ExitStatus> {
     let mut failures: u32 = 0;
     loop {
-        let arrival = Arrival { delivery_timeout: Some(TIMEOUT), ..Arrival::default() };
-        let response = container.handle_request(None, None, arrival, request()).await;
-        let (status, message) = match response.map(|response| response.status()) {
+        let (status, message) = match request_load(container).await {
             Ok(status) if status.is_success() => return Ok(()),
             // The guest or its worker has logged the reason.
             Ok(status) if status.is_server_error() => (Some(status), String::new()),
@@ -123,9 +121,12 @@ async fn load_application(container: &RemoteContainer, on_failure: OnFailure) ->
     }
 }
 
-fn request() -> Request<HttpBody> {
+/// Makes an instance load the application, unless it has done so.
+pub async fn request_load(container: &RemoteContainer) -> Result<StatusCode, NetworkError> {
     let head = Request::post(PATH).header(header::HOST, "localhost").header(header::USER_AGENT, USER_AGENT);
-    head.body(HttpBody::default()).expect("its parts are constants")
+    let request = head.body(HttpBody::default()).expect("its parts are constants");
+    let arrival = Arrival { delivery_timeout: Some(TIMEOUT), ..Arrival::default() };
+    Ok(container.handle_request(None, None, arrival, request).await?.status())
 }
 
 async fn exit(container: &RemoteContainer, message: String) -> ExitStatus {

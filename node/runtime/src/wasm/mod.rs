@@ -22,13 +22,14 @@ mod pod_host; // A container's events and credentials.
 mod pod_network; // Routes and checks a container's connections.
 mod ports; // Declared and default ports.
 mod program; // The module that a container runs.
-mod recording; // Log lines, imports and traces, for the node's telemetry.
+mod recording;
 pub mod resolver; // The names that guests look up.
 mod reuse; // Components whose instances serve one request.
 mod session; // Attaches to a container.
 mod shared_dirs; // The directories of an image that are not copied.
 mod source; // The source address of connections.
 pub mod spin; // Spin applications.
+mod standby; // Log lines, imports and traces, for the node's telemetry.
 pub mod worker; // Processes for trust groups.
 
 use std::{

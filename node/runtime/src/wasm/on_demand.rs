@@ -2,7 +2,8 @@
 //!
 //! A service with an idle timeout is unloaded after that time without requests, if the agent allows it. The runtime keeps its
 //! description, files and listeners, and its code as an open file. The next request, connection or call loads it again, as
-//! its first start did. Each time, the worker gets a new [`RemoteContainer`].
+//! its first start did. Each time, the worker gets a new [`RemoteContainer`]. An application that is slow to load is on
+//! [`Standby`] instead, while memory allows.
 //!
 //! **Invariant:** unloading loses no request. Callers in this process hold an [`InUse`], which prevents it, or wait until it is
 //! over. The worker refuses while the container has any client. Other connections wait in the listeners.
@@ -22,6 +23,7 @@ use std::{
 use async_trait::async_trait;
 use http::{Request, Response};
 use naru_files::deleted_files::DeletedFile;
+use naru_host_memory::HostMemory;
 use naru_model::telemetry::ComponentImports;
 use naru_network::Traffic;
 use naru_records::{Arrival, Period, Timestamp};
@@ -40,11 +42,12 @@ use tokio::{
 use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    initialization::Initialization,
+    initialization::{self, Initialization},
     listeners::Listeners,
     local_containers::LocalContainer,
     outgoing::Outgoing,
     recording,
+    standby::{self, Standby},
     worker::{PreparedContainer, RemoteContainer, TrustGroup, Workers},
 };
 use crate::{
@@ -177,9 +180,11 @@ impl OnDemandContainer {
         if let Err(status) = Box::pin(self.initialize(&container)).await {
             return self.exit(status);
         }
+        let is_slow = self.placement.initialization.loads_application
+            && standby::is_slow_to_load(&Box::pin(container.stats()).await);
         let mut last_request = Instant::now();
         let status = loop {
-            if let Some(status) = self.serve(container, &mut last_request).await {
+            if let Some(status) = self.serve(container, is_slow, &mut last_request).await {
                 break status;
             }
             modules.clear();
@@ -227,22 +232,40 @@ impl OnDemandContainer {
     }
 
     /// Returns the status if the container has exited, and `None` if it has been unloaded.
-    async fn serve(&self, container: Arc<RemoteContainer>, last_request: &mut Instant) -> Option<ExitStatus> {
+    async fn serve(
+        &self,
+        container: Arc<RemoteContainer>,
+        is_slow: bool,
+        last_request: &mut Instant,
+    ) -> Option<ExitStatus> {
         let Ok(timeout) = self.placement.idle_timeout else { return Some(container.wait().await) };
+        let mut standby = Standby::default();
         loop {
             // Probes have fixed periods. Without the random part, each attempt could meet the connection of one.
             let delay =
                 (timeout / 10).clamp(UNLOAD_DELAY.0, UNLOAD_DELAY.1).mul_f64(rand::random_range(0.5..1.0));
-            let required = tokio::select! {
+            let (required, may_stay) = tokio::select! {
                 status = container.wait() => return Some(status),
-                () = sleep(timeout.saturating_sub(last_request.elapsed()) + delay) => timeout,
-                () = self.memory_is_short.notified() => SHORTEST_TIMEOUT,
+                () = sleep(timeout.saturating_sub(last_request.elapsed()) + delay) => (timeout, is_slow),
+                () = self.memory_is_short.notified() => (SHORTEST_TIMEOUT, false),
             };
             *last_request = container.last_request().unwrap_or(*last_request);
-            if last_request.elapsed() >= required && Box::pin(self.unload(&container)).await {
+            if last_request.elapsed() < required {
+                standby = Standby::default();
+                continue;
+            }
+            let stays = may_stay && Box::pin(self.keep_warm(&container, &mut standby)).await;
+            if !stays && Box::pin(self.unload(&container)).await {
                 return None;
             }
         }
+    }
+
+    /// Returns whether the container may stay, and has an instance with its application.
+    async fn keep_warm(&self, container: &RemoteContainer, standby: &mut Standby) -> bool {
+        let stats = container.stats().await;
+        standby.renew(self.outgoing.pod.recorder.namespace(), &stats, HostMemory::now())
+            && initialization::request_load(container).await.is_ok_and(|status| status.is_success())
     }
 
     async fn load(&self) -> Result<Arc<RemoteContainer>, String> {

@@ -119,7 +119,9 @@ fn upload(request: &Request) -> Option<(&str, Id)> {
     match request {
         Request::Blob(
             store,
-            BlobOperation::Append { content, .. } | BlobOperation::Finish { content, .. },
+            BlobOperation::Append { content, .. }
+            | BlobOperation::Finish { content, .. }
+            | BlobOperation::FinishIf { content, .. },
         ) => Some((store.as_str(), *content)),
         _ => None,
     }

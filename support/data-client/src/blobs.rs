@@ -90,6 +90,15 @@ pub enum BlobOperation {
     CountContainers,
     /// Deletes the chunks of an upload. Has no effect if the upload is finished or unknown.
     Abort(Id),
+    /// As [`Self::Finish`], but only while the object has the content `replaces`, or with `None`, does not exist.
+    /// Otherwise it fails with [`Error::Conflict`].
+    FinishIf {
+        content: Id,
+        index: u32,
+        chunk: Payload,
+        name: ObjectName,
+        replaces: Option<Id>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -117,10 +126,12 @@ impl BlobOperation {
             Self::Append { chunk, .. } if chunk.len() != CHUNK_BYTES => {
                 Err(Error::Invalid(format!("a chunk must have {CHUNK_BYTES} bytes")))
             }
-            Self::Finish { chunk, .. } if chunk.len() > CHUNK_BYTES => {
+            Self::Finish { chunk, .. } | Self::FinishIf { chunk, .. } if chunk.len() > CHUNK_BYTES => {
                 Err(Error::Invalid(format!("the last chunk can have at most {CHUNK_BYTES} bytes")))
             }
-            Self::Finish { name, .. } => check_names([&name.container, &name.object]),
+            Self::Finish { name, .. } | Self::FinishIf { name, .. } => {
+                check_names([&name.container, &name.object])
+            }
             Self::Delete { objects, .. } if objects.len() > MAX_NAMES => {
                 Err(Error::Invalid(format!("a request can delete at most {MAX_NAMES} objects")))
             }
@@ -216,5 +227,13 @@ impl<'a> ObjectWriter<'a> {
             .blob(&self.store, BlobOperation::Finish { content, index, chunk, name, created })
             .await
             .map(drop)
+    }
+
+    /// Creates or replaces the object, unless another writer has. See [`BlobOperation::FinishIf`].
+    pub async fn finish_if(self, name: ObjectName, replaces: Option<Id>) -> Result<(), Error> {
+        let chunk = self.buffer.freeze().into();
+        let finish =
+            BlobOperation::FinishIf { content: self.content, index: self.index, chunk, name, replaces };
+        self.service.blob(&self.store, finish).await.map(drop)
     }
 }

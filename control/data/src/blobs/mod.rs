@@ -102,13 +102,16 @@ impl Blobs {
         operation: BlobOperation,
     ) -> Result<BlobResponse, Error> {
         let _turn = match &operation {
-            BlobOperation::Finish { name, .. } => {
+            BlobOperation::Finish { name, .. } | BlobOperation::FinishIf { name, .. } => {
                 let hash = self.hasher.hash_one((&layout.namespace, &layout.objects, name));
                 Some(self.turns[hash as usize % TURNS].lock().await)
             }
             _ => None,
         };
-        let is_last_part = matches!(operation, BlobOperation::Finish { index: 1.., .. });
+        let is_last_part = matches!(
+            operation,
+            BlobOperation::Finish { index: 1.., .. } | BlobOperation::FinishIf { index: 1.., .. }
+        );
         let is_abort = matches!(operation, BlobOperation::Abort(_));
         let (is_append, operation) = (matches!(operation, BlobOperation::Append { .. }), Arc::new(operation));
         for _ in 0..WRITE_ATTEMPTS {

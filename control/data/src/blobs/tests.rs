@@ -79,6 +79,27 @@ async fn repeated_requests_neither_undo_a_later_write_nor_change_a_live_content(
 }
 
 #[tokio::test]
+async fn of_two_writes_with_one_condition_the_first_succeeds_also_when_it_is_repeated() {
+    let fixture = Fixture::new().await;
+    let mut replaces = None;
+    for byte in [1_u8, 2] {
+        let (winner, loser) = (Id::random(), Id::random());
+        let write = |content: Id, byte: u8| BlobOperation::FinishIf {
+            content,
+            index: 0,
+            chunk: vec![byte].into(),
+            name: name("a"),
+            replaces,
+        };
+        assert_eq!(fixture.call(write(winner, byte)).await, Ok(BlobResponse::Done));
+        assert!(matches!(fixture.call(write(loser, 0)).await, Err(Error::Conflict(_))));
+        assert_eq!(fixture.call(write(winner, byte)).await, Ok(BlobResponse::Done));
+        assert_eq!(fixture.last_byte("a", 0).await, Ok(byte));
+        replaces = Some(winner);
+    }
+}
+
+#[tokio::test]
 async fn an_upload_with_a_gap_or_a_long_pause_never_becomes_an_object() {
     let (fixture, content) = (Fixture::new().await, Id::random());
     fixture.call(append(content, 0)).await.unwrap();

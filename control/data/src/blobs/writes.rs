@@ -34,9 +34,15 @@ impl<'a> Writer<'a> {
             BlobOperation::DeleteContainer(container) => self.delete_container(container)?,
             BlobOperation::Append { content, index, chunk } => self.append(*content, *index, chunk)?,
             BlobOperation::Finish { content, index, chunk, name, created } => {
-                let size = u64::from(*index) * CHUNK_BYTES as u64 + chunk.len() as u64;
-                let head = ObjectHead { content: *content, size, created: created.unwrap_or(self.now) };
-                self.finish(name, head, *index, chunk)?;
+                self.finish(name, *content, *index, chunk, *created)?;
+            }
+            BlobOperation::FinishIf { content, index, chunk, name, replaces } => {
+                self.finish(name, *content, *index, chunk, None)?;
+                let current = self.layout.find_object(self.view, name)?.map(|head| head.content);
+                // The batch of a repeated request is empty: its condition held the first time.
+                if !self.batch.ops.is_empty() && current != *replaces {
+                    return Err(Error::Conflict("another client has changed the object".into()));
+                }
             }
             BlobOperation::Delete { container, objects } => self.delete(container, objects)?,
             BlobOperation::Rename { from, to } => self.rename(from, to)?,
@@ -104,10 +110,13 @@ impl<'a> Writer<'a> {
     fn finish(
         &mut self,
         name: &ObjectName,
-        head: ObjectHead,
+        content: Id,
         index: u32,
         chunk: &Payload,
+        created: Option<UnixMillis>,
     ) -> Result<(), Error> {
+        let size = u64::from(index) * CHUNK_BYTES as u64 + chunk.len() as u64;
+        let head = ObjectHead { content, size, created: created.unwrap_or(self.now) };
         let (layout, state) = (self.layout, self.layout.content(self.view, head.content)?);
         // A repeated request must not undo a later write.
         if matches!(state, Some(Content::Live | Content::Replaced(_))) {

@@ -22,6 +22,9 @@ pub enum BlobError {
     NoSuchContainer,
     #[error("object not found")]
     NoSuchObject,
+    /// The [`Precondition`] of a write does not hold.
+    #[error("precondition failed")]
+    PreconditionFailed,
     /// The guest's request is invalid, or exceeds a limit.
     #[error("{0}")]
     Rejected(String),
@@ -47,6 +50,13 @@ pub struct ObjectInfo {
     pub created_at: u64,
 }
 
+/// The state that an object must have when a write replaces it.
+pub enum Precondition {
+    Absent,
+    /// The content begins with these bytes, in which a guest keeps a version.
+    BeginsWith(Vec<u8>),
+}
+
 /// All calls can be cancelled. A change is durable when its call returns.
 #[async_trait::async_trait]
 pub trait Backend: Send + Sync {
@@ -61,6 +71,17 @@ pub trait Backend: Send + Sync {
     async fn get(&self, path: &ObjectPath, range: Range<u64>) -> Result<(u64, Chunks), BlobError>;
     /// Creates or replaces the object when `content` ends.
     async fn put(&self, path: &ObjectPath, content: Chunks) -> Result<(), BlobError>;
+    /// As [`Backend::put`], if the precondition holds and no other write changes the object until `content` ends.
+    async fn put_if(
+        &self,
+        _path: &ObjectPath,
+        _content: Chunks,
+        _precondition: Precondition,
+    ) -> Result<(), BlobError> {
+        Err(BlobError::Rejected(
+            "a conditional write needs blobs in the cluster's data store, not on a volume or in S3".into(),
+        ))
+    }
     /// Ignores objects that do not exist.
     async fn delete(&self, container: &ContainerName, objects: Vec<ObjectPath>) -> Result<(), BlobError>;
     async fn copy(&self, from: &ObjectPath, to: &ObjectPath) -> Result<(), BlobError>;

@@ -8,9 +8,11 @@ use naru_data_client::{
     DataService, Error, Request,
     blobs::{self, BlobOperation, BlobResponse, MAX_NAMES, ObjectHead, ObjectName, ObjectWriter},
 };
-use naru_wasm_engine::{ContainerContext, MemoryAccount, data_service};
+use naru_wasm_engine::{ContainerContext, HeldMemory, MemoryAccount, data_service};
 
-use super::backend::{Backend, BlobError, Chunks, ContainerName, ObjectInfo, ObjectPath, Pages};
+use super::backend::{
+    Backend, BlobError, Chunks, ContainerName, ObjectInfo, ObjectPath, Pages, Precondition,
+};
 use crate::memory;
 
 const CHUNK_BYTES: u64 = blobs::CHUNK_BYTES as u64;
@@ -68,6 +70,24 @@ impl ClusterBackend {
             BlobResponse::Chunk(chunk) => Ok(chunk.0),
             _ => Err(Error::unexpected_response().into()),
         }
+    }
+
+    /// Sends all chunks but the last, which the writer has. The memory is that of its buffer.
+    async fn upload(
+        &self,
+        mut content: Chunks,
+    ) -> Result<(ObjectWriter<'_>, AbortUpload, Option<HeldMemory>), BlobError> {
+        let (mut writer, mut held) = (ObjectWriter::new(&*self.service, &self.name), None);
+        let mut abort = AbortUpload { service: self.service.clone(), request: None };
+        while let Some(piece) = content.try_next().await? {
+            // The writer's buffer, and its encoded form. Only the last piece is smaller than a chunk.
+            if held.is_none() {
+                held = Some(memory::hold(&self.memory, 2 * piece.len().min(blobs::CHUNK_BYTES))?);
+            }
+            abort.request = writer.abort_request(piece.len());
+            writer.write(piece).await?;
+        }
+        Ok((writer, abort, held))
     }
 
     async fn page(&self, container: &ContainerName, after: Option<String>) -> Result<Vec<String>, BlobError> {
@@ -142,18 +162,34 @@ impl Backend for ClusterBackend {
         Ok((end.saturating_sub(range.start), chunks.boxed()))
     }
 
-    async fn put(&self, path: &ObjectPath, mut content: Chunks) -> Result<(), BlobError> {
-        let (mut writer, mut held) = (ObjectWriter::new(&*self.service, &self.name), None);
-        let mut abort = AbortUpload { service: self.service.clone(), request: None };
-        while let Some(piece) = content.try_next().await? {
-            // The writer's buffer, and its encoded form. Only the last piece is smaller than a chunk.
-            if held.is_none() {
-                held = Some(memory::hold(&self.memory, 2 * piece.len().min(blobs::CHUNK_BYTES))?);
-            }
-            abort.request = writer.abort_request(piece.len());
-            writer.write(piece).await?;
-        }
+    async fn put(&self, path: &ObjectPath, content: Chunks) -> Result<(), BlobError> {
+        let (writer, mut abort, _held) = self.upload(content).await?;
         writer.finish(object_name(path), None).await?;
+        abort.request = None;
+        Ok(())
+    }
+
+    async fn put_if(
+        &self,
+        path: &ObjectPath,
+        content: Chunks,
+        precondition: Precondition,
+    ) -> Result<(), BlobError> {
+        let replaces = match precondition {
+            Precondition::Absent => None,
+            Precondition::BeginsWith(prefix) => match self.open(path, Some(0)).await {
+                Ok((head, first)) if first.as_deref().unwrap_or_default().starts_with(&prefix) => {
+                    Some(head.content)
+                }
+                Ok(_) | Err(BlobError::NoSuchObject) => return Err(BlobError::PreconditionFailed),
+                Err(error) => return Err(error),
+            },
+        };
+        let (writer, mut abort, _held) = self.upload(content).await?;
+        match writer.finish_if(object_name(path), replaces).await {
+            Err(Error::Conflict(_)) => return Err(BlobError::PreconditionFailed),
+            finished => finished?,
+        }
         abort.request = None;
         Ok(())
     }

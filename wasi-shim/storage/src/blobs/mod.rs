@@ -28,7 +28,7 @@ impl Capability for Blobstore {
     type Container = Blobs;
     type Instance = Arc<Blobs>;
 
-    const IMPORTS: &'static [&'static str] = &["wasi:blobstore/"];
+    const IMPORTS: &'static [&'static str] = &["wasi:blobstore/", "naru:blobstore/"];
 
     fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
         wasi::link::<Self>(&mut linkers.components)

@@ -95,7 +95,7 @@ impl Blobs {
     /// Gives the pod an event if the error is a fault, and returns the error for the guest.
     pub fn report(&self, error: BlobError) -> String {
         match &error {
-            BlobError::NoSuchContainer | BlobError::NoSuchObject => {}
+            BlobError::NoSuchContainer | BlobError::NoSuchObject | BlobError::PreconditionFailed => {}
             BlobError::Rejected(message) => self.context.warn("BlobStoreRejected", message),
             BlobError::Failed(message) => self.context.warn("BlobStoreFailed", message),
         }

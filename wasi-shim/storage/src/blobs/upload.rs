@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use wasmtime_wasi::p2::{OutputStream, Pollable, StreamError, StreamResult};
 
 use super::{
-    backend::{BlobError, CHUNK_BYTES, Chunks, ContainerName, ObjectPath},
+    backend::{BlobError, CHUNK_BYTES, Chunks, ContainerName, ObjectPath, Precondition},
     store::{Blobs, call},
 };
 use crate::memory::Buffer;
@@ -60,7 +60,7 @@ impl Upload {
         (!mem::replace(&mut self.is_body_taken, true)).then(|| self.body.clone())
     }
 
-    pub fn start(&mut self, path: ObjectPath) -> Result<(), BlobError> {
+    pub fn start(&mut self, path: ObjectPath, precondition: Option<Precondition>) -> Result<(), BlobError> {
         if self.task.is_some() {
             return Err(BlobError::Rejected("an outgoing-value can be written to one object only".into()));
         }
@@ -69,7 +69,11 @@ impl Upload {
         let body = self.body.clone();
         let container = path.container.clone();
         let task = tokio::spawn(async move {
-            if let Err(error) = body.blobs.backend.put(&path, body.chunks()).await {
+            let written = match precondition {
+                Some(precondition) => body.blobs.backend.put_if(&path, body.chunks(), precondition).await,
+                None => body.blobs.backend.put(&path, body.chunks()).await,
+            };
+            if let Err(error) = written {
                 let _ = body.enter(Phase::Failed(body.blobs.report(error)));
             }
             drop(reserved);

@@ -1,4 +1,4 @@
-//! `wasi:blobstore@0.2.0-draft`.
+//! `wasi:blobstore@0.2.0-draft`, and `naru:blobstore`, which adds conditional writes for the JavaScript interpreter.
 //!
 //! Specification: <https://github.com/WebAssembly/wasi-blobstore>
 
@@ -10,7 +10,7 @@ use wasmtime::component::{ComponentType, Lift, Linker, Lower, Resource, Resource
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream};
 
 use super::{
-    backend::{BlobError, ContainerName, ObjectInfo, ObjectPath},
+    backend::{BlobError, ContainerName, ObjectInfo, ObjectPath, Precondition},
     download::Download,
     listing::Listing,
     store::Blobs,
@@ -23,6 +23,7 @@ use crate::{
 
 const TYPES: &str = "wasi:blobstore/types@0.2.0-draft";
 const FINISH: &str = "[static]outgoing-value.finish";
+const MAX_PREFIX_BYTES: usize = 1024;
 
 /// The capability whose state is the blob store.
 pub trait HasBlobs: Capability<Instance = Arc<Blobs>> {}
@@ -116,6 +117,9 @@ pub fn link<C: HasBlobs>(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         "copy-object" => copy_object::<C>,
         "move-object" => move_object::<C>,
     });
+    define_functions!(&mut linker.instance("naru:blobstore/conditions@0.1.0")?, {
+        "write-data-if" => write_data_if,
+    });
     Ok(())
 }
 
@@ -190,7 +194,22 @@ async fn write_data(
 ) -> BlobResult<()> {
     let (blobs, container) = resolve(guest, &handle)?;
     let upload = guest.table().get_mut(&value)?;
-    Ok(container.object(name).and_then(|path| upload.start(path)).map_err(|error| blobs.report(error)))
+    Ok(container.object(name).and_then(|path| upload.start(path, None)).map_err(|error| blobs.report(error)))
+}
+
+/// As [`write_data`], if the object's content begins with `prefix`, or without one, if the object does not exist.
+async fn write_data_if(
+    guest: &mut Guest,
+    (handle, name, value, prefix): (Handle, String, Resource<Upload>, Option<Vec<u8>>),
+) -> BlobResult<()> {
+    if prefix.as_ref().is_some_and(|prefix| prefix.len() > MAX_PREFIX_BYTES) {
+        return Ok(Err(format!("the prefix of a precondition can have at most {MAX_PREFIX_BYTES} bytes")));
+    }
+    let precondition = prefix.map_or(Precondition::Absent, Precondition::BeginsWith);
+    let (blobs, container) = resolve(guest, &handle)?;
+    let upload = guest.table().get_mut(&value)?;
+    let started = container.object(name).and_then(|path| upload.start(path, Some(precondition)));
+    Ok(started.map_err(|error| blobs.report(error)))
 }
 
 async fn list_objects(guest: &mut Guest, (handle,): (Handle,)) -> BlobResult<Resource<Listing>> {

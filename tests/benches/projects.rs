@@ -9,7 +9,7 @@ use std::{
 use naru_tests::{
     Cluster, DEADLINE, Foreground,
     bench::{Samples, Table, cpu_seconds, descendants, report, wrk},
-    checkout, eventually, eventually_within, finish,
+    checkout, eventually_within, finish,
     javascript::{JavaScriptProject, Site, copy_into},
     tool,
 };
@@ -26,7 +26,7 @@ export default app;
 const RUNS: usize = 3;
 const LOAD_SECONDS: u64 = 3;
 const IDLE_TIMEOUT: &str = "--idle-timeout=2s";
-/// Longer than the idle timeout and the delay of the node's reports, so that no earlier idling is mistaken for the next.
+/// Longer than the idle timeout and its delay. By then, an application is unloaded or on standby.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
 
 #[tokio::main(flavor = "current_thread")]
@@ -107,21 +107,24 @@ async fn first_requests(project: &JavaScriptProject, table: &mut Table) {
     Site::at(&deploy_flask("--idle-timeout=1h")).get("/").await;
     settle(cluster).await;
 
+    let hello = project.deploy(&[IDLE_TIMEOUT]);
+    project.write(ENTRY, &large_source());
+    let large = project.deploy(&["--name=large", IDLE_TIMEOUT]);
     let mut applications = [
-        ("hello", "Hono", "≤ 150 ms", project.deploy(&[IDLE_TIMEOUT]).url.to_string(), Vec::new()),
-        ("flask", "Flask", "", deploy_flask(IDLE_TIMEOUT), Vec::new()),
+        ("Hono", "≤ 150 ms", hello.url.to_string(), Vec::new()),
+        ("a bundle of 3 MB", "≤ 100 ms", large.url.to_string(), Vec::new()),
+        ("Flask", "", deploy_flask(IDLE_TIMEOUT), Vec::new()),
     ];
     for _ in 0..RUNS {
         sleep(IDLE_PAUSE).await;
-        for (name, _, _, url, times) in &mut applications {
-            wait_until_idle(cluster, name).await;
+        for (_, _, url, times) in &mut applications {
             let site = Site::at(url);
             let began = Instant::now();
             site.get("/").await;
             times.push(began.elapsed());
         }
     }
-    for (_, framework, goal, _, times) in applications {
+    for (framework, goal, _, times) in applications {
         let median = format!("{:.0} ms", Samples::of_millis(times).median());
         table.row(&[format!("first request to {framework} after idling"), median, goal.into()]);
     }
@@ -136,13 +139,15 @@ async fn wait_for_body(site: &Site, body: &str) {
     }
 }
 
-async fn wait_until_idle(cluster: &Cluster, name: &str) {
-    eventually(&format!("{name} is idle"), async || {
-        let status = cluster.naru(&["status", name, "-o", "json"]).ok();
-        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
-        if status[0]["state"] == "idle" { Ok(()) } else { Err(status) }
-    })
-    .await;
+/// About 3 MB of functions, none of which the bundler can remove.
+fn large_source() -> String {
+    let handler = |number| {
+        format!(
+            "(rows) => rows.filter((row) => row.id > {number}).map((row) => ({{ ...row, page: {number} }}))"
+        )
+    };
+    let handlers = (0..32_000).map(handler).collect::<Vec<_>>().join(",\n");
+    format!("const all = [{handlers}];\nexport default {{ fetch: () => Response.json(all.length) }};")
 }
 
 /// Waits until the cluster uses less than a tenth of a core. It optimises code in the background.

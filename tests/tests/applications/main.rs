@@ -25,6 +25,7 @@ mod replicated_sqlite;
 mod requests;
 mod sample;
 mod spin;
+mod standby;
 mod team;
 mod tenants;
 mod wasmcloud_workloads;

@@ -47,7 +47,7 @@ use super::{
     local_containers::LocalContainer,
     outgoing::Outgoing,
     recording,
-    standby::{self, Standby},
+    standby::{SLOW_LOAD, Standby},
     worker::{PreparedContainer, RemoteContainer, TrustGroup, Workers},
 };
 use crate::{
@@ -177,11 +177,11 @@ impl OnDemandContainer {
         mut modules: Vec<Arc<Module>>,
         _demands: Vec<FileDemand>,
     ) {
+        let start = Instant::now();
         if let Err(status) = Box::pin(self.initialize(&container)).await {
             return self.exit(status);
         }
-        let is_slow = self.placement.initialization.loads_application
-            && standby::is_slow_to_load(&Box::pin(container.stats()).await);
+        let is_slow = self.placement.initialization.loads_application && start.elapsed() >= SLOW_LOAD;
         let mut last_request = Instant::now();
         let status = loop {
             if let Some(status) = self.serve(container, is_slow, &mut last_request).await {

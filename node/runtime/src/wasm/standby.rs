@@ -8,8 +8,8 @@ use naru_host_memory::HostMemory;
 use naru_shares::{Permit, Pool};
 use naru_wasi_shim::Stats;
 
-/// The CPU time of an initialization from which on a visitor would notice it.
-const SLOW: Duration = Duration::from_millis(80);
+/// The duration of an initialization from which on a visitor would notice it.
+pub const SLOW_LOAD: Duration = Duration::from_millis(100);
 /// Containers on standby hold at most one in this many bytes of the node, and only while as much is free.
 const MEMORY_DIVISOR: u64 = 4;
 /// The MiB that a container costs beside its guest's memory: code, and perhaps a worker process.
@@ -24,11 +24,6 @@ static MEMORY: LazyLock<Pool> = LazyLock::new(|| {
     let bytes = HostMemory::now().map_or(0, |memory| memory.capacity / MEMORY_DIVISOR);
     Pool::new("MiB for applications on standby", (bytes >> 20).min(MAX_CONTAINERS * OVERHEAD_MIB))
 });
-
-/// Whether a container with this usage after its initialization should be on standby instead of idle.
-pub fn is_slow_to_load(stats: &Stats) -> bool {
-    stats.cpu_usage >= SLOW
-}
 
 /// The state of a container since its last request.
 #[derive(Default)]

@@ -24,7 +24,7 @@ use crate::{
         archive_path, choose, foreign_linux,
     },
     package::Package,
-    record::{Blob, is_digest},
+    record::{Blob, content_digest, is_digest},
     reference::{check_pin, parse},
     registry::MAX_DOCUMENT,
     settings::Limits,
@@ -402,6 +402,22 @@ pub(crate) fn save(store: &ImageStore, reference: &str, to: impl Write) -> Resul
         add(&mut archive, &path_of(&blob.digest), blob.size, store.dirs().open(&blob.digest)?)?;
     }
     archive.into_inner()?.flush()?;
+    Ok(())
+}
+
+/// Adds an image's manifest, and the files that make the archive an OCI layout of that image.
+pub(crate) fn add_manifest(
+    archive: &mut tar::Builder<impl Write>,
+    media_type: &str,
+    manifest: &[u8],
+) -> io::Result<()> {
+    let (digest, size) = (content_digest(manifest), manifest.len() as u64);
+    add(archive, &path_of(&digest), size, manifest)?;
+    let manifest = json!({"mediaType": media_type, "digest": digest, "size": size});
+    let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [manifest]}).to_string();
+    for (path, text) in [("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#), ("index.json", &index)] {
+        add(archive, path, text.len() as u64, text.as_bytes())?;
+    }
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use crate::{
     Image, ImageStore, LinuxImage, PullError,
     image::WasmLayout,
-    manifest::{Content, IMAGE_CONFIGS, Layer, LinuxConfig, Manifest, Platform},
+    manifest::{Content, IMAGE_CONFIGS, Layer, LinuxConfig, Manifest},
     pending_file::VerifiedFile,
     record::{Blob, Record, content_digest},
     survey::{Archives, MAX_WASM, Survey, is_wasm, may_be_wasm},
@@ -40,7 +40,7 @@ impl Draft {
         let mut config = Vec::new();
         store.dirs().open(&manifest.config.digest)?.read_to_end(&mut config)?;
         let (content, run) = manifest
-            .interpret(&config, &Platform::host())
+            .interpret(&config, &store.settings().platform())
             .map_err(|reason| PullError::Unsupported { image: name.clone(), reason })?;
         let digest = store_document(&store, bytes)?;
         let blobs = manifest.layers.iter().chain([&manifest.config]);

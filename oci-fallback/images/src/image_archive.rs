@@ -8,12 +8,12 @@ use std::{
 };
 
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
-    archive::{SavedImage, add, path_of, saved_manifest},
+    archive::{SavedImage, add, add_manifest, path_of, saved_manifest},
     entries::invalid,
-    manifest::{Descriptor, Document, OCI_INDEX, OCI_LAYER, Platform, archive_path, choose, foreign_linux},
+    manifest::{Descriptor, Document, OCI_LAYER, Platform, archive_path, choose, foreign_linux},
     record::{Blob, content_digest, is_digest},
     registry::MAX_DOCUMENT,
 };
@@ -96,13 +96,7 @@ impl ImageArchive {
             source.seek(SeekFrom::Start(blob.offset))?;
             add(&mut archive, &path_of(&blob.digest), blob.size, source.by_ref().take(blob.size))?;
         }
-        let size = self.manifest.len() as u64;
-        add(&mut archive, &path_of(&self.digest), size, self.manifest.as_slice())?;
-        let manifest = json!({"mediaType": self.media_type, "digest": self.digest, "size": size});
-        let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [manifest]}).to_string();
-        for (path, text) in [("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#), ("index.json", &index)] {
-            add(&mut archive, path, text.len() as u64, text.as_bytes())?;
-        }
+        add_manifest(&mut archive, &self.media_type, &self.manifest)?;
         archive.into_inner()
     }
 }

@@ -19,6 +19,7 @@ mod download; // Resumable blob downloads.
 mod draft; // Builds an image from a manifest and its content.
 mod egress; // Where the requests of a pull may go.
 mod entries; // Reads untrusted tar archives.
+mod extension; // Adds layers to a base image.
 mod file_tree; // The paths of a Wasm image.
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -44,6 +45,7 @@ mod volume; // An image as one read-only directory.
 
 pub use archive::is_archive;
 pub use egress::Reach;
+pub use extension::PackedLayer;
 pub use file_tree::{FileEntry, FileTree};
 pub use image::{Image, ImageKind, LinuxImage, PullAuth, PullError, WasmLayout};
 pub use image_archive::{ArchivedBlob, ImageArchive, host_architecture};

@@ -87,6 +87,10 @@ impl Platform {
             "powerpc64" if cfg!(target_endian = "little") => "ppc64le",
             other => other,
         };
+        Self::linux(architecture)
+    }
+
+    pub(crate) fn linux(architecture: &str) -> Self {
         let variant = (architecture == "arm").then(|| "v7".to_owned());
         Self { os: "linux".to_owned(), architecture: architecture.to_owned(), variant }
     }

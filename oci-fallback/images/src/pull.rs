@@ -10,7 +10,7 @@ use crate::{
     download::{blocking, fetch},
     draft::{Draft, Names},
     hosts::Host,
-    manifest::{Descriptor, Document, Layer, Manifest, Platform, choose, foreign_linux},
+    manifest::{Descriptor, Document, Layer, Manifest, choose, foreign_linux},
     reference::parse,
     registry::{Access, MAX_DOCUMENT, Registry},
 };
@@ -173,11 +173,12 @@ impl Pull<'_> {
             }
             Document::Index(entries) => entries,
         };
-        let (chosen, foreign_reason) = match (choose(&entries, &Platform::host()), foreign_linux(&entries)) {
-            (Ok(chosen), _) => (chosen, None),
-            (Err(reason), Some(foreign)) => (foreign, Some(reason)),
-            (Err(reason), None) => return Err(self.unsupported(reason)),
-        };
+        let (chosen, foreign_reason) =
+            match (choose(&entries, &self.store.settings().platform()), foreign_linux(&entries)) {
+                (Ok(chosen), _) => (chosen, None),
+                (Err(reason), Some(foreign)) => (foreign, Some(reason)),
+                (Err(reason), None) => return Err(self.unsupported(reason)),
+            };
         let (bytes, chosen) = self.fetch_manifest(&chosen.digest).await?;
         match Document::parse(&bytes).map_err(|reason| self.invalid(reason))? {
             Document::Image(manifest) => {

@@ -9,6 +9,8 @@ use std::{
     time::Duration,
 };
 
+use crate::manifest::Platform;
+
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     /// Directories with registry settings: `docker.io/hosts.toml` is taken from the first that has it. The files are
@@ -17,6 +19,14 @@ pub struct Settings {
     pub limits: Limits,
     /// Whether to skip unpacking layers, for stores that run no containers.
     pub keeps_layers_packed: bool,
+    /// The processor that Linux images are pulled for, such as `arm64`. The default is this host's.
+    pub architecture: Option<String>,
+}
+
+impl Settings {
+    pub(crate) fn platform(&self) -> Platform {
+        self.architecture.as_deref().map_or_else(Platform::host, Platform::linux)
+    }
 }
 
 /// Bounds for what registries and archives can do to this host.

@@ -442,6 +442,7 @@ async fn template_context(cluster: &Cluster) -> TemplateContext {
     let labels = namespace.ok().and_then(|namespace| namespace.metadata.labels).unwrap_or_default();
     let ranges = Api::<LimitRange>::default_namespaced(client.clone()).list(&ListParams::default()).await;
     TemplateContext {
+        host: Some("localhost".into()),
         is_restricted: labels
             .get("pod-security.kubernetes.io/enforce")
             .is_some_and(|level| level == "restricted"),

@@ -10,7 +10,9 @@ use k8s_openapi::{
 use serde_json::{Map, Value, json};
 
 use crate::{
-    ApplicationSpec, Limits, ProgramKind, Version, claim,
+    ApplicationSpec, Limits, ProgramKind, Version,
+    address::{self, PORT_NAME},
+    claim,
     defaults::without_defaults,
     manifest::{annotation, main_container, main_container_mut, volumes},
     names::{ApplicationName, TRACK},
@@ -18,20 +20,25 @@ use crate::{
     scaling::{self, POD_IDLE_TIMEOUT},
     secrets, service_container,
     template::{
-        DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PORT_NAME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
+        DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
         program_name, unpatched,
     },
 };
 
-/// The version whose pods, with the application's settings in `spec`, are those of `template`.
+/// The version whose pods, with the application's settings in `spec`, are those of `template`. `host` is
+/// [`crate::TemplateContext::host`].
 pub fn adopted_version(
     name: &ApplicationName,
     spec: &ApplicationSpec,
     template: &PodTemplateSpec,
+    host: Option<&str>,
 ) -> Version {
-    let mut version = fields_of(template);
-    let base = unpatched(name, spec, &version);
     let mut live = template.clone();
+    if let Some(container) = live.spec.as_mut().and_then(main_container_mut) {
+        address::remove(container, fields_of(template).program.unwrap_or_default(), host);
+    }
+    let mut version = fields_of(&live);
+    let base = unpatched(name, spec, &version);
 
     let metadata = live.metadata.get_or_insert_default();
     metadata.labels.get_or_insert_default().retain(|label, _| label != TRACK && label != "pod-template-hash");
@@ -220,7 +227,7 @@ mod tests {
 
     fn adopted(template: Value) -> ApplicationSpec {
         let spec: ApplicationSpec = typed(json!({ "idleTimeout": "10m", "storage": { "paths": ["/db"] } }));
-        ApplicationSpec { version: adopted_version(&web(), &spec, &typed(template)), ..spec }
+        ApplicationSpec { version: adopted_version(&web(), &spec, &typed(template), None), ..spec }
     }
 
     fn rendered(spec: &ApplicationSpec) -> PodTemplateSpec {
@@ -263,7 +270,7 @@ mod tests {
         assert_eq!(spec.version.pod_template_patch, Some(RawExtension(expected)));
         let template = rendered(&spec);
         assert_eq!(claim::mounts(&web(), template.spec.as_ref().unwrap()).len(), 1);
-        assert_eq!(adopted_version(&web(), &spec, &template), spec.version);
+        assert_eq!(adopted_version(&web(), &spec, &template, None), spec.version);
     }
 
     #[test]

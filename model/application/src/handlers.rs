@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ApplicationSpec, Exposure,
+    address::PORT_NAME,
     queue::{self, QueueSpec, Schedule, Target},
     schema,
-    template::PORT_NAME,
 };
 
 /// The most queues of an application, and also the most schedules.

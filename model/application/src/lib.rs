@@ -5,6 +5,7 @@
 //! **Invariant:** no I/O and no clock.
 //! Not here: how a rollout proceeds (`control/controllers`), and how a project becomes a spec (`cli`).
 
+mod address; // `PORT`, and the `Host` of the health check.
 mod adoption;
 pub mod claim; // The claim with the application's data.
 mod cron_times; // The times of schedules.

@@ -10,11 +10,13 @@ use k8s_openapi::{
 use serde_json::json;
 
 use crate::{
-    ApplicationSpec, Exposure, ProgramKind, Version, claim,
+    ApplicationSpec, Exposure, ProgramKind, Version,
+    address::PORT_NAME,
+    claim,
     manifest::typed,
     names::{ApplicationName, Track},
     scaling,
-    template::{DEFAULT_PORT, PORT_NAME},
+    template::DEFAULT_PORT,
 };
 
 /// The port of the Services of HTTP applications.

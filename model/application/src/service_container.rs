@@ -76,7 +76,7 @@ mod tests {
         let context =
             TemplateContext { secret_keys: ["TOKEN".to_owned()].into(), ..TemplateContext::default() };
         let template = pod_template(&name, &spec, &spec.version, Track::Stable, &context).unwrap();
-        assert_eq!(adopted_version(&name, &spec, &template), spec.version);
+        assert_eq!(adopted_version(&name, &spec, &template, None), spec.version);
 
         let rendered = json!(template);
         let service = &rendered["spec"]["containers"][1];

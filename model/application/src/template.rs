@@ -13,7 +13,9 @@ use naru_model::patch::{apply_strategic, merge_keys};
 use serde_json::{Value, json};
 
 use crate::{
-    ApplicationSpec, Exposure, ProgramKind, Version, claim,
+    ApplicationSpec, Exposure, ProgramKind, Version,
+    address::{self, PORT_NAME},
+    claim,
     manifest::{main_container_mut, typed},
     names::{ApplicationName, CONTAINER, Track},
     requests,
@@ -21,8 +23,6 @@ use crate::{
     secrets, service_container,
 };
 
-/// The name of the container's port. The Service refers to it by name, so that versions may differ in its number.
-pub(crate) const PORT_NAME: &str = "http";
 pub(crate) const DEFAULT_PORT: i32 = 8080;
 pub(crate) const MIGRATIONS_VOLUME: &str = "migrations";
 /// The pod annotation with the [`ProgramKind`].
@@ -47,6 +47,8 @@ pub struct TemplateContext {
     pub limit_ranges: Vec<LimitRangeItem>,
     /// Whether the namespace enforces the Pod Security Standard `restricted`.
     pub is_restricted: bool,
+    /// The name by which clients reach the application, for the `Host` of its health check.
+    pub host: Option<String>,
 }
 
 /// Why a version's patch yields no pod template. No message names the patch's field.
@@ -87,6 +89,7 @@ pub fn pod_template(
     if let Some(variables) = &mut container.env {
         variables.sort_by_key(|variable| !version.env.contains_key(&variable.name));
     }
+    address::add(container, version.program.unwrap_or_default(), context.host.as_deref());
     if let Some(resources) = &mut container.resources {
         requests::add(resources, version.program.unwrap_or_default(), &context.limit_ranges);
     }
@@ -252,6 +255,21 @@ mod tests {
         render(spec, &TemplateContext::default()).unwrap()["spec"]["containers"][0].clone()
     }
 
+    fn port(value: &str) -> Value {
+        json!({ "name": "PORT", "value": value })
+    }
+
+    #[test]
+    fn a_server_is_told_its_port_and_is_checked_by_its_host() {
+        assert_eq!(main_of(json!({ "port": 3000 }))["env"], json!([port("3000")]));
+        assert_eq!(main_of(json!({ "env": { "PORT": "1" } }))["env"], json!([port("1")]));
+        assert_eq!(main_of(json!({ "program": "Stateless" }))["env"], Value::Null);
+        let context = TemplateContext { host: Some("shop.test".into()), ..TemplateContext::default() };
+        let template = render(json!({ "healthPath": "/up" }), &context).unwrap();
+        let request = &template["spec"]["containers"][0]["readinessProbe"]["httpGet"];
+        assert_eq!(request["httpHeaders"], json!([{ "name": "Host", "value": "shop.test" }]));
+    }
+
     #[test]
     fn secrets_replace_variables_and_the_runtime_configuration_is_a_file() {
         let context = TemplateContext {
@@ -263,7 +281,7 @@ mod tests {
         let container = &template["spec"]["containers"][0];
         let reference = json!({ "name": "web-secrets", "key": "TOKEN", "optional": true });
         let token = json!({ "name": "TOKEN", "valueFrom": { "secretKeyRef": reference } });
-        assert_eq!(container["env"], json!([token, { "name": "KEPT", "value": "$$(A)" }]));
+        assert_eq!(container["env"], json!([token, { "name": "KEPT", "value": "$$(A)" }, port("8080")]));
         assert_eq!(container["volumeMounts"][0]["mountPath"], "/runtime-config.toml");
         assert_eq!(template["metadata"]["annotations"][secrets::HASH], "1a");
     }
@@ -294,7 +312,7 @@ mod tests {
         assert_eq!(containers[0]["image"], "web");
         assert_eq!(
             containers[0]["env"],
-            json!([{ "name": "Z", "value": "1" }, { "name": "A", "value": "$(Z)" }])
+            json!([{ "name": "Z", "value": "1" }, { "name": "A", "value": "$(Z)" }, port("8080")])
         );
         assert_eq!(containers[1]["securityContext"]["runAsNonRoot"], true);
 

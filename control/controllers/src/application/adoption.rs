@@ -41,7 +41,9 @@ fn serving_template(inputs: &Inputs<'_>, track: Track) -> Option<PodTemplateSpec
 
 /// The template's version. It is the spec's if that has the same pods, since a template lacks fields such as the commit.
 fn version_of(inputs: &Inputs<'_>, template: &PodTemplateSpec) -> Version {
-    let adopted = |template: &PodTemplateSpec| adopted_version(&inputs.name, inputs.spec, template);
+    let adopted = |template: &PodTemplateSpec| {
+        adopted_version(&inputs.name, inputs.spec, template, inputs.context.host.as_deref())
+    };
     let (version, desired) = (adopted(template), &inputs.spec.version);
     let is_desired = inputs
         .template(desired, image::named_digest(template), Track::Stable)

@@ -6,12 +6,13 @@ use k8s_openapi::{
     api::{
         apps::v1::Deployment,
         core::v1::{LimitRange, Namespace, PersistentVolumeClaim, PodTemplateSpec, Secret},
+        networking::v1::IngressClass,
     },
     apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta},
     jiff::Timestamp,
 };
 use naru_application::{
-    Application, ApplicationSpec, TemplateContext, Version,
+    Application, ApplicationSpec, Exposure, TemplateContext, Version,
     conditions::{PROGRESSING, READY, REFUSED, WRITE_FAILED},
     names::{ApplicationName, Track},
 };
@@ -19,6 +20,7 @@ use naru_model::{
     ApiError, Object,
     owner::{controller_reference, is_controlled_by},
 };
+use naru_routing::entrance::Entrance;
 use naru_store::{Entry, Key};
 use sha2::{Digest as _, Sha256};
 
@@ -55,6 +57,21 @@ pub struct Inputs<'a> {
     pub lasting_error: Option<&'a ApiError>,
 }
 
+/// The cluster's entrance, and the application's hosts there. It has none unless it is public.
+pub fn public_hosts(
+    cache: &Cache,
+    name: &ApplicationName,
+    spec: &ApplicationSpec,
+) -> (Entrance, Vec<String>) {
+    let entrance = Entrance::of(&cache.list::<IngressClass>(None).collect::<Vec<_>>());
+    let hosts = match (spec.expose.unwrap_or_default(), &spec.hosts[..]) {
+        (Exposure::Public, []) => vec![entrance.default_host(&name.namespace, &name.name)],
+        (Exposure::Public, hosts) => hosts.to_vec(),
+        _ => Vec::new(),
+    };
+    (entrance, hosts)
+}
+
 impl NotReady {
     pub fn progressing(message: impl Into<String>) -> Self {
         Self { reason: PROGRESSING, message: message.into() }
@@ -77,11 +94,13 @@ impl<'a> Inputs<'a> {
         let standard = standard.and_then(|namespace| namespace.meta.labels.get(ENFORCED_STANDARD));
         let ranges = cache.list::<LimitRange>(Some(namespace)).filter_map(|range| range.spec.clone());
         let values = secret.iter().flat_map(|secret| secret.data.iter().flatten());
+        let (_, hosts) = public_hosts(cache, &name, spec);
         let context = TemplateContext {
             secret_keys: values.map(|(key, _)| key.clone()).collect(),
             secrets_hash: secret.as_deref().and_then(hash),
             limit_ranges: ranges.flat_map(|range| range.limits).collect(),
             is_restricted: standard.is_some_and(|standard| standard == "restricted"),
+            host: hosts.into_iter().chain([name.name.clone()]).find(|host| !host.starts_with('*')),
         };
         let mut inputs = Self {
             application,

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::networking::v1::IngressClass;
-use naru_application::{Exposure, route};
+use naru_application::route;
 use naru_model::{Delete, owner::controller_reference};
 use naru_routing::{
     Gateway, HttpRoute, default_gateway,
@@ -12,7 +11,7 @@ use naru_routing::{
 use naru_store::{Entry, Key};
 use serde_json::{Value, json};
 
-use super::inputs::{Inputs, NotReady};
+use super::inputs::{Inputs, NotReady, public_hosts};
 use crate::framework::{Action, Write, controller_of};
 
 pub const ROUTES: &str = "httproutes.gateway.networking.k8s.io";
@@ -30,12 +29,7 @@ pub struct Route<'a> {
 
 impl<'a> Route<'a> {
     pub fn new(inputs: &'a Inputs<'a>) -> Self {
-        let entrance = Entrance::of(&inputs.cache.list::<IngressClass>(None).collect::<Vec<_>>());
-        let hosts = match (inputs.spec.expose.unwrap_or_default(), &inputs.spec.hosts[..]) {
-            (Exposure::Public, []) => vec![entrance.default_host(&inputs.name.namespace, &inputs.name.name)],
-            (Exposure::Public, hosts) => hosts.to_vec(),
-            _ => Vec::new(),
-        };
+        let (entrance, hosts) = public_hosts(inputs.cache, &inputs.name, inputs.spec);
         let entry = inputs.entry(&key(inputs));
         Self { inputs, entrance, entry, live: entry.and_then(|entry| parsed(entry)), hosts }
     }

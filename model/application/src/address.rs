@@ -1,0 +1,52 @@
+//! Tells a server where it is reached: the variable `PORT`, and the `Host` of its health check.
+//!
+//! Both are added after the version's patch, and only if the user has not set them.
+
+use k8s_openapi::api::core::v1::{Container, EnvVar, HTTPGetAction, HTTPHeader};
+
+use crate::{ProgramKind, manifest::retain};
+
+/// The name of the container's port. The Service refers to it by name, so that versions may differ in its number.
+pub(crate) const PORT_NAME: &str = "http";
+const PORT: &str = "PORT";
+const HOST: &str = "Host";
+
+/// Frameworks such as Django refuse a request whose `Host` is the pod's address, so the health check names `host`.
+pub(crate) fn add(container: &mut Container, program: ProgramKind, host: Option<&str>) {
+    if let Some(port) = port_variable(container, program) {
+        let variables = container.env.get_or_insert_default();
+        if variables.iter().all(|variable| variable.name != PORT) {
+            variables.push(port);
+        }
+    }
+    if let Some((request, host)) = health_request(container).zip(host) {
+        let headers = request.http_headers.get_or_insert_default();
+        if headers.iter().all(|header| !header.name.eq_ignore_ascii_case(HOST)) {
+            headers.push(HTTPHeader { name: HOST.into(), value: host.into() });
+        }
+    }
+}
+
+/// Reverts [`add`]. As part of a version, the values would outlast a change of the port or the hosts.
+pub(crate) fn remove(container: &mut Container, program: ProgramKind, host: Option<&str>) {
+    if let Some(port) = port_variable(container, program) {
+        retain(&mut container.env, |variable| *variable != port);
+    }
+    if let Some((request, host)) = health_request(container).zip(host) {
+        retain(&mut request.http_headers, |header| header.name != HOST || header.value != host);
+    }
+}
+
+/// `None` if the program does not listen by itself.
+fn port_variable(container: &Container, program: ProgramKind) -> Option<EnvVar> {
+    let port = container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(PORT_NAME))?;
+    (program == ProgramKind::Process).then(|| EnvVar {
+        name: PORT.into(),
+        value: Some(port.container_port.to_string()),
+        value_from: None,
+    })
+}
+
+fn health_request(container: &mut Container) -> Option<&mut HTTPGetAction> {
+    container.readiness_probe.as_mut()?.http_get.as_mut()
+}

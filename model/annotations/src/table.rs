@@ -103,6 +103,10 @@ pub const SETTINGS: &[Setting] = &[
         "The pod's [replicated blob store](wasm-storage.md). A mount at `/.naru/blobs` or a bucket takes precedence."),
     annotation("wasm.naru.dev/queues", POD, OWNER,
         "The owner of the queues that guests send to: `mail` then means the Queue `OWNER.mail`."),
+    annotation("wasm.naru.dev/task", POD, WasmOption("\"true\" or \"false\""),
+        "The container runs the `wasi:cli/run` of a module that could also serve requests, as for [a task](tasks.md). It fails if there is none."),
+    annotation("wasm.naru.dev/restore-point", POD, WasmOption("up to 200 letters, digits and spaces"),
+        "Each replicated SQLite database gets [a restore point](naru-db.md#history-and-restore) with this reason, or else the container does not start."),
 
     annotation("autoscaling.naru.dev/idle-timeout", &[WORKLOAD], value::IDLE_TIME,
         "The workload has no pods after this time without requests, until a client connects to one of its Services: see \
@@ -156,6 +160,7 @@ pub const SETTINGS: &[Setting] = &[
     own("deploy.naru.dev/program", Field::Annotation, POD, "The kind of an application's program."),
     own("deploy.naru.dev/restarted-at", Field::Annotation, POD, "The field `restartedAt` of the pod's version."),
     own("deploy.naru.dev/secrets", Field::Annotation, POD, "A salted hash of the application's secrets, so that new values make new pods."),
+    own("deploy.naru.dev/serves", Field::Other("readiness gate"), POD, "Never true, so the pod of a task gets no traffic."),
     own("deploy.naru.dev/template", Field::Annotation, DEPLOYMENT, "The generation in which an application's controller wrote the pod template, and its hash."),
     own("deploy.naru.dev/retired-at", Field::Annotation, DEPLOYMENT, "The time since which the route has left a canary out. The canary is deleted soon after."),
     own("naru.dev/storage-paths", Field::Annotation, &["PersistentVolumeClaim"], "The directories that an application's claim keeps."),

@@ -102,6 +102,23 @@ pub(crate) fn unmount(name: &ApplicationName, pod: &mut PodSpec) {
     set_anti_affinity(name, pod, false);
 }
 
+/// Lets a task's pod run beside the application's. It prefers that node, because a volume may be attached to only one.
+pub(crate) fn share(name: &ApplicationName, pod: &mut PodSpec) {
+    if is_exclusive(name, pod) {
+        set_anti_affinity(name, pod, false);
+        let together = pod.affinity.get_or_insert_default().pod_affinity.get_or_insert_default();
+        let terms = together.preferred_during_scheduling_ignored_during_execution.get_or_insert_default();
+        terms.push(typed(json!({ "weight": 100, "podAffinityTerm": affinity_term(name) })));
+    }
+}
+
+/// Selects the nodes of the application's pods.
+fn affinity_term(name: &ApplicationName) -> PodAffinityTerm {
+    typed(
+        json!({ "labelSelector": { "matchLabels": name.labels() }, "topologyKey": "kubernetes.io/hostname" }),
+    )
+}
+
 fn mount_at(path: &str, volume: &str) -> VolumeMount {
     VolumeMount {
         name: volume.into(),
@@ -114,10 +131,7 @@ fn mount_at(path: &str, volume: &str) -> VolumeMount {
 /// Makes pods wait for each other, also where no rollout orders them: a request may wake the application while its last
 /// pod is still exiting.
 fn set_anti_affinity(name: &ApplicationName, pod: &mut PodSpec, is_wanted: bool) {
-    let term: PodAffinityTerm = typed(json!({
-        "labelSelector": { "matchLabels": name.labels() },
-        "topologyKey": "kubernetes.io/hostname",
-    }));
+    let term = affinity_term(name);
     let affinity = pod.affinity.get_or_insert_default();
     let apart = affinity.pod_anti_affinity.get_or_insert_default();
     let terms = &mut apart.required_during_scheduling_ignored_during_execution;

@@ -41,7 +41,7 @@ pub fn failure_log(pod: &Pod) -> Option<&str> {
 }
 
 /// The line of a message that is most likely to say why. A log, which ends with a line end, has it last; a trap has it first.
-fn cause(message: &str) -> Option<&str> {
+pub(crate) fn cause(message: &str) -> Option<&str> {
     // Rust prints this hint after the text of a panic.
     let mut lines =
         message.trim_end().lines().filter(|line| !line.starts_with("note: run with `RUST_BACKTRACE"));

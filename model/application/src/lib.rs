@@ -12,6 +12,7 @@ mod cron_times; // The times of schedules.
 mod defaults; // Comparison of pod templates.
 mod failure; // Failed pods.
 mod handlers; // The queues and schedules of an application.
+pub mod image; // The digest of a version's image.
 mod manifest;
 pub mod names; // Names, labels and annotations.
 mod objects; // Deployments and Services.
@@ -24,6 +25,8 @@ pub mod secrets;
 pub mod service_container;
 mod spec;
 mod status;
+pub mod task; // The Jobs of commands that run once.
+mod task_state;
 mod template;
 mod validation;
 
@@ -35,6 +38,7 @@ pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
 pub use objects::{deployment, internal_address, service};
 pub use scaling::{keep_awake, scales_to_zero};
 pub use spec::{Application, ApplicationSpec, Canary, Exposure, Limits, ProgramKind, Storage, Tls, Version};
-pub use status::{ApplicationStatus, VersionRecord, VersionState, conditions};
+pub use status::{ApplicationStatus, ReleaseState, VersionRecord, VersionState, conditions};
+pub use task_state::{TaskFailure, TaskState};
 pub use template::{DATA_STORE_ANNOTATIONS, TemplateContext, TemplatePatchError, pod_template};
 pub use validation::validate;

@@ -22,9 +22,9 @@ pub const PROCESS: &str = "deploy.naru.dev/process";
 /// The key of the [Secret](ApplicationName::secrets) with Spin's runtime configuration. It is a file, and no variable.
 pub const RUNTIME_CONFIG_KEY: &str = ".runtime-config.toml";
 
-const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 const MANAGER: &str = "naru-deploy";
-const INSTANCE: &str = "app.kubernetes.io/instance";
+pub(crate) const INSTANCE: &str = "app.kubernetes.io/instance";
 const CANARY_SUFFIX: &str = "-canary";
 /// The canary's Service must have a valid name, too.
 const MAX_NAME_LENGTH: usize = 63 - CANARY_SUFFIX.len();

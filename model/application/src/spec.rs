@@ -79,7 +79,8 @@ pub struct ApplicationSpec {
     /// and blobs need no claim: they are replicated in the cluster's data store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
-    /// The time in which a version must become ready. The default is 180.
+    /// The time in which a version must become ready. The default is 180. Its release command has the same time before
+    /// that, or 600 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress_deadline_seconds: Option<i32>,
 }
@@ -112,6 +113,10 @@ pub struct Version {
     /// The name of a ConfigMap with migrations for the SQLite database. Each is applied once, before the version starts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub migrations: Option<String>,
+    /// A program of the image with its literal arguments, such as `[python, manage.py, migrate]`. It runs once, as a Job,
+    /// before the version starts. If it fails, so does the version. Rollbacks, restarts and new secrets do not run it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub release: Vec<String>,
     /// For labels that guests open, the key-value store of the namespace that each one means. Applications that name the
     /// same store share it. By default, each label is a store of this application alone.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

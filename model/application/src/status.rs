@@ -100,6 +100,9 @@ pub struct VersionRecord {
     /// If its image is named by a tag: the digest that its first ready pod has pulled. All later pods use that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_digest: Option<String>,
+    /// The progress of its release command. Absent if it needs none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<ReleaseState>,
     /// The fields that a rollback restores.
     pub version: Version,
 }
@@ -119,6 +122,27 @@ pub enum VersionState {
     Failed,
     /// The spec changed before it was ready.
     Superseded,
+}
+
+/// The progress of a version's release command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "dev.naru.v1alpha1.ReleaseState", transform = schema::enumeration)]
+pub enum ReleaseState {
+    /// It has not been started.
+    Pending,
+    /// It may have started, and is never started again.
+    Running,
+    /// It has exited with 0.
+    Succeeded,
+    /// It has failed, or its outcome is unknown.
+    Failed,
+}
+
+impl VersionRecord {
+    /// Whether no release command keeps the version from starting.
+    pub fn is_released(&self) -> bool {
+        matches!(self.release, None | Some(ReleaseState::Succeeded))
+    }
 }
 
 impl ApplicationStatus {

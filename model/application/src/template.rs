@@ -233,7 +233,7 @@ fn restrict(pod: &mut PodSpec) {
 }
 
 /// Escapes a value in which Kubernetes would expand `$(NAME)`.
-fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     text.replace('$', "$$")
 }
 

@@ -82,6 +82,9 @@ fn version(version: &Version, path: &Path, errors: &mut FieldErrors) {
     if let Some(name) = &version.migrations {
         errors.problems(&path.child("migrations"), name, names::dns1123_subdomain(name));
     }
+    if version.release.first().is_some_and(String::is_empty) {
+        errors.required(&path.child("release").index(0), "the name of a program");
+    }
     for (label, store) in &version.key_value_stores {
         if let Err(reason) = check_store_name(label).and_then(|()| check_store_name(store)) {
             errors.invalid_whole(&path.child("keyValueStores").key(label), &reason.to_string());

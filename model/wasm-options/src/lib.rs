@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub const PREFIX: &str = "wasm.naru.dev/";
 /// With a shorter idle timeout, a pod could keep its node busy with loading and unloading.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_REASON_BYTES: usize = 200;
 const MAX_STORE_NAME_BYTES: usize = 128;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -39,6 +40,12 @@ pub struct WasmOptions {
     pub requests: RequestLimits,
     /// The time without requests after which the node unloads a service. `None` keeps it loaded.
     pub idle_timeout: Option<Duration>,
+    /// Whether the container runs its module's command, also if the module could serve requests.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_task: bool,
+    /// The reason of the restore point that each replicated database gets before the container starts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_point: Option<String>,
 }
 
 /// An option or its value is invalid. The message is for the user who wrote it.
@@ -131,11 +138,21 @@ impl WasmOptions {
             "sqlite" => self.sqlite = Some(owner_name(text)?),
             "blobs" => self.blobs = Some(owner_name(text)?),
             "queues" => self.queues = Some(owner_name(text)?),
+            "task" => {
+                self.is_task = text.parse().map_err(|_| format!("\"{text}\" is neither true nor false"))?;
+            }
+            "restore-point" => {
+                let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b' ');
+                if !is_plain || !(1..=MAX_REASON_BYTES).contains(&text.len()) {
+                    return Err(format!("a reason has 1 to {MAX_REASON_BYTES} letters, digits and spaces"));
+                }
+                self.restore_point = Some(text.into());
+            }
             _ => {
                 return Err(
                     "it is none of max-requests-per-instance, max-concurrent-requests(-per-instance), \
                      request-memory-limit, request-cpu-limit, request-timeout, idle-timeout, \
-                     allowed-outbound-hosts, key-value-store(s), sqlite, blobs and queues"
+                     allowed-outbound-hosts, key-value-store(s), task, restore-point, sqlite, blobs and queues"
                         .into(),
                 );
             }

@@ -58,6 +58,8 @@ pub struct ContainerSettings {
     pub manifest_bytes: u64,
     /// The tokens with which a gateway may name a request's client, one for each port. Empty for a plain component.
     pub gateway_tokens: HashSet<String>,
+    /// Whether a plain component's command is run, also if it exports a handler.
+    pub is_task: bool,
 }
 
 /// Limits on the requests to a container. `None` is no limit beyond the container's own.
@@ -160,6 +162,8 @@ pub struct SqliteSettings {
     pub migrations: Vec<Migration>,
     /// With an `owner`: the migrations are checked when a guest opens their database, and not at the start. For waking.
     pub defers_migrations: bool,
+    /// With an `owner`: the reason of a restore point that each database gets at the start, before any migration.
+    pub restore_point: Option<String>,
 }
 
 /// SQL statements that are applied to a database once.

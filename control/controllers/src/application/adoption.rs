@@ -1,9 +1,9 @@
 //! Rebuilds the history from the live Deployments, for an Application that was created again or has lost its status.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use naru_application::{ApplicationStatus, Version, VersionState, adopted_version, names::Track};
+use naru_application::{ApplicationStatus, Version, VersionState, adopted_version, image, names::Track};
 
-use super::{history, image, inputs::Inputs, rollout::Rollout};
+use super::{history, inputs::Inputs, rollout::Rollout};
 
 /// Begins the empty history with the versions that serve.
 pub fn record_versions(inputs: &Inputs<'_>, status: &mut ApplicationStatus) {

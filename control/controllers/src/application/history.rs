@@ -34,7 +34,17 @@ pub fn add(
     let earlier =
         status.history.iter().rfind(|record| record.state == VersionState::Good && record.version == version);
     let image_digest = earlier.and_then(|record| record.image_digest.clone());
-    status.history.push(VersionRecord { number, time, author, state, message, log, image_digest, version });
+    status.history.push(VersionRecord {
+        number,
+        time,
+        author,
+        state,
+        message,
+        log,
+        image_digest,
+        release: None,
+        version,
+    });
     number
 }
 

@@ -14,6 +14,7 @@ use k8s_openapi::{
 use naru_application::{
     Application, ApplicationSpec, Exposure, TemplateContext, Version,
     conditions::{PROGRESSING, READY, REFUSED, WRITE_FAILED},
+    image,
     names::{ApplicationName, Track},
 };
 use naru_model::{
@@ -24,7 +25,7 @@ use naru_routing::entrance::Entrance;
 use naru_store::{Entry, Key};
 use sha2::{Digest as _, Sha256};
 
-use super::{history::Target, image, rollout::shortened};
+use super::{history::Target, rollout::shortened};
 use crate::framework::{Cache, ClusterView, controller_of, decoded, key_of};
 
 /// The namespace's label with the Pod Security Standard that it enforces.

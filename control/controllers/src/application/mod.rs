@@ -12,7 +12,6 @@ mod cleanup; // Secrets and ConfigMaps.
 mod concerns;
 mod hints;
 mod history;
-mod image; // The digest of a version's image.
 mod inputs;
 mod queues;
 mod readiness;

@@ -15,7 +15,7 @@ use naru_application::{
         AVAILABLE, CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, REFUSED, VERSION_FAILED,
         WRITE_FAILED,
     },
-    internal_address,
+    image, internal_address,
     names::{AUTHOR, TRACK, Track},
     secrets,
 };
@@ -25,7 +25,6 @@ use naru_store::Key;
 use super::{
     adoption, canary, cleanup, concerns,
     history::{self, Target},
-    image,
     inputs::{Inputs, NotReady},
     queues,
     readiness::{self, TrackProblem},

@@ -9,14 +9,14 @@ use k8s_openapi::{
     },
     jiff::Timestamp,
 };
-use naru_application::{failure_log, is_failure, secrets};
+use naru_application::{failure_log, image, is_failure, secrets};
 use naru_model::{
     Object as _,
     condition::{self, IsCondition},
     pod::{is_node_ready, phase},
 };
 
-use super::{hints, image, inputs::Inputs};
+use super::{hints, inputs::Inputs};
 use crate::{
     common::{later, until},
     deployment::{REVISION, is_same_template},

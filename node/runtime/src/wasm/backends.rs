@@ -97,8 +97,10 @@ impl BackendMounts {
                 labels: vec![DEFAULT_LABEL.into()],
                 migrations: Vec::new(),
                 defers_migrations: false,
+                restore_point: options.restore_point,
             },
             queue_owner: options.queues,
+            is_task: options.is_task,
         };
         let mut config = RuntimeConfig::default();
         for mount in &self.0 {

@@ -4,8 +4,9 @@
 //! gets that digest, which replaces the pod: with the tag, even a restart of its container could change the image.
 
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use naru_application::{names::CONTAINER, service_container};
 use naru_model::image_name::ImageName;
+
+use crate::{names::CONTAINER, service_container};
 
 /// Adds `digest` to the main image if that has none. Without a digest, the pods look up what the tag means now.
 pub fn pin(template: &mut PodTemplateSpec, digest: Option<&str>) {

@@ -29,6 +29,16 @@ if [ "$(cat "$out/wheels/.version" 2>/dev/null)" != "$wheels $(cat "$interpreter
   echo "$wheels $(cat "$interpreter")" >"$out/wheels/.version"
 fi
 
+# workerd, and the libraries of the probes. Miniflare is the last that runs on Node 20, so package.json overrides its workerd.
+probes=$(dirname "$0")/../tests/projects/probes/package.json
+if command -v npm >/dev/null && ! cmp -s "$probes" "$out/probes/.version"; then
+  echo "fetching workerd and the libraries of the probes"
+  mkdir -p "$out/probes"
+  cp "$probes" "$out/probes"
+  npm install --silent --no-fund --no-audit --ignore-scripts --include=optional --legacy-peer-deps --prefix "$out/probes"
+  cp "$probes" "$out/probes/.version"
+fi
+
 npm_packages() { # directory, PACKAGE@VERSION...
   local dir=$out/$1
   shift

@@ -103,6 +103,7 @@ impl Interpreter {
             "--format=esm",
             "--target=es2024",
             "--platform=browser",
+            "--keep-names",
             "--sourcemap=inline",
             "--sources-content=false",
             "--supported:import-meta=false",

@@ -1,57 +1,27 @@
-// `/` lists the probes, and `/NAME` runs one. The other routes show how the interpreter serves requests.
+// `GET /probes/AREA` lists the probes of src/areas/AREA.js, and `POST` runs one. See run.mjs.
 
-import { readFileSync } from "node:fs";
-import { gzipSync } from "node:zlib";
-import { probes, sleep } from "./probes.js";
+import { routes } from "./routes.js";
+import { describe } from "./support.js";
 
-const atLoad = { greeting: await Promise.resolve(process.env.GREETING), random: Math.random(), time: Date.now() };
+const load = (area) => import(`./areas/${area}.js`);
 
-async function* ticks() {
-  for (;;) {
-    yield new TextEncoder().encode("data: tick\n\n");
-    await sleep(20);
+async function run(area, request, env, ctx) {
+  const { probes } = await load(area);
+  if (request.method === "GET") return Object.keys(probes);
+  const { name, servers } = await request.json();
+  try {
+    return { value: describe(await probes[name]({ env, ctx, request, servers })) };
+  } catch (error) {
+    console.error(`${area}/${name}:`, error);
+    return { error: String(error) };
   }
 }
 
-const routes = {
-  "": () => Response.json(Object.keys(probes)),
-  load: () => Response.json(atLoad),
-  echo: (request) =>
-    new Response(request.body, {
-      headers: [
-        ["set-cookie", "a=1"],
-        ["set-cookie", "b=2"],
-        ["x-url", request.url],
-      ],
-    }),
-  events: () =>
-    new Response(ReadableStream.from(ticks()), {
-      headers: { "content-type": "text/event-stream", connection: "keep-alive" },
-    }),
-  later(_, context) {
-    context.waitUntil(sleep(50).then(() => console.log("finished later")));
-    return new Response("accepted");
-  },
-  throw: function readSettings() {
-    return new Response(readFileSync("settings"));
-  },
-  // The parser exhausts the native stack before the engine's own limit.
-  crash: () => Response.json(JSON.parse("[".repeat(100_000))),
-  "upstream/plain": () => new Response("ok"),
-  "upstream/gzip": () => new Response(gzipSync("ok"), { headers: { "content-encoding": "gzip" } }),
-  "upstream/redirect": () => new Response(null, { status: 302, headers: { location: "plain" } }),
-  "upstream/inward": () => Response.redirect("http://assets.naru.internal/"),
-};
-
 export default {
-  async fetch(request, _, context) {
-    const name = new URL(request.url).pathname.slice(1);
-    if (name in routes) return routes[name](request, context);
-    try {
-      await probes[name](request);
-      return new Response("ok");
-    } catch (error) {
-      return new Response(String(error));
-    }
+  async fetch(request, env, ctx) {
+    const [, route, area] = new URL(request.url).pathname.split("/");
+    if (route === "probes") return Response.json(await run(area, request, env, ctx));
+    return routes[route]?.(request, env, ctx) ?? new Response(null, { status: 404 });
   },
+  queue: async (...args) => (await load("queues")).queue(...args),
 };

@@ -1,0 +1,3 @@
+export const probes = {
+  plain: async ({ servers }) => (await (await fetch(`${servers.http}/echo`)).json()).method,
+};

@@ -1,0 +1,53 @@
+// Serves this project with workerd, as `wrangler dev` would. wrangler itself needs a newer Node.js than the tests have.
+
+import { readFileSync } from "node:fs";
+import { builtinModules } from "node:module";
+import { build } from "esbuild";
+import { Miniflare } from "miniflare";
+
+/** Leaves Node.js's modules to workerd, which has them only for `import`. */
+const nodeModules = {
+  name: "node",
+  setup({ onResolve, onLoad }) {
+    onResolve({ filter: new RegExp(`^(node:.*|${builtinModules.join("|")})$`) }, ({ path, kind }) => ({
+      path: path.replace(/^(node:)?/, "node:"),
+      ...(kind === "require-call" ? { namespace: "required" } : { external: true }),
+    }));
+    onLoad({ filter: /./, namespace: "required" }, ({ path }) => ({
+      contents: `import exported from "${path}"; module.exports = exported;`,
+    }));
+  },
+};
+
+/** Returns the `Miniflare`, whose `ready` resolves to its URL. */
+export async function startWorkerd() {
+  const config = JSON.parse(readFileSync("wrangler.json", "utf8"));
+  const { outputFiles } = await build({
+    entryPoints: [config.main],
+    bundle: true,
+    write: false,
+    format: "esm",
+    target: "es2024",
+    keepNames: true,
+    conditions: ["workerd", "worker", "browser"],
+    define: { "process.env.NODE_ENV": '"production"' },
+    external: ["cloudflare:*"],
+    plugins: [nodeModules],
+    logLevel: "error",
+  });
+  const names = (bindings) => bindings.map(({ binding }) => binding);
+  return new Miniflare({
+    name: config.name,
+    modules: [{ type: "ESModule", path: "bundle.js", contents: outputFiles[0].text }],
+    compatibilityDate: config.compatibility_date,
+    compatibilityFlags: config.compatibility_flags,
+    // Otherwise, Miniflare downloads the value of `request.cf`.
+    cf: false,
+    bindings: config.vars,
+    kvNamespaces: names(config.kv_namespaces),
+    d1Databases: names(config.d1_databases),
+    r2Buckets: names(config.r2_buckets),
+    queueProducers: Object.fromEntries(config.queues.producers.map(({ binding, queue }) => [binding, queue])),
+    queueConsumers: Object.fromEntries(config.queues.consumers.map(({ queue }) => [queue, { maxBatchTimeout: 0 }])),
+  });
+}

@@ -24,7 +24,7 @@
 use naru_wasm_capabilities::{
     Arguments, Config, Files, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
 };
-use naru_wasm_databases::{Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite};
+use naru_wasm_databases::{Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite, Tcp, Tls};
 pub use naru_wasm_databases::{MigrationError, read_migrations};
 pub use naru_wasm_engine::{
     AccessError, Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine,
@@ -59,6 +59,8 @@ fn extensions() -> Extensions {
         .with::<Postgres>()
         .with::<Mysql>()
         .with::<Redis>()
+        .with::<Tcp>()
+        .with::<Tls>()
         .with::<Mqtt>()
         .with::<Messaging>()
         .with::<SpinHttp>()

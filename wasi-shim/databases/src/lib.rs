@@ -1,7 +1,8 @@
 //! The database capabilities: [`Sqlite`], [`Postgres`], [`Mysql`] and [`Redis`], in every version of Spin's interfaces.
 //! The clients of brokers share their transport and limits: [`Mqtt`], [`Messaging`], and [`subscribe`] for triggers.
+//! [`Tcp`] and [`Tls`] serve the drivers that run in a guest.
 //!
-//! Invariants:
+//! Invariants of the host's own clients:
 //! - A connection carries no state from one user to the next.
 //! - Arguments and results count towards the container's memory limit, and every call has a timeout.
 //! - No error or event contains a connection string.
@@ -15,6 +16,7 @@ mod interface;
 mod messaging;
 mod mqtt;
 mod mysql;
+mod net;
 mod pool;
 mod postgres;
 mod rdbms;
@@ -33,6 +35,7 @@ pub use mqtt::Mqtt;
 pub use mysql::Mysql;
 #[cfg(any(test, fuzzing))]
 pub use mysql::fuzzing::mysql_packets;
+pub use net::{Tcp, Tls};
 pub use postgres::Postgres;
 #[cfg(any(test, fuzzing))]
 pub use postgres::fuzzing::postgres_messages;

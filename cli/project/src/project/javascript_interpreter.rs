@@ -64,6 +64,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "wit/deps/http.wit",
     "wit/deps/io.wit",
     "wit/deps/keyvalue.wit",
+    "wit/deps/net.wit",
     "wit/deps/random.wit",
     "wit/deps/spin.wit",
     "wit/world.wit"

@@ -10,7 +10,7 @@ const KEYS: [(&str, &str); 7] = [
         "allowed_outbound_hosts",
         "wasi:sockets/ wasi:http/outgoing-handler wasi:http/client wasi:http/handler fermyon:spin/http fermyon:spin/mqtt \
          fermyon:spin/mysql fermyon:spin/postgres fermyon:spin/rdbms fermyon:spin/redis spin:mqtt/ spin:mysql/ spin:postgres/ \
-         spin:redis/ wasmcloud:messaging/consumer",
+         spin:redis/ naru:net/ wasmcloud:messaging/consumer",
     ),
     ("environment", "wasi:cli/environment"),
     ("files", "wasi:filesystem/preopens"),

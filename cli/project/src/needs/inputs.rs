@@ -41,6 +41,8 @@ pub struct Inputs {
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
     pub(super) local_servers: LocalServers,
+    /// See [`crate::project::Project::address_secrets`].
+    pub(super) address_secrets: Vec<String>,
     /// See [`crate::project::Project::build_time_variables`].
     pub(super) build_time_variables: Option<BTreeMap<String, String>>,
     pub(super) warnings: Vec<String>,
@@ -130,6 +132,7 @@ impl Inputs {
             runtime_config,
             is_project: project.is_some(),
             local_servers: project.map(|project| project.local_servers()).unwrap_or_default(),
+            address_secrets: project.map(|project| project.address_secrets()).unwrap_or_default(),
             build_time_variables: project.and_then(|project| project.build_time_variables()),
             warnings,
         })

@@ -345,6 +345,18 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
 }
 
 #[test]
+fn a_hyperdrive_binding_needs_its_secret() {
+    let mut web = service();
+    web.write("package.json", "{}");
+    web.write("index.js", "export default { fetch() {} }");
+    web.write("wrangler.toml", "main = 'index.js'\nhyperdrive = [{ binding = 'PG', id = '1' }]");
+    web.check_refused(None, "", "give --secret PG=postgres://");
+    web.check_refused(None, "--secret PG=postgres://localhost/shop", "names localhost");
+    web.check(None, "--secret PG=postgres://db/shop", json!({}));
+    web.check(None, "", json!({}));
+}
+
+#[test]
 fn a_server_on_localhost_stops_a_deployment() {
     let mut web = Fixture::new(wasm(Trigger::Http, false, false));
     let mut deploy = |hosts: &str, url: &str, flags: &str| {

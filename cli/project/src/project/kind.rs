@@ -89,6 +89,11 @@ pub trait Kind: Send + Sync {
         false
     }
 
+    /// The names of the secrets that must each have the URL of a database: those of its Hyperdrive bindings.
+    fn address_secrets(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The file from which `naru dev` reads secrets. It need not exist.
     fn local_secrets(&self) -> Option<PathBuf> {
         None

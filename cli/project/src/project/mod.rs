@@ -257,6 +257,11 @@ impl Project {
         LocalServers::find(&table.unwrap_or_default())
     }
 
+    /// The names of the secrets that must each have the URL of a database.
+    pub(crate) fn address_secrets(&self) -> Vec<String> {
+        self.kind.address_secrets()
+    }
+
     /// Whether it is built to a Linux image.
     pub(crate) fn is_linux(&self) -> bool {
         self.kind.is_linux()

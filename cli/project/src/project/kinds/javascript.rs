@@ -159,6 +159,10 @@ impl Kind for JavaScript {
         has_database.then(|| DEFAULT_DATABASE.into()).into_iter().collect()
     }
 
+    fn address_secrets(&self) -> Vec<String> {
+        self.wrangler.hyperdrive.iter().map(|database| database.binding.clone()).collect()
+    }
+
     fn local_secrets(&self) -> Option<PathBuf> {
         (self.config.has_wrangler_file && self.entry.is_some()).then(|| self.dir.join(LOCAL_SECRETS))
     }

@@ -39,6 +39,7 @@ struct Binding {
 enum BindingKind {
     Assets,
     D1,
+    Hyperdrive,
     Kv,
     Queue,
     R2,
@@ -138,6 +139,9 @@ impl AdapterConfig {
         }
         for database in &wrangler.d1_databases {
             self.bindings.push(Binding::new(&database.binding, BindingKind::D1, DEFAULT_LABEL));
+        }
+        for database in &wrangler.hyperdrive {
+            self.bindings.push(Binding::new(&database.binding, BindingKind::Hyperdrive, ""));
         }
         for producer in &wrangler.producers {
             let name = &producer.queue;

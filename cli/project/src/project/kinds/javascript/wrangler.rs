@@ -52,6 +52,7 @@ pub struct Wrangler {
     pub kv_namespaces: Vec<Resource>,
     pub d1_databases: Vec<Resource>,
     pub r2_buckets: Vec<Resource>,
+    pub hyperdrive: Vec<Resource>,
     pub producers: Vec<Producer>,
     pub consumers: Vec<Consumer>,
     pub crons: Vec<Cron>,
@@ -64,7 +65,7 @@ pub struct BuildCommand {
     pub cwd: PathBuf,
 }
 
-/// A KV namespace, a D1 database or an R2 bucket.
+/// A KV namespace, a D1 database, an R2 bucket or a Hyperdrive configuration.
 #[derive(Deserialize)]
 pub struct Resource {
     pub binding: String,
@@ -187,6 +188,7 @@ impl Wrangler {
             ("kv_namespaces", &mut self.kv_namespaces),
             ("d1_databases", &mut self.d1_databases),
             ("r2_buckets", &mut self.r2_buckets),
+            ("hyperdrive", &mut self.hyperdrive),
         ] {
             *resources = take(keys, key)?;
             for resource in &*resources {

@@ -20,6 +20,9 @@ pub enum DatabaseError {
     /// The database rejected the request. The connection is still usable.
     #[error("{0}")]
     Server(String),
+    /// SQLite rejected the statement, with this extended result code. The connection is still usable.
+    #[error("{message}")]
+    Sqlite { code: i32, message: String },
     #[error("the request or its result exceeds the container's memory limit")]
     OutOfMemory,
     #[error("the database or its volume is full")]
@@ -43,7 +46,7 @@ impl DatabaseError {
     /// Sends the pod's event, if the error concerns its operator, and adds the database's name to the message.
     pub(crate) fn reported(self, context: &ContainerContext, database: &dyn Display) -> Self {
         let reason = match self {
-            Self::NotAllowed(_) | Self::Server(_) | Self::Interrupted => return self,
+            Self::NotAllowed(_) | Self::Server(_) | Self::Sqlite { .. } | Self::Interrupted => return self,
             Self::TooManyConnections | Self::OutOfMemory | Self::Full | Self::Limit(_) => {
                 "DatabaseLimitExceeded"
             }

@@ -134,7 +134,7 @@ fn bindings(interface: &str, settings: &ContainerSettings, program: &Program) ->
             BlobStore::S3(s3) => format!("the S3 bucket \"{}\"", s3.bucket),
             BlobStore::Cluster { name } => format!("the cluster's blob store \"{name}\""),
         }],
-        "fermyon:spin/sqlite" | "spin:sqlite/sqlite" => {
+        "fermyon:spin/sqlite" | "spin:sqlite/sqlite" | "naru:sqlite/database" => {
             let granted = settings.sqlite.labels.iter().filter(|label| own.databases.allows(label));
             let describe = |label: &String| match &settings.sqlite.owner {
                 Some(owner) => format!("{label}: the cluster's database \"{owner}/{label}\""),

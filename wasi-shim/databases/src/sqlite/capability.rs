@@ -1,6 +1,6 @@
-//! `fermyon:spin/sqlite` without a version and at 2.0.0, and `spin:sqlite/sqlite` at 3.0.0 and 3.1.0.
+//! `fermyon:spin/sqlite` without a version and at 2.0.0, `spin:sqlite/sqlite` at 3.0.0 and 3.1.0, and `naru:sqlite`.
 //!
-//! Specification: <https://github.com/spinframework/spin/tree/main/wit>
+//! Specifications: <https://github.com/spinframework/spin/tree/main/wit>, and `wit/sqlite.wit` in this crate.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -14,10 +14,10 @@ use wasmtime::{Result, component::Resource};
 use super::{
     databases::Databases,
     session::SqliteSession,
-    types::{Error, QueryResult, Row, Value},
+    types::{CodedError, Column, Error, QueryResult, Row, TypedResult, Value},
 };
 use crate::{
-    Reservation,
+    DatabaseError, Reservation,
     interface::{
         Blocking, Concurrent, FunctionKind, Interface, Rows, completing, define_resource, into_resource,
         into_stream, returning,
@@ -38,7 +38,7 @@ pub struct SqliteInstance {
 
 /// A guest's `connection`.
 type SqliteHandle = Arc<Mutex<Pooled<SqliteSession>>>;
-type Pending<T> = BoxFuture<'static, Result<T, Error>>;
+type Pending<T, E = Error> = BoxFuture<'static, Result<T, E>>;
 /// The arguments of `execute`.
 type Statement = (Resource<SqliteHandle>, String, Vec<Value>);
 
@@ -46,7 +46,7 @@ impl Capability for Sqlite {
     type Container = Databases;
     type Instance = SqliteInstance;
 
-    const IMPORTS: &'static [&'static str] = &["fermyon:spin/sqlite", "spin:sqlite/"];
+    const IMPORTS: &'static [&'static str] = &["fermyon:spin/sqlite", "spin:sqlite/", "naru:sqlite/"];
 
     /// Another container, or `naru db`, may use the tables.
     fn is_required(context: &ContainerContext) -> bool {
@@ -69,7 +69,7 @@ impl Capability for Sqlite {
                 completing(execute_on_resource(guest, statement)?, into_stream::<_, _, Error>)
             })?;
         }
-        Ok(())
+        link_own(linkers)
     }
 
     fn configure(context: &Arc<ContainerContext>) -> Result<Databases, SettingsError> {
@@ -79,6 +79,36 @@ impl Capability for Sqlite {
     fn instantiate(databases: &Arc<Databases>, _: &Arc<Environment>) -> SqliteInstance {
         SqliteInstance { databases: databases.clone(), numbered: HashMap::new(), last_number: 0 }
     }
+}
+
+fn link_own(linkers: &mut Linkers) -> Result<()> {
+    let interface = &mut linkers.components.instance("naru:sqlite/database@0.1.0")?;
+    define_own::<Blocking>(interface, "[static]connection.open", "[method]connection.execute")?;
+    Blocking::define(interface, "[method]connection.status", |guest, (handle,)| {
+        let handle = guest.table().get::<SqliteHandle>(&handle)?.clone();
+        returning(async move { handle.lock().await.status })
+    })?;
+    if linkers.is_concurrent {
+        let interface = &mut linkers.components.instance("naru:sqlite/concurrent@0.1.0")?;
+        define_own::<Concurrent>(interface, "open", "execute")?;
+    }
+    Ok(())
+}
+
+fn define_own<K: FunctionKind>(
+    interface: &mut Interface<'_>,
+    open_name: &str,
+    execute_name: &str,
+) -> Result<()> {
+    define_resource::<SqliteHandle>(interface, "connection")?;
+    K::define(interface, open_name, |guest, (label,)| {
+        completing(open(guest, label).map_err(CodedError::cannot_open), into_resource)
+    })?;
+    K::define(interface, execute_name, |guest, (handle, sql, parameters): Statement| {
+        let handle = guest.table().get(&handle)?.clone();
+        let executing = execute_typed(guest, handle, sql, parameters).map_err(CodedError::from);
+        returning(executing.map_ok(|Rows { columns, rows, .. }| TypedResult { columns, rows }))
+    })
 }
 
 fn define_unversioned(interface: &mut Interface<'_>) -> Result<()> {
@@ -115,11 +145,11 @@ fn define_connection(interface: &mut Interface<'_>) -> Result<()> {
 fn define_counters<K: FunctionKind>(interface: &mut Interface<'_>, suffix: &str) -> Result<()> {
     K::define(interface, &format!("[method]connection.changes{suffix}"), |guest, (handle,)| {
         let handle = guest.table().get::<SqliteHandle>(&handle)?.clone();
-        returning(async move { handle.lock().await.changes })
+        returning(async move { handle.lock().await.status.changes })
     })?;
     K::define(interface, &format!("[method]connection.last-insert-rowid{suffix}"), |guest, (handle,)| {
         let handle = guest.table().get::<SqliteHandle>(&handle)?.clone();
-        returning(async move { handle.lock().await.last_insert_rowid })
+        returning(async move { handle.lock().await.status.last_insert_rowid })
     })
 }
 
@@ -144,6 +174,19 @@ fn execute(
     sql: String,
     parameters: Vec<Value>,
 ) -> Pending<Rows<String, Row>> {
+    let executing = execute_typed(guest, handle, sql, parameters);
+    Box::pin(async move {
+        let Rows { columns, rows, memory } = executing.await?;
+        Ok(Rows { columns: columns.into_iter().map(|column| column.name).collect(), rows, memory })
+    })
+}
+
+fn execute_typed(
+    guest: &Guest,
+    handle: SqliteHandle,
+    sql: String,
+    parameters: Vec<Value>,
+) -> Pending<Rows<Column, Row>, DatabaseError> {
     let (context, size) =
         (guest.environment(), sql.len() + parameters.iter().map(Value::size).sum::<usize>());
     let memory = Reservation::new(&context.memory, size).map_err(|error| error.reported(context, &"SQLite"));
@@ -152,7 +195,7 @@ fn execute(
         let memory = memory?;
         let mut session = handle.lock().await;
         let label = session.label.clone();
-        Ok(context.trace(summary.call("sqlite", &label), session.execute(sql, parameters, memory)).await?)
+        context.trace(summary.call("sqlite", &label), session.execute(sql, parameters, memory)).await
     })
 }
 

@@ -1,4 +1,4 @@
-//! SQLite databases in the cluster's data store or in a directory of the container, and Spin's interfaces to them.
+//! SQLite databases in the cluster's data store or in a directory of the container, and the guests' interfaces to them.
 //!
 //! SQLite runs in this process, on statements and files that are not trusted.
 
@@ -6,6 +6,7 @@ mod allocator; // Limits memory and stack.
 mod capability;
 mod costly_functions; // Limits functions that cannot be interrupted.
 mod databases;
+mod django; // Its date functions.
 mod files; // Limits the files that are opened.
 mod foreign_keys; // Checks them after a migration.
 mod host; // The queues and files of a container.
@@ -13,6 +14,7 @@ mod job; // Limits time and CPU.
 mod migration_files; // The layouts of migration tools.
 mod migrations;
 mod policy; // Limits statements.
+mod regexp;
 mod replicated;
 mod session;
 mod statement;

@@ -6,11 +6,12 @@ use rusqlite::{
     Connection, OpenFlags,
     config::DbConfig,
     ffi,
+    functions::FunctionFlags,
     hooks::{AuthAction, AuthContext, Authorization},
     limits::Limit,
 };
 
-use super::{allocator, costly_functions, files, job};
+use super::{allocator, costly_functions, django, files, job, regexp};
 use crate::DatabaseError;
 
 const LIMITS: [(Limit, i32); 6] = [
@@ -72,13 +73,20 @@ pub fn open(path: &str, is_temporary: bool) -> Result<Connection, DatabaseError>
     Ok(connection)
 }
 
-/// Sets the limits of a new connection.
+/// Sets the limits and the functions of a new connection.
 pub fn confine(connection: &mut Connection) -> rusqlite::Result<()> {
     for (limit, value) in LIMITS {
         connection.set_limit(limit, value)?;
     }
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
     connection.progress_handler(CHECK_INTERVAL, Some(job::should_stop))?;
+    let flags =
+        FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC | FunctionFlags::SQLITE_INNOCUOUS;
+    connection.create_scalar_function("regexp", 2, flags, |arguments| regexp::call(arguments))?;
+    for (name, count) in django::FUNCTIONS {
+        connection
+            .create_scalar_function(name, count, flags, move |arguments| django::call(name, arguments))?;
+    }
     costly_functions::replace(connection)
 }
 

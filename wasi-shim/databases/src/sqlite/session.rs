@@ -5,20 +5,19 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use naru_sqlite_vfs::{Counters, Database, Intent, Session};
+use naru_sqlite_vfs::{Counters, Database, Intent, Session, VfsError};
 use rusqlite::{Connection, TransactionState, hooks::AuthContext};
 
 use super::{
     host::{SqliteHost, display_name},
     job, policy, statement,
-    types::{Row, Value},
+    types::{Column, ConnectionStatus, Row, Value},
 };
 use crate::{DatabaseError, Reservation, error::with_timeout, interface::Rows, pool::Poolable};
 
 pub struct SqliteSession {
     pub label: String,
-    pub changes: u64,
-    pub last_insert_rowid: i64,
+    pub status: ConnectionStatus,
     host: Arc<SqliteHost>,
     backend: Backend,
 }
@@ -56,19 +55,19 @@ impl SqliteSession {
             }))?;
             let open = Some(Box::new(OpenFile { connection, _resources: Box::new((host.clone(), file)) }));
             let backend = Backend::File(FileSession { open, has_state });
-            Ok(Self { label, changes: 0, last_insert_rowid: 0, host, backend })
+            Ok(Self { label, status: ConnectionStatus::default(), host, backend })
         })
         .await
     }
 
     pub fn replicated(host: &Arc<SqliteHost>, label: &str, database: Arc<Database>) -> Self {
         let backend = Backend::Replicated(Box::new(Session::new(database)));
-        Self { label: label.into(), changes: 0, last_insert_rowid: 0, host: host.clone(), backend }
+        Self { label: label.into(), status: ConnectionStatus::default(), host: host.clone(), backend }
     }
 
     /// Removes the counters of the last user.
     pub fn reset_counters(&mut self) {
-        (self.changes, self.last_insert_rowid) = (0, 0);
+        self.status = ConnectionStatus::default();
         if let Backend::Replicated(session) = &mut self.backend {
             session.reset_counters();
         }
@@ -80,7 +79,9 @@ impl SqliteSession {
         sql: String,
         parameters: Vec<Value>,
         memory: Reservation,
-    ) -> Result<Rows<String, Row>, DatabaseError> {
+    ) -> Result<Rows<Column, Row>, DatabaseError> {
+        // This remains if the call is cancelled.
+        (self.status.is_closed, self.status.is_in_transaction) = (true, false);
         let executed = with_timeout(async {
             match &mut self.backend {
                 Backend::File(file) => {
@@ -88,8 +89,13 @@ impl SqliteSession {
                         (statement::execute(&open.connection, &sql, &parameters, memory), open)
                     };
                     let (result, open) = file.run(&self.host, work).await?;
-                    (self.changes, self.last_insert_rowid) =
-                        (open.connection.changes(), open.connection.last_insert_rowid());
+                    self.status = ConnectionStatus {
+                        changes: open.connection.changes(),
+                        total_changes: open.connection.total_changes(),
+                        last_insert_rowid: open.connection.last_insert_rowid(),
+                        is_in_transaction: !open.connection.is_autocommit(),
+                        is_closed: false,
+                    };
                     file.open = Some(open);
                     result
                 }
@@ -98,10 +104,16 @@ impl SqliteSession {
                     let work = move |connection: &mut Connection| {
                         statement::execute(connection, &sql, &parameters, memory.another())
                     };
-                    let result = session.execute(intent, work).await?;
-                    let Counters { changes, last_insert_rowid, .. } = session.counters();
-                    (self.changes, self.last_insert_rowid) = (changes, last_insert_rowid);
-                    result
+                    let result = session.execute(intent, work).await;
+                    let Counters { changes, total_changes, last_insert_rowid } = session.counters();
+                    self.status = ConnectionStatus {
+                        changes,
+                        total_changes,
+                        last_insert_rowid,
+                        is_in_transaction: session.is_in_transaction(),
+                        is_closed: matches!(result, Err(VfsError::Closed | VfsError::Interrupted)),
+                    };
+                    result?
                 }
             }
         });

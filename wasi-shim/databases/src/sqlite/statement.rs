@@ -1,12 +1,14 @@
 //! Runs one statement, and copies its result.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use rusqlite::{
     Batch, Connection, fallible_iterator::FallibleIterator as _, params_from_iter, types::ValueRef,
 };
 
 use super::{
     job,
-    types::{Row, Value},
+    types::{Column, Row, Value},
 };
 use crate::{DatabaseError, Reservation, interface::Rows};
 
@@ -16,7 +18,7 @@ pub fn execute(
     sql: &str,
     parameters: &[Value],
     mut memory: Reservation,
-) -> Result<Rows<String, Row>, DatabaseError> {
+) -> Result<Rows<Column, Row>, DatabaseError> {
     let (mut columns, mut rows) = (Vec::new(), Vec::new());
     // `Connection::prepare` would recurse once for each further statement.
     let mut statements = batch(connection, sql)?;
@@ -41,10 +43,14 @@ pub fn execute(
     }
     drop(cursor);
     // The names are read last, because the first step prepares the statement again if the schema has changed.
-    for index in 0..statement.column_count() {
-        let name = statement.column_name(index)?;
-        memory.grow(name.len())?;
-        columns.push(name.to_owned());
+    // rusqlite panics if an allocation fails here, or if an imported schema is not UTF-8.
+    let described =
+        catch_unwind(AssertUnwindSafe(|| job::unlimited(|| statement.columns().collect::<Vec<_>>())))
+            .map_err(|_| DatabaseError::Server("the name or the type of a column is not UTF-8".into()))?;
+    for column in described {
+        let (name, declared_type) = (column.name(), column.decl_type());
+        memory.grow(name.len() + declared_type.map_or(0, str::len))?;
+        columns.push(Column { name: name.into(), declared_type: declared_type.map(String::from) });
     }
     Ok(Rows { columns, rows, memory })
 }

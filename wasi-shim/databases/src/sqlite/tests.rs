@@ -428,3 +428,31 @@ async fn the_stores_errors_and_the_memory_limit_reach_the_guest_and_change_nothi
     drop((session, container));
     eventually("all memory is returned", || context.memory.used() == 0).await;
 }
+
+#[tokio::test]
+async fn drivers_get_result_codes_functions_and_the_status() {
+    let (_dir, containers) = Container::both_with_table().await;
+    for container in containers {
+        let mut session = container.open().await;
+        let cases = [
+            ("SELECT pow(2, floor(3.5))", "Real(8.0)"),
+            ("SELECT django_datetime_cast_time('2024-07-01 23:30:00', 'Europe/Rome', 'UTC')", "01:30:00"),
+            ("SELECT django_datetime_cast_time('2024-07-01', '../x', 'UTC')", "not a time zone"),
+            (
+                "SELECT django_format_dtdelta('-', '2024-07-01', -9223372036854775808)",
+                "django_format_dtdelta: ",
+            ),
+            (r"SELECT 'né' || char(10) REGEXP '^\w{,2}$'", "Integer(1)"),
+            ("SELECT 'a' REGEXP '(?=a)'", "look-around"),
+            ("SELECT 'a' REGEXP '((a{999}){999}){999}'", "too complex"),
+            (r"SELECT zeroblob(500000) REGEXP '\w{5}'", "too complex for a text"),
+            ("BEGIN IMMEDIATE", "Ok"),
+            ("INSERT INTO t (rowid) VALUES (1), (2)", "Ok"),
+            ("INSERT INTO t (rowid) VALUES (1)", "code: 2579"),
+        ];
+        container.check_on(&mut session, &cases).await;
+        assert!(session.status.is_in_transaction && session.status.total_changes == 2);
+        container.check_on(&mut session, &[("INSERT OR ROLLBACK INTO t (rowid) VALUES (1)", "UNIQUE")]).await;
+        assert!(!session.status.is_in_transaction && !session.status.is_closed);
+    }
+}

@@ -1,7 +1,8 @@
-//! The types of the interface, which are the same in all versions.
+//! The types of Spin's interface, which are the same in all versions, and those of `naru:sqlite`.
 
 use naru_data_client::Error as StoreError;
 use naru_sqlite_vfs::VfsError;
+use rusqlite::ffi;
 use wasmtime::component::{ComponentType, Lift, Lower};
 
 use crate::{DatabaseError, interface::cases};
@@ -27,6 +28,46 @@ pub struct QueryResult {
     pub rows: Vec<Row>,
 }
 
+#[derive(Debug, ComponentType, Lower)]
+#[component(record)]
+pub struct Column {
+    pub name: String,
+    #[component(name = "declared-type")]
+    pub declared_type: Option<String>,
+}
+
+/// The `query-result` of `naru:sqlite`.
+#[derive(ComponentType, Lower)]
+#[component(record)]
+pub struct TypedResult {
+    pub columns: Vec<Column>,
+    pub rows: Vec<Row>,
+}
+
+/// The `error` of `naru:sqlite`.
+#[derive(Debug, ComponentType, Lower)]
+#[component(record)]
+pub struct CodedError {
+    /// An extended result code.
+    pub code: i32,
+    pub message: String,
+}
+
+/// The state of a connection after its last statement.
+#[derive(Debug, Clone, Copy, Default, ComponentType, Lower)]
+#[component(record)]
+pub struct ConnectionStatus {
+    pub changes: u64,
+    #[component(name = "total-changes")]
+    pub total_changes: u64,
+    #[component(name = "last-insert-rowid")]
+    pub last_insert_rowid: i64,
+    #[component(name = "is-in-transaction")]
+    pub is_in_transaction: bool,
+    #[component(name = "is-closed")]
+    pub is_closed: bool,
+}
+
 impl Value {
     /// Bytes of memory.
     pub fn size(&self) -> usize {
@@ -48,6 +89,31 @@ impl From<DatabaseError> for Error {
     }
 }
 
+impl From<DatabaseError> for CodedError {
+    fn from(error: DatabaseError) -> Self {
+        let code = match error {
+            DatabaseError::Sqlite { code, .. } => code,
+            DatabaseError::Server(_) => ffi::SQLITE_ERROR,
+            DatabaseError::OutOfMemory => ffi::SQLITE_NOMEM,
+            DatabaseError::Full | DatabaseError::Limit(_) => ffi::SQLITE_FULL,
+            _ => ffi::SQLITE_IOERR,
+        };
+        Self { code, message: format!("{:.2000}", error.to_string()) }
+    }
+}
+
+impl CodedError {
+    pub fn cannot_open(error: Error) -> Self {
+        let message = match error {
+            Error::Io(message) => message,
+            Error::AccessDenied => "the component may not use this database".into(),
+            Error::DatabaseFull => DatabaseError::Full.to_string(),
+            Error::NoSuchDatabase | Error::InvalidConnection => "there is no such database".into(),
+        };
+        Self { code: ffi::SQLITE_CANTOPEN, message }
+    }
+}
+
 impl From<rusqlite::Error> for DatabaseError {
     fn from(error: rusqlite::Error) -> Self {
         use rusqlite::ErrorCode as Code;
@@ -58,11 +124,14 @@ impl From<rusqlite::Error> for DatabaseError {
                 "cannot open the file or its journal: they must be writable regular files, and not in WAL mode".into(),
             ),
             Some(Code::SystemIoFailure | Code::DatabaseCorrupt | Code::NotADatabase) => Self::Connection(error.to_string()),
-            _ => Self::Server(match error {
+            _ => match error {
                 // Its `Display` would quote all remaining statements.
-                rusqlite::Error::SqlInputError { msg, .. } => msg,
-                _ => error.to_string(),
-            }),
+                rusqlite::Error::SqlInputError { error, msg, .. } => Self::Sqlite { code: error.extended_code.get(), message: msg },
+                _ => Self::Sqlite {
+                    code: error.sqlite_extended_error_code().unwrap_or(ffi::SQLITE_ERROR),
+                    message: error.to_string(),
+                },
+            },
         }
     }
 }
@@ -73,7 +142,7 @@ impl From<VfsError> for DatabaseError {
             VfsError::Sqlite(error) => error.into(),
             VfsError::OutOfMemory => Self::OutOfMemory,
             VfsError::Busy | VfsError::Refused | VfsError::Outdated | VfsError::Replaced => {
-                Self::Server(error.to_string())
+                Self::Sqlite { code: ffi::SQLITE_BUSY, message: error.to_string() }
             }
             VfsError::TooLarge | VfsError::TooLong | VfsError::Store(StoreError::QuotaExceeded(_)) => {
                 Self::Limit(error.to_string())

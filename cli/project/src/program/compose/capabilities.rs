@@ -15,7 +15,7 @@ const KEYS: [(&str, &str); 7] = [
     ("environment", "wasi:cli/environment"),
     ("files", "wasi:filesystem/preopens"),
     ("key_value_stores", "wasi:keyvalue/ fermyon:spin/key-value spin:key-value/ naru:keyvalue/"),
-    ("sqlite_databases", "fermyon:spin/sqlite spin:sqlite/"),
+    ("sqlite_databases", "fermyon:spin/sqlite spin:sqlite/ naru:sqlite/"),
     ("variables", "wasi:config/ fermyon:spin/config fermyon:spin/variables spin:variables/"),
 ];
 

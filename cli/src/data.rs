@@ -45,7 +45,12 @@ impl DataTarget {
 
     /// The value of `--app`, or the name of the project in the current directory.
     pub fn application(&self) -> anyhow::Result<String> {
-        self.app.clone().map_or_else(naru_project::default_application_name, Ok)
+        self.cluster.application(self.app.as_deref())
+    }
+
+    /// As [`DataTarget::application`], but `None` if no flag names one, and the directory has no project.
+    pub fn optional_application(&self) -> anyhow::Result<Option<String>> {
+        Ok(self.cluster.chosen_application(self.app.as_deref())?.or_else(|| self.application().ok()))
     }
 }
 

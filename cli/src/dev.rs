@@ -24,7 +24,7 @@ use crate::{
 const LISTEN_DEADLINE: Duration = Duration::from_secs(1);
 
 pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
-    let input = Input::open(&args.dir)?;
+    let input = Input::open(&args.dir, args.session.environment.clone())?;
     let mut settings = Settings::read(args.session)?;
     let (project, stem) = (input.source.project(), args.dir.file_stem().unwrap_or_default());
     if let Some(project) = project {
@@ -43,27 +43,31 @@ pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
 /// A project, or a WebAssembly file that another tool builds.
 struct Input<'a> {
     path: &'a Path,
+    environment: Option<String>,
     source: Source,
     /// See [`Source::read_manifests`], when `source` was opened.
     manifests: [Option<Vec<u8>>; 2],
 }
 
 impl<'a> Input<'a> {
-    fn open(path: &'a Path) -> anyhow::Result<Self> {
+    fn open(path: &'a Path, environment: Option<String>) -> anyhow::Result<Self> {
         path.metadata()
             .with_context(|| format!("cannot use {}; give a project's directory", path.display()))?;
-        let source = Source::open(path.to_str().context("the project's path is not UTF-8")?)?;
+        let source = Source::open_for(
+            path.to_str().context("the project's path is not UTF-8")?,
+            environment.as_deref(),
+        )?;
         if let Some(project) = source.project() {
             project.check_runs_locally("`naru dev`")?;
         }
-        Ok(Self { path, manifests: source.read_manifests(), source })
+        Ok(Self { path, environment, manifests: source.read_manifests(), source })
     }
 
     /// Builds the program with the current manifests, and watches the files that the current settings name.
     async fn build(&mut self, settings: &Settings, sources: &mut Sources) -> anyhow::Result<Program> {
         // A project that is opened again searches for its tools again, which takes time.
         if self.source.read_manifests() != self.manifests {
-            *self = Self::open(self.path)?;
+            *self = Self::open(self.path, self.environment.clone())?;
         }
         sources.watch(self.watched(settings)?).await?;
         self.source.load(true, &settings.program).await

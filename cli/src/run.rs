@@ -13,7 +13,7 @@ use crate::{
 /// Returns the program's exit code.
 pub async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     // Files are checked first: a bad one needs no cluster.
-    let source = Source::open(&args.source)?;
+    let source = Source::open_for(&args.source, args.session.environment.as_deref())?;
     let program = source.load(false, &args.session.program).await?;
     let settings = Settings::read(args.session)?;
     let needs = ClusterNeeds { linux: program.serves_http().is_none(), lasting_cache: true };

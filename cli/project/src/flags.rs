@@ -50,7 +50,7 @@ pub struct DeploymentArgs {
     /// Add nothing to the claim, for an image whose VOLUME need not last. Give it for each version.
     #[arg(long, conflicts_with_all = ["storage", "storage_path"])]
     pub no_storage: bool,
-    /// Deploy although Naru does not provide this import, such as acme:mail/send. A call of it fails. May be repeated.
+    /// Deploy although Naru does not provide this import or binding, such as acme:mail/send or AI. A call of it fails. May be repeated.
     #[arg(long, value_name = "NAME")]
     pub allow_missing: Vec<String>,
 }

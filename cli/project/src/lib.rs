@@ -27,6 +27,6 @@ pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
 pub use naru_wasm_spin::NATS_URL;
 pub use needs::{Existing, Inputs, Needs, Source, Target, claim_secrets};
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
-pub use project::{Project, UnappliedSchema, default_application_name};
+pub use project::{Project, UnappliedSchema, default_application_name, name_in_environment};
 pub use template::{Language, Template};
 pub use watch::{Sources, Watched};

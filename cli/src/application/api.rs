@@ -64,7 +64,7 @@ impl ApplicationApi {
 
     /// Without `name`, the application is that of the project in the current directory.
     pub async fn connect(args: &NamespaceArgs, name: Option<&str>) -> anyhow::Result<Self> {
-        let name = name.map_or_else(naru_project::default_application_name, |name| Ok(name.to_owned()))?;
+        let name = args.application(name)?;
         let (cluster, namespace) = connect(args).await?;
         let application = ApplicationName::new(&namespace, &name)
             .map_err(|error| anyhow!("{name:?} is not the name of an application: {error}"))?;

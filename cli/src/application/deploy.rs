@@ -2,11 +2,14 @@
 //!
 //! All checks come before the first change. The rollout is one conditional write, so a killed command leaves none half done.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::api::PostParams;
 use naru_application::{
     Application, Canary, Exposure, ProgramKind, Version, VersionState,
@@ -26,7 +29,7 @@ use super::{
 };
 use crate::{
     args::{DeployArgs, ManifestFormat},
-    cluster::NotRunning,
+    cluster::{Cluster, NotRunning},
     image, output, signals,
 };
 
@@ -47,7 +50,8 @@ struct Written {
     secrets_version: Option<String>,
 }
 
-pub async fn deploy(args: DeployArgs) -> anyhow::Result<()> {
+pub async fn deploy(mut args: DeployArgs) -> anyhow::Result<()> {
+    args.name = args.name.as_deref().map(|name| args.cluster.application(Some(name))).transpose()?;
     let interrupt = signals::shutdown_token()?;
     let written = interrupt.run_until_cancelled(build_and_write(&args)).await.context("interrupted")??;
     let Some(Written { api, application, secrets_version }) = written else { return Ok(()) };
@@ -58,7 +62,7 @@ pub async fn deploy(args: DeployArgs) -> anyhow::Result<()> {
 async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
     // Everything that can be checked without a build comes first.
     let mut source = open(args)?;
-    let inputs = Inputs::of_deployment(&source, &args.settings)?;
+    let mut inputs = Inputs::of_deployment(&source, &args.settings)?;
     if let Some(name) = &args.name {
         application_name("default", name)?;
     }
@@ -75,6 +79,7 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
     {
         project.set_architecture(architecture);
     }
+    check_bindings(&source, &inputs, args, cluster.as_ref(), &namespace).await?;
     if let Some(project) = source.project()
         && !args.settings.unset.iter().any(|key| key == "migrations")
         && let Some(unapplied) = project.unapplied_schema(&args.settings.program)
@@ -89,6 +94,10 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         None => None,
     };
     let program = source.load(!args.no_build, &args.settings.program).await?;
+    if let Some(generated) = source.generated()? {
+        inputs = Inputs::of_deployment(&generated, &args.settings)?;
+        check_bindings(&generated, &inputs, args, cluster.as_ref(), &namespace).await?;
+    }
     let data_use = image::data_use(&program, cluster.as_ref()).await;
     let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| source.name(&program)))?;
 
@@ -138,7 +147,32 @@ fn open(args: &DeployArgs) -> anyhow::Result<Source> {
             "this directory has no project: to change only a secret, use `naru secret set NAME --app {name}`"
         );
     }
-    Source::open(&args.source)
+    Source::open_for(&args.source, args.cluster.environment.as_deref())
+}
+
+/// See [`Inputs::check_bindings`]. A dry run may have no `cluster`.
+async fn check_bindings(
+    source: &Source,
+    inputs: &Inputs,
+    args: &DeployArgs,
+    cluster: Option<&Cluster>,
+    namespace: &str,
+) -> anyhow::Result<()> {
+    let Some(project) = source.project() else { return Ok(()) };
+    let name = application_name(namespace, &args.name.clone().unwrap_or_else(|| project.name()))?;
+    let (mut existing, mut absent) = (Existing::default(), BTreeSet::new());
+    if let Some(cluster) = cluster {
+        let api = ApplicationApi::new(cluster, name.clone());
+        existing = read_existing(&api).await?;
+        let services = api.namespaced::<Service>();
+        for service in inputs.services() {
+            let found = retry(|| services.get_opt(service)).await;
+            if found.with_context(|| format!("cannot read the Service {service}"))?.is_none() {
+                absent.insert(service);
+            }
+        }
+    }
+    inputs.check_bindings(&existing, &absent).with_context(|| format!("cannot deploy {}", name.name))
 }
 
 async fn read_existing(api: &ApplicationApi) -> anyhow::Result<Existing> {

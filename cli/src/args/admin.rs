@@ -37,7 +37,7 @@ pub struct RestoreArgs {
         long,
         value_name = "DIR",
         required_unless_present = "app",
-        conflicts_with_all = ["app", "yes", "namespace", "kubeconfig"]
+        conflicts_with_all = ["app", "yes", "namespace", "kubeconfig", "environment"]
     )]
     pub data_dir: Option<PathBuf>,
     /// Restore only the databases, blobs, messages and key-value stores of this application, in the running cluster.

@@ -15,9 +15,25 @@ pub struct NamespaceArgs {
     /// The namespace [default: that of the kubeconfig].
     #[arg(short, long, value_parser = name)]
     pub namespace: Option<String>,
+    /// A section of the wrangler file, such as staging. It is the application NAME-ENVIRONMENT, with its own data and secrets.
+    #[arg(long)]
+    pub environment: Option<String>,
 }
 
 impl NamespaceArgs {
+    /// The name in the cluster of the application `name`, or else of the project in the current directory.
+    pub fn application(&self, name: Option<&str>) -> anyhow::Result<String> {
+        match name {
+            Some(name) => Ok(naru_project::name_in_environment(name, self.environment.as_deref())),
+            None => naru_project::default_application_name(self.environment.as_deref()),
+        }
+    }
+
+    /// As [`NamespaceArgs::application`], but `None` unless `name` or `--environment` chooses one.
+    pub fn chosen_application(&self, name: Option<&str>) -> anyhow::Result<Option<String>> {
+        (name.is_some() || self.environment.is_some()).then(|| self.application(name)).transpose()
+    }
+
     /// The flags that name an application in another command. Without the namespace or the kubeconfig, that command could
     /// change another cluster's data.
     pub fn application_flags(&self, name: &str) -> String {

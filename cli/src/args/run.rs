@@ -32,6 +32,9 @@ pub struct SessionArgs {
     pub port: Option<PortMapping>,
     #[command(flatten)]
     pub program: ProgramArgs,
+    /// A section of the wrangler file, such as staging.
+    #[arg(long)]
+    pub environment: Option<String>,
     /// Show a directory or file of this host to the program at PATH; with :ro, read-only. May be repeated.
     #[arg(long, value_name = "DIR:PATH[:ro]")]
     pub volume: Vec<Volume>,

@@ -46,7 +46,7 @@ pub async fn run(command: DbCommand) -> anyhow::Result<()> {
 }
 
 async fn list(target: &DataTarget) -> anyhow::Result<()> {
-    let (cluster, owner) = (target.connect().await?, target.application().ok());
+    let (cluster, owner) = (target.connect().await?, target.optional_application()?);
     let listed = cluster.service.call(Request::ListDatabases(owner.clone())).await;
     let Response::Databases(databases) = listed.context("cannot list the databases")? else {
         bail!(Error::unexpected_response());

@@ -67,8 +67,7 @@ pub async fn status_lines(
 
 impl Queues {
     async fn connect(target: &DataTarget) -> anyhow::Result<Self> {
-        let application =
-            if target.app.is_some() { Some(target.application()?) } else { target.application().ok() };
+        let application = target.optional_application()?;
         Ok(Self { cluster: target.connect().await?, application })
     }
 

@@ -73,6 +73,29 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
     assert_eq!(shop.get("/settings").await, "version two: undefined 3 hunter2");
 }
 
+#[tokio::test]
+async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own_data() {
+    let project = JavaScriptProject::start("generated");
+    assert!(project.naru(&["deploy"]).refused().contains("--allow-missing ROOMS"));
+    assert!(!project.dir.join("dist").exists(), "the refusal needs no build");
+    project.write("naru.toml", "allow-missing = ['ROOMS']");
+    let refusal = project.naru(&["deploy", "--environment", "staging"]).refused();
+    assert!(refusal.contains("calls the application notes, which this namespace lacks"), "{refusal}");
+
+    let live = project.deploy(&[]);
+    assert_eq!(live.get("/").await, "live, built, visit 1, undefined");
+    assert_eq!(live.get("/rules").await, "# Terms 0,255");
+    assert_eq!(live.get("/page.txt").await, "static");
+    let thrown = live.get("/waived").await;
+    assert!(thrown.contains("ROOMS"), "{thrown}");
+
+    let staging = project.deploy(&["--environment", "staging"]);
+    project.naru(&["secret", "set", "KEY=test", "--environment", "staging"]).ok();
+    assert_eq!(staging.get("/").await, "staging, built, visit 1, test");
+    assert_eq!(staging.get("/service").await, "live, built, visit 2, undefined");
+    assert!(project.naru(&["deploy", "--no-build"]).refused().contains("built for `env.staging`"));
+}
+
 /// The result of a JSON-RPC request, which arrives as a server-sent event.
 async fn call(site: &Site, method: &str, params: Value) -> Value {
     let request = site.request(Method::POST, "/mcp").header("accept", "application/json, text/event-stream");

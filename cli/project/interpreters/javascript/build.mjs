@@ -1,7 +1,7 @@
 // Builds interpreter.wasm, and the stubs in node/ that stand for Node.js's modules in an application's bundle.
 // It runs in a copy of this directory, after `npm install`.
 
-import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { componentize } from "componentize-qjs";
 import { build } from "esbuild";
 import { limitStack } from "./stack-limit.mjs";
@@ -41,6 +41,3 @@ for (const name of readFileSync("node-modules.txt", "utf8").trim().split("\n")) 
   writeFileSync(`node/${name}/index.js`, `module.exports = globalThis[Symbol.for("naru.node")]("${name}");\n`);
 }
 writeFileSync("node/package.json", '{ "type": "commonjs" }\n');
-
-// When esbuild fails, its launcher in node_modules/.bin prints all arguments. So bundles are made with the binary itself.
-symlinkSync(`node_modules/@esbuild/${process.platform}-${process.arch}/bin/esbuild`, "esbuild");

@@ -5,12 +5,9 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use naru_application::names::ALLOW_MISSING;
+use naru_application::names::{ALLOW_MISSING, FILE_KEYS};
 
-use super::{
-    Target,
-    merge::{Merged, recorded_keys},
-};
+use super::{Existing, Inputs, Target, merge::Merged};
 use crate::{
     program::{DataUse, Missing, short_name},
     shell::shell_word,
@@ -24,8 +21,14 @@ const MAX_NAMED: usize = 30;
 type Import<'a> = (&'a str, &'a str);
 
 /// Returns the waivers to record. A session only gets warnings, since its user sees a call fail.
-pub fn check(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<BTreeSet<String>> {
-    let waivers = waivers(merged, target);
+pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<BTreeSet<String>> {
+    let (waivers, bindings) = (waivers(inputs, target.existing), &inputs.bindings);
+    // `Inputs::check_bindings` has stopped a deployment without their waivers.
+    if !bindings.missing.is_empty() {
+        let names: Vec<_> = bindings.missing.keys().map(String::as_str).collect();
+        merged.warn(format!("{}: each use throws an error", bindings.describe_missing(&names)));
+    }
+    let is_binding = |name: &str| bindings.missing.contains_key(name) || bindings.services.contains_key(name);
     let Some(components) = components(merged, target) else { return Ok(waivers) };
     let mut imports: Vec<Import<'_>> = Vec::new();
     for Missing { importer, imports: names } in components {
@@ -39,7 +42,7 @@ pub fn check(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<BTreeSe
     let (used, unused): (Vec<&str>, Vec<&str>) = waivers
         .iter()
         .map(String::as_str)
-        .partition(|waiver| imports.iter().any(|(_, name)| waives(waiver, name)));
+        .partition(|waiver| is_binding(waiver) || imports.iter().any(|(_, name)| waives(waiver, name)));
     let (waived, refused): (Vec<Import<'_>>, Vec<Import<'_>>) =
         imports.into_iter().partition(|(_, name)| used.iter().any(|waiver| waives(waiver, name)));
     let is_complete = components.iter().all(|component| component.imports.is_some());
@@ -48,7 +51,7 @@ pub fn check(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<BTreeSe
     });
 
     if !refused.is_empty() {
-        let (problem, remedy) = (describe(&refused), remedy(&used, &refused));
+        let (problem, remedy) = (describe(&refused), remedy(&used, refused.iter().map(|(_, name)| *name)));
         ensure!(
             target.existing.is_none(),
             "cannot deploy {}: {problem}{}; {remedy}",
@@ -77,13 +80,15 @@ pub fn check(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<BTreeSe
 }
 
 /// The waivers of this command, or else those of the last deployment, unless they are unset or have left `naru.toml`.
-fn waivers(merged: &Merged, target: &Target<'_>) -> BTreeSet<String> {
-    let has_left_file = recorded_keys(target).contains(KEY) && !merged.file_keys.contains(KEY);
-    match merged.given.get(KEY) {
-        Some(names) => serde_json::from_value(names.clone()).unwrap_or_default(),
-        None if has_left_file || merged.unset.contains(KEY) => BTreeSet::new(),
-        None => target.recorded(ALLOW_MISSING),
+pub fn waivers(inputs: &Inputs, existing: Option<&Existing>) -> BTreeSet<String> {
+    let is_unset = inputs.unset.iter().any(|key| key == KEY);
+    let in_file = inputs.file.as_ref().and_then(|file| file.get(KEY)).filter(|_| !is_unset);
+    if let Some(names) = inputs.flags.get(KEY).or(in_file) {
+        return serde_json::from_value(names.clone()).unwrap_or_default();
     }
+    let Some(existing) = existing.filter(|_| !is_unset) else { return BTreeSet::new() };
+    let has_left_file = inputs.file.is_some() && existing.recorded(FILE_KEYS).contains(KEY);
+    if has_left_file { BTreeSet::new() } else { existing.recorded(ALLOW_MISSING) }
 }
 
 /// `None`, with a warning for a deployment, if the image cannot be read.
@@ -118,8 +123,8 @@ fn describe(imports: &[Import<'_>]) -> String {
 }
 
 /// The flags replace the earlier waivers, so they repeat those that are `used`.
-fn remedy(used: &[&str], refused: &[Import<'_>]) -> String {
-    let names: BTreeSet<_> = refused.iter().map(|(_, name)| short_name(name)).collect();
+pub fn remedy<'a>(used: &[&'a str], refused: impl IntoIterator<Item = &'a str>) -> String {
+    let names: BTreeSet<_> = refused.into_iter().map(short_name).collect();
     let flags = flags(used.iter().copied().chain(names.into_iter().take(MAX_NAMED)));
     format!(
         "if the program works without such calls, list the names as `{KEY}` in naru.toml, or deploy with {flags}"

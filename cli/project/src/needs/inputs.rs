@@ -16,7 +16,7 @@ use super::{Source, migrations};
 use crate::{
     flags::{DeploymentArgs, ProgramArgs, variable},
     project::{
-        DeclaredValues, LocalServers,
+        DeclaredBindings, DeclaredValues, LocalServers,
         file::{Limits, ProjectFile, Scaling, Storage},
     },
 };
@@ -37,6 +37,7 @@ pub struct Inputs {
     pub(super) secrets: BTreeMap<String, String>,
     /// Its secrets are among `secrets`, too.
     pub(super) declared: DeclaredValues,
+    pub(super) bindings: DeclaredBindings,
     pub(super) migrations: BTreeMap<String, String>,
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
@@ -128,6 +129,7 @@ impl Inputs {
             unset,
             secrets,
             declared,
+            bindings: project.map(|project| project.declared_bindings()).unwrap_or_default(),
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),

@@ -5,6 +5,7 @@
 //! Not here: building (`project`), and the objects that stand for a spec (`naru_application`).
 
 mod behavior; // Fits exposure and scaling to the program. Pure.
+mod bindings; // Refuses a Worker with a missing binding or secret. Pure.
 mod imports; // Refuses missing imports that are not waived. Pure.
 mod inputs; // Reads the flags, and the files that they name.
 mod merge; // Merges the file and the flags into the current spec. Pure.
@@ -92,7 +93,8 @@ impl Needs {
         let name = ApplicationName { namespace: "default".into(), name: source.name(program) };
         let target =
             Target { name: &name, image: program.reference(&name.namespace), data_use, existing: None };
-        Self::derive(&Inputs::of_session(source, flags)?, &target)
+        let generated = source.generated()?;
+        Self::derive(&Inputs::of_session(generated.as_ref().unwrap_or(source), flags)?, &target)
     }
 
     /// Pure. Leaves the spec's canary, commit, restart time and deadline as they are.
@@ -102,7 +104,7 @@ impl Needs {
     pub fn derive(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<Self> {
         let mut merged = Merged::new(inputs, target)?;
         merged.spec.version.image.clone_from(&target.image);
-        let waivers = imports::check(&mut merged, target)?;
+        let waivers = imports::check(&mut merged, inputs, target)?;
         schedules::fit(&mut merged, target)?;
         behavior::fit(&mut merged, target)?;
         ensure!(
@@ -134,17 +136,23 @@ impl Needs {
     }
 }
 
+impl Existing {
+    /// The list that the last deployment has left in one of [`Needs::ANNOTATIONS`].
+    fn recorded(&self, annotation: &str) -> BTreeSet<String> {
+        let application = self.application.as_ref();
+        let text =
+            application.and_then(|application| application.metadata.annotations.as_ref()?.get(annotation));
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+}
+
 impl Target<'_> {
     fn current(&self) -> Option<&ApplicationSpec> {
         self.existing?.application.as_ref().map(|application| &application.spec)
     }
 
-    /// The list that the last deployment has left in one of [`Needs::ANNOTATIONS`].
     fn recorded(&self, annotation: &str) -> BTreeSet<String> {
-        let application = self.existing.and_then(|existing| existing.application.as_ref());
-        let text =
-            application.and_then(|application| application.metadata.annotations.as_ref()?.get(annotation));
-        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        self.existing.map(|existing| existing.recorded(annotation)).unwrap_or_default()
     }
 
     fn has_secret(&self, name: &str) -> bool {

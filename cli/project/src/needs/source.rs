@@ -25,12 +25,27 @@ impl Source {
     /// # Errors
     /// If `text` is a directory without a project, or a project whose manifest or `naru.toml` is wrong.
     pub fn open(text: &str) -> anyhow::Result<Self> {
+        Self::open_for(text, None)
+    }
+
+    /// As [`Source::open`], for `environment`, a section of the project's wrangler file.
+    pub fn open_for(text: &str, environment: Option<&str>) -> anyhow::Result<Self> {
         let path = Path::new(text);
-        let project = Project::detect(path)?;
+        let project = Project::detect_for(path, environment)?;
+        anyhow::ensure!(
+            project.is_some() || environment.is_none(),
+            "{text} is not a project with a wrangler file: leave out --environment"
+        );
         if project.is_none() && path.is_dir() {
             Program::load(text)?; // It says what the directory lacks.
         }
         Ok(Self { text: text.into(), project })
+    }
+
+    /// The source with the settings that its last build has written, if it has written any.
+    pub fn generated(&self) -> anyhow::Result<Option<Self>> {
+        let Some(project) = &self.project else { return Ok(None) };
+        Ok(project.generated()?.map(|project| Self { text: self.text.clone(), project: Some(project) }))
     }
 
     pub fn project(&self) -> Option<&Project> {

@@ -62,7 +62,10 @@ impl Fixture {
         let inputs =
             Source::open(&args.source).and_then(|source| Inputs::of_deployment(&source, &args.settings));
         let needs = inputs
-            .and_then(|inputs| Needs::derive(&inputs, &target))
+            .and_then(|inputs| {
+                inputs.check_bindings(&self.existing, &inputs.services().collect())?;
+                Needs::derive(&inputs, &target)
+            })
             .map_err(|error| format!("{error:#}"))?;
 
         let mut spec = json!(needs.spec);
@@ -116,6 +119,36 @@ fn linux(volumes: &[&str]) -> Fixture {
         volumes: volumes.iter().map(ToString::to_string).collect(),
         ports: Vec::new(),
     })
+}
+
+#[test]
+fn a_worker_is_refused_until_each_binding_is_there_or_waived() {
+    for (wrangler, refusal, flags) in [
+        ("ai.binding = 'AI'", "the binding AI of `ai`", "--allow-missing AI"),
+        (
+            "durable_objects.bindings = [{ name = 'A' }]\ninvented = [{ binding = 'B' }]",
+            "the bindings A of `durable_objects`, B of `invented`",
+            "--allow-missing A --allow-missing B",
+        ),
+        (
+            "services = [{ binding = 'A', service = 'a', entrypoint = 'E' }]",
+            "`services.entrypoint`",
+            "--allow-missing A",
+        ),
+        ("services = [{ binding = 'A', service = 'auth' }]", "the application auth", "--allow-missing A"),
+        ("secrets.required = ['KEY']", "requires secrets", "--secret KEY=VALUE"),
+    ] {
+        let mut web = service();
+        web.write("wrangler.toml", &format!("main = 'a.js'\n{wrangler}"));
+        web.check_refused(None, "", refusal);
+        web.check_refused(None, "", flags);
+        web.deploy(None, flags).unwrap();
+        web.deploy(None, "").unwrap();
+        assert!(!web.notes.contains("matches no"), "{}", web.notes);
+    }
+    let mut web = service();
+    web.write("wrangler.toml", "main = 'a.js'\nenv.production.r2_buckets = [{ binding = 'FILES' }]");
+    web.check_refused(None, "", "--environment production");
 }
 
 #[test]

@@ -79,7 +79,7 @@ pub struct Interpreter {
     pub module: PathBuf,
     /// The files that an image needs beside the module and the bundle.
     pub files: Option<FileLayer>,
-    /// The directory of the build, which has the program `esbuild`.
+    /// The directory of the build, which has the package `esbuild`.
     pub dir: PathBuf,
 }
 

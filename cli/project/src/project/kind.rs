@@ -49,6 +49,21 @@ pub trait Kind: Send + Sync {
     /// The result of an earlier build, for `--no-build` and `naru run`. [`super::output::require`] reports a missing file.
     async fn built(&self) -> anyhow::Result<Built>;
 
+    /// Environment variables for `command` under `[build]`.
+    fn build_variables(&self) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
+
+    /// The project as its last build describes it, if that has written a manifest which replaces the user's.
+    fn generated(&self) -> anyhow::Result<Option<Box<dyn Kind>>> {
+        Ok(None)
+    }
+
+    /// The bindings of its manifest that a deployment must check.
+    fn declared_bindings(&self) -> DeclaredBindings {
+        DeclaredBindings::default()
+    }
+
     /// Whether `command` under `[build]` runs in place of [`Kind::build`], and is followed by [`Kind::built`]. Otherwise it
     /// runs before [`Kind::build`].
     fn is_replaced_by_command(&self) -> bool {
@@ -131,6 +146,29 @@ pub struct DeclaredValues {
     pub unset: BTreeMap<String, &'static str>,
     /// The names whose value in the image is a URL on localhost, in a workload that has no service to listen there.
     pub local_urls: BTreeSet<String>,
+}
+
+/// The parts of a Worker's `env` that may be absent when it runs.
+#[derive(Default, Clone)]
+pub struct DeclaredBindings {
+    /// The bindings that Naru does not provide, each with its key in the wrangler file, such as `ai`.
+    pub missing: BTreeMap<String, String>,
+    /// The bindings to other applications, each with the application's name.
+    pub services: BTreeMap<String, String>,
+    /// The names of the required secrets.
+    pub secrets: BTreeSet<String>,
+    /// An error message, if bindings are only in an environment that was not selected.
+    pub incomplete: Option<String>,
+}
+
+impl DeclaredBindings {
+    /// A clause about these `names` of missing bindings.
+    pub fn describe_missing(&self, names: &[&str]) -> String {
+        let named = self.missing.iter().filter(|(name, _)| names.contains(&name.as_str()));
+        let list: Vec<_> = named.map(|(name, key)| format!("{name} of `{key}`")).collect();
+        let noun = if list.len() == 1 { "binding" } else { "bindings" };
+        format!("Naru does not provide the {noun} {}", list.join(", "))
+    }
 }
 
 /// The result of a build.

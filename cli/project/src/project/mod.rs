@@ -44,7 +44,7 @@ use crate::{dotenv, flags::ProgramArgs, program::service_name};
 use build_command::BuildCommand;
 use file::{Build, FILE_NAME, ProjectFile};
 use kind::Kind;
-pub use kind::{Built, DeclaredValues};
+pub use kind::{Built, DeclaredBindings, DeclaredValues};
 use kinds::ChosenKind;
 pub use local_servers::{LocalServers, is_local_url};
 use output::MissingOutput;
@@ -76,22 +76,47 @@ impl Project {
     /// # Errors
     /// If the project cannot run in Naru, or its manifest or its `naru.toml` cannot be read, or is wrong.
     pub fn detect(path: &Path) -> anyhow::Result<Option<Self>> {
+        Self::detect_for(path, None)
+    }
+
+    /// As [`Project::detect`], with the settings and the name for `environment`, a section of its wrangler file.
+    pub(crate) fn detect_for(path: &Path, environment: Option<&str>) -> anyhow::Result<Option<Self>> {
         let Ok(path) = path.canonicalize() else { return Ok(None) };
         let is_manifest = path.is_file() && path.extension().is_some_and(|extension| extension == "toml");
         let dir = if is_manifest { path.parent().unwrap_or(&path) } else { &path };
         if !dir.is_dir() {
             return Ok(None);
         }
-        let mut file = ProjectFile::read(dir)?;
+        let file = ProjectFile::read(dir)?;
         let found = if is_manifest && !DIRECTORY_MANIFESTS.iter().any(|name| path.ends_with(name)) {
+            ensure!(environment.is_none(), "a Spin manifest has no environments: leave out --environment");
             Some(ChosenKind {
                 kind: kinds::spin::with_manifest(dir, path.clone(), file.as_ref()),
+                refusal: None,
+            })
+        } else if let Some(name) = environment {
+            Some(ChosenKind {
+                kind: kinds::javascript::with_environment(dir, file.as_ref(), name)?,
                 refusal: None,
             })
         } else {
             kinds::detect(dir, file.as_ref())?
         };
-        let Some(ChosenKind { kind, refusal }) = found else { return Ok(None) };
+        let Some(chosen) = found else { return Ok(None) };
+        let project = Self::new(dir, file, chosen)?;
+        Ok(Some(Self { name: name_in_environment(&project.name, environment), ..project }))
+    }
+
+    /// See [`Kind::generated`].
+    pub(crate) fn generated(&self) -> anyhow::Result<Option<Self>> {
+        let Some(kind) = self.kind.generated()? else { return Ok(None) };
+        let project =
+            Self::new(&self.dir, ProjectFile::read(&self.dir)?, ChosenKind { kind, refusal: None })?;
+        Ok(Some(Self { name: self.name(), ..project }))
+    }
+
+    fn new(dir: &Path, mut file: Option<ProjectFile>, chosen: ChosenKind) -> anyhow::Result<Self> {
+        let ChosenKind { kind, refusal } = chosen;
         if file.as_ref().is_some_and(|file| file.assets.is_some()) {
             ensure!(
                 !kind.is_spin(),
@@ -117,7 +142,7 @@ impl Project {
             }
         };
         let refusal = refusal.map(|error| format!("{error:#}"));
-        Ok(Some(Self {
+        Ok(Self {
             dir: dir.to_owned(),
             kind,
             refusal,
@@ -125,7 +150,7 @@ impl Project {
             file,
             has_tools: OnceCell::new(),
             has_fetched: OnceCell::new(),
-        }))
+        })
     }
 
     /// The name in `naru.toml`; or else the manifest's or the directory's, changed so that it is valid for a Service.
@@ -239,6 +264,11 @@ impl Project {
     /// See [`Kind::declared_values`].
     pub(crate) fn declared_values(&self) -> anyhow::Result<DeclaredValues> {
         self.kind.declared_values()
+    }
+
+    /// See [`Kind::declared_bindings`].
+    pub(crate) fn declared_bindings(&self) -> DeclaredBindings {
+        self.kind.declared_bindings()
     }
 
     /// See [`Kind::build_time_variables`].
@@ -399,7 +429,8 @@ impl Project {
 
     async fn run_build(&self) -> anyhow::Result<Built> {
         if let Some(line) = self.build_setting(|build| build.command.as_ref()) {
-            process::run(line, process::shell(line).current_dir(&self.dir)).await?;
+            process::run(line, process::shell(line).current_dir(&self.dir).envs(self.kind.build_variables()))
+                .await?;
             if self.kind.is_replaced_by_command() {
                 return self.kind.built().await.map_err(|error| output::unwritten(error, line, &self.dir));
             }
@@ -419,9 +450,17 @@ impl Project {
     }
 }
 
+/// The name of the application `name` in an `environment`. Data and secrets belong to a name, so no environment shares them.
+pub fn name_in_environment(name: &str, environment: Option<&str>) -> String {
+    match environment {
+        Some(environment) => format!("{name}-{}", environment.to_ascii_lowercase().replace('_', "-")),
+        None => name.into(),
+    }
+}
+
 /// The name of the application of the project in the current directory.
-pub fn default_application_name() -> anyhow::Result<String> {
-    let project = Project::detect(Path::new("."));
+pub fn default_application_name(environment: Option<&str>) -> anyhow::Result<String> {
+    let project = Project::detect_for(Path::new("."), environment);
     let name = project
         .context("name the application, since the project here is not usable")?
         .map(|project| project.name);

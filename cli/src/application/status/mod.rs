@@ -34,7 +34,10 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
         objects => objects?,
     };
     let mut rows = rows::rows(&objects);
-    let chosen = args.name.map(|name| ApplicationName { namespace: namespace.clone(), name });
+    let chosen = args
+        .cluster
+        .chosen_application(args.name.as_deref())?
+        .map(|name| ApplicationName { namespace: namespace.clone(), name });
     if let Some(chosen) = &chosen {
         rows.retain(|row| row.name == chosen.name);
         if rows.is_empty() {

@@ -7,7 +7,9 @@ mod bindings; // The names in `env`, and the queues and schedules behind the han
 mod bundle; // Runs esbuild.
 mod cron; // Converts Cloudflare's expressions.
 mod entry; // Finds the entry of a project without `main`.
-mod wrangler; // Reads the wrangler file.
+mod environment; // Selects a section of the wrangler file.
+mod keys; // Parses the wrangler file.
+mod wrangler; // Interprets the wrangler file.
 
 use std::{
     collections::BTreeSet,
@@ -23,9 +25,9 @@ use super::{Detected, npm};
 use crate::{
     program::{Assets, FileLayer, ImageParts},
     project::{
-        file::ProjectFile,
+        file::{FILE_NAME, ProjectFile},
         javascript_interpreter,
-        kind::{Built, Kind},
+        kind::{Built, DeclaredBindings, Kind},
         manifest::{package_name, read_json},
         output, packages, process,
         schema::DEFAULT_DATABASE,
@@ -40,6 +42,17 @@ const PACKAGE: &str = "package.json";
 const LOCAL_SECRETS: &str = ".dev.vars";
 /// The directories to which the usual tools write, beside hidden ones.
 const OUTPUT_DIRS: [&str; 3] = ["build", "dist", "out"];
+/// Packages with which a build writes a wrangler file, even if the project has none.
+const GENERATORS: [&str; 2] = ["@astrojs/cloudflare", "@cloudflare/vite-plugin"];
+/// Commands with which a script `build` would deploy to Cloudflare, or only bundle as Naru does.
+const WRANGLER_COMMANDS: [&str; 6] = [
+    "wrangler build",
+    "wrangler deploy",
+    "wrangler pages deploy",
+    "wrangler publish",
+    "wrangler versions",
+    "--remote",
+];
 
 struct JavaScript {
     dir: PathBuf,
@@ -53,43 +66,47 @@ struct JavaScript {
     assets_dir: Option<PathBuf>,
     /// Whether `naru.toml` has a command, which replaces the wrangler file's and the script `build`.
     has_own_command: bool,
+    /// The selected section of the wrangler file.
+    environment: Option<String>,
 }
 
 pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     if npm::builds_wasm(dir) {
         return Ok(None);
     }
-    let wrangler = Wrangler::read(dir)?;
-    let entry = match &wrangler {
-        Some(Wrangler { main: Some(main), .. }) => Some(main.clone()),
-        Some(Wrangler { assets: Some(_), .. }) => entry::in_scripts(&read_package(dir)?),
-        _ => {
-            let (package, has_settings) = (read_package(dir)?, wrangler.is_some() || file.is_some());
-            let named = entry::in_scripts(&package).filter(|_| wrangler.is_some());
-            let Some(entry) = named.or_else(|| entry::find(dir, &package, has_settings)) else {
-                return Ok(None);
-            };
-            Some(entry)
-        }
-    };
-    let manifest = match (&wrangler, &entry) {
-        (Some(wrangler), _) => wrangler.path.clone(),
-        (None, Some(entry)) if !dir.join(PACKAGE).is_file() => dir.join(entry),
-        (None, _) => dir.join(PACKAGE),
-    };
-    let config = AdapterConfig::new(wrangler.as_ref(), file)
-        .with_context(|| format!("cannot use {}", manifest.display()))?;
-    let own_assets = file.and_then(|file| file.assets.as_ref()?.directory.as_ref()).map(PathBuf::from);
-    let assets_dir = own_assets.or_else(|| Some(wrangler.as_ref()?.assets.as_ref()?.dir.clone()));
-    Ok(Some(Box::new(JavaScript {
-        dir: dir.to_owned(),
-        manifest,
-        entry,
-        wrangler: wrangler.unwrap_or_default(),
-        config,
-        assets_dir,
-        has_own_command: file.is_some_and(|file| file.build.command.is_some()),
-    })))
+    let mut wrangler = Wrangler::read(dir, None)?;
+    if wrangler.is_none() && has_generator(&read_package(dir)?) {
+        wrangler = Some(Wrangler::unwritten(dir.join(PACKAGE)));
+    }
+    // This error makes the Dockerfile the project's kind.
+    if let Some(Wrangler { bindings, has_containers: false, .. }) = &wrangler
+        && dir.join("Dockerfile").is_file()
+        && file.is_none_or(|file| file.allow_missing.is_none())
+    {
+        let names: Vec<_> = bindings.missing.keys().map(String::as_str).collect();
+        ensure!(
+            names.is_empty(),
+            "{}, and {FILE_NAME} has no `allow-missing`",
+            bindings.describe_missing(&names)
+        );
+    }
+    Ok(JavaScript::new(dir, file, wrangler, None)?.map(JavaScript::boxed))
+}
+
+/// The project for a section of its wrangler file. No other kind has environments.
+pub fn with_environment(dir: &Path, file: Option<&ProjectFile>, name: &str) -> anyhow::Result<Box<dyn Kind>> {
+    let wrangler = Wrangler::read(dir, Some(name))?.context(
+        "--environment selects a section of a wrangler file, and the project has none: use --name or --namespace instead",
+    )?;
+    if let Some(file) = file {
+        ensure!(
+            file.image.is_none() && file.build.output.is_none(),
+            "{FILE_NAME} names the program, so the wrangler file has no effect: leave out --environment"
+        );
+        environment::check_separate(file, &wrangler.vars)?;
+    }
+    let project = JavaScript::new(dir, file, Some(wrangler), Some(name))?;
+    Ok(project.context("the wrangler file has no entry: name it as `main`")?.boxed())
 }
 
 /// Beside a wrangler file, the command of `naru.toml` prepares the entry or the assets, unless it names a component.
@@ -98,7 +115,7 @@ pub fn detect_with_command(dir: &Path, file: Option<&ProjectFile>) -> Detected {
         file.build.output.is_some()
             || file.build.command.as_ref().is_some_and(|command| command.contains(output::DEFAULT_NAME))
     });
-    if names_component || npm::builds_wasm(dir) || Wrangler::read(dir)?.is_none() {
+    if names_component || npm::builds_wasm(dir) || Wrangler::find(dir).is_none() {
         return Ok(None);
     }
     detect(dir, file)
@@ -126,32 +143,32 @@ impl Kind for JavaScript {
         self.wrangler.build.is_some()
     }
 
+    fn build_variables(&self) -> Vec<(&'static str, String)> {
+        self.environment.iter().map(|name| ("CLOUDFLARE_ENV", name.clone())).collect()
+    }
+
     async fn build(&self) -> anyhow::Result<Built> {
         self.run_own_build().await?;
-        if let Some(entry) = &self.entry {
-            ensure!(
-                self.dir.join(entry).is_file(),
-                "{} does not exist: correct `main` in {}, or name the command that writes it as `build.command` there",
-                entry.display(),
-                self.manifest.display()
-            );
-            let interpreter = javascript_interpreter::prepare().await?;
-            bundle::write(&self.dir, entry, &self.config, &self.wrangler, &interpreter).await?;
+        let generated = self.read_generated()?;
+        if generated.is_some() {
+            eprintln!("naru: using the wrangler file that {} names", wrangler::POINTER);
         }
-        self.built().await
+        let project = generated.as_ref().unwrap_or(self);
+        project.bundle().await?;
+        project.parts().await
     }
 
     async fn built(&self) -> anyhow::Result<Built> {
-        let mut parts = ImageParts { assets: self.assets()?, ..ImageParts::default() };
-        if self.entry.is_some() {
-            output::require(bundle::file(&self.dir))?;
-            let interpreter = javascript_interpreter::prepare().await?;
-            let application = FileLayer { source: bundle::layer_dir(&self.dir), target: "/app".into() };
-            parts.module = Some(interpreter.module);
-            parts.layers = interpreter.files.into_iter().chain([application]).collect();
-            parts.is_interpreted = true;
-        }
-        Ok(Built::Parts(parts))
+        let generated = self.read_generated()?;
+        generated.as_ref().unwrap_or(self).parts().await
+    }
+
+    fn generated(&self) -> anyhow::Result<Option<Box<dyn Kind>>> {
+        Ok(self.read_generated()?.map(Self::boxed))
+    }
+
+    fn declared_bindings(&self) -> DeclaredBindings {
+        self.wrangler.bindings.clone()
     }
 
     fn databases(&self) -> BTreeSet<String> {
@@ -164,7 +181,10 @@ impl Kind for JavaScript {
     }
 
     fn local_secrets(&self) -> Option<PathBuf> {
-        (self.config.has_wrangler_file && self.entry.is_some()).then(|| self.dir.join(LOCAL_SECRETS))
+        let own = self.environment.as_ref().map(|name| self.dir.join(format!("{LOCAL_SECRETS}.{name}")));
+        let path = own.filter(|path| path.is_file()).unwrap_or_else(|| self.dir.join(LOCAL_SECRETS));
+        (self.config.has_wrangler_file && (self.entry.is_some() || self.wrangler.is_incomplete))
+            .then_some(path)
     }
 
     fn takes_public_dir(&self) -> bool {
@@ -173,7 +193,10 @@ impl Kind for JavaScript {
 
     fn outputs(&self) -> Vec<PathBuf> {
         let has_build = self.has_own_command || self.wrangler.build.is_some() || self.has_build_script();
-        self.output_dirs().filter(|_| has_build).collect()
+        // `wrangler types` writes the last one.
+        let usual = OUTPUT_DIRS.iter().chain(&["worker-configuration.d.ts"]).map(|name| self.dir.join(name));
+        let usual: Vec<_> = if self.has_build_script() { usual.collect() } else { Vec::new() };
+        self.output_dirs().filter(|_| has_build).chain(usual).collect()
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -182,28 +205,113 @@ impl Kind for JavaScript {
 }
 
 impl JavaScript {
+    /// `None` for a project with neither a handler nor the assets of a wrangler file.
+    fn new(
+        dir: &Path,
+        file: Option<&ProjectFile>,
+        wrangler: Option<Wrangler>,
+        environment: Option<&str>,
+    ) -> anyhow::Result<Option<Self>> {
+        let entry = match &wrangler {
+            Some(Wrangler { main: Some(main), .. }) => Some(main.clone()),
+            Some(Wrangler { assets: Some(_), .. } | Wrangler { is_incomplete: true, .. }) => {
+                entry::in_scripts(&read_package(dir)?)
+            }
+            _ => {
+                let (package, has_settings) = (read_package(dir)?, wrangler.is_some() || file.is_some());
+                let named = entry::in_scripts(&package).filter(|_| wrangler.is_some());
+                let Some(entry) = named.or_else(|| entry::find(dir, &package, has_settings)) else {
+                    return Ok(None);
+                };
+                Some(entry)
+            }
+        };
+        let manifest = match (&wrangler, &entry) {
+            (Some(wrangler), _) => wrangler.path.clone(),
+            (None, Some(entry)) if !dir.join(PACKAGE).is_file() => dir.join(entry),
+            (None, _) => dir.join(PACKAGE),
+        };
+        let mut config = AdapterConfig::new(wrangler.as_ref(), file)
+            .with_context(|| format!("cannot use {}", manifest.display()))?;
+        config.environment = environment.map(String::from);
+        let own_assets = file.and_then(|file| file.assets.as_ref()?.directory.as_ref()).map(PathBuf::from);
+        let assets_dir = own_assets.or_else(|| Some(wrangler.as_ref()?.assets.as_ref()?.dir.clone()));
+        Ok(Some(Self {
+            dir: dir.to_owned(),
+            manifest,
+            entry,
+            wrangler: wrangler.unwrap_or_default(),
+            config,
+            assets_dir,
+            has_own_command: file.is_some_and(|file| file.build.command.is_some()),
+            environment: environment.map(String::from),
+        }))
+    }
+
+    fn boxed(self) -> Box<dyn Kind> {
+        Box::new(self)
+    }
+
+    /// The project as the wrangler file of its last build describes it, if there is one.
+    fn read_generated(&self) -> anyhow::Result<Option<Self>> {
+        let environment = self.environment.as_deref();
+        let Some(wrangler) = self.wrangler.read_generated(&self.dir, environment)? else { return Ok(None) };
+        Self::new(&self.dir, ProjectFile::read(&self.dir)?.as_ref(), Some(wrangler), environment)
+    }
+
+    async fn bundle(&self) -> anyhow::Result<()> {
+        let Some(entry) = &self.entry else { return Ok(()) };
+        ensure!(
+            self.dir.join(entry).is_file(),
+            "{} does not exist: correct `main` in {}, or name the command that writes it as `build.command` there",
+            entry.display(),
+            self.manifest.display()
+        );
+        let interpreter = javascript_interpreter::prepare().await?;
+        bundle::write(&self.dir, entry, &self.config, &self.wrangler, &interpreter).await
+    }
+
+    async fn parts(&self) -> anyhow::Result<Built> {
+        let mut parts = ImageParts { assets: self.assets()?, ..ImageParts::default() };
+        if self.entry.is_some() {
+            output::require(bundle::file(&self.dir))?;
+            bundle::check_is_current(&self.dir, &self.config)?;
+            let interpreter = javascript_interpreter::prepare().await?;
+            let application = FileLayer { source: bundle::layer_dir(&self.dir), target: "/app".into() };
+            parts.module = Some(interpreter.module);
+            parts.layers = interpreter.files.into_iter().chain([application]).collect();
+            parts.is_interpreted = true;
+        }
+        Ok(Built::Parts(parts))
+    }
+
     /// Installs the packages, and runs the build that writes the entry or the assets, if there is one.
     async fn run_own_build(&self) -> anyhow::Result<()> {
         let command = self.wrangler.build.as_ref().filter(|_| !self.has_own_command);
-        if command.is_none() && !self.has_own_command && self.has_build_script() {
-            return packages::build_with_npm(&self.dir).await;
-        }
+        let runs_script = command.is_none() && !self.has_own_command && self.has_build_script();
         let package = read_package(&self.dir)?;
         let has_packages =
             ["dependencies", "devDependencies", "workspaces"].iter().any(|key| package.get(key).is_some());
-        if has_packages && (self.entry.is_some() || command.is_some()) {
+        if has_packages && (self.entry.is_some() || command.is_some() || runs_script) {
             packages::install_with_npm(&self.dir).await?;
         }
-        let Some(build) = command else { return Ok(()) };
-        process::run(&build.command, process::shell(&build.command).current_dir(self.dir.join(&build.cwd)))
-            .await
+        let (line, dir) = match command {
+            Some(build) => (build.command.as_str(), self.dir.join(&build.cwd)),
+            None if runs_script => ("npm run build", self.dir.clone()),
+            None => return Ok(()),
+        };
+        // A pointer that this build does not write would lead to old code.
+        let _ = std::fs::remove_file(self.dir.join(wrangler::POINTER));
+        process::run(line, process::shell(line).current_dir(dir).envs(self.build_variables())).await
     }
 
-    /// Whether the script `build` writes the entry or the assets. In other projects, it only checks types or calls wrangler.
+    /// Whether the script `build` may write the entry, the assets or a wrangler file.
     fn has_build_script(&self) -> bool {
         let package = read_package(&self.dir).unwrap_or_default();
-        self.output_dirs().next().is_some()
-            && package["scripts"]["build"].as_str().is_some_and(|script| !script.contains("wrangler deploy"))
+        let Some(script) = package["scripts"]["build"].as_str() else { return false };
+        let only_checks_types = script.split(' ').next() == Some("tsc") && !script.contains(['&', ';']);
+        !WRANGLER_COMMANDS.iter().any(|command| script.contains(command))
+            && (self.output_dirs().next().is_some() || (self.config.has_wrangler_file && !only_checks_types))
     }
 
     /// The directories of the entry and of the assets, where their names show that a build writes them.
@@ -213,6 +321,12 @@ impl JavaScript {
     }
 
     fn assets(&self) -> anyhow::Result<Option<Assets>> {
+        ensure!(
+            !self.wrangler.is_incomplete,
+            "no build has written {}, and no wrangler file has `assets.directory`: build the project with Cloudflare's \
+             Vite plugin, or name the directory with the static files there",
+            wrangler::POINTER
+        );
         let Some(assets) = &self.wrangler.assets else { return Ok(None) };
         let dir = self.dir.join(&assets.dir);
         ensure!(
@@ -229,6 +343,12 @@ impl JavaScript {
 fn read_package(dir: &Path) -> anyhow::Result<Value> {
     let path = dir.join(PACKAGE);
     if path.is_file() { read_json(&path) } else { Ok(Value::Null) }
+}
+
+fn has_generator(package: &Value) -> bool {
+    let lists = [&package["dependencies"], &package["devDependencies"]];
+    package["scripts"]["build"].is_string()
+        && GENERATORS.iter().any(|name| lists.iter().any(|list| list.get(name).is_some()))
 }
 
 /// The beginning of `path` up to a directory that builds write, such as `web/dist`.
@@ -326,9 +446,8 @@ mod tests {
     #[test]
     fn a_setting_that_cannot_work_is_refused_by_name() {
         for (wrangler, file, expected) in [
-            ("durable_objects.bindings = [{ name = 'ROOM' }]", "", "the binding ROOM of `durable_objects`"),
-            ("ai.binding = 'AI'", "", "the binding AI of `ai`"),
-            ("invented = [{ binding = 'NEW' }]", "", "the binding NEW of `invented`"),
+            ("site.bucket = 'public'", "", "`site`"),
+            ("rules = [{ type = 'Image', globs = [] }]", "", "`rules`: unknown variant `Image`"),
             ("d1_databases = [{ binding = 'A' }, { binding = 'B' }]", "", "A and B"),
             ("kv_namespaces = [{ id = '1' }]", "", "`kv_namespaces`: missing field `binding`"),
             (
@@ -347,6 +466,52 @@ mod tests {
             let error = format!("{:#}", Project::detect(dir.path()).err().unwrap());
             assert!(error.contains(expected) && error.contains("wrangler.toml"), "{error}");
         }
+    }
+
+    #[test]
+    fn an_environment_is_another_application_with_its_own_bindings() {
+        let wrangler = "name = 'shop'\nmain = 'a.js'\nvars.TOP = '1'\nai.binding = 'AI'\ntriggers.crons = ['0 3 * * *']\n\
+                        [env.staging]\nname = 'shop'\nvars.OWN = '2'\n\
+                        services = [{ binding = 'SELF', service = 'shop' }, { binding = 'AUTH', service = 'my_auth' }]";
+        let open = |file: &str, environment: &str| {
+            let dir = directory(&[("wrangler.toml", wrangler), ("naru.toml", file)]);
+            Project::detect_for(dir.path(), Some(environment)).map(Option::unwrap)
+        };
+        let project = open("", "staging").unwrap();
+        let (file, bindings) = (json!(project.file()), project.declared_bindings());
+        assert_eq!(project.name(), "shop-staging");
+        assert_eq!(file["env"], json!({ "OWN": "2" }));
+        assert_eq!(file["schedules"][0]["cron"], "0 3 * * *");
+        assert_eq!(json!([bindings.missing, bindings.services]), json!([{}, { "AUTH": "my-auth" }]));
+        assert!(project.warnings()[0].ends_with("env.staging.name"));
+        assert_eq!(open("name = 'web'", "staging").unwrap().name(), "web-staging");
+        for (file, environment, expected) in [
+            ("", "stage", "choose one of staging"),
+            ("hosts = ['shop.test']", "staging", "would share `hosts`"),
+            ("stores.default = 'all'", "staging", "would share `stores`"),
+            ("env.OWN = '1'", "staging", "OWN in naru.toml"),
+        ] {
+            let error = format!("{:#}", open(file, environment).err().unwrap());
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_wrangler_file_of_a_build_is_used_only_for_its_environment() {
+        let generated = r#"{"targetEnvironment": "staging", "assets": {"directory": "../client"}, "vars": {"A": "built"}}"#;
+        let dir = directory(&[
+            ("wrangler.toml", "assets = {}\nenv.staging = {}"),
+            (wrangler::POINTER, r#"{"configPath": "../../dist/server/wrangler.json"}"#),
+            ("dist/server/wrangler.json", generated),
+            ("dist/client/index.html", ""),
+        ]);
+        let staging = Project::detect_for(dir.path(), Some("staging")).unwrap().unwrap();
+        let Built::Parts(parts) = staging.built().await.unwrap() else { panic!("no parts") };
+        assert_eq!(parts.assets.unwrap().dir, staging.dir().join("dist/client"));
+        assert_eq!(staging.generated().unwrap().unwrap().file().unwrap().env["A"], "built");
+        let top_level = Project::detect(dir.path()).unwrap().unwrap();
+        let error = format!("{:#}", top_level.built().await.unwrap_err());
+        assert!(error.contains("built for `env.staging`, not for the top level"), "{error}");
     }
 
     #[test]

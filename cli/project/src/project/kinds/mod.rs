@@ -3,7 +3,7 @@
 mod cargo;
 mod custom; // Only `naru.toml` describes it.
 mod dockerfile;
-mod javascript; // A module with `export default { fetch }`.
+pub mod javascript; // A module with `export default { fetch }`.
 mod npm; // A package whose build writes a component or a site.
 mod pyproject; // A Python project with its own command that builds a component.
 mod python; // A WSGI or ASGI application.

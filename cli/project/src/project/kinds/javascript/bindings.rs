@@ -14,6 +14,8 @@ const DEFAULT_LABEL: &str = "default";
 #[serde(rename_all = "camelCase")]
 pub struct AdapterConfig {
     pub has_wrangler_file: bool,
+    /// The section of the wrangler file for which the bundle was built.
+    pub environment: Option<String>,
     bindings: Vec<Binding>,
     /// The variables whose text is parsed for `env`.
     json_variables: Vec<String>,
@@ -28,7 +30,8 @@ pub struct AdapterConfig {
 struct Binding {
     name: String,
     kind: BindingKind,
-    /// The label of a store or a database, or the name of a container or a queue.
+    /// The label of a store or a database, the name of a container, a queue or another application, or the wrangler
+    /// file's key of a missing binding.
     target: String,
     /// The default delay of a queue's messages, in seconds.
     delay: Option<u32>,
@@ -43,6 +46,9 @@ enum BindingKind {
     Kv,
     Queue,
     R2,
+    Service,
+    Version,
+    Waived,
 }
 
 #[derive(Serialize)]
@@ -134,7 +140,7 @@ impl AdapterConfig {
         }
         for bucket in &wrangler.r2_buckets {
             let unnamed = if bucket.binding == "BUCKET" { DEFAULT_LABEL } else { &bucket.binding };
-            let container = bucket.bucket_name.as_deref().unwrap_or(unnamed);
+            let container = bucket.bucket_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(unnamed);
             self.bindings.push(Binding::new(&bucket.binding, BindingKind::R2, container));
         }
         for database in &wrangler.d1_databases {
@@ -142,6 +148,16 @@ impl AdapterConfig {
         }
         for database in &wrangler.hyperdrive {
             self.bindings.push(Binding::new(&database.binding, BindingKind::Hyperdrive, ""));
+        }
+        self.bindings
+            .extend(wrangler.version_binding.iter().map(|name| Binding::new(name, BindingKind::Version, "")));
+        self.bindings
+            .extend(wrangler.own_services.iter().map(|name| Binding::new(name, BindingKind::Service, "")));
+        let declared = &wrangler.bindings;
+        for (kind, targets) in
+            [(BindingKind::Service, &declared.services), (BindingKind::Waived, &declared.missing)]
+        {
+            self.bindings.extend(targets.iter().map(|(name, target)| Binding::new(name, kind, target)));
         }
         for producer in &wrangler.producers {
             let name = &producer.queue;

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use tokio::process::Command;
 
 use super::{bindings::AdapterConfig, wrangler::Wrangler};
@@ -27,14 +27,13 @@ const ADAPTER: &[(&str, &str)] = embed![
     "sql.js"
 ];
 
+const BUNDLER: &str = include_str!("../../../../interpreters/workers/bundle.mjs");
+
 /// Packages get the same variants and modules as wrangler gives them.
-const ARGUMENTS: [&str; 7] = [
+const ARGUMENTS: &[&str] = &[
     "--bundle",
     "--conditions=workerd,worker,browser",
     "--define:process.env.NODE_ENV=\"production\"",
-    "--loader:.html=text",
-    "--loader:.sql=text",
-    "--loader:.txt=text",
     "--log-level=warning",
 ];
 
@@ -56,10 +55,15 @@ pub async fn write(
     interpreter: &Interpreter,
 ) -> anyhow::Result<()> {
     let adapter = output::create_build_dir(dir)?.join("adapter");
+    // After a failure, the old bundle must not pass for one with this `config`.
+    let _ = fs::remove_file(file(dir));
     write_adapter(&adapter, config).with_context(|| format!("cannot write {}", adapter.display()))?;
-    let mut esbuild = Command::new(interpreter.dir.join("esbuild"));
+    let mut esbuild = Command::new("node");
     esbuild
         .current_dir(dir)
+        .arg(adapter.join("bundle.mjs"))
+        .arg(&interpreter.dir)
+        .arg(serde_json::to_string(&wrangler.rules)?)
         .args(interpreter.bundle_arguments())
         .args(ARGUMENTS)
         .args(&wrangler.bundle_arguments)
@@ -67,12 +71,20 @@ pub async fn write(
         .arg(format!("--alias:cloudflare:workers={}", adapter.join("module.js").display()))
         .arg(format!("--outfile={}", file(dir).display()))
         .arg(adapter.join("main.js"));
-    process::run("esbuild", &mut esbuild).await.map_err(|error| {
-        anyhow::anyhow!(
-            "{error:#}, and install missing packages; code that needs Node.js can run with a Dockerfile"
-        )
-    })?;
+    let failure = process::output("esbuild", &mut esbuild).await?;
+    ensure!(failure.is_empty(), "{}", failure.trim());
     interpreter.finish_bundle(dir, &file(dir)).await
+}
+
+/// Fails if the last bundle of the project in `dir` was made with another `config`.
+pub fn check_is_current(dir: &Path, config: &AdapterConfig) -> anyhow::Result<()> {
+    let written = fs::read(output::build_dir(dir).join("adapter/config.json")).unwrap_or_default();
+    ensure!(
+        written == serde_json::to_vec(config)?,
+        "the last build was for another environment, or other bindings: build the project again, as `naru deploy` does \
+         without --no-build"
+    );
+    Ok(())
 }
 
 fn write_adapter(dir: &Path, config: &AdapterConfig) -> std::io::Result<()> {
@@ -80,5 +92,6 @@ fn write_adapter(dir: &Path, config: &AdapterConfig) -> std::io::Result<()> {
     for (name, text) in ADAPTER {
         fs::write(dir.join(name), text)?;
     }
+    fs::write(dir.join("bundle.mjs"), BUNDLER)?;
     fs::write(dir.join("config.json"), serde_json::to_vec(config)?)
 }

@@ -59,5 +59,9 @@ pub fn find(dir: &Path, package: &Value, has_settings: bool) -> Option<PathBuf> 
     let is_handler = has_any(&["export default", " as default", "export { default }"])
         && (has_router || has_any(&ROUTERS) || has_any(&["fetch", "scheduled(", "queue("]))
         && !has_any(&LISTENERS);
-    is_handler.then(|| path.into())
+    // A browser's service worker has such a listener, too.
+    let is_listener = has_settings
+        && !dir.join("index.html").is_file()
+        && has_any(&["addEventListener(\"fetch\"", "addEventListener('fetch'"]);
+    (is_handler || is_listener).then(|| path.into())
 }

@@ -1,23 +1,28 @@
 //! Reads `wrangler.json`, `wrangler.jsonc` or `wrangler.toml`: <https://developers.cloudflare.com/workers/wrangler/configuration/>
 //!
-//! Each key is followed, refused because the code would fail without it, or named in a warning.
+//! Each key is followed, recorded as a missing binding, refused, or named in a warning.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Map, Value};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use toml::Table;
 
-use super::cron;
+use super::{
+    cron, environment,
+    keys::{Keys, binding_names, is_empty, read_keys, take},
+};
 use crate::{
-    program::{Assets, Fallback},
-    project::manifest::read_toml,
+    program::{Assets, Fallback, service_name},
+    project::kind::DeclaredBindings,
 };
 
+/// The file in which a build names the wrangler file that it has written, relative to the project.
+pub const POINTER: &str = ".wrangler/deploy/config.json";
 /// In wrangler's order of precedence.
 const FILE_NAMES: [&str; 3] = ["wrangler.json", "wrangler.jsonc", "wrangler.toml"];
 /// The time that Cloudflare gives a handler of a queue or a schedule.
@@ -28,24 +33,22 @@ const MAX_ATTEMPTS: i64 = 100;
 /// The keys that only concern Cloudflare's own resources and tools.
 const IDENTIFYING_KEYS: &str = "$schema account_id compatibility_date compatibility_flags id preview_id database_id \
                                 database_name preview_database_id preview_bucket_name remote watch_dir";
-/// The keys of the unsupported bindings that have no field `binding`.
-const OTHER_BINDINGS: &str =
-    "containers data_blobs durable_objects logfwdr ratelimits send_email site text_blobs unsafe wasm_modules";
-
-/// The keys of a table that Naru does not read.
-type Rest = Map<String, Value>;
 
 /// The settings of a wrangler file. Paths are relative to the project.
 #[derive(Default)]
 pub struct Wrangler {
     pub path: PathBuf,
+    /// The name at the top level, also for an environment.
     pub name: Option<String>,
     pub main: Option<PathBuf>,
     pub build: Option<BuildCommand>,
     /// Flags for esbuild.
     pub bundle_arguments: Vec<String>,
+    pub rules: Vec<Rule>,
     pub vars: BTreeMap<String, Value>,
     pub assets: Option<Assets>,
+    /// Whether the directory of the assets is left to a build, which writes another wrangler file.
+    pub is_incomplete: bool,
     pub assets_binding: Option<String>,
     /// The patterns of `run_worker_first`, if that is a list.
     pub worker_first: Vec<String>,
@@ -56,6 +59,13 @@ pub struct Wrangler {
     pub producers: Vec<Producer>,
     pub consumers: Vec<Consumer>,
     pub crons: Vec<Cron>,
+    /// The name of the binding of `version_metadata`.
+    pub version_binding: Option<String>,
+    /// The service bindings to this Worker itself.
+    pub own_services: Vec<String>,
+    pub bindings: DeclaredBindings,
+    /// Whether it has `containers`. A Dockerfile beside it is then only for those.
+    pub has_containers: bool,
     migrations: Option<String>,
     ignored_keys: BTreeSet<String>,
 }
@@ -65,6 +75,33 @@ pub struct BuildCommand {
     pub cwd: PathBuf,
 }
 
+/// Says how the files that match are imported.
+#[derive(Serialize, Deserialize)]
+pub struct Rule {
+    #[serde(rename = "type")]
+    kind: RuleKind,
+    globs: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum RuleKind {
+    CommonJS,
+    CompiledWasm,
+    Data,
+    ESModule,
+    Text,
+}
+
+#[derive(Deserialize)]
+struct ServiceBinding {
+    binding: String,
+    service: String,
+    environment: Option<String>,
+    entrypoint: Option<String>,
+    #[serde(flatten)]
+    rest: Keys,
+}
+
 /// A KV namespace, a D1 database, an R2 bucket or a Hyperdrive configuration.
 #[derive(Deserialize)]
 pub struct Resource {
@@ -72,7 +109,7 @@ pub struct Resource {
     pub bucket_name: Option<String>,
     migrations_dir: Option<String>,
     #[serde(flatten)]
-    rest: Rest,
+    rest: Keys,
 }
 
 #[derive(Deserialize)]
@@ -82,7 +119,7 @@ pub struct Producer {
     /// In seconds.
     pub delivery_delay: Option<u32>,
     #[serde(flatten)]
-    rest: Rest,
+    rest: Keys,
 }
 
 #[derive(Deserialize)]
@@ -93,7 +130,7 @@ pub struct Consumer {
     max_retries: Option<u16>,
     max_concurrency: Option<u16>,
     #[serde(flatten)]
-    rest: Rest,
+    rest: Keys,
 }
 
 pub struct Cron {
@@ -105,15 +142,67 @@ pub struct Cron {
 }
 
 impl Wrangler {
-    /// The file in `dir`, if there is one.
-    pub fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
-        let Some(path) = FILE_NAMES.iter().map(|name| dir.join(name)).find(|path| path.is_file()) else {
-            return Ok(None);
-        };
+    /// The path of the file in `dir`, if there is one.
+    pub fn find(dir: &Path) -> Option<PathBuf> {
+        FILE_NAMES.iter().map(|name| dir.join(name)).find(|path| path.is_file())
+    }
+
+    /// The settings for `environment`, or those of the top level. `None` if `dir` has no file.
+    pub fn read(dir: &Path, environment: Option<&str>) -> anyhow::Result<Option<Self>> {
+        let Some(path) = Self::find(dir) else { return Ok(None) };
         let keys = read_keys(&path)?;
-        let mut wrangler = Self { path: path.clone(), ..Self::default() };
-        wrangler.take_all(dir, keys).with_context(|| format!("cannot use {}", path.display()))?;
+        let name = keys.get("name").and_then(Value::as_str).map(String::from);
+        let mut wrangler = Self { path: path.clone(), name, ..Self::default() };
+        if let Some(environment) = environment {
+            let own_name = keys.get("env").and_then(|sections| sections[environment]["name"].as_str());
+            let usual_name = wrangler.name.as_ref().map(|name| format!("{name}-{environment}"));
+            if own_name.is_some() && own_name != usual_name.as_deref() {
+                wrangler.ignored_keys.insert(format!("env.{environment}.name"));
+            }
+        } else {
+            wrangler.bindings.incomplete = environment::incomplete_top_level(&keys);
+        }
+        environment::select(keys, environment)
+            .and_then(|keys| wrangler.take_all(dir, keys))
+            .with_context(|| format!("cannot use {}", path.display()))?;
         Ok(Some(wrangler))
+    }
+
+    /// Stands for the file that the build of the package at `path` will write.
+    pub fn unwritten(path: PathBuf) -> Self {
+        Self { path, is_incomplete: true, ..Self::default() }
+    }
+
+    /// The file that a build has made from this one, if the [`POINTER`] in `dir` names one:
+    /// <https://developers.cloudflare.com/workers/wrangler/configuration/#generated-wrangler-configuration>
+    pub fn read_generated(&self, dir: &Path, environment: Option<&str>) -> anyhow::Result<Option<Self>> {
+        let pointer = dir.join(POINTER);
+        if !pointer.is_file() {
+            return Ok(None);
+        }
+        let named: PathBuf = take(&mut read_keys(&pointer)?, "configPath").context(POINTER)?;
+        let path = resolve(&pointer, &named);
+        ensure!(path.is_file(), "{POINTER} names no file that exists: build the project again, or delete it");
+        let mut keys = read_keys(&path)?;
+        if keys.get("no_bundle") == Some(&Value::Bool(true)) {
+            // The build has applied these, and their paths are relative to its input.
+            keys.retain(|key, _| !is_listed("alias define tsconfig", key));
+        }
+        let mut generated = Self { path: self.path.clone(), name: self.name.clone(), ..Self::default() };
+        environment::select_generated(keys, environment)
+            .and_then(|keys| generated.take_all(dir, keys))
+            .with_context(|| format!("cannot use {}", path.display()))?;
+        let assets_dir = generated.assets.as_mut().map(|assets| &mut assets.dir);
+        for relative in generated.main.iter_mut().chain(assets_dir) {
+            let absolute = resolve(&path, relative);
+            *relative = absolute.strip_prefix(dir).unwrap_or(&absolute).to_owned();
+        }
+        // Tools differ in whether they adjust the path of the migrations, and they spell out the defaults of all keys.
+        if !self.d1_databases.is_empty() {
+            generated.migrations.clone_from(&self.migrations);
+        }
+        generated.ignored_keys.clone_from(&self.ignored_keys);
+        Ok(Some(generated))
     }
 
     /// Its settings as the keys of `naru.toml`. Never empty, so that a key which leaves the file leaves the application.
@@ -143,8 +232,10 @@ impl Wrangler {
         vec![format!("these keys of {name} have no effect in Naru: {}", keys.join(", "))]
     }
 
-    fn take_all(&mut self, dir: &Path, mut keys: Rest) -> anyhow::Result<()> {
-        self.name = take(&mut keys, "name")?;
+    fn take_all(&mut self, dir: &Path, mut keys: Keys) -> anyhow::Result<()> {
+        self.take_services(&mut keys)?;
+        self.version_binding = take(&mut take::<Keys>(&mut keys, "version_metadata")?, "binding")?;
+        self.bindings.secrets = take(&mut take::<Keys>(&mut keys, "secrets")?, "required")?;
         self.vars = take(&mut keys, "vars")?;
         self.take_build(&mut keys)?;
         self.take_stores(dir, &mut keys)?;
@@ -153,17 +244,41 @@ impl Wrangler {
         if let Some(assets) = take(&mut keys, "assets")? {
             self.take_assets(assets)?;
         }
-        // `env` has the settings of other environments, which are not deployed.
-        keys.iter()
-            .filter(|(key, _)| *key != "env")
-            .try_for_each(|(key, value)| refuse_binding(key, value))?;
+        ensure!(
+            keys.get("site").is_none_or(is_empty),
+            "Naru does not support `site`: name the directory as `assets.directory` instead"
+        );
+        self.has_containers = keys.get("containers").is_some_and(|containers| !is_empty(containers));
+        keys.retain(|key, value| {
+            let names = binding_names(key, value);
+            self.bindings.missing.extend(names.iter().map(|name| (name.clone(), key.clone())));
+            names.is_empty()
+        });
         self.ignored_keys.extend(ignored("", &keys));
         Ok(())
     }
 
-    fn take_build(&mut self, keys: &mut Rest) -> anyhow::Result<()> {
+    fn take_services(&mut self, keys: &mut Keys) -> anyhow::Result<()> {
+        let own_name: String = take(keys, "name")?;
+        let services: Vec<ServiceBinding> = take(keys, "services")?;
+        for ServiceBinding { binding, service, environment, entrypoint, rest } in services {
+            let service = [service].into_iter().chain(environment).collect::<Vec<_>>().join("-");
+            if entrypoint.is_some_and(|name| name != "default") {
+                self.bindings.missing.insert(binding, "services.entrypoint".into());
+            } else if service == own_name {
+                self.own_services.push(binding);
+            } else {
+                self.bindings.services.insert(binding, service_name(&service));
+            }
+            self.ignored_keys.extend(ignored("services.", &rest));
+        }
+        Ok(())
+    }
+
+    fn take_build(&mut self, keys: &mut Keys) -> anyhow::Result<()> {
         self.main = take(keys, "main")?;
-        let mut build: Rest = take(keys, "build")?;
+        self.rules = take(keys, "rules")?;
+        let mut build: Keys = take(keys, "build")?;
         let (command, cwd): (Option<String>, PathBuf) =
             (take(&mut build, "command")?, take(&mut build, "cwd")?);
         ensure!(
@@ -183,7 +298,7 @@ impl Wrangler {
         Ok(())
     }
 
-    fn take_stores(&mut self, dir: &Path, keys: &mut Rest) -> anyhow::Result<()> {
+    fn take_stores(&mut self, dir: &Path, keys: &mut Keys) -> anyhow::Result<()> {
         for (key, resources) in [
             ("kv_namespaces", &mut self.kv_namespaces),
             ("d1_databases", &mut self.d1_databases),
@@ -214,7 +329,7 @@ impl Wrangler {
         Ok(())
     }
 
-    fn take_queues(&mut self, mut keys: Rest) -> anyhow::Result<()> {
+    fn take_queues(&mut self, mut keys: Keys) -> anyhow::Result<()> {
         self.producers = take(&mut keys, "producers")?;
         self.consumers = take(&mut keys, "consumers")?;
         self.ignored_keys.extend(ignored("queues.", &keys));
@@ -231,7 +346,7 @@ impl Wrangler {
         Ok(())
     }
 
-    fn take_triggers(&mut self, mut keys: Rest) -> anyhow::Result<()> {
+    fn take_triggers(&mut self, mut keys: Keys) -> anyhow::Result<()> {
         for expression in take::<Vec<String>>(&mut keys, "crons")? {
             let converted = cron::convert(&expression)
                 .map_err(|reason| anyhow!("the cron trigger {expression:?}: {reason}"))?;
@@ -244,11 +359,9 @@ impl Wrangler {
         Ok(())
     }
 
-    fn take_assets(&mut self, mut keys: Rest) -> anyhow::Result<()> {
+    fn take_assets(&mut self, mut keys: Keys) -> anyhow::Result<()> {
         let dir: Option<PathBuf> = take(&mut keys, "directory")?;
-        let dir = dir.context(
-            "`assets` has no `directory`: name the one with the static files, such as dist/client",
-        )?;
+        self.is_incomplete = dir.is_none();
         self.assets_binding = take(&mut keys, "binding")?;
         let fallback = match take::<Option<String>>(&mut keys, "not_found_handling")?.as_deref() {
             None | Some("none") => None,
@@ -271,8 +384,13 @@ impl Wrangler {
             !is_handler_first || self.main.is_some(),
             "`run_worker_first` needs `main`: add that, or remove it"
         );
-        self.assets =
-            Some(Assets { dir, fallback, is_handler_first, gitignore_root: None, has_build_output: false });
+        self.assets = dir.map(|dir| Assets {
+            dir,
+            fallback,
+            is_handler_first,
+            gitignore_root: None,
+            has_build_output: false,
+        });
         self.ignored_keys.extend(ignored("assets.", &keys));
         Ok(())
     }
@@ -307,45 +425,23 @@ fn table<const N: usize>(entries: [(&str, toml::Value); N]) -> Table {
     entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-fn read_keys(path: &Path) -> anyhow::Result<Rest> {
-    if path.extension() == Some("toml".as_ref()) {
-        return Ok(serde_json::from_value(serde_json::to_value(read_toml(path)?)?)?);
+/// The path that `relative` means in the file at `file`, without `..`. It need not exist.
+fn resolve(file: &Path, relative: &Path) -> PathBuf {
+    let mut path = PathBuf::new();
+    for component in file.parent().unwrap_or(file).join(relative).components() {
+        if component == Component::ParentDir {
+            path.pop();
+        } else {
+            path.push(component);
+        }
     }
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    jsonc_parser::parse_to_serde_value(
-        text.trim_start_matches('\u{feff}'),
-        &jsonc_parser::ParseOptions::default(),
-    )
-    .map_err(|error| anyhow!("{}, line {}: {}", path.display(), error.line_display(), error.kind()))
-}
-
-/// Removes a key, and returns its value, or the default if it is absent.
-fn take<T: DeserializeOwned + Default>(keys: &mut Rest, key: &str) -> anyhow::Result<T> {
-    match keys.remove(key) {
-        None | Some(Value::Null) => Ok(T::default()),
-        Some(value) => serde_json::from_value(value).map_err(|error| anyhow!("`{key}`: {error}")),
-    }
+    path
 }
 
 /// The keys of `rest` that the user may expect to have an effect, each after `prefix`.
-fn ignored(prefix: &str, rest: &Rest) -> Vec<String> {
+fn ignored(prefix: &str, rest: &Keys) -> Vec<String> {
     let keys = rest.iter().filter(|(key, value)| !is_listed(IDENTIFYING_KEYS, key) && !is_empty(value));
     keys.map(|(key, _)| format!("{prefix}{key}")).collect()
-}
-
-/// Fails if `value` declares a binding. Cloudflare adds kinds often, so most are recognized by their field `binding`.
-fn refuse_binding(key: &str, value: &Value) -> anyhow::Result<()> {
-    let first = value.get("bindings").unwrap_or(value);
-    let first = first.get(0).unwrap_or(first);
-    if is_empty(value) || (first.get("binding").is_none() && !is_listed(OTHER_BINDINGS, key)) {
-        return Ok(());
-    }
-    let name = first["binding"].as_str().or(first["name"].as_str());
-    let subject = name.map_or_else(|| format!("`{key}`"), |name| format!("the binding {name} of `{key}`"));
-    bail!(
-        "Naru does not support {subject}, but only variables, assets, KV, D1, R2 and queues: remove it, or run the \
-         project as a Linux container, with a Dockerfile"
-    )
 }
 
 /// Fails if two bindings name one KV namespace. Here each has a store of its own, so neither would see the other's keys.
@@ -365,13 +461,4 @@ fn refuse_shared_ids(stores: &[Resource]) -> anyhow::Result<()> {
 
 fn is_listed(list: &str, key: &str) -> bool {
     list.split(' ').any(|listed| listed == key)
-}
-
-fn is_empty(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Array(items) => items.is_empty(),
-        Value::Object(table) => table.values().all(is_empty),
-        _ => false,
-    }
 }

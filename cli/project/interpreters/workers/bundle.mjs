@@ -1,0 +1,87 @@
+// Runs esbuild with wrangler's `rules`, which its command line cannot express. It is no part of the bundle.
+//
+// Arguments: the interpreter's directory, which has esbuild; the rules as JSON; flags as for esbuild's command line.
+// If the bundling fails, the diagnostics go to stderr, and one sentence with the next step goes to stdout.
+
+import { readFile } from "node:fs/promises";
+import { createRequire } from "node:module";
+import { join } from "node:path";
+
+const LISTS = ["conditions", "external", "inject"];
+const DEFAULT_RULES = [
+  { type: "Text", globs: ["**/*.html", "**/*.sql", "**/*.txt"] },
+  { type: "Data", globs: ["**/*.bin"] },
+  { type: "CompiledWasm", globs: ["**/*.wasm", "**/*.wasm?module"] },
+];
+const AS_SERVER = "run the project as a Node.js server, with a script `start` and no wrangler file";
+
+/** For each type of rule, esbuild's result for a file. The types for JavaScript need no loader. */
+const LOADERS = {
+  Text: async (path) => ({ contents: await readFile(path), loader: "text" }),
+  Data: async (path) => ({
+    contents: `export default new Uint8Array(require("node:buffer").Buffer.from("${await readFile(path, "base64")}", "base64")).buffer`,
+    resolveDir: process.cwd(),
+  }),
+  CompiledWasm: (path) =>
+    refuse(`JavaScript in Naru cannot run the WebAssembly module ${path}: use a package without one, or ${AS_SERVER}`),
+};
+
+const [interpreter, rules, ...flags] = process.argv.slice(2);
+const esbuild = createRequire(join(interpreter, "package.json"))("esbuild");
+try {
+  await esbuild.build({ ...toOptions(flags), plugins: [{ name: "naru", setup }] });
+} catch (error) {
+  if (!error.errors?.length) throw error;
+  console.log(explain(error.errors.find(({ pluginName }) => pluginName) ?? error.errors[0]));
+}
+
+function setup(build) {
+  for (const { type, globs } of [...JSON.parse(rules), ...DEFAULT_RULES]) {
+    if (!(type in LOADERS)) continue;
+    // As in wrangler, a pattern applies to the path as it is imported, and `*` also matches a slash.
+    const patterns = globs.map((glob) => glob.replace(/[.+?^${}()|[\]\\]/g, "\\$&").replace(/\*+/g, ".*"));
+    const filter = new RegExp(`^(${patterns.join("|")})$`);
+    build.onResolve({ filter }, async ({ path, kind, importer, resolveDir, pluginData }) => {
+      if (pluginData || kind === "entry-point" || isAdapter(build, importer)) return;
+      const found = await build.resolve(path, { kind, resolveDir, pluginData: type });
+      return found.errors.length > 0 ? undefined : { path: found.path, suffix: `?${type}`, pluginData: type };
+    });
+  }
+  build.onLoad({ filter: /./ }, ({ path, pluginData }) => LOADERS[pluginData]?.(path));
+}
+
+function isAdapter(build, path) {
+  return path.startsWith(join(build.initialOptions.entryPoints[0], ".."));
+}
+
+function refuse(text) {
+  return { errors: [{ text }] };
+}
+
+function explain({ text, pluginName }) {
+  if (pluginName) return text;
+  const [, module] = /^Could not resolve "(.*?)"/.exec(text) ?? [];
+  if (module === "cloudflare:node")
+    return `Naru does not provide cloudflare:node: remove that import and the export, and ${AS_SERVER}`;
+  if (module?.startsWith("cloudflare:")) return `Naru does not provide ${module}: remove the code that imports it`;
+  if (module?.startsWith("node:")) return `Naru does not provide ${module}: do without it, or ${AS_SERVER}`;
+  if (module)
+    return `cannot find the module ${module}: install it, or name the command that builds it as \`command\` under [build] in naru.toml`;
+  if (text.startsWith("No loader")) return `${text}: give it the type Text or Data in \`rules\` of a wrangler file`;
+  return `esbuild failed (${text}): fix the errors above`;
+}
+
+/** Converts `--name`, `--name=value`, `--name:item`, `--name:key=value` and paths to the options of esbuild's API. */
+function toOptions(flags) {
+  const options = { entryPoints: flags.filter((flag) => !flag.startsWith("--")) };
+  const parse = (value) => (["true", "false"].includes(value) ? value === "true" : value);
+  for (const flag of flags) {
+    const [, dashed, key, value = "true"] = /^--([\w-]+)(?::([^=]*))?(?:=(.*))?$/s.exec(flag) ?? [];
+    if (!dashed) continue;
+    const name = dashed.replace(/-(.)/g, (_, letter) => letter.toUpperCase());
+    if (LISTS.includes(name)) options[name] = [...(options[name] ?? []), ...(key ? [key] : value.split(","))];
+    else if (key) options[name] = { ...options[name], [key]: name === "supported" ? parse(value) : value };
+    else options[name] = parse(value);
+  }
+  return options;
+}

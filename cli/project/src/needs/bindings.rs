@@ -1,0 +1,61 @@
+//! Refuses a Worker that would lack a part of its `env`. It needs no build, which may take minutes, or fail for the same reason.
+
+use std::collections::BTreeSet;
+
+use anyhow::{bail, ensure};
+
+use super::{Existing, Inputs, imports};
+
+impl Inputs {
+    /// The Services that the project's service bindings call.
+    pub fn services(&self) -> impl Iterator<Item = &str> {
+        self.bindings.services.values().map(String::as_str)
+    }
+
+    /// `absent_services` are those of [`Inputs::services`] that the namespace lacks.
+    ///
+    /// # Errors
+    /// If a binding would fail and is not waived, or a required secret is not set.
+    pub fn check_bindings(
+        &self,
+        existing: &Existing,
+        absent_services: &BTreeSet<&str>,
+    ) -> anyhow::Result<()> {
+        let (bindings, waivers) = (&self.bindings, imports::waivers(self, Some(existing)));
+        if let Some(reason) = &bindings.incomplete {
+            bail!("{reason}");
+        }
+        let waived: Vec<_> = waivers.iter().map(String::as_str).collect();
+        let refused: Vec<_> =
+            bindings.missing.keys().map(String::as_str).filter(|name| !waivers.contains(*name)).collect();
+        ensure!(
+            refused.is_empty(),
+            "{}: replace each with KV, D1, R2, a queue or another server; or, {}",
+            bindings.describe_missing(&refused),
+            imports::remedy(&waived, refused.iter().copied())
+        );
+        for (binding, service) in &bindings.services {
+            ensure!(
+                !absent_services.contains(service.as_str()) || waivers.contains(binding),
+                "the binding {binding} calls the application {service}, which this namespace lacks: deploy that first; or, {}",
+                imports::remedy(&waived, [binding.as_str()])
+            );
+        }
+        let is_set = |name: &String| {
+            self.secrets.contains_key(name)
+                || (existing.secret_names.contains(name) && !self.unset.contains(name))
+        };
+        let unset: Vec<_> = bindings
+            .secrets
+            .iter()
+            .filter(|name| !is_set(name))
+            .map(|name| format!("--secret {name}=VALUE"))
+            .collect();
+        ensure!(
+            unset.is_empty(),
+            "its wrangler file requires secrets that are not set: give {}",
+            unset.join(" ")
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! The keys of a wrangler file, before they are interpreted.
+
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use crate::project::manifest::read_toml;
+
+/// The keys whose bindings have a `name` instead of a field `binding`.
+const NAMED_BINDINGS: [&str; 5] = ["durable_objects", "logfwdr", "ratelimits", "send_email", "unsafe"];
+/// The keys whose value maps the names of bindings to files.
+const FILE_BINDINGS: [&str; 3] = ["data_blobs", "text_blobs", "wasm_modules"];
+
+/// The keys of a table that have not been read.
+pub type Keys = Map<String, Value>;
+
+pub fn read_keys(path: &Path) -> anyhow::Result<Keys> {
+    if path.extension() == Some("toml".as_ref()) {
+        return Ok(serde_json::from_value(serde_json::to_value(read_toml(path)?)?)?);
+    }
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    jsonc_parser::parse_to_serde_value(
+        text.trim_start_matches('\u{feff}'),
+        &jsonc_parser::ParseOptions::default(),
+    )
+    .map_err(|error| anyhow!("{}, line {}: {}", path.display(), error.line_display(), error.kind()))
+}
+
+/// Removes a key, and returns its value, or the default if it is absent.
+pub fn take<T: DeserializeOwned + Default>(keys: &mut Keys, key: &str) -> anyhow::Result<T> {
+    match keys.remove(key) {
+        None | Some(Value::Null) => Ok(T::default()),
+        Some(value) => serde_json::from_value(value).map_err(|error| anyhow!("`{key}`: {error}")),
+    }
+}
+
+pub fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Array(items) => items.is_empty(),
+        Value::Object(table) => table.values().all(is_empty),
+        _ => false,
+    }
+}
+
+/// The bindings that a top-level key declares. Cloudflare adds kinds often, so most are recognized by their field `binding`.
+pub fn binding_names(key: &str, value: &Value) -> Vec<String> {
+    if FILE_BINDINGS.contains(&key) {
+        return value.as_object().into_iter().flat_map(Map::keys).cloned().collect();
+    }
+    let field = if NAMED_BINDINGS.contains(&key) { "name" } else { "binding" };
+    let list = value.get("bindings").unwrap_or(value);
+    let entries = list.as_array().map_or(std::slice::from_ref(list), Vec::as_slice);
+    entries.iter().filter_map(|entry| entry[field].as_str().map(String::from)).collect()
+}

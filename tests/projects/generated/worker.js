@@ -1,0 +1,22 @@
+import { DurableObject } from "cloudflare:workers";
+
+// Only the build's directory has these files.
+import bytes from "./bytes.bin";
+import terms from "./terms.md";
+
+export class Room extends DurableObject {}
+
+const routes = {
+  async "/"(env) {
+    const visit = Number(await env.VISITS.get("count")) + 1;
+    await env.VISITS.put("count", String(visit));
+    return `${env.STAGE}, ${env.ADDED}, visit ${visit}, ${env.KEY}`;
+  },
+  "/rules": async () => `${terms} ${bytes instanceof ArrayBuffer && new Uint8Array(bytes)}`,
+  "/service": async (env) => (await env.LIVE.fetch("https://notes/")).text(),
+  "/waived": async (env) => env.ROOMS.idFromName("lobby"),
+};
+
+export default {
+  fetch: async (request, env) => new Response(await routes[new URL(request.url).pathname](env).catch(String)),
+};

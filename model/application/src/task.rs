@@ -5,9 +5,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use k8s_openapi::api::{
-    batch::v1::Job,
-    core::v1::{Container, PodSpec, PodTemplateSpec},
+use k8s_openapi::{
+    api::{
+        batch::v1::Job,
+        core::v1::{Container, PodSpec, PodTemplateSpec},
+    },
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use naru_model::Object as _;
 use serde_json::json;
@@ -33,6 +36,8 @@ const READINESS_GATE: &str = "deploy.naru.dev/serves";
 const WASM_TASK: &str = "wasm.naru.dev/task";
 const RESTORE_POINT: &str = "wasm.naru.dev/restore-point";
 const DEFAULT_RELEASE_TIMEOUT: Duration = Duration::from_mins(10);
+/// Short, because a container's first process ignores SIGTERM unless it has a handler.
+const GRACE_SECONDS: i64 = 5;
 /// The time for which a finished task stays if its client has not deleted it.
 const KEPT_SECONDS: u32 = 3600;
 
@@ -64,18 +69,10 @@ impl Task<'_> {
             Purpose::Requested { id, .. } => (format!("{:.40}-task-{id}", name.name), labels(&name, "task")),
             Purpose::Release(number) => (release_name(application, number), release_labels(&name)),
         };
-        let metadata = template.metadata.get_or_insert_default();
-        let pod_labels = metadata.labels.get_or_insert_default();
+        let pod_labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
         pod_labels.remove(TRACK);
         pod_labels.extend(labels.clone());
-        let annotations = metadata.annotations.get_or_insert_default();
-        annotations.remove(POD_IDLE_TIMEOUT);
-        annotations.insert(format!("{WASM_TASK}.{CONTAINER}"), "true".into());
-        if let Purpose::Release(number) = self.purpose {
-            let reason = format!("before the release of version {number}");
-            annotations.insert(format!("{RESTORE_POINT}.{CONTAINER}"), reason);
-        }
-        self.adapt(&name, template.spec.get_or_insert_default());
+        self.adapt(&name, template.metadata.get_or_insert_default(), template.spec.get_or_insert_default());
 
         let is_release = matches!(self.purpose, Purpose::Release(_));
         let owner = json!({
@@ -96,11 +93,19 @@ impl Task<'_> {
         }))
     }
 
-    /// Makes a pod that would serve run the command instead, and finish with it.
-    fn adapt(&self, name: &ApplicationName, pod: &mut PodSpec) {
+    /// Makes a pod that would serve run the command instead, and finish with it. Its labels stay.
+    pub fn adapt(&self, name: &ApplicationName, metadata: &mut ObjectMeta, pod: &mut PodSpec) {
+        let annotations = metadata.annotations.get_or_insert_default();
+        annotations.remove(POD_IDLE_TIMEOUT);
+        annotations.insert(format!("{WASM_TASK}.{CONTAINER}"), "true".into());
+        if let Purpose::Release(number) = self.purpose {
+            let reason = format!("before the release of version {number}");
+            annotations.insert(format!("{RESTORE_POINT}.{CONTAINER}"), reason);
+        }
         service_container::remove(pod);
         pod.restart_policy = Some("Never".into());
         pod.active_deadline_seconds = Some(seconds(self.timeout));
+        pod.termination_grace_period_seconds.get_or_insert(GRACE_SECONDS);
         pod.readiness_gates = Some(vec![typed(json!({ "conditionType": READINESS_GATE }))]);
         claim::share(name, pod);
         // As sidecars, the other containers stop when the command exits.

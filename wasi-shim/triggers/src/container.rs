@@ -146,7 +146,8 @@ impl Container {
         let entry_points = if is_static_site {
             Vec::new()
         } else {
-            entry_points(&components, triggers.as_ref()).map_err(StartError::Configuration)?
+            entry_points(&components, triggers.as_ref(), settings.is_task)
+                .map_err(StartError::Configuration)?
         };
         let accounts = engine.accounts(&spec.namespace, limits);
         let context = ContainerContext::new(name, spec.namespace, settings, network, host, log, accounts);
@@ -391,11 +392,16 @@ impl Container {
 fn entry_points(
     components: &[ComponentSpec],
     triggers: Option<&Triggers>,
+    is_task: bool,
 ) -> Result<Vec<(usize, ModuleKind)>, String> {
     let Some(triggers) = triggers else {
         let [component] = components else {
             return Err("a container without triggers has one component".into());
         };
+        if is_task {
+            let kind = component.module.kinds().find(|kind| kind.is_command());
+            return Ok(vec![(0, kind.ok_or("the component of a task must export wasi:cli/run")?)]);
+        }
         let kind = component.module.kinds().find(|kind| !kind.is_message() && !kind.is_cron());
         let kind = kind.ok_or(if component.module.kind().is_cron() {
             "the component handles cron events: it needs a Spin manifest that names the times"

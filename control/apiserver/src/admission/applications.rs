@@ -28,6 +28,7 @@ const DEPLOYMENTS: Resource = ("apps", "deployments");
 const SERVICES: Resource = ("", "services");
 const ROUTES: Resource = (GATEWAY_GROUP, "httproutes");
 const CLAIMS: Resource = ("", "persistentvolumeclaims");
+const JOBS: Resource = ("batch", "jobs");
 const QUEUES: Resource = ("naru.dev", "queues");
 const SECRETS: Resource = ("", "secrets");
 const CONFIG_MAPS: Resource = ("", "configmaps");
@@ -150,6 +151,10 @@ impl<'a> Rights<'a> {
         }
         if application.spec.storage.is_some() {
             self.require(CLAIMS, &["create", "update"])?;
+        }
+        // Only the spec's version gets a Job, whatever the history says. The controller touches no Job of another.
+        if !application.spec.version.release.is_empty() {
+            self.require(JOBS, &["create"])?;
         }
         if !application.spec.queues.is_empty() || !application.spec.schedules.is_empty() {
             self.require(QUEUES, ALL_WRITES)?;

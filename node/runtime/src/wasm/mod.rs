@@ -184,6 +184,7 @@ impl Wasm {
         &self,
         request: CreateRequest<'_>,
         reuse: Reuse,
+        is_task: bool,
     ) -> Result<Result<Loaded, MissingProgram>, PodError> {
         let CreateRequest { id, image, config, .. } = request;
         let failed =
@@ -203,11 +204,16 @@ impl Wasm {
                 manifest_bytes: 0,
                 components: Vec::new(),
                 triggers: None,
+                is_task,
                 files,
                 image_files,
             }));
         }
         let is_spin = matches!(layout, WasmLayout::SpinArtifact | WasmLayout::SpinSources);
+        if is_task && (is_spin || image.is_static_site()) {
+            let kind = if is_spin { "an application of Spin or wasmCloud" } else { "a static site" };
+            return Ok(Err(MissingProgram::for_task(kind)));
+        }
         let Some(spin_files) = image_files.clone().filter(|_| is_spin) else {
             let ChosenProgram { file, digest, args } =
                 match program::choose(request, image_files.clone()).await.map_err(failed)? {
@@ -219,9 +225,12 @@ impl Wasm {
                 .module(&file, &digest, reuse, request)
                 .await
                 .map_err(|error| failed(error.to_string()))?;
+            if is_task && let Err(missing) = program::check_task(request, &module, &args[0]) {
+                return Ok(Err(missing));
+            }
             // An image with nothing but its program has no files to give.
             let image_files = image_files.filter(|_| layout != WasmLayout::Program);
-            return Loaded::plain(request, module, args, files, image_files)
+            return Loaded::plain(request, module, args, files, image_files, is_task)
                 .await
                 .map(Ok)
                 .map_err(PodError::Start);
@@ -246,6 +255,7 @@ impl Wasm {
             manifest_bytes: application.kept_bytes,
             components,
             triggers: application.triggers,
+            is_task,
             files,
             image_files,
         };
@@ -271,6 +281,8 @@ struct Loaded {
     manifest_bytes: u64,
     components: Vec<ComponentSpec>,
     triggers: Option<Triggers>,
+    /// Whether the only component's command runs, instead of its handler.
+    is_task: bool,
     files: ContainerFiles,
     image_files: Option<Arc<ImageFiles>>,
 }
@@ -279,13 +291,14 @@ impl Loaded {
     fn is_http(&self) -> bool {
         match &self.triggers {
             Some(triggers) => triggers.serves_http(),
+            None if self.is_task => false,
             None => self.components.first().is_none_or(|only| only.module.kind().is_http()),
         }
     }
 
     /// Prepares the static files that the image's labels name.
     async fn assets(&self, labels: ImageLabels) -> Result<Option<AssetSettings>, String> {
-        let Some(labels) = labels.assets else { return Ok(None) };
+        let Some(labels) = labels.assets.filter(|_| !self.is_task) else { return Ok(None) };
         let has_module = !self.components.is_empty();
         let reason = if self.application.is_some() {
             "a Spin application serves its files with a component"
@@ -315,7 +328,7 @@ impl Loaded {
         let modules = self.components.iter().map(|component| &component.module);
         let module = modules.max_by_key(|module| (module.has_file_system(), module.kind().is_http()));
         let module = module.cloned().ok_or("its workload has no component")?;
-        let plain = Self::plain(request, module, Vec::new(), self.files, None).await?;
+        let plain = Self::plain(request, module, Vec::new(), self.files, None, false).await?;
         let shared = &plain.components[0].program;
         for ComponentSpec { program, .. } in &mut self.components {
             program.env = environment::limited(std::mem::take(&mut program.env));
@@ -335,9 +348,10 @@ impl Loaded {
         args: Vec<String>,
         mut files: ContainerFiles,
         image_files: Option<Arc<ImageFiles>>,
+        is_task: bool,
     ) -> Result<Self, String> {
         let CreateRequest { image, config, .. } = request;
-        let is_http = module.kind().is_http();
+        let is_http = !is_task && module.kind().is_http();
         let (mounts, hosts) = mounts(config, is_http)?;
         let mut program = Program {
             args,
@@ -383,6 +397,7 @@ impl Loaded {
                 manifest_bytes: 0,
                 components,
                 triggers,
+                is_task,
                 files,
                 image_files,
             })
@@ -423,11 +438,12 @@ impl Backend for Wasm {
             Some(0 | 1) => Reuse::Never,
             Some(max_requests) => Reuse::Instances { max_requests },
         };
-        let loaded = match self.load(request, reuse).await? {
+        let loaded = match self.load(request, reuse, options.is_task).await? {
             Ok(loaded) => loaded,
             Err(missing) => return Ok(Box::new(missing)),
         };
-        if labels.initializes && (loaded.components.is_empty() || !loaded.is_http()) {
+        let loads_application = labels.initializes && !options.is_task;
+        if loads_application && (loaded.components.is_empty() || !loaded.is_http()) {
             return Err(unusable(format!(
                 "it has the label {INITIALIZE}, but no wasi:http component; remove the label"
             )));
@@ -442,7 +458,7 @@ impl Backend for Wasm {
         let subscribes =
             loaded.triggers.as_ref().is_some_and(|triggers| triggers.subscribe_to_server(&messaging));
         let initialization = Initialization {
-            loads_application: labels.initializes,
+            loads_application,
             subscribes,
             serves_http: loaded.is_http(),
             on_failure: OnFailure::of_attempt(attempt),
@@ -467,7 +483,7 @@ impl Backend for Wasm {
         file_warnings::send(request, &loaded, &trust, &*host);
         let reuse = reuse::limited(reuse, &loaded.components, &*host);
         let idle_timeout = loaded.idle_timeout(&options, subscribes);
-        let Loaded { application, manifest_bytes, components, triggers, files, image_files } = loaded;
+        let Loaded { application, manifest_bytes, components, triggers, files, image_files, .. } = loaded;
         let backend_mounts = BackendMounts::resolve(&config.mounts).map_err(PodError::Start)?;
         let (own_dir, events) = (self.dir.join(id), Arc::clone(&host));
         let turn = if backend_mounts.is_empty() {

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use k8s_cri::v1::{ContainerConfig, LinuxContainerResources};
 use naru_model::image_name::ImageName;
 use naru_oci_fallback::{FileTree, Image, ImageFiles, ImageKind, ProgramFile, ProgramSearch};
+use naru_wasi_shim::{Module, ModuleKind};
 
 use super::{blocking::blocking, name_of};
 use crate::backend::{CreateRequest, CreatedContainer, RunningContainer, command_line};
@@ -23,6 +24,16 @@ pub struct ChosenProgram {
 
 /// A container whose command line names no program. As with Linux, its start fails, so the restart policy applies.
 pub struct MissingProgram(pub String);
+
+impl MissingProgram {
+    /// For a task with an image of this `kind`.
+    pub fn for_task(kind: &str) -> Self {
+        Self(format!(
+            "{kind} has no commands, unlike Python, Linux images and wasi:cli programs: use `migrations` in naru.toml, \
+             `naru db sql` or a queue"
+        ))
+    }
+}
 
 #[async_trait]
 impl CreatedContainer for MissingProgram {
@@ -71,6 +82,23 @@ pub async fn choose(
         })
     })
     .await
+}
+
+/// Checks that `module` can run a task whose command line begins with `word`.
+pub fn check_task(request: CreateRequest<'_>, module: &Module, word: &str) -> Result<(), MissingProgram> {
+    if !module.kinds().any(ModuleKind::is_command) {
+        return Err(MissingProgram::for_task(
+            "a JavaScript application or a component that only has handlers",
+        ));
+    }
+    // An interpreter looks the word up itself. Any other bare module would ignore it, and run as if nothing were named.
+    let own = program_name(request.image, &name_of(request.config));
+    if request.image.is_bare_module && module.kind().is_command() && word != own {
+        return Err(MissingProgram(format!(
+            "the image has no program \"{word:.200}\": begin the command with \"{own:.200}\", its only one"
+        )));
+    }
+    Ok(())
 }
 
 /// The warning for an exec probe or hook whose first word does not name `own`, the container's program.

@@ -44,7 +44,10 @@ impl Databases {
             settings.owner.clone().map(|owner| ReplicatedDatabases::new(host.clone(), service, owner));
         match &replicated {
             Some(_) if settings.defers_migrations => {}
-            Some(replicated) => replicated.migrate_all().await?,
+            Some(replicated) => {
+                replicated.mark_all().await?;
+                replicated.migrate_all().await?;
+            }
             None => migrate_files(&host).await?,
         }
         Ok(Self { host, replicated, pool: Arc::new(Pool::new(context)), temporary_warning: Once::new() })

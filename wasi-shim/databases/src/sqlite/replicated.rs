@@ -65,6 +65,18 @@ impl ReplicatedDatabases {
         Self { host, service, owner, cache, opened: Mutex::default() }
     }
 
+    /// Gives each database that has content the restore point of the container's settings, if they name one.
+    pub async fn mark_all(&self) -> Result<(), SettingsError> {
+        let settings = &self.host.context.settings.sqlite;
+        let Some(reason) = &settings.restore_point else { return Ok(()) };
+        for label in &settings.labels {
+            self.opened(label).database.mark(reason.clone()).await.map_err(|error| {
+                SettingsError(format!("cannot make a restore point of {}: {error}", display_name(label)))
+            })?;
+        }
+        Ok(())
+    }
+
     /// Applies the migrations before the container starts, if the store is available.
     pub async fn migrate_all(&self) -> Result<(), SettingsError> {
         let context = &self.host.context;

@@ -18,7 +18,7 @@ fi
 
 # Wheels for the Python projects of the tests, and the tools that build their interpreter: the tests install without a network.
 interpreter=$(dirname "$0")/../cli/project/interpreters/python/requirements.txt
-wheels='flask==3.1.3 starlette==1.11.2 pydantic==2.14.4'
+wheels='django==5.2.20 flask==3.1.3 flask-sqlalchemy==3.1.1 sqlalchemy==2.1.10 pg8000==1.31.8 starlette==1.11.2 pydantic==2.14.4'
 if [ "$(cat "$out/wheels/.version" 2>/dev/null)" != "$wheels $(cat "$interpreter")" ]; then
   echo "fetching $wheels"
   rm -rf "$out/wheels"

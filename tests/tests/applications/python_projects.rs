@@ -1,6 +1,6 @@
 //! WSGI and ASGI applications: the projects in `tests/projects`, and the template.
 
-use std::{fs, io, path::PathBuf};
+use std::{fs, io, path::PathBuf, process::Command};
 
 use naru_tests::{
     Cluster, CommandOutput, checkout, finish,
@@ -126,4 +126,30 @@ async fn the_template_reads_a_variable_and_is_refused_with_native_code_or_a_miss
 
     let site = Site::at(&project.deploy(&["--env", "SERVICE_NAME=the shop"]).ok());
     assert_eq!(site.get("/").await, "Hello from the shop! This is visit 1.\n");
+}
+
+#[tokio::test]
+async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpythons() {
+    let project = PythonProject::start("django");
+    let mut generate = Command::new("python3");
+    generate.arg("generate.py").current_dir(&project.dir);
+    finish(generate.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", tool("wheels"))).ok();
+    let urls = fs::read_to_string(project.dir.join("mysite/urls.py")).unwrap();
+    project.write("mysite/urls.py", &format!("{urls}import probes\nurlpatterns += probes.urlpatterns\n"));
+    project.write("naru.toml", "release = 'python manage.py migrate'");
+    let site = Site::at(&project.deploy(&["--replicas", "2"]).ok());
+
+    assert!(site.get("/admin/login/").await.contains("/static/admin/css/base.css"));
+    assert!(site.get("/static/admin/css/base.css").await.contains("body {"));
+    let outside = site.request(Method::GET, "/static/..%2Fapps.py").send().await.unwrap();
+    assert_eq!(outside.status(), 404);
+    assert_eq!(site.get("/compare").await, "done");
+    for _ in 0..5 {
+        tokio::join!(site.get("/count"), site.get("/count"));
+    }
+    let users =
+        project.cluster.naru(&["db", "sql", "SELECT count(*) FROM auth_user", "--app", "django"]).ok();
+    assert_eq!(users.trim(), "10");
+    let log = project.cluster.naru(&["logs", "django"]).ok();
+    assert!(log.contains("/app/db.sqlite3 stands for") && log.contains("/tmp/scratch.db are lost"), "{log}");
 }

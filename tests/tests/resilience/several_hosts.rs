@@ -7,6 +7,7 @@ mod certificates;
 mod commands;
 mod floating_address;
 mod from_outside;
+mod logins;
 mod partitions;
 mod power_loss;
 mod reboot;

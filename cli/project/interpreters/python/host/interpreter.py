@@ -35,7 +35,7 @@ def pip_environment():
 def componentize():
     # Only the WIT files of Spin's SDK are used. As a package, it would add its own world.
     wit = ROOT / "wit"
-    shutil.copytree(TOOLS / "spin_sdk/wit/deps", wit / "deps")
+    shutil.copytree(TOOLS / "spin_sdk/wit/deps", wit / "deps", dirs_exist_ok=True)
     shutil.copy(ROOT / "world.wit", wit)
     # componentize-py adds the packages of this virtual environment, in place of the host's.
     (ROOT / "empty/lib/site-packages").mkdir(parents=True)
@@ -46,6 +46,7 @@ def componentize():
     command = [sys.executable, "-c", "import componentize_py; componentize_py.script()", *arguments]
     subprocess.run(command, check=True, cwd=ROOT, env=environment)
     (ROOT / "guest/library").rename(ROOT / "library")
+    shutil.move(TOOLS / "tzdata", ROOT / "library/site-packages/tzdata")
     for unused in ("venv", "wit", "tools/componentize_py", "tools/spin_sdk"):
         shutil.rmtree(ROOT / unused, ignore_errors=True)
 

@@ -5,7 +5,6 @@ BUILD_DIR has a copy of the project in `app`. It gets `packages`, and bytecode i
 
 import json
 import os
-import re
 import shutil
 import sys
 import threading
@@ -22,6 +21,7 @@ from sandbox import ClusterNeeded, Sandbox
 
 # An application may wait for ever for a server that the build cannot reach.
 IMPORT_TIMEOUT_SECONDS = 30
+SQLITE_HEADER = b"SQLite format 3\0"
 
 
 def warn(message):
@@ -48,16 +48,14 @@ def warn_of_syntax_errors(errors):
         warn(f"{errors[0]}{others}; such a file cannot be imported")
 
 
-def warn_of_sqlite3(dir):
-    for file in sorted(dir.rglob("*.py")):
-        if file.is_file() and re.search(
-            rb"(import|from) sqlite3|backends\.sqlite3|sqlite:///(?!:memory:)", file.read_bytes()
-        ):
-            warn(
-                f"{file.relative_to(dir)} uses sqlite3, whose files are lost when the container is replaced: use Naru's "
-                "SQLite, or a directory of --storage-path"
-            )
-            return
+def warn_of_database_files(dir):
+    for path in sorted(filter(Path.is_file, dir.rglob("*"))):
+        with path.open("rb") as file:
+            if file.read(len(SQLITE_HEADER)) == SQLITE_HEADER:
+                warn(
+                    f"sqlite3 opens the application's replicated database in place of {path.relative_to(dir)}: load the "
+                    "file with `naru db import`, or open it with mode=ro; if it is not needed, add it to .naruignore"
+                )
 
 
 def check_import(sandbox, build_dir, entry, syntax_errors):
@@ -88,7 +86,7 @@ def main(build_dir, entry):
     try:
         update_packages(sandbox, build_dir / "packages")
         syntax_errors = sandbox.compile_sources(build_dir / "app", "/app")
-        warn_of_sqlite3(build_dir / "app")
+        warn_of_database_files(build_dir / "app")
         check_import(sandbox, build_dir, entry, syntax_errors)
         # An error in a file that the application needs has ended the build, so it is not printed twice.
         warn_of_syntax_errors(syntax_errors)

@@ -9,12 +9,14 @@ import random
 import sys
 import time
 
-from . import gaps
+from . import django_static, gaps
 from .asgi import AsgiServer
 from .wsgi import WsgiServer
 
 # The directories of the image. The snapshot's packages know the first from componentize-py.
 LIBRARY_DIR, PACKAGES_DIR, APPLICATION_DIR = "/python", "/packages", "/app"
+# It has `tzdata`, unless the project lists its own version.
+BUNDLED_PACKAGES_DIR = "/python/site-packages"
 
 # The variable with `module:name` or `module:factory()`.
 ENTRY_VARIABLE = "NARU_PYTHON_APPLICATION"
@@ -23,7 +25,7 @@ ENTRY_VARIABLE = "NARU_PYTHON_APPLICATION"
 @functools.cache
 def prepare():
     """Replaces all that the snapshot remembers of its build."""
-    sys.path[:] = [APPLICATION_DIR, LIBRARY_DIR, PACKAGES_DIR]
+    sys.path[:] = [APPLICATION_DIR, LIBRARY_DIR, PACKAGES_DIR, BUNDLED_PACKAGES_DIR]
     sys.path_importer_cache.clear()
     sys.dont_write_bytecode = True
     # It is empty here, and many packages read its first item while they are imported.
@@ -46,7 +48,7 @@ def load():
 def server():
     """The server of the application. After an error, the next request tries again."""
     application = load()
-    return AsgiServer(application) if _is_asgi(application) else WsgiServer(application)
+    return django_static.wrap(AsgiServer(application) if _is_asgi(application) else WsgiServer(application))
 
 
 def _is_asgi(application):

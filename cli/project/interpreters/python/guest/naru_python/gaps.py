@@ -3,19 +3,15 @@
 import asyncio
 import contextlib
 import contextvars
-import functools
 import hashlib
 import importlib.machinery
-import os
 import sys
 import threading
 from types import ModuleType
 
-from wit_world.imports import wasi_filesystem_preopens_0_2_6 as preopens
-
 from . import outgoing
 from .event_loop import EventLoop
-from .streams import drop
+from .sqlite import dbapi
 
 DOCKERFILE = "deploy the project with a Dockerfile"
 
@@ -38,6 +34,7 @@ def install():
     threading.Thread.start = _refuse_thread
     hashlib.__getattr__ = _missing_hash
     outgoing.install()
+    dbapi.install()
     sys.meta_path.insert(0, _Finder())
 
 
@@ -87,32 +84,7 @@ def _placeholder_for_ssl():
             del sys.modules["ssl"]
 
 
-def _warn_of_database_files(sqlite3):
-    connect = sqlite3.connect
-
-    @functools.wraps(connect)
-    def connect_and_warn(database, *arguments, **options):
-        name = os.fsdecode(database)
-        if name and ":memory:" not in name and not any(mode in name for mode in ("mode=memory", "mode=ro")):
-            _warn_unless_in_volume(os.path.abspath(name.removeprefix("file:").partition("?")[0]))
-        return connect(database, *arguments, **options)
-
-    sqlite3.connect = sqlite3.dbapi2.connect = connect_and_warn
-
-
-@functools.cache
-def _warn_unless_in_volume(path):
-    mounts = preopens.get_directories()
-    drop(*(descriptor for descriptor, _ in mounts))
-    if not any(mount != "/" and path.startswith(mount.rstrip("/") + "/") for _, mount in mounts):
-        print(
-            f"naru: warning: changes to {path} are lost when this container is replaced, and other replicas do not see "
-            "them: use Naru's SQLite, or a directory of --storage-path",
-            file=sys.stderr,
-        )
-
-
-PATCHES = {"anyio.to_thread": _run_inline, "sqlite3": _warn_of_database_files}
+PATCHES = {"anyio.to_thread": _run_inline}
 
 
 class _Finder:

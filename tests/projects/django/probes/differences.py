@@ -1,0 +1,28 @@
+"""The intended differences from CPython."""
+
+import _sqlite3
+import contextlib
+import os
+import re
+import sqlite3
+
+
+def cases(file):
+    """Yields actions, each with a text that its result or its error must have."""
+    with contextlib.closing(sqlite3.connect(file)) as db:
+        db.create_function("double", 1, lambda number: 2 * number)
+        db.create_function("lower", 1, str.lower)
+        db.create_function("regexp", 2, lambda pattern, text: bool(re.match(pattern, text)))
+        db.create_collation("backwards", lambda left, right: 0)
+        yield lambda: db.execute("SELECT double(1)"), "double is defined in Python"
+        yield lambda: db.execute("SELECT LOWER ('É')"), "lower is defined in Python"
+        yield lambda: db.execute("SELECT 'ab' REGEXP 'b'"), "regexp is defined in Python"
+        yield lambda: db.execute("SELECT 'a' < 'b' COLLATE backwards"), "backwards is defined in Python"
+        yield lambda: sqlite3.connect(":memory:").backup(db), "NotSupportedError"
+    yield lambda: (file.exists(), file.name in os.listdir(file.parent)), "(True, False)"
+    yield lambda: sqlite3.connect(f"file:{file.name}?mode=ro", uri=True).execute("DELETE FROM t"), "readonly"
+    yield lambda: sqlite3.connect("second.db"), f"stands for {file}"
+    _sqlite3.connect("shipped.db").execute("CREATE TABLE IF NOT EXISTS s AS SELECT 'local'")
+    yield lambda: sqlite3.connect("shipped.db").execute("SELECT * FROM s").fetchone(), "local"
+    yield lambda: sqlite3.connect("shipped.db").execute("DELETE FROM s"), "readonly"
+    yield lambda: sqlite3.connect("/tmp/scratch.db").execute("SELECT * FROM t"), "no such table"

@@ -11,6 +11,7 @@
 //! | `storage`, `databases` | key-value stores and blobs; SQLite, PostgreSQL, MySQL and Redis; MQTT and `wasmcloud:messaging` |
 //! | `vfs` | SQLite on the pages of the cluster's data store |
 //! | `legacy` | turns core modules into components; two older ABIs |
+//! | `crypto` | digests, password hashes, ciphers and signatures for the interpreters |
 //! | `triggers` | containers, and what calls their guests: commands, HTTP with Spin's routes, messages |
 //! | `spin` | reads Spin's manifests and runtime configuration; pure |
 //!
@@ -24,6 +25,7 @@
 use naru_wasm_capabilities::{
     Arguments, Config, Files, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
 };
+use naru_wasm_crypto::Crypto;
 use naru_wasm_databases::{Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite, Tcp, Tls};
 pub use naru_wasm_databases::{MigrationError, read_migrations};
 pub use naru_wasm_engine::{
@@ -53,6 +55,7 @@ fn extensions() -> Extensions {
         .with::<LinkNames>()
         .with::<Logging>()
         .with::<OpenTelemetry>()
+        .with::<Crypto>()
         .with::<KeyValue>()
         .with::<Blobstore>()
         .with::<Sqlite>()

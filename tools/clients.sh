@@ -19,6 +19,7 @@ fi
 # Wheels for the Python projects of the tests, and the tools that build their interpreter: the tests install without a network.
 interpreter=$(dirname "$0")/../cli/project/interpreters/python/requirements.txt
 wheels='django==5.2.20 flask==3.1.3 flask-sqlalchemy==3.1.1 sqlalchemy==2.1.10 pg8000==1.31.8 starlette==1.11.2 pydantic==2.14.4'
+wheels+=' httpx==0.29.0 requests==2.34.2'
 if [ "$(cat "$out/wheels/.version" 2>/dev/null)" != "$wheels $(cat "$interpreter")" ]; then
   echo "fetching $wheels"
   rm -rf "$out/wheels"
@@ -51,5 +52,6 @@ npm_packages() { # directory, PACKAGE@VERSION...
 }
 npm_packages javascript @kubernetes/client-node@$javascript
 npm_packages playwright playwright-core@$playwright
+npm_packages drivers pg@8.23.1 postgres@4.4.0 mysql2@3.27.0 ioredis@6.2.0
 npm_packages applications hono@4.13.28 jose@6.3.1 @modelcontextprotocol/sdk@1.32.3 zod@4.6.7
 npm_packages vite vite@8.4.6

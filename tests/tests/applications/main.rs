@@ -13,6 +13,7 @@ mod deliveries;
 mod deploy;
 mod dev;
 mod documentation;
+mod drivers;
 mod interpreters;
 mod javascript_interpreter;
 mod javascript_projects;

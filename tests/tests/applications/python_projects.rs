@@ -114,9 +114,9 @@ async fn the_template_reads_a_variable_and_is_refused_with_native_code_or_a_miss
     fs::remove_file(project.dir.join("requirements.txt")).unwrap();
 
     let visits = fs::read_to_string(project.dir.join("visits.py")).unwrap();
-    project.write("visits.py", "import ssl");
+    project.write("visits.py", "import ctypes");
     let refusal = project.deploy(&[]).refused();
-    assert!(refusal.contains("visits.py, line 1: Naru's Python has no ssl"), "{refusal}");
+    assert!(refusal.contains("visits.py, line 1: Naru's Python has no ctypes"), "{refusal}");
     project.write("visits.py", "print 1");
     let refusal = project.deploy(&[]).refused();
     assert!(refusal.contains("cannot build shop") && refusal.contains("visits.py, line 1"), "{refusal}");

@@ -8,6 +8,8 @@ import types from "wasi:blobstore/types@0.2.0-draft";
 import environment from "wasi:cli/environment@0.2.12";
 import { discardPool } from "./crypto/random.js";
 import { readFile } from "./files.js";
+import { requireTls } from "./net/connection.js";
+import { connect } from "./net/sockets.js";
 import { process } from "./node/process.js";
 import { startClock } from "./timers.js";
 import { decodeUtf8 } from "./web/encoding.js";
@@ -50,6 +52,7 @@ export async function loadApplication() {
     blobstore: { blobstore, container, types },
     fetchInternal,
     serve,
+    sockets: { connect, requireTls },
   };
   // The wrapper allows `await` at the top level. It has no line of its own, so stack traces have the bundle's numbers.
   const source = decodeUtf8(readFile(BUNDLE)).replace(/^#!/, "//");

@@ -4,6 +4,7 @@ import types from "wasi:http/types@0.3.0";
 import { loadApplication } from "./application.js";
 import { decodeLatin1 } from "./bytes.js";
 import { IncomingBody, OutgoingBody, fromFields, toFields } from "./http.js";
+import { catchUp, enterRequest, hasIdleConnections, leaveRequest } from "./net/poller.js";
 import { beginTask, keepTask } from "./tasks.js";
 import { beginRequest, endRequest } from "./timers.js";
 import { takeBody } from "./web/body.js";
@@ -23,11 +24,13 @@ export async function handle(incoming) {
   /** The work that goes on after the response has begun. */
   const pending = [];
   const waitUntil = (promise) => void pending.push(Promise.resolve(promise).catch(reportError));
+  const number = enterRequest();
   let request;
   try {
     loading ??= loadApplication();
     beginRequest();
     application ??= await loading;
+    if (hasIdleConnections()) await catchUp();
     const path = incoming.getPathWithQuery() ?? "/";
     if (path === INITIALIZE_PATH) return toOutgoing(new Response(null, { status: 204 }), request, waitUntil);
     request = toRequest(incoming, path);
@@ -43,12 +46,13 @@ export async function handle(incoming) {
     return toOutgoing(new Response("Internal Server Error\n", { status: 500 }), request, waitUntil);
   } finally {
     wake();
-    finish(pending);
+    finish(pending, number);
   }
 }
 
-async function finish(pending) {
+async function finish(pending, number) {
   while (pending.length > 0) await pending.pop();
+  leaveRequest(number);
   endRequest();
 }
 

@@ -2,6 +2,7 @@
 
 import { assets } from "./assets.js";
 import { D1Database } from "./d1.js";
+import { hyperdrive } from "./hyperdrive.js";
 import { KVNamespace } from "./kv.js";
 import { Queue } from "./queue.js";
 import { R2Bucket } from "./r2.js";
@@ -9,6 +10,7 @@ import { R2Bucket } from "./r2.js";
 const BINDINGS = {
   assets: () => assets,
   d1: ({ target }) => new D1Database(target),
+  hyperdrive: ({ name }) => hyperdrive(name, process.env[name]),
   kv: ({ target }) => new KVNamespace(target),
   queue: ({ target, delay }) => new Queue(target, delay),
   r2: ({ target }) => new R2Bucket(target),

@@ -38,6 +38,7 @@ const REFUSAL_RECORD: &str = "refusal";
 
 const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "../../../interpreters/python/":
+    "guest/_ssl.py",
     "guest/naru_exports.py",
     "guest/naru_python/__init__.py",
     "guest/naru_python/application.py",
@@ -57,6 +58,7 @@ const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "guest/naru_python/sqlite/session.py",
     "guest/naru_python/sqlite/statements.py",
     "guest/naru_python/streams.py",
+    "guest/naru_python/tls.py",
     "guest/naru_python/wsgi.py",
     "host/interpreter.py",
     "host/packages.py",
@@ -64,6 +66,7 @@ const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "host/sandbox.py",
     "host/target_pip.py",
     "requirements.txt",
+    "wit/deps/net.wit",
     "wit/deps/sqlite.wit",
     "world.wit",
 ];

@@ -18,6 +18,8 @@ import { AsyncLocalStorage } from "./async-hooks.js";
 import * as buffer from "./buffer.js";
 import { promisify, withCallback } from "./callback.js";
 import * as crypto from "./crypto.js";
+import { net } from "./net.js";
+import { tls } from "./tls.js";
 import { zlib } from "./zlib.js";
 
 const hasTag = (pattern) => (value) => pattern.test(Object.prototype.toString.call(value));
@@ -69,6 +71,7 @@ const PARTIAL = {
   async_hooks: { AsyncLocalStorage },
   buffer: { ...buffer, Blob, File, atob, btoa },
   crypto,
+  net,
   path,
   "path/posix": path,
   perf_hooks: { performance },
@@ -76,6 +79,7 @@ const PARTIAL = {
   string_decoder: { StringDecoder },
   timers: timerFunctions,
   "timers/promises": { setTimeout: sleep, setImmediate: (value) => sleep(0, value) },
+  tls,
   tty: { isatty: () => false },
   url: { ...url, URL, URLSearchParams },
   util,

@@ -1,13 +1,11 @@
 """Replaces the features that WASI lacks, or makes them fail with a message that names the next step."""
 
 import asyncio
-import contextlib
 import contextvars
 import hashlib
 import importlib.machinery
 import sys
 import threading
-from types import ModuleType
 
 from . import outgoing
 from .event_loop import EventLoop
@@ -16,7 +14,6 @@ from .sqlite import dbapi
 DOCKERFILE = "deploy the project with a Dockerfile"
 
 MISSING_MODULES = {
-    "_ssl": f"Naru's Python has no ssl: send HTTPS requests with urllib.request, or {DOCKERFILE}",
     "_ctypes": f"Naru's Python has no ctypes: {DOCKERFILE}",
     "_multiprocessing": f"Naru's Python cannot start processes: {DOCKERFILE}",
 }
@@ -58,32 +55,6 @@ def _run_inline(to_thread):
     to_thread.run_sync = run_sync
 
 
-class _MissingSsl(Exception):
-    """Stands for each class, function and exception of `ssl`."""
-
-    def __init__(self, *arguments, **options):
-        raise NotImplementedError(MISSING_MODULES["_ssl"])
-
-
-class _SslPlaceholder(ModuleType):
-    def __getattr__(self, name):
-        if name.startswith("_"):
-            raise AttributeError(name)
-        return _MissingSsl
-
-
-@contextlib.contextmanager
-def _placeholder_for_ssl():
-    """AnyIO imports `ssl` even if it never uses it. Other packages need the error, to choose a fallback."""
-    placeholder = _SslPlaceholder("ssl")
-    sys.modules.setdefault("ssl", placeholder)
-    try:
-        yield
-    finally:
-        if sys.modules.get("ssl") is placeholder:
-            del sys.modules["ssl"]
-
-
 PATCHES = {"anyio.to_thread": _run_inline}
 
 
@@ -96,17 +67,14 @@ class _Finder:
         if name.startswith("spin_sdk."):
             message = f"Naru's Python has no {name}: use the synchronous interfaces in spin_sdk.wit.imports"
             raise ImportError(message, name=name)
-        is_anyio = name.partition(".")[0] == "anyio"
-        spec = (is_anyio or name in PATCHES) and importlib.machinery.PathFinder.find_spec(name, path)
+        spec = name in PATCHES and importlib.machinery.PathFinder.find_spec(name, path)
         if not spec:
             return None
         execute = spec.loader.exec_module
 
         def execute_and_patch(module):
-            with _placeholder_for_ssl() if is_anyio else contextlib.nullcontext():
-                execute(module)
-            if name in PATCHES:
-                PATCHES[name](module)
+            execute(module)
+            PATCHES[name](module)
 
         spec.loader.exec_module = execute_and_patch
         return spec

@@ -2,6 +2,7 @@
 
 import http.client
 import io
+import ssl
 import urllib.error
 import urllib.request
 import urllib.response
@@ -27,8 +28,26 @@ class Handler(urllib.request.AbstractHTTPHandler):
         except Err as error:
             raise urllib.error.URLError(repr(error.value).removeprefix("ErrorCode_").removesuffix("()")) from None
 
-    https_open = http_open
-    http_request = https_request = urllib.request.AbstractHTTPHandler.do_request_
+    http_request = urllib.request.AbstractHTTPHandler.do_request_
+
+
+class SecureHandler(urllib.request.HTTPSHandler):
+    """Only a socket can follow an `SSLContext` of the application."""
+
+    def __init__(self, debuglevel=None, context=None, check_hostname=None):
+        super().__init__(debuglevel, context, check_hostname)
+        is_default = ssl._create_default_https_context is ssl.create_default_context
+        self._uses_host = is_default and context is None and check_hostname is None
+
+    def https_open(self, request):
+        return Handler().http_open(request) if self._uses_host else super().https_open(request)
+
+
+class ProxyHandler(urllib.request.ProxyHandler):
+    """Ignores the pod's proxy variables, which the host applies itself."""
+
+    def __init__(self, proxies=None):
+        super().__init__(proxies or {})
 
 
 def _refuse_internal_hosts(redirect_request):
@@ -45,10 +64,10 @@ def _refuse_internal_hosts(redirect_request):
 
 def install():
     urllib.request.HTTPHandler = Handler
+    urllib.request.HTTPSHandler = SecureHandler
+    urllib.request.ProxyHandler = ProxyHandler
     redirects = urllib.request.HTTPRedirectHandler
     redirects.redirect_request = _refuse_internal_hosts(redirects.redirect_request)
-    # The host applies the pod's proxy variables itself.
-    urllib.request.getproxies = dict
 
 
 def _send(request):

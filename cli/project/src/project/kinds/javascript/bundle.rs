@@ -19,11 +19,13 @@ const ADAPTER: &[(&str, &str)] = embed![
     "env.js",
     "handler.js",
     "host.js",
+    "hyperdrive.js",
     "kv.js",
     "main.js",
     "module.js",
     "queue.js",
     "r2.js",
+    "sockets.js",
     "sql.js"
 ];
 
@@ -68,6 +70,7 @@ pub async fn write(
         .args(ARGUMENTS)
         .args(&wrangler.bundle_arguments)
         .arg(format!("--alias:naru:application={}", dir.join(entry).display()))
+        .arg(format!("--alias:cloudflare:sockets={}", adapter.join("sockets.js").display()))
         .arg(format!("--alias:cloudflare:workers={}", adapter.join("module.js").display()))
         .arg(format!("--outfile={}", file(dir).display()))
         .arg(adapter.join("main.js"));

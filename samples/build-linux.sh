@@ -2,7 +2,8 @@
 # Makes Linux images of programs that this host has, in the format of `docker save`: busybox.tar, nginx.tar, redis.tar and
 # postgres.tar. Missing programs are left out.
 #
-# build-linux.sh DIR [NAME ...]: all of them, or those named.
+# build-linux.sh DIR [NAME ...]: all of them, or those named. `node` and `python` are made only by name: they stand in for the
+# official base images.
 set -euo pipefail
 out=${1:?directory}
 shift
@@ -20,15 +21,15 @@ add() { # root, program with its libraries
   done
 }
 
-pack() { # name, root, command as JSON, optionally volumes as JSON
+pack() { # name, root, command as JSON, optionally volumes as JSON and a variable
   local layer
   tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -C "$2" -cf "$work/layer.tar" .
   layer=$(sha256sum "$work/layer.tar" | cut -d' ' -f1)
-  local arch volumes=
+  local arch volumes="" variable=${5:+,\"$5\"}
   [ -z "${4:-}" ] || volumes="\"Volumes\":$4,"
   arch=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
   cat >"$work/config.json" <<JSON
-{"architecture":"$arch","os":"linux","config":{"Cmd":$3,$volumes"Env":["PATH=/usr/sbin:/usr/bin:/sbin:/bin"]},
+{"architecture":"$arch","os":"linux","config":{"Cmd":$3,$volumes"Env":["PATH=${5:+/usr/local/bin:}/usr/sbin:/usr/bin:/sbin:/bin"$variable]},
 "rootfs":{"type":"layers","diff_ids":["sha256:$layer"]},"history":[{"created_by":"build-linux.sh"}]}
 JSON
   echo "[{\"Config\":\"config.json\",\"RepoTags\":[\"$1:v1\"],\"Layers\":[\"layer.tar\"]}]" >"$work/manifest.json"
@@ -75,6 +76,38 @@ if [[ $wanted = *" redis "* ]] && redis=$(command -v redis-server); then
   add "$work/redis" "$(readlink -f "$(command -v redis-cli)")"
   mkdir -p "$work/redis/data"
   pack redis "$work/redis" '["redis-server","--protected-mode","no","--dir","/data"]' '{"/data":{}}'
+fi
+
+add_interpreter() { # root, program, name on the PATH
+  base "$1"
+  add "$1" "$2"
+  mkdir -p "$1"/usr/{bin,local/bin}
+  ln -s /bin/env "$1/usr/bin/env"
+  [ -e "$1/usr/local/bin/$3" ] || ln -s "$2" "$1/usr/local/bin/$3"
+  # Add-ons and wheels expect these beside the C library.
+  for library in "$(dirname "$(ldd "$2" | grep -o '/[^ ]*/libc\.so[^ ]*')")"/lib{dl,gcc_s,pthread,rt,stdc++,util}.so.?; do
+    add "$1" "$library"
+  done
+}
+
+if [[ $wanted = *" node "* ]]; then
+  add_interpreter "$work/node" "$(node --print process.execPath)" node
+  # Debian keeps parts of Node.js in files.
+  for part in /usr/share/nodejs/{acorn,acorn-walk,cjs-module-lexer,minimatch,undici}; do
+    [ ! -d "$part" ] || cp -rL --parents "$part" "$work/node"
+  done
+  pack node "$work/node" '["node"]' "" "NODE_VERSION=$(node --print process.versions.node)"
+fi
+
+if [[ $wanted = *" python "* ]]; then
+  add_interpreter "$work/python" "$(python3 -c 'import os, sys; print(os.path.realpath(sys.executable))')" python3
+  ln -s python3 "$work/python/usr/local/bin/python"
+  modules=$(python3 -c 'import os; print(os.path.dirname(os.__file__))')
+  tar -C / -c --exclude={__pycache__,'config-*',ensurepip,idlelib,site-packages,test} "${modules#/}" | tar -C "$work/python" -x
+  for module in "$modules"/lib-dynload/{_ctypes,_sqlite3,_ssl,zlib}.*; do
+    [ ! -e "$module" ] || add "$work/python" "$module"
+  done
+  pack python "$work/python" '["python3"]' "" "PYTHON_VERSION=$(python3 --version | cut -d' ' -f2)"
 fi
 
 postgres=$(ls -d /usr/lib/postgresql/*/bin/postgres 2>/dev/null | tail -1 || true)

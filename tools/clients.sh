@@ -30,6 +30,15 @@ if [ "$(cat "$out/wheels/.version" 2>/dev/null)" != "$wheels $(cat "$interpreter
   echo "$wheels $(cat "$interpreter")" >"$out/wheels/.version"
 fi
 
+# Wheels for a Linux container, whose stand-in base image has this host's Python.
+server_wheels=(a2wsgi==1.10.11 fastapi==0.170.7 pydantic==2.14.4 uvicorn==0.58.0)
+if [ "$(cat "$out/server-wheels/.version" 2>/dev/null)" != "${server_wheels[*]} $(python3 --version)" ]; then
+  echo "fetching ${server_wheels[*]}"
+  rm -rf "$out/server-wheels"
+  python3 -m pip download --quiet --disable-pip-version-check --only-binary=:all: --dest "$out/server-wheels" "${server_wheels[@]}"
+  echo "${server_wheels[*]} $(python3 --version)" >"$out/server-wheels/.version"
+fi
+
 # workerd, and the libraries of the probes. Miniflare is the last that runs on Node 20, so package.json overrides its workerd.
 probes=$(dirname "$0")/../tests/projects/probes/package.json
 if command -v npm >/dev/null && ! cmp -s "$probes" "$out/probes/.version"; then
@@ -54,4 +63,5 @@ npm_packages javascript @kubernetes/client-node@$javascript
 npm_packages playwright playwright-core@$playwright
 npm_packages drivers pg@8.23.1 postgres@4.4.0 mysql2@3.27.0 ioredis@6.2.0
 npm_packages applications hono@4.13.28 jose@6.3.1 @modelcontextprotocol/sdk@1.32.3 zod@4.6.7
+npm_packages express express-generator@4.16.1 express@4.16.4 cookie-parser@1.4.7 debug@2.6.9 morgan@1.9.1
 npm_packages vite vite@8.4.6

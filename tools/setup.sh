@@ -171,6 +171,7 @@ declare_needs() {
         want npm npm nodejs-npm
         want nginx nginx-light nginx
         want redis-server redis-server valkey-compat-redis
+        want go golang-go golang
         # For building youki.
         want pkg-config pkg-config pkgconf-pkg-config
         want /usr/include/seccomp.h libseccomp-dev libseccomp-devel

@@ -53,6 +53,9 @@ pub struct DeploymentArgs {
     /// Deploy although Naru does not provide this import or binding, such as acme:mail/send or AI. A call of it fails. May be repeated.
     #[arg(long, value_name = "NAME")]
     pub allow_missing: Vec<String>,
+    /// Deploy a project although the application changes from WebAssembly to a Linux container, or back.
+    #[arg(long)]
+    pub change_kind: bool,
 }
 
 /// The value of `--expose`. It is read as users write it, and serialized as an Application has it.

@@ -9,6 +9,7 @@
 //!
 //! Functions that run tools return boxed futures, because an `async fn` is compiled in the crate that awaits it.
 
+mod base_image; // Pulls the images on which servers are built.
 mod checks; // Validates the values of settings.
 pub mod dotenv;
 mod flags; // The flags that override `naru.toml`.
@@ -17,6 +18,7 @@ mod needs; // From a project and flags to an application's spec.
 mod program; // What `run`, `dev` and `deploy` start.
 mod project; // Builds source code.
 mod registry; // Fetches components with `wash` or `wkg`.
+mod registry_login;
 mod server_code; // Finds the code that a static site would drop or publish.
 mod shell; // Quotes the commands that messages suggest.
 mod template; // The projects of `naru new`.
@@ -27,6 +29,7 @@ pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
 pub use naru_wasm_spin::NATS_URL;
 pub use needs::{Existing, Inputs, Needs, Source, Target, claim_secrets};
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
-pub use project::{Project, UnappliedSchema, default_application_name, name_in_environment};
+pub use project::{NeedsLinux, Project, UnappliedSchema, default_application_name, name_in_environment};
+pub use registry_login::stored_auth;
 pub use template::{Language, Template};
 pub use watch::{Sources, Watched};

@@ -19,7 +19,7 @@ use naru_model::{
     Object as _,
     validation::{FieldErrors, summary},
 };
-use naru_project::{Existing, Inputs, Needs, Project, Source, Target};
+use naru_project::{Existing, Inputs, Needs, NeedsLinux, Project, Source, Target};
 use serde_json::{Value, json};
 
 use super::{
@@ -53,15 +53,23 @@ struct Written {
 pub async fn deploy(mut args: DeployArgs) -> anyhow::Result<()> {
     args.name = args.name.as_deref().map(|name| args.cluster.application(Some(name))).transpose()?;
     let interrupt = signals::shutdown_token()?;
-    let written = interrupt.run_until_cancelled(build_and_write(&args)).await.context("interrupted")??;
+    let written = interrupt.run_until_cancelled(write_any_kind(&args)).await.context("interrupted")??;
     let Some(Written { api, application, secrets_version }) = written else { return Ok(()) };
     rollout::finish(&api, &application, secrets_version.as_deref()).await
 }
 
+/// Starts over as Linux if the build finds native code. Nothing has changed in the cluster by then.
+async fn write_any_kind(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
+    let outcome = build_and_write(args, open(args)?).await;
+    let Some(cause) = outcome.as_ref().err().and_then(anyhow::Error::downcast_ref::<NeedsLinux>) else {
+        return outcome;
+    };
+    build_and_write(args, open(args)?.on_linux(cause)?).await
+}
+
 /// `None` for a dry run.
-async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
+async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Result<Option<Written>> {
     // Everything that can be checked without a build comes first.
-    let mut source = open(args)?;
     let mut inputs = Inputs::of_deployment(&source, &args.settings)?;
     if let Some(name) = &args.name {
         application_name("default", name)?;
@@ -73,11 +81,8 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         }
         Err(error) => return Err(error),
     };
-    if let Some(cluster) = &cluster
-        && let Some(project) = source.linux_project()
-        && let Some(architecture) = image::node_architecture(cluster).await
-    {
-        project.set_architecture(architecture);
+    if let Some(project) = source.linux_project() {
+        prepare_linux(project, cluster.as_ref()).await?;
     }
     check_bindings(&source, &inputs, args, cluster.as_ref(), &namespace).await?;
     if let Some(project) = source.project()
@@ -135,6 +140,31 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
     let application = api.write(&plan.application).await?;
     eprintln!("naru: starting {}", name.name);
     Ok(Some(Written { api, application, secrets_version }))
+}
+
+/// Fits a project to the nodes. If Linux is Naru's choice, says so, and checks that the cluster has it.
+async fn prepare_linux(project: &mut Project, cluster: Option<&Cluster>) -> anyhow::Result<()> {
+    if let Some(reason) = project.linux_reason() {
+        let (name, reason) = (project.name(), output::printable(reason, &[]));
+        if let Some(cluster) = cluster {
+            ensure!(
+                !image::is_wasm_only(cluster).await,
+                "{name} needs a Linux container, because {reason}, and this cluster runs only WebAssembly: create one \
+                 with `sudo naru up --network host` and another --data-dir"
+            );
+        }
+        eprintln!("naru: {name} runs as a Linux container, because {reason}");
+        eprintln!(
+            "naru: so it shares its node's kernel, has none of Naru's stores, keeps files only in a --storage-path, and \
+             stops when it is idle unless it has --replicas"
+        );
+    }
+    if let Some(cluster) = cluster
+        && let Some(architecture) = image::node_architecture(cluster).await
+    {
+        project.set_architecture(architecture);
+    }
+    Ok(())
 }
 
 fn open(args: &DeployArgs) -> anyhow::Result<Source> {

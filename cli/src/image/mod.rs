@@ -3,10 +3,10 @@
 //! WebAssembly files are sent as they are. Container images pass through a temporary directory (`local`), so that the
 //! cluster gets each as an archive of the same form, wherever it came from.
 
-mod architecture; // The processor of the nodes.
 mod data_use;
 mod local; // Temporary storage for container images.
 mod login; // Credentials for registries.
+mod platform; // The Linux images that the nodes can run.
 mod upload; // Uploads a program to its namespace.
 
 use std::{io::IsTerminal as _, os::unix::fs::FileTypeExt as _, path::Path};
@@ -22,9 +22,9 @@ use crate::{
     progress::human_size,
     signals,
 };
-pub use architecture::node_architecture;
 pub use data_use::data_use;
 use local::{LocalImages, is_stdout};
+pub use platform::{is_wasm_only, node_architecture};
 pub use upload::upload_program;
 
 /// An image, as the API lists it.

@@ -17,6 +17,7 @@ mod progress;
 mod registries;
 mod resources;
 mod same_meaning;
+mod servers;
 
 use std::{
     fs::File,

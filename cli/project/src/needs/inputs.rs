@@ -41,6 +41,9 @@ pub struct Inputs {
     pub(super) migrations: BTreeMap<String, String>,
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
+    pub(super) may_change_kind: bool,
+    /// See [`crate::project::Project::local_sqlite`].
+    pub(super) local_sqlite: Option<String>,
     pub(super) local_servers: LocalServers,
     /// See [`crate::project::Project::address_secrets`].
     pub(super) address_secrets: Vec<String>,
@@ -70,7 +73,8 @@ impl Inputs {
             },
             ..ProjectFile::default()
         };
-        Self::read(source, &args.program, flags, args.unset.clone())
+        let inputs = Self::read(source, &args.program, flags, args.unset.clone())?;
+        Ok(Self { may_change_kind: args.change_kind, ..inputs })
     }
 
     pub(super) fn of_session(source: &Source, args: &ProgramArgs) -> anyhow::Result<Self> {
@@ -133,6 +137,8 @@ impl Inputs {
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),
+            may_change_kind: false,
+            local_sqlite: project.map(|project| project.local_sqlite()).transpose()?.flatten(),
             local_servers: project.map(|project| project.local_servers()).unwrap_or_default(),
             address_secrets: project.map(|project| project.address_secrets()).unwrap_or_default(),
             build_time_variables: project.and_then(|project| project.build_time_variables()),

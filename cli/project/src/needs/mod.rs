@@ -8,6 +8,7 @@ mod behavior; // Fits exposure and scaling to the program. Pure.
 mod bindings; // Refuses a Worker with a missing binding or secret. Pure.
 mod imports; // Refuses missing imports that are not waived. Pure.
 mod inputs; // Reads the flags, and the files that they name.
+mod linux; // Refuses a change of kind, and SQLite without a volume. Pure.
 mod merge; // Merges the file and the flags into the current spec. Pure.
 mod migrations;
 mod schedules; // Spin's cron triggers. Pure.
@@ -24,7 +25,7 @@ use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_application::{
     Application, ApplicationSpec,
-    names::{ALLOW_MISSING, ApplicationName, FILE_KEYS, RUNTIME_CONFIG_KEY},
+    names::{ALLOW_MISSING, ApplicationName, FILE_KEYS, PROCESS, RUNTIME_CONFIG_KEY},
 };
 use naru_oci_fallback::content_digest;
 use serde_json::json;
@@ -79,9 +80,9 @@ pub struct Existing {
 }
 
 impl Needs {
-    /// The annotations in which a deployment leaves lists for the next one: the keys whose values are from `naru.toml`, and
-    /// the waivers of missing imports.
-    pub const ANNOTATIONS: [&str; 2] = [FILE_KEYS, ALLOW_MISSING];
+    /// The annotations in which a deployment leaves lists for the next one: the keys whose values are from `naru.toml`,
+    /// the waivers of missing imports, and whether a `Process` is WebAssembly.
+    pub const ANNOTATIONS: [&str; 3] = [FILE_KEYS, ALLOW_MISSING, PROCESS];
 
     /// The needs under `naru dev` and `naru run`. Reads the files that the settings name.
     pub fn of_session(
@@ -102,6 +103,7 @@ impl Needs {
     /// # Errors
     /// If a setting would have no effect, data would have no place, or an import is missing.
     pub fn derive(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<Self> {
+        let process = linux::check_kind(inputs, target)?;
         let mut merged = Merged::new(inputs, target)?;
         merged.spec.version.image.clone_from(&target.image);
         let waivers = imports::check(&mut merged, inputs, target)?;
@@ -115,14 +117,17 @@ impl Needs {
         );
         name_migrations(&mut merged, inputs, target)?;
         storage::fit(&mut merged, target)?;
+        linux::check_sqlite(&mut merged, inputs, target)?;
         let secrets = workload::secrets(&mut merged, inputs, target)?;
         workload::check(&merged, inputs, &secrets, target)?;
         check_hidden_variables(&mut merged, inputs, &secrets, target)?;
         servers::check(&merged, inputs, target)?;
         check_build_time_variables(&mut merged, inputs, target)?;
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
-        let lists =
-            Self::ANNOTATIONS.into_iter().zip([file_keys, waivers]).filter(|(_, list)| !list.is_empty());
+        let lists = Self::ANNOTATIONS
+            .into_iter()
+            .zip([file_keys, waivers, process])
+            .filter(|(_, list)| !list.is_empty());
         Ok(Self {
             uses_data_store: storage::uses_data_store(target.data_use),
             spec,

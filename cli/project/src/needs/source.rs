@@ -11,7 +11,7 @@ use futures::future::LocalBoxFuture;
 use crate::{
     flags::ProgramArgs,
     program::Program,
-    project::{Built, Project, file::FILE_NAME},
+    project::{Built, NeedsLinux, Project, file::FILE_NAME},
     watch::Watched,
 };
 
@@ -50,6 +50,12 @@ impl Source {
 
     pub fn project(&self) -> Option<&Project> {
         self.project.as_ref()
+    }
+
+    /// The same source as a Linux server, after its build for WebAssembly has failed with `cause`.
+    pub fn on_linux(self, cause: &NeedsLinux) -> anyhow::Result<Self> {
+        let project = self.project.map(|project| project.on_linux(cause)).transpose()?;
+        Ok(Self { text: self.text, project })
     }
 
     /// The project, if it is built to a Linux image and so depends on the nodes' processor.
@@ -91,11 +97,13 @@ impl Source {
         }
         let name = self.project.as_ref().map(Project::name).unwrap_or_default();
         let mut private = self.project.as_ref().map(Project::private_paths).unwrap_or_default();
-        private.extend(flags.files().cloned());
+        let named: Vec<_> = flags.files().cloned().collect();
+        private.extend_from_slice(&named);
         let load = move || match built {
             Built::File(path) => Program::load(path.to_str().context("the project's path is not UTF-8")?),
             Built::Parts(parts) => Program::of_parts(&parts, &name, &private),
             Built::Workload(components) => Program::of_workload(&components, &name),
+            Built::Server(base, parts) => Program::of_server(&base, &parts, &name, &named),
             Built::Archive(path) => Program::of_archive(&path, &name),
         };
         tokio::task::spawn_blocking(load).await?

@@ -574,3 +574,36 @@ fn a_directory_is_never_an_image() {
     // Tests run in the package's directory.
     assert!(Source::open("templates").err().unwrap().to_string().contains("has no project"));
 }
+
+#[test]
+fn a_project_changes_between_webassembly_and_linux_only_with_the_flag() {
+    let mut web = service();
+    web.deploy(None, "").unwrap();
+    let container = || DataUse::of_linux_image(&[]);
+    for (data_use, is_change) in [
+        (container(), true),
+        (container(), false),
+        (wasm(Trigger::Command, false, false), true),
+        (wasm(Trigger::Http, false, false), false),
+    ] {
+        let application = web.existing.application.as_mut().unwrap();
+        let record = json!({ "number": 1, "state": "Good", "version": application.spec.version });
+        application.status = serde_json::from_value(json!({ "version": 1, "history": [record] })).unwrap();
+        web.data_use = data_use;
+        if is_change {
+            web.check_refused(None, "", "give --change-kind");
+        }
+        web.deploy(None, if is_change { "--change-kind" } else { "" }).unwrap();
+    }
+}
+
+#[test]
+fn a_server_with_sqlite_needs_a_volume() {
+    let mut web = linux(&[]);
+    web.write("package.json", r#"{"dependencies": {"express": "5"}}"#);
+    web.write("db.js", "require('node:sqlite')");
+    web.check_refused(None, "", "db.js uses SQLite");
+    web.deploy(None, "--no-storage").unwrap();
+    web.deploy(None, "--storage-path /data").unwrap();
+    web.check_note("only if its file is in /data");
+}

@@ -12,12 +12,18 @@ mod layer;
 mod missing; // Imports that Naru does not provide.
 mod pack; // Packs an image from its parts.
 mod parts;
+mod server; // Packs a Linux image on a base image.
 mod spin; // Packs the directory of a Spin application.
 #[cfg(test)]
 mod tests;
 mod workload; // Packs a wasmCloud workload.
 
-use std::{fs::File, io::Read as _, path::Path, sync::Arc};
+use std::{
+    fs::File,
+    io::Read as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 pub use archive::{Extent, SplitArchive};
@@ -30,7 +36,10 @@ use naru_oci_fallback::content_digest;
 use naru_wasi_shim::Inspection;
 use naru_wasm_spin::CronTrigger;
 pub use parts::{Assets, Fallback, FileLayer, ImageParts};
+pub use server::{LayerEntries, LayerEntry, ServerParts};
 pub use workload::{ComponentSource, Start, WorkloadComponent, exports_message_handler};
+
+use crate::base_image::BaseImage;
 
 /// Maximum size of a program's files, in bytes. They are held in memory.
 const MAX_BYTES: u64 = 512 << 20;
@@ -101,6 +110,18 @@ impl Program {
         let archive = archive.with_context(|| format!("cannot use the image of {name}"))?;
         let (name, content) = (name.to_owned(), Content::Linux(Arc::new(archive)));
         Ok(Self::uninspected(name, content))
+    }
+
+    /// Packs a server without the files `private`. `name` must be valid for a Service. Blocks.
+    pub(crate) fn of_server(
+        base: &BaseImage,
+        parts: &ServerParts,
+        name: &str,
+        private: &[PathBuf],
+    ) -> anyhow::Result<Self> {
+        let archive =
+            parts.pack(base, private).with_context(|| format!("cannot pack the image of {name}"))?;
+        Ok(Self::uninspected(name.to_owned(), Content::Linux(Arc::new(archive))))
     }
 
     fn uninspected(name: String, content: Content) -> Self {

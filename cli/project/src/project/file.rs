@@ -128,6 +128,10 @@ pub struct Schedule {
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Build {
+    /// The image to which a server for Node.js, Python or Go is added. With it, the project runs as a Linux container. The default
+    /// is the language's official image.
+    #[serde(deserialize_with = "image")]
+    pub base: Option<String>,
     /// A shell command that builds the program, in place of the usual build of the project's language. `--no-build` skips it.
     pub command: Option<String>,
     /// The `.wasm` file or the Spin manifest to run. The default is the project's `spin.toml`, the file that cargo writes, or
@@ -234,8 +238,10 @@ impl ProjectFile {
             let message = unknown_key(error.message()).unwrap_or_else(|| error.message().to_owned());
             format!("line {}: {message}", before.matches('\n').count() + 1)
         })?;
-        let Build { command, output, watch } = &file.build;
-        if file.image.is_some() && (command.is_some() || output.is_some() || watch.is_some()) {
+        let Build { base, command, output, watch } = &file.build;
+        if file.image.is_some()
+            && (base.is_some() || command.is_some() || output.is_some() || watch.is_some())
+        {
             return Err("[build]: a project with an `image` is not built: remove one of the two".into());
         }
         if file.image.is_some() && file.assets.is_some() {

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     path::{Path, PathBuf},
 };
 
@@ -9,7 +10,10 @@ use async_trait::async_trait;
 use toml::Table;
 
 use super::{build_command::BuildCommand, toolchain::Toolchain};
-use crate::program::{ImageParts, WorkloadComponent};
+use crate::{
+    base_image::BaseImage,
+    program::{ImageParts, ServerParts, WorkloadComponent},
+};
 
 /// A project of one kind, such as a Cargo package. It is made by its detector in [`super::kinds`], and knows its directory.
 #[async_trait(?Send)]
@@ -70,9 +74,22 @@ pub trait Kind: Send + Sync {
         false
     }
 
-    /// Whether it is built to a Linux image. Such a kind is chosen over one whose detector has failed.
+    /// Whether it is built to a Linux image.
     fn is_linux(&self) -> bool {
         false
+    }
+
+    /// Why it is built to a Linux image, although it has no Dockerfile: a clause that can follow "because".
+    fn linux_reason(&self) -> Option<&str> {
+        None
+    }
+
+    /// A source file that keeps an SQLite database in the container's own files.
+    ///
+    /// # Errors
+    /// If the code uses a store that this kind cannot reach.
+    fn local_sqlite(&self) -> anyhow::Result<Option<String>> {
+        Ok(None)
     }
 
     /// Chooses the processor that a Linux image is built for.
@@ -182,4 +199,25 @@ pub enum Built {
     Workload(Vec<WorkloadComponent>),
     /// An OCI or Docker archive of one Linux image.
     Archive(PathBuf),
+    /// Files that are added to a Linux image.
+    Server(BaseImage, ServerParts),
 }
+
+/// A build has found that the project cannot be WebAssembly, but can be a Linux server.
+#[derive(Debug)]
+pub struct NeedsLinux {
+    /// A clause that can follow "because".
+    pub(super) reason: String,
+}
+
+impl fmt::Display for NeedsLinux {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "{}, which cannot run as WebAssembly: `naru deploy` runs the project as a Linux container",
+            self.reason
+        )
+    }
+}
+
+impl std::error::Error for NeedsLinux {}

@@ -35,7 +35,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::future::LocalBoxFuture;
 use tokio::sync::OnceCell;
 use toml::Table;
@@ -44,7 +44,7 @@ use crate::{dotenv, flags::ProgramArgs, program::service_name};
 use build_command::BuildCommand;
 use file::{Build, FILE_NAME, ProjectFile};
 use kind::Kind;
-pub use kind::{Built, DeclaredBindings, DeclaredValues};
+pub use kind::{Built, DeclaredBindings, DeclaredValues, NeedsLinux};
 use kinds::ChosenKind;
 pub use local_servers::{LocalServers, is_local_url};
 use output::MissingOutput;
@@ -121,6 +121,10 @@ impl Project {
             ensure!(
                 !kind.is_spin(),
                 "a Spin application cannot have `assets`: remove that from {FILE_NAME}, and serve the files with a component"
+            );
+            ensure!(
+                kind.linux_reason().is_none(),
+                "a Linux container cannot have `assets`: remove that from {FILE_NAME}, and let the server serve the files"
             );
             ensure!(
                 !kind.is_linux(),
@@ -297,6 +301,24 @@ impl Project {
         self.kind.is_linux()
     }
 
+    /// Why it is built to a Linux image, although it has no Dockerfile: a clause that can follow "because".
+    pub fn linux_reason(&self) -> Option<&str> {
+        self.kind.linux_reason()
+    }
+
+    /// See [`Kind::local_sqlite`].
+    pub(crate) fn local_sqlite(&self) -> anyhow::Result<Option<String>> {
+        self.kind.local_sqlite()
+    }
+
+    /// The same project as a Linux server.
+    pub(crate) fn on_linux(&self, cause: &NeedsLinux) -> anyhow::Result<Self> {
+        let file = ProjectFile::read(&self.dir)?;
+        let kind = kinds::linux::python_server(&self.dir, file.as_ref(), cause.reason.clone());
+        let kind = kind.context("the project has changed meanwhile: deploy it again")?;
+        Self::new(&self.dir, file, ChosenKind { kind, refusal: None })
+    }
+
     /// Chooses the processor that a Linux image is built for, such as `arm64`. The default is this host's.
     pub fn set_architecture(&mut self, architecture: String) {
         self.kind.set_architecture(architecture);
@@ -304,6 +326,13 @@ impl Project {
 
     /// Fails for a project that only `naru deploy` builds and runs. The error names `command`.
     pub fn check_runs_locally(&self, command: &str) -> anyhow::Result<()> {
+        if let Some(reason) = self.linux_reason() {
+            bail!(
+                "{} runs as a Linux container, because {reason}, and {command} cannot build that: use `naru deploy`, and \
+                 develop it with its own tools",
+                self.name
+            );
+        }
         ensure!(
             !self.kind.is_linux(),
             "{} is built from its Dockerfile, which {command} cannot do: build and deploy it with `naru deploy`, or run it \

@@ -170,9 +170,9 @@ async fn a_refusal_names_its_cause_and_a_next_step() {
     for (files, cause, step) in [
         (vec![("go.mod", ""), ("wasmcloud.toml", "")], "builds this component", "under [build]"),
         (vec![("go.mod", ""), INDEX], "go.mod (Go)", "add a Dockerfile"),
-        (vec![package(r#"{"dependencies": {"express": "5"}}"#), INDEX], "server express", "add a Dockerfile"),
-        (vec![package(r#"{"dependencies": {"next": "16"}}"#)], "Next.js", "add a Dockerfile"),
-        (vec![package(r#"{"scripts": {"start": "node a.js"}}"#)], "needs Node.js", "add a Dockerfile"),
+        (vec![package(r#"{"dependencies": {"next": "16"}}"#)], "Next.js", "use `naru deploy`"),
+        (vec![package(r#"{"scripts": {"start": "A=1 node a.js"}}"#)], "Linux container", "use `naru deploy`"),
+        (vec![VITE, ("svelte.config.js", "@sveltejs/adapter-auto")], "builds no server", "adapter:node"),
         (vec![package("{}")], "no script \"build\"", "add a Dockerfile"),
         (vec![INDEX, ("config.php", "")], "publish config.php", "as `assets`"),
         (vec![INDEX, ("app.js", "server.listen(80)")], "publish app.js", "as `assets`"),

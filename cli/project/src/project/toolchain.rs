@@ -19,6 +19,7 @@ pub enum Toolchain {
     CargoComponent,
     CargoLeptos,
     ComponentizePy,
+    Go,
     Node,
     Python,
 }
@@ -60,6 +61,11 @@ impl Toolchain {
                 is_installed("node") && is_installed("npm"),
                 "Node.js with npm is missing: install it {}",
                 installation("npm", "nodejs-npm")
+            ),
+            Self::Go => ensure!(
+                is_installed("go"),
+                "Go is missing: install it {}",
+                installation("golang-go", "golang")
             ),
             Self::Python => check_python(dir).await?,
             Self::ComponentizePy => check_componentize_py(dir).await?,

@@ -281,7 +281,10 @@ fn overdue(pod: Option<&Member>, timeout: Duration) -> String {
         Some((Some(request), _)) => {
             format!(": {} did not respond with success", request.path.unwrap_or_default())
         }
-        Some((None, Some(_))) => ": nothing listened on its port".to_owned(),
+        Some((None, Some(_))) => {
+            ": nothing listened on its port (a server must listen on 0.0.0.0, at PORT; --port changes that)"
+                .to_owned()
+        }
         _ => String::new(),
     };
     shortened(&format!("it was not ready within {}s{cause}", timeout.as_secs()))

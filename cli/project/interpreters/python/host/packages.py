@@ -18,11 +18,13 @@ HAVE_FALLBACKS = "markupsafe msgpack pyyaml simplejson sqlalchemy tornado websoc
 # These are for servers and tools that Naru replaces or never runs. Lists of packages often have them anyway.
 UNUSED = "coverage debugpy gevent greenlet httptools uvloop watchfiles"
 
-DOCKERFILE = "add a Dockerfile, and `naru deploy` builds that and runs it as a Linux container"
-
 
 class BuildError(Exception):
     """The project cannot run. The message is one sentence with a next step."""
+
+
+class NativeCodeError(Exception):
+    """Packages need their native code. The message is a clause that names them."""
 
 
 class Requirements:
@@ -41,20 +43,24 @@ class Requirements:
                     "[tool.poetry.dependencies] is not read: list the packages under [project], or in requirements.txt"
                 )
 
+    def pip_arguments(self, build_dir):
+        """Names the packages for pip. Writes a file to `build_dir`."""
+        constraints = build_dir / "constraints.txt"
+        constraints.write_text("\n".join(self.constraints))
+        listed = ["--requirement", self.origin] if self.origin == "requirements.txt" else self.lines
+        return ["--constraint", constraints, *listed]
+
     def install(self, target):
         """Fills the empty directory `target`."""
         if not self.lines:
             return
         print(f"naru: installing the packages of {self.origin}", file=sys.stderr)
-        constraints = target.with_name("constraints.txt")
-        constraints.write_text("\n".join(self.constraints))
-        listed = ["--requirement", self.origin] if self.origin == "requirements.txt" else self.lines
         command = [sys.executable, "-E", Path(__file__).with_name("target_pip.py"), "install", "--target", target]
-        command += ["--no-compile", "--no-user", "--no-warn-conflicts", "--constraint", constraints, *listed]
+        command += ["--no-compile", "--no-user", "--no-warn-conflicts", *self.pip_arguments(target.parent)]
         if subprocess.run(command, env=pip_environment()).returncode:
             raise BuildError(
                 f"pip cannot install the packages of {self.origin} as wheels for Python 3.14: choose versions that have one, "
-                f"or {DOCKERFILE}"
+                'or run the project as a Linux container, as with `build.base = "python:3.12-slim"` in naru.toml'
             )
         _remove_unusable_files(target)
 
@@ -104,7 +110,7 @@ def _remove_unusable_files(target):
         record.write_text("".join(f"{path},,\n" for path in paths if not path.startswith("..") and "," not in path))
     if needy:
         subject = f"the package {needy[0]} has" if len(needy) == 1 else f"the packages {', '.join(needy)} have"
-        raise BuildError(f"{subject} native code, which cannot run as WebAssembly: {DOCKERFILE}")
+        raise NativeCodeError(f"{subject} native code")
     for path in [*target.glob("bin"), *target.rglob(".*")]:
         shutil.rmtree(path) if path.is_dir() else path.unlink(missing_ok=True)
 

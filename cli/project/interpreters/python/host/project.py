@@ -1,6 +1,6 @@
 """Finishes the build of the project in the current directory: `project.py BUILD_DIR MODULE:NAME`.
 
-BUILD_DIR has a copy of the project in `app`. It gets `packages`, and bytecode in both; or the file `refusal`.
+BUILD_DIR has a copy of the project in `app`. It gets `packages`, and bytecode in both; or the file `refusal` or `native`.
 """
 
 import json
@@ -16,7 +16,7 @@ sys.path.insert(0, str(TOOLS))
 
 import wasmtime
 
-from packages import BuildError, Requirements
+from packages import BuildError, NativeCodeError, Requirements
 from sandbox import ClusterNeeded, Sandbox
 
 # An application may wait for ever for a server that the build cannot reach.
@@ -33,10 +33,18 @@ def update_packages(sandbox, target):
     inputs = json.dumps([ROOT.name, vars(requirements)])
     if target.is_dir() and record.is_file() and record.read_text() == inputs:
         return
+    native = target.with_name("native.json")
+    if native.is_file() and (reason := json.loads(native.read_text()).get(inputs)):
+        raise NativeCodeError(reason)
     record.unlink(missing_ok=True)
     shutil.rmtree(target, ignore_errors=True)
     target.mkdir()
-    requirements.install(target)
+    try:
+        requirements.install(target)
+    except NativeCodeError as error:
+        native.write_text(json.dumps({inputs: str(error)}))
+        shutil.rmtree(target)
+        raise
     # Packages have files with errors that are never imported, such as templates.
     sandbox.compile_sources(target, "/packages")
     record.write_text(inputs)
@@ -90,8 +98,8 @@ def main(build_dir, entry):
         check_import(sandbox, build_dir, entry, syntax_errors)
         # An error in a file that the application needs has ended the build, so it is not printed twice.
         warn_of_syntax_errors(syntax_errors)
-    except BuildError as error:
-        (build_dir / "refusal").write_text(str(error), encoding="utf-8")
+    except (BuildError, NativeCodeError) as error:
+        (build_dir / ("refusal" if isinstance(error, BuildError) else "native")).write_text(str(error), encoding="utf-8")
         sys.exit(1)
 
 

@@ -4,6 +4,7 @@ mod cargo;
 mod custom; // Only `naru.toml` describes it.
 mod dockerfile;
 pub mod javascript; // A module with `export default { fetch }`.
+pub mod linux; // A server for Node.js, Python or Go, without a Dockerfile.
 mod npm; // A package whose build writes a component or a site.
 mod pyproject; // A Python project with its own command that builds a component.
 mod python; // A WSGI or ASGI application.
@@ -25,6 +26,7 @@ type Detector = fn(&Path, Option<&ProjectFile>) -> Detected;
 /// The first that finds its kind decides: a Spin project also has the manifest of its language.
 const DETECTORS: &[Detector] = &[
     custom::detect_image,
+    linux::detect_chosen,
     spin::detect,
     wash::detect,
     // A build that naru.toml describes.
@@ -37,7 +39,10 @@ const DETECTORS: &[Detector] = &[
     // Projects that are not written for WebAssembly.
     dockerfile::detect,
     cargo::detect,
+    linux::detect_fastapi,
     python::detect,
+    linux::detect_node,
+    linux::detect_go,
     npm::detect,
     site::detect_named,
     unsupported::detect,
@@ -45,12 +50,12 @@ const DETECTORS: &[Detector] = &[
     custom::detect,
 ];
 
-/// The kind of the project in `dir`. With a Linux kind, also the reason for which an earlier kind was refused, if any.
+/// The kind of the project in `dir`. With a Dockerfile, also the reason for which an earlier kind was refused, if any.
 pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> anyhow::Result<Option<ChosenKind>> {
     let mut refusal = None;
     for detector in DETECTORS {
         match detector(dir, file) {
-            Ok(Some(kind)) if refusal.is_none() || kind.is_linux() => {
+            Ok(Some(kind)) if refusal.is_none() || (kind.is_linux() && kind.linux_reason().is_none()) => {
                 return Ok(Some(ChosenKind { kind, refusal }));
             }
             Ok(_) => {}
@@ -72,9 +77,11 @@ fn detect_described(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     if !file.is_some_and(ProjectFile::describes_build) {
         return Ok(None);
     }
-    let detectors: [Detector; 5] = [
+    let detectors: [Detector; 7] = [
         cargo::detect,
         javascript::detect_with_command,
+        linux::detect_fastapi,
+        linux::detect_node,
         npm::detect_any,
         pyproject::detect_any,
         custom::detect,

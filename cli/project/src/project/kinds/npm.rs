@@ -64,7 +64,7 @@ pub fn detect_wasm(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     if builds_wasm(dir) { detect_any(dir, file) } else { Ok(None) }
 }
 
-/// Refuses a server. Leaves a package without a build to the kinds that need none.
+/// Leaves a package without a build to the kinds that need none.
 pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     let manifest = dir.join(MANIFEST);
     if !manifest.is_file() {
@@ -72,9 +72,6 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     }
     let (package, has_assets) = (read_json(&manifest)?, assets::named_dir(dir, file).is_some());
     let is_built = dir.join(output::DEFAULT_NAME).is_file();
-    if let Some(server) = server(dir, &package).filter(|_| !has_assets && !is_built) {
-        return Err(refusal(&format!("{MANIFEST} has {server}, which needs Node.js")));
-    }
     if is_built || package["scripts"]["build"].is_string() {
         return detect_any(dir, file);
     }
@@ -104,12 +101,12 @@ pub fn detect_any(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     })))
 }
 
-fn depends_on(package: &Value, name: &str) -> bool {
+pub fn depends_on(package: &Value, name: &str) -> bool {
     !package["dependencies"][name].is_null() || !package["devDependencies"][name].is_null()
 }
 
 /// The sign that the package in `dir` is a server for Node.js, for a message.
-fn server(dir: &Path, package: &Value) -> Option<String> {
+pub fn server(dir: &Path, package: &Value) -> Option<String> {
     if depends_on(package, "next") {
         let is_exported = ["js", "mjs", "ts"].iter().any(|extension| {
             let config =
@@ -118,14 +115,17 @@ fn server(dir: &Path, package: &Value) -> Option<String> {
         });
         return (!is_exported).then(|| "Next.js without `output: 'export'`".into());
     }
+    if package["scripts"]["build"].as_str().is_some_and(|script| script.ends_with("nuxt generate")) {
+        return None;
+    }
     let name = SERVERS.iter().find(|name| !package["dependencies"][**name].is_null());
     if let Some(name) = name.or_else(|| SERVER_BUILDERS.iter().find(|name| depends_on(package, name))) {
         return Some(format!("the server {name}"));
     }
-    let (program, _) = package["scripts"]["start"].as_str()?.split_once(' ')?;
+    let mut words = package["scripts"]["start"].as_str()?.rsplit(" && ").next()?.split(' ');
     // Older build tools start their development server in this way.
     let has_pages = dir.join("public/index.html").is_file() && package["scripts"]["build"].is_string();
-    (["node", "nodemon", "ts-node", "tsx"].contains(&program) && !has_pages)
+    (words.any(|word| ["node", "nodemon", "ts-node", "tsx"].contains(&word)) && !has_pages)
         .then(|| "a script \"start\"".into())
 }
 
@@ -179,7 +179,7 @@ impl Kind for Npm {
         let dir = self.assets.clone().or_else(|| self.find_site()).with_context(|| {
             format!(
                 "no build has left an index.html in {}: build the site, or name its directory as `assets` in {FILE_NAME}; \
-                 for a server, add a Dockerfile",
+                 for a server, add a script \"start\" that runs `node`, or a Dockerfile",
                 SITE_DIRS.join(", ")
             )
         })?;

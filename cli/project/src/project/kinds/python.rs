@@ -2,8 +2,8 @@
 //!
 //! The interpreter's own scripts install the packages and write bytecode, since they know its version of Python.
 
-mod entry; // Finds the application object.
-mod sources; // Copies the project's files.
+pub mod entry; // Finds the application object.
+pub mod sources; // Copies the project's files.
 
 use std::{
     fs,
@@ -14,13 +14,13 @@ use anyhow::Context as _;
 use async_trait::async_trait;
 use tokio::process::Command;
 
-use super::{Detected, unsupported::refusal};
+use super::Detected;
 use crate::{
     program::{FileLayer, ImageParts},
     project::{
         file::ProjectFile,
         interpreter,
-        kind::{Built, Kind},
+        kind::{Built, Kind, NeedsLinux},
         manifest::{read_toml, text_at},
         output, process,
         toolchain::Toolchain,
@@ -34,7 +34,9 @@ const ENTRY_VARIABLE: &str = "NARU_PYTHON_APPLICATION";
 /// The file with the directory of the interpreter that the bytecode is for. It is written last.
 const INTERPRETER_RECORD: &str = "interpreter";
 /// The file in which `host/project.py` explains why the project cannot run.
-const REFUSAL_RECORD: &str = "refusal";
+pub const REFUSAL_RECORD: &str = "refusal";
+/// The file in which `host/project.py` names the packages that need their native code.
+const NATIVE_RECORD: &str = "native";
 
 const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "../../../interpreters/python/":
@@ -80,18 +82,26 @@ struct Python {
 
 pub fn detect(dir: &Path, _: Option<&ProjectFile>) -> Detected {
     let Some(entry) = entry::find(dir) else { return Ok(None) };
-    // Other native packages are found when they are installed. This one is too common to wait for that.
-    if entry.imports_fastapi {
-        return Err(refusal(
-            "FastAPI needs the package pydantic_core, whose native code cannot run as WebAssembly",
-        ));
-    }
-    let manifest = MANIFESTS.iter().map(|name| dir.join(name)).find(|path| path.is_file());
     Ok(Some(Box::new(Python {
         dir: dir.to_owned(),
-        manifest: manifest.unwrap_or(entry.file),
+        manifest: manifest(dir, &entry),
         entry: entry.reference,
     })))
+}
+
+/// The file that lists the packages of the project in `dir`, or else that of its `entry`.
+pub fn manifest(dir: &Path, entry: &entry::Entry) -> PathBuf {
+    MANIFESTS
+        .iter()
+        .map(|name| dir.join(name))
+        .find(|path| path.is_file())
+        .unwrap_or_else(|| entry.file.clone())
+}
+
+/// The name in the `pyproject.toml` of `dir`.
+pub fn declared_name(dir: &Path) -> anyhow::Result<Option<String>> {
+    let file = dir.join("pyproject.toml");
+    Ok(if file.is_file() { text_at(&read_toml(&file)?, &["project", "name"]) } else { None })
 }
 
 impl Python {
@@ -103,7 +113,7 @@ impl Python {
     async fn copy_sources(&self) -> anyhow::Result<()> {
         output::create_build_dir(&self.dir)?;
         let (dir, build_dir) = (self.dir.clone(), self.build_dir());
-        for record in [INTERPRETER_RECORD, REFUSAL_RECORD] {
+        for record in [INTERPRETER_RECORD, REFUSAL_RECORD, NATIVE_RECORD] {
             let _ = fs::remove_file(build_dir.join(record));
         }
         let copying = tokio::task::spawn_blocking(move || sources::copy(&dir, &build_dir.join("app")));
@@ -128,8 +138,7 @@ impl Kind for Python {
     }
 
     fn declared_name(&self) -> anyhow::Result<Option<String>> {
-        let file = self.dir.join("pyproject.toml");
-        Ok(if file.is_file() { text_at(&read_toml(&file)?, &["project", "name"]) } else { None })
+        declared_name(&self.dir)
     }
 
     fn toolchains(&self) -> anyhow::Result<Vec<Toolchain>> {
@@ -147,6 +156,9 @@ impl Kind for Python {
         let outcome = process::run("project.py", &mut command).await;
         if let Ok(reason) = fs::read_to_string(build_dir.join(REFUSAL_RECORD)) {
             anyhow::bail!(reason);
+        }
+        if let Ok(reason) = fs::read_to_string(build_dir.join(NATIVE_RECORD)) {
+            return Err(NeedsLinux { reason }.into());
         }
         outcome?;
         let record = build_dir.join(INTERPRETER_RECORD);
@@ -201,13 +213,5 @@ mod tests {
             .map(|entry| entry.path().strip_prefix(&root).unwrap().display().to_string())
             .collect();
         assert_eq!(files, INTERPRETER_SOURCES.iter().map(|(path, _)| *path).collect::<Vec<_>>());
-    }
-
-    #[test]
-    fn fastapi_is_refused_without_a_build() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("main.py"), "from fastapi import FastAPI\napp = FastAPI()").unwrap();
-        let error = detect(dir.path(), None).err().unwrap().to_string();
-        assert!(error.contains("pydantic_core") && error.contains("add a Dockerfile"), "{error}");
     }
 }

@@ -40,11 +40,11 @@ pub fn find(dir: &Path) -> Option<Entry> {
     })
 }
 
-/// The names of the packages in `dir`, sorted.
+/// The names of the packages in `dir`, sorted. The usual `app` of FastAPI often has no `__init__.py`.
 fn packages(dir: &Path) -> Vec<String> {
     let entries = dir.read_dir().into_iter().flatten().flatten();
     let mut names: Vec<_> = entries
-        .filter(|entry| entry.path().join("__init__.py").is_file())
+        .filter(|entry| entry.path().join("__init__.py").is_file() || entry.file_name() == "app")
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| name.chars().all(is_in_identifier) && !OTHER_DIRS.contains(&name.as_str()))
         .collect();

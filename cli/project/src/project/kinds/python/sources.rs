@@ -10,7 +10,7 @@ use crate::{gitignore::IgnoredFiles, project::file::FILE_NAME};
 /// The names that are left out at any depth, as are hidden ones.
 const SKIPPED: [&str; 4] = [FILE_NAME, "__pycache__", "node_modules", "runtime-config.toml"];
 /// Rules in Git's syntax that take precedence over Git's own.
-const IGNORE_FILE: &str = ".naruignore";
+pub const IGNORE_FILE: &str = ".naruignore";
 /// Flask's directory for the secrets and the database of one installation.
 const INSTANCE_DIR: &str = "instance";
 
@@ -73,7 +73,8 @@ fn leads_to_wanted_file(dir: &Path, path: &Path, is_left_out: impl Fn(&Path) -> 
     })
 }
 
-fn is_skipped(dir: &Path, path: &Path) -> bool {
+/// Whether `path` of the project in `dir` is hidden, has settings, or is for this host.
+pub fn is_skipped(dir: &Path, path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with('.')
         || name.ends_with(".env")

@@ -1,13 +1,20 @@
-//! Finds the processor architecture that a Linux image is to be built for.
+//! Finds out whether a Linux image can run, and for which processor it is to be built.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
 use kube::{Api, api::ListParams};
 
 use crate::cluster::Cluster;
 
 const LABEL: &str = "kubernetes.io/arch";
+
+/// Whether the cluster is known to have the network mode `loopback`. Otherwise a pod reports that Linux is missing.
+pub async fn is_wasm_only(cluster: &Cluster) -> bool {
+    let service = Api::<Service>::namespaced(cluster.client.clone(), "default").get("kubernetes").await;
+    let address = service.ok().and_then(|service| service.spec?.cluster_ip?.parse::<IpAddr>().ok());
+    address.is_some_and(|address| address.is_loopback())
+}
 
 /// The architecture of the nodes, as images name it. Where they differ, this host's is preferred, with a warning on stderr.
 pub async fn node_architecture(cluster: &Cluster) -> Option<String> {

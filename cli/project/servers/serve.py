@@ -1,0 +1,52 @@
+"""Serves a WSGI or ASGI application in a Linux container: `serve.py MODULE:NAME`, or `serve.py 'MODULE:FACTORY()'`."""
+
+import importlib
+import inspect
+import os
+import sys
+
+# The project's own version of a package comes first.
+sys.path[0] = os.getcwd()
+sys.path.append("/packages/server")
+
+import uvicorn
+from a2wsgi import WSGIMiddleware
+
+# Longer than the time for which a gateway keeps an idle connection, so that no request meets one that is closing.
+KEEP_ALIVE_SECONDS = 65
+
+
+def load(reference):
+    module, _, name = reference.partition(":")
+    found = getattr(importlib.import_module(module), name.removesuffix("()"))
+    return found() if name.endswith("()") else found
+
+
+def with_static_files(application, is_asgi):
+    """Django leaves its static files to a web server, and the container has no other."""
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    if settings is None or not settings.configured or "django.contrib.staticfiles" not in settings.INSTALLED_APPS:
+        return application
+    has_collected = settings.STATIC_ROOT and os.path.isdir(settings.STATIC_ROOT)
+    if has_collected and any("whitenoise" in name for name in settings.MIDDLEWARE):
+        return application
+    handlers = importlib.import_module("django.contrib.staticfiles.handlers")
+    return (handlers.ASGIStaticFilesHandler if is_asgi else handlers.StaticFilesHandler)(application)
+
+
+def main(reference):
+    application = load(reference)
+    is_asgi = inspect.iscoroutinefunction(application) or inspect.iscoroutinefunction(application.__call__)
+    application = with_static_files(application, is_asgi)
+    uvicorn.run(
+        application if is_asgi else WSGIMiddleware(application),
+        host="0.0.0.0",
+        port=int(os.environ.get("PORT", "8000")),
+        workers=1,
+        forwarded_allow_ips="*",
+        timeout_keep_alive=KEEP_ALIVE_SECONDS,
+    )
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

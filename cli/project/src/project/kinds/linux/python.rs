@@ -1,0 +1,138 @@
+//! A WSGI or ASGI application with native packages. pip installs wheels for the base image, and Uvicorn serves it.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, bail};
+use async_trait::async_trait;
+use tokio::process::Command;
+
+use super::{
+    files::{self, APP_DIR, Mapping},
+    language::Language,
+};
+use crate::{
+    base_image::BaseImage,
+    program::{LayerEntry, ServerParts},
+    project::{
+        file::FILE_NAME,
+        interpreter,
+        kinds::python::{
+            self, REFUSAL_RECORD,
+            entry::{self, Entry},
+        },
+        output, process,
+        toolchain::{Toolchain, query},
+    },
+};
+
+const PORT: u16 = 8000;
+const PACKAGES_DIR: &str = "/packages";
+const SERVE: (&str, &str) = ("/naru/serve.py", include_str!("../../../../servers/serve.py"));
+const INSTALL: (&str, &str) = ("install.py", include_str!("../../../../servers/install.py"));
+/// The modules that `install.py` shares with the build for WebAssembly.
+const MODULES: &[(&str, &str)] =
+    interpreter::embed!["../../../../interpreters/python/host/": "interpreter.py", "packages.py"];
+
+pub struct Python {
+    dir: PathBuf,
+    manifest: PathBuf,
+    entry: Entry,
+}
+
+impl Python {
+    pub fn find(dir: &Path) -> Option<Self> {
+        let entry = entry::find(dir)?;
+        Some(Self { dir: dir.to_owned(), manifest: python::manifest(dir, &entry), entry })
+    }
+
+    pub fn imports_fastapi(&self) -> bool {
+        self.entry.imports_fastapi
+    }
+
+    /// Returns the directory of the packages.
+    async fn install(&self, base: &BaseImage) -> anyhow::Result<PathBuf> {
+        let version = base.variable("PYTHON_VERSION").filter(|version| minor_version(version).is_some());
+        let version = version.with_context(|| {
+            format!("{} does not set PYTHON_VERSION, as the official images do: name another `base` in {FILE_NAME}", base.name)
+        })?;
+        let build_dir = output::create_build_dir(&self.dir)?.join("python-linux");
+        let (scripts, environment) = (build_dir.join("host"), build_dir.join("venv"));
+        for (name, text) in MODULES.iter().chain([&INSTALL]) {
+            let written = fs::create_dir_all(&scripts).and_then(|()| fs::write(scripts.join(name), text));
+            written.with_context(|| format!("cannot write {}", scripts.display()))?;
+        }
+        // Debian's Python has pip only in a virtual environment.
+        let mut program = PathBuf::from("python3");
+        if query(&self.dir, "python3", &["-I", "-c", "import pip._vendor.tomli"]).await.is_none() {
+            let mut create = Command::new("python3");
+            process::run(
+                "python3 -m venv",
+                create.args(["-I", "-m", "venv"]).arg(&environment).current_dir(&self.dir),
+            )
+            .await?;
+            program = environment.join("bin/python3");
+        }
+        let refusal = build_dir.join(REFUSAL_RECORD);
+        let _ = fs::remove_file(&refusal);
+        let machine = if base.architecture == "arm64" { "aarch64" } else { "x86_64" };
+        let mut command = Command::new(program);
+        command.arg("-Es").arg(scripts.join(INSTALL.0)).arg(&build_dir).args([version, machine]);
+        let outcome = process::run(INSTALL.0, command.current_dir(&self.dir)).await;
+        if let Ok(reason) = fs::read_to_string(refusal) {
+            bail!(reason);
+        }
+        outcome?;
+        Ok(build_dir.join("packages").canonicalize()?)
+    }
+}
+
+/// `3.13` for `3.13.1` or `Python 3.13.1`.
+fn minor_version(text: &str) -> Option<String> {
+    let rest = text.trim().trim_start_matches("Python ").strip_prefix("3.")?;
+    Some(format!("3.{}", rest.split('.').next()?.parse::<u8>().ok()?))
+}
+
+#[async_trait(?Send)]
+impl Language for Python {
+    fn manifest(&self) -> &Path {
+        &self.manifest
+    }
+
+    fn declared_name(&self) -> anyhow::Result<Option<String>> {
+        python::declared_name(&self.dir)
+    }
+
+    fn toolchain(&self) -> Toolchain {
+        Toolchain::Python
+    }
+
+    async fn official_base(&self) -> anyhow::Result<String> {
+        let named = fs::read_to_string(self.dir.join(".python-version")).ok();
+        let installed = query(&self.dir, "python3", &["--version"]).await;
+        let version = named.into_iter().chain(installed).find_map(|text| minor_version(&text));
+        let version = version
+            .context("`python3 --version` names no version: write one, such as 3.13, to .python-version")?;
+        Ok(format!("python:{version}-slim"))
+    }
+
+    async fn build(&self, base: &BaseImage) -> anyhow::Result<ServerParts> {
+        let installed = self.install(base).await?;
+        // That file has the URL of a package, which may have a token.
+        let found = files::list(&installed, |path| path.ends_with("direct_url.json"))?;
+        let packages = Mapping::new(&installed, PACKAGES_DIR).layer(found, LayerEntry::File)?;
+        let mut own = Mapping::new(&self.dir, APP_DIR).project_layer(&self.dir)?;
+        own.insert(SERVE.0.into(), LayerEntry::Script(SERVE.1));
+        Ok(ServerParts {
+            layers: vec![packages, own],
+            command: vec!["python3".into(), SERVE.0.into(), self.entry.reference.clone()],
+            working_dir: APP_DIR.into(),
+            programs_dir: Path::new(PACKAGES_DIR).join("bin"),
+            env: vec![("PYTHONUSERBASE", PACKAGES_DIR), ("PYTHONUNBUFFERED", "1")],
+            port: PORT,
+            ..ServerParts::default()
+        })
+    }
+}

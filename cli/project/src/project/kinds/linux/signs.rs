@@ -1,0 +1,102 @@
+//! Searches a server's source code for its port and for the stores that it uses. Nothing is run or parsed.
+
+use std::{fs, path::Path};
+
+use super::files;
+use crate::server_code::{SCRIPT_EXTENSIONS, has_extension};
+
+/// Larger files are generated. In bytes.
+const MAX_FILE_BYTES: u64 = 512 << 10;
+/// The words in the paths of code that the server does not run.
+const UNUSED_WORDS: [&str; 9] =
+    ["conftest", "docs", "e2e", "examples", "public", "spec", "test", "tests", "vendor"];
+/// Texts by which code or a wrangler file uses a store of Naru's.
+const STORES: [&str; 9] = [
+    "queue.naru.internal",
+    "spin_sdk",
+    "spin-go-sdk",
+    "@spinframework/spin-",
+    "@fermyon/spin-sdk",
+    "cloudflare:workers",
+    "d1_databases",
+    "kv_namespaces",
+    "r2_buckets",
+];
+/// Texts by which code uses SQLite. Quotes are double.
+const SQLITE: [&str; 12] = [
+    "import sqlite3",
+    "from sqlite3",
+    "aiosqlite",
+    "sqlite://",
+    "sqlite3\"",
+    "\"sqlite\"",
+    "/sqlite\"",
+    "-sqlite\"",
+    "node:sqlite",
+    "\"libsql\"",
+    "@libsql/client\"",
+    "SqliteDatabase(",
+];
+
+/// The source files of a project, each as its relative path and its text, without lines of comments.
+pub struct Code(Vec<(String, String)>);
+
+impl Code {
+    pub fn read(dir: &Path) -> anyhow::Result<Self> {
+        let read = |entry: walkdir::DirEntry| {
+            let path = entry.path();
+            let name = path.strip_prefix(dir).ok()?.to_str()?;
+            let is_code = has_extension(path, &SCRIPT_EXTENSIONS)
+                || has_extension(path, &["go", "prisma", "py"])
+                || name.starts_with("wrangler.");
+            let is_unused = name.ends_with(".d.ts")
+                || name.split(['/', '.', '_']).any(|word| UNUSED_WORDS.contains(&word));
+            if !is_code
+                || is_unused
+                || !entry.file_type().is_file()
+                || entry.metadata().ok()?.len() > MAX_FILE_BYTES
+            {
+                return None;
+            }
+            let text = fs::read_to_string(path).ok()?;
+            let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with(['#', '/', '*']));
+            Some((name.to_owned(), lines.collect::<Vec<_>>().join("\n").replace('\'', "\"")))
+        };
+        Ok(Self(files::select(dir, false)?.entries.into_iter().filter_map(read).collect()))
+    }
+
+    /// The first file with one of `texts`, and that text.
+    pub fn find(&self, texts: &[&'static str]) -> Option<(&str, &'static str)> {
+        self.0
+            .iter()
+            .find_map(|(name, code)| Some((name.as_str(), *texts.iter().find(|text| code.contains(**text))?)))
+    }
+
+    /// A file that uses a store of Naru's, and the sign of that.
+    pub fn store(&self) -> Option<(&str, &'static str)> {
+        self.find(&STORES)
+    }
+
+    /// A file that uses SQLite.
+    pub fn sqlite(&self) -> Option<String> {
+        self.find(&SQLITE).map(|(file, _)| file.to_owned())
+    }
+
+    /// The port of a server that ignores `PORT`: the number after the first of `prefixes` that has one, in the files with
+    /// one of `listeners`. `None` if there are several, since one of them may be for metrics or for an administrator.
+    pub fn fixed_port(&self, listeners: &[&str], prefixes: &[&str]) -> Option<u16> {
+        if self.find(&["env.PORT", "\"PORT\""]).is_some() {
+            return None;
+        }
+        let texts = self.0.iter().map(|(_, code)| code.as_str());
+        let code: String = texts.filter(|code| listeners.iter().any(|text| code.contains(text))).collect();
+        let mut found = prefixes.iter().map(|prefix| {
+            let rests = code.split(*prefix).skip(1);
+            let numbers =
+                rests.filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
+            numbers.filter(|port: &u16| *port != 0).collect::<Vec<u16>>()
+        });
+        let ports = found.find(|ports| !ports.is_empty())?;
+        ports.iter().all(|port| *port == ports[0]).then_some(ports[0])
+    }
+}

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
     autoscaling::v2::HorizontalPodAutoscaler,
+    batch::v1::Job,
     core::v1::{ConfigMap, LimitRange, Namespace, PersistentVolumeClaim, Pod, Secret, Service},
     networking::v1::IngressClass,
 };
-use naru_application::{Application, names::ApplicationName, queue::Queue};
+use naru_application::{Application, names::ApplicationName, queue::Queue, task};
 use naru_routing::{Gateway, HttpRoute, default_gateway, entrance};
 use naru_store::{Entry, Key};
 
@@ -36,6 +37,11 @@ pub fn enqueue_affected(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn Fn
         || key.resource() == ROUTES;
     if has_fixed_name || change.is::<Pod>() || change.is::<ReplicaSet>() || change.is::<ConfigMap>() {
         for name in change.states().filter_map(|entry| ApplicationName::in_labels(&entry.meta.labels)) {
+            enqueue_one(key.namespace(), name);
+        }
+    }
+    if change.is::<Job>() || change.is::<Pod>() {
+        for name in change.states().filter_map(|entry| task::application_in(&entry.meta.labels)) {
             enqueue_one(key.namespace(), name);
         }
     }

@@ -2,7 +2,7 @@
 
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use naru_application::{
-    ApplicationSpec, ApplicationStatus, Version, VersionRecord, VersionState, names::Track,
+    ApplicationSpec, ApplicationStatus, ReleaseState, Version, VersionRecord, VersionState, names::Track,
 };
 
 /// The number of earlier good versions that the history keeps, and also that of other versions.
@@ -31,8 +31,14 @@ pub fn add(
     // The API keeps whole seconds, also in the creation times of pods.
     let time = Timestamp::from_second(now.as_second()).ok().map(Time);
     let (message, log) = (None, None);
-    let earlier =
-        status.history.iter().rfind(|record| record.state == VersionState::Good && record.version == version);
+    // New secrets repeat the desired version. After its release command, it must keep that command's image.
+    let is_repeated = |record: &VersionRecord| {
+        Some(record.number) == status.desired_version && !version.release.is_empty() && record.is_released()
+    };
+    let mut same = status.history.iter().filter(|record| record.version == version);
+    let earlier = same.rfind(|record| record.state == VersionState::Good || is_repeated(record));
+    let is_released = version.release.is_empty() || earlier.is_some() || is_restart(status, &version);
+    let release = (!is_released).then_some(ReleaseState::Pending);
     let image_digest = earlier.and_then(|record| record.image_digest.clone());
     status.history.push(VersionRecord {
         number,
@@ -42,10 +48,18 @@ pub fn add(
         message,
         log,
         image_digest,
-        release: None,
+        release,
         version,
     });
     number
+}
+
+/// Whether `version` only gives new pods to one that serves. With a tag, it may have another image.
+fn is_restart(status: &ApplicationStatus, version: &Version) -> bool {
+    let plain = |version: &Version| Version { restarted_at: None, ..version.clone() };
+    let mut serving =
+        [status.version, status.canary_version].into_iter().filter_map(|number| status.record(number?));
+    version.image.contains('@') && serving.any(|record| plain(&record.version) == plain(version))
 }
 
 pub fn set_digest(status: &mut ApplicationStatus, number: i64, digest: Option<String>) {
@@ -58,7 +72,8 @@ pub fn set_digest(status: &mut ApplicationStatus, number: i64, digest: Option<St
 pub fn find(status: &ApplicationStatus, version: &Version, may_retry: bool) -> Option<i64> {
     let numbers = [status.version, status.desired_version, status.canary_version];
     let mut records = numbers.into_iter().filter_map(|number| status.record(number?));
-    let is_retried = |record: &VersionRecord| may_retry && record.state == VersionState::Failed;
+    let is_retried =
+        |record: &VersionRecord| may_retry && record.state == VersionState::Failed && record.is_released();
     records.find(|record| record.version == *version && !is_retried(record)).map(|record| record.number)
 }
 
@@ -87,12 +102,14 @@ pub fn fail(status: &mut ApplicationStatus, target: &Target, message: String, lo
     replace(status, VersionRecord { state: VersionState::Failed, message: Some(message), log, ..record });
 }
 
-/// The version that `track` must run. `None` if there must be no canary.
+/// The version that `track` must run. `None` if there must be no canary, or if the first version lacks its release.
 pub fn target(status: &ApplicationStatus, spec: &ApplicationSpec, track: Track) -> Option<Target> {
     let record = |number: Option<i64>| status.record(number?);
     let (desired, canary) = (record(status.desired_version)?, record(status.canary_version));
-    let is_pending = matches!(desired.state, VersionState::Starting | VersionState::Canary);
+    let is_pending =
+        desired.is_released() && matches!(desired.state, VersionState::Starting | VersionState::Canary);
     let (record, is_trial) = match (track, record(status.version)) {
+        (Track::Stable, None) if !desired.is_released() => return None,
         // A first version has nothing to return to, and keeps trying.
         (Track::Stable, None) => (desired, true),
         (Track::Stable, Some(_)) if is_pending && spec.canary.is_none() => (desired, true),
@@ -116,7 +133,7 @@ pub fn prune(status: &mut ApplicationStatus) {
     let (mut good, mut others, mut bytes) = (0, 0, 0);
     status.history.reverse();
     status.history.retain(|record| {
-        if needed.contains(&Some(record.number)) {
+        if needed.contains(&Some(record.number)) || record.release == Some(ReleaseState::Running) {
             return true;
         }
         let count = if record.state == VersionState::Good { &mut good } else { &mut others };

@@ -16,6 +16,7 @@ mod inputs;
 mod queues;
 mod readiness;
 mod reconcile;
+mod release; // The command that precedes a version.
 mod rollout; // The pods of a Deployment.
 mod route;
 #[cfg(test)]

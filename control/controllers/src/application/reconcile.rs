@@ -28,6 +28,7 @@ use super::{
     inputs::{Inputs, NotReady},
     queues,
     readiness::{self, TrackProblem},
+    release::Releases,
     rollout::{PodFailure, RolloutState, shortened},
     route::{self, Route},
     workload,
@@ -108,6 +109,7 @@ impl Decisions<'_> {
             self.adopt();
         }
         self.select_version();
+        self.release();
         self.record_digest(Track::Stable);
         self.record_digest(Track::Canary);
         let trials =
@@ -127,9 +129,14 @@ impl Decisions<'_> {
         self.prerequisites =
             workload::claim_write(inputs).into_iter().chain(queues::writes(inputs)).collect();
         self.writes.extend(queues::deletions(inputs, &self.status));
+        if targets[0].is_none() {
+            self.writes.extend(workload::writes_without_version(inputs));
+        }
         let tracks: Vec<_> = targets.iter().flatten().filter_map(|target| self.run(target)).collect();
         match readiness::of_failed_version(inputs, &self.status, &tracks) {
             Some(failure) => self.problems.push(failure),
+            // The stable version's problems must not end the wait for a version that may fix them.
+            None if self.is_releasing() => {}
             None => self.problems.extend(tracks.into_iter().map(|track| track.not_ready)),
         }
         let route = Route::new(inputs);
@@ -169,6 +176,15 @@ impl Decisions<'_> {
             number
         });
         history::desire(&mut self.status, number);
+    }
+
+    /// Starts and judges release commands. A version gets no pod before its own has succeeded.
+    fn release(&mut self) {
+        let releases = Releases::advance(self.inputs, &mut self.status, &mut self.plan);
+        self.writes.extend(releases.writes);
+        self.housekeeping.extend(releases.deletions);
+        self.events.extend(releases.events);
+        self.problems.extend(releases.progress.map(NotReady::progressing));
     }
 
     /// Records the digest of the track's version, if it has only a tag and a pod has pulled that.
@@ -244,6 +260,11 @@ impl Decisions<'_> {
                 Some(TrackProblem { not_ready: NotReady::refused(message), is_replacing: false })
             }
         }
+    }
+
+    fn is_releasing(&self) -> bool {
+        let desired = self.status.desired_version.and_then(|number| self.status.record(number));
+        desired.is_some_and(|record| !record.is_released())
     }
 
     fn serving_version(&self, track: Track) -> Option<&Version> {

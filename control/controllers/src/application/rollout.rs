@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The time for which a quota or the scheduler may refuse a pod.
-const BLOCKED_TIMEOUT: Duration = Duration::from_secs(20);
+pub const BLOCKED_TIMEOUT: Duration = Duration::from_secs(20);
 const LOST_NODE_INTERVAL: Duration = Duration::from_secs(10);
 const LOG_LINES: usize = 20;
 const MESSAGE_CHARS: usize = 1000;
@@ -199,11 +199,7 @@ impl<'a> Rollout<'a> {
     fn failure_of(&self, pod: &Pod) -> Option<PodFailure> {
         let message =
             hints::append(shortened(&self.inputs.redact(&is_failure(pod)?)), hints::for_failed(pod));
-        let log = failure_log(pod).map(|log| {
-            let lines: Vec<_> = log.lines().collect();
-            self.inputs.redact(&lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"))
-        });
-        Some(PodFailure { message, log: log.filter(|log| !log.is_empty()), is_refusal: false })
+        Some(PodFailure { message, log: log_end(self.inputs, pod), is_refusal: false })
     }
 
     /// The reason for which the API or the scheduler refuses a pod or the ReplicaSet, and the time since which it does.
@@ -252,6 +248,13 @@ impl<'a> Rollout<'a> {
 /// Whether the Deployment's controller has acted on its current spec.
 pub fn is_observed(deployment: &Deployment) -> bool {
     deployment.status.as_ref().and_then(|status| status.observed_generation) >= deployment.metadata.generation
+}
+
+/// The last lines of the pod's failed container, without secrets.
+pub fn log_end(inputs: &Inputs<'_>, pod: &Pod) -> Option<String> {
+    let lines: Vec<_> = failure_log(pod)?.lines().collect();
+    let log = inputs.redact(&lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"));
+    Some(log).filter(|log| !log.is_empty())
 }
 
 /// Cuts a text that comes from outside to a length that suits a status.

@@ -6,6 +6,7 @@ mod errors;
 mod images;
 mod objects;
 mod queues;
+mod releases;
 mod secrets;
 mod versions;
 
@@ -56,6 +57,10 @@ fn web() -> ApplicationName {
 
 fn key() -> Key {
     key_of::<Application>("default", "web")
+}
+
+fn is_task(pod: &Pod) -> bool {
+    pod.metadata.labels.as_ref().and_then(naru_application::task::application_in).is_some()
 }
 
 fn image_of(pod: &Pod) -> String {
@@ -205,7 +210,7 @@ impl Fixture {
         let secret = self.cluster.find::<Secret>("default", "web-secrets");
         let token = secret.and_then(|secret| secret.data.as_ref()?.get("TOKEN").cloned());
         let has_wrong_token = token.is_some_and(|token| token.0 == b"wrong");
-        for pod in self.cluster.list::<Pod>() {
+        for pod in self.cluster.list::<Pod>().into_iter().filter(|pod| !is_task(pod)) {
             let image = image_of(&pod);
             if pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running")) {
                 continue;

@@ -93,6 +93,14 @@ pub fn service_write(inputs: &Inputs<'_>, track: Track, version: &Version) -> Op
     }
 }
 
+/// The writes while no version may run: the route needs its Service, and an earlier attempt must stop trying.
+pub fn writes_without_version(inputs: &Inputs<'_>) -> Vec<Write> {
+    let is_unready =
+        |live: &Arc<Deployment>| live.status.as_ref().and_then(|status| status.ready_replicas) < Some(1);
+    let deletion = inputs.deployment(Track::Stable).filter(is_unready).as_deref().map(Write::delete);
+    service_write(inputs, Track::Stable, &inputs.spec.version).into_iter().chain(deletion).collect()
+}
+
 /// The claim that the spec needs, if any.
 pub fn wanted_claim(inputs: &Inputs<'_>) -> Option<PersistentVolumeClaim> {
     claim::manifest(&inputs.name, inputs.spec.storage.as_ref()?)

@@ -7,6 +7,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use naru_application::task;
 use naru_model::{Object, owner::controller_reference};
 
 use super::{
@@ -27,9 +28,12 @@ pub fn pod(job: &Job, spec: &JobSpec) -> Pod {
     if !finalizers.iter().any(|finalizer| finalizer == TRACKING) {
         finalizers.push(TRACKING.into());
     }
+    // A creation that has timed out may still take effect. With one name, its repetition cannot run a task twice.
+    let is_task = metadata.labels.as_ref().and_then(task::application_in).is_some();
     Pod {
         metadata: ObjectMeta {
-            generate_name: Some(derived_name(job.name(), "-")),
+            name: is_task.then(|| job.name().to_owned()),
+            generate_name: (!is_task).then(|| derived_name(job.name(), "-")),
             namespace: job.metadata.namespace.clone(),
             labels: metadata.labels,
             annotations: metadata.annotations,

@@ -1,8 +1,15 @@
 //! The text of a pod's log, also if the log is read over several connections.
 
-use std::cmp::Ordering;
+use std::{
+    cmp::Ordering,
+    io::{ErrorKind, Write as _},
+};
 
+use anyhow::Context as _;
+use futures::AsyncBufReadExt as _;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, api::LogParams};
 
 /// Strips the timestamps from the lines of a log. After a reconnect, skips the text that was already received.
 pub struct LogText {
@@ -12,6 +19,18 @@ pub struct LogText {
     position: Position,
     /// The position that earlier connections reached, until the current one has caught up.
     known: Option<Position>,
+    received_bytes: usize,
+}
+
+/// Why one connection to a log has ended.
+pub enum StreamEnd {
+    /// The server has ended its response.
+    Complete,
+    Broken,
+    /// The pod does not exist.
+    NotFound,
+    /// Nobody reads standard output any more.
+    OutputClosed,
 }
 
 /// A position in the log: a line's timestamp, and the number of bytes so far in lines with this timestamp.
@@ -19,13 +38,47 @@ type Position = (Option<Timestamp>, usize);
 
 impl LogText {
     pub fn new() -> Self {
-        Self { time: Vec::new(), is_at_time: true, position: (None, 0), known: None }
+        Self { time: Vec::new(), is_at_time: true, position: (None, 0), known: None, received_bytes: 0 }
+    }
+
+    /// Follows the container's log over one connection, and copies its new text to standard output.
+    pub async fn print(&mut self, pods: &Api<Pod>, pod: &str, container: &str) -> anyhow::Result<StreamEnd> {
+        let params = LogParams {
+            container: Some(container.into()),
+            follow: true,
+            timestamps: true,
+            since_time: self.resume(),
+            ..LogParams::default()
+        };
+        let mut log = match pods.log_stream(pod, &params).await {
+            Err(kube::Error::Api(status)) if status.reason == "NotFound" => return Ok(StreamEnd::NotFound),
+            log => Box::pin(log.with_context(|| format!("cannot read the log of the pod {pod}"))?),
+        };
+        while let Ok(bytes) = log.fill_buf().await {
+            if bytes.is_empty() {
+                return Ok(StreamEnd::Complete);
+            }
+            let (length, text) = (bytes.len(), self.take(bytes));
+            self.received_bytes += if text.is_empty() { 0 } else { length };
+            let mut stdout = std::io::stdout().lock();
+            match stdout.write_all(&text).and_then(|()| stdout.flush()) {
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(StreamEnd::OutputClosed),
+                written => written.context("cannot write to standard output")?,
+            }
+            log.consume_unpin(length);
+        }
+        Ok(StreamEnd::Broken)
+    }
+
+    /// The approximate size of the printed lines, with their timestamps.
+    pub fn received_bytes(&self) -> usize {
+        self.received_bytes
     }
 
     /// Prepares for a reconnect. Returns the timestamp from which to request the log.
     pub fn resume(&mut self) -> Option<Timestamp> {
         let known = *self.known.get_or_insert(self.position);
-        *self = Self { known: Some(known), ..Self::new() };
+        *self = Self { known: Some(known), received_bytes: self.received_bytes, ..Self::new() };
         // In whole seconds, as the request has it; the client would round up.
         known.0.and_then(|time| Timestamp::from_second(time.as_second()).ok())
     }

@@ -1,16 +1,49 @@
-//! Reads this process's standard input without blocking its exit.
+//! Reads this process's standard input without blocking its exit, and sends it to a pod.
 
-use std::io::{ErrorKind, IsTerminal as _, Read as _};
+use std::{
+    io::{ErrorKind, IsTerminal as _, Read as _},
+    path::Path,
+    pin::pin,
+};
 
-use tokio::sync::mpsc;
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, api::AttachParams};
+use naru_application::names::CONTAINER;
+use tokio::{io::AsyncWriteExt as _, sync::mpsc};
 
 /// The most bytes of one read.
-pub const CHUNK: usize = 32 << 10;
+const CHUNK: usize = 32 << 10;
 
 /// Whether standard input can be read. The kernel stops a background job (`naru run … &`) that reads its terminal.
 pub fn is_readable() -> bool {
     let stat = || std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     !std::io::stdin().is_terminal() || is_in_foreground(&stat())
+}
+
+/// Whether standard input is `/dev/null`.
+pub fn is_null() -> bool {
+    std::fs::read_link("/proc/self/fd/0").is_ok_and(|path| path == Path::new("/dev/null"))
+}
+
+/// Copies the input to the pod's main container, and returns when that has exited.
+pub async fn forward(pods: &Api<Pod>, pod: &str) -> anyhow::Result<()> {
+    let params = AttachParams::default().container(CONTAINER).stdin(true).stdout(false).stderr(false);
+    let mut attached = pods.attach(pod, &params.max_stdin_buf_size(CHUNK)).await?;
+    let mut input = attached.stdin().context("the cluster offers no input")?;
+    let mut joined = pin!(attached.join());
+    let copy = async {
+        let mut chunks = chunks();
+        while let Some(chunk) = chunks.recv().await {
+            input.write_all(&chunk).await?;
+        }
+        input.shutdown().await
+    };
+    tokio::select! {
+        joined = &mut joined => return Ok(joined?),
+        copied = copy => copied?,
+    }
+    Ok(joined.await?)
 }
 
 /// Whether the process group in `/proc/self/stat` is that which owns the terminal.
@@ -21,7 +54,7 @@ fn is_in_foreground(stat: &str) -> bool {
 }
 
 /// The input, until its end or an error. It is read by a thread that nothing joins, as a read cannot be cancelled.
-pub fn chunks() -> mpsc::Receiver<Vec<u8>> {
+fn chunks() -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut buffer = vec![0; CHUNK];

@@ -18,7 +18,7 @@ use kube::{
     Api, Client,
     api::{DeleteParams, ListParams, PostParams, Preconditions},
 };
-use naru_application::{Application, names::ApplicationName};
+use naru_application::{Application, names::ApplicationName, task};
 use naru_model::Object;
 use naru_project::Needs;
 
@@ -207,8 +207,16 @@ impl ApplicationApi {
     }
 
     pub async fn list<K: Kind>(&self) -> anyhow::Result<Vec<K>> {
-        let (api, params) =
-            (self.namespaced::<K>(), ListParams::default().labels(&self.application.selector()));
+        self.list_selected(&self.application.selector()).await
+    }
+
+    /// The Jobs or the pods of the application's tasks and release commands, which [`Self::list`] leaves out.
+    pub async fn list_of_tasks<K: Kind>(&self) -> anyhow::Result<Vec<K>> {
+        self.list_selected(&task::selector(&self.application)).await
+    }
+
+    async fn list_selected<K: Kind>(&self, selector: &str) -> anyhow::Result<Vec<K>> {
+        let (api, params) = (self.namespaced::<K>(), ListParams::default().labels(selector));
         let list = retry(|| api.list(&params)).await;
         Ok(list
             .with_context(|| format!("cannot list the {} of {}", K::URL_PATH_SEGMENT, self.application.name))?

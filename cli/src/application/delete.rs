@@ -10,7 +10,7 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service},
 };
 use kube::api::ListParams;
-use naru_application::{Application, VersionState, names::ApplicationName, queue::Queue};
+use naru_application::{Application, VersionState, names::ApplicationName, queue::Queue, task};
 use naru_model::{Object as _, pod::is_unreachable};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -137,7 +137,7 @@ async fn finish(
     gone(api, |_: &Service| true).await?;
     gone(api, |_: &HttpRoute| true).await?;
     // A request in flight could still write to a store. The pods of a lost node stay until it returns.
-    gone(api, |pod: &Pod| !is_unreachable(pod)).await?;
+    gone(api, |pod: &Pod| !is_unreachable(pod) && !is_lost_task(pod)).await?;
     if deletes_data {
         api.delete_all(|_: &PersistentVolumeClaim| true).await?;
     }
@@ -217,13 +217,22 @@ fn names_database_owner(key: &str) -> bool {
         .is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('.'))
 }
 
+/// Whether a task's pod should long have exited. It is never ready, so its conditions do not show the loss of its node.
+fn is_lost_task(pod: &Pod) -> bool {
+    let overdue = jiff::Timestamp::now() - EXIT_TIMEOUT / 2;
+    pod.metadata.labels.as_ref().and_then(task::application_in).is_some()
+        && pod.metadata.deletion_timestamp.as_ref().is_some_and(|deadline| deadline.0 < overdue)
+}
+
 fn describe_stores(count: usize) -> Option<String> {
     (count > 0).then(|| if count == 1 { "key-value store" } else { "key-value stores" }.into())
 }
 
 fn has_started(application: &Application) -> bool {
     let mut history = application.status.iter().flat_map(|status| &status.history);
-    history.any(|record| matches!(record.state, VersionState::Good | VersionState::Failed))
+    history.any(|record| {
+        record.release.is_some() || matches!(record.state, VersionState::Good | VersionState::Failed)
+    })
 }
 
 /// Records that the data of this name is that of a deleted application. Stores and databases have no labels.
@@ -249,11 +258,11 @@ async fn exists<K: Kind>(api: &ApplicationApi) -> anyhow::Result<bool> {
     Ok(!api.list::<K>().await?.is_empty())
 }
 
-/// Waits until the application has no objects of a kind for which `counts` is true.
+/// Waits until the application and its tasks have no objects of a kind for which `counts` is true.
 async fn gone<K: Kind>(api: &ApplicationApi, counts: impl Fn(&K) -> bool) -> anyhow::Result<()> {
     let started = Instant::now();
     let poll = async {
-        while api.list::<K>().await?.iter().any(&counts) {
+        while api.list::<K>().await?.iter().chain(&api.list_of_tasks::<K>().await?).any(&counts) {
             poll_delay(started).await;
         }
         Ok(())

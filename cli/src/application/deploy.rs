@@ -251,6 +251,18 @@ fn has_failed(application: &Application, version: &Version) -> bool {
         .is_some_and(|record| record.state == VersionState::Failed)
 }
 
+/// Whether the cluster would skip the release command of `version`, because that has served before. The database may have
+/// been restored since.
+fn looks_like_rollback(application: &Application, version: &Version) -> bool {
+    let Some(status) = application.status.as_ref().filter(|_| !version.release.is_empty()) else {
+        return false;
+    };
+    let latest = status.history.iter().rfind(|record| record.version == *version);
+    latest.is_some_and(|record| {
+        ![status.version, status.desired_version, status.canary_version].contains(&Some(record.number))
+    })
+}
+
 /// Creates the ConfigMap, unless an earlier deployment has.
 async fn create_migrations(api: &ApplicationApi, migrations: &ConfigMap) -> anyhow::Result<()> {
     match api.create(migrations).await {
@@ -285,7 +297,10 @@ impl Plan {
             spec.version.commit = commit;
         }
         // A tag may mean another image now, and the cause of a failure may be gone.
-        if !spec.version.image.contains("@sha256:") || has_failed(&application, &spec.version) {
+        if !spec.version.image.contains("@sha256:")
+            || has_failed(&application, &spec.version)
+            || looks_like_rollback(&application, &spec.version)
+        {
             spec.version.restarted_at = Some(Timestamp::now().to_string());
         }
         if spec.canary.is_some() {

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{ListParams, LogParams};
 use naru_application::{
-    Application, VersionRecord, VersionState,
+    Application, ReleaseState, VersionRecord, VersionState,
     conditions::WRITE_FAILED,
     names::{CONTAINER, Track},
+    task,
 };
 use naru_model::{Object as _, pod::is_ready};
 
@@ -66,8 +67,17 @@ impl<'a> Reporter<'a> {
             return None;
         }
         events.sort_by_key(revision_of);
-        let pods = self.api.list::<Pod>().await.ok()?;
+        let mut pods = self.api.list::<Pod>().await.ok()?;
+        pods.extend(self.api.list_of_tasks::<Pod>().await.ok()?);
+        let release_prefix = format!("{}-release-", self.api.application.name);
         let is_relevant = |event: &Event| {
+            if event.reason.as_deref() == Some("FailedCreate") {
+                return event
+                    .involved_object
+                    .name
+                    .as_ref()
+                    .is_some_and(|name| name.starts_with(&release_prefix));
+            }
             if event.involved_object.kind.as_deref() != Some("Pod") {
                 return event.reason.as_deref() == Some(WRITE_FAILED)
                     && event.involved_object.name.as_ref() == Some(&self.api.application.name);
@@ -87,11 +97,42 @@ impl<'a> Reporter<'a> {
 pub async fn show_log(api: &ApplicationApi, record: &VersionRecord, track: Track) {
     let log = match record.log.clone().filter(|log| !log.is_empty()) {
         Some(log) => Some(log),
+        None if !record.is_released() => None,
         None => tokio::time::timeout(ATTEMPT_TIMEOUT, find_log(api, record, track)).await.ok().flatten(),
     };
-    let lines: Vec<_> = log.iter().flat_map(|log| log.lines()).collect();
+    show_end(&format!("version {}", record.number), &log.unwrap_or_default());
+}
+
+/// Shows the end of the output of a release command that has succeeded since `written`.
+pub async fn show_release_log(api: &ApplicationApi, written: &Application, live: &Application) {
+    let released = |application: &Application| {
+        let status = application.status.as_ref()?;
+        let record = status.record(status.desired_version?)?;
+        (record.release == Some(ReleaseState::Succeeded)).then_some(record.number)
+    };
+    let known = written.status.iter().flat_map(|status| &status.history).map(|record| record.number).max();
+    let Some(number) = released(live).filter(|number| Some(*number) > known) else { return };
+    let (pods, pod, params) = (api.namespaced::<Pod>(), task::release_name(live, number), tail(false));
+    if let Ok(Ok(log)) = tokio::time::timeout(ATTEMPT_TIMEOUT, pods.logs(&pod, &params)).await {
+        show_end("the release command", &log);
+    }
+    eprintln!("naru: the release command of version {number} has succeeded");
+}
+
+fn tail(previous: bool) -> LogParams {
+    LogParams {
+        container: Some(CONTAINER.into()),
+        previous,
+        tail_lines: Some(LOG_LINES as i64),
+        limit_bytes: Some(LOG_BYTES),
+        ..LogParams::default()
+    }
+}
+
+fn show_end(subject: &str, log: &str) {
+    let lines: Vec<_> = log.lines().collect();
     if !lines.is_empty() {
-        eprintln!("naru: the log of version {} ends with:", record.number);
+        eprintln!("naru: the log of {subject} ends with:");
     }
     for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
         eprintln!("  {}", output::printable(line, &['\t']));
@@ -105,14 +146,7 @@ async fn find_log(api: &ApplicationApi, record: &VersionRecord, track: Track) ->
     let is_new = |pod: &&Pod| pod.metadata.creation_timestamp.as_ref().is_some_and(|time| time.0 >= since);
     for pod in others.iter().filter(is_new) {
         for previous in [false, true] {
-            let params = LogParams {
-                container: Some(CONTAINER.into()),
-                previous,
-                tail_lines: Some(LOG_LINES as i64),
-                limit_bytes: Some(LOG_BYTES),
-                ..LogParams::default()
-            };
-            let log = api.namespaced::<Pod>().logs(pod.name(), &params).await.unwrap_or_default();
+            let log = api.namespaced::<Pod>().logs(pod.name(), &tail(previous)).await.unwrap_or_default();
             if !log.is_empty() {
                 return Some(log);
             }

@@ -1,4 +1,4 @@
-//! Applications: `naru deploy`, `promote`, `rollback`, `history`, `secret`, `delete`, `status` and `logs`.
+//! Applications: `naru deploy`, `promote`, `rollback`, `history`, `secret`, `task`, `delete`, `status` and `logs`.
 //!
 //! A command writes the Application or its Secret once, and then only watches. So it may be killed at any time, and the role
 //! `edit` in one namespace suffices.
@@ -24,6 +24,7 @@ mod schema; // Stops a deployment that would have no tables.
 mod secret;
 mod secret_input; // The arguments, standard input and prompt of `naru secret set`.
 mod status;
+mod task;
 
 pub use delete::delete;
 pub use deploy::deploy;
@@ -33,3 +34,4 @@ pub use promote::promote;
 pub use rollback::rollback;
 pub use secret::secret;
 pub use status::status;
+pub use task::task;

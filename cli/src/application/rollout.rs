@@ -10,6 +10,7 @@ use naru_application::{
     Application, Exposure,
     conditions::{CERTIFICATE_FAILED, CERTIFICATE_READY},
     names::Track,
+    task,
 };
 use naru_model::{Object as _, pod::is_unreachable};
 use tokio::time::Instant;
@@ -55,6 +56,7 @@ pub async fn finish_within(
     let name = &api.application;
     watch(api, async {
         let live = settled(api, goal, timeout).await?;
+        diagnostics::show_release_log(api, goal.written, &live).await;
         check(api, &live).await?;
         let is_public = live.spec.expose.unwrap_or_default() == Exposure::Public;
         if is_public {
@@ -222,7 +224,10 @@ pub async fn poll_delay(started: Instant) {
 /// The time after which a rollout has succeeded or failed, unless the cluster itself is in trouble.
 pub fn default_timeout(application: &Application) -> Duration {
     let seconds = application.spec.progress_deadline_seconds.unwrap_or(PROGRESS_DEADLINE_SECONDS);
-    Duration::from_secs(seconds.unsigned_abs().into()) + DEADLINE_MARGIN
+    // A release command may wait for that of an earlier version.
+    let releases: u32 = if application.spec.version.release.is_empty() { 0 } else { 2 };
+    let releasing = (task::release_timeout(&application.spec) + task::DEADLINE_MARGIN) * releases;
+    releasing + Duration::from_secs(seconds.unsigned_abs().into()) + DEADLINE_MARGIN
 }
 
 /// Waits for a certificate that has been ordered. Warns if there is none in time, and the URL is then that of plain HTTP.

@@ -20,6 +20,7 @@ mod reference; // Generates the page of all commands.
 mod run;
 mod secret;
 mod server;
+mod task;
 mod team;
 mod up;
 mod values;
@@ -50,6 +51,7 @@ pub use queue::*;
 pub use run::*;
 pub use secret::*;
 pub use server::*;
+pub use task::*;
 pub use team::*;
 pub use up::*;
 pub use values::*;
@@ -147,6 +149,10 @@ pub enum Command {
     Rollback(RollbackArgs),
     /// List an application's versions, with their time, author, commit and changes.
     History(HistoryArgs),
+    /// Run a command once, with an application's image, variables, secrets and data.
+    ///
+    /// Its output and its exit code are the command's. It is never retried, and gets no traffic. Ctrl-C stops it.
+    Task(TaskArgs),
     /// Manage the secrets of an application. They are environment variables of all its versions.
     Secret {
         #[command(subcommand)]

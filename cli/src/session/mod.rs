@@ -13,7 +13,6 @@ mod pod; // One version: its state, log and standard input.
 mod pod_state;
 mod port_hint; // Finds the port on which a program really listens.
 mod settings;
-mod stdin;
 mod temporary_cluster;
 
 use std::{
@@ -44,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::{self, Cluster, NotRunning},
-    image, output, signals,
+    image, output, signals, stdin,
 };
 use local_port::{LocalPort, Target};
 use localhost::LocalhostTunnel;
@@ -146,7 +145,10 @@ impl Session {
         port: LocalPort,
         temporary_kubeconfig: Option<PathBuf>,
     ) -> anyhow::Result<Self> {
-        let (local_nodes, context) = tokio::join!(local_nodes(&cluster), template_context(&cluster));
+        let (local_nodes, context) = tokio::join!(
+            local_nodes(&cluster),
+            template_context(&cluster.client, cluster.client.default_namespace())
+        );
         ensure!(
             settings.volumes.is_empty() || !local_nodes.is_empty(),
             "--volume needs a node on this host, and the cluster shows none: leave it out, or use a cluster of `naru up`"
@@ -213,7 +215,7 @@ impl Session {
         }
         let tunnel = LocalhostTunnel {
             pods: self.pods.clone(),
-            pod: self.create(&self.objects.pod(&needs.spec, &parts)?).await?,
+            pod: String::new(),
             program: self.name.clone(),
             own_port: parts.port,
             named: named_ports(source, &needs),
@@ -224,7 +226,34 @@ impl Session {
         if matches!(data_use, DataUse::Wasm { .. }) {
             tunnel.announce();
         }
-        let pod = ProgramPod::new(tunnel, parts.has_stdin);
+        let manifest = self.objects.pod(&needs.spec, &parts)?;
+        if let Some(release) = self.objects.release_pod(&needs.spec, &manifest) {
+            self.release(&release, tunnel.clone()).await?;
+        }
+        self.start(&manifest, tunnel, parts.has_stdin).await
+    }
+
+    /// Runs a release command on the session's data, and prints its output.
+    async fn release(&self, manifest: &Pod, tunnel: LocalhostTunnel) -> anyhow::Result<()> {
+        let program = format!("the release command of {}", self.name);
+        eprintln!("naru: running {program}");
+        let pod =
+            self.start(manifest, LocalhostTunnel { program, has_service: false, ..tunnel }, false).await?;
+        match pod.attend().await? {
+            LogEnd::Exited(Exit { code: 0, .. }) => Ok(()),
+            LogEnd::Exited(exit) => bail!("{} {exit}", pod.program()),
+            LogEnd::Deleted | LogEnd::OutputClosed => bail!("{} was interrupted", pod.program()),
+        }
+    }
+
+    /// Creates the pod, gives it the tunnel, and waits until it has started.
+    async fn start(
+        &self,
+        manifest: &Pod,
+        tunnel: LocalhostTunnel,
+        has_stdin: bool,
+    ) -> anyhow::Result<ProgramPod> {
+        let pod = ProgramPod::new(LocalhostTunnel { pod: self.create(manifest).await?, ..tunnel }, has_stdin);
         pod.until(|state| matches!(state, PodState::Running | PodState::Ready { .. } | PodState::Exited(_)))
             .await?;
         tracing::debug!(pod = pod.name(), "started");
@@ -289,7 +318,8 @@ impl Session {
         if !secrets.is_empty() {
             parts.secret = Some(self.create_once(&self.objects.secret(&secrets)).await?);
         }
-        if let Some(storage) = needs.spec.storage.as_ref().filter(|_| launch == Launch::Replaceable) {
+        let has_several_pods = launch == Launch::Replaceable || !needs.spec.version.release.is_empty();
+        if let Some(storage) = needs.spec.storage.as_ref().filter(|_| has_several_pods) {
             let claim = self.objects.claim(storage);
             parts.claim = Some(self.claim.get_or_try_init(|| self.create(&claim)).await?);
         }
@@ -436,11 +466,10 @@ fn named_ports(source: &Source, needs: &Needs) -> NamedPorts {
 }
 
 /// The rules of the namespace that a pod must follow, as far as the user may read them.
-async fn template_context(cluster: &Cluster) -> TemplateContext {
-    let client = &cluster.client;
-    let namespace = Api::<Namespace>::all(client.clone()).get(client.default_namespace()).await;
-    let labels = namespace.ok().and_then(|namespace| namespace.metadata.labels).unwrap_or_default();
-    let ranges = Api::<LimitRange>::default_namespaced(client.clone()).list(&ListParams::default()).await;
+pub async fn template_context(client: &kube::Client, namespace: &str) -> TemplateContext {
+    let object = Api::<Namespace>::all(client.clone()).get(namespace).await;
+    let labels = object.ok().and_then(|object| object.metadata.labels).unwrap_or_default();
+    let ranges = Api::<LimitRange>::namespaced(client.clone(), namespace).list(&ListParams::default()).await;
     TemplateContext {
         host: Some("localhost".into()),
         is_restricted: labels

@@ -14,6 +14,7 @@ use naru_application::{
     pod_template,
     queue::Queue,
     queue_specs, service_container,
+    task::{Purpose, Task, release_timeout},
 };
 use naru_keyvalue::OWNED_STORE_PREFIX;
 use naru_project::service_name;
@@ -160,6 +161,17 @@ impl Objects {
             service_container::add(&mut pod);
         }
         Ok(Pod { metadata, spec: Some(pod), status: None })
+    }
+
+    /// The pod that runs the spec's release command before `pod`, if there is such a command.
+    pub fn release_pod(&self, spec: &ApplicationSpec, pod: &Pod) -> Option<Pod> {
+        let command = Some(spec.version.release.as_slice()).filter(|command| !command.is_empty())?;
+        // The data is temporary, and needs no restore point.
+        let purpose = Purpose::Requested { id: "", has_stdin: false };
+        let name = ApplicationName { namespace: String::new(), name: self.name.clone() };
+        let (task, mut pod) = (Task { command, timeout: release_timeout(spec), purpose }, pod.clone());
+        task.adapt(&name, &mut pod.metadata, pod.spec.as_mut()?);
+        Some(pod)
     }
 
     /// The template's annotations, with the session's own stores in place of all others.

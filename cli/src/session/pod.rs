@@ -1,29 +1,24 @@
 //! The pod of one version of a program: waits for its states, and connects it to this process's standard streams.
 
-use std::{
-    io::{ErrorKind, Write as _},
-    net::IpAddr,
-    pin::pin,
-    time::Duration,
-};
+use std::{net::IpAddr, time::Duration};
 
 use anyhow::{Context as _, bail};
-use futures::AsyncBufReadExt as _;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 use kube::{
     Api,
-    api::{ApiResource, AttachParams, LogParams, Object},
+    api::{ApiResource, Object},
     runtime::wait::await_condition,
 };
 use naru_application::{names::CONTAINER, service_container};
-use tokio::io::AsyncWriteExt as _;
 
 use super::{
     localhost::LocalhostTunnel,
     pod_state::{Exit, PodState},
+};
+use crate::{
+    log_text::{LogText, StreamEnd},
     stdin,
 };
-use crate::log_text::LogText;
 
 /// The time to wait for the exit code after a stream has ended.
 const END_DEADLINE: Duration = Duration::from_secs(2);
@@ -123,30 +118,10 @@ impl ProgramPod {
     async fn follow_log(&self, container: &str) -> anyhow::Result<LogEnd> {
         let (mut text, mut end) = (LogText::new(), None);
         loop {
-            let since_time = text.resume();
-            let params = LogParams {
-                container: Some(container.into()),
-                follow: true,
-                timestamps: true,
-                since_time,
-                ..LogParams::default()
-            };
-            let mut log = match self.pods.log_stream(&self.name, &params).await {
-                Err(kube::Error::Api(status)) if status.reason == "NotFound" => return Ok(LogEnd::Deleted),
-                log => {
-                    Box::pin(log.with_context(|| format!("cannot read the log of the pod {}", self.name))?)
-                }
-            };
-            while let Ok(bytes) = log.fill_buf().await
-                && !bytes.is_empty()
-            {
-                let length = bytes.len();
-                let mut stdout = std::io::stdout().lock();
-                match stdout.write_all(&text.take(bytes)).and_then(|()| stdout.flush()) {
-                    Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(LogEnd::OutputClosed),
-                    written => written.context("cannot write to standard output")?,
-                }
-                log.consume_unpin(length);
+            match text.print(&self.pods, &self.name, container).await? {
+                StreamEnd::NotFound => return Ok(LogEnd::Deleted),
+                StreamEnd::OutputClosed => return Ok(LogEnd::OutputClosed),
+                StreamEnd::Complete | StreamEnd::Broken => {}
             }
             // The log also ends when the connection breaks. So it is read once more after the program has exited.
             end = match end {
@@ -164,25 +139,7 @@ impl ProgramPod {
         if !self.has_stdin {
             return Ok(());
         }
-        let forward = async {
-            let params = AttachParams::default().container(CONTAINER).stdin(true).stdout(false).stderr(false);
-            let mut attached = self.pods.attach(&self.name, &params.max_stdin_buf_size(stdin::CHUNK)).await?;
-            let mut input = attached.stdin().context("the cluster offers no input")?;
-            let mut joined = pin!(attached.join());
-            let copy = async {
-                let mut chunks = stdin::chunks();
-                while let Some(chunk) = chunks.recv().await {
-                    input.write_all(&chunk).await?;
-                }
-                input.shutdown().await
-            };
-            tokio::select! {
-                joined = &mut joined => return Ok(joined?),
-                copied = copy => copied?,
-            }
-            anyhow::Ok(joined.await?)
-        };
-        match forward.await {
+        match stdin::forward(&self.pods, &self.name).await {
             // A program may exit without reading its input.
             Err(error) if self.end().await.is_none() => {
                 Err(error).with_context(|| format!("cannot send standard input to {}", self.program))

@@ -4,6 +4,7 @@ mod db; // `naru db`.
 mod replicas; // Their shared SQLite database.
 mod rollouts; // Overlapping and killed commands, rollbacks and the history.
 mod secrets;
+mod tasks; // Refusals. Tasks that run are tested with Python and Linux.
 
 use std::{
     collections::BTreeMap,

@@ -99,6 +99,16 @@ async fn the_claim_keeps_an_images_volume_for_one_pod_at_a_time() {
     linux.cluster.naru(&["rollback", "db"]).ok();
     assert_eq!(shell("redis-cli get key"), "kept\n");
 
+    // A task replaces the entrypoint, and has the volume beside the pod that serves.
+    let task = |flags: &[&str]| linux.cluster.naru(&[&["task", "--app", "db"], flags].concat());
+    let written = task(&["--", "sh", "-c", "echo $(echo task) > /data/note; ls /data; exit 7"]);
+    assert_eq!((written.code, written.stdout.as_str()), (7, "dump.rdb\nnote\n"), "{}", written.stderr);
+    assert_eq!(shell("cat /data/note"), "task\n");
+    assert!(task(&["--", "missing"]).refused().contains("the task could not start"));
+    let stopped =
+        task(&["--timeout", "2s", "--", "sh", "-c", "trap 'exit 0' TERM; sleep 999 & wait"]).refused();
+    assert!(stopped.contains("did not finish within 2s"), "{stopped}");
+
     let deleted = linux.cluster.naru(&["delete", "db"]).ok();
     assert!(deleted.contains("kept its files in /data (claim db-data)"), "{deleted}");
     deploy(&redis, &[]).ok();

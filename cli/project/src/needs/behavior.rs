@@ -65,8 +65,13 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         DataUse::Wasm { trigger: Trigger::Command, .. } => merged
             .exclude(&["limits.request-timeout"], &format!("{name} is a command, not a wasi:http service")),
         DataUse::Wasm { trigger: Trigger::StaticSite, .. } => fit_static_site(merged, name),
-        DataUse::Wasm { is_spin: true, .. } => merged
-            .exclude(&["args"], &format!("{name} is a Spin application, whose components get no arguments")),
+        DataUse::Wasm { is_spin: true, .. } => {
+            merged.exclude(&["release"], &format!("{name} is a Spin application, which has no commands"))?;
+            merged.exclude(
+                &["args"],
+                &format!("{name} is a Spin application, whose components get no arguments"),
+            )
+        }
         _ => Ok(()),
     }
 }
@@ -82,6 +87,7 @@ fn fit_static_site(merged: &mut Merged, name: &str) -> anyhow::Result<()> {
         "limits.request-timeout",
         "migrations",
         "queues",
+        "release",
         "runtime-config",
         "schedules",
         "storage.paths",

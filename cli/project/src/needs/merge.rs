@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Each key of `naru.toml` with its flag, and its path in the spec. The values of those without a path are not merged here.
-const KEYS: [(&str, &str, &[&str]); 21] = [
+const KEYS: [(&str, &str, &[&str]); 22] = [
     ("allow-missing", "--allow-missing", &[]),
     ("args", "-- ARGS", &["args"]),
     ("expose", "--expose", &["expose"]),
@@ -31,6 +31,7 @@ const KEYS: [(&str, &str, &[&str]); 21] = [
     ("pod-template-patch", "", &["podTemplatePatch"]),
     ("port", "--port", &["port"]),
     ("queues", "", &["queues"]),
+    ("release", "", &["release"]),
     ("runtime-config", "--runtime-config", &[]),
     ("scaling.idle-timeout", "--idle-timeout", &["idleTimeout"]),
     ("scaling.replicas", "--replicas", &["replicas"]),

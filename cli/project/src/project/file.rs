@@ -19,6 +19,7 @@ use crate::{
     checks,
     flags::Expose,
     program::{Fallback, Program},
+    shell,
 };
 
 pub const FILE_NAME: &str = "naru.toml";
@@ -57,6 +58,11 @@ pub struct ProjectFile {
     pub health_path: Option<String>,
     /// A directory of migrations for the SQLite database, or one .sql file. Each is applied once. Flag: `--migrations`.
     pub migrations: Option<String>,
+    /// A command that [runs once before each new version](tasks.md), such as `python manage.py migrate`. If it fails, the old
+    /// version stays. Quotes work as in a shell, but no shell runs it.
+    #[serde(deserialize_with = "command_line")]
+    #[schemars(with = "Option<String>")]
+    pub release: Option<Vec<String>>,
     /// A file with Spin's runtime configuration, which names backends such as Redis and S3. It is kept with the application's
     /// secrets. Flag: `--runtime-config`.
     pub runtime_config: Option<String>,
@@ -358,6 +364,10 @@ fn label<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
         is_dns1123_label(text).then(|| text.to_owned()).ok_or_else(reason)
     };
     one(input, check).map(Option::unwrap_or_default)
+}
+
+fn command_line<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Vec<String>>, D::Error> {
+    shell::split(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
 }
 
 fn cron<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {

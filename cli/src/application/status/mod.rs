@@ -4,6 +4,7 @@ mod claim; // Data that is not replicated. Pure.
 mod data; // One application's data and queues.
 mod objects; // Reads the namespace.
 mod rows; // The state of each version. Pure.
+mod tasks;
 mod traffic; // Requests, errors and latency. Pure.
 mod warnings; // Failed calls to databases and brokers. Pure.
 
@@ -66,7 +67,9 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     rows.iter().flat_map(notes).try_for_each(|note| output::say(output::printable(&note, &[])))?;
     if let Some(chosen) = chosen.filter(|_| has_leader) {
         let application = objects.applications.iter().find(|application| application.name() == chosen.name);
-        for line in data::lines(&cluster.client, &chosen, application).await {
+        let mut lines = tasks::lines(&api::ApplicationApi::new(&cluster, chosen.clone())).await;
+        lines.extend(data::lines(&cluster.client, &chosen, application).await);
+        for line in lines {
             output::say(output::printable(&format!("{}: {line}", chosen.name), &[]))?;
         }
     }

@@ -115,8 +115,10 @@ fn rows_of(objects: &NamespaceObjects, application: &Application) -> Vec<TrackSt
     let mut stable = row(Track::Stable, status.version, 100 - canary_percent);
     stable.data_notes = claim::notes(objects, &name, application);
     let failed_write = status.condition(READY).filter(|ready| ready.reason == WRITE_FAILED);
+    let desired = status.desired_version.and_then(|number| status.record(number));
+    let release = status.condition(READY).filter(|_| desired.is_some_and(|record| !record.is_released()));
     stable.rollout_problem = progress::describe_failure(&name, application)
-        .or_else(|| failed_write.map(|ready| ready.message.clone()));
+        .or_else(|| failed_write.or(release).map(|ready| ready.message.clone()));
     match progress::failure(application).or(failed_write) {
         Some(_) if status.version.is_none() => (stable.state, stable.problem) = ("failing", None),
         Some(failure) if failure.reason != VERSION_FAILED && stable.problem.is_none() => {

@@ -46,6 +46,7 @@ const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "guest/naru_python/application.py",
     "guest/naru_python/asgi.py",
     "guest/naru_python/build_steps.py",
+    "guest/naru_python/command.py",
     "guest/naru_python/django_static.py",
     "guest/naru_python/event_loop.py",
     "guest/naru_python/exchange.py",

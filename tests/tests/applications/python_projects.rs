@@ -1,5 +1,7 @@
 //! WSGI and ASGI applications: the projects in `tests/projects`, and the template.
 
+mod tasks;
+
 use std::{fs, io, path::PathBuf, process::Command};
 
 use naru_tests::{

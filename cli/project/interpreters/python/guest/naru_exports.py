@@ -6,7 +6,7 @@ import traceback
 from componentize_py_types import Err
 from wit_world.imports import wasi_http_types_0_2_6 as http_types
 
-from naru_python import application, build_steps, preload, spin_sdk_alias
+from naru_python import application, build_steps, command, preload, spin_sdk_alias
 from naru_python.exchange import Request, Response
 
 # The host requests this path before the container becomes ready, and refuses it to clients.
@@ -44,6 +44,11 @@ def _initialize(response):
     else:
         response.start(204, [])
     response.finish()
+
+
+class Run:
+    def run(self):
+        command.main()
 
 
 class WitWorld:

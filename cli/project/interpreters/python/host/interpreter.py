@@ -41,6 +41,7 @@ def componentize():
     (ROOT / "empty/lib/site-packages").mkdir(parents=True)
     arguments = ["--quiet", "--wit-path", wit, "--world", "naru:python/interpreter", "--full-names"]
     arguments += ["--export-interface-name", "wasi:http/incoming-handler@0.2.6=incoming-handler"]
+    arguments += ["--export-interface-name", "wasi:cli/run@0.2.6=run"]
     arguments += ["componentize", "naru_exports", "--python-path", "guest", "--output", "python.wasm"]
     environment = {**os.environ, "PYTHONPATH": str(TOOLS), "VIRTUAL_ENV": str(ROOT / "empty")}
     command = [sys.executable, "-c", "import componentize_py; componentize_py.script()", *arguments]

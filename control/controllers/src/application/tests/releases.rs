@@ -19,7 +19,7 @@ impl Fixture {
 
     #[track_caller]
     fn running_job(&self) -> Arc<Job> {
-        let [job] = self.running_jobs().try_into().expect("one command runs");
+        let [job]: [Arc<Job>; 1] = self.running_jobs().try_into().expect("one command runs");
         job
     }
 

@@ -16,6 +16,9 @@ import sys
 import traceback
 from types import ModuleType
 
+from wit_world.imports import wasi_cli_environment_0_2_6 as environment
+from wit_world.imports import wasi_cli_exit_0_2_12 as process
+
 from . import application
 
 # The exit codes of Python for a wrong command line, and of a shell for an unknown program.
@@ -24,8 +27,14 @@ USAGE, NOT_FOUND = 2, 127
 FORMS = "`python FILE`, `python -m MODULE` or `python -c CODE`"
 
 
-def run(words):
-    """Returns the exit code, from 0 to 255."""
+def main():
+    # The C library's exit has only the codes 0 and 1.
+    os._exit = lambda code: process.exit_with_code(code & 0xFF)
+    os._exit(_run(environment.get_arguments()))
+
+
+def _run(words):
+    """Returns the exit code."""
     # A task that is stopped gets no chance to flush.
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(line_buffering=True)
@@ -102,7 +111,7 @@ def _fail(code, message):
 
 def _exit_code(value):
     if value is None or isinstance(value, int):
-        return (value or 0) & 0xFF
+        return value or 0
     print(value, file=sys.stderr)
     return 1
 

@@ -1,6 +1,7 @@
 // Fits a Node.js server to a container: it is reachable at PORT, and finishes its requests when it is stopped.
 "use strict";
 
+const fs = require("node:fs");
 const net = require("node:net");
 const { isMainThread } = require("node:worker_threads");
 
@@ -45,7 +46,19 @@ function onTerminate() {
   Promise.all([...servers].map((server) => new Promise((resolve) => server.close(resolve)))).then(() => process.exit());
 }
 
+// Otherwise the status would quote the log's last line, which is the version of Node.js.
+function recordCrash(error) {
+  if (process.listenerCount("uncaughtException") > 0) return;
+  try {
+    const stack = String(error?.stack ?? error).trimEnd();
+    fs.writeFileSync("/dev/termination-log", stack.startsWith(error) ? stack : `${error}\n${stack}`);
+  } catch {
+    // The log has the error, too.
+  }
+}
+
 if (process.pid === 1 && isMainThread) {
+  process.on("uncaughtExceptionMonitor", recordCrash);
   process.once("SIGTERM", onTerminate);
   const { kill } = process;
   process.kill = (pid, signal = "SIGTERM") => {

@@ -41,6 +41,8 @@ pub struct Inputs {
     pub(super) migrations: BTreeMap<String, String>,
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
+    /// Whether the project becomes a Linux image without a Dockerfile.
+    pub(super) is_server: bool,
     pub(super) may_change_kind: bool,
     /// See [`crate::project::Project::local_sqlite`].
     pub(super) local_sqlite: Option<String>,
@@ -137,6 +139,7 @@ impl Inputs {
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),
+            is_server: project.is_some_and(|project| project.linux_reason().is_some()),
             may_change_kind: false,
             local_sqlite: project.map(|project| project.local_sqlite()).transpose()?.flatten(),
             local_servers: project.map(|project| project.local_servers()).unwrap_or_default(),

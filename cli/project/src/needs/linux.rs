@@ -43,6 +43,17 @@ fn serving_program(target: &Target<'_>) -> Option<ProgramKind> {
     status.record(status.version?)?.version.program
 }
 
+/// Refuses a server whose own `PORT`, as from a .env file, is not the port to which requests go.
+pub fn check_port(merged: &Merged, inputs: &Inputs) -> anyhow::Result<()> {
+    let version = &merged.spec.version;
+    let Some(port) = version.port.filter(|_| inputs.is_server) else { return Ok(()) };
+    ensure!(
+        inputs.secrets.get("PORT").or(version.env.get("PORT")).is_none_or(|own| *own == port.to_string()),
+        "requests go to port {port}, but the variable PORT names another: give that as --port, or leave PORT out"
+    );
+    Ok(())
+}
+
 /// Refuses a server that uses SQLite and has no volume, unless the user wants none.
 pub fn check_sqlite(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
     let Some(file) = &inputs.local_sqlite else { return Ok(()) };

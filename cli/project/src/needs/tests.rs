@@ -598,7 +598,7 @@ fn a_project_changes_between_webassembly_and_linux_only_with_the_flag() {
 }
 
 #[test]
-fn a_server_with_sqlite_needs_a_volume() {
+fn a_server_with_sqlite_needs_a_volume_and_its_ports_must_agree() {
     let mut web = linux(&[]);
     web.write("package.json", r#"{"dependencies": {"express": "5"}}"#);
     web.write("db.js", "require('node:sqlite')");
@@ -606,4 +606,5 @@ fn a_server_with_sqlite_needs_a_volume() {
     web.deploy(None, "--no-storage").unwrap();
     web.deploy(None, "--storage-path /data").unwrap();
     web.check_note("only if its file is in /data");
+    web.check_refused(None, "--port 3000 --env PORT=5000", "PORT names another");
 }

@@ -9,6 +9,7 @@ use crate::{
     gitignore::{Gitignore, IgnoredFiles},
     program::{LayerEntries, LayerEntry},
     project::kinds::python::sources::{self, IGNORE_FILE},
+    server_code::has_extension,
 };
 
 /// The project's directory in the image.
@@ -115,7 +116,9 @@ pub fn select(dir: &Path, with_outputs: bool) -> anyhow::Result<Selection> {
         }
     };
     // In a directory of such a name that Git tracks, an ignored file is no result of a build.
-    let is_exempt = |path: &Path| is_output(path) && path.is_dir();
+    let is_exempt = |path: &Path| {
+        (is_output(path) && path.is_dir()) || is_built_asset(path.strip_prefix(dir).unwrap_or(path))
+    };
     let ignored = IgnoredFiles::find(dir, dir, IGNORE_FILE, is_skipped, is_exempt)?;
     let entries = list(dir, |path| is_skipped(path) || ignored.paths.contains(path))?;
     Ok(Selection { entries, warnings: ignored.warning.into_iter().chain(settings_warning(dir)).collect() })
@@ -129,6 +132,13 @@ pub fn settings_warning(dir: &Path) -> Option<String> {
         "{name} is not deployed, apart from values that the project's build copies into its code: give settings with --env \
          and --secret"
     ))
+}
+
+/// Whether a relative path looks like the styles or scripts that a tool such as Tailwind writes for browsers.
+fn is_built_asset(path: &Path) -> bool {
+    path.iter().any(|name| name == "public" || name == "static")
+        && (has_extension(path, &["css", "js"])
+            || ["assets", "css", "js"].iter().any(|name| path.ends_with(name)))
 }
 
 fn is_secret(path: &Path) -> bool {

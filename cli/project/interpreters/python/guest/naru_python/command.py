@@ -81,6 +81,8 @@ def _python(arguments):
             _execute(sys.stdin.read(), "<stdin>", arguments)
         case ["-m", module, *rest]:
             sys.argv[:] = ["-m", *rest]
+            if not hasattr(sys.modules.get(module), "__path__"):
+                sys.modules.pop(module, None)  # A module of the snapshot names a source that the image lacks.
             runpy._run_module_as_main(module)
         case [path, *_] if not path.startswith("-"):
             _run_file(os.path.abspath(path), arguments)

@@ -136,6 +136,11 @@ impl Directories {
         self.volume_uses(uid).join(format!("{volume}.json"))
     }
 
+    /// The state record which says that the command of a task may have started.
+    pub fn task_start(&self, uid: &str) -> PathBuf {
+        self.pod(uid).join("task-started")
+    }
+
     /// The directory with the termination messages of a pod's containers.
     pub fn messages(&self, uid: &str) -> PathBuf {
         self.pod(uid).join("containers")

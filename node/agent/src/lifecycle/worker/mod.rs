@@ -12,6 +12,7 @@ mod probes; // Starts and stops probes.
 mod report; // Status reports and final clean-up.
 mod resizing; // Reports resizes.
 mod start; // Starts a container.
+mod task; // Starts a task at most once.
 mod volumes; // Creates and refreshes volumes.
 
 use std::{

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::Container;
 
-use super::{Worker, actions::Failed};
+use super::{Worker, actions::Failed, task};
 use crate::{
     cluster::recently,
     container_config::{ContainerInput, Environment, Sources, hosts_file},
@@ -35,6 +35,9 @@ impl Worker {
     }
 
     pub(super) async fn start_container(&mut self, start: &Start) -> Result<(), Failed> {
+        if self.fail_if_repeated(&start.name) {
+            return Ok(());
+        }
         let Some((container, role)) = self.pod.container(&start.name) else { return Ok(()) };
         let container = container.clone();
         self.memory.linux_unavailable.remove(&start.name);
@@ -164,6 +167,12 @@ impl Worker {
         })
         .await;
         emit_event("Created", format!("Created container: {}", start.name));
+        if let Some(record) = self.start_record(&start.name)
+            && let Err(error) = task::record_start(record).await
+        {
+            let message = format!("cannot record the start of the task: {error}");
+            return Err(self.start_failed(start, role, "RunContainerError", &message));
+        }
         if let Err(error) = context.node.runtime.start_container(&id).await {
             return Err(self.start_failed(start, role, "RunContainerError", &error.message));
         }

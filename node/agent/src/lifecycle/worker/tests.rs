@@ -371,6 +371,23 @@ async fn a_restarted_agent_adopts_running_containers() {
 }
 
 #[tokio::test]
+async fn a_task_that_was_lost_before_its_first_report_does_not_start_again() {
+    let mut fixture =
+        fixture(json!({ "restartPolicy": "Never", "containers": [{ "name": "main", "image": "x" }] }));
+    fixture.pod["metadata"]["labels"] =
+        json!({ "app.kubernetes.io/managed-by": "naru-task", "app.kubernetes.io/instance": "web" });
+    let mut fixture = fixture.start();
+    fixture.until_status("/phase", "Running").await;
+    fixture.task.take().unwrap().abort();
+    fixture.runtime.stop_sandbox("s1").await.unwrap();
+    fixture.runtime.remove_sandbox("s1").await.unwrap();
+    fixture.inbox = Arc::new(Inbox::default());
+    let fixture = fixture.start();
+    fixture.until_status("/reason", "ContainerLost").await;
+    assert_eq!(fixture.runtime.count("start main"), 1);
+}
+
+#[tokio::test]
 async fn the_state_of_an_idle_pod_is_packed_and_restored() {
     let fixture = fixture(json!({ "restartPolicy": "Always" })).start();
     fixture.until_status("/phase", "Running").await;

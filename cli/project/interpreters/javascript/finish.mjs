@@ -3,6 +3,7 @@
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { dirname, join, relative, resolve } from "node:path";
+import { replacePasswordHashes } from "./password-hashes.mjs";
 
 const MARK = 'globalThis[Symbol.for("naru.rewritten")]';
 const MAP_COMMENT = "//# sourceMappingURL=data:application/json;base64,";
@@ -10,6 +11,7 @@ const BASE64 = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/
 
 const path = process.argv[2];
 let bundle = split(readFileSync(path, "utf8"));
+bundle.code = replacePasswordHashes(bundle.code);
 if (bundle.code.includes("AsyncLocalStorage")) bundle = await rewriteAwait(bundle);
 writeFileSync(join(dirname(path), "bundle.lines"), lineTable(JSON.parse(Buffer.from(bundle.map, "base64"))));
 writeFileSync(path, bundle.code);

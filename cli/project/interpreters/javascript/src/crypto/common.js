@@ -1,32 +1,33 @@
-// The hashes and errors that all algorithms of Web Crypto share.
+// The checks and errors that all algorithms share.
 
-import { md5, sha1 } from "@noble/hashes/legacy.js";
-import { sha256, sha384, sha512 } from "@noble/hashes/sha2.js";
 import { unsupported } from "../unsupported.js";
 
-const HASHES = { MD5: md5, "SHA-1": sha1, "SHA-256": sha256, "SHA-384": sha384, "SHA-512": sha512 };
+export const NO_BYTES = new Uint8Array();
+/** The lengths that a tag of AES-GCM may have (NIST SP 800-38D). */
+export const GCM_TAG_BYTES = [4, 8, 12, 13, 14, 15, 16];
 
 export const nameOf = (algorithm) => String(algorithm?.name ?? algorithm).toUpperCase();
 
-export function hashOf(algorithm) {
-  const hash = HASHES[nameOf(algorithm)];
-  if (!hash) throw unsupported(`the hash ${nameOf(algorithm)}`);
-  return hash;
+export const toArrayBuffer = (bytes) => bytes.slice().buffer;
+
+/** A `TypeError` in an algorithm's parameters. Other errors of an operation become a `DOMException`. */
+export class ParameterError extends TypeError {}
+
+export function required(params, name) {
+  if (params[name] === undefined) throw new ParameterError(`the algorithm needs the parameter ${name}`);
+  return params[name];
 }
 
-/** The member `hash` of a key's algorithm. */
-export function hashMember(algorithm) {
-  hashOf(algorithm);
-  return { name: nameOf(algorithm) };
+/** Converts as Web IDL does for an `unsigned long` with `EnforceRange`. */
+export function toCount(value) {
+  const count = Math.trunc(value);
+  if (count !== count >>> 0) throw new ParameterError(`${value} is out of range`);
+  return count;
 }
 
 export const invalidKey = (reason) => new DOMException(`the key is invalid: ${reason}`, "DataError");
 
-export const unsupportedFormat = (format, name) => unsupported(`the format "${format}" for this ${name} key`);
-
-export function requireKeyType(jwk, type) {
-  if (jwk.kty !== type) throw invalidKey(`its kty must be "${type}"`);
-}
+export const unsupportedFormat = (format) => unsupported(`the format "${format}" for this key`);
 
 /** A JWK that names its algorithm must name one of `names`. */
 export function requireKeyAlgorithm(jwk, ...names) {

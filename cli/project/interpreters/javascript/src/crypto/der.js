@@ -4,6 +4,7 @@ import { concat } from "../bytes.js";
 import { invalidKey } from "./common.js";
 
 export const [INTEGER, BIT_STRING, OCTET_STRING, SEQUENCE] = [0x02, 0x03, 0x04, 0x30];
+export const [CONTEXT_0, CONTEXT_1] = [0xa0, 0xa1];
 
 export function encode(tag, ...parts) {
   const content = concat(parts);
@@ -28,6 +29,18 @@ export function decode(bytes, ...tags) {
 
 export const decodeSequence = (bytes, ...tags) => decode(decode(bytes, SEQUENCE)[0], ...tags);
 
+/** Keeps one byte of the number 0. */
+function trimZeros(bytes) {
+  const start = bytes.findIndex((byte) => byte !== 0);
+  return bytes.slice(start);
+}
+
+/** A sequence of unsigned integers, each of which is given as big-endian bytes. */
+export const encodeIntegers = (integers) =>
+  encode(SEQUENCE, ...integers.map(trimZeros).map((bytes) => encode(INTEGER, bytes[0] & 0x80 ? [0] : [], bytes)));
+
+export const decodeIntegers = (bytes, count) => decodeSequence(bytes, ...Array(count).fill(INTEGER)).map(trimZeros);
+
 /** `identifier` is the content of the AlgorithmIdentifier, in hexadecimal. */
 export function wrap(format, identifier, key) {
   const algorithm = encode(SEQUENCE, Uint8Array.fromHex(identifier));
@@ -35,9 +48,8 @@ export function wrap(format, identifier, key) {
   return encode(SEQUENCE, encode(INTEGER, [0]), algorithm, encode(OCTET_STRING, key));
 }
 
-export function unwrap(format, identifier, bytes) {
+export function unwrap(format, bytes) {
   const tags = format === "spki" ? [SEQUENCE, BIT_STRING] : [INTEGER, SEQUENCE, OCTET_STRING];
   const [algorithm, key] = decodeSequence(bytes, ...tags).slice(-2);
-  if (algorithm.toHex() !== identifier) throw invalidKey("it is for another algorithm or curve");
-  return format === "spki" ? key.slice(1) : key;
+  return { identifier: algorithm.toHex(), key: format === "spki" ? key.slice(1) : key };
 }

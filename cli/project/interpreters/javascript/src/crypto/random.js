@@ -3,7 +3,7 @@
 import source from "wasi:random/random@0.2.12";
 import { view } from "../bytes.js";
 
-const MAX_BYTES = 65536;
+export const MAX_BYTES = 65536;
 const POOL_BYTES = 1024;
 
 export const randomBytes = (length) => source.getRandomBytes(BigInt(length));

@@ -3,12 +3,15 @@
 import { encodeUtf8, view } from "../bytes.js";
 import { unsupported } from "../unsupported.js";
 import { decodeUtf8 } from "../web/encoding.js";
-import { equalBytes, hashOf, invalidKey, nameOf } from "./common.js";
+import { ParameterError, equalBytes, invalidKey, nameOf, toArrayBuffer } from "./common.js";
 import { curveAlgorithms } from "./curves.js";
+import { digest, hashOf } from "./digest.js";
 import { rsaAlgorithms } from "./rsa.js";
 import { symmetricAlgorithms } from "./symmetric.js";
 
-const ALGORITHMS = [...symmetricAlgorithms, ...curveAlgorithms, ...rsaAlgorithms];
+const ALGORITHMS = new Map(
+  [...symmetricAlgorithms, ...curveAlgorithms, ...rsaAlgorithms].map((algorithm) => [nameOf(algorithm), algorithm]),
+);
 
 /** The `{ type, algorithm, material }` of each `CryptoKey`. */
 const keys = new WeakMap();
@@ -20,20 +23,21 @@ export class CryptoKey {
 }
 
 const denied = (reason) => new DOMException(reason, "InvalidAccessError");
-const toBuffer = (bytes) => view(bytes).slice().buffer;
 
 function find(params, operation) {
-  const algorithm = ALGORITHMS.find(({ name }) => name.toUpperCase() === nameOf(params));
+  const algorithm = ALGORITHMS.get(nameOf(params));
   if (!algorithm?.[operation]) throw unsupported(`crypto.subtle.${operation} with ${params?.name ?? params}`);
   return algorithm;
 }
 
-/** Converts the errors of the packages to the standard's. */
+/** Gives the standard's name to errors that have no specific one. */
 function attempt(errorName, operation) {
   try {
     return operation();
   } catch (error) {
-    throw error instanceof DOMException ? error : new DOMException(error.message, errorName);
+    const isSpecific =
+      error instanceof DOMException ? error.name !== "OperationError" : error instanceof ParameterError;
+    throw isSpecific ? error : new DOMException(error.message, errorName);
   }
 }
 
@@ -51,16 +55,16 @@ function publish({ name }, key, extractable, usages) {
   return cryptoKey;
 }
 
-function open(cryptoKey) {
+export function openKey(cryptoKey) {
   if (!keys.has(cryptoKey)) throw new TypeError("the key must be a CryptoKey");
   return keys.get(cryptoKey);
 }
 
 function run(operation, usage, params, cryptoKey, ...args) {
-  const [algorithm, key] = [find(params, operation), open(cryptoKey)];
+  const [algorithm, key] = [find(params, operation), openKey(cryptoKey)];
   if (cryptoKey.algorithm.name !== algorithm.name) throw denied(`the key is not for ${algorithm.name}`);
   if (!cryptoKey.usages.includes(usage)) throw denied(`the key lacks the usage ${usage}`);
-  const withPeer = params.public ? { peer: open(params.public) } : params;
+  const withPeer = params.public ? { public: openKey(params.public) } : params;
   return attempt("OperationError", () => algorithm[operation](withPeer, key, ...args));
 }
 
@@ -79,19 +83,19 @@ function importKey(format, data, params, extractable, usages) {
 }
 
 function exportKey(format, cryptoKey) {
-  const key = open(cryptoKey);
+  const key = openKey(cryptoKey);
   if (!cryptoKey.extractable) throw denied("the key is not extractable");
   const exported = find(cryptoKey.algorithm, "exportKey").exportKey(format, key);
-  return format === "jwk" ? { ...exported, key_ops: [...cryptoKey.usages], ext: true } : toBuffer(exported);
+  return format === "jwk" ? { ...exported, key_ops: [...cryptoKey.usages], ext: true } : toArrayBuffer(exported);
 }
 
 export const subtle = {
-  digest: async (params, data) => toBuffer(hashOf(params)(view(data))),
-  sign: async (params, key, data) => toBuffer(run("sign", "sign", params, key, view(data))),
+  digest: async (params, data) => toArrayBuffer(digest(hashOf(params), view(data))),
+  sign: async (params, key, data) => toArrayBuffer(run("sign", "sign", params, key, view(data))),
   verify: async (params, key, signature, data) => run("verify", "verify", params, key, view(signature), view(data)),
-  encrypt: async (params, key, data) => toBuffer(run("encrypt", "encrypt", params, key, view(data))),
-  decrypt: async (params, key, data) => toBuffer(run("decrypt", "decrypt", params, key, view(data))),
-  deriveBits: async (params, key, length) => toBuffer(run("deriveBits", "deriveBits", params, key, length)),
+  encrypt: async (params, key, data) => toArrayBuffer(run("encrypt", "encrypt", params, key, view(data))),
+  decrypt: async (params, key, data) => toArrayBuffer(run("decrypt", "decrypt", params, key, view(data))),
+  deriveBits: async (params, key, length) => toArrayBuffer(run("deriveBits", "deriveBits", params, key, length)),
   importKey: async (...args) => importKey(...args),
   exportKey: async (format, key) => exportKey(format, key),
 
@@ -113,7 +117,7 @@ export const subtle = {
   async wrapKey(format, key, wrappingKey, params) {
     const exported = exportKey(format, key);
     const bytes = format === "jwk" ? encodeUtf8(JSON.stringify(exported)) : view(exported);
-    return toBuffer(run("encrypt", "wrapKey", params, wrappingKey, bytes));
+    return toArrayBuffer(run("encrypt", "wrapKey", params, wrappingKey, bytes));
   },
 
   async unwrapKey(format, wrapped, wrappingKey, params, ...keyArgs) {

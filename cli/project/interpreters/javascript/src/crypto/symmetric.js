@@ -1,37 +1,38 @@
 // The algorithms of Web Crypto with secret keys. A key's material is its bytes.
 
-import { aeskw, cbc, ctr, gcm } from "@noble/ciphers/aes.js";
-import { hkdf } from "@noble/hashes/hkdf.js";
-import { hmac } from "@noble/hashes/hmac.js";
-import { pbkdf2 } from "@noble/hashes/pbkdf2.js";
 import { decodeBase64Url, encodeBase64Url, view } from "../bytes.js";
-import { unsupported } from "../unsupported.js";
+import { BLOCK_BYTES, applyCounter, pad, readCounter, unpad } from "./blocks.js";
 import {
+  GCM_TAG_BYTES,
+  NO_BYTES,
   equalBytes,
-  hashMember,
-  hashOf,
   invalidKey,
   requireKeyAlgorithm,
-  requireKeyType,
+  required,
+  toCount,
   unsupportedFormat,
 } from "./common.js";
-import { randomBytes } from "./random.js";
+import { DIGEST_BYTES, hashOf } from "./digest.js";
+import { compute } from "./host.js";
+import { getRandomValues } from "./random.js";
+
+const AES_BITS = [128, 192, 256];
 
 /** `describe` checks a key, and returns the members of its algorithm. */
 const secretKeys = (name, usages, describe, jwkAlgorithm) => ({
   name,
   usages: { secret: usages },
   importKey(params, format, data) {
-    if (format === "jwk") requireKeyType(data, "oct");
-    else if (format !== "raw") throw unsupportedFormat(format, name);
+    if (format !== "raw" && !(format === "jwk" && jwkAlgorithm)) throw unsupportedFormat(format);
+    if (format === "jwk" && data.kty !== "oct") throw invalidKey('its kty must be "oct"');
     const material = format === "jwk" ? decodeBase64Url(data.k) : data;
     const algorithm = describe(params, material.length * 8);
-    if (format === "jwk" && jwkAlgorithm) requireKeyAlgorithm(data, jwkAlgorithm(algorithm));
+    if (format === "jwk") requireKeyAlgorithm(data, jwkAlgorithm(algorithm));
     return { type: "secret", algorithm, material };
   },
   exportKey(format, { algorithm, material }) {
     if (format === "jwk") return { kty: "oct", k: encodeBase64Url(material), alg: jwkAlgorithm(algorithm) };
-    if (format !== "raw") throw unsupportedFormat(format, name);
+    if (format !== "raw") throw unsupportedFormat(format);
     return material;
   },
 });
@@ -40,15 +41,22 @@ const secretKeys = (name, usages, describe, jwkAlgorithm) => ({
 const withKeyLength = (algorithm, keyLength) => ({
   ...algorithm,
   keyLength,
-  generateKey: (params) => [algorithm.importKey(params, "raw", randomBytes(keyLength(params) / 8))],
+  generateKey: (params) => [
+    algorithm.importKey(params, "raw", getRandomValues(new Uint8Array(Math.ceil(keyLength(params) / 8)))),
+  ],
 });
 
-function describeHmac(params, length) {
-  if (length === 0) throw invalidKey("it is empty");
-  return { hash: hashMember(params.hash), length };
+const hashParameter = (params) => hashOf(required(params, "hash"));
+const bytesParameter = (params, name) => view(required(params, name));
+
+function describeHmac(params, bits) {
+  const [name, length] = [hashParameter(params), toCount(params.length ?? bits)];
+  if (bits === 0) throw invalidKey("it is empty");
+  if (Math.ceil(length / 8) * 8 !== bits) throw invalidKey(`it must have ${length} bits`);
+  return { hash: { name }, length };
 }
 
-const signHmac = (_, { algorithm, material }, data) => hmac(hashOf(algorithm.hash), material, data);
+const signHmac = (_, { algorithm, material }, data) => compute("hmac", hashOf(algorithm.hash), material, data);
 
 const HMAC = withKeyLength(
   {
@@ -56,52 +64,76 @@ const HMAC = withKeyLength(
     sign: signHmac,
     verify: (params, key, signature, data) => equalBytes(signHmac(params, key, data), signature),
   },
-  (params) => params.length ?? hashOf(params.hash).blockLen * 8,
+  // The default is the size of the hash's blocks.
+  (params) => toCount(params.length ?? (DIGEST_BYTES[hashParameter(params)] > 32 ? 1024 : 512)),
 );
 
 function describeAes(_, length) {
-  if (![128, 192, 256].includes(length)) throw invalidKey("it must have 128, 192 or 256 bits");
+  if (!AES_BITS.includes(length)) throw invalidKey("it must have 128, 192 or 256 bits");
   return { length };
 }
 
-function aes(mode, cipher) {
+function aesKeyLength(params) {
+  const length = toCount(required(params, "length"));
+  if (!AES_BITS.includes(length)) throw new DOMException("the length must be 128, 192 or 256 bits", "OperationError");
+  return length;
+}
+
+function aes(mode, encrypt, decrypt) {
   const usages = mode === "KW" ? ["wrapKey", "unwrapKey"] : ["encrypt", "decrypt", "wrapKey", "unwrapKey"];
-  const algorithm = {
-    ...secretKeys(`AES-${mode}`, usages, describeAes, ({ length }) => `A${length}${mode}`),
-    encrypt: (params, { material }, data) => cipher(material, params, data).encrypt(data),
-    decrypt: (params, { material }, data) => cipher(material, params, data).decrypt(data),
-  };
-  return withKeyLength(algorithm, (params) => describeAes(params, params.length).length);
+  const keys = secretKeys(`AES-${mode}`, usages, describeAes, ({ length }) => `A${length}${mode}`);
+  return withKeyLength({ ...keys, encrypt, decrypt }, aesKeyLength);
 }
 
-function gcmCipher(key, { iv, additionalData, tagLength = 128 }) {
-  if (tagLength !== 128) throw unsupported(`AES-GCM with a tagLength of ${tagLength}`);
-  return gcm(key, view(iv), additionalData ? view(additionalData) : undefined);
+function gcmParameters(params) {
+  const { additionalData = NO_BYTES, tagLength = 128 } = params;
+  if (!GCM_TAG_BYTES.includes(tagLength / 8)) throw new Error(`the tagLength cannot be ${tagLength}`);
+  return { inputs: [bytesParameter(params, "iv"), view(additionalData)], tagBytes: tagLength / 8 };
 }
 
-/** The package counts with all 128 bits, which is the same as long as the counter's own bits do not overflow. */
-function ctrCipher(key, { counter, length }, data) {
-  const limit = 1n << BigInt(length);
-  const end = (BigInt(`0x${view(counter).toHex()}`) % limit) + BigInt(Math.ceil(data.length / 16));
-  if (length < 128 && end > limit) throw unsupported("AES-CTR with a counter that wraps around");
-  return ctr(key, view(counter));
+function encryptGcm(params, { material }, data) {
+  const { inputs, tagBytes } = gcmParameters(params);
+  return compute("gcmSeal", material, ...inputs, data).subarray(0, data.length + tagBytes);
 }
 
-const derivation = (name, derive) => ({
+function decryptGcm(params, { material }, data) {
+  const { inputs, tagBytes } = gcmParameters(params);
+  if (data.length < tagBytes) throw new Error("the data is shorter than its tag");
+  return compute("gcmOpen", material, ...inputs, data.subarray(0, -tagBytes), data.subarray(-tagBytes));
+}
+
+function applyCtr(params, { material }, data) {
+  const [counter, bits] = [bytesParameter(params, "counter"), toCount(required(params, "length"))];
+  if (counter.length !== BLOCK_BYTES) throw new Error(`the counter must have ${BLOCK_BYTES} bytes`);
+  if (bits < 1 || bits > 128) throw new Error("the length of the counter must be 1 to 128 bits");
+  return applyCounter(material, readCounter(counter), bits, data);
+}
+
+/** `readInput` returns the argument of the host's function that follows the salt. */
+const derivation = (name, readInput) => ({
   ...secretKeys(name, ["deriveBits", "deriveKey"], () => ({})),
   exportKey: undefined,
   deriveBits(params, { material }, length) {
-    if (typeof length !== "number" || length % 8 !== 0) throw new Error("the length must be a multiple of 8");
-    return derive(hashOf(params.hash), material, view(params.salt), params, length / 8);
+    const inputs = [hashParameter(params), material, bytesParameter(params, "salt"), readInput(params)];
+    if (length === null || length % 8 !== 0) throw new Error("the length must be a multiple of 8");
+    return compute(name.toLowerCase(), ...inputs, length / 8);
   },
 });
 
 export const symmetricAlgorithms = [
   HMAC,
-  aes("GCM", gcmCipher),
-  aes("CBC", (key, { iv }) => cbc(key, view(iv))),
-  aes("CTR", ctrCipher),
-  aes("KW", (key) => aeskw(key)),
-  derivation("PBKDF2", (hash, key, salt, { iterations }, dkLen) => pbkdf2(hash, key, salt, { c: iterations, dkLen })),
-  derivation("HKDF", (hash, key, salt, { info }, length) => hkdf(hash, key, salt, view(info), length)),
+  aes("GCM", encryptGcm, decryptGcm),
+  aes(
+    "CBC",
+    (params, { material }, data) => compute("aesEncrypt", "CBC", material, bytesParameter(params, "iv"), pad(data)),
+    (params, { material }, data) => unpad(compute("aesDecrypt", "CBC", material, bytesParameter(params, "iv"), data)),
+  ),
+  aes("CTR", applyCtr, applyCtr),
+  aes(
+    "KW",
+    (_, { material }, data) => compute("aesEncrypt", "KW", material, NO_BYTES, data),
+    (_, { material }, data) => compute("aesDecrypt", "KW", material, NO_BYTES, data),
+  ),
+  derivation("PBKDF2", (params) => toCount(required(params, "iterations"))),
+  derivation("HKDF", (params) => bytesParameter(params, "info")),
 ];

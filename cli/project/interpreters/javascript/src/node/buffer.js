@@ -1,28 +1,93 @@
-// `node:buffer`: the package buffer, which lacks the encoding base64url.
+// `node:buffer`: the package buffer, with the engine's conversions. Its own are a hundred times slower, and lack base64url.
 
+import { TextDecoder } from "@exodus/bytes/encoding-lite.js";
 import { Buffer } from "buffer";
-import { encodeBase64Url } from "../bytes.js";
+import { decodeLatin1, decodeValidUtf8, encodeBase64Url, encodeLatin1, encodeUtf8 } from "../bytes.js";
 
 export { Buffer, INSPECT_MAX_BYTES, SlowBuffer, kMaxLength } from "buffer";
 
-const { toString } = Buffer.prototype;
+const { from, byteLength, isEncoding } = Buffer;
+const { toString, write } = Buffer.prototype;
 
-Buffer.prototype.toString = function (encoding, start, end) {
-  if (encoding === "base64url") return encodeBase64Url(this.subarray(start, end));
-  return toString.call(this, encoding, start, end);
+/** A `Buffer` with the memory of `bytes`. */
+export const asBuffer = (bytes) =>
+  Object.setPrototypeOf(new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.length), Buffer.prototype);
+
+/** The engine refuses malformed text, which Node.js accepts. `repair` makes it well-formed. */
+const lenient = (parse, repair) => (text) => {
+  try {
+    return parse(text);
+  } catch {
+    return parse(repair(text));
+  }
 };
 
-// The package's decoder of base64 accepts both alphabets.
-for (const [owner, name] of [
-  [Buffer, "from"],
-  [Buffer, "byteLength"],
-  [Buffer, "isEncoding"],
-  [Buffer.prototype, "write"],
-]) {
-  const original = owner[name];
-  const encodingFrom = name === "isEncoding" ? 0 : 1;
-  owner[name] = function (...args) {
-    if (args.length > encodingFrom && args.at(-1) === "base64url") args[args.length - 1] = "base64";
-    return original.apply(this, args);
-  };
-}
+const parseBase64 = lenient(
+  (text) => Uint8Array.fromBase64(text),
+  (text) => {
+    const digits = text
+      .split("=", 1)[0]
+      .replaceAll("-", "+")
+      .replaceAll("_", "/")
+      .replace(/[^\w+/]+/g, "");
+    return digits.length % 4 === 1 ? digits.slice(0, -1) : digits;
+  },
+);
+const parseHex = lenient(
+  (text) => Uint8Array.fromHex(text),
+  (text) => text.slice(0, text.search(/[^\da-f]|$/i) & ~1),
+);
+const parseLatin1 = lenient(encodeLatin1, (text) =>
+  text.replace(/[^\0-\xff]/g, (unit) => String.fromCharCode(unit.charCodeAt(0) & 0xff)),
+);
+
+const replacing = new TextDecoder("utf-8", { ignoreBOM: true });
+const UTF8 = { parse: encodeUtf8, print: (bytes) => decodeValidUtf8(bytes) ?? replacing.decode(bytes) };
+const LATIN1 = { parse: parseLatin1, print: decodeLatin1 };
+const CODECS = new Map(
+  Object.entries({
+    base64: { parse: parseBase64, print: (bytes) => bytes.toBase64() },
+    base64url: { parse: parseBase64, print: encodeBase64Url },
+    hex: { parse: parseHex, print: (bytes) => bytes.toHex() },
+    latin1: LATIN1,
+    binary: LATIN1,
+    utf8: UTF8,
+    "utf-8": UTF8,
+  }),
+);
+
+const codecOf = (encoding) => (encoding ? CODECS.get(String(encoding).toLowerCase()) : UTF8);
+
+Buffer.isEncoding = (encoding) => Boolean(encoding && codecOf(encoding)) || isEncoding(encoding);
+
+Buffer.from = (value, encoding, length) => {
+  const codec = typeof value === "string" && codecOf(encoding);
+  return codec ? asBuffer(codec.parse(value)) : from(value, encoding, length);
+};
+
+Buffer.byteLength = (value, encoding) => {
+  const codec = typeof value === "string" && codecOf(encoding);
+  return codec && codec.parse !== parseHex ? codec.parse(value).length : byteLength(value, encoding);
+};
+
+Buffer.prototype.toString = function (encoding, start = 0, end = this.length) {
+  const codec = codecOf(encoding);
+  if (!codec) return toString.call(this, encoding, start, end);
+  const bytes = new Uint8Array(this.buffer, this.byteOffset, this.length);
+  return codec.print(bytes.subarray(Math.max(start, 0), Math.max(end, 0)));
+};
+
+Buffer.prototype.write = function (text, ...args) {
+  const encoding = args.find((value) => typeof value === "string");
+  const [offset = 0, length = Infinity] = args.filter((value) => value !== encoding || value === undefined);
+  const codec = codecOf(encoding);
+  if (!codec) return write.call(this, text, ...args);
+  if (typeof text !== "string") throw new TypeError("Buffer.write needs a string");
+  if (!(offset >= 0 && offset <= this.length && length >= 0)) throw new RangeError("Buffer.write is out of range");
+  const bytes = codec.parse(text);
+  let end = Math.min(bytes.length, length, this.length - offset);
+  // A character is written whole, or not at all.
+  if (codec === UTF8) while ((bytes[end] & 0xc0) === 0x80) end--;
+  this.set(bytes.subarray(0, end), offset);
+  return end;
+};

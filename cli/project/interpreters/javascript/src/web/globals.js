@@ -5,6 +5,8 @@ import "./locale.js";
 import { URLPattern } from "urlpattern-polyfill/urlpattern";
 import * as streams from "web-streams-polyfill";
 import { bindContext } from "../context.js";
+import { DigestStream } from "../crypto/digest.js";
+import "../crypto/packages.js";
 import { getRandomValues, random, randomUUID } from "../crypto/random.js";
 import { CryptoKey, subtle } from "../crypto/subtle.js";
 import { performance, timerFunctions } from "../timers.js";
@@ -56,7 +58,7 @@ const globals = {
   ...classes,
   ...timerFunctions,
   ...{ console, fetch, performance, queueMicrotask, reportError, structuredClone },
-  crypto: { getRandomValues, randomUUID, subtle },
+  crypto: { DigestStream, getRandomValues, randomUUID, subtle },
   // Packages are bundled in their variants for Workers, and must detect the same runtime: in an unknown one, Hono's
   // `env(c)` is empty. Hono reads the start of the user agent, and its older versions look for `WebSocketPair`.
   navigator: { userAgent: "Cloudflare-Workers Naru", language: "en-US" },

@@ -2,12 +2,11 @@
 
 import asyncio
 import contextvars
-import hashlib
 import importlib.machinery
 import sys
 import threading
 
-from . import outgoing
+from . import hashes, outgoing
 from .event_loop import EventLoop
 from .sqlite import dbapi
 
@@ -29,7 +28,7 @@ def install():
     asyncio.set_event_loop(None)
     asyncio.new_event_loop = asyncio.events.new_event_loop = EventLoop
     threading.Thread.start = _refuse_thread
-    hashlib.__getattr__ = _missing_hash
+    hashes.install()
     outgoing.install()
     dbapi.install()
     sys.meta_path.insert(0, _Finder())
@@ -37,11 +36,6 @@ def install():
 
 def _refuse_thread(thread):
     raise NoThreadsError(f"Naru's Python has no threads: use a queue or a schedule, or {DOCKERFILE}")
-
-
-def _missing_hash(name):
-    hint = f", since Naru's Python has no OpenSSL: {DOCKERFILE}" if name in ("pbkdf2_hmac", "scrypt") else ""
-    raise AttributeError(f"module 'hashlib' has no attribute {name!r}{hint}")
 
 
 def _run_inline(to_thread):

@@ -8,7 +8,7 @@ use std::{
 
 use naru_tests::{
     Cluster, DEADLINE, Foreground,
-    bench::{Samples, Table, cpu_seconds, descendants, report, wrk},
+    bench::{Peer, Samples, Table, cpu_seconds, descendants, report, wrk},
     checkout, eventually_within, finish,
     javascript::{JavaScriptProject, Site, copy_into},
     tool,
@@ -42,6 +42,47 @@ async fn main() {
     saves(&project, &mut table).await;
     first_requests(&project, &mut table).await;
     report("projects", "make bench PARTS=projects", &table);
+    drop(project);
+    report("cryptography", "make bench PARTS=projects", &cryptography().await);
+}
+
+async fn cryptography() -> Table {
+    let mut table = Table::new(&["CPU time a request", "workerd", "Naru", "ratio", "goal"]);
+    let project = JavaScriptProject::start_with_libraries("passwords");
+    let naru = project.deploy(&["--idle-timeout=1h"]);
+    let peer = Peer::workerd(&project.dir.join("src/index.js"));
+    let workerd = Site::at(&peer.url());
+    // The node optimises the interpreter once it has been used.
+    cpu_millis(&naru, "/base64", project.cluster.pid()).await;
+    settle(&project.cluster).await;
+    for (what, path) in [
+        ("sign RS256", "/rs256"),
+        ("`Buffer` to base64, 1 MiB", "/base64"),
+        ("SHA-256, 1 MiB", "/sha256"),
+        ("bcryptjs, cost 10", "/bcrypt/10"),
+        ("scrypt, with the defaults of Node.js", "/scrypt/16384"),
+        ("PBKDF2, 100,000 iterations", "/pbkdf2/100000"),
+    ] {
+        let theirs = cpu_millis(&workerd, path, peer.pid()).await;
+        let ours = cpu_millis(&naru, path, project.cluster.pid()).await;
+        let ratio = format!("{:.1}", ours / theirs);
+        table.row(&[what.into(), format!("{theirs:.1} ms"), format!("{ours:.1} ms"), ratio, "≤ 3".into()]);
+    }
+    table
+}
+
+/// The CPU time of a process and its children for each request of one connection, in the second of two runs.
+async fn cpu_millis(site: &Site, path: &str, pid: u32) -> f64 {
+    let run = async || {
+        let (before, began, mut count) = (cpu_seconds(pid), Instant::now(), 0.0);
+        while began.elapsed().as_secs() < LOAD_SECONDS {
+            site.get(path).await;
+            count += 1.0;
+        }
+        (cpu_seconds(pid) - before) * 1000.0 / count
+    };
+    run().await;
+    run().await
 }
 
 fn requests(cluster: &Cluster, url: &reqwest::Url, table: &mut Table) {

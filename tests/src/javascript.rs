@@ -12,6 +12,8 @@ use crate::{
 
 /// The packages that projects may import: Hono, jose, and the SDK of the Model Context Protocol with Zod.
 const PACKAGES: &str = "applications/node_modules";
+/// workerd, and the libraries that the probes use.
+pub const LIBRARIES: &str = "probes/node_modules";
 
 /// The variable by which all tests share one build of each interpreter.
 pub fn cache_home() -> (&'static str, PathBuf) {
@@ -27,8 +29,17 @@ pub struct JavaScriptProject {
 impl JavaScriptProject {
     /// Starts a cluster, and copies `tests/projects/NAME`, if that exists. Declares the needs of the second tier.
     pub fn start(name: &str) -> Self {
+        Self::start_with(name, PACKAGES)
+    }
+
+    /// As [`Self::start`], with [`LIBRARIES`] as the project's packages.
+    pub fn start_with_libraries(name: &str) -> Self {
+        Self::start_with(name, LIBRARIES)
+    }
+
+    fn start_with(name: &str, packages: &str) -> Self {
         naru_test_needs::programs(&["node", "npm"]);
-        needs_tools(&[PACKAGES]);
+        needs_tools(&[packages]);
         let cluster = Cluster::start();
         cluster.restore_modules();
         let dir = cluster.temp_dir().join(name);
@@ -37,7 +48,7 @@ impl JavaScriptProject {
         if source.exists() {
             copy_into(&source, &dir);
         }
-        std::os::unix::fs::symlink(tool(PACKAGES), dir.join("node_modules")).expect("a link");
+        std::os::unix::fs::symlink(tool(packages), dir.join("node_modules")).expect("a link");
         Self { cluster, dir }
     }
 

@@ -1,3 +1,4 @@
+import hashlib
 import os
 import sys
 import urllib.error
@@ -36,6 +37,20 @@ def settings():
 def echo():
     data = request.get_data()
     return Response(data[start : start + 50_000] for start in range(0, len(data), 50_000))
+
+
+@app.get("/hashes")
+def hashes():
+    """With the parameters of Werkzeug for scrypt."""
+    results = [
+        hashlib.scrypt(b"word", salt=b"salt", n=2**15, r=8, p=1, maxmem=132 * 2**18, dklen=8).hex(),
+        hashlib.pbkdf2_hmac("sha256", b"word", bytearray(b"salt"), 10_000)[:8].hex(),
+    ]
+    try:
+        hashlib.pbkdf2_hmac("sha256", b"word", b"salt", 10**9)
+    except ValueError as error:
+        results.append(str(error))
+    return " ".join(results)
 
 
 @app.get("/sql")

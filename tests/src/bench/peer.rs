@@ -12,7 +12,7 @@ use std::{
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::{DEADLINE, kubectl::tools_dir, signal};
+use crate::{DEADLINE, finish, javascript::LIBRARIES, kubectl::tools_dir, signal};
 
 /// A server's process, with its own directory and a port of `127.0.0.1`. Dropping it stops the process.
 ///
@@ -30,6 +30,28 @@ impl Peer {
             let mut command = Command::new(tools_dir().join("wasmtime/bin/wasmtime"));
             command.args(["serve", "-S", "cli", "--addr", &address.to_string()]).args(flags).arg(component);
             command
+        })
+    }
+
+    /// workerd with the Worker in the file `entry`, which esbuild bundles.
+    pub fn workerd(entry: &Path) -> Self {
+        let programs = tools_dir().join(LIBRARIES).join(".bin");
+        Self::start("bench", |dir, address| {
+            let mut esbuild = Command::new(programs.join("esbuild"));
+            esbuild.arg(entry).args(["--bundle", "--format=esm", "--external:node:*", "--outfile=bundle.js"]);
+            finish(esbuild.current_dir(dir)).ok();
+            let text = format!(
+                r#"using Workerd = import "/workerd/workerd.capnp";
+                const config :Workerd.Config = (
+                  services = [(name = "main", worker = (
+                    modules = [(name = "main", esModule = embed "bundle.js")],
+                    compatibilityDate = "2026-07-01", compatibilityFlags = ["nodejs_compat"]))],
+                  sockets = [(name = "http", address = "{address}", http = (), service = "main")]);"#
+            );
+            // The launcher in `.bin` would not pass on the signal that stops the server.
+            let mut node = Command::new("node");
+            let binary = finish(node.args(["-p", "require('workerd').default"]).current_dir(&programs)).ok();
+            configured(binary.trim(), "serve", dir, &text)
         })
     }
 

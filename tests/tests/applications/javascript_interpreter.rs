@@ -1,7 +1,6 @@
 //! The APIs of the JavaScript interpreter, and how it serves requests: the project in `tests/projects/probes`.
 
 use std::{
-    fs,
     process::Command,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -9,13 +8,9 @@ use std::{
 use naru_tests::{
     checkout, eventually, finish,
     javascript::{JavaScriptProject, Site},
-    needs_tools, tool,
 };
 use reqwest::Method;
 use serde_json::Value;
-
-/// workerd, and the libraries that the probes use.
-const PACKAGES: &str = "probes/node_modules";
 
 async fn status(site: &Site, path: &str) -> reqwest::StatusCode {
     site.request(Method::GET, path).send().await.unwrap().status()
@@ -46,11 +41,7 @@ fn the_reference_lists_the_differences_from_workerd() {
 
 #[tokio::test]
 async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
-    needs_tools(&[PACKAGES]);
-    let project = JavaScriptProject::start("probes");
-    let packages = project.dir.join("node_modules");
-    fs::remove_file(&packages).unwrap();
-    std::os::unix::fs::symlink(tool(PACKAGES), packages).unwrap();
+    let project = JavaScriptProject::start_with_libraries("probes");
     let site = project.deploy(&[]);
 
     // An instance is reused, and none starts with the random numbers or the time of the build.

@@ -20,6 +20,7 @@ mod javascript_projects;
 mod key_value;
 mod legacy;
 mod missing_imports;
+mod password_hashes;
 mod python_projects;
 mod remedies;
 mod replicated_sqlite;

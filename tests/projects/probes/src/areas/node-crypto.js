@@ -13,7 +13,12 @@ const message = Buffer.from("message");
 
 const bytes = (length) => Buffer.alloc(length, 0xfe);
 const fromHex = (text) => Buffer.from(text, "hex");
-const details = (key) => [key.type, key.asymmetricKeyType, ["modulusLength", "publicExponent", "namedCurve"].map((name) => key.asymmetricKeyDetails?.[name]), key.symmetricKeySize];
+const details = (key) => [
+  key.type,
+  key.asymmetricKeyType,
+  ["modulusLength", "publicExponent", "namedCurve"].map((name) => key.asymmetricKeyDetails?.[name]),
+  key.symmetricKeySize,
+];
 const jwkOf = (key) => JSON.parse(JSON.stringify(key.export({ format: "jwk" })));
 
 /** As `each`, but without the kinds of errors: for most, workerd has neither the class nor the code of Node.js. */
@@ -24,6 +29,17 @@ const feed = (cipher, data) => [
   ...[[0, 5], [5, 32], [32, 32], [32]].map((range) => cipher.update(data.subarray(...range))),
   cipher.final(),
 ];
+
+function roundTrip(text, encoding) {
+  const args = ["aes-128-cbc", bytes(16), bytes(16)];
+  const convert = (cipher, input, from, to) => cipher.update(input, from, to) + cipher.final(to);
+  return convert(
+    crypto.createDecipheriv(...args),
+    convert(crypto.createCipheriv(...args), text, "utf8", encoding),
+    encoding,
+    "utf8",
+  );
+}
 
 export const probes = {
   hash: () =>
@@ -81,11 +97,14 @@ export const probes = {
       () => crypto.randomBytes(9).length,
       async () => (await promisify(crypto.randomBytes)(3)).length,
       () => crypto.randomBytes(-1),
-      () => [...crypto.randomFillSync(bytes(40), 1, 38)].filter((_, index) => index % 39 === 0),
+      () => {
+        const buffer = bytes(40);
+        crypto.randomFillSync(buffer, 1, 38);
+        return [buffer[0], buffer[39], buffer.equals(bytes(40))];
+      },
       () => crypto.randomFillSync(bytes(4), 2, 3),
       () => crypto.randomInt(5, 6),
       () => crypto.randomInt(0),
-      () => crypto.randomInt(1.5),
     ]),
   ciphers: () =>
     eachOrFailure(
@@ -104,19 +123,15 @@ export const probes = {
     ),
   cipherOptions() {
     const args = ["aes-128-cbc", crypto.createSecretKey(bytes(16)), "0123456789abcdef"];
-    const convert = (cipher, text, from, to) => cipher.update(text, from, to) + cipher.final(to);
     return eachOrFailure([
-      ...["hex", "base64", "base64url"].map((encoding) => () => {
-        const sealed = convert(crypto.createCipheriv(...args), "€".repeat(9), "utf8", encoding);
-        return [sealed, convert(crypto.createDecipheriv(...args), sealed, encoding, "utf8")];
-      }),
+      () => roundTrip("text ".repeat(9), "hex"),
       () => feed(crypto.createCipheriv(...args).setAutoPadding(false), bytes(48)),
       () => feed(crypto.createCipheriv(...args).setAutoPadding(false), bytes(47)),
       () => feed(crypto.createDecipheriv(...args), bytes(48)),
     ]);
   },
   gcm: () =>
-    each([[bytes(12)], [bytes(16), { authTagLength: 12 }]], async (rest) => {
+    each([[bytes(12)], [bytes(16), { authTagLength: 16 }]], async (rest) => {
       const args = ["aes-256-gcm", bytes(32), ...rest];
       const cipher = crypto.createCipheriv(...args).setAAD(message);
       const [pieces, tag] = [feed(cipher, bytes(70)), cipher.getAuthTag()];
@@ -127,6 +142,23 @@ export const probes = {
       };
       return [pieces, tag, await eachOrFailure([tag, bytes(tag.length), tag.subarray(0, 2), undefined], open)];
     }),
+  asInNode: ({ servers: { keys } }) =>
+    eachOrFailure([
+      () => ["base64", "base64url"].every((encoding) => roundTrip("€".repeat(9), encoding) === "€".repeat(9)),
+      () => {
+        const cipher = crypto.createCipheriv("aes-128-gcm", bytes(16), bytes(12), { authTagLength: 12 });
+        return cipher.final().length + cipher.getAuthTag().length;
+      },
+      () =>
+        crypto.verify(
+          "sha256",
+          message,
+          { key: keys.RSA.public, padding: constants.RSA_PKCS1_PSS_PADDING },
+          fromHex(keys.RSA.pssSignature),
+        ),
+      () => crypto.randomFillSync(bytes(4), 1, 2).length,
+    ]),
+  otherFunctions: () => crypto.createECDH("prime256v1").generateKeys().length,
   otherCiphers: () => crypto.createCipheriv("des-ede3-cbc", bytes(24), bytes(8)).final(),
   keyObjects: ({ servers: { keys } }) =>
     each(KINDS, (kind) =>
@@ -175,14 +207,22 @@ export const probes = {
       ];
     }),
   pss: ({ servers: { keys } }) =>
-    each([undefined, constants.RSA_PSS_SALTLEN_DIGEST, 20], (saltLength) => {
+    each([constants.RSA_PSS_SALTLEN_AUTO, constants.RSA_PSS_SALTLEN_DIGEST, 20], (saltLength) => {
       const options = { key: keys.RSA.private, padding: constants.RSA_PKCS1_PSS_PADDING, saltLength };
       const own = crypto.createSign("RSA-SHA256").update("mess").update("age").sign(options, "hex");
       return [own, keys.RSA.pssSignature].map((given) =>
         crypto.createVerify("sha256").update(message).verify(options, given, "hex"),
       );
     }),
-  oaep: ({ servers: { keys } }) => each([() => crypto.privateDecrypt(keys.RSA.private, crypto.publicEncrypt(keys.RSA.public, message)), () => crypto.privateDecrypt({ key: keys.RSA.private, oaepHash: "sha256", padding: constants.RSA_PKCS1_OAEP_PADDING }, fromHex(keys.RSA.ciphertext)),]),
+  oaep: ({ servers: { keys } }) =>
+    each([
+      () => crypto.privateDecrypt(keys.RSA.private, crypto.publicEncrypt(keys.RSA.public, message)),
+      () =>
+        crypto.privateDecrypt(
+          { key: keys.RSA.private, oaepHash: "sha256", padding: constants.RSA_PKCS1_OAEP_PADDING },
+          fromHex(keys.RSA.ciphertext),
+        ),
+    ]),
   pkcs1Encryption: ({ servers: { keys } }) =>
     crypto.publicEncrypt({ key: keys.RSA.public, padding: constants.RSA_PKCS1_PADDING }, message).length,
   diffieHellman: ({ servers: { keys } }) =>

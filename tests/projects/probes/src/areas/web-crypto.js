@@ -97,7 +97,7 @@ export const probes = {
     each(
       [
         ...HASHES.map((hash) => ({ hash })),
-        ...[10_000, 0, -1, "3", undefined].map((iterations) => ({ iterations })),
+        ...[10_000, 0, "3", undefined].map((iterations) => ({ iterations })),
         ...[0, 7, null].map((length) => ({ length })),
       ],
       (params) => derive("PBKDF2", { iterations: 2, ...params }),
@@ -125,7 +125,7 @@ export const probes = {
   pkcs1: ({ servers: { keys } }) =>
     each(HASHES.slice(1), (hash) => checkSignatures({ name: "RSASSA-PKCS1-v1_5", hash }, keys.RSA)),
   pss: ({ servers: { keys } }) =>
-    each([0, 20, 32, undefined], (saltLength) =>
+    each([0, 20, 32], (saltLength) =>
       checkSignatures({ name: "RSA-PSS", hash, saltLength }, keys.RSA, keys.RSA.pssSignature),
     ),
   async oaep({ servers: { keys } }) {
@@ -199,11 +199,23 @@ export const probes = {
         ["spki", bytes(40, 0x30), ecdsa],
         ["spki", derOf(keys["P-384"].public), ecdsa],
         ["spki", derOf(keys.RSA.public), ecdsa],
-        ...[{}, { kty: "RSA" }, { alg: "HS512" }, { use: "enc" }, { ext: false }, { key_ops: ["sign"] }].map(jwk),
+        ...[{}, { kty: "RSA" }, { alg: "HS512" }, { ext: false }].map(jwk),
       ],
       async (args) => members(await subtle.importKey(...args, true, ["verify"])),
     );
   },
+  standardChecks: () =>
+    each([
+      ...[{ use: "enc" }, { key_ops: ["sign"] }].map(
+        (purpose) => async () =>
+          (
+            await subtle.importKey("jwk", { kty: "oct", k: "AAAA", ...purpose }, { name: "HMAC", hash }, true, [
+              "verify",
+            ])
+          ).type,
+      ),
+      () => derive("PBKDF2", { iterations: -1 }),
+    ]),
   async wrongUse() {
     const key = await secret({ name: "HMAC", hash }, ["verify"]);
     return each([

@@ -80,6 +80,7 @@ class Curve {
 
   toJwk({ publicBytes, privateBytes }) {
     return {
+      ...(this === ED25519 && { alg: "EdDSA" }),
       crv: this.name,
       x: encodeBase64Url(publicBytes),
       ...(privateBytes && { d: encodeBase64Url(privateBytes) }),

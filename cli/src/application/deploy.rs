@@ -70,7 +70,7 @@ async fn write_any_kind(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
 /// `None` for a dry run.
 async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Result<Option<Written>> {
     // Everything that can be checked without a build comes first.
-    let mut inputs = Inputs::of_deployment(&source, &args.settings)?;
+    let inputs = Inputs::of_deployment(&source, &args.settings)?;
     if let Some(name) = &args.name {
         application_name("default", name)?;
     }
@@ -99,10 +99,8 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         None => None,
     };
     let program = source.load(!args.no_build, &args.settings.program).await?;
-    if let Some(generated) = source.generated()? {
-        inputs = Inputs::of_deployment(&generated, &args.settings)?;
-        check_bindings(&generated, &inputs, args, cluster.as_ref(), &namespace).await?;
-    }
+    let inputs = inputs.after_build(&source, |generated| Inputs::of_deployment(generated, &args.settings))?;
+    check_bindings(&source, &inputs, args, cluster.as_ref(), &namespace).await?;
     let data_use = image::data_use(&program, cluster.as_ref()).await;
     let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| source.name(&program)))?;
 

@@ -79,6 +79,8 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
     assert!(project.naru(&["deploy"]).refused().contains("--allow-missing ROOMS"));
     assert!(!project.dir.join("dist").exists(), "the refusal needs no build");
     project.write("naru.toml", "allow-missing = ['ROOMS']");
+    assert!(project.naru(&["deploy"]).refused().contains("does not provide the global HTMLRewriter"));
+    project.write("naru.toml", "allow-missing = ['ROOMS', 'HTMLRewriter']");
     let refusal = project.naru(&["deploy", "--environment", "staging"]).refused();
     assert!(refusal.contains("calls the application notes, which this namespace lacks"), "{refusal}");
 

@@ -1,4 +1,6 @@
-//! Refuses a Worker that would lack a part of its `env`. It needs no build, which may take minutes, or fail for the same reason.
+//! Refuses a Worker that would lack a part of its `env`.
+//!
+//! The check runs before the build, which may take minutes, and again after it, since a build may add bindings.
 
 use std::collections::BTreeSet;
 
@@ -27,10 +29,10 @@ impl Inputs {
         }
         let waived: Vec<_> = waivers.iter().map(String::as_str).collect();
         let refused: Vec<_> =
-            bindings.missing.keys().map(String::as_str).filter(|name| !waivers.contains(*name)).collect();
+            bindings.missing_names().into_iter().filter(|name| !waivers.contains(*name)).collect();
         ensure!(
             refused.is_empty(),
-            "{}: replace each with KV, D1, R2, a queue or another server; or, {}",
+            "{}: remove each from the project; or, {}",
             bindings.describe_missing(&refused),
             imports::remedy(&waived, refused.iter().copied())
         );

@@ -24,11 +24,11 @@ type Import<'a> = (&'a str, &'a str);
 pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<BTreeSet<String>> {
     let (waivers, bindings) = (waivers(inputs, target.existing), &inputs.bindings);
     // `Inputs::check_bindings` has stopped a deployment without their waivers.
-    if !bindings.missing.is_empty() {
-        let names: Vec<_> = bindings.missing.keys().map(String::as_str).collect();
+    let names = bindings.missing_names();
+    if !names.is_empty() {
         merged.warn(format!("{}: each use throws an error", bindings.describe_missing(&names)));
     }
-    let is_binding = |name: &str| bindings.missing.contains_key(name) || bindings.services.contains_key(name);
+    let is_binding = |name: &str| names.contains(&name) || bindings.services.contains_key(name);
     let Some(components) = components(merged, target) else { return Ok(waivers) };
     let mut imports: Vec<Import<'_>> = Vec::new();
     for Missing { importer, imports: names } in components {

@@ -79,6 +79,26 @@ impl Inputs {
         Ok(Self { may_change_kind: args.change_kind, ..inputs })
     }
 
+    /// Adds the findings of the build of `source`. If that has written settings, `read` makes the inputs again from those.
+    pub fn after_build(
+        self,
+        source: &Source,
+        read: impl FnOnce(&Source) -> anyhow::Result<Self>,
+    ) -> anyhow::Result<Self> {
+        let generated = source.generated()?;
+        let mut inputs = match &generated {
+            // The flags may name a pipe, which is empty by now.
+            Some(generated) => {
+                Self { flags: self.flags, runtime_config: self.runtime_config, ..read(generated)? }
+            }
+            None => self,
+        };
+        let source = generated.as_ref().unwrap_or(source);
+        inputs.bindings.missing_globals =
+            source.project().map(|project| project.missing_globals()).unwrap_or_default();
+        Ok(inputs)
+    }
+
     pub(super) fn of_session(source: &Source, args: &ProgramArgs) -> anyhow::Result<Self> {
         let mut inputs = Self::read(source, args, ProjectFile::default(), Vec::new())?;
         inputs.warnings.extend(inputs.runtime_config.as_deref().and_then(outside_stores));

@@ -94,8 +94,8 @@ impl Needs {
         let name = ApplicationName { namespace: "default".into(), name: source.name(program) };
         let target =
             Target { name: &name, image: program.reference(&name.namespace), data_use, existing: None };
-        let generated = source.generated()?;
-        Self::derive(&Inputs::of_session(generated.as_ref().unwrap_or(source), flags)?, &target)
+        let read = |source: &Source| Inputs::of_session(source, flags);
+        Self::derive(&read(source)?.after_build(source, read)?, &target)
     }
 
     /// Pure. Leaves the spec's canary, commit, restart time and deadline as they are.

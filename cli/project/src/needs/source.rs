@@ -43,7 +43,7 @@ impl Source {
     }
 
     /// The source with the settings that its last build has written, if it has written any.
-    pub fn generated(&self) -> anyhow::Result<Option<Self>> {
+    pub(super) fn generated(&self) -> anyhow::Result<Option<Self>> {
         let Some(project) = &self.project else { return Ok(None) };
         Ok(project.generated()?.map(|project| Self { text: self.text.clone(), project: Some(project) }))
     }

@@ -68,6 +68,11 @@ pub trait Kind: Send + Sync {
         DeclaredBindings::default()
     }
 
+    /// The globals that the result of its last build uses, and that Naru does not provide.
+    fn missing_globals(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// Whether `command` under `[build]` runs in place of [`Kind::build`], and is followed by [`Kind::built`]. Otherwise it
     /// runs before [`Kind::build`].
     fn is_replaced_by_command(&self) -> bool {
@@ -170,6 +175,8 @@ pub struct DeclaredValues {
 pub struct DeclaredBindings {
     /// The bindings that Naru does not provide, each with its key in the wrangler file, such as `ai`.
     pub missing: BTreeMap<String, String>,
+    /// See [`Kind::missing_globals`]. They are waived like bindings.
+    pub missing_globals: Vec<&'static str>,
     /// The bindings to other applications, each with the application's name.
     pub services: BTreeMap<String, String>,
     /// The names of the required secrets.
@@ -179,12 +186,20 @@ pub struct DeclaredBindings {
 }
 
 impl DeclaredBindings {
-    /// A clause about these `names` of missing bindings.
+    /// The names of the missing bindings and globals.
+    pub fn missing_names(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self.missing.keys().map(String::as_str).collect();
+        names.extend_from_slice(&self.missing_globals);
+        names
+    }
+
+    /// A clause about some of the [`DeclaredBindings::missing_names`].
     pub fn describe_missing(&self, names: &[&str]) -> String {
-        let named = self.missing.iter().filter(|(name, _)| names.contains(&name.as_str()));
-        let list: Vec<_> = named.map(|(name, key)| format!("{name} of `{key}`")).collect();
-        let noun = if list.len() == 1 { "binding" } else { "bindings" };
-        format!("Naru does not provide the {noun} {}", list.join(", "))
+        let subjects = names.iter().map(|name| match self.missing.get(*name) {
+            Some(key) => format!("the binding {name} of `{key}`"),
+            None => format!("the global {name}"),
+        });
+        format!("Naru does not provide {}", subjects.collect::<Vec<_>>().join(", "))
     }
 }
 

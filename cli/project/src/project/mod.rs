@@ -270,6 +270,11 @@ impl Project {
         self.kind.declared_values()
     }
 
+    /// See [`Kind::missing_globals`].
+    pub(crate) fn missing_globals(&self) -> Vec<&'static str> {
+        self.kind.missing_globals()
+    }
+
     /// See [`Kind::declared_bindings`].
     pub(crate) fn declared_bindings(&self) -> DeclaredBindings {
         self.kind.declared_bindings()

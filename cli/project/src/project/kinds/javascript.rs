@@ -83,7 +83,7 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
         && dir.join("Dockerfile").is_file()
         && file.is_none_or(|file| file.allow_missing.is_none())
     {
-        let names: Vec<_> = bindings.missing.keys().map(String::as_str).collect();
+        let names = bindings.missing_names();
         ensure!(
             names.is_empty(),
             "{}, and {FILE_NAME} has no `allow-missing`",
@@ -115,7 +115,10 @@ pub fn detect_with_command(dir: &Path, file: Option<&ProjectFile>) -> Detected {
         file.build.output.is_some()
             || file.build.command.as_ref().is_some_and(|command| command.contains(output::DEFAULT_NAME))
     });
-    if names_component || npm::builds_wasm(dir) || Wrangler::find(dir).is_none() {
+    if names_component
+        || npm::builds_wasm(dir)
+        || (Wrangler::find(dir).is_none() && !has_generator(&read_package(dir)?))
+    {
         return Ok(None);
     }
     detect(dir, file)
@@ -165,6 +168,10 @@ impl Kind for JavaScript {
 
     fn generated(&self) -> anyhow::Result<Option<Box<dyn Kind>>> {
         Ok(self.read_generated()?.map(Self::boxed))
+    }
+
+    fn missing_globals(&self) -> Vec<&'static str> {
+        if self.entry.is_some() { bundle::missing_globals(&self.dir) } else { Vec::new() }
     }
 
     fn declared_bindings(&self) -> DeclaredBindings {

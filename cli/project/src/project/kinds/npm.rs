@@ -79,7 +79,8 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
         return Ok(None);
     }
     Err(refusal(&format!(
-        "{MANIFEST} has no script \"build\" that writes a site, and no entry with `export default {{ fetch }}`"
+        "{MANIFEST} has no script \"build\" that writes a site, and no entry with `export default {{ fetch }}` (name \
+         one at an unusual path as `main` in a wrangler.toml)"
     )))
 }
 

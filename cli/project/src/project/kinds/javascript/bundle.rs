@@ -39,6 +39,9 @@ const ARGUMENTS: &[&str] = &[
     "--log-level=warning",
 ];
 
+/// Classes of Workers that the interpreter lacks. Code that constructs one would load, and then fail in a request.
+const MISSING_GLOBALS: [&str; 1] = ["HTMLRewriter"];
+
 /// The directory that becomes `/app` in the image of the project in `dir`.
 pub fn layer_dir(dir: &Path) -> PathBuf {
     output::build_dir(dir).join("app")
@@ -77,6 +80,16 @@ pub async fn write(
     let failure = process::output("esbuild", &mut esbuild).await?;
     ensure!(failure.is_empty(), "{}", failure.trim());
     interpreter.finish_bundle(dir, &file(dir)).await
+}
+
+/// The [`MISSING_GLOBALS`] that the last bundle of the project in `dir` constructs, and neither defines nor tests for.
+pub fn missing_globals(dir: &Path) -> Vec<&'static str> {
+    let code = fs::read_to_string(file(dir)).unwrap_or_default();
+    let is_needed = |name: &&str| {
+        code.contains(&format!("new {name}("))
+            && [format!("{name} = "), format!("typeof {name}")].iter().all(|text| !code.contains(text))
+    };
+    MISSING_GLOBALS.into_iter().filter(is_needed).collect()
 }
 
 /// Fails if the last bundle of the project in `dir` was made with another `config`.

@@ -56,6 +56,76 @@ export const sections = {
   },
 
   Bindings: {
+    "kv/largeValue": {
+      naru: /KV put: /,
+      api: "KV: size",
+      text: "A value has up to 1 MiB, not 25.",
+    },
+    "kv/limits": {
+      naru: ["<undefined>", "<undefined>", null, 1],
+      api: "KV: other limits",
+      text: "A `Blob`, lifetimes below 60 seconds, and more than 100 keys in `get` are accepted.",
+    },
+    "kv/loneSurrogates": {
+      naru: ["\ufffd", ["\ufffd", 3]],
+      api: "KV, D1, R2: half of a surrogate pair",
+      text: "It is stored as one U+FFFD. workerd stores invalid UTF-8, or refuses the key.",
+    },
+    "d1/statistics": {
+      naru: [1, "undefined"],
+      api: "D1: `meta`",
+      text: "`rows_read` counts the rows of the result, and `rows_written` equals `changes`. There is no `size_after`.",
+    },
+    "d1/syntaxError": {
+      naru: 'D1_ERROR: near "SELEC": syntax error: SQLITE_ERROR',
+      api: "D1: errors",
+      text: "Messages have no offset in the statement, and those of `exec` no line.",
+    },
+    "d1/deleteWithLimit": {
+      naru: /near "LIMIT": syntax error/,
+      api: "D1: `LIMIT` in `DELETE` and `UPDATE`",
+      text: "A syntax error. Write `WHERE rowid IN (SELECT rowid … LIMIT n)`.",
+    },
+    "r2/encryption": {
+      naru: /does not support the option ssecKey/,
+      api: "R2: `ssecKey`",
+      text: "Throws. Encrypt with `crypto.subtle`.",
+    },
+    "r2/limits": {
+      naru: [1, { a: "b" }],
+      api: "R2: `put`, `list`",
+      text: "A stream needs no known length. Listed objects have their metadata without `include`.",
+    },
+    "queues/v8": {
+      naru: /does not support the contentType "v8"/,
+      api: "Queues: the type `v8`",
+      text: "Throws. Use `json` or `bytes`.",
+    },
+    "queues/metrics": {
+      naru: /does not support metrics/,
+      api: "Queues: `metrics`",
+      text: "Throws, and `send` returns none. Use `naru queue ls`.",
+    },
+    "workers/location": {
+      naru: "<undefined>",
+      api: "`request.cf`",
+      text: "It has no fields: Naru does not know where a client is.",
+    },
+    "workers/assetRedirects": {
+      naru: [200, 308],
+      api: "Assets",
+      text: "`/page.html` is served, not redirected to `/page`.",
+    },
+    "workers/ownAssets": {
+      naru: 404,
+      api: "A service binding to the application itself",
+      text: "It calls the handler, also for the path of a static file.",
+    },
+    "workers/rpc": {
+      naru: /a service binding has only fetch/,
+      api: "Service bindings: RPC",
+      text: "Throws. Use `fetch`.",
+    },
   },
 };
 

@@ -47,6 +47,9 @@ export async function startWorkerd() {
     kvNamespaces: names(config.kv_namespaces),
     d1Databases: names(config.d1_databases),
     r2Buckets: names(config.r2_buckets),
+    assets: { ...config.assets, routerConfig: { has_user_worker: true } },
+    serviceBindings: Object.fromEntries(config.services.map(({ binding, service }) => [binding, service])),
+    versionMetadata: config.version_metadata.binding,
     queueProducers: Object.fromEntries(config.queues.producers.map(({ binding, queue }) => [binding, queue])),
     queueConsumers: Object.fromEntries(config.queues.consumers.map(({ queue }) => [queue, { maxBatchTimeout: 0 }])),
   });

@@ -36,6 +36,12 @@ try {
 }
 
 function setup(build) {
+  const adapter = join(build.initialOptions.entryPoints[0], "..");
+  build.onResolve({ filter: /^naru:(build|handlers)$/ }, ({ path }) => ({ path, namespace: "generated" }));
+  build.onLoad({ filter: /./, namespace: "generated" }, async ({ path }) => ({
+    contents: await (path === "naru:build" ? buildModule(adapter) : handlersModule(build.initialOptions)),
+    resolveDir: adapter,
+  }));
   for (const { type, globs } of [...JSON.parse(rules), ...DEFAULT_RULES]) {
     if (!(type in LOADERS)) continue;
     // As in wrangler, a pattern applies to the path as it is imported, and `*` also matches a slash.
@@ -48,6 +54,22 @@ function setup(build) {
     });
   }
   build.onLoad({ filter: /./ }, ({ path, pluginData }) => LOADERS[pluginData]?.(path));
+}
+
+/** The time is only for `version_metadata`: without it, the same sources must give the same image. */
+async function buildModule(adapter) {
+  const { bindings } = JSON.parse(await readFile(join(adapter, "config.json"), "utf8"));
+  const hasVersion = bindings.some(({ kind }) => kind === "version");
+  return `export const buildTime = "${hasVersion ? new Date().toISOString() : ""}";`;
+}
+
+/** As in wrangler, an entry without a default export is taken to call `addEventListener`. */
+async function handlersModule({ alias }) {
+  const options = { entryPoints: [alias["naru:application"]], format: "esm", metafile: true, write: false };
+  // The bundling itself reports the entry's errors.
+  const parsed = await esbuild.build({ ...options, logLevel: "silent" }).catch(() => undefined);
+  const hasDefault = !parsed || Object.values(parsed.metafile.outputs)[0].exports.includes("default");
+  return `export { default } from "${hasDefault ? "naru:application" : "./listeners.js"}"; import "naru:application";`;
 }
 
 function isAdapter(build, path) {

@@ -76,6 +76,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/web/transforms.js",
     "src/web/url.js",
     "stack-limit.mjs",
+    "wit/deps/blob-conditions.wit",
     "wit/deps/blobstore.wit",
     "wit/deps/cli.wit",
     "wit/deps/clocks.wit",
@@ -86,7 +87,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "wit/deps/keyvalue.wit",
     "wit/deps/net.wit",
     "wit/deps/random.wit",
-    "wit/deps/spin.wit",
+    "wit/deps/sqlite.wit",
     "wit/world.wit"
 ];
 

@@ -1,7 +1,8 @@
 // Evaluates the application's bundle, and gives it the host's interfaces.
 
-import sqlite from "fermyon:spin/sqlite@2.0.0";
+import conditions from "naru:blobstore/conditions@0.1.0";
 import store from "naru:keyvalue/store@0.1.0";
+import sqlite from "naru:sqlite/database@0.1.0";
 import blobstore from "wasi:blobstore/blobstore@0.2.0-draft";
 import container from "wasi:blobstore/container@0.2.0-draft";
 import types from "wasi:blobstore/types@0.2.0-draft";
@@ -49,7 +50,7 @@ export async function loadApplication() {
   globalThis[Symbol.for("naru.host")] = {
     keyValue,
     sqlite,
-    blobstore: { blobstore, container, types },
+    blobstore: { blobstore, conditions, container, types },
     fetchInternal,
     serve,
     sockets: { connect, requireTls },

@@ -1,7 +1,9 @@
 // The application's static files, which the host serves: https://developers.cloudflare.com/workers/static-assets/binding/
 
+import { follow } from "./fetcher.js";
 import { host } from "./host.js";
 
+const ORIGIN = "http://assets.naru.internal";
 /** The headers that select a response. Without `Accept-Encoding`, a handler gets a body that it can read. */
 const FORWARDED = [
   "accept",
@@ -16,15 +18,23 @@ const FORWARDED = [
 
 export const assets = {
   async fetch(input, init) {
-    const isRequest = input instanceof Request;
-    const { pathname, search } = new URL(isRequest ? input.url : input, "http://assets.naru.internal");
-    const given = new Headers(init?.headers ?? (isRequest ? input.headers : {}));
-    const headers = FORWARDED.filter((name) => given.has(name)).map((name) => [name, given.get(name)]);
-    const method = init?.method ?? (isRequest ? input.method : "GET");
-    const url = `http://assets.naru.internal${pathname}${search}`;
-    return host().fetchInternal(url, { method, headers, redirect: "manual" });
+    // The body stays with the caller's request.
+    const { url, method, headers, redirect } =
+      input instanceof Request ? input : new Request(new URL(input, ORIGIN));
+    const settings = {
+      method: init?.method ?? method,
+      headers: init?.headers ?? headers,
+      redirect: init?.redirect ?? redirect,
+    };
+    return follow(new Request(url, settings), fetchAsset);
   },
 };
+
+function fetchAsset({ url, method, headers: given }) {
+  const { pathname, search } = new URL(url);
+  const headers = FORWARDED.filter((name) => given.has(name)).map((name) => [name, given.get(name)]);
+  return host().fetchInternal(`${ORIGIN}${pathname}${search}`, { method, headers, redirect: "manual" });
+}
 
 /**
  * Wraps `handle` for a list in `run_worker_first`: it gets the paths that match a pattern, and the requests for which
@@ -44,11 +54,11 @@ export function routeAssets(patterns, handle) {
   return async (request, context) => {
     const path = normalize(new URL(request.url).pathname);
     const matches = (expression) => expression.test(path);
-    if (path !== undefined && excluded.some(matches)) return assets.fetch(request);
+    if (path !== undefined && excluded.some(matches)) return fetchAsset(request);
     if (path === undefined || isIncluded(path) || !["GET", "HEAD"].includes(request.method)) {
       return handle(request, context);
     }
-    const response = await assets.fetch(request);
+    const response = await fetchAsset(request);
     if (response.status !== 404) return response;
     await response.body?.cancel();
     return handle(request, context);

@@ -1,15 +1,22 @@
 // Objects with metadata in a container of `wasi:blobstore`, which has none.
 //
-// A blob is one line of metadata and then the content, so that one write replaces both. A blob without that line, which
-// another program has written, is all content. No resource of the host stays open between two reads.
+// A blob is one line of metadata, the content, and its MD5, so that one write replaces all. The digest comes last because
+// the content may be a stream. A blob without that line, which another program has written, is all content. No resource of
+// the host stays open between two reads.
 
-import { callHost, decoder, drop, encoder, host } from "./host.js";
+import { callHost, createHash, decoder, drop, encoder, host } from "./host.js";
 
 const MAGIC = "naru-object-1 ";
 const MAX_LINE_BYTES = 16 << 10;
+/** The beginning of a blob, which has its random version. */
+const REVISION_BYTES = 64;
+/** An MD5 in hexadecimal digits. */
+const DIGEST_BYTES = 32;
 const PIECE_BYTES = 1 << 20;
 /** A segment that the host refuses, or the escaped form of one. */
 const SPECIAL_SEGMENT = /^%*\.{0,2}$/;
+/** Begins a segment that is percent-encoded, because the host refuses control characters. */
+const ENCODED_MARK = "%!";
 /** The number of times that an object may be replaced while it is being opened. */
 const OPEN_ATTEMPTS = 5;
 
@@ -22,8 +29,9 @@ export class Blobs {
   }
 
   /**
-   * The object's `metadata`, the `size` of its content, and `read(offset, length)`, which yields parts of the content.
-   * `null` if it does not exist. With `isForContent`, a small object takes a single read of the store.
+   * The object's `metadata`, its `revision` for `write`, the `size` and `md5` of its content, and `read(offset, length)`,
+   * which yields parts of the content. `null` if it does not exist.
+   * With `isForContent`, a small object takes a single read of the store.
    */
   open(key, isForContent) {
     const name = blobName(key);
@@ -35,11 +43,20 @@ export class Blobs {
       const isWhole = first.length < firstBytes;
       const info = isWhole && line ? { size: first.length, createdAt: undefined } : this.#info(name);
       const isCurrent = () => (line ? this.#beginsWith(name, line) : isSameBlob(info, this.#info(name)));
-      if (!info || (isWhole ? info.size !== first.length : !isCurrent())) continue;
+      if (!info) continue;
+      const metadata = line
+        ? JSON.parse(decoder.decode(line).slice(MAGIC.length))
+        : metadataOfForeignBlob(info);
       const start = line?.length ?? 0;
+      const end = Math.max(info.size - (metadata.hasDigest ? DIGEST_BYTES : 0), start);
+      const digest =
+        metadata.hasDigest && (isWhole ? first.subarray(end) : this.#read(name, end, DIGEST_BYTES));
+      if (isWhole ? info.size !== first.length : !isCurrent()) continue;
       return {
-        metadata: line ? JSON.parse(decoder.decode(line).slice(MAGIC.length)) : metadataOfForeignBlob(info),
-        size: info.size - start,
+        metadata,
+        revision: first.slice(0, REVISION_BYTES),
+        size: end - start,
+        md5: digest ? decoder.decode(digest) : undefined,
         read: (offset, length) =>
           this.#pieces(name, first, start + offset, start + offset + length, isCurrent),
       };
@@ -47,31 +64,35 @@ export class Blobs {
     throw new Error(`R2: ${key} is being replaced: try again`);
   }
 
-  /** Creates or replaces an object, and returns the size of its content. `metadata` must differ from all earlier ones. */
-  async write(key, metadata, chunks) {
+  /**
+   * Creates or replaces an object, and returns its `metadata`, `size` and `md5`. `fields` go into the metadata. With an
+   * `etag` among them, there is no `md5`.
+   *
+   * If `replaces` is a result of `open`, also `null`, the object must still be the same. Otherwise, this returns `null`.
+   */
+  async write(key, fields, chunks, replaces) {
+    const version = crypto.randomUUID().replaceAll("-", "");
+    const metadata = { version, uploaded: Date.now(), hasDigest: !fields.etag, ...fields };
     const line = encoder.encode(`${MAGIC}${JSON.stringify(metadata)}\n`);
-    if (line.length > MAX_LINE_BYTES) throw new RangeError("R2 put: the metadata has more than 16 KiB");
-    const { blobstore, types } = host().blobstore;
-    const name = blobName(key);
-    this.#container = this.#existing() ?? callHost("R2 put", () => blobstore.createContainer(this.#name));
-    const value = types.OutgoingValue.newOutgoingValue();
-    const stream = value.outgoingValueWriteBody();
-    let size = 0;
+    if (line.length > MAX_LINE_BYTES) throw new Error("R2 put: the metadata has more than 16 KiB");
+    const hash = metadata.hasDigest ? createHash("md5") : undefined;
+    const written = { metadata, size: 0, md5: undefined };
     try {
-      callHost("R2 put", () => this.#container.writeData(name, value));
-      writeAll(stream, line);
-      for await (const chunk of chunks) {
-        writeAll(stream, chunk);
-        size += chunk.length;
-      }
+      await this.#upload(blobName(key), replaces, async (stream) => {
+        writeAll(stream, line);
+        for await (const chunk of chunks) {
+          writeAll(stream, chunk);
+          hash?.update(chunk);
+          written.size += chunk.length;
+        }
+        written.md5 = hash?.digest("hex");
+        writeAll(stream, encoder.encode(written.md5 ?? ""));
+      });
     } catch (error) {
-      drop(stream);
-      drop(value);
+      if (replaces !== undefined && error?.message?.startsWith("R2 put: precondition failed")) return null;
       throw error;
     }
-    drop(stream);
-    callHost("R2 put", () => types.OutgoingValue.finish(value));
-    return size;
+    return written;
   }
 
   delete(keys) {
@@ -92,6 +113,28 @@ export class Blobs {
     } finally {
       drop(listing);
     }
+  }
+
+  /** Stores the blob that `fill` writes to a stream, unless it throws. */
+  async #upload(name, replaces, fill) {
+    const { blobstore, conditions, types } = host().blobstore;
+    this.#container = this.#existing() ?? callHost("R2 put", () => blobstore.createContainer(this.#name));
+    const value = types.OutgoingValue.newOutgoingValue();
+    const stream = value.outgoingValueWriteBody();
+    try {
+      callHost("R2 put", () =>
+        replaces === undefined
+          ? this.#container.writeData(name, value)
+          : conditions.writeDataIf(this.#container, name, value, replaces?.revision ?? null),
+      );
+      await fill(stream);
+    } catch (error) {
+      drop(stream);
+      drop(value);
+      throw error;
+    }
+    drop(stream);
+    callHost("R2 put", () => types.OutgoingValue.finish(value));
   }
 
   /** The container, or `undefined` until the first write has created it. */
@@ -169,16 +212,18 @@ function metadataOfForeignBlob({ size, createdAt }) {
 
 /** R2 permits keys such as `photos/` and `a/../b`. Their special segments get a leading `%`. */
 function blobName(key) {
-  if (key === "") throw new TypeError("R2: the key is empty");
-  return key
-    .split("/")
-    .map((segment) => (SPECIAL_SEGMENT.test(segment) ? `%${segment}` : segment))
-    .join("/");
+  const escape = (segment) => {
+    if (SPECIAL_SEGMENT.test(segment)) return `%${segment}`;
+    const isRefused = /\p{Cc}/u.test(segment) || segment.startsWith(ENCODED_MARK);
+    return isRefused ? ENCODED_MARK + segment.replace(/[%\p{Cc}]/gu, encodeURIComponent) : segment;
+  };
+  return key.split("/").map(escape).join("/");
 }
 
 function keyOf(name) {
-  return name
-    .split("/")
-    .map((segment) => (SPECIAL_SEGMENT.test(segment) ? segment.slice(1) : segment))
-    .join("/");
+  const unescape = (segment) => {
+    if (segment.startsWith(ENCODED_MARK)) return decodeURIComponent(segment.slice(ENCODED_MARK.length));
+    return SPECIAL_SEGMENT.test(segment) ? segment.slice(1) : segment;
+  };
+  return name.split("/").map(unescape).join("/");
 }

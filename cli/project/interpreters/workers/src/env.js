@@ -2,6 +2,8 @@
 
 import { assets } from "./assets.js";
 import { D1Database } from "./d1.js";
+import { createService, withFailingMembers } from "./fetcher.js";
+import { createHash, unsupported } from "./host.js";
 import { hyperdrive } from "./hyperdrive.js";
 import { KVNamespace } from "./kv.js";
 import { Queue } from "./queue.js";
@@ -14,6 +16,14 @@ const BINDINGS = {
   kv: ({ target }) => new KVNamespace(target),
   queue: ({ target, delay }) => new Queue(target, delay),
   r2: ({ target }) => new R2Bucket(target),
+  service: createService,
+  version: (_, variables, config) => versionMetadata(variables.HOSTNAME ?? "", config.buildTime),
+  waived: ({ name, target }) =>
+    withFailingMembers({}, (member) =>
+      unsupported(
+        `\`${target}\`, and naru.toml waives the binding ${name}, so env.${name}.${member} cannot be used`,
+      ),
+    ),
 };
 
 /** `config` is the `AdapterConfig` of the command line. */
@@ -28,7 +38,16 @@ export function createEnv(config, variables) {
   }
   for (const binding of config.bindings) {
     // A binding that the project has not declared must not hide a variable.
-    if (config.hasWranglerFile || !(binding.name in env)) env[binding.name] = BINDINGS[binding.kind](binding);
+    if (config.hasWranglerFile || !(binding.name in env))
+      env[binding.name] = BINDINGS[binding.kind](binding, variables, config);
   }
   return env;
+}
+
+/** The pods of a version have one name but for the last five characters. The `id` has the form of a UUID. */
+function versionMetadata(podName, timestamp) {
+  const digest = createHash("md5")
+    .update(timestamp + podName.slice(0, -5))
+    .digest("hex");
+  return { id: digest.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-"), tag: "", timestamp };
 }

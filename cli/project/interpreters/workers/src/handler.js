@@ -1,7 +1,7 @@
 // Passes requests, ticks of schedules and messages to the handlers of an application's default export.
 
 import { routeAssets } from "./assets.js";
-import { unsupported } from "./host.js";
+import { serveSelf } from "./fetcher.js";
 import { consume } from "./queue.js";
 
 /** Has the context of the running handler, if the application imports `waitUntil`. */
@@ -24,6 +24,8 @@ export function createHandler(exported, env, config) {
   // Frameworks export objects and functions with a method `fetch`. A `WorkerEntrypoint` is a class.
   const isClass = typeof exported === "function" && !exported.fetch;
   const has = (name) => typeof (isClass ? exported.prototype : exported)?.[name] === "function";
+  if (!isClass && !["fetch", "queue", "scheduled"].some(has))
+    throw new TypeError("the application has no handler: add `export default { fetch }` to its entry");
   const call = (name, event, waitUntil) => {
     if (!has(name)) throw new TypeError(`the application's default export has no method ${name}`);
     const context = (latestContext = { waitUntil, passThroughOnException, props: {} });
@@ -56,6 +58,11 @@ export function createHandler(exported, env, config) {
     return response;
   };
   const serve = config.workerFirst.length > 0 ? routeAssets(config.workerFirst, callFetch) : callFetch;
+  serveSelf((request) => {
+    const caller = contexts?.getStore() ?? latestContext;
+    const waitUntil = (promise) => caller?.waitUntil(Promise.resolve(promise).catch(console.error));
+    return serve(request, { waitUntil });
+  });
 
   return (request, context) => {
     // The host refuses these paths to clients.
@@ -85,6 +92,5 @@ async function tick(request, { name, cron }, handle) {
   return new Response(null, { status: 204 });
 }
 
-function passThroughOnException() {
-  throw unsupported("passThroughOnException: an application has no origin server behind it");
-}
+/** There is no origin server behind an application, so an exception still gives status 500. */
+function passThroughOnException() {}

@@ -3,7 +3,7 @@
 const DISPOSE = Symbol.dispose ?? Symbol.for("dispose");
 
 export const encoder = new TextEncoder();
-export const decoder = new TextDecoder();
+export const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** The bindings that the interpreter provides: `keyValue`, `sqlite`, `blobstore`, `fetchInternal` and `serve`. */
 export function host() {
@@ -26,13 +26,16 @@ export function drop(resource) {
   resource[DISPOSE]();
 }
 
-/** Throws if `options` sets anything but the `known` names: an option that is ignored would give a wrong result. */
-export function checkOptions(operation, options, known) {
-  for (const [name, value] of Object.entries(options ?? {})) {
-    if (value !== undefined && !known.includes(name)) {
-      throw unsupported(`the option "${name}" of ${operation}`);
-    }
-  }
+/** The argument `options` as an object. As at Cloudflare, unknown names in it are ignored. */
+export function optionsOf(operation, options) {
+  if (options != null && typeof options !== "object")
+    throw new TypeError(`${operation}: the options must be an object`);
+  return options ?? {};
+}
+
+/** The `Hash` of `node:crypto`. It is not imported, since a project can give that name an alias. */
+export function createHash(algorithm) {
+  return globalThis[Symbol.for("naru.node")]("crypto").createHash(algorithm);
 }
 
 export function unsupported(feature) {
@@ -51,20 +54,21 @@ export function bufferOf(bytes) {
   return bytes.byteLength === bytes.buffer.byteLength ? bytes.buffer : bytes.slice().buffer;
 }
 
-/** Yields the bytes of a string, a buffer, a view, a `Blob` or a `ReadableStream`. */
-export async function* chunksOf(operation, value) {
+/** An iterable with the bytes of a string, a buffer, a view, a `Blob` or a `ReadableStream`. */
+export function chunksOf(operation, value) {
   const bytes = typeof value === "string" ? encoder.encode(value) : bytesOf(value);
-  if (bytes) {
+  // The caller may change its buffer before the write has ended.
+  if (bytes) return [typeof value === "string" ? bytes : bytes.slice()];
+  if (value instanceof Blob) return readChunks(operation, value.stream().getReader());
+  if (value instanceof ReadableStream) return readChunks(operation, value.getReader());
+  throw new TypeError(`${operation}: the value must be a string, a buffer, a Blob or a ReadableStream`);
+}
+
+async function* readChunks(operation, reader) {
+  for (let next = await reader.read(); !next.done; next = await reader.read()) {
+    const bytes = typeof next.value === "string" ? encoder.encode(next.value) : bytesOf(next.value);
+    if (!bytes) throw new TypeError(`${operation}: the chunks of a stream must be bytes`);
     yield bytes;
-  } else if (value instanceof Blob) {
-    yield new Uint8Array(await value.arrayBuffer());
-  } else if (value instanceof ReadableStream) {
-    const reader = value.getReader();
-    for (let next = await reader.read(); !next.done; next = await reader.read()) {
-      yield* chunksOf(operation, next.value);
-    }
-  } else {
-    throw new TypeError(`${operation}: the value must be a string, a buffer, a Blob or a ReadableStream`);
   }
 }
 
@@ -82,21 +86,13 @@ export async function concatenate(chunks) {
   return bytes;
 }
 
-/** A stream that takes each chunk from `iterator` when it is read. */
-export function streamOf(iterator) {
+/** A stream that takes each chunk from `iterator` when it is read. A response sends its `length` in bytes. */
+export function streamOf(iterator, length) {
   const pull = (controller) => {
     const next = iterator.next();
     if (next.done) controller.close();
     else controller.enqueue(next.value);
   };
-  return new ReadableStream({ pull }, { highWaterMark: 0 });
-}
-
-/** The `limit` of a listing: 1 to 1,000, which is also the default. */
-export function pageLimit(operation, limit) {
-  const count = Number(limit ?? 1000);
-  if (!Number.isInteger(count) || count < 1 || count > 1000) {
-    throw new RangeError(`${operation}: the limit must be from 1 to 1000`);
-  }
-  return count;
+  const stream = new ReadableStream({ pull }, { highWaterMark: 0 });
+  return Object.assign(stream, { [Symbol.for("naru.length")]: length });
 }

@@ -1,23 +1,13 @@
 // A key-value store with the methods of Workers KV: https://developers.cloudflare.com/kv/api/
 
-import {
-  bufferOf,
-  callHost,
-  checkOptions,
-  chunksOf,
-  concatenate,
-  decoder,
-  host,
-  pageLimit,
-  streamOf,
-  unsupported,
-} from "./host.js";
+import { bufferOf, callHost, chunksOf, concatenate, decoder, host, optionsOf, streamOf } from "./host.js";
 
+const MAX_PAGE_KEYS = 1000;
 const DECODERS = new Map([
   ["text", (bytes) => decoder.decode(bytes)],
   ["json", (bytes) => JSON.parse(decoder.decode(bytes))],
   ["arrayBuffer", bufferOf],
-  ["stream", (bytes) => streamOf([bytes].values())],
+  ["stream", (bytes) => streamOf([bytes].values(), bytes.length)],
 ]);
 
 export class KVNamespace {
@@ -33,35 +23,35 @@ export class KVNamespace {
   }
 
   async getWithMetadata(keys, options) {
-    return this.#read(keys, options, (value, attributes) => ({
-      value,
-      metadata: metadataOf(attributes),
-      cacheStatus: null,
-    }));
+    return this.#read(keys, options, (value, attributes) => {
+      const entry = { value, metadata: metadataOf(attributes) };
+      if (Array.isArray(keys)) return attributes ? entry : null;
+      return { ...entry, cacheStatus: null };
+    });
   }
 
   async put(key, value, options) {
-    checkOptions("KV put", options, ["expiration", "expirationTtl", "metadata"]);
-    const metadata = options?.metadata == null ? null : JSON.stringify(options.metadata);
-    const attributes = { expiresAt: expiryOf(options ?? {}), metadata };
-    const isScalar = typeof value === "number" || typeof value === "boolean";
-    const entry = {
-      value: await concatenate(chunksOf("KV put", isScalar ? String(value) : value)),
-      attributes,
+    const name = checkedKey(key);
+    const { metadata, ...expiry } = optionsOf("KV put", options);
+    const attributes = {
+      expiresAt: expiryOf(expiry),
+      metadata: metadata == null ? null : (JSON.stringify(metadata) ?? null),
     };
-    callHost("KV put", () => host().keyValue.set(this.#store, checkedKey(key), entry));
+    const bytes = await concatenate(chunksOf("KV put", Object(value) === value ? value : `${value}`));
+    callHost("KV put", () => host().keyValue.set(this.#store, name, { value: bytes, attributes }));
   }
 
   async delete(key) {
-    callHost("KV delete", () => host().keyValue.delete(this.#store, checkedKey(key)));
+    const name = checkedKey(key);
+    callHost("KV delete", () => host().keyValue.delete(this.#store, name));
   }
 
   async list(options) {
-    checkOptions("KV list", options, ["prefix", "cursor", "limit"]);
-    const { prefix, cursor, limit } = options ?? {};
-    const count = pageLimit("KV list", limit);
+    const { prefix, cursor, limit } = optionsOf("KV list", options);
+    const count = limit >= 1 ? Math.trunc(limit) : MAX_PAGE_KEYS;
+    if (count > MAX_PAGE_KEYS) throw new Error(`KV list: the limit can be at most ${MAX_PAGE_KEYS}`);
     const page = callHost("KV list", () =>
-      host().keyValue.listKeys(this.#store, String(prefix ?? ""), cursor || null, count),
+      host().keyValue.listKeys(this.#store, String(prefix ?? ""), cursor ? String(cursor) : null, count),
     );
     const keys = page.keys.map(({ name, attributes }) => ({
       name,
@@ -74,22 +64,23 @@ export class KVNamespace {
 
   /** The `result` of one key, or a `Map` with those of an array of keys. */
   #read(keys, options, result) {
-    const settings = typeof options === "string" ? { type: options } : options;
     // `cacheTtl` only permits old values, and reads here are always current.
-    checkOptions("KV get", settings, ["type", "cacheTtl"]);
-    const decode = DECODERS.get(settings?.type ?? "text");
-    if (!decode) throw unsupported(`the type "${settings.type}" of KV get`);
-    const read = (key) => {
-      const entry = callHost("KV get", () => host().keyValue.get(this.#store, checkedKey(key)));
+    const type = (typeof options === "object" ? options?.type : options) ?? "text";
+    const decode = DECODERS.get(type);
+    if (!decode) throw new TypeError(`KV get: the type must be one of ${[...DECODERS.keys()].join(", ")}`);
+    const read = (name) => {
+      const entry = callHost("KV get", () => host().keyValue.get(this.#store, name));
       return result(entry ? decode(entry.value) : null, entry?.attributes);
     };
-    return Array.isArray(keys) ? new Map(keys.map((key) => [key, read(key)])) : read(keys);
+    if (!Array.isArray(keys)) return read(checkedKey(keys));
+    return new Map(keys.map(checkedKey).map((name) => [name, read(name)]));
   }
 }
 
 function checkedKey(key) {
-  if (key === "") throw new TypeError("the key is empty");
-  return String(key);
+  const name = `${key}`;
+  if (["", ".", ".."].includes(name)) throw new TypeError(`KV: a key cannot be "${name}"`);
+  return name;
 }
 
 function metadataOf(attributes) {
@@ -102,7 +93,7 @@ function expiryOf({ expiration, expirationTtl }) {
   const now = Date.now() / 1000;
   const time = expirationTtl == null ? Number(expiration) : now + Number(expirationTtl);
   if (!(time > now && time <= Number.MAX_SAFE_INTEGER)) {
-    throw new RangeError("KV put: expiration and expirationTtl must be seconds, and in the future");
+    throw new Error("KV put: expiration and expirationTtl must be seconds, and in the future");
   }
-  return BigInt(Math.ceil(time));
+  return BigInt(expirationTtl == null ? Math.floor(time) : Math.ceil(time));
 }

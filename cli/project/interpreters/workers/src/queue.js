@@ -1,8 +1,11 @@
 // Sends and receives messages with the methods of Cloudflare's Queues:
 // https://developers.cloudflare.com/queues/configuration/javascript-apis/
 
-import { bytesOf, checkOptions, decoder, host, unsupported } from "./host.js";
+import { bytesOf, decoder, encoder, host, optionsOf, unsupported } from "./host.js";
 
+/** The host's limits. They are checked here, so that an invalid message stops its batch before any is sent. */
+const MAX_BODY_BYTES = 128 << 10;
+const MAX_DELAY_SECONDS = 14 * 24 * 3600;
 const MEDIA_TYPES = new Map([
   ["json", "application/json"],
   ["text", "text/plain;charset=UTF-8"],
@@ -19,25 +22,34 @@ export class Queue {
   }
 
   async send(body, options) {
-    checkOptions("Queue send", options, ["contentType", "delaySeconds"]);
-    await this.#post(this.#request({ ...options, body }));
+    await this.#post("Queue send", this.#request({ ...optionsOf("Queue send", options), body }));
   }
 
-  /** Sends one message after the other. If one fails, those before it have been sent. */
+  /** Sends one message after the other. If one fails, the error says how many have been sent. */
   async sendBatch(messages, options) {
-    checkOptions("Queue sendBatch", options, ["delaySeconds"]);
-    const requests = Array.from(messages, (message) => {
-      checkOptions("a message of Queue sendBatch", message, ["body", "contentType", "delaySeconds"]);
-      return this.#request({ ...message, delaySeconds: message.delaySeconds ?? options?.delaySeconds });
-    });
-    for (const request of requests) await this.#post(request);
+    const { delaySeconds } = optionsOf("Queue sendBatch", options);
+    const requests = [...messages].map((message) =>
+      this.#request({ ...message, delaySeconds: message.delaySeconds ?? delaySeconds }),
+    );
+    if (requests.length === 0) throw new TypeError("Queue sendBatch: there must be at least one message");
+    for (const [index, request] of requests.entries()) {
+      await this.#post(`Queue sendBatch has sent ${index} of ${requests.length} messages`, request);
+    }
+  }
+
+  async metrics() {
+    throw unsupported("metrics of a Queue: use `naru queue ls`");
   }
 
   #request({ body, contentType = "json", delaySeconds }) {
+    contentType = `${contentType}`.toLowerCase();
     if (!MEDIA_TYPES.has(contentType)) throw unsupported(`the contentType "${contentType}" of Queue send`);
     const encoded = encode(body, contentType);
     if (encoded === undefined) throw new TypeError(`Queue send: the body cannot be sent as ${contentType}`);
-    const delay = Math.ceil(delaySeconds ?? this.#delaySeconds ?? 0);
+    if (encoded.length > MAX_BODY_BYTES) throw new Error("Queue send: the body has more than 128 KiB");
+    const delay = Math.trunc(delaySeconds ?? this.#delaySeconds) || 0;
+    if (delay < 0 || delay > MAX_DELAY_SECONDS)
+      throw new Error(`Queue send: delaySeconds must be from 0 to ${MAX_DELAY_SECONDS}`);
     const headers = {
       "content-type": MEDIA_TYPES.get(contentType),
       ...(delay !== 0 && { "naru-delay": String(delay) }),
@@ -45,17 +57,19 @@ export class Queue {
     return { method: "POST", headers, body: encoded };
   }
 
-  async #post(request) {
+  async #post(operation, request) {
     const response = await host().fetchInternal(`http://queue.naru.internal/${this.#name}`, request);
-    const text = await response.text();
-    if (!response.ok) throw new Error(`Queue send: status ${response.status}: ${text.trim()}`);
+    // The status alone tells whether the message is stored.
+    const text = await response.text().catch(String);
+    if (!response.ok) throw new Error(`${operation}: status ${response.status}: ${text.trim()}`);
   }
 }
 
+/** The bytes of a message, or `undefined` if `body` is not of that type. */
 function encode(body, contentType) {
-  if (contentType === "json") return JSON.stringify(body);
-  if (contentType === "bytes") return bytesOf(body);
-  return typeof body === "string" ? body : undefined;
+  if (contentType === "bytes") return bytesOf(body)?.slice();
+  const text = contentType === "json" ? JSON.stringify(body) : body;
+  return typeof text === "string" ? encoder.encode(text) : undefined;
 }
 
 /** The body of a delivery. One without a type, as from `naru queue send`, is JSON if it can be, and else text. */
@@ -81,7 +95,6 @@ export async function consume(request, { name, retryDelay }, handle) {
   const decisions = {};
   const ack = (level) => () => void (decisions[level] ??= { isDone: true });
   const retry = (level) => (options) => {
-    checkOptions("retry", options, ["delaySeconds"]);
     decisions[level] ??= { isDone: false, delaySeconds: options?.delaySeconds };
   };
   const message = {

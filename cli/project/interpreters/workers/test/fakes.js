@@ -1,6 +1,7 @@
 // Stands in for the interpreter's host, with the rules of Naru's interfaces that the adapter must keep.
 
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 
 const witError = (payload) => Object.assign(new Error("WIT error"), { payload });
 
@@ -15,49 +16,7 @@ function resource(methods) {
 
 export function install(bindings) {
   globalThis[Symbol.for("naru.host")] = bindings;
-}
-
-export function keyValue() {
-  const entries = new Map();
-  return {
-    get: (_, key) => entries.get(key),
-    set(store, key, entry) {
-      if (store === "full") throw witError({ tag: "other", val: "the quota is reached" });
-      entries.set(key, entry);
-    },
-    delete: (_, key) => entries.delete(key),
-    listKeys(_, prefix, cursor, limit) {
-      const names = [...entries.keys()]
-        .filter((name) => name.startsWith(prefix) && name > (cursor ?? ""))
-        .sort();
-      const keys = names.slice(0, limit).map((name) => ({ name, attributes: entries.get(name).attributes }));
-      return { keys, cursor: names.length > limit ? names[limit - 1] : undefined };
-    },
-  };
-}
-
-/** Adds each statement to `log`. An `INSERT` changes a row, `FAIL` fails, and the others return their parameters. */
-export function sqlite(log) {
-  const connect = () => {
-    let changes = 0n;
-    const execute = (sql, parameters) => {
-      if (sql.includes("total_changes")) {
-        return {
-          columns: [],
-          rows: [{ values: [changes, changes + 10n].map((val) => ({ tag: "integer", val })) }],
-        };
-      }
-      log.push(sql);
-      if (sql === "FAIL") throw witError({ tag: "io", val: "syntax error" });
-      if (sql.startsWith("INSERT")) changes++;
-      return {
-        columns: parameters.map((_, index) => `c${index}`),
-        rows: parameters.length ? [{ values: parameters }] : [],
-      };
-    };
-    return resource({ execute });
-  };
-  return { Connection: { open: connect } };
+  globalThis[Symbol.for("naru.node")] = createRequire(import.meta.url);
 }
 
 /** One container, whose blobs are the `Buffer`s of the map `blobs`. */

@@ -44,7 +44,7 @@ test("a message is sent with its type and delay", async (t) => {
   await MAIL.sendBatch([{ body: { a: 1 } }, { body: "b", contentType: "text", delaySeconds: 0 }]);
   const sent = fetch.mock.calls.map(({ arguments: [url, { body, headers }] }) => [
     url,
-    body,
+    Buffer.from(body).toString(),
     headers["naru-delay"],
   ]);
   const url = "http://queue.naru.internal/mail";
@@ -55,6 +55,30 @@ test("a message is sent with its type and delay", async (t) => {
   await assert.rejects(MAIL.send(1, { contentType: "v8" }), /the contentType "v8"/);
   fetch.mock.mockImplementation(async () => new Response("no leader\n", { status: 503 }));
   await assert.rejects(MAIL.send(1), /status 503: no leader/);
+  const cutOff = new ReadableStream({ pull: fail });
+  fetch.mock.mockImplementationOnce(async () => new Response(cutOff, { status: 202 }));
+  await assert.rejects(MAIL.sendBatch([{ body: 1 }, { body: 2 }]), /has sent 1 of 2 messages: status 503/);
+});
+
+test("a waived binding can be passed on and logged, and throws by name when it is used", async () => {
+  const { AI } = createEnv({ ...CONFIG, bindings: [{ name: "AI", kind: "waived", target: "ai" }] }, {});
+  assert.equal(JSON.stringify(await AI), "{}");
+  for (const use of [() => AI.run(), () => AI.models.list(), () => `${AI.id}`]) {
+    assert.throws(use, /waives the binding AI/);
+  }
+});
+
+test("a service binding sends each request to its application, also after a redirect", async (t) => {
+  t.mock.method(globalThis, "fetch", async (url, { method }) =>
+    method === "POST" ? Response.redirect("https://other.example/b?c", 303) : new Response(url),
+  );
+  const { AUTH } = createEnv(
+    { ...CONFIG, bindings: [{ name: "AUTH", kind: "service", target: "auth" }] },
+    {},
+  );
+  const response = await AUTH.fetch("https://shop.example/a", { method: "POST", body: "a" });
+  assert.equal(await response.text(), "http://auth/b?c");
+  assert.throws(() => AUTH.check(), /env.AUTH.check: a service binding has only fetch/);
 });
 
 test("the handler's calls decide whether a message is delivered again", async (t) => {

@@ -24,6 +24,7 @@ export class Request extends Body {
   #redirect = "manual";
   #signal;
   #controller;
+  #cf;
 
   static {
     incomingRequest = (method, url, readHeaders, source) => {
@@ -31,6 +32,8 @@ export class Request extends Body {
       request.#method = method;
       request.#url = normalizeUrl(url);
       request.#readHeaders = readHeaders;
+      // Cloudflare tells where the client is. Naru does not know, so all fields are undefined.
+      request.#cf = {};
       setSource(request, source);
       return request;
     };
@@ -48,6 +51,7 @@ export class Request extends Body {
     this.#redirect = init?.redirect ?? original?.redirect ?? "follow";
     if (!REDIRECT_MODES.includes(this.#redirect)) throw new TypeError(`"${this.#redirect}" is no mode of redirect`);
     this.#signal = init?.signal === undefined ? original?.signal : init.signal;
+    this.#cf = init?.cf ?? original?.cf;
     if (init?.integrity) throw unsupported("the option integrity of Request");
     const body = init?.body ?? null;
     if (body === null && !(original && hasBody(original))) return;
@@ -73,13 +77,17 @@ export class Request extends Body {
     return this.#redirect;
   }
 
+  get cf() {
+    return this.#cf;
+  }
+
   get signal() {
     return this.#signal ?? (this.#controller ??= new AbortController()).signal;
   }
 
   clone() {
-    const { method, headers, redirect, signal } = this;
-    const copy = new Request(this.#url, { method, headers, redirect, signal });
+    const { method, headers, redirect, signal, cf } = this;
+    const copy = new Request(this.#url, { method, headers, redirect, signal, cf });
     cloneBody(this, copy);
     return copy;
   }

@@ -1,0 +1,161 @@
+// Runs D1's statements on the host's SQLite.
+//
+// Each call takes a connection from the host's pool, and returns it before any other code runs. So no request sees the
+// transaction of another. Nothing that can fail follows the commit.
+
+import { drop, host } from "./host.js";
+import { controlsTransaction, splitStatements } from "./sql.js";
+
+const QUERY = /^\s*SELECT\b/i;
+const SCHEMA_CHANGE = /^\s*(ALTER|CREATE|DROP)\b/i;
+/** With the resolution `FAIL`, a statement that fails keeps its earlier changes: https://sqlite.org/lang_conflict.html */
+const FAIL_RESOLUTION = /\b(OR\s|CONFLICT\s|RAISE\s*\()\s*FAIL\b/i;
+const ROW_CHANGE = /^\s*(DELETE|INSERT|REPLACE|UPDATE|WITH\b[^]*\b(DELETE|INTO|UPDATE))\b/i;
+const LAST_ROW_ID = /\blast_insert_rowid\b/i;
+
+/** The names of result codes, by their numbers: https://sqlite.org/rescode.html */
+const PRIMARY_CODES =
+  `OK ERROR INTERNAL PERM ABORT BUSY LOCKED NOMEM READONLY INTERRUPT IOERR CORRUPT NOTFOUND FULL
+  CANTOPEN PROTOCOL EMPTY SCHEMA TOOBIG CONSTRAINT MISMATCH MISUSE NOLFS AUTH FORMAT RANGE NOTADB`.split(
+    /\s+/,
+  );
+const CONSTRAINT_CODES =
+  ` CHECK COMMITHOOK FOREIGNKEY FUNCTION NOTNULL PRIMARYKEY TRIGGER UNIQUE VTAB ROWID PINNED
+  DATATYPE`.split(/\s+/);
+
+/** An error in D1's form, which applications match. */
+export function d1Error(reason, kind = "D1_ERROR", subject = "") {
+  return new Error(`${kind}: ${reason}${subject && ` (${subject})`}`, { cause: new Error(reason) });
+}
+
+export class Connector {
+  #label;
+  /** D1 has one connection, so `last_insert_rowid()` knows the inserts of earlier calls. This is the instance's last. */
+  #lastRowId = 0n;
+  /** Whether the schema has the resolution `FAIL`. `undefined` until the first write. */
+  #hasFailInSchema;
+
+  constructor(label) {
+    this.#label = label;
+  }
+
+  /** Runs `{ statement, params }` atomically. Returns `columns`, `rows` as arrays, and `meta`, for each that has SQL. */
+  run(prepared) {
+    const scripts = prepared.map(toScript).filter(({ statements }) => statements.length > 0);
+    const statements = scripts.flatMap((script) => script.statements);
+    if (statements.length === 0) throw d1Error("No SQL statements detected.");
+    const others = statements.filter((statement) => !QUERY.test(statement));
+    // A `BEGIN` would end with its call, and protect none of the later ones. A `COMMIT` would split a batch.
+    if (others.some(controlsTransaction))
+      throw d1Error("SQL cannot begin or end a transaction or a savepoint: use batch");
+    const connection = callSqlite(() => host().sqlite.Connection.open(this.#label));
+    try {
+      if (statements.some((statement) => LAST_ROW_ID.test(statement))) this.#restoreLastRowId(connection);
+      const run = () => scripts.map((script) => this.#runScript(connection, script));
+      if (others.some((statement) => FAIL_RESOLUTION.test(statement))) this.#hasFailInSchema = undefined;
+      // The host commits statements outside of transactions in groups, which is faster.
+      if (statements.length === 1 && this.#isAtomic(connection, statements[0])) return run();
+      return inTransaction(connection, others.length === 0 ? "DEFERRED" : "IMMEDIATE", run);
+    } finally {
+      drop(connection);
+    }
+  }
+
+  #isAtomic(connection, statement) {
+    if (!ROW_CHANGE.test(statement)) return true;
+    if (FAIL_RESOLUTION.test(statement)) return false;
+    this.#hasFailInSchema ??= execute(
+      connection,
+      "SELECT sql FROM sqlite_schema WHERE sql LIKE '%fail%'",
+    ).rows.some(({ values }) => FAIL_RESOLUTION.test(values[0].val));
+    return !this.#hasFailInSchema;
+  }
+
+  /** The parameters and the rows are those of the last statement. */
+  #runScript(connection, { statements, parameters }) {
+    const started = Date.now();
+    const before = statements.every((statement) => QUERY.test(statement)) ? undefined : connection.status();
+    for (const statement of statements.slice(0, -1)) execute(connection, statement);
+    const { columns, rows } = execute(connection, statements.at(-1), parameters);
+    let changes = 0;
+    if (before) {
+      const after = connection.status();
+      changes = Number(after.totalChanges) - Number(before.totalChanges);
+      this.#lastRowId = BigInt(after.lastInsertRowid) || this.#lastRowId;
+    }
+    const meta = {
+      served_by: "naru",
+      duration: Date.now() - started,
+      changes,
+      last_row_id: Number(this.#lastRowId),
+      changed_db: changes > 0 || statements.some((statement) => SCHEMA_CHANGE.test(statement)),
+      rows_read: rows.length,
+      rows_written: changes,
+    };
+    return {
+      columns: columns.map(({ name }) => name),
+      rows: rows.map((row) => row.values.map(fromSqlite)),
+      meta,
+    };
+  }
+
+  /** SQL can set the value only by writing. A temporary table is in the connection's memory. */
+  #restoreLastRowId(connection) {
+    execute(connection, "CREATE TEMP TABLE naru_last_row (id INTEGER PRIMARY KEY)");
+    execute(connection, `INSERT INTO temp.naru_last_row VALUES (${this.#lastRowId})`);
+  }
+}
+
+function toScript({ statement, params }) {
+  if (typeof statement !== "string")
+    throw d1Error("prepare takes a string, and batch the results of prepare");
+  const isPlain = /^\s*\w/.test(statement) && !statement.includes(";");
+  return { statements: isPlain ? [statement] : splitStatements(statement), parameters: params.map(toSqlite) };
+}
+
+function inTransaction(connection, mode, run) {
+  execute(connection, `BEGIN ${mode}`);
+  try {
+    const result = run();
+    execute(connection, "COMMIT");
+    return result;
+  } catch (error) {
+    try {
+      // The host also rolls back a connection that is dropped, but only later, while other writers wait.
+      execute(connection, "ROLLBACK");
+    } catch {
+      // Some errors end the transaction themselves.
+    }
+    throw error;
+  }
+}
+
+function execute(connection, sql, parameters = []) {
+  return callSqlite(() => connection.execute(sql, parameters));
+}
+
+function callSqlite(call) {
+  try {
+    return call();
+  } catch (error) {
+    if (!error?.payload) throw error;
+    const { code, message } = error.payload;
+    const name = `SQLITE_${PRIMARY_CODES[code & 0xff]}`;
+    const constraint = name === "SQLITE_CONSTRAINT" && CONSTRAINT_CODES[code >> 8];
+    throw d1Error(`${message}: ${name}${constraint ? ` (extended: ${name}_${constraint})` : ""}`);
+  }
+}
+
+/** D1 passes values as JSON: each number is a `REAL`, and one that is not finite is `NULL`. */
+function toSqlite(value) {
+  if (typeof value === "string") return { tag: "text", val: value };
+  if (value instanceof Uint8Array) return { tag: "blob", val: value };
+  return Number.isFinite(value) ? { tag: "real", val: value || 0 } : { tag: "null" };
+}
+
+function fromSqlite({ tag, val }) {
+  if (tag === "text") return val;
+  if (tag === "integer") return Number(val);
+  if (tag === "blob") return Array.from(val);
+  return tag === "real" && Number.isFinite(val) ? val : null;
+}

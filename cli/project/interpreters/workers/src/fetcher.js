@@ -1,0 +1,56 @@
+// The bindings that have `fetch`: https://developers.cloudflare.com/workers/runtime-apis/bindings/service-bindings/http/
+
+import { unsupported } from "./host.js";
+
+const MAX_REDIRECTS = 20;
+const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
+/** `await`, `JSON.stringify` and loggers read these of any object. */
+const INSPECTED_KEYS = ["then", "toJSON", "inspect"];
+
+let callSelf;
+
+/** Sets the function that responds to the requests of a service binding to the application itself. */
+export function serveSelf(handle) {
+  callSelf = handle;
+}
+
+/** A binding to the application `target` of the same namespace, or to this one if `target` is empty. */
+export function createService({ name, target }) {
+  const send = (request) => {
+    if (!target) return callSelf(request);
+    const { pathname, search } = new URL(request.url);
+    return fetch(`http://${target}${pathname}${search}`, request);
+  };
+  return withFailingMembers({ fetch: (input, init) => follow(new Request(input, init), send) }, (member) =>
+    unsupported(`env.${name}.${member}: a service binding has only fetch`),
+  );
+}
+
+/** Adds all other names to `members`, as functions that throw the result of `createError`. */
+export function withFailingMembers(members, createError) {
+  const get = (target, key) => {
+    if (typeof key === "symbol" || key in target || INSPECTED_KEYS.includes(key)) return target[key];
+    const fail = () => {
+      throw createError(key);
+    };
+    return withFailingMembers(Object.assign(fail, { [Symbol.toPrimitive]: fail }), () => createError(key));
+  };
+  return new Proxy(members, { get });
+}
+
+/** Passes `request` to `send`. As at Cloudflare, the redirects that it follows go there too, whatever their host. */
+export async function follow(request, send) {
+  for (let count = 0; count <= MAX_REDIRECTS; count++) {
+    const response = await send(new Request(request, { redirect: "manual" }));
+    const location = REDIRECT_STATUSES.includes(response.status) && response.headers.get("location");
+    if (!location || request.redirect === "manual") return response;
+    await response.body?.cancel();
+    const isGet = request.method === "POST" ? response.status <= 303 : response.status === 303;
+    if (request.redirect === "error" || (request.bodyUsed && !isGet))
+      throw new TypeError(`a binding cannot follow the redirect of ${request.url}: use the mode "manual"`);
+    const headers = [...request.headers].filter(([name]) => !name.startsWith("content-"));
+    const method = isGet && request.method !== "HEAD" ? "GET" : request.method;
+    request = new Request(new URL(location, request.url), { method, headers, signal: request.signal });
+  }
+  throw new TypeError(`${request.url} has too many redirects`);
+}

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
 use super::{interpreter, process};
-use crate::program::FileLayer;
 
 const SOURCES: &[(&str, &str)] = interpreter::embed![
     "../../interpreters/javascript/":
@@ -69,6 +68,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/web/form-data.js",
     "src/web/globals.js",
     "src/web/headers.js",
+    "src/web/intl.js",
     "src/web/locale.js",
     "src/web/pairs.js",
     "src/web/request.js",
@@ -98,8 +98,6 @@ const NODE_MODULES: &str = include_str!("../../interpreters/javascript/node-modu
 pub struct Interpreter {
     /// The component.
     pub module: PathBuf,
-    /// The files that an image needs beside the module and the bundle.
-    pub files: Option<FileLayer>,
     /// The directory of the build, which has the package `esbuild`.
     pub dir: PathBuf,
 }
@@ -107,10 +105,11 @@ pub struct Interpreter {
 /// Builds the interpreter with Node.js and npm, unless it is in the cache.
 pub async fn prepare() -> anyhow::Result<Interpreter> {
     let dir = interpreter::cached("JavaScript", SOURCES, build).await?;
-    Ok(Interpreter { module: dir.join("interpreter.wasm"), files: None, dir })
+    Ok(Interpreter { module: dir.join("interpreter.wasm"), dir })
 }
 
-async fn build(dir: &Path) -> anyhow::Result<()> {
+/// Installs the packages of `dir`, and runs its `build.mjs`.
+pub async fn build(dir: &Path) -> anyhow::Result<()> {
     // The binaries of esbuild and of the engine's builder are optional dependencies, which a user's settings may omit.
     let flags = ["--include=optional", "--ignore-scripts", "--no-fund", "--no-audit", "--loglevel=error"];
     process::run("npm install", Command::new("npm").arg("install").args(flags).current_dir(dir)).await?;

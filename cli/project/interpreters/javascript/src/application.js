@@ -15,6 +15,7 @@ import { process } from "./node/process.js";
 import { startClock } from "./timers.js";
 import { decodeUtf8 } from "./web/encoding.js";
 import { fetchInternal } from "./web/fetch.js";
+import { defineIntl } from "./web/intl.js";
 
 const BUNDLE = "/app/bundle.js";
 
@@ -42,6 +43,7 @@ export async function loadApplication() {
   if (!hasStarted) {
     hasStarted = true;
     startClock();
+    defineIntl();
     discardPool();
     Object.assign(process.env, Object.fromEntries(environment.getEnvironment()));
   }

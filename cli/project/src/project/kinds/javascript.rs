@@ -8,6 +8,7 @@ mod bundle; // Runs esbuild.
 mod cron; // Converts Cloudflare's expressions.
 mod entry; // Finds the entry of a project without `main`.
 mod environment; // Selects a section of the wrangler file.
+mod intl; // The layer for bundles that use locales.
 mod keys; // Parses the wrangler file.
 mod wrangler; // Interprets the wrangler file.
 
@@ -286,7 +287,8 @@ impl JavaScript {
             let interpreter = javascript_interpreter::prepare().await?;
             let application = FileLayer { source: bundle::layer_dir(&self.dir), target: "/app".into() };
             parts.module = Some(interpreter.module);
-            parts.layers = interpreter.files.into_iter().chain([application]).collect();
+            let locales = intl::layer_for(&bundle::file(&self.dir)).await?;
+            parts.layers = locales.into_iter().chain([application]).collect();
             parts.is_interpreted = true;
         }
         Ok(Built::Parts(parts))

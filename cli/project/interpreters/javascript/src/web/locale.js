@@ -1,25 +1,12 @@
 // The methods of built-in types that depend on a locale. QuickJS ignores their arguments, which gives wrong results.
-// These implement the defaults of en-US in UTC, and throw for all else.
+// The defaults of en-US in UTC are implemented here, because `Intl` takes time to load. It does all else.
 
 import { unsupported } from "../unsupported.js";
+import { requireIntl } from "./intl.js";
 
 const ENGLISH = [undefined, "en", "en-US"];
 
-function requireDefaults(method, locales, options) {
-  const [locale] = [locales].flat();
-  if (!ENGLISH.includes(locale)) throw unsupported(`${method} for the locale "${locale}"`);
-  for (const [name, value] of Object.entries(options ?? {})) {
-    const isDefault = value === undefined || (name === "timeZone" && value === "UTC");
-    if (!isDefault) throw unsupported(`${method} with the option ${name}`);
-  }
-}
-
-function define(type, method, implementation, argumentCount = 0) {
-  type.prototype[method] = function (...args) {
-    requireDefaults(`${type.name}.prototype.${method}`, args[argumentCount], args[argumentCount + 1]);
-    return implementation(this, args[0]);
-  };
-}
+const isDefault = (locales, options) => options === undefined && ENGLISH.includes(locales);
 
 const group = (digits) => digits.replace(/\B(?=(\d{3})+$)/g, ",");
 
@@ -37,8 +24,16 @@ function formatNumber(number) {
   return group(String(thousandths / 1000n)) + fraction;
 }
 
-define(Number, "toLocaleString", (number) => formatNumber(Number(number)));
-define(BigInt, "toLocaleString", (number) => group(String(number)));
+function defineForNumbers(type, formatDefault) {
+  type.prototype.toLocaleString = function (locales, options) {
+    const number = type.prototype.valueOf.call(this);
+    if (isDefault(locales, options)) return formatDefault(number);
+    return requireIntl().Intl.NumberFormat(locales, options).format(number);
+  };
+}
+
+defineForNumbers(Number, formatNumber);
+defineForNumbers(BigInt, (number) => group(String(number)));
 
 const pad = (number) => String(number).padStart(2, "0");
 const formatDate = (date) => `${date.getUTCMonth() + 1}/${date.getUTCDate()}/${date.getUTCFullYear()}`;
@@ -48,12 +43,18 @@ function formatTime(date) {
   return `${hours % 12 || 12}:${pad(date.getUTCMinutes())}:${pad(date.getUTCSeconds())} ${hours < 12 ? "AM" : "PM"}`;
 }
 
-const ifValid = (format) => (date) => (Number.isNaN(date.getTime()) ? "Invalid Date" : format(date));
-const formatBoth = (date) => `${formatDate(date)}, ${formatTime(date)}`;
+function defineForDates(method, required, defaults, formatDefault) {
+  Date.prototype[method] = function (locales, options) {
+    if (Number.isNaN(this.getTime())) return "Invalid Date";
+    if (isDefault(locales, options)) return formatDefault(new Date(this.getTime()));
+    const { Intl, withDefaults } = requireIntl();
+    return Intl.DateTimeFormat(locales, withDefaults(options ?? {}, required, defaults)).format(this.getTime());
+  };
+}
 
-define(Date, "toLocaleDateString", ifValid(formatDate));
-define(Date, "toLocaleTimeString", ifValid(formatTime));
-define(Date, "toLocaleString", ifValid(formatBoth));
+defineForDates("toLocaleDateString", "date", "date", formatDate);
+defineForDates("toLocaleTimeString", "time", "time", formatTime);
+defineForDates("toLocaleString", "any", "all", (date) => `${formatDate(date)}, ${formatTime(date)}`);
 
 for (const type of [Array, Object.getPrototypeOf(Uint8Array)]) {
   type.prototype.toLocaleString = function (...args) {
@@ -61,34 +62,26 @@ for (const type of [Array, Object.getPrototypeOf(Uint8Array)]) {
   };
 }
 
-// The root collation of Unicode (https://unicode.org/reports/tr10), for ASCII and the usual accents.
+// The root collation of Unicode (https://unicode.org/reports/tr10), for ASCII.
 const BASE_ORDER = "\t\n\v\f\r _-,;:!?.'\"()[]{}@*/\\&#%`^+<=>|~$0123456789abcdefghijklmnopqrstuvwxyz";
-const ACCENT_ORDER = "\u0301\u0300\u0306\u0302\u030c\u030a\u0308\u030b\u0303\u0307\u0327\u0328\u0304";
+const ASCII = /^[\t-\r -~]*$/;
 
-/** A string whose order is that of the letters, then of their accents, then of their case. */
-function sortKey(text) {
-  let [bases, accents, cases] = ["", "", ""];
-  for (const character of text.normalize("NFD")) {
-    const lower = character.toLowerCase();
-    const [base, accent] = [BASE_ORDER.indexOf(lower), ACCENT_ORDER.indexOf(lower)];
-    if (base < 0 && accent < 0) {
-      throw unsupported(
-        `String.prototype.localeCompare for U+${character.codePointAt(0).toString(16).padStart(4, "0")}`,
-      );
-    }
-    if (base >= 0) bases += String.fromCharCode(base + 1);
-    accents += String.fromCharCode(accent + 2);
-    cases += lower === character ? "a" : "b";
-  }
-  return `${bases}\0${accents}\0${cases}`;
+/** Compares the letters, and then their case. */
+function compareAscii(left, right) {
+  const [a, b] = [left.toLowerCase(), right.toLowerCase()];
+  if (a === b) return Number(left < right) - Number(left > right);
+  let index = 0;
+  while (a[index] === b[index]) index++;
+  const rank = (text) => (index < text.length ? BASE_ORDER.indexOf(text[index]) : -1);
+  return Math.sign(rank(a) - rank(b));
 }
 
-function compare(left, right) {
-  const [a, b] = [sortKey(String(left)), sortKey(String(right))];
-  return Number(a > b) - Number(a < b);
-}
-
-define(String, "localeCompare", compare, 1);
+// oxlint-disable-next-line no-extend-native -- It replaces the engine's method.
+String.prototype.localeCompare = function (other, locales, options) {
+  const [left, right] = [`${this}`, `${other}`];
+  if (isDefault(locales, options) && ASCII.test(left) && ASCII.test(right)) return compareAscii(left, right);
+  return requireIntl().Intl.Collator(locales, options).compare(left, right);
+};
 
 // Only these languages have their own rules for case.
 const SPECIAL_CASING = /^(?:az|el|hy|lt|tr)\b/i;

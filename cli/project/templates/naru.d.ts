@@ -110,7 +110,7 @@ interface D1Result<Row = Record<string, unknown>> {
   success: true;
   results: Row[];
   /** `duration` is in milliseconds. */
-  meta: { duration: number; changes: number; last_row_id: number };
+  meta: { duration: number; changes: number; last_row_id: number; changed_db: boolean };
 }
 
 // Blobs.
@@ -123,11 +123,11 @@ interface R2Bucket {
     options: { onlyIf: R2Conditional | Headers; range?: R2Range | Headers },
   ): Promise<R2ObjectBody | R2Object | null>;
   get(key: string, options?: { range?: R2Range | Headers }): Promise<R2ObjectBody | null>;
-  put(
-    key: string,
-    value: string | ArrayBuffer | ArrayBufferView | Blob | ReadableStream | null,
-    options?: { httpMetadata?: R2HTTPMetadata | Headers; customMetadata?: Record<string, string> },
-  ): Promise<R2Object>;
+  /** If a condition fails, the result is `null`. */
+  put(key: string, value: R2Value | null, options: R2PutOptions & { onlyIf: R2Conditional | Headers }): Promise<R2Object | null>;
+  put(key: string, value: R2Value | null, options?: R2PutOptions): Promise<R2Object>;
+  createMultipartUpload(key: string, options?: R2MultipartOptions): Promise<R2MultipartUpload>;
+  resumeMultipartUpload(key: string, uploadId: string): R2MultipartUpload;
   delete(keys: string | string[]): Promise<void>;
   list(options?: {
     prefix?: string;
@@ -143,12 +143,28 @@ interface R2Bucket {
   }>;
 }
 
+type R2Value = string | ArrayBuffer | ArrayBufferView | Blob | ReadableStream;
+type R2Checksums<Digest = ArrayBuffer> = Partial<Record<"md5" | "sha1" | "sha256" | "sha384" | "sha512", Digest>>;
+type R2MultipartOptions = { httpMetadata?: R2HTTPMetadata | Headers; customMetadata?: Record<string, string> };
+type R2PutOptions = R2MultipartOptions & R2Checksums<ArrayBuffer | string>;
+type R2UploadedPart = { partNumber: number; etag: string };
+
+interface R2MultipartUpload {
+  readonly key: string;
+  readonly uploadId: string;
+  /** All parts but the last have at least 5 MiB. */
+  uploadPart(partNumber: number, value: R2Value): Promise<R2UploadedPart>;
+  complete(parts: R2UploadedPart[]): Promise<R2Object>;
+  abort(): Promise<void>;
+}
+
 interface R2Object {
   readonly key: string;
   readonly size: number;
-  /** It changes with each write, and is no checksum. */
+  /** The MD5 of the content, unless that was uploaded in parts. */
   readonly etag: string;
   readonly httpEtag: string;
+  readonly checksums: R2Checksums;
   readonly uploaded: Date;
   readonly httpMetadata: R2HTTPMetadata;
   readonly customMetadata: Record<string, string>;

@@ -12,6 +12,36 @@ export const sections = {
   },
 
   Locales: {
+    "intl/wording": {
+      naru: "2024/3/5",
+      api: "Wording",
+      text: "The data is of a newer CLDR, so punctuation and names differ in some locales. A time zone has today's names for all dates, and keeps the identifier that you gave it.",
+    },
+    "intl/calendars": {
+      naru: /with the calendar "buddhist"/,
+      api: "Calendars",
+      text: "All but `gregory` throw. So Thai and Persian dates need that option.",
+    },
+    "intl/rareFields": {
+      naru: /with only the fields year, day/,
+      api: "`DateTimeFormat`",
+      text: "Fields for which CLDR has no pattern, such as a year and a day without a month, throw.",
+    },
+    "intl/collations": {
+      naru: /with the collation "phonebk"/,
+      api: "`Collator`: options",
+      text: "`collation` throws, and so does the usage `search`, except in English.",
+    },
+    "intl/rareCharacters": {
+      naru: 1,
+      api: "`Collator`: order",
+      text: "Historic scripts and rare Han sort last, by code point. The Japanese `ー` does not sort as the vowel before it.",
+    },
+    "intl/durations": {
+      naru: "undefined",
+      api: "`DurationFormat`, `Segmenter`",
+      text: "The first is missing. The second throws for words in scripts without spaces, such as Chinese.",
+    },
   },
 
   Cryptography: {

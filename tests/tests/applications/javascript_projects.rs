@@ -71,6 +71,12 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
     let refusal = project.naru(&["deploy"]).refused();
     assert!(refusal.contains("(Error): the application did not load: SyntaxError"), "{refusal}");
     assert_eq!(shop.get("/settings").await, "version two: undefined 3 hunter2");
+
+    // An entry without a default export has listeners, and its bindings are globals.
+    let listener = "addEventListener('fetch', (event) => event.respondWith(
+        DB.prepare('SELECT ? a').bind(API_KEY).first('a').then((text) => new Response(text))))";
+    project.write("src/index.ts", listener);
+    eventually_responds(&project.deploy(&[]), "/settings", "hunter2").await;
 }
 
 #[tokio::test]

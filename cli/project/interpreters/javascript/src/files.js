@@ -9,9 +9,10 @@ export function readFile(path) {
   const mounts = preopens.getDirectories().map(([dir, name]) => ({ dir, prefix: name.replace(/\/?$/, "/") }));
   mounts.sort((a, b) => b.prefix.length - a.prefix.length);
   const mount = mounts.find(({ prefix }) => path.startsWith(prefix));
+  let file;
   try {
     if (!mount) throw new Error("no directory contains it");
-    const file = mount.dir.openAt({ symlinkFollow: true }, path.slice(mount.prefix.length), {}, { read: true });
+    file = mount.dir.openAt({ symlinkFollow: true }, path.slice(mount.prefix.length), {}, { read: true });
     const chunks = [];
     for (let offset = 0n; ;) {
       const [chunk, isEnd] = file.read(READ_BYTES, offset);
@@ -21,5 +22,7 @@ export function readFile(path) {
     }
   } catch (error) {
     throw new Error(`cannot read ${path}: ${error.message}`);
+  } finally {
+    for (const descriptor of [file, ...mounts.map(({ dir }) => dir)]) descriptor?.[Symbol.dispose]();
   }
 }

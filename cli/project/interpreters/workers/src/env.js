@@ -21,7 +21,7 @@ const BINDINGS = {
   waived: ({ name, target }) =>
     withFailingMembers({}, (member) =>
       unsupported(
-        `\`${target}\`, and naru.toml waives the binding ${name}, so env.${name}.${member} cannot be used`,
+        `\`${target}\`, and allow-missing waives the binding ${name}, so env.${name}.${member} cannot be used`,
       ),
     ),
 };

@@ -21,7 +21,7 @@ export const probes = {
 
   cf: ({ request }) => [
     typeof request.cf,
-    typeof new Request(request, { body: "" }).cf,
+    typeof new Request(request, { method: "PUT", body: "" }).cf,
     new Request(FILES).cf,
     new Request(FILES, { cf: { cacheTtl: 1 } }).clone().cf,
   ],

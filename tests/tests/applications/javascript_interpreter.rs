@@ -66,6 +66,10 @@ async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
         finish(Command::new("node").args(["run.mjs", "--url", site.url.as_str()]).current_dir(&project.dir));
     assert_eq!(comparison.code, 0, "{}{}", comparison.stdout, comparison.stderr);
     check_bodies(&site).await;
+    let refusals = site.get("/inward").await;
+    for advice in ["env.ASSETS.fetch", "env.MAIL.send", "cannot follow a redirect"] {
+        assert!(refusals.contains(advice), "{refusals}");
+    }
 
     assert_eq!(site.get("/later").await, "accepted");
     assert_eq!(status(&site, "/throw").await, 500);
@@ -76,7 +80,7 @@ async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
             "finished later",
             "Uncaught (in promise) Error: nobody awaits this",
             "node:child_process.spawnSync is not supported",
-            "at startProgram (src/routes.js:7)",
+            "at startProgram (src/routes.js:8)",
         ];
         if lines.iter().all(|line| log.contains(line)) { Ok(()) } else { Err(log) }
     })

@@ -4,7 +4,35 @@
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { componentize } from "componentize-qjs";
 import { build } from "esbuild";
-import { limitStack } from "./stack-limit.mjs";
+import { configureEngine } from "./builder/engine.mjs";
+import { nodeExports } from "./builder/node-exports.mjs";
+
+const NODE_MODULES = readFileSync("node-modules.txt", "utf8").trim().split("\n");
+
+const generatedModules = {
+  name: "generated",
+  setup({ onResolve, onLoad }) {
+    // The sources get each interface of the host from a module that guards it.
+    onResolve({ filter: /^(wasi|fermyon|naru):/ }, ({ path, namespace }) =>
+      namespace === "host" ? { path, external: true } : { path, namespace: "host" },
+    );
+    onLoad({ filter: /./, namespace: "host" }, ({ path }) => ({
+      contents: `import raw from "${path}";
+        import { guardStrings } from "./host-strings.js";
+        export default guardStrings(raw);`,
+      resolveDir: "src",
+    }));
+    onResolve({ filter: /^generated:node-exports$/ }, ({ path }) => ({ path, namespace: "generated" }));
+    onLoad({ filter: /./, namespace: "generated" }, async () => ({
+      contents: JSON.stringify(await nodeExports(NODE_MODULES)),
+      loader: "json",
+    }));
+    // Brotli's dictionary is a literal of 120,000 numbers, whose code would stay in the snapshot.
+    onLoad({ filter: /brotli.dec.dictionary-data\.js$/ }, () => ({
+      contents: 'export * from "./dictionary-browser.js";',
+    }));
+  },
+};
 
 const { outputFiles } = await build({
   entryPoints: ["src/main.js"],
@@ -19,7 +47,7 @@ const { outputFiles } = await build({
   // node-inspect-extracted copies the members of this object, which the engine lacks.
   banner: { js: "globalThis.Atomics = {};" },
   footer: { js: "delete globalThis.Atomics;" },
-  external: ["wasi:*", "fermyon:*", "naru:*"],
+  plugins: [generatedModules],
   alias: {
     // The tables of Chinese, Japanese and Korean encodings are large. Without them, those encodings throw.
     "@exodus/bytes/encoding.js": "@exodus/bytes/encoding-lite.js",
@@ -33,10 +61,9 @@ const { outputFiles } = await build({
 });
 
 const { component } = await componentize({ witPath: "wit", jsSource: outputFiles[0].text });
-limitStack(component);
-writeFileSync("interpreter.wasm", component);
+writeFileSync("interpreter.wasm", configureEngine(component));
 
-for (const name of readFileSync("node-modules.txt", "utf8").trim().split("\n")) {
+for (const name of NODE_MODULES) {
   mkdirSync(`node/${name}`, { recursive: true });
   writeFileSync(`node/${name}/index.js`, `module.exports = globalThis[Symbol.for("naru.node")]("${name}");\n`);
 }

@@ -25,10 +25,12 @@ function split(text) {
 async function rewriteAwait({ code, map }) {
   const { transform } = await import("esbuild");
   // esbuild cannot rewrite an `await` at the top level.
-  const wrapped = `${MARK} = {}; ${MARK}.loading = (async () => {${code.replace(/^#!/, "//")}\n})();`;
+  const wrapped = `${MARK} = { bind: (value) => value }; ${MARK}.loading = (async () => {${code.replace(/^#!/, "//")}\n})();`;
   const options = { supported: { "async-await": false }, sourcemap: "inline", sourcesContent: false };
   const rewritten = split((await transform(`${wrapped}\n${MAP_COMMENT}${map}\n`, options)).code);
-  return { ...rewritten, code: `${rewritten.code}await ${MARK}.loading;\n` };
+  // esbuild's helper passes a function's result to the engine, which would call the `then` of that object without a store.
+  const bound = rewritten.code.replace(/(\.done \? resolve\d*\()(\w+\.value)/g, `$1${MARK}.bind($2)`);
+  return { ...rewritten, code: `${bound}await ${MARK}.loading;\n` };
 }
 
 /** Decodes a source map (ECMA-426), which would take the interpreter too long. */

@@ -1,7 +1,8 @@
 // Routes that show how requests are served. Their clients are wire.mjs and the test in Rust.
 
 import { spawnSync } from "node:child_process";
-import { sleep } from "./support.js";
+import { gzipSync } from "node:zlib";
+import { sleep, streamOf } from "./support.js";
 
 function startProgram() {
   return new Response(spawnSync("ls").stdout);
@@ -16,7 +17,59 @@ async function* ticks() {
   }
 }
 
+const BODIES = {
+  none: () => null,
+  text: () => "head+tail",
+  stream: () => streamOf("head", "+tail"),
+  fixed: () => streamOf("head+tail").pipeThrough(new FixedLengthStream(9)),
+  gzip: () => gzipSync("head+tail"),
+};
+
+const argumentsOf = (request) => JSON.parse(new URL(request.url).searchParams.get("with"));
+const appendTail = () => new TransformStream({ flush: (out) => out.enqueue(new TextEncoder().encode("+tail")) });
+
+let [visitor, seenByTimer] = ["nobody", "nobody"];
+
 export const routes = {
+  respond(request) {
+    const { body, ...init } = argumentsOf(request);
+    return new Response(BODIES[body](), init);
+  },
+  async relay(request) {
+    const { url, change, clone } = argumentsOf(request);
+    const source = await fetch(url);
+    if (clone) await source.clone().text();
+    return change ? new Response(source.body.pipeThrough(appendTail()), source) : source;
+  },
+  request: async (request) =>
+    Response.json([
+      request.method,
+      request.url.replace(/^.*?\/request/, ""),
+      request.headers.get("x-name"),
+      request.body === null,
+      await request.text(),
+    ]),
+  forget() {
+    visitor = "alice";
+    setInterval(() => (seenByTimer = visitor), 20);
+    return new Response();
+  },
+  async next() {
+    await sleep(50);
+    visitor = "bob";
+    await sleep(50);
+    return Response.json(seenByTimer === "bob");
+  },
+  /** The errors for the hosts of queues and guarded files. Only Naru has them. */
+  async inward() {
+    const redirect = { body: "none", status: 302, headers: { location: "http://assets.naru.internal/" } };
+    const urls = [
+      "http://%41ssets.NARU.internal.:80/",
+      "http://queue.naru.internal/mail",
+      `http://probes/respond?with=${JSON.stringify(redirect)}`,
+    ];
+    return Response.json(await Promise.all(urls.map((url) => fetch(url).catch(String))));
+  },
   load: () => Response.json(atLoad),
   echo: (request) =>
     new Response(request.body, {
@@ -33,12 +86,12 @@ export const routes = {
   async later(_request, _env, ctx) {
     const handledLate = Promise.reject(new Error("handled late"));
     Promise.reject(new Error("nobody awaits this"));
-    await undefined;
+    for (let job = 0; job < 20; job++) await undefined;
     handledLate.catch(() => {});
     ctx.waitUntil(sleep(50).then(() => console.log("finished later")));
     return new Response("accepted");
   },
   throw: startProgram,
-  // The parser exhausts the native stack before the engine's own limit.
-  crash: () => Response.json(JSON.parse("[".repeat(100_000))),
+  // The engine traps if the host gets a value of the wrong type.
+  crash: () => globalThis[Symbol.for("naru.host")].keyValue.get(1, 2),
 };

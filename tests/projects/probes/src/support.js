@@ -32,6 +32,26 @@ export function describe(value) {
   }
   if (value instanceof Date) return `<Date ${value.getTime()}>`;
   if ([Error, RegExp, URL].some((printable) => value instanceof printable)) return `<${value}>`;
-  if ([Map, Set, Headers, URLSearchParams].some((list) => value instanceof list)) return { [type]: describe([...value]) };
+  if ([Map, Set, Headers, URLSearchParams].some((list) => value instanceof list))
+    return { [type]: describe([...value]) };
   return Object.fromEntries(Object.entries(value).map(([key, member]) => [key, describe(member)]));
 }
+
+/** A stream of these texts as bytes. Its length is unknown. */
+export const streamOf = (...texts) => ReadableStream.from(texts.map((text) => new TextEncoder().encode(text)));
+
+/** The URL at which servers/http.mjs gives this response. Further segments and a query may follow. */
+export const respondWith = (servers, response) =>
+  `${servers.http}/respond/${Buffer.from(JSON.stringify(response)).toString("base64url")}`;
+
+/** An object with the properties of `source` whose names are in `names`, between spaces. */
+export const pick = (source, names) => Object.fromEntries(names.split(" ").map((name) => [name, source[name]]));
+
+/** A probe for each method of `owner`, which attempts it with each of its lists of arguments. */
+export const methodProbes = (prefix, owner, calls) =>
+  Object.fromEntries(
+    Object.entries(calls).map(([name, lists]) => [
+      `${prefix}.${name}`,
+      () => each(lists, (args) => owner()[name](...args)),
+    ]),
+  );

@@ -12,7 +12,7 @@ import { readFile } from "./files.js";
 import { requireTls } from "./net/connection.js";
 import { connect } from "./net/sockets.js";
 import { process } from "./node/process.js";
-import { startClock } from "./timers.js";
+import { keepTimers, startClock } from "./timers.js";
 import { decodeUtf8 } from "./web/encoding.js";
 import { fetchInternal } from "./web/fetch.js";
 import { defineIntl } from "./web/intl.js";
@@ -62,5 +62,6 @@ export async function loadApplication() {
   // oxlint-disable-next-line no-eval -- Running the application's code is the interpreter's job.
   await (0, eval)(`(async function () { "use strict"; ${source}\n})`)();
   if (typeof handler !== "function") throw new TypeError(`${BUNDLE} has registered no handler`);
+  keepTimers();
   return handler;
 }

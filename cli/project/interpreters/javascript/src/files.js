@@ -1,6 +1,7 @@
 // Reads the files of the image.
 
 import preopens from "wasi:filesystem/preopens@0.2.12";
+import "wasi:filesystem/types@0.2.12"; // The import guards the strings of its methods.
 import { concat } from "./bytes.js";
 
 const READ_BYTES = 1n << 20n;

@@ -1,7 +1,7 @@
 // Converts headers and bodies from and to wasi:http, for both directions of requests.
 
 import types from "wasi:http/types@0.3.0";
-import { decodeLatin1, encodeLatin1 } from "./bytes.js";
+import { decodeLatin1, decodeValidUtf8, encodeUtf8 } from "./bytes.js";
 import { currentTask, hostCall } from "./tasks.js";
 import { headerValues, trustedHeaders } from "./web/headers.js";
 
@@ -30,14 +30,14 @@ export function networkError(action, code) {
 }
 
 export const fromFields = (fields) =>
-  trustedHeaders(fields.copyAll().map(([name, value]) => [name, decodeLatin1(value)]));
+  trustedHeaders(fields.copyAll().map(([name, value]) => [name, decodeValidUtf8(value) ?? decodeLatin1(value)]));
 
-/** `length` replaces the header `content-length`, if it is given. */
+/** `length` replaces the header `content-length`, which may be that of the body before the application changed it. */
 export function toFields(headers, length) {
-  const entries = length === undefined ? [] : [["content-length", encodeLatin1(String(length))]];
+  const entries = length === undefined ? [] : [["content-length", encodeUtf8(String(length))]];
   for (const [name, values] of headerValues(headers)) {
-    if (CONNECTION_HEADERS.has(name) || (length !== undefined && name === "content-length")) continue;
-    for (const value of values) entries.push([name, encodeLatin1(value)]);
+    if (CONNECTION_HEADERS.has(name) || name === "content-length") continue;
+    for (const value of values) entries.push([name, encodeUtf8(value)]);
   }
   return types.Fields.fromList(entries);
 }
@@ -73,6 +73,7 @@ function releaseWhenAbandoned(body, ends) {
 export class IncomingBody {
   #type;
   #message;
+  #fields;
   #stream;
   #trailers;
   /** Both of the above, until they are dropped. */
@@ -82,9 +83,16 @@ export class IncomingBody {
   #isClosed = false;
   #error;
 
-  constructor(type, message) {
+  constructor(type, message, fields) {
     this.#type = type;
     this.#message = message;
+    this.#fields = fields;
+  }
+
+  /** The length in bytes, if the sender has declared it. */
+  get length() {
+    const [value] = this.#fields.get("content-length");
+    return value && parseInt(decodeLatin1(value), 10);
   }
 
   async read() {

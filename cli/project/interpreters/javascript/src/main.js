@@ -3,6 +3,7 @@
 
 import "./web/globals.js";
 import "./node/modules.js";
+import "./rejections.js";
 import { handle } from "./server.js";
 
 export const handler = { handle };

@@ -9,8 +9,9 @@ import { beginTask, keepTask } from "./tasks.js";
 import { beginRequest, endRequest } from "./timers.js";
 import { takeBody } from "./web/body.js";
 import { console, reportError } from "./web/console.js";
+import { encodeContent } from "./web/content-encoding.js";
 import { abortRequest, incomingRequest } from "./web/request.js";
-import { Response } from "./web/response.js";
+import { Response, isEncoded } from "./web/response.js";
 
 /** The host requests this path before the container becomes ready, and refuses it to clients. */
 const INITIALIZE_PATH = "/.naru/initialize";
@@ -21,14 +22,14 @@ let application;
 export async function handle(incoming) {
   beginTask();
   const wake = keepTask();
+  const number = beginRequest();
   /** The work that goes on after the response has begun. */
   const pending = [];
   const waitUntil = (promise) => void pending.push(Promise.resolve(promise).catch(reportError));
-  const number = enterRequest();
+  enterRequest();
   let request;
   try {
     loading ??= loadApplication();
-    beginRequest();
     application ??= await loading;
     if (hasIdleConnections()) await catchUp();
     const path = incoming.getPathWithQuery() ?? "/";
@@ -53,7 +54,7 @@ export async function handle(incoming) {
 async function finish(pending, number) {
   while (pending.length > 0) await pending.pop();
   leaveRequest(number);
-  endRequest();
+  endRequest(number);
 }
 
 function toRequest(incoming, path) {
@@ -73,7 +74,7 @@ function toRequest(incoming, path) {
     else headers.set("cf-connecting-ip", client);
     return headers;
   };
-  const body = method === "GET" || method === "HEAD" ? null : new IncomingBody(types.Request, incoming);
+  const body = method === "GET" || method === "HEAD" ? null : new IncomingBody(types.Request, incoming, fields);
   return incomingRequest(method, url, readHeaders, body);
 }
 
@@ -82,8 +83,12 @@ function toOutgoing(response, request, waitUntil) {
     throw new TypeError("the handler must return a Response");
   }
   let source = takeBody(response);
-  const fields = toFields(response.headers, source instanceof Uint8Array ? source.length : undefined);
-  if (request?.method === "HEAD") {
+  if (source !== null && !isEncoded(response)) source = encodeContent(response.headers, source);
+  const isHead = request?.method === "HEAD";
+  // These responses describe a body that they do not have.
+  const declared = isHead || response.status === 304 ? response.headers.get("content-length") : undefined;
+  const fields = toFields(response.headers, source?.length || (declared ?? source?.length));
+  if (isHead) {
     waitUntil(source?.cancel?.());
     source = null;
   }

@@ -1,4 +1,4 @@
-// Replaces the bundle's positions in a stack trace with the files and lines of the sources.
+// Gives stack traces V8's first line, and replaces the bundle's positions in them with the files and lines of the sources.
 //
 // finish.mjs writes the table. Its first row lists the files as JSON. Row N is for the bundle's line N, and has
 // `COLUMN,FILE,LINE` for each part of that line, with a space between them.
@@ -29,3 +29,28 @@ export function withSourceLines(stack) {
     return `${table.files[file]}:${sourceLine}`;
   });
 }
+
+/** QuickJS leaves out the name and the message, so `console.error(error.stack)` would lose them. */
+const withHeading = (error, stack) =>
+  typeof stack === "string" && /^(?: {4}at |$)/.test(stack)
+    ? `${Error.prototype.toString.call(error)}\n${stack}`.trimEnd()
+    : stack;
+
+const engineStack = Object.getOwnPropertyDescriptor(Error.prototype, "stack");
+const engineCapture = Error.captureStackTrace;
+
+Object.defineProperty(Error.prototype, "stack", {
+  ...engineStack,
+  get() {
+    return withHeading(this, engineStack.get.call(this));
+  },
+});
+
+Error.captureStackTrace = function captureStackTrace(error, above) {
+  engineCapture(error, above ?? captureStackTrace);
+  try {
+    error.stack = withHeading(error, error.stack);
+  } catch {
+    // A getter of the message may need a constructor that has not finished.
+  }
+};

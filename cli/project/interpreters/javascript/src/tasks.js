@@ -30,3 +30,11 @@ export function keepTask() {
   hostCall(readable.read(1)).then(() => readable.drop());
   return () => writable.drop();
 }
+
+/** Resolves when all jobs of promises have run. A short wait of the clock would not do: it may complete at once. */
+export function nextTurn() {
+  const { readable, writable } = Stream(Stream.U8);
+  const read = hostCall(readable.read(1));
+  writable.drop();
+  return read.then(() => readable.drop());
+}

@@ -1,9 +1,13 @@
 // Timers, on one call to the host's clock. They run only while a request is in flight, so that an interval does not
 // keep an idle instance busy.
+//
+// As on workerd, a timer ends with its request, so that it cannot see the next visitor's state. The engine does not tell
+// which request's code is running, so a timer belongs to all that were in flight when it was set.
 
 import clock from "wasi:clocks/monotonic-clock@0.3.0";
 import { bindContext } from "./context.js";
-import { currentTask, hostCall } from "./tasks.js";
+import { nodeError } from "./node/errors.js";
+import { currentTask, hostCall, nextTurn } from "./tasks.js";
 import { reportError } from "./web/console.js";
 
 /** Bounds the time for which a task outlives its request, if another task could not cancel its wait. */
@@ -11,7 +15,11 @@ const MAX_WAIT_MS = 1000;
 
 const timers = new Map();
 let lastId = 0;
-let requestsInFlight = 0;
+/** The numbers of the requests in flight, in ascending order. */
+const requests = new Set();
+let lastRequest = 0;
+/** The timer whose callback is running. */
+let running;
 /** The pending call to the clock. */
 let wait;
 let origin;
@@ -26,13 +34,24 @@ export function startClock() {
   performance.timeOrigin = Date.now();
 }
 
+/** Returns the argument for `endRequest`. */
 export function beginRequest() {
-  requestsInFlight++;
+  requests.add(++lastRequest);
   if (timers.size > 0) wakeAt(earliest().due);
+  return lastRequest;
 }
 
-export function endRequest() {
-  if (--requestsInFlight === 0) cancelWait();
+export function endRequest(request) {
+  requests.delete(request);
+  if (requests.size === 0) cancelWait();
+  if (timers.size === 0) return;
+  const [oldest = lastRequest + 1] = requests;
+  for (const timer of timers.values()) if (timer.lastRequest < oldest) timers.delete(timer.id);
+}
+
+/** Keeps the present timers for the life of the instance. Those that modules set while they load belong to no visitor. */
+export function keepTimers() {
+  for (const timer of timers.values()) timer.lastRequest = Infinity;
 }
 
 function earliest() {
@@ -47,14 +66,15 @@ function cancelWait() {
 }
 
 function wakeAt(due) {
-  if (requestsInFlight === 0 || wait?.due <= due) return;
+  if (requests.size === 0 || wait?.due <= due) return;
   cancelWait();
   const now = performance.now();
   const delay = Math.min(Math.max(due - now, 0), MAX_WAIT_MS);
   // A wait of zero would complete at once, and a loop of timers would keep the host's events from arriving.
   const call = hostCall(clock.waitFor(BigInt(Math.ceil(delay * 1e6) || 1)));
   const own = (wait = { call, due: now + delay, task: currentTask() });
-  call.then(
+  // A call without `cancel` has completed already, but the pending jobs come first.
+  (call.cancel ? call : nextTurn()).then(
     () => wait === own && runEarliest(),
     () => {}, // The wait was cancelled.
   );
@@ -68,32 +88,89 @@ function runEarliest() {
   if (timer?.due <= now) {
     if (timer.repeats) timer.due = now + timer.delay;
     else timers.delete(timer.id);
+    running = timer;
     try {
       timer.callback(...timer.args);
     } catch (error) {
       reportError(error);
     }
+    running = undefined;
   }
   if (timers.size > 0) wakeAt(earliest().due);
 }
 
-function add(callback, milliseconds, args, repeats) {
-  if (typeof callback !== "function") throw new TypeError("the callback of a timer must be a function");
-  const delay = Math.max(Number(milliseconds) || 0, 0);
-  const due = performance.now() + delay;
-  const id = ++lastId;
-  timers.set(id, { id, callback: bindContext(callback), args, delay, due, repeats });
-  wakeAt(due);
-  return id;
+/** The handle of a timer, as in Node.js. No timer keeps an instance alive, so `unref` only changes `hasRef`. */
+class Timeout {
+  #timer;
+  #hasRef = true;
+
+  constructor(callback, milliseconds, args, repeats) {
+    if (typeof callback !== "function")
+      throw nodeError("ERR_INVALID_ARG_TYPE", "the callback of a timer must be a function");
+    const delay = Math.max(Number(milliseconds) || 0, 0);
+    this.#timer = { id: ++lastId, callback: bindContext(callback), args, delay, repeats, due: 0, lastRequest };
+    this.refresh();
+  }
+
+  refresh() {
+    const timer = this.#timer;
+    if (!timer.callback || requests.size === 0) return this;
+    timer.due = performance.now() + timer.delay;
+    timer.lastRequest = Math.max(timer.lastRequest, lastRequest, running?.lastRequest ?? 0);
+    timers.set(timer.id, timer);
+    wakeAt(timer.due);
+    return this;
+  }
+
+  close() {
+    timers.delete(this.#timer.id);
+    this.#timer.callback = undefined;
+    return this;
+  }
+
+  ref() {
+    this.#hasRef = true;
+    return this;
+  }
+
+  unref() {
+    this.#hasRef = false;
+    return this;
+  }
+
+  hasRef() {
+    return this.#hasRef;
+  }
+
+  [Symbol.toPrimitive]() {
+    return this.#timer.id;
+  }
+
+  [Symbol.dispose]() {
+    this.close();
+  }
 }
 
-const clear = (id) => void timers.delete(Number(id));
+const clear = (handle) => void (handle instanceof Timeout ? handle.close() : timers.delete(Number(handle)));
 
 export const timerFunctions = {
-  setTimeout: (callback, delay, ...args) => add(callback, delay, args, false),
-  setInterval: (callback, delay, ...args) => add(callback, delay, args, true),
-  setImmediate: (callback, ...args) => add(callback, 0, args, false),
+  setTimeout: (callback, delay, ...args) => new Timeout(callback, delay, args, false),
+  setInterval: (callback, delay, ...args) => new Timeout(callback, delay, args, true),
+  setImmediate: (callback, ...args) => new Timeout(callback, 0, args, false),
   clearTimeout: clear,
   clearInterval: clear,
   clearImmediate: clear,
 };
+
+/** Resolves after `delay` milliseconds, unless the signal is aborted first. */
+export function sleep(delay, { signal = undefined } = {}) {
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    const abort = () => {
+      timeout.close();
+      reject(signal.reason);
+    };
+    const timeout = timerFunctions.setTimeout(() => resolve(signal?.removeEventListener("abort", abort)), delay);
+    signal?.addEventListener("abort", abort);
+  });
+}

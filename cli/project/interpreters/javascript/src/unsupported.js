@@ -1,25 +1,28 @@
 // Errors for the APIs that the interpreter lacks.
 
+import outlines from "generated:node-exports";
+
 export const unsupported = (name) =>
   new DOMException(`${name} is not supported by Naru's JavaScript interpreter`, "NotSupportedError");
 
-/** A function or constructor that throws. Its properties do too, so that `fs.promises.readFile` is named in full. */
-const missing = (name) =>
-  new Proxy(
-    function () {
-      throw unsupported(name);
-    },
-    { get: (target, key) => lookUp(name, target, key) },
-  );
+/** A function or constructor that throws. */
+export const missing = (name) =>
+  function () {
+    throw unsupported(name);
+  };
 
-// Bundlers and `await` read these keys to find out what kind of object they have.
-const INSPECTED_KEYS = ["__esModule", "default", "then"];
+/** The names of Node.js's modules, without `node:`. */
+export const builtinModules = Object.keys(outlines);
 
-const lookUp = (name, target, key) =>
-  typeof key === "symbol" || key in target || INSPECTED_KEYS.includes(key) ? target[key] : missing(`${name}.${key}`);
-
-/** A module with these exports, whose other functions throw. They are in its prototype, which esbuild's imports keep. */
-export function partialModule(name, exports = {}) {
-  const rest = new Proxy({}, { get: (target, key) => lookUp(name, target, key) });
-  return Object.setPrototypeOf({ ...exports }, rest);
+/** Replaces the functions in an outline of builder/node-exports.mjs. */
+function standIn(name, outline) {
+  for (const [key, value] of Object.entries(outline)) {
+    if (value === "()") outline[key] = missing(`${name}.${key}`);
+    else if (value instanceof Object) standIn(`${name}.${key}`, value);
+  }
+  return outline;
 }
+
+/** A module such as `node:fs` with these exports. It also has Node.js's constants, and its other functions throw. */
+export const partialModule = (name, exports = {}) =>
+  Object.assign(standIn(name, JSON.parse(outlines[name.slice("node:".length)])), exports);

@@ -27,8 +27,7 @@ const notStrictEqual = comparison("!==", (a, b) => !Object.is(a, b));
 function assertModule(name, exports) {
   const ok = (value, message) => equal(Boolean(value), true, message);
   const fail = (message = "Failed") => ok(false, message);
-  Object.assign(ok, { AssertionError, fail, notStrictEqual, ok, strictEqual }, exports);
-  return Object.setPrototypeOf(ok, partialModule(name, { apply: ok.apply, bind: ok.bind, call: ok.call }));
+  return Object.assign(ok, partialModule(name, { AssertionError, fail, notStrictEqual, ok, strictEqual, ...exports }));
 }
 
 export const strict = assertModule("node:assert/strict", { equal: strictEqual, notEqual: notStrictEqual });

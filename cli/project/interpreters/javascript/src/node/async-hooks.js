@@ -6,20 +6,67 @@ import { unsupported } from "../unsupported.js";
 
 let isInstalled = false;
 
+/** The engine calls the `then` of any other object than a promise in a job of its own, which has no stores. */
+function bindThenable(value) {
+  if (!context.stores || Object(value) !== value || (value instanceof Promise && value.then === Promise.prototype.then))
+    return value;
+  const { then } = value;
+  // oxlint-disable-next-line no-thenable -- It stands for one.
+  return typeof then === "function" ? { then: bindContext((...args) => Reflect.apply(then, value, args)) } : value;
+}
+
+const bindReaction = (reaction) =>
+  context.stores && typeof reaction === "function" ? bindContext((value) => bindThenable(reaction(value))) : reaction;
+
 function install() {
   if (isInstalled) return;
-  if (!globalThis[Symbol.for("naru.rewritten")]) throw unsupported("AsyncLocalStorage in this bundle");
+  const rewritten = globalThis[Symbol.for("naru.rewritten")];
+  if (!rewritten) throw unsupported("AsyncLocalStorage in this bundle");
   isInstalled = true;
-  const { then } = Promise.prototype;
+  rewritten.bind = bindThenable;
+  const [{ then }, { resolve }] = [Promise.prototype, Promise];
   // oxlint-disable-next-line no-thenable -- This is the method of real promises.
   Promise.prototype.then = function (onFulfilled, onRejected) {
-    return then.call(this, bindContext(onFulfilled), bindContext(onRejected));
+    return then.call(this, bindReaction(onFulfilled), bindReaction(onRejected));
+  };
+  Promise.resolve = function (value) {
+    return resolve.call(this, bindThenable(value));
   };
 }
 
+export class AsyncResource {
+  #stores = context.stores;
+
+  static bind(callback, _type, receiver) {
+    return new AsyncResource().bind(callback, receiver);
+  }
+
+  bind(callback, receiver) {
+    const stores = this.#stores;
+    return function (...args) {
+      return runIn(stores, callback, receiver ?? this, args);
+    };
+  }
+
+  runInAsyncScope(callback, receiver, ...args) {
+    return runIn(this.#stores, callback, receiver, args);
+  }
+
+  emitDestroy() {
+    return this;
+  }
+}
+
 export class AsyncLocalStorage {
+  #defaultValue;
+
+  constructor(options) {
+    this.#defaultValue = options?.defaultValue;
+    this.name = options?.name ?? "";
+  }
+
   static bind(callback) {
-    return bindContext(callback);
+    return AsyncResource.bind(callback);
   }
 
   static snapshot() {
@@ -28,7 +75,7 @@ export class AsyncLocalStorage {
   }
 
   getStore() {
-    return context.stores?.get(this);
+    return context.stores?.has(this) ? context.stores.get(this) : this.#defaultValue;
   }
 
   run(store, callback, ...args) {

@@ -1,7 +1,7 @@
 // `Blob` and `File` of https://w3c.github.io/FileAPI, in memory.
 
-import { ReadableStream } from "web-streams-polyfill";
 import { concat, encodeUtf8, isBufferSource, view } from "../bytes.js";
+import { byteStream } from "./byte-stream.js";
 import { decodeUtf8 } from "./encoding.js";
 
 /** The content of a blob, which the caller must not change. */
@@ -48,7 +48,7 @@ export class Blob {
   }
 
   stream() {
-    return ReadableStream.from(this.size > 0 ? [this.#bytes.slice()] : []);
+    return byteStream(this.#bytes);
   }
 }
 

@@ -6,6 +6,7 @@
 import { ReadableStream } from "web-streams-polyfill";
 import { concat, encodeUtf8, isBufferSource, view } from "../bytes.js";
 import { Blob, blobBytes } from "./blob.js";
+import { LENGTH, byteStream } from "./byte-stream.js";
 import { decodeUtf8 } from "./encoding.js";
 import { FormData, decodeForm, encodeForm } from "./form-data.js";
 import { headerValues } from "./headers.js";
@@ -17,7 +18,7 @@ const sources = new WeakMap();
 /** Sets the body from the argument of a constructor, and the header `content-type` unless there is one. */
 export let initBody;
 export let setSource;
-/** Marks the body as used, and returns `null`, bytes, or a reader whose chunks are bytes. */
+/** Marks the body as used, and returns `null`, bytes, or a reader whose chunks are bytes, with its `length` if that is known. */
 export let takeBody;
 /** Gives the second message the same content as the first. */
 export let cloneBody;
@@ -72,12 +73,13 @@ export class Body {
     this.#isTaken = true;
     if (!this.#stream) return this.#source;
     const reader = this.#stream.getReader();
-    return sources.get(this.#stream) ?? byteReader(reader);
+    return sources.get(this.#stream) ?? byteReader(reader, this.#stream[LENGTH]);
   }
 
   get body() {
     if (!this.#stream && this.#source !== null) {
-      this.#stream = toStream(this.#source);
+      this.#stream = byteStream(this.#source);
+      sources.set(this.#stream, this.#source);
       if (this.#isTaken) this.#stream.getReader();
     }
     return this.#stream ?? null;
@@ -120,7 +122,8 @@ async function readAll(source) {
   return concat(chunks);
 }
 
-const byteReader = (reader) => ({
+const byteReader = (reader, length) => ({
+  length,
   async read() {
     const { done, value } = await reader.read();
     if (done) return { done };
@@ -129,24 +132,3 @@ const byteReader = (reader) => ({
   },
   cancel: (reason) => reader.cancel(reason),
 });
-
-function toStream(source) {
-  let isCancelled = false;
-  const pull = async (controller) => {
-    if (!source.read) {
-      if (source.length > 0) controller.enqueue(source.slice());
-      return controller.close();
-    }
-    const { done, value } = await source.read();
-    if (isCancelled) return;
-    if (done) controller.close();
-    else controller.enqueue(value);
-  };
-  const cancel = () => {
-    isCancelled = true;
-    return source.cancel?.();
-  };
-  const stream = new ReadableStream({ pull, cancel }, { highWaterMark: 0 });
-  sources.set(stream, source);
-  return stream;
-}

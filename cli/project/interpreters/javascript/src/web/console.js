@@ -24,18 +24,26 @@ function writer(open) {
 export const writeOutput = writer(() => stdout.getStdout());
 export const writeError = writer(() => stderr.getStderr());
 
-// QuickJS's stack traces lack the error's name and message.
 function describe(value) {
   if (!(value instanceof Error)) return value;
   const cause = value.cause instanceof Error && value.cause !== value ? `\ncaused by ${value.cause}` : "";
-  return `${value}\n${withSourceLines(value.stack ?? "")}`.trimEnd() + cause;
+  // The stack's own first line may be outdated, and that of a `DOMException` has none.
+  const frames = String(value.stack).match(/^ {4}at .*/gm) ?? [];
+  return [value, ...frames.map(withSourceLines)].join("\n") + cause;
 }
 
 const line = (values) => `${format(...values.map(describe))}\n`;
 const log = (...values) => void writeOutput(line(values));
 const error = (...values) => void writeError(line(values));
 
-export const reportError = (thrown) => error("Uncaught", thrown);
+/** Never throws, because the engine traps if a job does. */
+export function reportError(thrown) {
+  try {
+    error("Uncaught", thrown);
+  } catch {
+    error("Uncaught exception that cannot be printed");
+  }
+}
 
 const counts = new Map();
 const starts = new Map();
@@ -48,7 +56,12 @@ export const console = {
   table: log,
   group: log,
   groupCollapsed: log,
+  dirxml: log,
   groupEnd() {},
+  clear() {},
+  profile() {},
+  profileEnd() {},
+  timeStamp() {},
   warn: error,
   error,
   dir: (value, options) => log(inspect(value, options)),

@@ -24,6 +24,17 @@ export class MessageEvent extends Event {
   }
 }
 
+export class PromiseRejectionEvent extends Event {
+  constructor(type, init) {
+    super(type, init);
+    this.promise = init?.promise;
+    this.reason = init?.reason;
+  }
+}
+
+/** The target of the global `addEventListener`. */
+export const globalEvents = new EventTarget();
+
 let abort;
 
 export class AbortSignal extends EventTarget {

@@ -6,9 +6,9 @@ import { IncomingBody, OutgoingBody, fromFields, networkError, toFields } from "
 import { currentTask, hostCall } from "../tasks.js";
 import { unsupported } from "../unsupported.js";
 import { takeBody } from "./body.js";
+import { decodeContent } from "./content-encoding.js";
 import { Request } from "./request.js";
-import { BODILESS_STATUSES, REDIRECT_STATUSES, Response, fetchedResponse } from "./response.js";
-import { DecompressionStream } from "./transforms.js";
+import { BODILESS_STATUSES, REDIRECT_STATUSES, fetchedResponse } from "./response.js";
 import { URL } from "./url.js";
 
 const MAX_REDIRECTS = 20;
@@ -22,11 +22,6 @@ const BINDINGS = new Map([
   ["assets", "the binding of the assets, such as env.ASSETS.fetch(request)"],
   ["queue", "the binding of the queue, such as env.MAIL.send(body)"],
 ]);
-const COMPRESSIONS = new Map([
-  ["gzip", "gzip"],
-  ["x-gzip", "gzip"],
-  ["deflate", "deflate"],
-]);
 
 export async function fetch(input, init) {
   const request = new Request(input, init);
@@ -35,7 +30,7 @@ export async function fetch(input, init) {
     const binding = BINDINGS.get(url.hostname.split(".")[0]) ?? "a binding in env";
     throw new TypeError(`fetch cannot reach ${url.hostname}: use ${binding}`);
   }
-  return follow(request, url);
+  return follow(request, url, init?.encodeResponseBody === "manual");
 }
 
 /** `fetch` for the bindings in `env`, which also reaches the internal hosts. */
@@ -44,20 +39,21 @@ export async function fetchInternal(input, init) {
   return follow(request, new URL(request.url));
 }
 
-/** Sends `request` to `url`, and follows its redirects. */
-async function follow(request, url) {
+/** Sends `request` to `url`, and follows its redirects. With `encoded`, the response keeps its `content-encoding`. */
+async function follow(request, url, encoded = false) {
   const { headers, signal } = request;
   let { method } = request;
   let source = takeBody(request);
   if (!headers.has("accept")) headers.set("accept", "*/*");
   // Cloudflare refuses requests with this header, which each incoming request has.
   headers.delete("cf-connecting-ip");
-  // A proxy passes on the header of its client, which may name encodings that cannot be unpacked here.
-  if (/\b(?:br|zstd)\b/.test(headers.get("accept-encoding"))) headers.set("accept-encoding", "gzip");
+  // A proxy passes on the header of its client, which may name encodings that are slow or impossible to unpack here.
+  if (!encoded && /\b(?:br|zstd)\b/.test(headers.get("accept-encoding"))) headers.set("accept-encoding", "gzip");
   for (let redirects = 0; ; redirects++) {
     const incoming = await send(method, url, headers, source, signal);
-    const head = { status: incoming.getStatusCode(), headers: fromFields(incoming.getHeaders()) };
-    const body = new IncomingBody(types.Response, incoming);
+    const fields = incoming.getHeaders();
+    const head = { status: incoming.getStatusCode(), headers: fromFields(fields), encoded };
+    const body = new IncomingBody(types.Response, incoming, fields);
     const location = REDIRECT_STATUSES.includes(head.status) ? head.headers.get("location") : null;
     if (location === null || request.redirect === "manual") {
       return toResponse({ ...head, url: url.href.split("#")[0], redirected: redirects > 0 }, body, method, signal);
@@ -84,7 +80,7 @@ function send(method, url, headers, source, signal) {
   if (url.protocol !== "http:" && url.protocol !== "https:") throw unsupported(`fetch of a ${url.protocol} URL`);
   if (url.username || url.password) throw new TypeError("the URL of a request cannot have credentials");
   const isEmptyUpload = source === null && (method === "POST" || method === "PUT");
-  const fields = toFields(headers, source instanceof Uint8Array ? source.length : isEmptyUpload ? 0 : undefined);
+  const fields = toFields(headers, isEmptyUpload ? 0 : source?.length);
   const body = new OutgoingBody(source);
   const [outgoing, transmission] = types.Request.new(fields, body.contents, body.trailers, undefined);
   transmission.drop();
@@ -115,11 +111,5 @@ function toResponse(head, body, method, signal) {
   }
   // A listener that referred to its signal would keep the connection of an unread body until a garbage collection.
   signal.addEventListener("abort", (event) => body.cancel(event.target.reason));
-  const response = fetchedResponse(head, body);
-  const format = COMPRESSIONS.get(head.headers.get("content-encoding")?.toLowerCase());
-  if (!format || head.headers.get("content-length") === "0") return response;
-  // Without these headers, the response stays right if the application passes it on.
-  head.headers.delete("content-encoding");
-  head.headers.delete("content-length");
-  return fetchedResponse(head, takeBody(new Response(response.body.pipeThrough(new DecompressionStream(format)))));
+  return fetchedResponse(head, head.encoded ? body : decodeContent(head.headers, body));
 }

@@ -37,8 +37,10 @@ export function encodeForm(form) {
 
 /** The value of a parameter of a header, such as `name` in `form-data; name="a"`. */
 function parameter(header, name) {
-  for (const [, key, quoted, plain] of header.matchAll(/;\s*([\w*-]+)=(?:"([^"]*)"|([^;\s]*))/g)) {
-    if (key.toLowerCase() === name) return quoted ?? plain;
+  for (const [, key, quoted, plain] of header.matchAll(
+    /;\s*([\w*-]+)=(?:"((?:\\"(?!\s*(?:;|$))|[^"])*)"|([^;\s]*))/g,
+  )) {
+    if (key.toLowerCase() === name) return quoted?.replaceAll('\\"', '"') ?? plain;
   }
   return undefined;
 }

@@ -1,4 +1,5 @@
-// Defines the global names. A missing API has none, so that `typeof` detects it, and its use is a `ReferenceError`.
+// Defines the global names. Apart from placeholders.js, a missing API has none,
+// so that `typeof` detects it, and its use is a `ReferenceError`.
 
 import "./encoding.js";
 import "./locale.js";
@@ -9,23 +10,27 @@ import { DigestStream } from "../crypto/digest.js";
 import "../crypto/packages.js";
 import { getRandomValues, random, randomUUID } from "../crypto/random.js";
 import { CryptoKey, subtle } from "../crypto/subtle.js";
-import { performance, timerFunctions } from "../timers.js";
-import { unsupported } from "../unsupported.js";
+import { performance, sleep, timerFunctions } from "../timers.js";
 import { Blob, File } from "./blob.js";
+import { Cache, CacheStorage } from "./caches.js";
 import { structuredClone } from "./clone.js";
 import { console, reportError } from "./console.js";
 import * as events from "./events.js";
 import { fetch } from "./fetch.js";
 import { FormData } from "./form-data.js";
 import { Headers } from "./headers.js";
+import * as placeholders from "./placeholders.js";
 import { Request } from "./request.js";
 import { Response } from "./response.js";
 import * as transforms from "./transforms.js";
 import { URL, URLSearchParams } from "./url.js";
 
+const { globalEvents, ...eventClasses } = events;
+
 const classes = {
   ...streams,
-  ...events,
+  ...eventClasses,
+  ...{ Cache, CacheStorage, TextDecoder, TextEncoder },
   ...transforms,
   ...{ Blob, CryptoKey, File, FormData, Headers, Request, Response, URL, URLPattern, URLSearchParams },
 };
@@ -40,6 +45,7 @@ for (const [name, type] of Object.entries(classes)) {
 const enqueueJob = globalThis.queueMicrotask;
 
 function queueMicrotask(callback) {
+  if (typeof callback !== "function") throw new TypeError("a microtask must be a function");
   const bound = bindContext(callback);
   enqueueJob(() => {
     try {
@@ -50,19 +56,20 @@ function queueMicrotask(callback) {
   });
 }
 
-function WebSocketPair() {
-  throw unsupported("WebSocketPair");
-}
-
 const globals = {
   ...classes,
   ...timerFunctions,
   ...{ console, fetch, performance, queueMicrotask, reportError, structuredClone },
   crypto: { DigestStream, getRandomValues, randomUUID, subtle },
   // Packages are bundled in their variants for Workers, and must detect the same runtime: in an unknown one, Hono's
-  // `env(c)` is empty. Hono reads the start of the user agent, and its older versions look for `WebSocketPair`.
+  // `env(c)` is empty. Hono reads the start of the user agent.
   navigator: { userAgent: "Cloudflare-Workers Naru", language: "en-US" },
-  WebSocketPair,
+  ...placeholders,
+  addEventListener: globalEvents.addEventListener.bind(globalEvents),
+  removeEventListener: globalEvents.removeEventListener.bind(globalEvents),
+  dispatchEvent: globalEvents.dispatchEvent.bind(globalEvents),
+  caches: new CacheStorage(),
+  scheduler: { wait: sleep },
   self: globalThis,
 };
 

@@ -1,7 +1,7 @@
-// `Headers` of https://fetch.spec.whatwg.org, without the restrictions of browsers.
+// `Headers` of https://fetch.spec.whatwg.org, without the restrictions of browsers. As on workerd, values are UTF-8.
 
 const NAME = /^[!#$%&'*+.^_`|~\w-]+$/;
-const INVALID_VALUE = /[^\t -~\x80-\xff]/;
+const INVALID_VALUE = /[\0-\x08\n-\x1f\x7f]/;
 const OUTER_WHITESPACE = /^[\t\n\r ]+|[\t\n\r ]+$/g;
 
 function checkName(name) {

@@ -9,6 +9,8 @@ export const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
 
 /** The result of `fetch`. */
 export let fetchedResponse;
+/** Whether the body already has the encoding that `content-encoding` names. */
+export let isEncoded;
 
 export class Response extends Body {
   #status;
@@ -16,14 +18,17 @@ export class Response extends Body {
   #headers;
   #url = "";
   #isRedirected = false;
+  #isEncoded = false;
 
   static {
-    fetchedResponse = ({ status, headers, url, redirected }, source) => {
+    isEncoded = (response) => response.#isEncoded;
+    fetchedResponse = ({ status, headers, url, redirected, encoded = false }, source) => {
       const response = new Response();
       response.#status = status;
       response.#headers = headers;
       response.#url = url;
       response.#isRedirected = redirected;
+      response.#isEncoded = encoded;
       setSource(response, source);
       return response;
     };
@@ -35,6 +40,7 @@ export class Response extends Body {
     if (!(this.#status >= 200 && this.#status <= 599)) throw new RangeError("a status must be from 200 to 599");
     this.#statusText = String(init?.statusText ?? "");
     this.#headers = new Headers(init?.headers ?? undefined);
+    this.#isEncoded = init instanceof Response ? init.#isEncoded : init?.encodeBody === "manual";
     if (body === null) return;
     if (!BODILESS_STATUSES.includes(this.#status)) initBody(this, body);
     else if (body !== "") throw new TypeError(`a response with status ${this.#status} cannot have a body`);
@@ -89,6 +95,7 @@ export class Response extends Body {
     const { status, url, redirected } = this;
     const copy = fetchedResponse({ status, headers: new Headers(this.#headers), url, redirected }, null);
     copy.#statusText = this.#statusText;
+    copy.#isEncoded = this.#isEncoded;
     cloneBody(this, copy);
     return copy;
   }

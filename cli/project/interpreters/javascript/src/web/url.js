@@ -71,6 +71,10 @@ export class URL {
   }
 
   #set(name, value) {
+    if (name === "search" && !(this.#parts instanceof FullUrl)) {
+      const parts = split(`${this.origin}${this.pathname}?${String(value).replace(/^\?/, "")}`);
+      if (parts) return void (this.#parts = parts);
+    }
     if (!(this.#parts instanceof FullUrl)) this.#parts = new FullUrl(this.#parts.href);
     this.#parts[name] = value;
   }

@@ -1,8 +1,9 @@
 // Runs the probes on workerd and on Naru. Their results must be equal, or be listed in differences.mjs.
 //
-// usage: node run.mjs [--url URL] [AREA[/PATTERN]...]
+// usage: node run.mjs [--url URL --host ADDRESS] [AREA[/PATTERN]...]
 //
-// URL is that of this project on Naru. Without it, workerd's results are printed.
+// URL is that of this project on Naru. Without it, workerd's results are printed. The stand-ins listen at ADDRESS,
+// which must be a node's: pods reach no other loopback address of the host.
 //
 // - Each file in src/areas exports `probes`: functions that get `{ env, ctx, request, servers }`, and return any value.
 // - The probes of the area `wire` run here, as clients of src/routes.js.
@@ -18,10 +19,8 @@ import { differences } from "./differences.mjs";
 import { wireProbes } from "./wire.mjs";
 import { startWorkerd } from "./workerd.mjs";
 
-/** For a pod, 127.0.0.1 is the pod itself. */
-const SERVER_HOST = "127.0.0.2";
 /** It only ends a probe that hangs. */
-const TIMEOUT_MS = 120_000;
+const TIMEOUT_MS = 60_000;
 
 const stems = (dir) => readdirSync(dir).map((file) => parse(file).name);
 
@@ -76,9 +75,9 @@ function judge(id, expected, actual) {
 }
 
 /** Returns the number of failures. */
-async function runAll(workerdUrl, naruUrl, filters) {
+async function runAll(workerdUrl, { url: naruUrl, host }, filters) {
   const servers = {};
-  for (const name of stems("servers")) servers[name] = await (await import(`./servers/${name}.mjs`)).default(SERVER_HOST);
+  for (const name of stems("servers")) servers[name] = await (await import(`./servers/${name}.mjs`)).default(host);
   const ids = [];
   let failures = 0;
   const report = (id, reasons) => {
@@ -104,8 +103,9 @@ async function runAll(workerdUrl, naruUrl, filters) {
   return failures;
 }
 
-const { values, positionals } = parseArgs({ options: { url: { type: "string" } }, allowPositionals: true });
+const options = { url: { type: "string" }, host: { type: "string", default: "127.0.0.1" } };
+const { values, positionals } = parseArgs({ options, allowPositionals: true });
 const workerd = await startWorkerd();
-const failures = await runAll(await workerd.ready, values.url, positionals).finally(() => workerd.dispose());
+const failures = await runAll(await workerd.ready, values, positionals).finally(() => workerd.dispose());
 // The stand-ins would keep the process alive.
 process.stdout.write("", () => process.exit(failures > 0 ? 1 : 0));

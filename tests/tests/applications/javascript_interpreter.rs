@@ -62,8 +62,9 @@ async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
     })
     .await;
 
-    let comparison =
-        finish(Command::new("node").args(["run.mjs", "--url", site.url.as_str()]).current_dir(&project.dir));
+    let node = project.cluster.kubectl().field("nodes", ".items[0].status.addresses[0].address");
+    let arguments = ["run.mjs", "--url", site.url.as_str(), "--host", &node];
+    let comparison = finish(Command::new("node").args(arguments).current_dir(&project.dir));
     assert_eq!(comparison.code, 0, "{}{}", comparison.stdout, comparison.stderr);
     check_bodies(&site).await;
     let refusals = site.get("/inward").await;

@@ -18,7 +18,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream::FuturesUnordered, task::AtomicWaker};
-use http::{Request, Response, uri::Scheme};
+use http::{Method, Request, Response, StatusCode, uri::Scheme};
 use naru_records::Recording;
 use naru_wasm_engine::{Guest, HttpBody, Lease, Metered, ModuleKind, NoInstance, event_loops};
 use naru_wasm_settings::RequestLimits;
@@ -441,6 +441,7 @@ async fn call(
 ) -> wasmtime::Result<Result<Response<WasiBody>, ErrorCode>> {
     let authority = exchange::authority(&request);
     let (head, body) = request.into_parts();
+    let is_head = head.method == Method::HEAD;
     let uri = head.uri.into_parts();
     let (call, received) = accessor.with(|mut store| {
         let http = exchange::view(store.get());
@@ -464,7 +465,12 @@ async fn call(
     match returned {
         (Ok(response),) => accessor.with(|mut store| {
             let response = store.get().table().delete(response)?;
-            response.into_http_with_getter(&mut store, received, exchange::view).map(Ok)
+            let mut response = response.into_http_with_getter(&mut store, received, exchange::view)?;
+            // Their `content-length` is that of a body which is not sent. wasmtime would fail the body as too short.
+            if is_head || response.status() == StatusCode::NOT_MODIFIED {
+                *response.body_mut() = WasiBody::default();
+            }
+            wasmtime::error::Ok(Ok(response))
         }),
         (Err(code),) => Ok(Err(code)),
     }

@@ -5,6 +5,8 @@ import { hostCall } from "../tasks.js";
 
 /** The number of later requests with connections of their own to a server, from which an unused one counts as abandoned. */
 const MAX_SUCCESSORS = 3;
+/** The same for a connection that has been used after its own request, and so is probably in a pool. */
+const MAX_SUCCESSORS_IF_REUSED = 12;
 /** The number of chunks that each connection may deliver before a request begins. */
 const MAX_CATCH_UP = 8;
 
@@ -15,8 +17,10 @@ const requests = new Set();
 let latestRequest = 0;
 let isWaiting = false;
 
+const oldestRequest = () => requests.values().next().value ?? latestRequest + 1;
+
 export function register(connection) {
-  connections.set(connection, { opened: latestRequest, used: latestRequest });
+  connections.set(connection, { opened: latestRequest, used: latestRequest, isReused: false });
   schedule();
 }
 
@@ -24,7 +28,8 @@ export const unregister = (connection) => connections.delete(connection);
 
 export function markUsed(connection) {
   const entry = connections.get(connection);
-  if (entry) entry.used = latestRequest;
+  entry.used = latestRequest;
+  entry.isReused ||= entry.opened < oldestRequest();
 }
 
 /** Has all connections polled soon. */
@@ -75,10 +80,11 @@ export function leaveRequest(number) {
  * connections must stay. They differ in that a pool opens no connection while it has an unused one.
  */
 function closeAbandoned() {
-  const [oldestRequest = Infinity] = requests;
   for (const toServer of Map.groupBy(connections, ([connection]) => connection.server).values()) {
     const openers = [...new Set(toServer.map(([, { opened }]) => opened))];
-    const limit = Math.min(openers.at(-MAX_SUCCESSORS) ?? 0, oldestRequest);
-    for (const [connection, { used }] of toServer) if (used < limit) connection.abandon();
+    for (const [connection, { used, isReused }] of toServer) {
+      const successor = openers.at(-(isReused ? MAX_SUCCESSORS_IF_REUSED : MAX_SUCCESSORS)) ?? 0;
+      if (used < Math.min(successor, oldestRequest())) connection.abandon();
+    }
   }
 }

@@ -23,6 +23,9 @@ function optionalPromise() {
   return resolvers;
 }
 
+const completion = (start) =>
+  new Promise((resolve, reject) => start((error) => (error ? reject(error) : resolve(undefined))));
+
 class Socket {
   upgraded = false;
   /** `undefined` once this socket is closed or upgraded. */
@@ -33,8 +36,9 @@ class Socket {
   /** The controllers of the streams, while they are open. */
   #incoming;
   #outgoing;
-  /** The write in progress, which never rejects. */
-  #writing;
+  /** The number of chunks that the application has written, and that are not sent yet. */
+  #unsent = 0;
+  #isClosing = false;
 
   constructor(connection, secureTransport, allowsHalfOpen) {
     this.#connection = connection;
@@ -51,16 +55,7 @@ class Socket {
         if (!this.#outgoing) this.#finish();
       },
     });
-    this.writable = new WritableStream({
-      start: (controller) => void (this.#outgoing = controller),
-      write: (chunk) => this.#send((done) => connection.write(typeof chunk === "string" ? encodeUtf8(chunk) : view(chunk), done)),
-      close: async () => {
-        await this.#send((done) => connection.end(done));
-        this.#outgoing = undefined;
-        if (!this.#incoming) this.#finish();
-      },
-      abort: () => this.#finish(),
-    });
+    this.writable = this.#createWritable(connection);
     connection.listener = {
       [secureTransport === "on" ? "secure" : "connect"]: () => this.#opened.resolve({ remoteAddress: connection.server }),
       data: (bytes) => {
@@ -78,12 +73,9 @@ class Socket {
 
   /** Sends what has been written, and closes both streams. */
   async close() {
-    // The stream passes on each queued chunk a few jobs after the one before.
-    do {
-      await this.#writing;
-      await new Promise((resolve) => setTimeout(resolve));
-    } while (this.#writing);
-    this.#finish();
+    this.#isClosing = true;
+    if (this.#unsent === 0 || !this.#outgoing) this.#finish();
+    await this.closed.catch(() => {});
   }
 
   startTls(options) {
@@ -98,11 +90,31 @@ class Socket {
     return new Socket(connection, "on", this.#allowsHalfOpen);
   }
 
-  #send(start) {
-    const sent = new Promise((resolve, reject) => start((error) => (error ? reject(error) : resolve(undefined))));
-    const clear = () => void (this.#writing = undefined);
-    this.#writing = sent.then(clear, clear);
-    return sent;
+  #createWritable(connection) {
+    const sink = {
+      start: (controller) => void (this.#outgoing = controller),
+      write: async (chunk) => {
+        try {
+          await completion((done) => connection.write(typeof chunk === "string" ? encodeUtf8(chunk) : view(chunk), done));
+        } catch (error) {
+          this.#finish(error);
+          throw error;
+        }
+        if (--this.#unsent === 0 && this.#isClosing) this.#finish();
+      },
+      close: async () => {
+        await completion((done) => connection.end(done));
+        this.#outgoing = undefined;
+        if (!this.#incoming || this.#isClosing) this.#finish();
+      },
+      abort: () => this.#finish(),
+    };
+    // The sink sees one chunk at a time, but the strategy sees each when it is queued.
+    const size = () => {
+      this.#unsent++;
+      return 1;
+    };
+    return new WritableStream(sink, { size });
   }
 
   #endIncoming() {

@@ -4,7 +4,7 @@ import types from "wasi:http/types@0.3.0";
 import { loadApplication } from "./application.js";
 import { decodeLatin1 } from "./bytes.js";
 import { IncomingBody, OutgoingBody, fromFields, toFields } from "./http.js";
-import { catchUp, enterRequest, hasIdleConnections, leaveRequest } from "./net/poller.js";
+import { catchUp, hasIdleConnections, settleConnections } from "./net/poller.js";
 import { beginTask, keepTask } from "./tasks.js";
 import { beginRequest, endRequest } from "./timers.js";
 import { takeBody } from "./web/body.js";
@@ -26,7 +26,6 @@ export async function handle(incoming) {
   /** The work that goes on after the response has begun. */
   const pending = [];
   const waitUntil = (promise) => void pending.push(Promise.resolve(promise).catch(reportError));
-  enterRequest();
   let request;
   try {
     loading ??= loadApplication();
@@ -53,8 +52,8 @@ export async function handle(incoming) {
 
 async function finish(pending, number) {
   while (pending.length > 0) await pending.pop();
-  leaveRequest(number);
   endRequest(number);
+  settleConnections();
 }
 
 function toRequest(incoming, path) {

@@ -23,6 +23,7 @@ let running;
 /** The pending call to the clock. */
 let wait;
 let origin;
+let keepsAll = false;
 
 export const performance = {
   timeOrigin: 0,
@@ -34,6 +35,11 @@ export function startClock() {
   performance.timeOrigin = Date.now();
 }
 
+export const requestsInFlight = () => requests.size;
+export const latestRequest = () => lastRequest;
+/** The number of the oldest request in flight, or else of the next. */
+export const oldestRequest = () => requests.values().next().value ?? lastRequest + 1;
+
 /** Returns the argument for `endRequest`. */
 export function beginRequest() {
   requests.add(++lastRequest);
@@ -44,14 +50,19 @@ export function beginRequest() {
 export function endRequest(request) {
   requests.delete(request);
   if (requests.size === 0) cancelWait();
-  if (timers.size === 0) return;
-  const [oldest = lastRequest + 1] = requests;
+  if (timers.size === 0 || keepsAll) return;
+  const oldest = oldestRequest();
   for (const timer of timers.values()) if (timer.lastRequest < oldest) timers.delete(timer.id);
 }
 
 /** Keeps the present timers for the life of the instance. Those that modules set while they load belong to no visitor. */
 export function keepTimers() {
   for (const timer of timers.values()) timer.lastRequest = Infinity;
+}
+
+/** Also keeps all later timers. */
+export function keepAllTimers() {
+  keepsAll = true;
 }
 
 function earliest() {

@@ -5,7 +5,7 @@ import tls from "naru:net/tls@0.1.0";
 import { decodeLatin1 } from "../bytes.js";
 import { readFile } from "../files.js";
 import { reportError } from "../web/console.js";
-import { codedError, fromHost } from "./errors.js";
+import { socketError, fromHost } from "./errors.js";
 import { markUsed, register, schedule, unregister } from "./poller.js";
 
 const CHUNK_BYTES = 64 * 1024;
@@ -71,7 +71,7 @@ export class Connection {
    */
   startTls(name, { verification = "chain-and-name", cas = undefined, identity = "", alpn = [], check = undefined } = {}) {
     this.#attempt(() => {
-      if (this.#session) throw codedError("EINVAL", "the connection has TLS already");
+      if (this.#session) throw socketError("EINVAL", "the connection has TLS already");
       const options = { verification, trustsHostCas: cas === undefined, cas: cas ?? readContainerCas(), identity, alpn };
       for (const write of this.#writes) while (write.bytes?.length > 0) this.#takeChunk(write);
       this.#session = tls.Session.start(withoutBrackets(name), options);
@@ -105,7 +105,7 @@ export class Connection {
   }
 
   /** Frees the host's resources, and fails the incomplete writes. */
-  close(reason = codedError("EPIPE", `the connection to ${this.server} is closed`)) {
+  close(reason = socketError("EPIPE", `the connection to ${this.server} is closed`)) {
     if (this.#closeReason) return;
     this.#closeReason = reason;
     unregister(this);
@@ -117,7 +117,7 @@ export class Connection {
 
   abandon() {
     const reason = "it was unused while later requests opened others: share one client or pool among requests";
-    this.close(codedError("EPIPE", `Naru has closed this connection to ${this.server}, because ${reason}`));
+    this.close(socketError("EPIPE", `Naru has closed this connection to ${this.server}, because ${reason}`));
     this.#notify("abandoned");
   }
 
@@ -153,7 +153,7 @@ export class Connection {
       this.handshake = handshake;
       this.#notify("secure");
     } else if (this.#isHandshaking && this.#hasEnded) {
-      throw codedError("ECONNRESET", `${this.server} has closed the connection during the TLS handshake`);
+      throw socketError("ECONNRESET", `${this.server} has closed the connection during the TLS handshake`);
     }
     if (plaintext.length > 0 && !this.#closeReason) this.#notify("data", plaintext);
     if (this.#hasEnded && !this.#closeReason) this.#notify("end");
@@ -208,7 +208,7 @@ export class Connection {
     this.#unencryptedBytes += chunk.length;
     if (this.#unencryptedBytes > TLS_REQUEST_BYTES && tlsRequiredBy.has(this.server)) {
       const secret = tlsRequiredBy.get(this.server);
-      throw codedError("EACCES", `the secret ${secret} requires TLS for ${this.server}: set the driver's option \`ssl\``);
+      throw socketError("EACCES", `the secret ${secret} requires TLS for ${this.server}: set the driver's option \`ssl\``);
     }
     this.#output.push(chunk);
   }

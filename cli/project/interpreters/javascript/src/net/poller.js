@@ -2,6 +2,7 @@
 
 import tcp from "naru:net/tcp@0.1.0";
 import { hostCall } from "../tasks.js";
+import { keepAllTimers, latestRequest, oldestRequest, requestsInFlight, sleep } from "../timers.js";
 
 /** The number of later requests with connections of their own to a server, from which an unused one counts as abandoned. */
 const MAX_SUCCESSORS = 3;
@@ -12,15 +13,12 @@ const MAX_CATCH_UP = 8;
 
 /** The open connections, each with the number of the latest request at its opening and at its last use. */
 const connections = new Map();
-/** The numbers of the requests in flight, the oldest first. */
-const requests = new Set();
-let latestRequest = 0;
 let isWaiting = false;
 
-const oldestRequest = () => requests.values().next().value ?? latestRequest + 1;
-
 export function register(connection) {
-  connections.set(connection, { opened: latestRequest, used: latestRequest, isReused: false });
+  // A driver would hang if the timer for its next attempt to connect ended with a request.
+  keepAllTimers();
+  connections.set(connection, { opened: latestRequest(), used: latestRequest(), isReused: false });
   schedule();
 }
 
@@ -28,7 +26,7 @@ export const unregister = (connection) => connections.delete(connection);
 
 export function markUsed(connection) {
   const entry = connections.get(connection);
-  entry.used = latestRequest;
+  entry.used = latestRequest();
   entry.isReused ||= entry.opened < oldestRequest();
 }
 
@@ -39,11 +37,11 @@ export function schedule() {
 }
 
 function wait() {
-  if (isWaiting || requests.size === 0 || connections.size === 0) return;
+  if (isWaiting || requestsInFlight() === 0 || connections.size === 0) return;
   isWaiting = true;
   hostCall(tcp.wait()).then(() => {
     isWaiting = false;
-    if (requests.size > 0) pollAll();
+    if (requestsInFlight() > 0) pollAll();
   });
 }
 
@@ -56,23 +54,17 @@ function pollAll() {
   return hasReceived;
 }
 
-/** Returns the number of the request, for `leaveRequest`. */
-export function enterRequest() {
-  requests.add(++latestRequest);
-  return latestRequest;
-}
-
-export const hasIdleConnections = () => connections.size > 0 && requests.size === 1;
+export const hasIdleConnections = () => connections.size > 0 && requestsInFlight() === 1;
 
 /** Delivers what has arrived since the last request, so that a pool does not hand out a connection that is closed. */
 export async function catchUp() {
-  for (let round = 0; round < MAX_CATCH_UP && pollAll(); round++) await new Promise((resolve) => setTimeout(resolve));
+  for (let round = 0; round < MAX_CATCH_UP && pollAll(); round++) await sleep(0);
 }
 
-export function leaveRequest(number) {
-  requests.delete(number);
+/** To be called after each request. */
+export function settleConnections() {
   if (connections.size > MAX_SUCCESSORS) closeAbandoned();
-  if (requests.size === 0 && isWaiting) tcp.wake();
+  if (requestsInFlight() === 0 && isWaiting) tcp.wake();
 }
 
 /**

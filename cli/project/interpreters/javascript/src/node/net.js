@@ -1,11 +1,12 @@
 // The client's side of `node:net`: <https://nodejs.org/api/net.html>
 
-import stream from "readable-stream/lib/ours/browser.js";
 import { view } from "../bytes.js";
 import { Connection } from "../net/connection.js";
-import { codedError } from "../net/errors.js";
+import { socketError } from "../net/errors.js";
 import { unsupported } from "../unsupported.js";
 import { Buffer } from "./buffer.js";
+import { nodeError } from "./errors.js";
+import { stream } from "./stream.js";
 
 /** The keys of a socket's members for `node:tls`. */
 export const CONNECTION = Symbol("connection");
@@ -37,9 +38,9 @@ export function parseArguments(args) {
 }
 
 function parsePort(port) {
-  if (port === undefined) throw codedError("ERR_MISSING_ARGS", "a connection needs a port", TypeError);
+  if (port === undefined) throw nodeError("ERR_MISSING_ARGS", "a connection needs a port");
   if (/^\d+$/.test(port) && port < 65536) return Number(port);
-  throw codedError("ERR_SOCKET_BAD_PORT", "the port must be from 0 to 65535", RangeError);
+  throw nodeError("ERR_SOCKET_BAD_PORT", "the port must be from 0 to 65535", RangeError);
 }
 
 export class Socket extends stream.Duplex {
@@ -59,7 +60,7 @@ export class Socket extends stream.Duplex {
     refuseOptions("node:net", options, ["path", "localAddress", "localPort", "lookup"]);
     const port = parsePort(options.port);
     if (this.destroyed) this._undestroy();
-    if (this[CONNECTION]) return this.destroy(codedError("EISCONN", "the socket is connected already"));
+    if (this[CONNECTION]) return this.destroy(socketError("EISCONN", "the socket is connected already"));
     if (listener) this.once("connect", listener);
     this[ATTACH](new Connection(String(options.host || "localhost"), port));
     return this;
@@ -133,7 +134,7 @@ export class Socket extends stream.Duplex {
   }
 
   _write(chunk, _encoding, done) {
-    if (!this[CONNECTION]) return done(codedError("ERR_SOCKET_CLOSED", "the socket is not connected"));
+    if (!this[CONNECTION]) return done(socketError("ERR_SOCKET_CLOSED", "the socket is not connected"));
     this.bytesWritten += chunk.length;
     this.#restartTimer();
     this[CONNECTION].write(view(chunk), done);

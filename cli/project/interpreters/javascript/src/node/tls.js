@@ -2,7 +2,7 @@
 
 import host from "naru:net/tls@0.1.0";
 import { decodeLatin1, view } from "../bytes.js";
-import { codedError, fromHost } from "../net/errors.js";
+import { socketError, fromHost } from "../net/errors.js";
 import { unsupported } from "../unsupported.js";
 import { Buffer } from "./buffer.js";
 import { createHash } from "./crypto.js";
@@ -57,7 +57,7 @@ function sessionOptions(name, options) {
   const ownCheck = isVerified && options.checkServerIdentity;
   const check = (handshake) => {
     if (handshake.version < minVersion || handshake.version > maxVersion) {
-      throw codedError("EPROTO", `${name} has chosen ${handshake.version}, which minVersion or maxVersion excludes`);
+      throw socketError("EPROTO", `${name} has chosen ${handshake.version}, which minVersion or maxVersion excludes`);
     }
     const error = ownCheck && ownCheck(name, peerCertificate(handshake));
     if (error) throw error;

@@ -3,7 +3,7 @@
 // Arguments: the interpreter's directory, which has esbuild; the rules as JSON; flags as for esbuild's command line.
 // If the bundling fails, the diagnostics go to stderr, and one sentence with the next step goes to stdout.
 
-import { readFile } from "node:fs/promises";
+import { readFile, realpath } from "node:fs/promises";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 
@@ -13,6 +13,11 @@ const DEFAULT_RULES = [
   { type: "Data", globs: ["**/*.bin"] },
   { type: "CompiledWasm", globs: ["**/*.wasm", "**/*.wasm?module"] },
 ];
+/** An application whose bindings are waived still imports these. */
+const BINDING_MODULES = {
+  "cloudflare:email": "export class EmailMessage {}",
+  "cloudflare:workflows": "export class NonRetryableError extends Error {}",
+};
 const AS_SERVER = "run the project as a Node.js server, with a script `start` and no wrangler file";
 
 /** For each type of rule, esbuild's result for a file. The types for JavaScript need no loader. */
@@ -42,15 +47,26 @@ function setup(build) {
     contents: await (path === "naru:build" ? buildModule(adapter) : handlersModule(build.initialOptions)),
     resolveDir: adapter,
   }));
+  // The entry runs even if its package declares that it has no side effects.
+  build.onResolve({ filter: /^naru:application$/ }, async ({ path }) => ({
+    path: await realpath(build.initialOptions.alias[path]),
+    sideEffects: true,
+  }));
+  build.onResolve({ filter: /^cloudflare:/ }, ({ path }) => BINDING_MODULES[path] && { path, namespace: "binding" });
+  build.onLoad({ filter: /./, namespace: "binding" }, ({ path }) => ({ contents: BINDING_MODULES[path] }));
   for (const { type, globs } of [...JSON.parse(rules), ...DEFAULT_RULES]) {
-    if (!(type in LOADERS)) continue;
+    if (type === "CommonJS") continue;
     // As in wrangler, a pattern applies to the path as it is imported, and `*` also matches a slash.
     const patterns = globs.map((glob) => glob.replace(/[.+?^${}()|[\]\\]/g, "\\$&").replace(/\*+/g, ".*"));
     const filter = new RegExp(`^(${patterns.join("|")})$`);
     build.onResolve({ filter }, async ({ path, kind, importer, resolveDir, pluginData }) => {
       if (pluginData || kind === "entry-point" || isAdapter(build, importer)) return;
+      if (type === "ESModule" && (importer.includes("/node_modules/") || importer.startsWith(interpreter))) return;
       const found = await build.resolve(path, { kind, resolveDir, pluginData: type });
-      return found.errors.length > 0 ? undefined : { path: found.path, suffix: `?${type}`, pluginData: type };
+      if (found.errors.length > 0) return;
+      // Like workerd, run each module of a build's output, whatever the project's `sideEffects` says about its sources.
+      if (type === "ESModule") return { path: found.path, sideEffects: true };
+      return { path: found.path, suffix: `?${type}`, pluginData: type };
     });
   }
   build.onLoad({ filter: /./ }, ({ path, pluginData }) => LOADERS[pluginData]?.(path));

@@ -26,6 +26,9 @@ export function createHandler(exported, env, config) {
   const has = (name) => typeof (isClass ? exported.prototype : exported)?.[name] === "function";
   if (!isClass && !["fetch", "queue", "scheduled"].some(has))
     throw new TypeError("the application has no handler: add `export default { fetch }` to its entry");
+  if (!isClass && !has("fetch") && config.queues.length + config.schedules.length === 0)
+    throw new TypeError("nothing would call the application, which has no method fetch: add a schedule or a queue");
+  if (has("email")) console.warn("Naru receives no mail, so the application's method email is never called");
   const call = (name, event, waitUntil) => {
     if (!has(name)) throw new TypeError(`the application's default export has no method ${name}`);
     const context = (latestContext = { waitUntil, passThroughOnException, props: {} });

@@ -6,9 +6,119 @@
 
 export const sections = {
   "The language and web APIs": {
+    "language/recursion": {
+      naru: [500, { threw: "RangeError" }],
+      api: "recursion",
+      text: "The stack holds about 900 calls. More throw a `RangeError`.",
+    },
+    "language/dynamicCode": {
+      naru: 1,
+      api: "`eval`, `new Function`",
+      text: "They work. workerd forbids them in requests.",
+    },
+    "web/missingGlobals": {
+      naru: ["Atomics", "EventSource", "HTMLRewriter", "PerformanceObserver"],
+      api: "`Atomics`, `EventSource`, `HTMLRewriter`, `PerformanceObserver`",
+      text: "They are not defined.",
+    },
+    "web/WebAssembly.Memory": {
+      naru: /WebAssembly.Memory is not supported/,
+      api: "`WebAssembly`",
+      text: "Its classes throw, and `validate` is false. `compile` rejects on both.",
+    },
+    "web/WebSocketPair": {
+      naru: /WebSocketPair is not supported/,
+      api: "`WebSocket`, `WebSocketPair`",
+      text: "Their constructors throw.",
+    },
+    "web/caches.hit": {
+      naru: ["a", false],
+      api: "`caches`",
+      text: "`put` succeeds, but `match` never finds a response.",
+    },
+    "web/TextDecoder.korean": {
+      naru: /euc-kr is not supported/,
+      api: "`TextDecoder`",
+      text: "The legacy encodings of Chinese, Japanese and Korean throw.",
+    },
+    "web/userAgent": {
+      naru: "Cloudflare-Workers Naru",
+      api: "`navigator.userAgent`",
+      text: "It is `Cloudflare-Workers Naru`.",
+    },
+    "web/loneSurrogates": {
+      naru: ["<Uint8Array efbfbd>", "<Uint8Array efbfbd>"],
+      api: "half of a surrogate pair",
+      text: "It always becomes U+FFFD. workerd sends invalid UTF-8 in bodies and URLs.",
+    },
+    "web/Headers.oddNames": {
+      naru: [{ threw: "TypeError" }, { threw: "TypeError" }],
+      api: "names of headers",
+      text: "A name that is empty or not ASCII throws.",
+    },
+    "web/leniency": {
+      naru: ["<undefined>", false, true, true],
+      api: "`Headers`, `Response`",
+      text: "Received headers can be changed. Looking up an invalid name does not throw, nor does an invalid `statusText` or `encodeBody`.",
+    },
+    "wire/missingBody": {
+      naru: false,
+      api: "`request.body`",
+      text: "It is `null` only for GET and HEAD. Other requests without a body have an empty stream.",
+    },
+    "fetch/encodingHeader": {
+      naru: null,
+      api: "`fetch`",
+      text: "When it decompresses a body, it removes `content-encoding` and `content-length`.",
+    },
+    "wire/compressedAlready": {
+      naru: "head+tail",
+      api: "`content-encoding: gzip` in a response",
+      text: "A body that is already in that format is not compressed again.",
+    },
   },
 
   "Node.js modules": {
+    "node/fs": {
+      naru: /node:fs.readdirSync is not supported/,
+      api: "`fs`",
+      text: "`existsSync` is false, and all other functions throw. workerd has temporary files in memory.",
+    },
+    "node/http.get": {
+      naru: /node:http.get is not supported/,
+      api: "`http`, `https`",
+      text: "Their clients and servers throw. Use `fetch`.",
+    },
+    "node/missingFunctions": {
+      naru: Array(4).fill({ threw: "NotSupportedError" }),
+      api: "`assert`, `path`, `util`, `zlib`",
+      text: "Functions that are [not listed](javascript-apis.md#nodejs-modules) throw, such as deep comparisons, `path.win32` and Brotli.",
+    },
+    "node/argumentCodes": {
+      naru: Array(3).fill({ threw: "TypeError" }),
+      api: "errors for invalid arguments",
+      text: "They have the same class, but may lack a `code` such as `ERR_INVALID_ARG_TYPE`.",
+    },
+    "node/process.identity": {
+      naru: ["wasi", "wasm32", "<undefined>", "/"],
+      api: "`process`, `os`",
+      text: "The platform is `wasi` on `wasm32`, the directory is `/`, and there is no version of Node.js.",
+    },
+    "node/assert.loose": {
+      naru: "<undefined>",
+      api: "`assert.equal`",
+      text: "It compares with `==`, as in Node.js. workerd is always strict.",
+    },
+    "node/async_hooks.webStream": {
+      naru: { value: "<undefined>", done: false },
+      api: "`AsyncLocalStorage`",
+      text: "The callbacks of a web stream see no store, unless you pass them through `AsyncLocalStorage.bind`.",
+    },
+    "node/asyncFunctions": {
+      naru: false,
+      api: "`util.types.isAsyncFunction`",
+      text: "It is false in a bundle that uses `AsyncLocalStorage`, whose asynchronous functions are rewritten.",
+    },
   },
 
   Locales: {

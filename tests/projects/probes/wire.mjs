@@ -53,11 +53,13 @@ export const wireProbes = {
         ["", { headers: { "x-name": "caf\xc3\xa9" } }],
         ["/%ff%?a=%ud83d|", { headers: { "x-name": ["a", "b"] } }],
         ["", { method: "PROPFIND", body: Buffer.of(255) }],
-        ["", { method: "DELETE" }],
         ["", { method: "POST" }],
       ],
       async ([path, options]) => JSON.parse((await send(`/request${path}`, options)).body),
     ),
+  missingBody: async (send) => JSON.parse((await send("/request", { method: "DELETE" })).body)[3],
+  notModified: async (send) =>
+    (await send(route("respond", { body: "none", status: 304, headers: { "content-length": 4 } }))).status,
   async forgottenTimer(send) {
     await send("/forget");
     return JSON.parse((await send("/next")).body);

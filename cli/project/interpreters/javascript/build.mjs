@@ -52,7 +52,6 @@ const { outputFiles } = await build({
     // The tables of Chinese, Japanese and Korean encodings are large. Without them, those encodings throw.
     "@exodus/bytes/encoding.js": "@exodus/bytes/encoding-lite.js",
     "abort-controller": "./src/web/events.js",
-    "node:async_hooks": "unenv/node/async_hooks",
     "node:path": "path-browserify",
     "node:querystring": "unenv/node/querystring",
     "node:util/types": "unenv/node/util/types",

@@ -47,11 +47,15 @@ export const respondWith = (servers, response) =>
 /** An object with the properties of `source` whose names are in `names`, between spaces. */
 export const pick = (source, names) => Object.fromEntries(names.split(" ").map((name) => [name, source[name]]));
 
+/** Like `each`, but without the codes of errors. */
+export const eachUncoded = async (inputs, call) =>
+  (await each(inputs, call)).map((result) => (result?.threw ? { threw: result.threw } : result));
+
 /** A probe for each method of `owner`, which attempts it with each of its lists of arguments. */
 export const methodProbes = (prefix, owner, calls) =>
   Object.fromEntries(
     Object.entries(calls).map(([name, lists]) => [
       `${prefix}.${name}`,
-      () => each(lists, (args) => owner()[name](...args)),
+      () => eachUncoded(lists, (args) => owner()[name](...args)),
     ]),
   );

@@ -77,6 +77,9 @@ function toRequest(incoming, path) {
   return incomingRequest(method, url, readHeaders, body);
 }
 
+const declaredLength = ({ headers }) => /^\d+$/.exec(headers.get("content-length"))?.[0];
+const sentLength = ({ status }, source) => (source === null && status !== 204 ? 0 : source?.length);
+
 function toOutgoing(response, request, waitUntil) {
   if (!(response instanceof Response) || response.type === "error") {
     throw new TypeError("the handler must return a Response");
@@ -85,8 +88,8 @@ function toOutgoing(response, request, waitUntil) {
   if (source !== null && !isEncoded(response)) source = encodeContent(response.headers, source);
   const isHead = request?.method === "HEAD";
   // These responses describe a body that they do not have.
-  const declared = isHead || response.status === 304 ? response.headers.get("content-length") : undefined;
-  const fields = toFields(response.headers, source?.length || (declared ?? source?.length));
+  const isDescription = isHead || response.status === 304;
+  const fields = toFields(response.headers, isDescription ? declaredLength(response) : sentLength(response, source));
   if (isHead) {
     waitUntil(source?.cancel?.());
     source = null;

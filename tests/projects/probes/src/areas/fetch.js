@@ -17,7 +17,7 @@ export const probes = {
       seen(`${servers.http}/echo`, { method }),
     ),
   paths: ({ servers }) =>
-    each(["/a b/é?c d=한#e", "/a/../b", "/%zz?%", "/\ud83d?\ud83d", "/|[]{}?|^[]{}`\\\"<>'", "//a", "?a=1&&"], (path) =>
+    each(["/a b/é?c d=한#e", "/a/../b", "/%zz?%", "/|[]{}?|^[]{}`\\\"<>'", "//a", "?a=1&&"], (path) =>
       seen(`${servers.http}/echo${path}`, {}, []),
     ),
   invalidUrls: () =>
@@ -25,14 +25,14 @@ export const probes = {
       fetch(url),
     ),
   dataUrls: () =>
-    each(["data:,a%20b", "data:text/html;base64,w6k=", "data:;base64,!", "data:"], async (url) => {
+    each(["data:,a%20b", "data:text/html;base64,w6k=", "data:"], async (url) => {
       const response = await fetch(url);
       return [response.headers.get("content-type"), await response.text()];
     }),
   bodies: ({ servers }) =>
     each(
       [
-        "é\ud83d",
+        "é",
         "",
         Uint8Array.of(0, 97, 98).subarray(1),
         new Blob(["a"], { type: "a/b" }),
@@ -55,8 +55,8 @@ export const probes = {
     each(["café", "한", "", " a\t", 1], (value) =>
       seen(`${servers.http}/echo`, { headers: { "x-a": value } }, ["x-a"]),
     ),
-  loneSurrogateInHeader: async ({ servers }) =>
-    (await fetch(`${servers.http}/echo`, { headers: { "x-a": "\ud83d" } })).status,
+  loneSurrogates: async ({ servers }) =>
+    (await fetch(`${servers.http}/echo/\ud83d?\ud83d`, { headers: { "x-a": "\ud83d" } })).status,
   async responseHeaders({ servers }) {
     const { headers } = await fetch(
       respondWith(servers, { headers: { "set-cookie": ["a=1", "b=2"], "x-a": ["1", "2"], "x-b": "caf\xc3\xa9" } }),

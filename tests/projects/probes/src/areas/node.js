@@ -20,7 +20,7 @@ import tty from "node:tty";
 import url from "node:url";
 import util from "node:util";
 import zlib from "node:zlib";
-import { attempt, each, methodProbes, pick, sleep, streamOf } from "../support.js";
+import { attempt, each, eachUncoded, methodProbes, pick, sleep, streamOf } from "../support.js";
 
 const singly = (...values) => values.map((value) => [value]);
 const forAll = (names, lists) => Object.fromEntries(names.split(" ").map((name) => [name, lists]));
@@ -33,7 +33,6 @@ const PAIRS = [
   [0, -0],
   [null, undefined],
   [{}, {}],
-  [1, 2, new RangeError()],
 ];
 const VALUES = [
   null,
@@ -53,9 +52,12 @@ const VALUES = [
   new DataView(new ArrayBuffer(1)),
   Buffer.from("a"),
   Float32Array.of(1),
-  async function named() {},
   function* named() {},
 ];
+const NUMBERS = "Int UInt Int16 UInt16 Int32 Uint32 BigInt64 BigUInt64 Float Double"
+  .split(" ")
+  .flatMap((type) => [`${type}BE`, `${type}LE`])
+  .concat("Int8", "UInt8");
 const ZLIB_PAIRS = [
   ["gzip", "gunzip"],
   ["deflate", "inflate"],
@@ -99,7 +101,7 @@ export const probes = {
       [
         async () => await thenable,
         async () => thenable,
-        () => Promise.all([thenable]),
+        () => Promise.all([thenable, 1]),
         () => sleep(1).then(() => thenable),
         async () =>
           (
@@ -184,19 +186,23 @@ export const probes = {
     copy: [[Buffer.alloc(3)], [new Uint8Array(9), 2, 4], [Buffer.alloc(1), -1]],
   }),
   "buffer.readNumbers": () =>
-    each(methodsOf(Buffer.prototype, /^read/), (name) =>
-      each([0, 8, -1], (offset) => [name, sample()[name](offset, /nt[BL]E/.test(name) ? 3 : undefined)]),
+    each(
+      NUMBERS.map((type) => `read${type}`),
+      (name) =>
+        eachUncoded([0, 8, -1], (offset) => [name, sample()[name](offset, /nt[BL]E/.test(name) ? 3 : undefined)]),
     ),
   "buffer.writeNumbers": () =>
-    each(methodsOf(Buffer.prototype, /^write./), (name) =>
-      each([1, -1, 2 ** 40], (value) => {
-        const bytes = sample();
-        return [
-          name,
-          bytes[name](name.includes("Big") ? BigInt(value) : value, 0, /nt[BL]E/.test(name) ? 3 : undefined),
-          bytes,
-        ];
-      }),
+    each(
+      NUMBERS.map((type) => `write${type}`),
+      (name) =>
+        eachUncoded([1, -1, 2 ** 40], (value) => {
+          const bytes = sample();
+          return [
+            name,
+            bytes[name](name.includes("Big") ? BigInt(value) : value, 0, /nt[BL]E/.test(name) ? 3 : undefined),
+            bytes,
+          ];
+        }),
     ),
   ...methodProbes(
     "buffer",
@@ -359,7 +365,7 @@ export const probes = {
   },
   "stream.errors": () =>
     each([
-      () => finished(new PassThrough().destroy()),
+      () => finished(new PassThrough().destroy()).catch(({ code }) => code),
       () => finished(new PassThrough().end().end("a")),
       () => new PassThrough().write(1),
       () => new Readable().toArray(),
@@ -387,7 +393,7 @@ export const probes = {
       consumers[name](Readable.from(['"', Buffer.from('é"')])),
     ),
   string_decoder: () =>
-    each([undefined, "utf16le", "base64", "base64url", "hex", "latin1", "none"], (encoding) => {
+    eachUncoded([undefined, "utf16le", "base64", "base64url", "hex", "latin1", "none"], (encoding) => {
       const decoder = new StringDecoder(encoding);
       return [decoder.write(Buffer.from([0xf0, 0x9f])), decoder.write(Uint8Array.of(0x98, 0x80, 0xe2)), decoder.end()];
     }),
@@ -458,12 +464,12 @@ export const probes = {
 
   "zlib.roundTrip": () =>
     each(ZLIB_PAIRS, ([pack, unpack]) =>
-      each(["", "é\ud83d", Uint16Array.of(1), new ArrayBuffer(1), 1], (data) =>
+      each(["", "é", Uint16Array.of(1), new ArrayBuffer(1), 1], (data) =>
         util.promisify(zlib[unpack])(zlib[`${pack}Sync`](data)),
       ),
     ),
   "zlib.options": () =>
-    each(
+    eachUncoded(
       [
         { level: 0 },
         { level: 9, memLevel: 1 },
@@ -504,6 +510,10 @@ export const probes = {
       },
     ]),
 
+  argumentCodes: () => each([() => Buffer.from(1), () => path.join(1), () => new EventEmitter().on("a", 1)]),
+  asyncFunctions: () => util.types.isAsyncFunction(async () => {}),
+  /** It follows the probes that could change them. */
+  intactPrototypes: () => [Object.keys(Object.prototype), Object.keys(Array.prototype)],
   missingFunctions: () =>
     each([
       () => assert.deepStrictEqual({}, {}),

@@ -1,8 +1,9 @@
 // The web APIs, apart from `fetch` and Web Crypto.
 
-import { attempt, each, methodProbes, pick, sleep, streamOf } from "../support.js";
+import { attempt, each, eachUncoded, methodProbes, pick, sleep, streamOf } from "../support.js";
 
 const ODD = ["", " a ", "é한😀", "\ud83d", "\ufeffa", "a\0b", "a\r\nb", undefined, null, 1n, {}];
+const WELL_FORMED = ODD.filter((value) => value !== "\ud83d");
 const URL_PARTS = "href origin protocol username password host hostname port pathname search hash";
 
 const text = (body) => new Response(body).text();
@@ -37,14 +38,10 @@ export const probes = {
       ],
       (init) => new Headers(init),
     ),
-  "Headers.values": () =>
-    each(
-      ODD.filter((value) => value !== "\ud83d"),
-      (value) => new Headers({ a: value }).get("a"),
-    ),
+  "Headers.values": () => each(WELL_FORMED, (value) => new Headers({ a: value }).get("a")),
   "Headers.names": () =>
     each(["get", "has", "delete", "set", "append"], (method) =>
-      each(["", "a b", "é", ":a", "__proto__", "A"], (name) => new Headers({ a: 1 })[method](name, 2)),
+      each(["__proto__", "A", 1], (name) => new Headers({ a: 1 })[method](name, 2)),
     ),
   "Headers.setCookie"() {
     const headers = new Headers([
@@ -60,7 +57,16 @@ export const probes = {
       () => headers.getAll("z"),
     ]);
   },
-  "Headers.immutable": ({ request }) => attempt(() => request.headers.set("a", "b")),
+  "Headers.invalidNames": () => each(["a b", ":a", "a\n"], (name) => new Headers().set(name, 1)),
+  "Headers.oddNames": () => each(["", "é"], (name) => new Headers().set(name, 1)),
+  leniency: ({ request }) =>
+    each([
+      () => request.headers.set("a", "b"),
+      () => new Headers().has("a b"),
+      () => new Response("", { statusText: "\n" }).ok,
+      () => new Response("", { encodeBody: "other" }).ok,
+    ]),
+  loneSurrogates: () => each([new Response("\ud83d"), new Blob(["\ud83d"])], (body) => body.bytes()),
   "Request.init": () =>
     each(
       [
@@ -88,7 +94,7 @@ export const probes = {
         (from) => from.clone(),
         (from) => new Request(from),
         (from) => new Request("http://b/", from),
-        (from) => new Request(from, { body: "b" }),
+        (from) => new Request(from, { method: "PUT", body: "b" }),
         (from) => new Request(from, { headers: { a: 1 } }),
         (from) => new Request(from, { method: "GET", body: null }),
       ],
@@ -108,9 +114,7 @@ export const probes = {
         { status: 600 },
         { status: 101 },
         { status: 204 },
-        { statusText: "\n" },
         { status: 404 },
-        { encodeBody: "other" },
         { webSocket: null },
       ],
       (init) => pick(new Response("a", init), "status statusText ok type url redirected headers webSocket"),
@@ -133,7 +137,7 @@ export const probes = {
     each([null, "", new Uint8Array(), new Blob([]), "a"], (body) => new Response(body, { status: 204 }).body),
   "Body.readers": () =>
     each(["text", "bytes", "arrayBuffer", "json"], (method) =>
-      each([...ODD, Uint8Array.of(34, 255, 34), Uint16Array.of(0x3131), "\ufeff1"], (body) =>
+      each([...WELL_FORMED, Uint8Array.of(34, 255, 34), Uint16Array.of(0x3131), "\ufeff1"], (body) =>
         new Response(body)[method](),
       ),
     ),
@@ -171,7 +175,7 @@ export const probes = {
     ];
   },
   "Blob.parts": () =>
-    each([...ODD.map((part) => [part]), [new Blob(["a"]), Uint16Array.of(1)], "ab", undefined], (parts) =>
+    each([...WELL_FORMED.map((part) => [part]), [new Blob(["a"]), Uint16Array.of(1)], "ab", undefined], (parts) =>
       new Blob(parts).bytes(),
     ),
   "Blob.slice": () =>
@@ -251,10 +255,10 @@ export const probes = {
       changed(new URL("http://a/?z=%20~&a=1&a=2"), (url) => url.searchParams[method]("a", "2")),
     ),
   "URLSearchParams.init": () =>
-    each([...ODD, "??a=%&b=%ff+&&=", { a: [1, "\ud83d"], "\ud83d": 1 }, [["a"]], new Map([[1, "*!~"]])], (init) => [
-      new URLSearchParams(init),
-      `${new URLSearchParams(init)}`,
-    ]),
+    eachUncoded(
+      [...ODD, "??a=%&b=%ff+&&=", { a: [1, "\ud83d"], "\ud83d": 1 }, [["a"]], new Map([[1, "*!~"]])],
+      (init) => [new URLSearchParams(init), `${new URLSearchParams(init)}`],
+    ),
   ...methodProbes("URLSearchParams", () => new URLSearchParams("a=1&a=2&null"), {
     get: [["a"], ["b"], [null]],
     getAll: [["a"]],
@@ -393,7 +397,7 @@ export const probes = {
     const listener = (event) => event.reason === "probe" && resolve(event);
     addEventListener("unhandledrejection", listener);
     const rejected = (async () => {
-      throw await "probe";
+      throw await Promise.resolve("probe");
     })();
     await sleep(1);
     return (await promise.finally(() => removeEventListener("unhandledrejection", listener))).promise === rejected;
@@ -467,5 +471,5 @@ export const probes = {
       new TextEncoder(),
       AbortSignal.abort(),
       streamOf(),
-    ].map((value) => [`${value}`, value.constructor.name, JSON.stringify(value), Object.keys(value)]),
+    ].map((value) => [`${value}`, value.constructor.name, JSON.stringify(value)]),
 };

@@ -75,7 +75,8 @@ export class AsyncLocalStorage {
   }
 
   getStore() {
-    return context.stores?.has(this) ? context.stores.get(this) : this.#defaultValue;
+    if (context.stores?.has(this)) return context.stores.get(this);
+    return this.#defaultValue;
   }
 
   run(store, callback, ...args) {

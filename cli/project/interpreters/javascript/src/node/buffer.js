@@ -2,7 +2,7 @@
 
 import { TextDecoder } from "@exodus/bytes/encoding-lite.js";
 import { Buffer } from "buffer";
-import { decodeLatin1, decodeValidUtf8, encodeBase64Url, encodeLatin1, encodeUtf8 } from "../bytes.js";
+import { decodeLatin1, decodeValidUtf8, encodeBase64Url, encodeLatin1, encodeUtf8, view } from "../bytes.js";
 
 export { Buffer, INSPECT_MAX_BYTES, SlowBuffer, kMaxLength } from "buffer";
 
@@ -91,3 +91,31 @@ Buffer.prototype.write = function (text, ...args) {
   this.set(bytes.subarray(0, end), offset);
   return end;
 };
+
+// The package would also accept `{ "_isBuffer": true }` from a client's JSON.
+Buffer.isBuffer = (value) => value instanceof Buffer;
+
+// In Node.js, the first argument of these may be any `Uint8Array`.
+for (const name of ["copy", "equals", "indexOf", "lastIndexOf"]) {
+  const method = Buffer.prototype[name];
+  Buffer.prototype[name] = function (other, ...args) {
+    return method.call(
+      this,
+      other instanceof Uint8Array && !(other instanceof Buffer) ? asBuffer(other) : other,
+      ...args,
+    );
+  };
+}
+
+// The package never finds an empty value, and takes an encoding in the place of the offset for the offset 0.
+for (const name of ["indexOf", "lastIndexOf"]) {
+  const search = Buffer.prototype[name];
+  Buffer.prototype[name] = function (value, offset, encoding) {
+    if (typeof offset === "string") [offset, encoding] = [undefined, offset];
+    if (value?.length !== 0) return search.call(this, value, offset, encoding);
+    return this.subarray(0, offset ?? (name === "indexOf" ? 0 : this.length)).length;
+  };
+}
+
+export const isAscii = (bytes) => !/[^\0-\x7f]/.test(decodeLatin1(view(bytes)));
+export const isUtf8 = (bytes) => decodeValidUtf8(view(bytes)) !== undefined;

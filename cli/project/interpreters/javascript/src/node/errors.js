@@ -6,3 +6,6 @@ export const nodeError = (code, message, type = TypeError) => Object.assign(new 
 export function checkFunction(name, value) {
   if (typeof value !== "function") throw nodeError("ERR_INVALID_ARG_TYPE", `the argument "${name}" must be a function`);
 }
+
+export const abortError = (cause) =>
+  Object.assign(new Error("The operation was aborted", { cause }), { name: "AbortError", code: "ABORT_ERR" });

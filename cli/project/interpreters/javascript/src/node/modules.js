@@ -1,11 +1,7 @@
 // The `node:` modules. They are in the snapshot, and a bundle only has stubs that look them up (see build.mjs).
 
 import { process } from "./process.js"; // First, because it defines globals.
-import path from "path-browserify";
-import { StringDecoder } from "string_decoder";
-import EventEmitter from "unenv/node/events";
 import querystring from "unenv/node/querystring";
-import url from "unenv/node/url";
 import * as webStreams from "web-streams-polyfill";
 import { timerFunctions } from "../timers.js";
 import { builtinModules, partialModule } from "../unsupported.js";
@@ -18,7 +14,9 @@ import { net } from "./net.js";
 import { tls } from "./tls.js";
 import * as diagnosticsChannel from "./diagnostics-channel.js";
 import { nodeError } from "./errors.js";
+import { EventEmitter } from "./events.js";
 import { os } from "./os.js";
+import { StringDecoder, path, url } from "./packages.js";
 import { consumers, stream } from "./stream.js";
 import * as timerPromises from "./timers.js";
 import { types, util } from "./util.js";
@@ -39,11 +37,23 @@ function requireBuiltin(specifier) {
   return getBuiltinModule(specifier);
 }
 
+/** SDKs make one while they load, even if they then use `fetch`. The functions that would take it throw. */
+class Agent extends EventEmitter {
+  constructor(options) {
+    super();
+    this.options = { ...options };
+  }
+
+  destroy() {}
+}
+
 const WHOLE = {
   assert,
   "assert/strict": strict,
   console,
   events: EventEmitter,
+  path,
+  "path/posix": path,
   process,
   querystring,
   stream,
@@ -57,10 +67,12 @@ const PARTIAL = {
   crypto,
   net,
   diagnostics_channel: diagnosticsChannel,
+  // Packages look for optional files, such as `.env`. No file can be opened through this module.
+  fs: { existsSync: () => false },
+  http: { Agent },
+  https: { Agent },
   module: { builtinModules, createRequire: () => requireBuiltin, isBuiltin },
   os,
-  path,
-  "path/posix": path,
   perf_hooks: { performance },
   "stream/consumers": consumers,
   "stream/web": { ...webStreams, ...transforms },
@@ -69,7 +81,7 @@ const PARTIAL = {
   timers: { ...timerFunctions, promises: timerPromises },
   "timers/promises": timerPromises,
   tty: { isatty: () => false },
-  url: { ...url, URL, URLSearchParams },
+  url,
   util,
   zlib,
 };

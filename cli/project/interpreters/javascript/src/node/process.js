@@ -1,9 +1,9 @@
 // The global `process`. It has no version of Node.js, so that packages choose their code for the web.
 
-import EventEmitter from "unenv/node/events";
 import { missing } from "../unsupported.js";
 import { writeError, writeOutput } from "../web/console.js";
 import { checkFunction } from "./errors.js";
+import { EventEmitter } from "./events.js";
 
 function hrtime([seconds, nanoseconds] = [0, 0]) {
   const elapsed = hrtime.bigint() - BigInt(seconds) * 1_000_000_000n - BigInt(nanoseconds);

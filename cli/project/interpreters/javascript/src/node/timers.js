@@ -2,13 +2,12 @@
 
 import { sleep, timerFunctions } from "../timers.js";
 import { promisify } from "./callback.js";
+import { abortError } from "./errors.js";
 
 export const setTimeout = (delay, value, options) =>
   sleep(delay, options).then(
     () => value,
-    (cause) => {
-      throw Object.assign(new Error("The operation was aborted", { cause }), { name: "AbortError", code: "ABORT_ERR" });
-    },
+    (cause) => Promise.reject(abortError(cause)),
   );
 
 export const setImmediate = (value, options) => setTimeout(0, value, options);

@@ -6,6 +6,8 @@ import { decodeUtf8 } from "./encoding.js";
 
 /** The content of a blob, which the caller must not change. */
 export let blobBytes;
+/** A blob with the type of a header. Its parameters, such as a boundary, keep their case. */
+export let bodyBlob;
 
 export class Blob {
   #bytes;
@@ -13,9 +15,16 @@ export class Blob {
 
   static {
     blobBytes = (blob) => blob.#bytes;
+    bodyBlob = (bytes, type) => {
+      const blob = new Blob();
+      blob.#bytes = bytes;
+      blob.#type = type.replace(/^[^;]*|;[^=]*/g, (name) => name.toLowerCase().replaceAll(" ", ""));
+      return blob;
+    };
   }
 
   constructor(parts = [], options) {
+    if (typeof parts !== "object") throw new TypeError("the parts of a Blob must be a list");
     const toBytes = (part) =>
       part instanceof Blob ? part.#bytes : isBufferSource(part) ? view(part) : encodeUtf8(String(part));
     this.#bytes = concat(Array.from(parts, toBytes));

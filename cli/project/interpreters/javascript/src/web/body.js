@@ -5,7 +5,7 @@
 
 import { ReadableStream } from "web-streams-polyfill";
 import { concat, encodeUtf8, isBufferSource, view } from "../bytes.js";
-import { Blob, blobBytes } from "./blob.js";
+import { Blob, blobBytes, bodyBlob } from "./blob.js";
 import { LENGTH, byteStream } from "./byte-stream.js";
 import { decodeUtf8 } from "./encoding.js";
 import { FormData, decodeForm, encodeForm } from "./form-data.js";
@@ -107,7 +107,7 @@ export class Body {
   }
 
   async blob() {
-    return new Blob([await readAll(this.#take())], { type: this.headers.get("content-type") });
+    return bodyBlob(await readAll(this.#take()), this.headers.get("content-type") ?? "");
   }
 
   async formData() {

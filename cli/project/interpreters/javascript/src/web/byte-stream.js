@@ -39,3 +39,6 @@ ReadableStreamBYOBReader.prototype.readAtLeast = async function (min, view) {
   const { done, value } = await this.read(view, { min });
   return { done: done && !value?.byteLength, value };
 };
+
+// The package keeps its state in properties that refer to each other, on which `JSON.stringify` would throw.
+ReadableStream.prototype.toJSON = () => ({});

@@ -4,6 +4,10 @@
 
 import { TextDecoder as FullDecoder } from "@exodus/bytes/encoding-lite.js";
 import { decodeValidUtf8, encodeUtf8, view } from "../bytes.js";
+import { unsupported } from "../unsupported.js";
+
+/** The build leaves out their tables. */
+const MULTI_BYTE = /^(?:big5|euc-|gb|iso-2022|shift_jis)/;
 
 export class TextEncoder {
   get encoding() {
@@ -34,6 +38,7 @@ export class TextDecoder extends FullDecoder {
       const text = decodeValidUtf8(view(input));
       if (text !== undefined) return !this.ignoreBOM && text[0] === "\ufeff" ? text.slice(1) : text;
     }
+    if (MULTI_BYTE.test(this.encoding)) throw unsupported(`the encoding ${this.encoding}`);
     return super.decode(input, options);
   }
 }

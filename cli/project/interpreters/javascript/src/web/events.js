@@ -1,6 +1,14 @@
 // The classes that build on `EventTarget`.
 
-import { Event, EventTarget, defineEventAttribute, setErrorHandler, setWarningHandler } from "event-target-shim";
+import {
+  Event,
+  EventTarget,
+  defineEventAttribute,
+  getEventAttributeValue,
+  setErrorHandler,
+  setEventAttributeValue,
+  setWarningHandler,
+} from "event-target-shim";
 import { timerFunctions } from "../timers.js";
 import { structuredClone } from "./clone.js";
 import { reportError } from "./console.js";
@@ -100,22 +108,44 @@ export class AbortController {
 const peers = new WeakMap();
 
 export class MessagePort extends EventTarget {
+  /** The events that have arrived before the first listener. */
+  #early = [];
+
   postMessage(message) {
     const event = new MessageEvent("message", { data: structuredClone(message) });
-    const peer = peers.get(this);
-    if (peer) timerFunctions.setTimeout(() => peer.dispatchEvent(event));
+    if (peers.has(this)) peers.get(this).#receive(event);
   }
 
-  /** A port delivers its messages from the beginning. */
-  start() {}
+  #receive(event) {
+    if (this.#early) this.#early.push(event);
+    else timerFunctions.setTimeout(() => this.dispatchEvent(event));
+  }
+
+  start() {
+    const events = this.#early ?? [];
+    this.#early = undefined;
+    for (const event of events) this.#receive(event);
+  }
+
+  addEventListener(...args) {
+    super.addEventListener(...args);
+    this.start();
+  }
+
+  get onmessage() {
+    return getEventAttributeValue(this, "message");
+  }
+
+  set onmessage(listener) {
+    setEventAttributeValue(this, "message", listener);
+    this.start();
+  }
 
   close() {
     peers.delete(peers.get(this));
     peers.delete(this);
   }
 }
-
-defineEventAttribute(MessagePort.prototype, "message");
 
 export class MessageChannel {
   port1 = new MessagePort();

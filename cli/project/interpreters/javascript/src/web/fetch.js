@@ -2,15 +2,19 @@
 
 import client from "wasi:http/client@0.3.0";
 import types from "wasi:http/types@0.3.0";
+import { percentDecodeString } from "whatwg-url";
+import { decodeLatin1, encodeLatin1 } from "../bytes.js";
 import { IncomingBody, OutgoingBody, fromFields, networkError, toFields } from "../http.js";
 import { currentTask, hostCall } from "../tasks.js";
-import { unsupported } from "../unsupported.js";
+import { partialModule } from "../unsupported.js";
 import { takeBody } from "./body.js";
 import { decodeContent } from "./content-encoding.js";
 import { Request } from "./request.js";
-import { BODILESS_STATUSES, REDIRECT_STATUSES, fetchedResponse } from "./response.js";
+import { BODILESS_STATUSES, REDIRECT_STATUSES, Response, fetchedResponse } from "./response.js";
 import { URL } from "./url.js";
 
+/** wasi:http does not pass on the server's own text. */
+const { STATUS_CODES } = partialModule("node:http");
 const MAX_REDIRECTS = 20;
 const STANDARD_METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
 const BODY_HEADERS = ["content-encoding", "content-language", "content-length", "content-location", "content-type"];
@@ -26,11 +30,21 @@ const BINDINGS = new Map([
 export async function fetch(input, init) {
   const request = new Request(input, init);
   const url = new URL(request.url);
+  if (url.protocol === "data:") return dataResponse(url);
   if (INTERNAL_HOST.test(url.hostname)) {
     const binding = BINDINGS.get(url.hostname.split(".")[0]) ?? "a binding in env";
     throw new TypeError(`fetch cannot reach ${url.hostname}: use ${binding}`);
   }
   return follow(request, url, init?.encodeResponseBody === "manual");
+}
+
+/** https://fetch.spec.whatwg.org/#data-urls */
+function dataResponse({ pathname, search }) {
+  const [, type, base64, data] = /^([^,]*?)(; *base64)?,(.*)/i.exec(pathname + search) ?? [];
+  if (data === undefined) throw new TypeError("a data: URL must have a comma before its data");
+  const bytes = percentDecodeString(data);
+  const headers = { "content-type": type || "text/plain;charset=US-ASCII" };
+  return new Response(base64 ? encodeLatin1(atob(decodeLatin1(bytes))) : bytes, { headers });
 }
 
 /** `fetch` for the bindings in `env`, which also reaches the internal hosts. */
@@ -45,6 +59,9 @@ async function follow(request, url, encoded = false) {
   let { method } = request;
   let source = takeBody(request);
   if (!headers.has("accept")) headers.set("accept", "*/*");
+  if (request.cache === "no-store" || request.cache === "no-cache") {
+    for (const name of ["cache-control", "pragma"]) if (!headers.has(name)) headers.set(name, "no-cache");
+  }
   // Cloudflare refuses requests with this header, which each incoming request has.
   headers.delete("cf-connecting-ip");
   // A proxy passes on the header of its client, which may name encodings that are slow or impossible to unpack here.
@@ -52,7 +69,8 @@ async function follow(request, url, encoded = false) {
   for (let redirects = 0; ; redirects++) {
     const incoming = await send(method, url, headers, source, signal);
     const fields = incoming.getHeaders();
-    const head = { status: incoming.getStatusCode(), headers: fromFields(fields), encoded };
+    const status = incoming.getStatusCode();
+    const head = { status, statusText: STATUS_CODES[status], headers: fromFields(fields), encoded };
     const body = new IncomingBody(types.Response, incoming, fields);
     const location = REDIRECT_STATUSES.includes(head.status) ? head.headers.get("location") : null;
     if (location === null || request.redirect === "manual") {
@@ -77,9 +95,9 @@ async function follow(request, url, encoded = false) {
 
 function send(method, url, headers, source, signal) {
   signal.throwIfAborted();
-  if (url.protocol !== "http:" && url.protocol !== "https:") throw unsupported(`fetch of a ${url.protocol} URL`);
+  if (url.protocol !== "http:" && url.protocol !== "https:") throw new TypeError(`cannot fetch a ${url.protocol} URL`);
   if (url.username || url.password) throw new TypeError("the URL of a request cannot have credentials");
-  const isEmptyUpload = source === null && (method === "POST" || method === "PUT");
+  const isEmptyUpload = source === null && method !== "GET" && method !== "HEAD";
   const fields = toFields(headers, isEmptyUpload ? 0 : source?.length);
   const body = new OutgoingBody(source);
   const [outgoing, transmission] = types.Request.new(fields, body.contents, body.trailers, undefined);

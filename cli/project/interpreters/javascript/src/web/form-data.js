@@ -1,6 +1,6 @@
 // `FormData`, and its encoding as multipart/form-data (RFC 7578).
 
-import { decodeLatin1 } from "../bytes.js";
+import { decodeLatin1, decodeValidUtf8 } from "../bytes.js";
 import { randomUUID } from "../crypto/random.js";
 import { Blob, File } from "./blob.js";
 import { decodeUtf8 } from "./encoding.js";
@@ -8,6 +8,14 @@ import { CONVERT, PairList } from "./pairs.js";
 import { URLSearchParams } from "./url.js";
 
 export class FormData extends PairList {
+  delete(name) {
+    super.delete(name);
+  }
+
+  has(name) {
+    return super.has(name);
+  }
+
   [CONVERT](value, fileName) {
     if (!(value instanceof Blob)) return String(value);
     if (value instanceof File && fileName === undefined) return value;
@@ -16,8 +24,7 @@ export class FormData extends PairList {
   }
 }
 
-const quote = (name) => `"${name.replace(/[\r\n"]/g, encodeURIComponent)}"`;
-const unquote = (name) => name.replace(/%(?:0D|0A|22)/g, decodeURIComponent);
+const quote = (name) => `"${name.replace(/[\r\n"]/g, encodeURIComponent).replaceAll("\\", "\\\\")}"`;
 
 /** A blob whose type names the boundary. */
 export function encodeForm(form) {
@@ -26,7 +33,7 @@ export function encodeForm(form) {
   for (const [name, value] of form) {
     parts.push(`--${boundary}\r\nContent-Disposition: form-data; name=${quote(name)}`);
     if (typeof value === "string") {
-      parts.push("\r\n\r\n", value.replace(/\r\n?|\n/g, "\r\n"), "\r\n");
+      parts.push("\r\n\r\n", value, "\r\n");
     } else {
       const type = value.type || "application/octet-stream";
       parts.push(`; filename=${quote(value.name)}\r\nContent-Type: ${type}\r\n\r\n`, value, "\r\n");
@@ -37,10 +44,8 @@ export function encodeForm(form) {
 
 /** The value of a parameter of a header, such as `name` in `form-data; name="a"`. */
 function parameter(header, name) {
-  for (const [, key, quoted, plain] of header.matchAll(
-    /;\s*([\w*-]+)=(?:"((?:\\"(?!\s*(?:;|$))|[^"])*)"|([^;\s]*))/g,
-  )) {
-    if (key.toLowerCase() === name) return quoted?.replaceAll('\\"', '"') ?? plain;
+  for (const [, key, quoted, plain] of header.matchAll(/;\s*([\w*-]+)=(?:"((?:\\.|[^"\\])*\\?)"|([^;\s]*))/g)) {
+    if (key.toLowerCase() === name) return quoted?.replace(/\\(["\\])/g, "$1") ?? plain;
   }
   return undefined;
 }
@@ -68,9 +73,12 @@ export function decodeForm(bytes, type) {
     const disposition = /^content-disposition:(.*)/im.exec(head)?.[1] ?? "";
     const [name, fileName] = [parameter(disposition, "name"), parameter(disposition, "filename")];
     if (name === undefined) throw invalid();
-    const options = { type: /^content-type:(.*)/im.exec(head)?.[1].trim() ?? "text/plain" };
-    const value = fileName === undefined ? decodeUtf8(content) : new File([content], unquote(fileName), options);
-    form.append(unquote(name), value);
+    const options = { type: /^content-type:(.*)/im.exec(head)?.[1].trim() };
+    // As on workerd, the field of a file that was not chosen is a text.
+    form.append(
+      name,
+      fileName ? new File([content], fileName, options) : (decodeValidUtf8(content) ?? decodeUtf8(content)),
+    );
   }
   return form;
 }

@@ -3,6 +3,7 @@
 
 import "./encoding.js";
 import "./locale.js";
+import "./user-timing.js";
 import { URLPattern } from "urlpattern-polyfill/urlpattern";
 import * as streams from "web-streams-polyfill";
 import { bindContext } from "../context.js";
@@ -41,6 +42,25 @@ for (const [name, type] of Object.entries(classes)) {
   Object.defineProperty(type.prototype, Symbol.toStringTag, { value: name, configurable: true });
 }
 
+/** The state of these classes is private, so `console.log` would print `Request {}`. */
+function printAs(type, content) {
+  type.prototype[Symbol.for("nodejs.util.inspect.custom")] = function (_depth, options, inspect) {
+    return `${type.name} ${inspect(content(this), options)}`;
+  };
+}
+
+for (const type of [FormData, Headers, URLSearchParams]) printAs(type, (pairs) => [...pairs]);
+printAs(Request, ({ method, url }) => ({ method, url }));
+printAs(Response, ({ status, statusText, url }) => ({ status, statusText, url }));
+
+// V8 names the time zone.
+for (const name of ["toString", "toTimeString"]) {
+  const method = Date.prototype[name];
+  Date.prototype[name] = function () {
+    return method.call(this).replace(/GMT\+0000$/, "$& (Coordinated Universal Time)");
+  };
+}
+
 // The engine traps if a job throws.
 const enqueueJob = globalThis.queueMicrotask;
 
@@ -63,7 +83,7 @@ const globals = {
   crypto: { DigestStream, getRandomValues, randomUUID, subtle },
   // Packages are bundled in their variants for Workers, and must detect the same runtime: in an unknown one, Hono's
   // `env(c)` is empty. Hono reads the start of the user agent.
-  navigator: { userAgent: "Cloudflare-Workers Naru", language: "en-US" },
+  navigator: { userAgent: "Cloudflare-Workers Naru", language: "en", languages: ["en"], hardwareConcurrency: 1 },
   ...placeholders,
   addEventListener: globalEvents.addEventListener.bind(globalEvents),
   removeEventListener: globalEvents.removeEventListener.bind(globalEvents),

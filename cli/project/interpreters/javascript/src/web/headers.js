@@ -1,11 +1,12 @@
 // `Headers` of https://fetch.spec.whatwg.org, without the restrictions of browsers. As on workerd, values are UTF-8.
 
-const NAME = /^[!#$%&'*+.^_`|~\w-]+$/;
+/** The name of a header or of a method (RFC 9110, section 5.6.2). */
+export const TOKEN = /^[!#$%&'*+.^_`|~\w-]+$/;
 const INVALID_VALUE = /[\0-\x08\n-\x1f\x7f]/;
 const OUTER_WHITESPACE = /^[\t\n\r ]+|[\t\n\r ]+$/g;
 
 function checkName(name) {
-  if (!NAME.test(name)) throw new TypeError(`"${name}" is not a valid name of a header`);
+  if (!TOKEN.test(name)) throw new TypeError(`"${name}" is not a valid name of a header`);
   return String(name).toLowerCase();
 }
 
@@ -14,6 +15,13 @@ function checkValue(name, value) {
   if (text.trim() !== text) text = text.replace(OUTER_WHITESPACE, "");
   if (INVALID_VALUE.test(text)) throw new TypeError(`the header "${name}" has an invalid character in its value`);
   return text;
+}
+
+/** @returns {[any, any]} */
+export function toPair(iterable) {
+  const pair = typeof iterable === "object" ? [...iterable] : [];
+  if (pair.length !== 2) throw new TypeError("expected a pair of name and value");
+  return [pair[0], pair[1]];
 }
 
 /** The map from each lowercase name to its values. */
@@ -32,10 +40,7 @@ export class Headers {
     if (#values in init) {
       for (const [name, values] of init.#values) this.#values.set(name, values.slice());
     } else if (init[Symbol.iterator]) {
-      for (const pair of init) {
-        if (pair.length !== 2) throw new TypeError("a header must be a pair of name and value");
-        this.append(pair[0], pair[1]);
-      }
+      for (const pair of init) this.append(...toPair(pair));
     } else {
       for (const name of Object.keys(init)) this.append(name, init[name]);
     }
@@ -52,6 +57,12 @@ export class Headers {
   get(name) {
     const key = String(name).toLowerCase();
     return this.#values.get(key)?.join(key === "cookie" ? "; " : ", ") ?? null;
+  }
+
+  /** An extension of Workers. */
+  getAll(name) {
+    if (checkName(name) !== "set-cookie") throw new TypeError("getAll is only for set-cookie: use get");
+    return this.getSetCookie();
   }
 
   getSetCookie() {

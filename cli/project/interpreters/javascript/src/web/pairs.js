@@ -8,18 +8,20 @@ export const CONVERT = Symbol("convert");
 /** An optional callback after each change. */
 export const ON_CHANGE = Symbol("onChange");
 
+const toText = (value) => String(value).toWellFormed();
+
 export class PairList {
   constructor() {
     Object.defineProperties(this, { [PAIRS]: { value: [], writable: true }, [ON_CHANGE]: { writable: true } });
   }
 
   append(name, ...value) {
-    this[PAIRS].push([String(name), this[CONVERT](...value)]);
+    this[PAIRS].push([toText(name), this[CONVERT](...value)]);
     this[ON_CHANGE]?.();
   }
 
   set(name, ...value) {
-    const pair = [String(name), this[CONVERT](...value)];
+    const pair = [toText(name), this[CONVERT](...value)];
     const index = this[PAIRS].findIndex(([key]) => key === pair[0]);
     this[PAIRS] = this[PAIRS].filter(([key]) => key !== pair[0]);
     this[PAIRS].splice(index < 0 ? Infinity : index, 0, pair);
@@ -50,4 +52,4 @@ export class PairList {
 
 definePairIterable(PairList);
 
-const matches = (pair, name, value) => pair[0] === String(name) && (value === undefined || pair[1] === String(value));
+const matches = (pair, name, value) => pair[0] === toText(name) && (value === undefined || pair[1] === toText(value));

@@ -3,10 +3,9 @@
 import { unsupported } from "../unsupported.js";
 import { Body, cloneBody, hasBody, initBody, setSource, takeBody } from "./body.js";
 import { AbortController } from "./events.js";
-import { Headers } from "./headers.js";
+import { Headers, TOKEN } from "./headers.js";
 import { normalizeUrl } from "./url.js";
 
-const NORMALIZED_METHOD = /^(?:delete|get|head|options|post|put)$/i;
 const REDIRECT_MODES = ["follow", "manual", "error"];
 /** Makes the constructor return an empty request. */
 const EMPTY = Symbol();
@@ -25,6 +24,7 @@ export class Request extends Body {
   #signal;
   #controller;
   #cf;
+  #cache;
 
   static {
     incomingRequest = (method, url, readHeaders, source) => {
@@ -45,19 +45,22 @@ export class Request extends Body {
     if (input === EMPTY) return;
     const original = input instanceof Request ? input : undefined;
     const method = String(init?.method ?? original?.method ?? "GET");
-    this.#method = NORMALIZED_METHOD.test(method) ? method.toUpperCase() : method;
+    if (!TOKEN.test(method)) throw new TypeError(`"${method}" is no method of HTTP`);
+    this.#method = method.toUpperCase();
     this.#url = original?.url ?? normalizeUrl(String(input));
     this.#headers = new Headers(init?.headers ?? original?.headers);
     this.#redirect = init?.redirect ?? original?.redirect ?? "follow";
     if (!REDIRECT_MODES.includes(this.#redirect)) throw new TypeError(`"${this.#redirect}" is no mode of redirect`);
     this.#signal = init?.signal === undefined ? original?.signal : init.signal;
     this.#cf = init?.cf ?? original?.cf;
+    if (this.#signal && !this.#signal.addEventListener) throw new TypeError("the signal must be an AbortSignal");
+    this.#cache = init?.cache ?? original?.cache;
     if (init?.integrity) throw unsupported("the option integrity of Request");
-    const body = init?.body ?? null;
-    if (body === null && !(original && hasBody(original))) return;
+    const [body, donor] = init instanceof Request ? [undefined, init] : [init?.body, original];
+    if (body === null || (body === undefined && !(donor && hasBody(donor)))) return;
     if (this.#method === "GET" || this.#method === "HEAD")
       throw new TypeError(`a ${method} request cannot have a body`);
-    if (body === null) setSource(this, takeBody(original));
+    if (body === undefined) setSource(this, takeBody(donor));
     else initBody(this, body);
   }
 
@@ -77,6 +80,18 @@ export class Request extends Body {
     return this.#redirect;
   }
 
+  get cache() {
+    return this.#cache;
+  }
+
+  get integrity() {
+    return "";
+  }
+
+  get keepalive() {
+    return false;
+  }
+
   get cf() {
     return this.#cf;
   }
@@ -86,8 +101,8 @@ export class Request extends Body {
   }
 
   clone() {
-    const { method, headers, redirect, signal, cf } = this;
-    const copy = new Request(this.#url, { method, headers, redirect, signal, cf });
+    const { method, headers, redirect, signal, cf, cache } = this;
+    const copy = new Request(this.#url, { method, headers, redirect, signal, cf, cache });
     cloneBody(this, copy);
     return copy;
   }

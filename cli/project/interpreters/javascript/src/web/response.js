@@ -22,9 +22,10 @@ export class Response extends Body {
 
   static {
     isEncoded = (response) => response.#isEncoded;
-    fetchedResponse = ({ status, headers, url, redirected, encoded = false }, source) => {
+    fetchedResponse = ({ status, statusText = "", headers, url, redirected, encoded = false }, source) => {
       const response = new Response();
       response.#status = status;
+      response.#statusText = statusText;
       response.#headers = headers;
       response.#url = url;
       response.#isRedirected = redirected;
@@ -43,12 +44,12 @@ export class Response extends Body {
     this.#isEncoded = init instanceof Response ? init.#isEncoded : init?.encodeBody === "manual";
     if (body === null) return;
     if (!BODILESS_STATUSES.includes(this.#status)) initBody(this, body);
-    else if (body !== "") throw new TypeError(`a response with status ${this.#status} cannot have a body`);
+    else if (body !== "" && (body.byteLength ?? body.size) !== 0)
+      throw new TypeError(`a response with status ${this.#status} cannot have a body`);
   }
 
   static json(value, init) {
-    const text = JSON.stringify(value);
-    if (text === undefined) throw new TypeError("the value cannot be written as JSON");
+    const text = String(JSON.stringify(value));
     const headers = new Headers(init?.headers);
     if (!headers.has("content-type")) headers.set("content-type", "application/json");
     return new Response(text, { status: init?.status, statusText: init?.statusText, headers });
@@ -87,15 +88,18 @@ export class Response extends Body {
     return this.#isRedirected;
   }
 
+  get webSocket() {
+    return null;
+  }
+
   get type() {
     return this.#status === 0 ? "error" : "default";
   }
 
   clone() {
-    const { status, url, redirected } = this;
-    const copy = fetchedResponse({ status, headers: new Headers(this.#headers), url, redirected }, null);
-    copy.#statusText = this.#statusText;
-    copy.#isEncoded = this.#isEncoded;
+    const { status, statusText, url, redirected } = this;
+    const headers = new Headers(this.#headers);
+    const copy = fetchedResponse({ status, statusText, headers, url, redirected, encoded: this.#isEncoded }, null);
     cloneBody(this, copy);
     return copy;
   }

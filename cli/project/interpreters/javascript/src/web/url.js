@@ -3,6 +3,7 @@
 
 import { URL as FullUrl, percentDecodeString } from "whatwg-url";
 import { TextDecoder } from "./encoding.js";
+import { toPair } from "./headers.js";
 import { CONVERT, ON_CHANGE, PAIRS, PairList } from "./pairs.js";
 
 const OCTET = "(?:25[0-5]|2[0-4]\\d|1\\d\\d|[1-9]?\\d)";
@@ -25,10 +26,18 @@ function split(href) {
   return { href, origin, protocol, username: "", password: "", host, hostname, port, pathname, search, hash: "" };
 }
 
+function parseFully(input, base) {
+  try {
+    return new FullUrl(input, base);
+  } catch (error) {
+    throw Object.assign(error, { code: "ERR_INVALID_URL" });
+  }
+}
+
 function parse(input, base) {
-  if (base === undefined) return split(input) ?? new FullUrl(input);
+  if (base === undefined) return split(input) ?? parseFully(input);
   const origin = input[0] === "/" && input[1] !== "/" && split(base)?.origin;
-  return (origin && split(origin + input)) || new FullUrl(input, base);
+  return (origin && split(origin + input)) || parseFully(input, base);
 }
 
 export const normalizeUrl = (input) => parse(input).href;
@@ -71,6 +80,7 @@ export class URL {
   }
 
   #set(name, value) {
+    if (name === "href") return void (this.#parts = parse(String(value)));
     if (name === "search" && !(this.#parts instanceof FullUrl)) {
       const parts = split(`${this.origin}${this.pathname}?${String(value).replace(/^\?/, "")}`);
       if (parts) return void (this.#parts = parts);
@@ -129,17 +139,14 @@ export class URLSearchParams extends PairList {
   constructor(init = "") {
     super();
     if (typeof init !== "object" || init === null) {
-      this[PAIRS] = parseQuery(String(init).replace(/^\?/, ""));
+      this[PAIRS] = parseQuery(String(init).toWellFormed().replace(/^\?/, ""));
       return;
     }
-    for (const pair of init[Symbol.iterator] ? init : Object.entries(init)) {
-      if (pair.length !== 2) throw new TypeError("a parameter must be a pair of name and value");
-      this.append(...pair);
-    }
+    for (const pair of init[Symbol.iterator] ? init : Object.entries(init)) this.append(...toPair(pair));
   }
 
   [CONVERT](value) {
-    return String(value);
+    return String(value).toWellFormed();
   }
 
   get size() {

@@ -61,9 +61,17 @@ function sectionsOf(tag) {
 
 /** A JSON merge patch (RFC 7396), or `undefined` if the values are equal. */
 function difference(base, value) {
-  if (JSON.stringify(base) === JSON.stringify(value)) return undefined;
-  if (base?.constructor !== Object || value?.constructor !== Object) return value ?? null;
-  return Object.fromEntries(Object.keys({ ...base, ...value }).map((key) => [key, difference(base[key], value[key])]));
+  if (base === value) return undefined;
+  if (base?.constructor !== Object || value?.constructor !== Object) {
+    return JSON.stringify(base) === JSON.stringify(value) ? undefined : (value ?? null);
+  }
+  let patch;
+  for (const key in value) {
+    const change = difference(base[key], value[key]);
+    if (change !== undefined) (patch ??= {})[key] = change;
+  }
+  for (const key in base) if (!(key in value)) (patch ??= {})[key] = null;
+  return patch;
 }
 
 function writePack(name, entries) {

@@ -4,11 +4,12 @@
 // data anew for each formatter, with only the pattern that fits the options.
 
 import { unsupported } from "naru:interpreter";
-import { common, library, memoize, readEntry, readLocale } from "./files.js";
+import { common, evaluate, memoize, readEntry, readLocale, withLocales } from "./files.js";
 import { getCanonicalLocales, keyword } from "./locales.js";
 import { DATE_FIELDS, TIME_FIELDS, patternsFor } from "./patterns.js";
 import { NumberFormat, RANGE_METHODS, defineService } from "./services.js";
 
+const NAMED_ZONE = /^(long|short)(Generic)?$/;
 const NO_INTERVALS = { intervalFormats: { intervalFormatFallback: "{0} – {1}" } };
 
 /** Stands in for `NumberFormat`, which is too slow for each field of each date. */
@@ -35,26 +36,24 @@ const readZone = memoize((name) => {
   return Object.assign(rows, future && { future });
 });
 
-const loadLibrary = memoize(() => {
-  const { DateTimeFormat } = library("datetimeformat", { getCanonicalLocales, NumberFormat: FieldFormat });
+function loadLibrary() {
+  const { DateTimeFormat } = evaluate("datetimeformat", { getCanonicalLocales, NumberFormat: FieldFormat });
   for (const name of common("zones")) {
     Object.defineProperty(DateTimeFormat.tzData, name, { get: () => readZone(name), enumerable: true });
   }
   return DateTimeFormat;
-});
+}
 
-/** Earlier formatters read the names in a locale's latest data, so none may be dropped. */
-const dataOf = memoize((tag) => readLocale("datetimeformat", tag), Infinity);
+const libraryFor = withLocales(loadLibrary, (tag) => readLocale("datetimeformat", tag));
 
 function create(tag, extension, given) {
-  const [data, options] = [dataOf(tag), withDefaults(given, "any", "date")];
+  const [{ Implementation, data }, options] = [libraryFor(tag), withDefaults(given, "any", "date")];
   const calendar = options.calendar ?? keyword(extension, "ca") ?? data.ca[0];
   if (calendar !== "gregory")
     throw unsupported(`Intl.DateTimeFormat with the calendar "${calendar}" instead of "gregory"`);
-  if (options.timeZoneName || ["full", "long"].includes(options.timeStyle))
+  if (NAMED_ZONE.test(options.timeZoneName) || ["full", "long"].includes(options.timeStyle))
     data.timeZoneName ??= readLocale("zoneNames", tag);
   const construct = (intervals) => {
-    const Implementation = loadLibrary();
     const cycle = options.hourCycle ?? keyword(extension, "hc") ?? data.hourCycle;
     const formats = { gregory: patternsFor(data, options, options.hour12 ?? ["h11", "h12"].includes(cycle)) };
     Implementation.__addLocaleData({ locale: tag, data: { ...data, ...intervals, formats } });

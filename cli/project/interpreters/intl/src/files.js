@@ -3,6 +3,8 @@
 import { inflateSync } from "fflate";
 import { readFile } from "naru:interpreter";
 
+const MAX_LOCALES = 16;
+
 const decoder = new TextDecoder();
 
 /** Remembers the results of `compute` by its first argument. Clients may choose that, so old results are dropped. */
@@ -18,7 +20,7 @@ export function memoize(compute, capacity = 64) {
 }
 
 /** The exports of the package `@formatjs/intl-NAME`. `Intl` has the members that it may use. */
-export const library = memoize((name, Intl = {}) => {
+export function evaluate(name, Intl = {}) {
   const module = { exports: {} };
   // `NumberFormat` calls `match` for the plural rules of a region's language. It would load `Intl.Locale` for that.
   const match = ([tag]) => tag.split("-")[0];
@@ -26,7 +28,26 @@ export const library = memoize((name, Intl = {}) => {
   const source = decoder.decode(readFile(`/intl/${name}.js`));
   new Function("module", "require", "Intl", "globalThis", source)(module, require, Intl, { Intl });
   return module.exports;
-});
+}
+
+export const library = memoize(evaluate);
+
+/**
+ * A function that gives the `Implementation` that `load` returns, with the `data` that `loadLocale` returns for a tag.
+ * Clients may choose the locales, and a library cannot forget one. So it is loaded anew when it has too many.
+ */
+export function withLocales(load, loadLocale) {
+  let Implementation;
+  const locales = new Map();
+  return (tag) => {
+    if (!locales.has(tag)) {
+      if (locales.size >= MAX_LOCALES) locales.clear();
+      if (locales.size === 0) Implementation = load();
+      locales.set(tag, loadLocale(tag, Implementation));
+    }
+    return { Implementation, data: locales.get(tag) };
+  };
+}
 
 const openPack = memoize((name) => {
   const bytes = readFile(`/intl/${name}.pack`);

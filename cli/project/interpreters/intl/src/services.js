@@ -1,6 +1,6 @@
 // The constructors of `Intl`. They load no library until an object is made, so testing for them is cheap.
 
-import { library, memoize, readEntry, readLocale } from "./files.js";
+import { evaluate, memoize, readEntry, readLocale, withLocales } from "./files.js";
 import { getCanonicalLocales, resolveLocale, supportedLocalesOf } from "./locales.js";
 
 /**
@@ -52,14 +52,15 @@ export function defineService(name, create, methods, boundMethod) {
 
 /** A service that is all in its library. */
 function fromLibrary(name, methods, boundMethod, readData = readLocale) {
-  const [stem, loaded] = [name.toLowerCase(), new Set()];
-  const create = (tag, extension, options) => {
-    const exported = library(stem, { getCanonicalLocales, NumberFormat, PluralRules });
-    const Implementation = exported[name] ?? exported.default;
-    if (!loaded.has(tag)) Implementation.__addLocaleData({ locale: tag, data: readData(stem, tag) });
-    loaded.add(tag);
-    return new Implementation(tag + extension, options);
+  const stem = name.toLowerCase();
+  const load = () => {
+    const exported = evaluate(stem, { getCanonicalLocales, NumberFormat, PluralRules });
+    return exported[name] ?? exported.default;
   };
+  const libraryFor = withLocales(load, (locale, Implementation) =>
+    Implementation.__addLocaleData({ locale, data: readData(stem, locale) }),
+  );
+  const create = (tag, extension, options) => new (libraryFor(tag).Implementation)(tag + extension, options);
   return defineService(name, create, methods, boundMethod);
 }
 

@@ -68,7 +68,7 @@ export const probes = {
     ),
 
   plurals: () =>
-    each(["en", "pl", "ar", "cy", "pt-BR"], (locale) =>
+    each(["en", "pl", "ar", "cy", "es", "vi", "pt-BR"], (locale) =>
       ["cardinal", "ordinal"].map((type) =>
         [0, 1, 2, 3, 5, 22, 1.5].map((count) => new Intl.PluralRules(locale, { type }).select(count)).join(),
       ),

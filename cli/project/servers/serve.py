@@ -6,7 +6,7 @@ import os
 import sys
 
 # The project's own version of a package comes first.
-sys.path[0] = os.getcwd()
+sys.path.insert(0, os.getcwd())
 sys.path.append("/packages/server")
 
 import uvicorn

@@ -102,6 +102,7 @@ fn changes(old: Option<&VersionRecord>, new: &VersionRecord) -> Vec<String> {
         ("port", old.port != new.port),
         ("health path", old.health_path != new.health_path),
         ("migrations", old.migrations != new.migrations),
+        ("release command", old.release != new.release),
         ("key-value stores", old.key_value_stores != new.key_value_stores),
         ("pod template", old.pod_template_patch != new.pod_template_patch),
     ];

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
-use naru_application::{Application, ProgramKind, conditions::SECRETS_FAILED};
+use naru_application::{Application, ProgramKind, VersionRecord, conditions::SECRETS_FAILED};
 use naru_project::{EnvironmentArgs, NATS_URL, claim_secrets};
 use tokio::time::Instant;
 
@@ -111,7 +111,9 @@ async fn taken_up(
             return Ok(live);
         };
         let is_served = live.status.as_ref().is_some_and(|status| status.version.is_some());
-        if failure.reason == SECRETS_FAILED || !is_served || started.elapsed() > limit {
+        // A version whose release command has failed is not tried again, so its failure is older than the secrets.
+        let was_tried = progress::failed_version(&live).is_none_or(VersionRecord::is_released);
+        if failure.reason == SECRETS_FAILED || (was_tried && !is_served) || started.elapsed() > limit {
             rollout::check(api, &live).await?;
         }
         // The condition is about the failure, and says nothing of the other pods.

@@ -14,7 +14,7 @@ use naru_application::{
     names::Track,
     task::{self, DEADLINE_MARGIN, Purpose, Task},
 };
-use naru_model::{Object as _, owner::is_controlled_by, pod::phase};
+use naru_model::{Delete, Object as _, owner::is_controlled_by, pod::phase};
 use serde_json::json;
 
 use super::{
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     common::{is_deleting, later, until},
-    framework::{Event, Plan, Write},
+    framework::{Action, Event, Plan, Write},
     job::finished_condition,
 };
 
@@ -178,8 +178,15 @@ impl<'a> Releases<'a> {
                 let state = TaskState::of(Some(&*job), self.pod(&job).as_deref());
                 matches!(state, TaskState::Waiting(_) | TaskState::Failed(TaskFailure::NotStarted(_)))
             };
-            self.deletions.extend(is_obsolete.then(|| Write::delete(&*job)));
+            self.deletions.extend(is_obsolete.then(|| self.deletion(&job)));
         }
+    }
+
+    /// By default, the API would leave a Job's pod behind.
+    fn deletion(&self, job: &Job) -> Write {
+        let (uid, propagation_policy) = (Some(job.uid().into()), Some("Background".into()));
+        let options = Delete { uid, propagation_policy, ..Delete::default() };
+        Action::Delete { key: self.inputs.key::<Job>(job.name()), options }.into()
     }
 
     fn job(&self, number: i64) -> Option<Arc<Job>> {

@@ -37,4 +37,7 @@ async fn tasks_and_releases_run_once_with_the_applications_secrets_and_data() {
 
     naru(&["rollback", "flask"]).ok();
     assert_eq!(task(&["python", "-c", "import record", "0"]).ok(), "run 4 with hunter2\n");
+
+    naru(&["delete", "flask"]).ok();
+    assert_eq!(project.cluster.kubectl().run(&["get", "jobs,pods", "-o", "name"]).ok(), "");
 }

@@ -18,6 +18,7 @@ const FIELDS = new Map([
   ['port', 'port'],
   ['healthPath', 'health path'],
   ['migrations', 'migrations'],
+  ['release', 'release command'],
   ['keyValueStores', 'key-value stores'],
   ['podTemplatePatch', 'pod template'],
 ]);

@@ -39,12 +39,12 @@ if [ "$(cat "$out/server-wheels/.version" 2>/dev/null)" != "${server_wheels[*]} 
   echo "${server_wheels[*]} $(python3 --version)" >"$out/server-wheels/.version"
 fi
 
-# workerd, and the libraries of the probes. Miniflare is the last that runs on Node 20, so package.json overrides its workerd.
-probes=$(dirname "$0")/../tests/projects/probes/package.json
+# workerd, and the libraries of the probes. Miniflare is the last that runs on Node 20, so the list overrides its workerd.
+probes=$(dirname "$0")/probe-packages.json
 if command -v npm >/dev/null && ! cmp -s "$probes" "$out/probes/.version"; then
   echo "fetching workerd and the libraries of the probes"
   mkdir -p "$out/probes"
-  cp "$probes" "$out/probes"
+  cp "$probes" "$out/probes/package.json"
   npm install --silent --no-fund --no-audit --ignore-scripts --include=optional --legacy-peer-deps --prefix "$out/probes"
   cp "$probes" "$out/probes/.version"
 fi

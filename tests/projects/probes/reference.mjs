@@ -5,7 +5,7 @@ import { sections } from "./differences.mjs";
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8");
 const PAGE = "../../../docs/reference/workerd-differences.md";
-const version = JSON.parse(read("package.json")).overrides.workerd;
+const version = JSON.parse(read("../../../tools/probe-packages.json")).overrides.workerd;
 const date = JSON.parse(read("wrangler.json")).compatibility_date;
 
 let page = `# Differences from workerd

@@ -16,6 +16,14 @@ async fn status(site: &Site, path: &str) -> reqwest::StatusCode {
     site.request(Method::GET, path).send().await.unwrap().status()
 }
 
+/// Runs the probes of these areas, or of all.
+fn compare_with_workerd(project: &JavaScriptProject, site: &Site, areas: &[&str]) {
+    let node = project.cluster.kubectl().field("nodes", ".items[0].status.addresses[0].address");
+    let arguments = ["run.mjs", "--url", site.url.as_str(), "--host", &node];
+    let output = finish(Command::new("node").args(arguments).args(areas).current_dir(&project.dir));
+    assert_eq!(output.code, 0, "{}{}", output.stdout, output.stderr);
+}
+
 async fn check_bodies(site: &Site) {
     let echo = site.request(Method::POST, "/echo").send().await.unwrap();
     assert_eq!(echo.headers()["x-url"], site.url.join("/echo").unwrap().as_str());
@@ -62,10 +70,7 @@ async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
     })
     .await;
 
-    let node = project.cluster.kubectl().field("nodes", ".items[0].status.addresses[0].address");
-    let arguments = ["run.mjs", "--url", site.url.as_str(), "--host", &node];
-    let comparison = finish(Command::new("node").args(arguments).current_dir(&project.dir));
-    assert_eq!(comparison.code, 0, "{}{}", comparison.stdout, comparison.stderr);
+    compare_with_workerd(&project, &site, &[]);
     check_bodies(&site).await;
     let refusals = site.get("/inward").await;
     for advice in ["env.ASSETS.fetch", "env.MAIL.send", "cannot follow a redirect"] {
@@ -86,4 +91,7 @@ async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
         if lines.iter().all(|line| log.contains(line)) { Ok(()) } else { Err(log) }
     })
     .await;
+
+    fs::rename(aside, libraries).unwrap();
+    compare_with_workerd(&project, &project.deploy(&[]), &["libraries"]);
 }

@@ -1,5 +1,48 @@
-// One real operation with each of the libraries that backends use most. Each is loaded by its probe.
+// One real operation with each of the libraries that backends use most.
 
+import { createOpenAICompatible } from "@ai-sdk/openai-compatible";
+import { decode, encode } from "@auth/core/jwt";
+import { GetObjectCommand, PutObjectCommand, S3Client } from "@aws-sdk/client-s3";
+import { TZDate } from "@date-fns/tz";
+import { CloudflareClient, createTransport } from "@sentry/cloudflare";
+import { createClient } from "@supabase/supabase-js";
+import { initTRPC } from "@trpc/server";
+import { fetchRequestHandler } from "@trpc/server/adapters/fetch";
+import { streamText } from "ai";
+import { AwsClient } from "aws4fetch";
+import axios from "axios";
+import { compare, hash } from "bcryptjs";
+import { memoryAdapter } from "better-auth/adapters/memory";
+import { betterAuth } from "better-auth/minimal";
+import { addMonths } from "date-fns/addMonths";
+import { format } from "date-fns/format";
+import dayjs from "dayjs";
+import timezone from "dayjs/plugin/timezone.js";
+import utc from "dayjs/plugin/utc.js";
+import { drizzle } from "drizzle-orm/d1";
+import { integer, sqliteTable, text } from "drizzle-orm/sqlite-core";
+import { createSchema, createYoga } from "graphql-yoga";
+import { Hono } from "hono";
+import { env as variables } from "hono/adapter";
+import { setSignedCookie } from "hono/cookie";
+import { jwt, sign } from "hono/jwt";
+import { createInstance } from "i18next";
+import { SignJWT, generateKeyPair, jwtVerify } from "jose";
+import jsonwebtoken from "jsonwebtoken";
+import { Kysely } from "kysely";
+import { D1Dialect } from "kysely-d1";
+import { DateTime } from "luxon";
+import { marked } from "marked";
+import { nanoid } from "nanoid";
+import { OpenAI } from "openai";
+import { Client } from "pg";
+import postgres from "postgres";
+import { Suspense, createElement, use } from "react";
+import { renderToReadableStream } from "react-dom/server.edge";
+import sanitizeHtml from "sanitize-html";
+import Stripe from "stripe";
+import { v4, v5, v7, version } from "uuid";
+import * as z from "zod";
 import { attempt, pick, respondWith } from "../support.js";
 
 const SECRET = "a secret of the probes, with 32 bytes or more";
@@ -30,15 +73,9 @@ const createTable = (db, name) =>
 
 export const probes = {
   async hono({ env }) {
-    const [{ Hono }, adapter, cookie, { jwt, sign }] = await Promise.all([
-      import("hono"),
-      import("hono/adapter"),
-      import("hono/cookie"),
-      import("hono/jwt"),
-    ]);
     const app = new Hono().use(jwt({ secret: SECRET, alg: "HS256" })).post("/:name", async (c) => {
-      await cookie.setSignedCookie(c, "user", c.req.param("name"), SECRET);
-      return c.json([adapter.env(c).GREETING, c.get("jwtPayload"), await c.req.json()]);
+      await setSignedCookie(c, "user", c.req.param("name"), SECRET);
+      return c.json([variables(c).GREETING, c.get("jwtPayload"), await c.req.json()]);
     });
     const response = await app.fetch(
       postJson("http://a/김", [1], { authorization: `Bearer ${await sign({ a: 1 }, SECRET)}` }),
@@ -47,10 +84,6 @@ export const probes = {
     return [response.headers, await response.json()];
   },
   async drizzle({ env }) {
-    const [{ drizzle }, { integer, sqliteTable, text }] = await Promise.all([
-      import("drizzle-orm/d1"),
-      import("drizzle-orm/sqlite-core"),
-    ]);
     await createTable(env.DB, "drizzle");
     const [db, table] = [drizzle(env.DB), sqliteTable("drizzle", { id: integer().primaryKey(), title: text() })];
     return db.batch([
@@ -62,7 +95,6 @@ export const probes = {
     ]);
   },
   async kysely({ env }) {
-    const [{ Kysely }, { D1Dialect }] = await Promise.all([import("kysely"), import("kysely-d1")]);
     await createTable(env.DB, "kysely");
     const db = new Kysely({ dialect: new D1Dialect({ database: env.DB }) });
     return [
@@ -71,17 +103,15 @@ export const probes = {
     ];
   },
   async pg({ servers }) {
-    const { Client } = await import("pg");
     const client = new Client(servers.postgres);
     await client.connect();
     return (await client.query("SELECT 42 AS n").finally(() => client.end())).rows;
   },
   async postgres({ servers }) {
-    const sql = (await import("postgres")).default(servers.postgres, { fetch_types: false });
+    const sql = postgres(servers.postgres, { fetch_types: false });
     return sql`SELECT 42 AS n`.simple().finally(() => sql.end());
   },
   async supabase({ servers }) {
-    const { createClient } = await import("@supabase/supabase-js");
     const { data, error, statusText } = await createClient(`${servers.http}/echo`, "key")
       .from("a")
       .update({ b: 1 })
@@ -91,25 +121,19 @@ export const probes = {
   },
 
   async jose() {
-    const { SignJWT, generateKeyPair, jwtVerify } = await import("jose");
     const { privateKey, publicKey } = await generateKeyPair("ES256");
     return jwtVerify(await new SignJWT({ a: 1 }).setProtectedHeader({ alg: "ES256" }).sign(privateKey), publicKey);
   },
   async jsonwebtoken() {
-    const { sign, verify } = (await import("jsonwebtoken")).default;
+    const { sign, verify } = jsonwebtoken;
     const token = sign({ a: 1, iat: 2 }, SECRET);
     return [token, verify(token, SECRET), await attempt(() => verify(token, "wrong"))];
   },
   async authjs() {
-    const { decode, encode } = await import("@auth/core/jwt");
     const options = { secret: SECRET, salt: "a" };
     return (await decode({ ...options, token: await encode({ ...options, token: { name: "김" } }) })).name;
   },
   async betterAuth() {
-    const [{ betterAuth }, { memoryAdapter }] = await Promise.all([
-      import("better-auth/minimal"),
-      import("better-auth/adapters/memory"),
-    ]);
     const database = memoryAdapter({ user: [], session: [], account: [], verification: [] });
     const auth = betterAuth({
       baseURL: "http://a",
@@ -125,14 +149,13 @@ export const probes = {
     return (await auth.api.getSession({ headers })).user.name;
   },
   async bcryptjs() {
-    const { compare, hash } = await import("bcryptjs");
     const hashed = await hash("é", "$2b$04$abcdefghijklmnopqrstuu");
     return [hashed, await compare("é", hashed)];
   },
 
   async stripe({ servers }) {
     const { hostname: host, port } = new URL(servers.http);
-    const stripe = new (await import("stripe")).default("key", { host, port, protocol: "http" });
+    const stripe = new Stripe("key", { host, port, protocol: "http" });
     const [payload, secret] = ['{"id":"é"}', SECRET];
     const signature = await stripe.webhooks.generateTestHeaderStringAsync({ payload, secret });
     return [
@@ -141,23 +164,18 @@ export const probes = {
     ];
   },
   async openai({ servers }) {
-    const client = new (await import("openai")).OpenAI({ apiKey: "key", baseURL: chatAt(servers) });
+    const client = new OpenAI({ apiKey: "key", baseURL: chatAt(servers) });
     return Array.fromAsync(await client.chat.completions.create({ model: "a", messages: [], stream: true }));
   },
   async ai({ servers }) {
-    const [{ streamText }, { createOpenAICompatible }] = await Promise.all([
-      import("ai"),
-      import("@ai-sdk/openai-compatible"),
-    ]);
     const model = createOpenAICompatible({ name: "a", baseURL: chatAt(servers) })("b");
     return streamText({ model, prompt: "c" }).toTextStreamResponse().text();
   },
   async aws4fetch() {
-    const client = new (await import("aws4fetch")).AwsClient({ ...CREDENTIALS, service: "sqs", region: "a" });
+    const client = new AwsClient({ ...CREDENTIALS, service: "sqs", region: "a" });
     return (await client.sign("http://a/é b?c=*", { body: "d", aws: { datetime: "20240101T000000Z" } })).headers;
   },
   async s3({ servers }) {
-    const { GetObjectCommand, PutObjectCommand, S3Client } = await import("@aws-sdk/client-s3");
     const endpoint = respondWith(servers, { body: "é", headers: { etag: '"a"' } });
     const client = new S3Client({ region: "a", credentials: CREDENTIALS, endpoint, forcePathStyle: true });
     const object = { Bucket: "files", Key: "é b" };
@@ -165,7 +183,6 @@ export const probes = {
     return [ETag, await (await client.send(new GetObjectCommand(object))).Body.transformToString()];
   },
   async axios({ servers }) {
-    const axios = (await import("axios")).default;
     const { data } = await axios.post(`${servers.http}/echo`, { a: "é" }, { params: { b: [1] } });
     return [
       pick(data, "method url body"),
@@ -174,7 +191,6 @@ export const probes = {
     ];
   },
   async sentry() {
-    const { CloudflareClient, createTransport } = await import("@sentry/cloudflare");
     const { promise, resolve } = Promise.withResolvers();
     const transport = (options) => createTransport(options, async ({ body }) => resolve(body) ?? {});
     const client = new CloudflareClient({ dsn: "http://key@a/1", integrations: [], stackParser: () => [], transport });
@@ -184,10 +200,6 @@ export const probes = {
   },
 
   async trpc() {
-    const [{ initTRPC }, { fetchRequestHandler }] = await Promise.all([
-      import("@trpc/server"),
-      import("@trpc/server/adapters/fetch"),
-    ]);
     const { procedure, router } = initTRPC.create();
     const double = procedure.input(Number).mutation(({ input }) => input * 2);
     return (
@@ -195,7 +207,6 @@ export const probes = {
     ).json();
   },
   async graphqlYoga() {
-    const { createSchema, createYoga } = await import("graphql-yoga");
     const schema = createSchema({
       typeDefs: "type Query { a(b: String): String }",
       resolvers: { Query: { a: (_, { b }) => b } },
@@ -203,7 +214,6 @@ export const probes = {
     return (await createYoga({ schema }).fetch(postJson("http://a/graphql", { query: '{ a(b: "é") }' }))).json();
   },
   async zod() {
-    const { z } = await import("zod");
     const schema = z.object({ url: z.url(), at: z.coerce.date(), face: z.emoji() });
     return [
       schema.parse({ url: "http://한국.kr", at: INSTANT, face: "😀" }),
@@ -211,10 +221,6 @@ export const probes = {
     ];
   },
   async react() {
-    const [{ Suspense, createElement, use }, { renderToReadableStream }] = await Promise.all([
-      import("react"),
-      import("react-dom/server.edge"),
-    ]);
     const title = Promise.resolve("<é>");
     const page = await renderToReadableStream(
       createElement(
@@ -226,34 +232,27 @@ export const probes = {
     await page.allReady;
     return new Response(page).text();
   },
-  marked: async () => (await import("marked")).marked("# é\n\n| a |\n| - |\n| *b* [c](/한) |"),
-  sanitizeHtml: async () =>
-    (await import("sanitize-html")).default('<a href="javascript:a" onclick=b>&eacute;<script>c</script>'),
+  marked: async () => marked("# é\n\n| a |\n| - |\n| *b* [c](/한) |"),
+  sanitizeHtml: async () => sanitizeHtml('<a href="javascript:a" onclick=b>&eacute;<script>c</script>'),
   async uuid() {
-    const { v4, v5, v7, version } = await import("uuid");
     return [version(v4()), version(v7()), v5("é", v5.URL)];
   },
-  nanoid: async () => /^[\w-]{21}$/.test((await import("nanoid")).nanoid()),
+  nanoid: async () => /^[\w-]{21}$/.test(nanoid()),
 
   async dateFns() {
-    const [{ addMonths }, { format }] = await Promise.all([import("date-fns/addMonths"), import("date-fns/format")]);
     return format(addMonths(INSTANT, 11), "PPPPpp");
   },
-  dateFnsTz: async () => new (await import("@date-fns/tz")).TZDate(INSTANT, "America/New_York").toISOString(),
+  dateFnsTz: async () => new TZDate(INSTANT, "America/New_York").toISOString(),
   async luxon() {
-    const { DateTime } = await import("luxon");
     const time = DateTime.fromISO(INSTANT, { zone: "America/New_York" }).minus({ hours: 1 });
     return [time.toISO(), time.toLocaleString(DateTime.DATE_FULL)];
   },
   async dayjs() {
-    const [dayjs, utc, timezone] = (
-      await Promise.all([import("dayjs"), import("dayjs/plugin/utc.js"), import("dayjs/plugin/timezone.js")])
-    ).map((module) => module.default);
     return dayjs.extend(utc).extend(timezone)(INSTANT).tz("Asia/Seoul").format();
   },
   async i18next() {
     const translation = { item_one: "one", item_few: "few", item_many: "many", price: "{{n, currency(EUR)}}" };
-    const t = await (await import("i18next")).createInstance().init({ lng: "pl", resources: { pl: { translation } } });
+    const t = await createInstance().init({ lng: "pl", resources: { pl: { translation } } });
     return [[1, 3, 5].map((count) => t("item", { count })), t("price", { n: 12345.5 })];
   },
 };

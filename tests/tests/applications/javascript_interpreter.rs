@@ -1,6 +1,7 @@
 //! The APIs of the JavaScript interpreter, and how it serves requests: the project in `tests/projects/probes`.
 
 use std::{
+    fs,
     process::Command,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -50,6 +51,9 @@ fn the_reference_lists_the_differences_from_workerd() {
 #[tokio::test]
 async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
     let project = JavaScriptProject::start_with_libraries("probes");
+    // Each new instance would take seconds to parse the libraries, so they come in a second version.
+    let (libraries, aside) = (project.dir.join("src/areas/libraries.js"), project.dir.join("libraries.js"));
+    fs::rename(&libraries, &aside).unwrap();
     let site = project.deploy(&[]);
 
     // An instance is reused, and none starts with the random numbers or the time of the build.

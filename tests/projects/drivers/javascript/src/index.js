@@ -90,7 +90,7 @@ const checks = {
     await fails(handshake({ host: "mysql", port: 3306 }), /EPROTO/);
   },
   async net() {
-    await fails(once(net.connect(1), "connect"), /ECONNREFUSED .* localhost is the pod/);
+    await fails(once(net.connect(1), "connect"), /ECONNREFUSED the connection to localhost:1 failed/);
     const silent = net.connect({ host: "redis", port: 6379, timeout: 1 });
     await once(silent, "timeout");
     await once(silent.end(), "close");

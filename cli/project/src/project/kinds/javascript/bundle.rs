@@ -114,6 +114,8 @@ fn write_adapter(dir: &Path, config: &AdapterConfig) -> std::io::Result<()> {
     for (name, text) in ADAPTER {
         fs::write(dir.join(name), text)?;
     }
+    // Otherwise a project's `"type": "commonjs"`, which `npm init` writes, would apply to the adapter.
+    fs::write(dir.join("package.json"), "{}")?;
     fs::write(dir.join("bundle.mjs"), BUNDLER)?;
     fs::write(dir.join("config.json"), serde_json::to_vec(config)?)
 }

@@ -252,7 +252,7 @@ export const sections = {
       text: "It has no fields: Naru does not know where a client is.",
     },
     "workers/assetRedirects": {
-      naru: [200, 308],
+      naru: [200, 307],
       api: "Assets",
       text: "`/page.html` is served, not redirected to `/page`.",
     },

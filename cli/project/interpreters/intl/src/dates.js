@@ -9,6 +9,8 @@ import { getCanonicalLocales, keyword } from "./locales.js";
 import { DATE_FIELDS, TIME_FIELDS, patternsFor } from "./patterns.js";
 import { NumberFormat, RANGE_METHODS, defineService } from "./services.js";
 
+/** The library would give these locales Gregorian dates, which their readers would mistake. */
+const OWN_CALENDARS = { fa: "persian", "fa-AF": "persian", th: "buddhist", "uz-Arab": "persian" };
 const NAMED_ZONE = /^(long|short)(Generic)?$/;
 const NO_INTERVALS = { intervalFormats: { intervalFormatFallback: "{0} – {1}" } };
 
@@ -48,7 +50,7 @@ const libraryFor = withLocales(loadLibrary, (tag) => readLocale("datetimeformat"
 
 function create(tag, extension, given) {
   const [{ Implementation, data }, options] = [libraryFor(tag), withDefaults(given, "any", "date")];
-  const calendar = options.calendar ?? keyword(extension, "ca") ?? data.ca[0];
+  const calendar = options.calendar ?? keyword(extension, "ca") ?? OWN_CALENDARS[common("locales")[tag]] ?? "gregory";
   if (calendar !== "gregory")
     throw unsupported(`Intl.DateTimeFormat with the calendar "${calendar}" instead of "gregory"`);
   if (NAMED_ZONE.test(options.timeZoneName) || ["full", "long"].includes(options.timeStyle))

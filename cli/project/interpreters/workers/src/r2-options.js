@@ -3,6 +3,7 @@
 import { bytesOf, createHash, encoder, optionsOf, unsupported } from "./host.js";
 
 const MAX_KEY_BYTES = 1024;
+const MAX_METADATA_BYTES = 8192;
 /** Each option of `put` that is a checksum, with its number of bytes. */
 export const CHECKSUMS = { md5: 16, sha1: 20, sha256: 32, sha384: 48, sha512: 64 };
 
@@ -19,6 +20,7 @@ export const HTTP_FIELDS = Object.entries({
 /** Applications look for these numbers in messages: https://developers.cloudflare.com/r2/api/error-codes/ */
 const ERROR_CODES = {
   EntityTooSmall: 10011,
+  MetadataTooLarge: 10012,
   InvalidObjectName: 10020,
   InvalidMaxKeys: 10022,
   NoSuchUpload: 10024,
@@ -57,6 +59,8 @@ export function metadataOf({ httpMetadata, customMetadata, storageClass }) {
     if (text != null) http[field] = `${text}`;
   }
   const custom = Object.entries(optionsOf("R2 customMetadata", customMetadata));
+  if (encoder.encode(custom.flat().join("")).length > MAX_METADATA_BYTES)
+    throw r2Error("MetadataTooLarge", `customMetadata can have at most ${MAX_METADATA_BYTES} bytes`);
   return {
     http,
     custom: Object.fromEntries(custom.map(([name, value]) => [name, `${value}`])),

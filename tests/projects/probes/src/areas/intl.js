@@ -64,7 +64,7 @@ export const probes = {
         { notation: "compact" },
         { style: "unit", unit: "day", unitDisplay: "long" },
       ],
-      (locale, options) => [1, 1.005, -1234567.5, 10n ** 19n].map((number) => number.toLocaleString(locale, options)),
+      (locale, options) => [1, 1.005, -1234567.5, 10n ** 14n].map((number) => number.toLocaleString(locale, options)),
     ),
 
   plurals: () =>

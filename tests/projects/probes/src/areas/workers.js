@@ -76,7 +76,7 @@ export const probes = {
     const url = "https://any.example/probes/workers";
     return each(
       [[url], [new Request(url, { ...post, cf: {} })], ["https://any.example/.naru/queues/jobs", post], ["/relative"]],
-      (args) => SELF.fetch(...args).then(read),
+      (args) => SELF.fetch(...args).then(read, (error) => error.name),
     );
   },
 };

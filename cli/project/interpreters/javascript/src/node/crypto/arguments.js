@@ -3,16 +3,15 @@
 import { isBufferSource, view } from "../../bytes.js";
 import { DIGEST_BYTES } from "../../crypto/digest.js";
 import { Buffer, asBuffer } from "../buffer.js";
+import { nodeError } from "../errors.js";
 
 const MAX_INT32 = 2 ** 31 - 1;
 
-export const codedError = (code, message, type = Error) => Object.assign(new type(message), { code });
-
 export const wrongType = (name, expected) =>
-  codedError("ERR_INVALID_ARG_TYPE", `the argument ${name} must be ${expected}`, TypeError);
+  nodeError("ERR_INVALID_ARG_TYPE", `the argument ${name} must be ${expected}`);
 
 export const wrongValue = (name, value) =>
-  codedError("ERR_INVALID_ARG_VALUE", `the argument ${name} cannot be ${String(value)}`, TypeError);
+  nodeError("ERR_INVALID_ARG_VALUE", `the argument ${name} cannot be ${String(value)}`);
 
 /** The bytes of a string, or those of a buffer without a copy. */
 export function toBytes(name, data, encoding) {
@@ -28,7 +27,7 @@ export const encodeResult = (bytes, encoding) =>
 export function toInteger(name, value, min = 0, max = MAX_INT32) {
   if (typeof value !== "number") throw wrongType(name, "a number");
   if (Number.isInteger(value) && value >= min && value <= max) return value;
-  throw codedError("ERR_OUT_OF_RANGE", `the argument ${name} must be an integer from ${min} to ${max}`, RangeError);
+  throw nodeError("ERR_OUT_OF_RANGE", `the argument ${name} must be an integer from ${min} to ${max}`, RangeError);
 }
 
 /** Web Crypto's name for one of OpenSSL's, such as `sha256` or `RSA-SHA256`. */

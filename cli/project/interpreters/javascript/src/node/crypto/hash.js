@@ -6,11 +6,12 @@ import { DIGEST_BYTES, digest, updateDigest } from "../../crypto/digest.js";
 import { compute } from "../../crypto/host.js";
 import { asBuffer } from "../buffer.js";
 import { withCallback } from "../callback.js";
-import { codedError, encodeResult, findHash, toBytes, toInteger } from "./arguments.js";
+import { nodeError } from "../errors.js";
+import { encodeResult, findHash, toBytes, toInteger } from "./arguments.js";
 import { secretOf } from "./key-object.js";
 import { LazyTransform } from "./lazy-transform.js";
 
-const finalized = () => codedError("ERR_CRYPTO_HASH_FINALIZED", "Digest already called");
+const finalized = () => nodeError("ERR_CRYPTO_HASH_FINALIZED", "Digest already called", Error);
 
 export class Hash extends LazyTransform {
   #hash;

@@ -5,7 +5,8 @@ import * as der from "../../crypto/der.js";
 import { NIST_CURVES, RSA, exportMaterial, importMaterial, typeOf } from "../../crypto/keys.js";
 import { unsupported } from "../../unsupported.js";
 import { asBuffer } from "../buffer.js";
-import { codedError, wrongValue } from "./arguments.js";
+import { nodeError } from "../errors.js";
+import { wrongValue } from "./arguments.js";
 
 /** The label in PEM of each type of encoding. */
 const LABELS = {
@@ -71,5 +72,5 @@ function encodeDer(material, type) {
   if (type === "spki" || type === "pkcs8") return exportMaterial(type, material);
   if (type === "pkcs1" && kind === RSA) return privateBytes ?? publicBytes;
   if (type === "sec1" && kind.keyType === "EC") return kind.encodePrivate(material, true);
-  throw codedError("ERR_CRYPTO_INCOMPATIBLE_KEY_OPTIONS", `a key of ${kind.name} cannot be encoded as ${type}`);
+  throw nodeError("ERR_CRYPTO_INCOMPATIBLE_KEY_OPTIONS", `a key of ${kind.name} cannot be encoded as ${type}`, Error);
 }

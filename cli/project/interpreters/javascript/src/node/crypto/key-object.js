@@ -8,7 +8,8 @@ import { CryptoKey, openKey } from "../../crypto/subtle.js";
 import { unsupported } from "../../unsupported.js";
 import { asBuffer } from "../buffer.js";
 import { promisify, withCallback } from "../callback.js";
-import { codedError, toBytes, toInteger, wrongType, wrongValue } from "./arguments.js";
+import { nodeError } from "../errors.js";
+import { toBytes, toInteger, wrongType, wrongValue } from "./arguments.js";
 import { decodeKey, encodeKey } from "./key-formats.js";
 
 /** The `{ type, material }` of each `KeyObject`. */
@@ -74,7 +75,7 @@ const findKey = (key) => (key instanceof CryptoKey ? openKey(key) : keys.get(key
 
 function requireType({ type, material }, wanted) {
   if (type === wanted || (type === "private" && wanted === "public")) return material;
-  throw codedError("ERR_CRYPTO_INVALID_KEY_OBJECT_TYPE", `the key is ${type}, but must be ${wanted}`, TypeError);
+  throw nodeError("ERR_CRYPTO_INVALID_KEY_OBJECT_TYPE", `the key is ${type}, but must be ${wanted}`);
 }
 
 /** The bytes of a secret key, or a copy of those of a string or a buffer. */

@@ -10,7 +10,8 @@ import { PKCS1_PADDING, pssPadding } from "../../crypto/rsa.js";
 import { unsupported } from "../../unsupported.js";
 import { asBuffer } from "../buffer.js";
 import { withCallback } from "../callback.js";
-import { codedError, encodeResult, findHash, toBytes, wrongValue } from "./arguments.js";
+import { nodeError } from "../errors.js";
+import { encodeResult, findHash, toBytes, wrongValue } from "./arguments.js";
 import { materialOf } from "./key-object.js";
 import { LazyTransform } from "./lazy-transform.js";
 
@@ -139,6 +140,6 @@ export const privateDecrypt = withOaep("rsaDecrypt", "private");
 export function diffieHellman({ privateKey, publicKey }, callback) {
   if (callback) return withCallback(diffieHellman)({ privateKey, publicKey }, callback);
   const [own, peer] = [materialOf("private", privateKey), materialOf("public", publicKey)];
-  if (own.kind !== peer.kind) throw codedError("ERR_CRYPTO_INCOMPATIBLE_KEY", "the keys are on different curves");
+  if (own.kind !== peer.kind) throw nodeError("ERR_CRYPTO_INCOMPATIBLE_KEY", "the keys are on different curves", Error);
   return asBuffer(compute("curveAgree", own.kind.name, own.privateBytes, peer.publicBytes));
 }

@@ -29,7 +29,7 @@ function projectOf({ name }) {
     source,
     url: `http://${name}.test:8800`,
     /** A database that all applications share. The server does not run during `build`. */
-    postgres: process.env.POSTGRES_URL ?? 'postgres://localhost/absent',
+    postgres: process.env.POSTGRES_URL ?? 'postgres://absent.test/absent',
     naru: (...args) => run(process.env.NARU, ...args),
     copy: (path) => cpSync(source(path), dir, { recursive: true }),
   };

@@ -158,5 +158,7 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
         project.cluster.naru(&["db", "sql", "SELECT count(*) FROM auth_user", "--app", "django"]).ok();
     assert_eq!(users.trim(), "10");
     let log = project.cluster.naru(&["logs", "django"]).ok();
-    assert!(log.contains("/app/db.sqlite3 stands for") && log.contains("/tmp/scratch.db are lost"), "{log}");
+    for text in ["/app/db.sqlite3 stands for", "/tmp/scratch.db are lost", "without a commit"] {
+        assert!(log.contains(text), "{log}");
+    }
 }

@@ -13,6 +13,9 @@ from django.urls import path
 from . import differences, functions, module
 from .support import attempt
 
+# Cursors whose connections outlive their request.
+FORGOTTEN = []
+
 
 def results(probe, driver, name):
     with contextlib.closing(driver.connect(name, **getattr(probe, "options", {}))) as db:
@@ -32,6 +35,7 @@ def compare(request):
     for action, text in differences.cases(file):
         if text not in (result := repr(attempt(action))):
             lines.append(f"{result} lacks {text}")
+    FORGOTTEN.append(sqlite3.connect(file).execute("INSERT INTO t (a) VALUES ('never committed')"))
     return HttpResponse("\n".join([*lines, "done"]))
 
 

@@ -2,6 +2,7 @@
 
 import _sqlite3
 import contextlib
+import gc
 import os
 import re
 import sqlite3
@@ -26,3 +27,7 @@ def cases(file):
     yield lambda: sqlite3.connect("shipped.db").execute("SELECT * FROM s").fetchone(), "local"
     yield lambda: sqlite3.connect("shipped.db").execute("DELETE FROM s"), "readonly"
     yield lambda: sqlite3.connect("/tmp/scratch.db").execute("SELECT * FROM t"), "no such table"
+    # A container may have 256 connections. These are never closed.
+    gc.disable()
+    yield lambda: sum(bool(sqlite3.connect(file)) for _ in range(260)), "260"
+    gc.enable()

@@ -51,7 +51,7 @@ async fn a_user_registers_logs_in_and_writes_a_row_that_outlives_its_host_in_soa
     let leader = leader_among(&hosts).await;
     hosts.swap(0, leader);
     for host in &mut hosts {
-        host.join_as_default_node(&host.url(), &token);
+        host.join_as_node(&host.url(), &token);
     }
     let [lost, survivor, spare] = &mut hosts;
     let (kubectl, kubeconfig) = (survivor.kubectl(), survivor.kubeconfig());

@@ -8,6 +8,7 @@ from wit_world.imports import wasi_http_types_0_2_6 as http_types
 
 from naru_python import application, build_steps, command, preload, spin_sdk_alias
 from naru_python.exchange import Request, Response
+from naru_python.sqlite.session import roll_back_all
 
 # The host requests this path before the container becomes ready, and refuses it to clients.
 INITIALIZE_PATH = "/.naru/initialize"
@@ -28,6 +29,7 @@ class IncomingHandler:
             reason = http_types.ErrorCode_InternalError(f"{type(error).__name__}; the log has its traceback")
             response.fail(Err(reason))
         finally:
+            roll_back_all()
             response.close()
             if request:
                 request.close()

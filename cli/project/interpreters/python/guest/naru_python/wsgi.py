@@ -41,7 +41,8 @@ class _Responder:
             raise exc_info[1].with_traceback(exc_info[2])
         if self._head and not exc_info:
             raise RuntimeError("start_response was called twice")
-        self._head = int(status.split()[0]), [(name, value.encode("latin-1")) for name, value in headers]
+        # Django's cookies begin with a space, which HTTP/2 forbids.
+        self._head = int(status.split()[0]), [(name, value.encode("latin-1").strip(b" \t")) for name, value in headers]
         return self.write
 
     def send_head(self):

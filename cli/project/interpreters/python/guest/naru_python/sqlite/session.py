@@ -1,8 +1,11 @@
 """A connection of `naru:sqlite`, with the values and the exceptions of `sqlite3`."""
 
 import contextlib
+import gc
 import sqlite3
+import sys
 import time
+import weakref
 
 from componentize_py_types import Err
 from wit_world.imports import naru_sqlite_database_0_1_0 as host
@@ -27,6 +30,22 @@ _EXCEPTIONS = {
     sqlite3.SQLITE_NOMEM: MemoryError,
     sqlite3.SQLITE_TOOBIG: sqlite3.DataError,
 }
+# For a generation of the garbage collector, the number of open sessions from which a new one collects it.
+_COLLECTION_THRESHOLDS = {0: 4, 2: 12}
+
+_open_sessions = weakref.WeakSet()
+
+
+def roll_back_all():
+    """Ends a request's transactions. In an idle instance, one would delay other writers, and keep an old version."""
+    for session in list(_open_sessions):
+        session.lost_transaction = None
+        if not session.status.is_in_transaction:
+            continue
+        if session.status.total_changes != session.changes_before_transaction:
+            print("naru: warning: sqlite3: a request has ended without a commit: its changes are lost", file=sys.stderr)
+        with contextlib.suppress(sqlite3.Error, MemoryError):  # A failure ends it, too.
+            session.execute("ROLLBACK")
 
 
 def exception(code, message):
@@ -60,6 +79,10 @@ class Session:
     """`timeout` is the time in seconds for which a transaction tries to begin. The host waits at least 5 seconds."""
 
     def __init__(self, timeout=0):
+        # Many programs never close their connections. Each is in a reference cycle, and the host limits their number.
+        for generation, threshold in _COLLECTION_THRESHOLDS.items():
+            if len(_open_sessions) >= threshold:
+                gc.collect(generation)
         try:
             self._connection = host.Connection.open("default")
         except Err as error:
@@ -68,6 +91,8 @@ class Session:
         self.status = self._connection.status()
         # The message of the failure that has ended the last transaction, if the data store has caused it.
         self.lost_transaction = None
+        self.changes_before_transaction = 0
+        _open_sessions.add(self)
 
     def execute(self, sql, values=()):
         """Runs one statement with results of `to_value`. Returns the host's columns, and the rows as tuples."""
@@ -87,6 +112,8 @@ class Session:
                 self.status = self._connection.status()
                 if self.status.is_in_transaction:
                     self.lost_transaction = None
+                else:
+                    self.changes_before_transaction = self.status.total_changes
         return result.columns, [tuple([getattr(value, "value", None) for value in row.values]) for row in result.rows]
 
     def scalar(self, sql):
@@ -96,6 +123,6 @@ class Session:
 
     def close(self):
         """Rolls back."""
-        connection, self._connection = self._connection, None
-        if connection:
-            drop(connection)
+        if self in _open_sessions:
+            _open_sessions.remove(self)
+            drop(self._connection)

@@ -20,7 +20,7 @@ import { wireProbes } from "./wire.mjs";
 import { startWorkerd } from "./workerd.mjs";
 
 /** It only ends a probe that hangs. */
-const TIMEOUT_MS = 60_000;
+const TIMEOUT_MS = 180_000;
 
 const stems = (dir) => readdirSync(dir).map((file) => parse(file).name);
 

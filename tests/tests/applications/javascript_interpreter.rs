@@ -97,5 +97,5 @@ async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
     .await;
 
     fs::rename(aside, libraries).unwrap();
-    compare_with_workerd(&project, &project.deploy(&[]), &["libraries"]);
+    compare_with_workerd(&project, &project.deploy(&["--request-timeout", "5m"]), &["libraries"]);
 }

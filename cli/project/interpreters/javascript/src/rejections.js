@@ -12,13 +12,14 @@ let isReportDue = false;
 function track(promise, reason, isHandled) {
   if (isHandled) return void unhandled.delete(promise);
   unhandled.set(promise, reason);
-  if (!isReportDue) reportLater();
+  if (isReportDue) return;
+  // At the limit of the stack, this call throws. The next rejection then tries again.
+  queueMicrotask(reportLater);
+  isReportDue = true;
 }
 
 async function reportLater() {
-  isReportDue = true;
   // Most promises get their handler at once. The others may get it from any job.
-  await undefined;
   if (unhandled.size > 0) await nextTurn();
   const due = unhandled;
   [unhandled, isReportDue] = [new Map(), false];

@@ -7,7 +7,8 @@ import legacyUrl from "unenv/node/url";
 import { view } from "../bytes.js";
 import { partialModule } from "../unsupported.js";
 import { URL, URLSearchParams } from "../web/url.js";
-import { asBuffer } from "./buffer.js";
+import { Buffer, asBuffer } from "./buffer.js";
+import { nodeError } from "./errors.js";
 
 export const path = partialModule("node:path", {
   ...posix,
@@ -20,6 +21,7 @@ path.posix = path;
 
 /** Older packages call it as a function. */
 export function StringDecoder(encoding) {
+  if (encoding && !Buffer.isEncoding(encoding)) throw nodeError("ERR_UNKNOWN_ENCODING", `unknown encoding ${encoding}`);
   const isUrlSafe = /^base64url$/i.test(encoding);
   const decoder = new Decoder(isUrlSafe ? "base64" : encoding);
   const finish = (text) => (isUrlSafe ? text.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "") : text);

@@ -84,7 +84,8 @@ async function follow(request, url, encoded = false) {
       for (const name of BODY_HEADERS) headers.delete(name);
     }
     if (source?.read) throw new TypeError(`cannot follow a redirect of ${url.origin}: the body was a stream`);
-    const next = new URL(location, url);
+    const next = URL.parse(location, url);
+    if (!next) throw new TypeError(`cannot follow a redirect of ${url.origin}: its location is no URL`);
     if (INTERNAL_HOST.test(next.hostname) && next.origin !== url.origin) {
       throw new TypeError(`cannot follow a redirect of ${url.origin} to ${next.hostname}`);
     }

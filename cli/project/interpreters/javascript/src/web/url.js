@@ -40,7 +40,7 @@ function parse(input, base) {
   return (origin && split(origin + input)) || parseFully(input, base);
 }
 
-export const normalizeUrl = (input) => parse(input).href;
+export const normalizeUrl = (input) => (split(input) ?? new FullUrl(input)).href;
 
 export class URL {
   #parts;

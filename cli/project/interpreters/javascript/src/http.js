@@ -39,7 +39,11 @@ export function toFields(headers, length) {
     if (CONNECTION_HEADERS.has(name) || name === "content-length") continue;
     for (const value of values) entries.push([name, encodeUtf8(value)]);
   }
-  return types.Fields.fromList(entries);
+  try {
+    return types.Fields.fromList(entries);
+  } catch (error) {
+    throw error.payload ? networkError("cannot send the headers", error.payload) : error;
+  }
 }
 
 function complete(writable, result) {

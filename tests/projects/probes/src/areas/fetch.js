@@ -24,6 +24,13 @@ export const probes = {
     each(["/relative", "", undefined, "ftp://a/", "file:///etc/passwd", "http://a:99999/", "http://\ud83d/"], (url) =>
       fetch(url),
     ),
+  oversized: ({ servers }) =>
+    each([[`/${"a".repeat(70_000)}`], ["", { headers: { a: "a".repeat(1e6) } }]], ([path, init]) =>
+      fetch(`${servers.http}/echo${path}`, init).then(
+        ({ ok }) => ok,
+        () => false,
+      ),
+    ),
   dataUrls: () =>
     each(["data:,a%20b", "data:text/html;base64,w6k=", "data:"], async (url) => {
       const response = await fetch(url);

@@ -3,7 +3,7 @@
 import { format, inspect } from "node-inspect-extracted";
 import stderr from "wasi:cli/stderr@0.2.12";
 import stdout from "wasi:cli/stdout@0.2.12";
-import { encodeUtf8 } from "../bytes.js";
+import { encodeUtf8, view } from "../bytes.js";
 import { withSourceLines } from "../stack-trace.js";
 
 /** The limit of `blocking-write-and-flush`. */
@@ -13,7 +13,7 @@ function writer(open) {
   let stream;
   return (data) => {
     stream ??= open();
-    const bytes = typeof data === "string" ? encodeUtf8(data) : data;
+    const bytes = typeof data === "string" ? encodeUtf8(data) : view(data);
     for (let offset = 0; offset < bytes.length; offset += MAX_WRITE_BYTES) {
       stream.blockingWriteAndFlush(bytes.subarray(offset, offset + MAX_WRITE_BYTES));
     }

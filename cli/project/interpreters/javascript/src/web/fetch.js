@@ -109,8 +109,13 @@ function send(method, url, headers, source, signal) {
       STANDARD_METHODS.includes(method) ? { tag: method.toLowerCase() } : { tag: "other", val: method },
     );
     outgoing.setScheme({ tag: url.protocol === "https:" ? "HTTPS" : "HTTP" });
-    outgoing.setAuthority(url.host);
-    outgoing.setPathWithQuery(url.pathname + url.search);
+    try {
+      outgoing.setAuthority(url.host);
+      outgoing.setPathWithQuery(url.pathname + url.search);
+    } catch {
+      outgoing[Symbol.dispose]();
+      throw new TypeError(`cannot fetch ${url.origin}: the URL is too long, or has a character that HTTP forbids`);
+    }
     const call = hostCall(client.send(outgoing));
     const task = currentTask();
     const abort = () => {

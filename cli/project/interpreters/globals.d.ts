@@ -22,3 +22,7 @@ interface Uint8ArrayConstructor {
 interface Uint8Array {
   toHex(): string;
 }
+
+interface ErrorConstructor {
+  captureStackTrace(error: Error, above?: Function): void;
+}

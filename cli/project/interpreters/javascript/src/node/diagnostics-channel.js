@@ -71,6 +71,12 @@ export const subscribe = (name, subscriber) => channel(name).subscribe(subscribe
 export const unsubscribe = (name, subscriber) => channel(name).unsubscribe(subscriber);
 
 class TracingChannel {
+  start;
+  end;
+  asyncStart;
+  asyncEnd;
+  error;
+
   constructor(source) {
     [this.start, this.end, this.asyncStart, this.asyncEnd, this.error] = TRACE_EVENTS.map((event) =>
       typeof source === "string" ? channel(`tracing:${source}:${event}`) : source[event],

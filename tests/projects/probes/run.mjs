@@ -85,7 +85,8 @@ async function runAll(workerdUrl, { url: naruUrl, host }, filters) {
     failures++;
     console.log([`FAIL ${id}`, ...reasons].join("\n    "));
   };
-  for (const filter of filters.length > 0 ? filters : [...stems("src/areas"), "wire"]) {
+  // `wire` probes the end of timers, which an instance keeps once it has opened a socket.
+  for (const filter of filters.length > 0 ? filters : ["wire", ...stems("src/areas")]) {
     const [area, pattern = ""] = filter.split("/");
     const names = area === "wire" ? Object.keys(wireProbes) : await callArea(workerdUrl, area);
     for (const name of names.filter((name) => name.match(pattern))) {

@@ -27,6 +27,7 @@ const output = (fd, write) =>
     },
   });
 
+/** @type {Record<string, any>} */
 export const process = Object.assign(new EventEmitter(), {
   env: {},
   argv: [],

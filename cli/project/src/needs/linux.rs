@@ -56,7 +56,11 @@ pub fn check_port(merged: &Merged, inputs: &Inputs) -> anyhow::Result<()> {
 
 /// Refuses a server that uses SQLite and has no volume, unless the user wants none.
 pub fn check_sqlite(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
-    let Some(file) = &inputs.local_sqlite else { return Ok(()) };
+    let mut variables = merged.spec.version.env.iter().chain(&inputs.secrets);
+    let url =
+        variables.find(|(_, value)| inputs.is_server && value.starts_with("sqlite") && value.contains("://"));
+    let variable = url.map(|(name, _)| format!("the variable {name}"));
+    let Some(user) = variable.or_else(|| inputs.local_sqlite.clone()) else { return Ok(()) };
     if merged.given.get("storage.enabled") == Some(&json!(false)) {
         return Ok(());
     }
@@ -64,10 +68,10 @@ pub fn check_sqlite(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -
     let kept = claimed.chain(patched_mounts(&merged.spec.version)).collect::<Vec<_>>().join(" or ");
     ensure!(
         !kept.is_empty(),
-        "{file} uses SQLite, and as a Linux container, {} would lose that database whenever it stops: give --storage-path \
+        "{user} uses SQLite, and as a Linux container, {} would lose that database whenever it stops: give --storage-path \
          /data and keep the database there, or give --no-storage if it writes none that must last",
         target.name.name
     );
-    merged.warn(format!("{file} uses SQLite: a database lasts only if its file is in {kept}"));
+    merged.warn(format!("{user} uses SQLite: a database lasts only if its file is in {kept}"));
     Ok(())
 }

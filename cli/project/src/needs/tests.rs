@@ -601,6 +601,7 @@ fn a_project_changes_between_webassembly_and_linux_only_with_the_flag() {
 fn a_server_with_sqlite_needs_a_volume_and_its_ports_must_agree() {
     let mut web = linux(&[]);
     web.write("package.json", r#"{"dependencies": {"express": "5"}}"#);
+    web.check_refused(None, "--secret DB=sqlite:///a", "the variable DB uses SQLite");
     web.write("db.js", "require('node:sqlite')");
     web.check_refused(None, "", "db.js uses SQLite");
     web.deploy(None, "--no-storage").unwrap();

@@ -170,7 +170,14 @@ impl Node {
         let used = format!("{command} {compiler} {}", config_text(&self.dir, "next"));
         let dependencies = Dependencies::find(&self.dir, &used, &base.architecture)?;
         let mapping = dependencies.mapping();
-        Ok((dependencies.layers(&mapping).await?, mapping.place(&self.dir)?))
+        let working_dir = mapping.place(&self.dir)?;
+        if mapping.source != self.dir {
+            eprintln!(
+                "naru: the project has packages outside its directory, so the container has it in {}",
+                working_dir.display()
+            );
+        }
+        Ok((dependencies.layers(&mapping).await?, working_dir))
     }
 }
 

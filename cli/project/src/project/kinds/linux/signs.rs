@@ -3,7 +3,10 @@
 use std::{fs, path::Path};
 
 use super::files;
-use crate::server_code::{SCRIPT_EXTENSIONS, has_extension};
+use crate::{
+    project::manifest::read_json,
+    server_code::{SCRIPT_EXTENSIONS, has_extension},
+};
 
 /// Larger files are generated. In bytes.
 const MAX_FILE_BYTES: u64 = 512 << 10;
@@ -62,7 +65,12 @@ impl Code {
             let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with(['#', '/', '*']));
             Some((name.to_owned(), lines.collect::<Vec<_>>().join("\n").replace('\'', "\"")))
         };
-        Ok(Self(files::select(dir, false)?.entries.into_iter().filter_map(read).collect()))
+        let mut code: Vec<_> = files::select(dir, false)?.entries.into_iter().filter_map(read).collect();
+        // An ORM loads its driver without an import of the project's.
+        if let Ok(package) = read_json(&dir.join("package.json")) {
+            code.push(("package.json".into(), package["dependencies"].to_string()));
+        }
+        Ok(Self(code))
     }
 
     /// The first file with one of `texts`, and that text.

@@ -60,6 +60,7 @@ fn the_stores_and_the_port_of_a_server_are_read_from_its_code() {
         detect_fastapi(&dir, None).unwrap().unwrap().local_sqlite().map_err(|error| error.to_string())
     };
     assert_eq!(check(("db.js", "require('better-sqlite3')")), Ok(Some("db.js".into())));
+    assert!(check(("package.json", r#"{"dependencies": {"sqlite3": "5"}}"#)).unwrap().is_some());
     assert_eq!(check(("tests/db.py", "import sqlite3")), Ok(None));
     assert_eq!(check(("db.py", "# sqlite:///a.db")), Ok(None));
     assert!(check(("db.py", "from spin_sdk import key_value")).unwrap_err().contains("db.py uses spin_sdk"));

@@ -34,12 +34,17 @@ def with_static_files(application, is_asgi):
     return (handlers.ASGIStaticFilesHandler if is_asgi else handlers.StaticFilesHandler)(application)
 
 
+def as_asgi(application):
+    """Without `wsgi.input_terminated`, Flask would take a chunked body for an empty one."""
+    return WSGIMiddleware(lambda environ, respond: application({**environ, "wsgi.input_terminated": True}, respond))
+
+
 def main(reference):
     application = load(reference)
     is_asgi = inspect.iscoroutinefunction(application) or inspect.iscoroutinefunction(application.__call__)
     application = with_static_files(application, is_asgi)
     uvicorn.run(
-        application if is_asgi else WSGIMiddleware(application),
+        application if is_asgi else as_asgi(application),
         host="0.0.0.0",
         port=int(os.environ.get("PORT", "8000")),
         workers=1,

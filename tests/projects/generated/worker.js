@@ -14,6 +14,7 @@ const routes = {
   },
   "/rules": async () => `${terms} ${bytes instanceof ArrayBuffer && new Uint8Array(bytes)}`,
   "/service": async (env) => (await env.LIVE.fetch("https://notes/")).text(),
+  // oxlint-disable-next-line no-undef -- Only workerd has it, so it needs a waiver.
   "/unused": async () => new HTMLRewriter(),
   "/waived": async (env) => env.ROOMS.idFromName("lobby"),
 };

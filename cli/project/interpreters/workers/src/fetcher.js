@@ -21,8 +21,9 @@ export function createService({ name, target }) {
     const { pathname, search } = new URL(request.url);
     return fetch(`http://${target}${pathname}${search}`, request);
   };
-  return withFailingMembers({ fetch: (input, init) => follow(new Request(input, init), send) }, (member) =>
-    unsupported(`env.${name}.${member}: a service binding has only fetch`),
+  return withFailingMembers(
+    { fetch: async (input, init) => follow(new Request(input, init), send) },
+    (member) => unsupported(`env.${name}.${member}: a service binding has only fetch`),
   );
 }
 

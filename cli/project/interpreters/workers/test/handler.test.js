@@ -78,6 +78,7 @@ test("a service binding sends each request to its application, also after a redi
   );
   const response = await AUTH.fetch("https://shop.example/a", { method: "POST", body: "a" });
   assert.equal(await response.text(), "http://auth/b?c");
+  await assert.rejects(AUTH.fetch("/relative"), TypeError);
   assert.throws(() => AUTH.check(), /env.AUTH.check: a service binding has only fetch/);
 });
 

@@ -10,7 +10,7 @@ const generated = {
   ...input,
   name: [top.name, targetEnvironment].filter(Boolean).join("-"),
   targetEnvironment,
-  main: "index.js",
+  main: "index.jsx",
   assets: { directory: "../client" },
   vars: { ...input.vars, ADDED: "built" },
   kv_namespaces: [{ binding: "VISITS" }],
@@ -20,7 +20,9 @@ for (const [path, content] of Object.entries({
   ".wrangler/deploy/config.json": JSON.stringify({ configPath: "../../dist/server/wrangler.json" }),
   "dist/client/page.txt": "static",
   "dist/server/bytes.bin": new Uint8Array([0, 255]),
-  "dist/server/index.js": readFileSync("worker.js"),
+  // The entry loads only if tsconfig.json is applied to it.
+  "dist/server/index.jsx": `${readFileSync("worker.js")}globalThis.element = <main />;`,
+  "dist/server/tsconfig.json": JSON.stringify({ compilerOptions: { jsxFactory: "String" } }),
   "dist/server/terms.md": "# Terms",
   "dist/server/wrangler.json": JSON.stringify(generated),
 })) {

@@ -3,7 +3,7 @@
 // Arguments: the interpreter's directory, which has esbuild; the rules as JSON; flags as for esbuild's command line.
 // If the bundling fails, the diagnostics go to stderr, and one sentence with the next step goes to stdout.
 
-import { readFile, realpath } from "node:fs/promises";
+import { readFile } from "node:fs/promises";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 
@@ -47,11 +47,6 @@ function setup(build) {
     contents: await (path === "naru:build" ? buildModule(adapter) : handlersModule(build.initialOptions)),
     resolveDir: adapter,
   }));
-  // The entry runs even if its package declares that it has no side effects.
-  build.onResolve({ filter: /^naru:application$/ }, async ({ path }) => ({
-    path: await realpath(build.initialOptions.alias[path]),
-    sideEffects: true,
-  }));
   build.onResolve({ filter: /^cloudflare:/ }, ({ path }) => BINDING_MODULES[path] && { path, namespace: "binding" });
   build.onLoad({ filter: /./, namespace: "binding" }, ({ path }) => ({ contents: BINDING_MODULES[path] }));
   for (const { type, globs } of [...JSON.parse(rules), ...DEFAULT_RULES]) {
@@ -65,7 +60,8 @@ function setup(build) {
       const found = await build.resolve(path, { kind, resolveDir, pluginData: type });
       if (found.errors.length > 0) return;
       // Like workerd, run each module of a build's output, whatever the project's `sideEffects` says about its sources.
-      if (type === "ESModule") return { path: found.path, sideEffects: true };
+      // TypeScript and JSX are left to esbuild, which applies no tsconfig.json to a path from a plugin.
+      if (type === "ESModule") return /\.m?js$/.test(found.path) ? { path: found.path, sideEffects: true } : undefined;
       return { path: found.path, suffix: `?${type}`, pluginData: type };
     });
   }
@@ -85,7 +81,9 @@ async function handlersModule({ alias }) {
   // The bundling itself reports the entry's errors.
   const parsed = await esbuild.build({ ...options, logLevel: "silent" }).catch(() => undefined);
   const hasDefault = !parsed || Object.values(parsed.metafile.outputs)[0].exports.includes("default");
-  return `export { default } from "${hasDefault ? "naru:application" : "./listeners.js"}"; import "naru:application";`;
+  if (hasDefault) return 'export { default } from "naru:application";';
+  // esbuild would drop an unused import if the package declares that it has no side effects.
+  return 'export { default } from "./listeners.js"; import * as entry from "naru:application"; Object.keys(entry);';
 }
 
 function isAdapter(build, path) {

@@ -148,7 +148,7 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
 
     assert!(site.get("/admin/login/").await.contains("/static/admin/css/base.css"));
     assert!(site.get("/static/admin/css/base.css").await.contains("body {"));
-    let outside = site.request(Method::GET, "/static/..%2Fapps.py").send().await.unwrap();
+    let outside = site.request(Method::GET, "/static//app/manage.py").send().await.unwrap();
     assert_eq!(outside.status(), 404);
     assert_eq!(site.get("/compare").await, "done");
     for _ in 0..5 {

@@ -7,6 +7,9 @@ import os
 import re
 import sqlite3
 
+from django.core.files.base import ContentFile
+from django.core.files.storage import FileSystemStorage
+
 
 def cases(file):
     """Yields actions, each with a text that its result or its error must have."""
@@ -27,6 +30,8 @@ def cases(file):
     yield lambda: sqlite3.connect("shipped.db").execute("SELECT * FROM s").fetchone(), "local"
     yield lambda: sqlite3.connect("shipped.db").execute("DELETE FROM s"), "readonly"
     yield lambda: sqlite3.connect("/tmp/scratch.db").execute("SELECT * FROM t"), "no such table"
+    yield lambda: FileSystemStorage("media").save("a.txt", ContentFile("a")), "uploads in /app/media are lost"
+    yield lambda: FileSystemStorage("/tmp/media").save("a.txt", ContentFile("a")).upper(), "A.TXT"
     # A container may have 256 connections. These are never closed.
     gc.disable()
     yield lambda: sum(bool(sqlite3.connect(file)) for _ in range(260)), "260"

@@ -63,6 +63,7 @@ const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "guest/naru_python/sqlite/statements.py",
     "guest/naru_python/streams.py",
     "guest/naru_python/tls.py",
+    "guest/naru_python/volumes.py",
     "guest/naru_python/wsgi.py",
     "host/interpreter.py",
     "host/packages.py",

@@ -6,7 +6,7 @@ import importlib.machinery
 import sys
 import threading
 
-from . import hashes, outgoing
+from . import hashes, outgoing, volumes
 from .event_loop import EventLoop
 from .sqlite import dbapi
 
@@ -49,7 +49,11 @@ def _run_inline(to_thread):
     to_thread.run_sync = run_sync
 
 
-PATCHES = {"anyio.to_thread": _run_inline}
+PATCHES = {
+    "anyio.to_thread": _run_inline,
+    "django.core.files.storage.filesystem": volumes.refuse_django_uploads,
+    "werkzeug.datastructures": volumes.warn_of_werkzeug_uploads,
+}
 
 
 class _Finder:

@@ -10,15 +10,12 @@ import os
 import re
 import sqlite3
 import stat
-import sys
 import time
 from collections import deque
 from typing import NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
-from wit_world.imports import wasi_filesystem_preopens_0_2_6 as preopens
-
-from ..streams import drop
+from ..volumes import is_in_volume, log_once
 from .session import Session, exception
 
 VIEW = "_naru_file"
@@ -40,7 +37,7 @@ class Replicated(NamedTuple):
 def locate(name, is_uri):
     """Returns `Replicated`, or else the name and the flag `uri` with which the interpreter's own SQLite opens the file."""
     path, is_read_only = _parse(name, is_uri)
-    if path is None or _is_in_volume(path):
+    if path is None or is_in_volume(path):
         return name, is_uri
     if path.startswith("/tmp/"):
         if not is_read_only:
@@ -53,15 +50,15 @@ def locate(name, is_uri):
     if recorded is None and not is_read_only:
         recorded = _write_record(path)
     if recorded == path:
-        _log(f"sqlite3: {path} stands for the application's replicated database")
+        log_once(f"sqlite3: {path} stands for the application's replicated database")
         if _has_content(path):
-            _log(f"warning: the content of the image's {path} is not used: load it with `naru db import`")
+            log_once(f"warning: the content of the image's {path} is not used: load it with `naru db import`")
         return Replicated(path, is_read_only)
     if is_read_only:
         return name, is_uri
     reason = f"the application's database stands for {recorded}, and changes to a second file would be lost"
     if _has_content(path):
-        _log(f"warning: {path} is opened read-only: {reason}")
+        log_once(f"warning: {path} is opened read-only: {reason}")
         return f"file:{quote(path)}?mode=ro&immutable=1", True
     advice = (
         "Put it into a directory of --storage-path, or into /tmp if it may be lost. "
@@ -76,7 +73,7 @@ def authorize_local(action, name, *_):
         _warn_of_loss("attached files outside of volumes")
     elif action == sqlite3.SQLITE_ATTACH:
         path, is_read_only = _parse(name, is_uri=True)
-        if path and not is_read_only and not _is_in_volume(path):
+        if path and not is_read_only and not is_in_volume(path):
             _warn_of_loss(path)
     return sqlite3.SQLITE_OK
 
@@ -90,7 +87,7 @@ def stat_with_database(path, **options):
         path = os.path.abspath(os.fsdecode(path))
         if options.get("dir_fd") is not None or path.startswith("/tmp/"):
             raise
-        if _DATABASE_NAME.search(path) and not _is_in_volume(path):
+        if _DATABASE_NAME.search(path) and not is_in_volume(path):
             # An imported database has tables, but no record yet.
             if _read_record() not in (path, None):
                 raise
@@ -145,24 +142,8 @@ def _has_content(path):
         return False
 
 
-def _is_in_volume(path):
-    return path.startswith(_volume_dirs())
-
-
-@functools.cache
-def _volume_dirs():
-    mounts = preopens.get_directories()
-    drop(*(descriptor for descriptor, _ in mounts))
-    return tuple(mount.rstrip("/") + "/" for _, mount in mounts if mount != "/")
-
-
 def _warn_of_loss(subject):
-    _log(
+    log_once(
         f"warning: changes to {subject} are lost when this container is replaced, and other replicas do not see them: "
         "to keep them, connect to a file in the project's directory"
     )
-
-
-@functools.lru_cache(64)
-def _log(message):
-    print(f"naru: {message}", file=sys.stderr)

@@ -195,7 +195,7 @@ impl Wrangler {
         let assets_dir = generated.assets.as_mut().map(|assets| &mut assets.dir);
         for relative in generated.main.iter_mut().chain(assets_dir) {
             let absolute = resolve(&path, relative);
-            *relative = absolute.strip_prefix(dir).unwrap_or(&absolute).to_owned();
+            absolute.strip_prefix(dir).unwrap_or(&absolute).clone_into(relative);
         }
         // Tools differ in whether they adjust the path of the migrations, and they spell out the defaults of all keys.
         if !self.d1_databases.is_empty() {

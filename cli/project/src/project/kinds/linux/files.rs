@@ -110,7 +110,7 @@ pub fn select(dir: &Path, with_outputs: bool) -> anyhow::Result<Selection> {
             return true;
         }
         if is_output(path) {
-            !with_outputs
+            !with_outputs || has_extension(path, &["env"])
         } else {
             sources::is_skipped(dir, path) && !path.ends_with(".well-known")
         }
@@ -143,5 +143,6 @@ fn is_built_asset(path: &Path) -> bool {
 
 fn is_secret(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name == ".env" || name.starts_with(".env.") || SECRET_NAMES.contains(&name.as_ref())
+    let is_variant = name.starts_with(".env.") || name.starts_with(".dev.vars.");
+    name == ".env" || is_variant || SECRET_NAMES.contains(&name.as_ref())
 }

@@ -19,6 +19,8 @@ export function createService({ name, target }) {
   const send = (request) => {
     if (!target) return callSelf(request);
     const { pathname, search } = new URL(request.url);
+    // The path of a URL such as `x:.example.com` would become a part of the host.
+    if (!pathname.startsWith("/")) throw new TypeError(`env.${name}.fetch needs an HTTP URL`);
     return fetch(`http://${target}${pathname}${search}`, request);
   };
   return withFailingMembers(

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { afterEach, test } from "node:test";
 
+import { createService } from "../src/fetcher.js";
 import { R2Bucket } from "../src/r2.js";
 import { splitStatements } from "../src/sql.js";
 import * as fakes from "./fakes.js";
@@ -52,4 +53,10 @@ test("a multipart upload succeeds although its parts cannot be deleted, and they
   t.mock.timers.enable({ apis: ["Date"], now: Date.now() + 8 * 24 * 3600 * 1000 });
   const { uploadId } = await r2.createMultipartUpload("b");
   assert.deepEqual([...blobs.keys()], ["a", uploadId]);
+});
+
+test("a redirect cannot lead a service binding to another host", async ({ mock }) => {
+  const sent = mock.method(globalThis, "fetch", async () => Response.redirect("x:.example.com/"));
+  await assert.rejects(createService({ name: "AUTH", target: "auth" }).fetch("http://a/"), /an HTTP URL/);
+  assert.equal(sent.mock.callCount(), 1);
 });

@@ -193,6 +193,26 @@ export const sections = {
   },
 
   Sockets: {
+    "sockets/readRefused": {
+      naru: ["rejected"],
+      api: "`socket.readable` after a refused connection",
+      text: "Reading throws the connection's error. On workerd, the stream is empty.",
+    },
+    "sockets/failedHandshake": {
+      naru: ["rejected", "rejected"],
+      api: "`socket.readable` after a failed TLS handshake",
+      text: "Reading throws the handshake's error. On workerd, the stream is empty.",
+    },
+    "sockets/readClosed": {
+      naru: { value: "<undefined>", done: true },
+      api: "`socket.readable` after `close()`",
+      text: "The stream ends. On workerd, reading throws.",
+    },
+    "sockets/noHostname": {
+      naru: { threw: "TypeError" },
+      api: "`connect` without a `hostname`",
+      text: "Throws at once.",
+    },
   },
 
   Bindings: {

@@ -5,7 +5,7 @@
 // which request's code is running, so a timer belongs to all that were in flight when it was set.
 
 import clock from "wasi:clocks/monotonic-clock@0.3.0";
-import { bindContext } from "./context.js";
+import { bindContext, runIn } from "./context.js";
 import { nodeError } from "./node/errors.js";
 import { currentTask, hostCall, nextTurn } from "./tasks.js";
 import { reportError } from "./web/console.js";
@@ -101,7 +101,8 @@ function runEarliest() {
     else timers.delete(timer.id);
     running = timer;
     try {
-      timer.callback(...timer.args);
+      // A timer without stores must not get those of the visitor who began the wait.
+      runIn(undefined, timer.callback, timer, timer.args);
     } catch (error) {
       reportError(error);
     }

@@ -1,6 +1,7 @@
 // `cloudflare:sockets`, `node:net` and `node:tls`. tests/projects/drivers has the handshakes, with real servers.
 
 import { connect } from "cloudflare:sockets";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import net from "node:net";
 import tls from "node:tls";
@@ -41,6 +42,25 @@ export const probes = {
     const socket = connect(`${servers.tcp.host}:1`);
     return outcomes([socket.opened, socket.closed]);
   },
+  readRefused: ({ servers }) => outcomes([readAll(connect(`${servers.tcp.host}:1`))]),
+  writeRefused: ({ servers }) => outcomes([connect(`${servers.tcp.host}:1`).writable.getWriter().write(bytes("a"))]),
+  closeRefused: ({ servers }) => outcomes([connect(`${servers.tcp.host}:1`).close()]),
+  async readClosed({ servers }) {
+    const socket = open(servers);
+    await socket.opened;
+    await socket.close();
+    return attempt(() => socket.readable.getReader().read());
+  },
+  async failedHandshake({ servers }) {
+    const socket = open(servers, { secureTransport: "on" });
+    return outcomes([socket.opened, readAll(socket)]);
+  },
+  oddAddresses: () => each([{ hostname: "localhost" }, "localhost:0", "localhost:1/a"].map((address) => () => void connect(address))),
+  noHostname: () => attempt(() => void connect({ port: 1 })),
+  async netRefused({ servers }) {
+    const [error] = await once(net.connect(1, servers.tcp.host), "error");
+    return error.code;
+  },
   invalid: ({ servers }) =>
     each([
       ...["", "db", "db:65536", "a b:1", undefined].map((address) => () => connect(address)),
@@ -60,6 +80,16 @@ export const probes = {
     await once(socket, "connect");
     await once(socket.setTimeout(1), "timeout");
     return [socket.readyState, socket.remotePort === servers.tcp.port, await once(socket.destroy(), "close")];
+  },
+  stores({ servers }) {
+    const visitor = new AsyncLocalStorage();
+    const echo = (resolve) => net.connect(servers.tcp).on("data", () => resolve(visitor.getStore())).write(".");
+    return Promise.all(["ann", "bob"].map((name) => visitor.run(name, () => new Promise(echo))));
+  },
+  timerStores() {
+    const visitor = new AsyncLocalStorage();
+    visitor.run("ann", () => setTimeout(() => {}));
+    return new Promise((resolve) => setTimeout(() => resolve(visitor.getStore()), 5));
   },
   ports: () => each([{}, { port: -1 }, { port: 65536 }, { port: "x" }], async (options) => (await attempt(() => net.connect(options))).code),
   unconnected: () => attempt(() => once(new net.Socket().end("a"), "close")),

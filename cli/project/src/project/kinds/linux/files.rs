@@ -115,9 +115,11 @@ pub fn select(dir: &Path, with_outputs: bool) -> anyhow::Result<Selection> {
             sources::is_skipped(dir, path) && !path.ends_with(".well-known")
         }
     };
-    // In a directory of such a name that Git tracks, an ignored file is no result of a build.
+    // In a directory of such a name that Git tracks, an ignored path is no result of a build, except for generated code.
     let is_exempt = |path: &Path| {
-        (is_output(path) && path.is_dir()) || is_built_asset(path.strip_prefix(dir).unwrap_or(path))
+        let is_result = OUTPUT_DIRS.iter().any(|output| path.ends_with(output))
+            || path.parent().is_some_and(|parent| parent.ends_with("generated"));
+        (is_result && path.is_dir()) || is_built_asset(path.strip_prefix(dir).unwrap_or(path))
     };
     let ignored = IgnoredFiles::find(dir, dir, IGNORE_FILE, is_skipped, is_exempt)?;
     let entries = list(dir, |path| is_skipped(path) || ignored.paths.contains(path))?;

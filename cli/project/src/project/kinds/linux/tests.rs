@@ -101,9 +101,9 @@ fn the_server_itself_becomes_the_first_process() {
 #[test]
 fn a_layer_has_the_results_of_the_build_and_no_secrets() {
     let paths = ".env .git/config .npmrc .next/BUILD_ID .next/cache/a .next/standalone/.env .sequelizerc a.js dist/a.js key.pem \
-                 naru.toml public/.well-known/a ../outside dist/prod.env dist/.dev.vars.staging";
+                 naru.toml public/.well-known/a ../outside dist/prod.env dist/.dev.vars.staging build/secrets/key";
     let mut files: Vec<_> = paths.split(' ').map(|path| (path, "")).collect();
-    files.extend([(".gitignore", "*.pem\ndist\n.next"), (".naruignore", "!.sequelizerc\n!.env")]);
+    files.extend([(".gitignore", "*.pem\ndist\n.next\nsecrets"), (".naruignore", "!.sequelizerc\n!.env")]);
     let (_parent, dir) = project(&files);
     symlink("../outside", dir.join("link")).unwrap();
     let layer = files::Mapping::new(&dir, files::APP_DIR).project_layer(&dir).unwrap();

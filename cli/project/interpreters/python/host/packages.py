@@ -60,6 +60,7 @@ class Requirements:
         if subprocess.run(command, env=pip_environment()).returncode:
             raise BuildError(
                 f"pip cannot install the packages of {self.origin} as wheels for Python 3.14: choose versions that have one, "
+                "remove those that the application does not use here, "
                 'or run the project as a Linux container, as with `build.base = "python:3.12-slim"` in naru.toml'
             )
         _remove_unusable_files(target)

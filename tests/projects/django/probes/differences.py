@@ -9,6 +9,7 @@ import sqlite3
 
 from django.core.files.base import ContentFile
 from django.core.files.storage import FileSystemStorage
+from naru_python.sqlite import session
 
 
 def cases(file):
@@ -23,6 +24,9 @@ def cases(file):
         yield lambda: db.execute("SELECT 'ab' REGEXP 'b'"), "regexp is defined in Python"
         yield lambda: db.execute("SELECT 'a' < 'b' COLLATE backwards"), "backwards is defined in Python"
         yield lambda: sqlite3.connect(":memory:").backup(db), "NotSupportedError"
+        db.execute("INSERT INTO t (a) VALUES (1)")
+        session.roll_back_all()
+        yield db.commit, "an earlier request ended"
     yield lambda: (file.exists(), file.name in os.listdir(file.parent)), "(True, False)"
     yield lambda: sqlite3.connect(f"file:{file.name}?mode=ro", uri=True).execute("DELETE FROM t"), "readonly"
     yield lambda: sqlite3.connect("second.db"), f"stands for {file}"

@@ -107,6 +107,9 @@ class _ReplicatedConnection:
             raise
 
     def commit(self):
+        if self.session.has_discarded_changes:
+            self.rollback()
+            self.session.lost_transaction = "an earlier request ended without committing its changes"
         # With a file, a commit that was locked out can be repeated. Here, the repetition must not seem to succeed.
         if reason := self.session.lost_transaction:
             raise exception(sqlite3.SQLITE_ABORT, f"cannot commit, since the transaction has failed: {reason}")
@@ -116,7 +119,7 @@ class _ReplicatedConnection:
     def rollback(self):
         if self.session.status.is_in_transaction:
             self.execute("ROLLBACK")
-        self.session.lost_transaction = None
+        self.session.lost_transaction, self.session.has_discarded_changes = None, False
 
 
 class Cursor(_sqlite3.Cursor):

@@ -44,7 +44,8 @@ def locate(name, is_uri):
             _warn_of_loss(path)
         return name, is_uri
     recorded = _read_record()
-    if recorded == path and path in _missing_paths:
+    # An imported database has tables, but no record yet.
+    if path in _missing_paths and (recorded == path or (recorded is None and _size() is not None)):
         message = f"{path} was reported as missing, but stands for the application's database: name it *.db or *.sqlite"
         raise exception(sqlite3.SQLITE_CANTOPEN, message)
     if recorded is None and not is_read_only:
@@ -94,15 +95,20 @@ def stat_with_database(path, **options):
         elif path != _recorded_path:
             _missing_paths.append(path)
             raise
-    with contextlib.closing(Session()) as session:
-        size = session.scalar(
-            "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size "
-            f"WHERE EXISTS (SELECT 1 FROM sqlite_schema WHERE name != '{VIEW}')"
-        )
+    size = _size()
     # Otherwise, an instance that had only connected would keep all others from creating the tables.
     if size is None:
         return _local_stat(path)
     return os.stat_result((stat.S_IFREG | 0o644, 0, 0, 1, 0, 0, size, *[int(time.time())] * 3))
+
+
+def _size():
+    """The bytes of the database, or `None` if it has no tables."""
+    with contextlib.closing(Session()) as session:
+        return session.scalar(
+            "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size "
+            f"WHERE EXISTS (SELECT 1 FROM sqlite_schema WHERE name != '{VIEW}')"
+        )
 
 
 def _parse(name, is_uri):

@@ -43,6 +43,7 @@ def roll_back_all():
         if not session.status.is_in_transaction:
             continue
         if session.status.total_changes != session.changes_before_transaction:
+            session.has_discarded_changes = True
             print("naru: warning: sqlite3: a request has ended without a commit: its changes are lost", file=sys.stderr)
         with contextlib.suppress(sqlite3.Error, MemoryError):  # A failure ends it, too.
             session.execute("ROLLBACK")
@@ -92,6 +93,8 @@ class Session:
         # The message of the failure that has ended the last transaction, if the data store has caused it.
         self.lost_transaction = None
         self.changes_before_transaction = 0
+        # Whether the end of a request has rolled back changes that the application may still want to commit.
+        self.has_discarded_changes = False
         _open_sessions.add(self)
 
     def execute(self, sql, values=()):

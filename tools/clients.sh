@@ -20,14 +20,16 @@ fi
 interpreter=$(dirname "$0")/../cli/project/interpreters/python/requirements.txt
 wheels='django==5.2.20 flask==3.1.3 flask-sqlalchemy==3.1.1 sqlalchemy==2.1.10 pg8000==1.31.8 starlette==1.11.2 pydantic==2.14.4'
 wheels+=' httpx==0.29.0 requests==2.34.2'
-if [ "$(cat "$out/wheels/.version" 2>/dev/null)" != "$wheels $(cat "$interpreter")" ]; then
+# The build must refuse this one.
+old_django=django==5.1.15
+if [ "$(cat "$out/wheels/.version" 2>/dev/null)" != "$wheels $old_django $(cat "$interpreter")" ]; then
   echo "fetching $wheels"
   rm -rf "$out/wheels"
   download=(python3 -m pip download --quiet --disable-pip-version-check --only-binary=:all: --dest "$out/wheels")
-  "${download[@]}" --no-deps --requirement "$interpreter"
+  "${download[@]}" --no-deps --requirement "$interpreter" "$old_django"
   # shellcheck disable=SC2086
   "${download[@]}" --python-version 3.14 --platform manylinux2014_x86_64 $wheels
-  echo "$wheels $(cat "$interpreter")" >"$out/wheels/.version"
+  echo "$wheels $old_django $(cat "$interpreter")" >"$out/wheels/.version"
 fi
 
 # Wheels for a Linux container, whose stand-in base image has this host's Python.

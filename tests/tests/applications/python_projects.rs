@@ -144,7 +144,14 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
     let urls = fs::read_to_string(project.dir.join("mysite/urls.py")).unwrap();
     project.write("mysite/urls.py", &format!("{urls}import probes\nurlpatterns += probes.urlpatterns\n"));
     project.write("naru.toml", "release = 'python manage.py migrate'");
-    let site = Site::at(&project.deploy(&["--replicas", "2"]).ok());
+    let requirements = fs::read_to_string(project.dir.join("requirements.txt")).unwrap();
+    project.write("requirements.txt", "django<5.2");
+    let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains("5.1.15 does not work on Python 3.14"), "{refusal}");
+    project.write("requirements.txt", &requirements);
+    let deployed = project.deploy(&["--replicas", "2"]);
+    assert!(deployed.stderr.contains("['.localhost', '.test']"), "{deployed:?}");
+    let site = Site::at(&deployed.ok());
 
     assert!(site.get("/admin/login/").await.contains("/static/admin/css/base.css"));
     assert!(site.get("/static/admin/css/base.css").await.contains("body {"));

@@ -9,6 +9,7 @@ from collections import Counter
 from pathlib import Path
 
 from pip._vendor import tomli
+from pip._vendor.packaging.version import Version
 
 from interpreter import pip_environment
 
@@ -17,6 +18,11 @@ HAVE_FALLBACKS = "markupsafe msgpack pyyaml simplejson sqlalchemy tornado websoc
 
 # These are for servers and tools that Naru replaces or never runs. Lists of packages often have them anyway.
 UNUSED = "coverage debugpy gevent greenlet httptools uvloop watchfiles"
+
+# Earlier versions install and load on Python 3.14, and then fail requests.
+MINIMUM_VERSIONS = {"django": "5.2.8"}
+
+RUN_ON_LINUX = 'run the project as a Linux container, as with `build.base = "python:3.12-slim"` in naru.toml'
 
 
 class BuildError(Exception):
@@ -60,10 +66,10 @@ class Requirements:
         if subprocess.run(command, env=pip_environment()).returncode:
             raise BuildError(
                 f"pip cannot install the packages of {self.origin} as wheels for Python 3.14: choose versions that have one, "
-                "remove those that the application does not use here, "
-                'or run the project as a Linux container, as with `build.base = "python:3.12-slim"` in naru.toml'
+                f"remove those that the application does not use here, or {RUN_ON_LINUX}"
             )
         _remove_unusable_files(target)
+        _check_versions(target)
 
 
 def _included_lines(file, seen):
@@ -93,6 +99,16 @@ def _locked_versions():
             counts = Counter(package["name"] for package in locked)
             return [f"{package['name']}=={package['version']}" for package in locked if counts[package["name"]] == 1]
     return []
+
+
+def _check_versions(target):
+    for metadata in target.glob("*.dist-info"):
+        name, _, version = metadata.stem.partition("-")
+        minimum = MINIMUM_VERSIONS.get(name.lower())
+        if minimum and Version(version) < Version(minimum):
+            raise BuildError(
+                f"{name} {version} does not work on Python 3.14: require {minimum} or later, or {RUN_ON_LINUX}"
+            )
 
 
 def _remove_unusable_files(target):

@@ -80,7 +80,7 @@ def check_import(sandbox, build_dir, entry, syntax_errors):
     if problem and getattr(problem, "is-certain"):
         raise BuildError(problem.message)
     if problem:
-        warn(f"without its variables, the application cannot be imported: {problem.message}")
+        warn(problem.message)
 
 
 def give_up_import(syntax_errors):

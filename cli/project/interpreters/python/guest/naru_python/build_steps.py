@@ -62,13 +62,15 @@ def check_import():
     os.environ.__class__ = _WatchedVariables
     try:
         application.load()
+        return _host_restriction()
     except (ImportError, NoThreadsError) as error:
         frames = traceback.extract_tb(error.__traceback__)
         own = [frame for frame in frames if frame.filename.startswith(application.APPLICATION_DIR)]
         place = f"{os.path.relpath(own[-1].filename)}, line {own[-1].lineno}: " if own else ""
         is_unknown_module = str(error).startswith("No module named")
         advice = ": list its package as a dependency, or deploy the project with a Dockerfile" * is_unknown_module
-        return ImportProblem(f"{place}{error}{advice}", is_certain=not os.environ.was_read)
+        doubt = "without its variables, the application cannot be imported: " * os.environ.was_read
+        return ImportProblem(f"{doubt}{place}{error}{advice}", is_certain=not os.environ.was_read)
     except SyntaxError as error:
         if (error.filename or "").startswith(application.APPLICATION_DIR):
             place = f"{os.path.relpath(error.filename)}, line {error.lineno}"
@@ -76,3 +78,12 @@ def check_import():
     except BaseException:
         pass  # The cause may be that the build has no variables, no network, and only read-only files.
     return None
+
+
+def _host_restriction():
+    """The build does not know the application's URL, so the user must compare."""
+    django = sys.modules.get("django.conf")
+    if not django or "*" in (hosts := list(django.settings.ALLOWED_HOSTS)):
+        return None
+    message = f"Django responds with 400 at a host that ALLOWED_HOSTS does not admit; without variables, that is {hosts}"
+    return ImportProblem(message, is_certain=False)

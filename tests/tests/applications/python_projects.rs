@@ -114,13 +114,16 @@ async fn the_template_reads_a_variable_and_is_refused_with_native_code_or_a_miss
     let project = PythonProject::start("shop");
     project.write("requirements.txt", "flask\npydantic");
     let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains("visits.py uses spin_sdk, which only WebAssembly has"), "{refusal}");
+    let visits = fs::read_to_string(project.dir.join("visits.py")).unwrap();
+    project.write("visits.py", "");
+    let refusal = project.deploy(&[]).refused();
     assert!(
         refusal.contains("pydantic_core has native code") && refusal.contains("runs only WebAssembly"),
         "{refusal}"
     );
     fs::remove_file(project.dir.join("requirements.txt")).unwrap();
 
-    let visits = fs::read_to_string(project.dir.join("visits.py")).unwrap();
     project.write("visits.py", "import ctypes");
     let refusal = project.deploy(&[]).refused();
     assert!(refusal.contains("visits.py, line 1: Naru's Python has no ctypes"), "{refusal}");

@@ -213,7 +213,7 @@ mod tests {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("interpreters/python");
         let files = walkdir::WalkDir::new(&root).sort_by_file_name().into_iter().map(Result::unwrap);
         let files: Vec<_> = files
-            .filter(|entry| entry.file_type().is_file() && !entry.path().to_string_lossy().ends_with(".pyc"))
+            .filter(|entry| entry.path().is_file() && !entry.path().to_string_lossy().ends_with(".pyc"))
             .map(|entry| entry.path().strip_prefix(&root).unwrap().display().to_string())
             .collect();
         assert_eq!(files, INTERPRETER_SOURCES.iter().map(|(path, _)| *path).collect::<Vec<_>>());

@@ -20,7 +20,7 @@ pub fn check_kind(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<BTreeS
         DataUse::Wasm { .. } => (false, recorded.clone()),
         DataUse::WasmImage | DataUse::Unknown { .. } => return Ok(recorded),
     };
-    // Whoever names a file or an image has chosen its kind.
+    // Only projects are checked: with a file or an image, the user has chosen the kind.
     if let Some(serving) = serving_program(target).filter(|_| inputs.is_project && !inputs.may_change_kind) {
         let was_linux = serving == ProgramKind::Process && !recorded.contains(WASM);
         let name = &target.name.name;

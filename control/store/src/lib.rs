@@ -7,6 +7,7 @@
 
 mod attributes; // The expiry and the metadata of a value.
 mod cache; // All objects and their recent history, in memory.
+mod damage; // Files that differ from what was written.
 mod data; // The data store: ordered rows on disk.
 mod data_store;
 mod encryption; // Encryption at rest.
@@ -40,6 +41,7 @@ use naru_model::{ApiError, StoreOutage};
 use raft::{AllowedWriter, Member, MembersChange, Peer};
 
 pub use attributes::ValueAttributes;
+pub use damage::Damage;
 pub use data::{Condition, DataBatch, DataError, DataOp, DataRow, DataRows, DataView, DataWrite, Usage};
 pub use data_store::{DataLeader, DataStore};
 pub use encryption::{DecryptionError, EncryptionConfigError, Encryptor};
@@ -118,9 +120,12 @@ pub enum StoreError {
     /// The revision is older than the history kept in memory (HTTP 410).
     #[error("revision {0:?} is older than the history that is kept")]
     Expired(Revision),
-    /// The data directory cannot be used: it is locked, corrupted or not writable. The text says what to do.
+    /// The data directory cannot be used: it is locked or not writable. The text says what to do.
     #[error("{0}")]
     Unusable(String),
+    /// This member's copy cannot be trusted. Other members may have sound ones.
+    #[error(transparent)]
+    Damaged(#[from] Damage),
     /// The disk is full and nothing was written. A later write may succeed. The text is for the operator.
     #[error("{0}")]
     Full(String),
@@ -151,7 +156,10 @@ impl From<StoreError> for ApiError {
                 tracing::error!(reason, "the store refused a request");
                 Self::Internal("the disk of the cluster's store is full; nothing was written".into())
             }
-            StoreError::Precondition { .. } | StoreError::Unusable(_) | StoreError::Internal(_) => {
+            StoreError::Precondition { .. }
+            | StoreError::Unusable(_)
+            | StoreError::Damaged(_)
+            | StoreError::Internal(_) => {
                 tracing::error!(
                     error = format!("{:#}", anyhow::Error::from(error)),
                     "the store refused a request"
@@ -195,8 +203,8 @@ impl Store {
     /// Opens or creates the store in `dir`, applies its log, and waits until this member is the leader.
     ///
     /// # Errors
-    /// [`StoreError::Unusable`] if another process has locked the directory, or it is corrupted or not
-    /// writable.
+    /// [`StoreError::Unusable`] if another process has locked the directory, or it is not writable.
+    /// [`StoreError::Damaged`] if its files are corrupted or missing.
     pub async fn open(dir: &Path) -> Result<Self, StoreError> {
         Self::open_encrypted(dir, Encryptor::default()).await
     }

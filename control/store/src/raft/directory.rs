@@ -9,16 +9,20 @@ use std::{
 
 use naru_files::format::{Format, FormatError};
 
-use crate::StoreError;
+use crate::{
+    Damage, StoreError,
+    damage::{ACCEPT_LOSS, DamageLatch},
+};
 
 /// The format of a store's directory. It also stands for the meaning of the objects, values and rows in it.
-const FORMAT: Format = Format { version: 2, marker: LOCK_FILE };
+const FORMAT: Format = Format { version: 3, marker: LOCK_FILE };
 const LOCK_FILE: &str = "lock";
 
 /// A locked directory. Dropping this unlocks it.
 #[derive(Debug)]
 pub struct Directory {
     _lock: File,
+    pub damage: DamageLatch,
 }
 
 impl Directory {
@@ -67,7 +71,7 @@ impl Directory {
         // Record the owner for the message above. Written in place and with a fixed length, in case the disk
         // is full.
         let _ = lock.write_all_at(format!("{:<10}\n", std::process::id()).as_bytes(), 0);
-        Ok(Self { _lock: lock })
+        Ok(Self { _lock: lock, damage: DamageLatch::new(dir) })
     }
 }
 
@@ -94,20 +98,8 @@ pub fn check_format(dir: &Path) -> Result<(), StoreError> {
 /// The error for a directory with damaged or missing files. With `is_loss`, it explains how to continue
 /// without the latest writes.
 pub fn unusable(dir: &Path, problem: &str, is_loss: bool) -> StoreError {
-    let (dir, accept) = (dir.display(), dir.join(ACCEPT_LOSS));
-    let go_on = if is_loss {
-        format!(", create the file {} to continue without the missing writes", accept.display())
-    } else {
-        String::new()
-    };
-    StoreError::Unusable(format!(
-        "{problem}; restore the data directory {dir} from a backup{go_on}, or move it away to start empty (nothing in \
-         it was changed)"
-    ))
+    Damage { dir: dir.into(), problem: problem.into(), is_loss }.into()
 }
-
-/// If this file exists, the operator accepts the loss of the latest writes. It is removed after one start.
-const ACCEPT_LOSS: &str = "accept-loss";
 
 pub fn accepts_loss(dir: &Path) -> bool {
     dir.join(ACCEPT_LOSS).exists()

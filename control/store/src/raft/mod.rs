@@ -95,6 +95,7 @@ use self::{
 use super::{
     MemberSettings, Op, Snapshot, StoreError, Term,
     cache::{Cache, Outcome},
+    damage::DamageLatch,
     encryption::Encryptor,
     export::beyond_all_known,
 };
@@ -198,6 +199,7 @@ pub struct Member {
     state_machine: GroupState,
     proposals: mpsc::Sender<Proposal>,
     failure: FailureCell,
+    damage: DamageLatch,
     log: Log,
     /// The file that records how everything on disk is encrypted.
     mark: PathBuf,
@@ -393,6 +395,7 @@ impl Member {
             state_machine,
             proposals,
             failure,
+            damage: directory.damage.clone(),
             log,
             mark: dir.join("sealed"),
             dir: dir.into(),

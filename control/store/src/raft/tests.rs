@@ -22,6 +22,7 @@ async fn open(dir: &Path) -> Store {
 async fn rejection(dir: &Path) -> String {
     match Store::open(dir).await {
         Err(StoreError::Unusable(reason)) => reason,
+        Err(StoreError::Damaged(damage)) => damage.to_string(),
         Err(other) => panic!("{other:?}"),
         Ok(_) => panic!("it opened"),
     }

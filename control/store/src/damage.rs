@@ -1,0 +1,101 @@
+//! The finding that one member's copy of one Raft group cannot be trusted (docs/concepts/decisions/damage.md).
+//!
+//! Opening a group reports it as [`StoreError::Damaged`]. In a running group, it sets the group's [`DamageLatch`].
+//! Not damage: a crash, a full disk, a missing permission or encryption key, and another format.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use tokio::sync::SetOnce;
+
+use crate::StoreError;
+
+/// If this file exists in a group's directory, the operator accepts the loss of the latest writes. It is removed after one start.
+pub const ACCEPT_LOSS: &str = "accept-loss";
+
+/// Files of a Raft group differ from what was written to them, or its state differs from that of the majority.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub struct Damage {
+    /// The group's directory.
+    pub dir: PathBuf,
+    /// The finding, without advice.
+    pub problem: String,
+    /// Whether only the end of the log is missing, so that the operator may continue without it.
+    pub is_loss: bool,
+}
+
+/// The first damage that a running group has found. Once it is set, the group's files are neither read nor written. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct DamageLatch(Arc<LatchInner>);
+
+#[derive(Debug, Default)]
+struct LatchInner {
+    dir: PathBuf,
+    damage: SetOnce<Damage>,
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { dir, problem, is_loss } = self;
+        write!(formatter, "{problem}; restore the data directory {} from a backup", dir.display())?;
+        if *is_loss {
+            let accept = dir.join(ACCEPT_LOSS);
+            write!(
+                formatter,
+                ", create the file {} to continue without the missing writes",
+                accept.display()
+            )?;
+        }
+        write!(formatter, ", or move it away to start empty (nothing in it was changed)")
+    }
+}
+
+impl From<Damage> for io::Error {
+    fn from(damage: Damage) -> Self {
+        Self::new(io::ErrorKind::InvalidData, damage)
+    }
+}
+
+impl DamageLatch {
+    pub fn new(dir: &Path) -> Self {
+        Self(Arc::new(LatchInner { dir: dir.into(), damage: SetOnce::new() }))
+    }
+
+    /// Sets the latch. Returns the first finding, since later ones are its consequences.
+    pub fn report(&self, problem: impl fmt::Display) -> Damage {
+        let damage = Damage { dir: self.0.dir.clone(), problem: problem.to_string(), is_loss: false };
+        if self.0.damage.set(damage.clone()).is_ok() {
+            tracing::error!(%problem, "found damage in the store");
+        }
+        self.get().cloned().unwrap_or(damage)
+    }
+
+    pub fn get(&self) -> Option<&Damage> {
+        self.0.damage.get()
+    }
+
+    pub fn check(&self) -> Result<(), Damage> {
+        self.get().map_or(Ok(()), |damage| Err(damage.clone()))
+    }
+
+    /// Waits until the latch is set.
+    pub async fn found(&self) -> Damage {
+        self.0.damage.wait().await.clone()
+    }
+
+    /// Replaces `error` by the damage that has caused it, if there is any.
+    pub fn explain(&self, error: StoreError) -> StoreError {
+        self.get().map_or(error, |damage| damage.clone().into())
+    }
+
+    /// False only in tests that show what happens without checksums of blocks, scrubs and comparisons.
+    pub fn has_checks(&self) -> bool {
+        !(cfg!(test) && self.0.dir.iter().any(|name| name == Self::UNCHECKED))
+    }
+
+    /// In unit tests, groups below a directory of this name have no checks.
+    pub const UNCHECKED: &str = "unchecked";
+}

@@ -26,7 +26,7 @@ use naru_wasm_capabilities::{
     Arguments, Config, Files, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
 };
 use naru_wasm_crypto::Crypto;
-use naru_wasm_databases::{Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite, Tcp, Tls};
+use naru_wasm_databases::{LoginCheck, Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite, Tcp, Tls};
 pub use naru_wasm_databases::{MigrationError, read_migrations};
 pub use naru_wasm_engine::{
     AccessError, Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine,
@@ -64,6 +64,7 @@ fn extensions() -> Extensions {
         .with::<Redis>()
         .with::<Tcp>()
         .with::<Tls>()
+        .with::<LoginCheck>()
         .with::<Mqtt>()
         .with::<Messaging>()
         .with::<SpinHttp>()

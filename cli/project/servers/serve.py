@@ -9,6 +9,7 @@ import sys
 sys.path.insert(0, os.getcwd())
 sys.path.append("/packages/server")
 
+import naru_django_hosts
 import uvicorn
 from a2wsgi import WSGIMiddleware
 
@@ -41,6 +42,8 @@ def as_asgi(application):
 
 def main(reference):
     application = load(reference)
+    if rejection := naru_django_hosts.rejection():
+        sys.exit(rejection)
     is_asgi = inspect.iscoroutinefunction(application) or inspect.iscoroutinefunction(application.__call__)
     application = with_static_files(application, is_asgi)
     uvicorn.run(

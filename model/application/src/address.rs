@@ -1,6 +1,6 @@
-//! Tells a server where it is reached: the variable `PORT`, and the `Host` of its health check.
+//! Tells a server where it is reached: the variables `PORT` and `NARU_HOST`, and the `Host` of its health check.
 //!
-//! Both are added after the version's patch, and only if the user has not set them.
+//! All are added after the version's patch, and only if the user has not set them.
 
 use k8s_openapi::api::core::v1::{Container, EnvVar, HTTPGetAction, HTTPHeader};
 
@@ -8,6 +8,9 @@ use crate::{ProgramKind, manifest::retain};
 
 /// The name of the container's port. The Service refers to it by name, so that versions may differ in its number.
 pub(crate) const PORT_NAME: &str = "http";
+/// If a version has this variable without a value, it gets the application's first public host. Other versions do not get it,
+/// so that a change of their hosts replaces no pod.
+pub const HOST_VARIABLE: &str = "NARU_HOST";
 const PORT: &str = "PORT";
 const HOST: &str = "Host";
 
@@ -18,6 +21,10 @@ pub(crate) fn add(container: &mut Container, program: ProgramKind, host: Option<
         if variables.iter().all(|variable| variable.name != PORT) {
             variables.push(port);
         }
+    }
+    // Without a public host, `host` is the name of the Service.
+    if let Some((variable, host)) = host_variable(container, "").zip(host.filter(|host| host.contains('.'))) {
+        variable.value = Some(host.into());
     }
     if let Some((request, host)) = health_request(container).zip(host) {
         let headers = request.http_headers.get_or_insert_default();
@@ -32,6 +39,9 @@ pub(crate) fn remove(container: &mut Container, program: ProgramKind, host: Opti
     if let Some(port) = port_variable(container, program) {
         retain(&mut container.env, |variable| *variable != port);
     }
+    if let Some(variable) = host.and_then(|host| host_variable(container, host)) {
+        variable.value = Some(String::new());
+    }
     if let Some((request, host)) = health_request(container).zip(host) {
         retain(&mut request.http_headers, |header| header.name != HOST || header.value != host);
     }
@@ -45,6 +55,12 @@ fn port_variable(container: &Container, program: ProgramKind) -> Option<EnvVar> 
         value: Some(port.container_port.to_string()),
         value_from: None,
     })
+}
+
+/// `None` unless the variable has this `value`.
+fn host_variable<'a>(container: &'a mut Container, value: &str) -> Option<&'a mut EnvVar> {
+    let mut variables = container.env.iter_mut().flatten();
+    variables.find(|variable| variable.name == HOST_VARIABLE && variable.value.as_deref() == Some(value))
 }
 
 fn health_request(container: &mut Container) -> Option<&mut HTTPGetAction> {

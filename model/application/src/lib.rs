@@ -30,6 +30,7 @@ mod task_state;
 mod template;
 mod validation;
 
+pub use address::HOST_VARIABLE;
 pub use adoption::adopted_version;
 pub use cron_times::{CronTimes, ScheduleError};
 pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};

@@ -130,6 +130,16 @@ impl Servers {
         site
     }
 
+    fn rejects_password(&self, dir: &Path, variable: &str, url: &str) {
+        let mut command = naru_command();
+        command.args(["secret", "set", &format!("{variable}={url}")]).current_dir(dir);
+        let error = finish(command.env("KUBECONFIG", self.cluster.kubeconfig())).refused();
+        assert!(
+            error.contains(&format!("rejects the login in {variable}")) && !error.contains("mistyped"),
+            "{error}"
+        );
+    }
+
     /// The result of `selection` over the sessions that have this `application_name`.
     fn sessions(&self, selection: &str, name: &str) -> String {
         self.postgres
@@ -168,7 +178,18 @@ async fn drivers_of_javascript_and_python_reach_their_servers_with_and_without_t
     })
     .await;
 
-    servers.check(&servers.project("Python", "python", "guide.py")).await;
+    servers.rejects_password(&dir, "HYPERDRIVE", "mysql://app:mistyped@mysql/shop");
+    assert!(site.get("/").await.starts_with("It is 20"));
+
+    let dir = servers.project("Python", "python", "guide.py");
+    let site = servers.check(&dir).await;
+    servers.rejects_password(&dir, "REDIS_URL", "redis://:mistyped@redis");
+    servers.rejects_password(
+        &dir,
+        "DATABASE_URL",
+        "postgres://app:mistyped@postgres/postgres?sslmode=verify-full",
+    );
+    assert!(site.get("/").await.starts_with("It is 20"));
 }
 
 #[tokio::test]

@@ -152,9 +152,7 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
     let refusal = project.deploy(&[]).refused();
     assert!(refusal.contains("5.1.15 does not work on Python 3.14"), "{refusal}");
     project.write("requirements.txt", &requirements);
-    let deployed = project.deploy(&["--replicas", "2"]);
-    assert!(deployed.stderr.contains("['.localhost', '.test']"), "{deployed:?}");
-    let site = Site::at(&deployed.ok());
+    let site = Site::at(&project.deploy(&["--replicas", "2"]).ok());
 
     assert!(site.get("/admin/login/").await.contains("/static/admin/css/base.css"));
     assert!(site.get("/static/admin/css/base.css").await.contains("body {"));
@@ -171,4 +169,7 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
     for text in ["/app/db.sqlite3 stands for", "/tmp/scratch.db are lost", "without a commit"] {
         assert!(log.contains(text), "{log}");
     }
+
+    let refusal = project.deploy(&["--no-build", "--host", "shop.example.com"]).refused();
+    assert!(refusal.contains(r#"add "shop.example.com" to ALLOWED_HOSTS"#), "{refusal}");
 }

@@ -33,6 +33,9 @@ pub enum DatabaseError {
     /// The database is unreachable or broken. A write may still have been applied.
     #[error("{0}")]
     Connection(String),
+    /// The server does not accept the user or the password.
+    #[error("{0}")]
+    LoginRejected(String),
     /// Nothing was sent. This causes no event, which would hide that of the earlier call in `naru status`.
     #[error("an earlier call on this connection did not finish; open a new connection")]
     Interrupted,
@@ -50,11 +53,15 @@ impl DatabaseError {
             Self::TooManyConnections | Self::OutOfMemory | Self::Full | Self::Limit(_) => {
                 "DatabaseLimitExceeded"
             }
-            Self::InvalidAddress(_) | Self::Connection(_) => "DatabaseUnavailable",
+            Self::InvalidAddress(_) | Self::Connection(_) | Self::LoginRejected(_) => "DatabaseUnavailable",
         };
         let message = format!("{database}: {:.500}", self.to_string());
         context.warn(reason, &message);
-        if matches!(self, Self::Connection(_)) { Self::Connection(message) } else { self }
+        if matches!(self, Self::Connection(_) | Self::LoginRejected(_)) {
+            Self::Connection(message)
+        } else {
+            self
+        }
     }
 }
 

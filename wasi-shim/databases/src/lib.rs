@@ -1,6 +1,6 @@
 //! The database capabilities: [`Sqlite`], [`Postgres`], [`Mysql`] and [`Redis`], in every version of Spin's interfaces.
 //! The clients of brokers share their transport and limits: [`Mqtt`], [`Messaging`], and [`subscribe`] for triggers.
-//! [`Tcp`] and [`Tls`] serve the drivers that run in a guest.
+//! [`Tcp`], [`Tls`] and [`LoginCheck`] serve the drivers that run in a guest.
 //!
 //! Invariants of the host's own clients:
 //! - A connection carries no state from one user to the next.
@@ -35,7 +35,7 @@ pub use mqtt::Mqtt;
 pub use mysql::Mysql;
 #[cfg(any(test, fuzzing))]
 pub use mysql::fuzzing::mysql_packets;
-pub use net::{Tcp, Tls};
+pub use net::{LoginCheck, Tcp, Tls};
 pub use postgres::Postgres;
 #[cfg(any(test, fuzzing))]
 pub use postgres::fuzzing::postgres_messages;

@@ -43,6 +43,8 @@ pub struct Inputs {
     pub(super) is_project: bool,
     /// Whether the project becomes a Linux image without a Dockerfile.
     pub(super) is_server: bool,
+    /// Django refuses requests for hosts that its settings lack, so its start compares them with `NARU_HOST`.
+    pub(super) is_django: bool,
     pub(super) may_change_kind: bool,
     /// See [`crate::project::Project::local_sqlite`].
     pub(super) local_sqlite: Option<String>,
@@ -160,6 +162,7 @@ impl Inputs {
             runtime_config,
             is_project: project.is_some(),
             is_server: project.is_some_and(|project| project.linux_reason().is_some()),
+            is_django: project.is_some_and(|project| project.dir().join("manage.py").is_file()),
             may_change_kind: false,
             local_sqlite: project.map(|project| project.local_sqlite()).transpose()?.flatten(),
             local_servers: project.map(|project| project.local_servers()).unwrap_or_default(),

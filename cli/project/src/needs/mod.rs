@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_application::{
-    Application, ApplicationSpec,
+    Application, ApplicationSpec, HOST_VARIABLE,
     names::{ALLOW_MISSING, ApplicationName, FILE_KEYS, PROCESS, RUNTIME_CONFIG_KEY},
 };
 use naru_oci_fallback::content_digest;
@@ -124,6 +124,9 @@ impl Needs {
         check_hidden_variables(&mut merged, inputs, &secrets, target)?;
         servers::check(&merged, inputs, target)?;
         check_build_time_variables(&mut merged, inputs, target)?;
+        if inputs.is_django {
+            merged.spec.version.env.entry(HOST_VARIABLE.into()).or_default();
+        }
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
         let lists = Self::ANNOTATIONS
             .into_iter()

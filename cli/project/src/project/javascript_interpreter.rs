@@ -38,6 +38,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/main.js",
     "src/net/connection.js",
     "src/net/errors.js",
+    "src/net/logins.js",
     "src/net/poller.js",
     "src/net/sockets.js",
     "src/node/assert.js",

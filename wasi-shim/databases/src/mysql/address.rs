@@ -25,7 +25,7 @@ const POOL_OPTIONS: [&str; 8] = [
     "reset_connection",
 ];
 
-#[derive(Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub struct MysqlAddress {
     pub host: String,
     pub port: u16,
@@ -33,6 +33,10 @@ pub struct MysqlAddress {
     pub password: Vec<u8>,
     pub database: Option<Vec<u8>>,
     pub has_tls: bool,
+    /// Whether any certificate is accepted. No URL can set this.
+    pub skips_verification: bool,
+    /// Additional CA certificates, in PEM.
+    pub ca: String,
     /// Whether the server may request the password with `mysql_clear_password`.
     pub allows_cleartext: bool,
     /// Whether `ROW_COUNT()` includes the rows that an update leaves as they are.

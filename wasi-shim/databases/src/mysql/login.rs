@@ -32,6 +32,9 @@ const SHA2_KEY_REQUEST: u8 = 2;
 const CACHE_HIT: u8 = 3;
 const CACHE_MISS: u8 = 4;
 
+/// The start of the error for a wrong password, or an unknown user.
+const ACCESS_DENIED: &str = "ERROR 1045 ";
+
 const COLLATION: u8 = CollationId::UTF8MB4_GENERAL_CI as u8;
 /// The first version with that collation.
 const MIN_VERSION: (u16, u16, u16) = (5, 5, 3);
@@ -67,7 +70,11 @@ pub async fn connect(
         plain
             .send(|buffer| SslRequest::new(login.capabilities, MAX_PACKET, COLLATION).serialize(buffer))
             .await?;
-        let config = transport::verified_tls("")?;
+        let config = if address.skips_verification {
+            naru_trust::unverified_tls().with_no_client_auth()
+        } else {
+            transport::verified_tls(&address.ca)?
+        };
         transport::buffered(transport::start_tls(plain.socket, &address.host, config).await?)
     } else {
         transport::buffered(plain.socket)
@@ -225,6 +232,9 @@ async fn exchange(wire: &mut Wire, payload: Vec<u8>) -> Result<Packet, DatabaseE
 fn login_packet(received: Result<Packet, DatabaseError>) -> Result<Packet, DatabaseError> {
     match received {
         Ok(packet) if packet.bytes.len() > MAX_LOGIN_PACKET => Err(DatabaseError::protocol()),
+        Err(DatabaseError::Server(message)) if message.starts_with(ACCESS_DENIED) => {
+            Err(DatabaseError::LoginRejected(message))
+        }
         Err(DatabaseError::Server(message)) => Err(DatabaseError::Connection(message)),
         other => other,
     }

@@ -17,4 +17,6 @@ mod tests;
 mod values;
 mod wire;
 
+pub use address::MysqlAddress;
 pub use capability::Mysql;
+pub use session::MysqlSession;

@@ -6,10 +6,12 @@
 //! Not here: pools, and timeouts other than that for connecting. They are the driver's.
 
 mod error;
+mod login;
 mod tcp;
 mod tls;
 mod tls_config;
 
+pub use login::LoginCheck;
 pub use tcp::Tcp;
 pub use tls::Tls;
 

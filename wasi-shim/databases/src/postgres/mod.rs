@@ -19,4 +19,6 @@ mod tests;
 mod types;
 mod wire;
 
+pub use address::PostgresAddress;
 pub use capability::Postgres;
+pub use session::PostgresSession;

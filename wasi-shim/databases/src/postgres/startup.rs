@@ -35,6 +35,8 @@ use crate::{
     transport::{self, Transport},
 };
 
+/// The SQLSTATE for a wrong password, or an unknown user.
+const INVALID_PASSWORD: &str = "28P01";
 /// The longest SCRAM challenge, in bytes.
 const MAX_CHALLENGE: usize = 4096;
 
@@ -164,7 +166,10 @@ fn certificate_hash(der: &[u8]) -> Option<Vec<u8>> {
 /// The next message. During the start, every error ends the connection.
 async fn receive(wire: &mut Wire) -> Result<Message, DatabaseError> {
     match wire.receive().await? {
-        Message::ErrorResponse(body) => Err(DatabaseError::Connection(server_error(&body)?.message)),
+        Message::ErrorResponse(body) => Err(match server_error(&body)? {
+            error if error.code == INVALID_PASSWORD => DatabaseError::LoginRejected(error.message),
+            error => DatabaseError::Connection(error.message),
+        }),
         message => Ok(message),
     }
 }

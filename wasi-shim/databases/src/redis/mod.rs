@@ -13,7 +13,9 @@ mod subscription;
 #[cfg(test)]
 mod tests;
 
+pub use address::RedisAddress;
 pub use capability::Redis;
 pub use client::{RedisClient, RedisConnection};
 pub use resp::{RedisCommand, RedisReply, RedisValue};
+pub use session::RedisSession;
 pub use subscription::subscribe;

@@ -51,8 +51,13 @@ impl RedisSession {
     async fn set_up(&mut self, command: RedisCommand, setting: &str) -> Result<(), DatabaseError> {
         self.exchange(&[command]).await.map(drop).map_err(|error| match error {
             // The server's message may quote the arguments.
-            DatabaseError::Server(_) => {
-                DatabaseError::Connection(format!("the server rejected the {setting}"))
+            DatabaseError::Server(reply) => {
+                let message = format!("the server rejected the {setting}");
+                if reply.starts_with("WRONGPASS") {
+                    DatabaseError::LoginRejected(message)
+                } else {
+                    DatabaseError::Connection(message)
+                }
             }
             error => error,
         })

@@ -10,6 +10,7 @@ import environment from "wasi:cli/environment@0.2.12";
 import { discardPool } from "./crypto/random.js";
 import { readFile } from "./files.js";
 import { requireTls } from "./net/connection.js";
+import { requireLogin } from "./net/logins.js";
 import { connect } from "./net/sockets.js";
 import { process } from "./node/process.js";
 import { keepTimers, startClock } from "./timers.js";
@@ -55,7 +56,7 @@ export async function loadApplication() {
     blobstore: { blobstore, conditions, container, types },
     fetchInternal,
     serve,
-    sockets: { connect, requireTls },
+    sockets: { connect, requireLogin, requireTls },
   };
   // The wrapper allows `await` at the top level. It has no line of its own, so stack traces have the bundle's numbers.
   const source = decodeUtf8(readFile(BUNDLE)).replace(/^#!/, "//");

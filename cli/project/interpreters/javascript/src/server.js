@@ -4,6 +4,7 @@ import types from "wasi:http/types@0.3.0";
 import { loadApplication } from "./application.js";
 import { decodeLatin1 } from "./bytes.js";
 import { IncomingBody, OutgoingBody, fromFields, toFields } from "./http.js";
+import { findRejectedLogin } from "./net/logins.js";
 import { catchUp, hasIdleConnections, settleConnections } from "./net/poller.js";
 import { beginTask, keepTask } from "./tasks.js";
 import { beginRequest, endRequest } from "./timers.js";
@@ -32,7 +33,7 @@ export async function handle(incoming) {
     application ??= await loading;
     if (hasIdleConnections()) await catchUp();
     const path = incoming.getPathWithQuery() ?? "/";
-    if (path === INITIALIZE_PATH) return toOutgoing(new Response(null, { status: 204 }), request, waitUntil);
+    if (path === INITIALIZE_PATH) return toOutgoing(checkSettings(), request, waitUntil);
     request = toRequest(incoming, path);
     return toOutgoing(await application(request, { waitUntil }), request, waitUntil);
   } catch (error) {
@@ -48,6 +49,12 @@ export async function handle(incoming) {
     wake();
     finish(pending, number);
   }
+}
+
+function checkSettings() {
+  const rejection = findRejectedLogin();
+  if (rejection) console.error(rejection);
+  return new Response(null, { status: rejection ? 500 : 204 });
 }
 
 async function finish(pending, number) {

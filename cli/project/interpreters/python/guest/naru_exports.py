@@ -1,12 +1,13 @@
 """The exports of the interpreter. Its snapshot has this module, and all that it imports."""
 
 import gc
+import sys
 import traceback
 
 from componentize_py_types import Err
 from wit_world.imports import wasi_http_types_0_2_6 as http_types
 
-from naru_python import application, build_steps, command, preload, spin_sdk_alias
+from naru_python import application, build_steps, command, django_hosts, logins, preload, spin_sdk_alias
 from naru_python.exchange import Request, Response
 from naru_python.sqlite.session import roll_back_all
 
@@ -39,12 +40,15 @@ class IncomingHandler:
 def _initialize(response):
     try:
         application.server()
+        rejection = django_hosts.rejection() or logins.rejection()
     except BaseException:
         # A failed rollout quotes the last line of the log. After `response.fail`, that would be the host's.
         traceback.print_exc()
         response.start(500, [])
     else:
-        response.start(204, [])
+        if rejection:
+            print(rejection, file=sys.stderr, flush=True)
+        response.start(500 if rejection else 204, [])
     response.finish()
 
 

@@ -29,6 +29,7 @@ export function hyperdrive(name, address) {
     );
   }
   const { sockets } = host();
+  sockets.requireLogin(name);
   if (REQUIRES_TLS.test(address)) sockets.requireTls(parts.host, parts.port, name);
   const connect = () => sockets.connect({ hostname: parts.host, port: parts.port }, { secureTransport: "starttls" });
   return { ...parts, connectionString: address, connect };

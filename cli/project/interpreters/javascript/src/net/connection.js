@@ -26,7 +26,7 @@ export function requireTls(host, port, secret) {
 
 let containerCas;
 
-function readContainerCas() {
+export function readContainerCas() {
   const path = process.env.SSL_CERT_FILE;
   return (containerCas ??= path ? decodeLatin1(readFile(path.replace(/^\/?/, "/"))) : "");
 }

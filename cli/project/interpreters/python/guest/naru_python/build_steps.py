@@ -62,7 +62,6 @@ def check_import():
     os.environ.__class__ = _WatchedVariables
     try:
         application.load()
-        return _host_restriction()
     except (ImportError, NoThreadsError) as error:
         frames = traceback.extract_tb(error.__traceback__)
         own = [frame for frame in frames if frame.filename.startswith(application.APPLICATION_DIR)]
@@ -78,12 +77,3 @@ def check_import():
     except BaseException:
         pass  # The cause may be that the build has no variables, no network, and only read-only files.
     return None
-
-
-def _host_restriction():
-    """The build does not know the application's URL, so the user must compare."""
-    django = sys.modules.get("django.conf")
-    if not django or "*" in (hosts := list(django.settings.ALLOWED_HOSTS)):
-        return None
-    message = f"Django responds with 400 at a host that ALLOWED_HOSTS does not admit; without variables, that is {hosts}"
-    return ImportProblem(message, is_certain=False)

@@ -31,6 +31,10 @@ use crate::{
 const PORT: u16 = 8000;
 const PACKAGES_DIR: &str = "/packages";
 const SERVE: (&str, &str) = ("/naru/serve.py", include_str!("../../../../servers/serve.py"));
+const DJANGO_HOSTS: (&str, &str) = (
+    "/naru/naru_django_hosts.py",
+    include_str!("../../../../interpreters/python/guest/naru_python/django_hosts.py"),
+);
 const INSTALL: (&str, &str) = ("install.py", include_str!("../../../../servers/install.py"));
 /// The modules that `install.py` shares with the build for WebAssembly.
 const MODULES: &[(&str, &str)] =
@@ -124,7 +128,9 @@ impl Language for Python {
         let found = files::list(&installed, |path| path.ends_with("direct_url.json"))?;
         let packages = Mapping::new(&installed, PACKAGES_DIR).layer(found, LayerEntry::File)?;
         let mut own = Mapping::new(&self.dir, APP_DIR).project_layer(&self.dir)?;
-        own.insert(SERVE.0.into(), LayerEntry::Script(SERVE.1));
+        for (path, text) in [SERVE, DJANGO_HOSTS] {
+            own.insert(path.into(), LayerEntry::Script(text));
+        }
         Ok(ServerParts {
             layers: vec![packages, own],
             command: vec!["python3".into(), SERVE.0.into(), self.entry.reference.clone()],

@@ -30,12 +30,12 @@ pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
     let cluster = cluster::running(args.kubeconfig.as_deref()).await?.without_retries()?;
     match args.command {
         MemberCommand::Ls { output: format } => {
-            let members: Members = cluster.client.request(Request::get(PATH).body(Vec::new())?).await?;
+            let members = list(&cluster.client).await?;
             match format {
-                OutputFormat::Table => output::say(table(&members.items))?,
-                OutputFormat::Json => output::say(format_args!("{:#}", to_json(&members.items)))?,
+                OutputFormat::Table => output::say(table(&members))?,
+                OutputFormat::Json => output::say(format_args!("{:#}", to_json(&members)))?,
             }
-            leader(&members.items).map(drop).context(
+            leader(&members).map(drop).context(
                 "the control plane has no leader: more than half of the voters must reach each other; start those \
                  that are away",
             )
@@ -47,6 +47,30 @@ pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
             output::say(format_args!("removed {name}; its host can join again with another --data-dir"))
         }
     }
+}
+
+/// Warns of each server with a fault. Prints nothing for a user who may not list the members.
+pub async fn warn_of_problems(client: &kube::Client) {
+    for warning in list(client).await.iter().flat_map(|members| warnings(members)) {
+        eprintln!("naru: warning: {}", output::printable(&warning, &[]));
+    }
+}
+
+fn warnings(members: &[MemberStatus]) -> Vec<String> {
+    // Only a leader is in contact with all members.
+    let has_leader = leader(members).is_some();
+    let mut warnings = Vec::new();
+    for MemberStatus { name, is_reachable, problems, .. } in members {
+        warnings.extend(problems.iter().map(|problem| format!("the server {name} {problem}")));
+        if has_leader && !is_reachable {
+            warnings.push(format!("the server {name} does not respond to the leader"));
+        }
+    }
+    warnings
+}
+
+async fn list(client: &kube::Client) -> anyhow::Result<Vec<MemberStatus>> {
+    Ok(client.request::<Members>(Request::get(PATH).body(Vec::new())?).await?.items)
 }
 
 #[derive(Deserialize)]
@@ -187,7 +211,13 @@ mod tests {
     fn the_list_in_json_names_the_leader() {
         let listed = |role| {
             let address = "10.0.0.1:6443".to_owned();
-            to_json(&[MemberStatus { name: "amber".into(), address, role, is_reachable: true }])
+            to_json(&[MemberStatus {
+                name: "amber".into(),
+                address,
+                role,
+                is_reachable: true,
+                problems: Vec::new(),
+            }])
         };
         let member =
             json!({ "name": "amber", "address": "10.0.0.1:6443", "role": "leader", "reachable": true });

@@ -100,6 +100,7 @@ mod tests {
             address: format!("{name}:6443"),
             role: Role::Voter,
             is_reachable: !silent.contains(&name),
+            problems: Vec::new(),
         });
         let events = absences.update(&members, now).into_iter();
         events.map(|(_, event)| format!("{}: {}", event.reason, event.message)).collect()

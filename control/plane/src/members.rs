@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// different versions fail the TLS handshake. Increase it when a build can no longer run beside the previous one.
 macro_rules! protocol_version {
     () => {
-        2
+        3
     };
 }
 

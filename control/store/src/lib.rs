@@ -49,7 +49,9 @@ pub use entry::{Draft, Entry, Meta};
 pub use export::{Export, restore, restore_secondary};
 pub use index::IndexBucket;
 pub use key::{Key, Scope};
-pub use members::{MemberSettings, MemberStatus, MemberStream, Role, Term, Transport};
+pub use members::{
+    MemberProblem, MemberSettings, MemberStatus, MemberStream, Role, StoreKind, Term, Transport,
+};
 pub use metadata_json::{blank, differing};
 #[cfg(any(test, fuzzing))]
 pub use raft::fuzzing;

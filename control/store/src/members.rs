@@ -1,6 +1,6 @@
 //! The members of a multi-host control plane, as the rest of the program sees them.
 
-use std::{io, sync::Arc};
+use std::{fmt, io, path::PathBuf, sync::Arc};
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -54,4 +54,49 @@ pub struct MemberStatus {
     pub role: Role,
     /// Whether the member has responded recently.
     pub is_reachable: bool,
+    pub problems: Vec<MemberProblem>,
+}
+
+/// One of the three Raft groups of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StoreKind {
+    Objects,
+    KeyValue,
+    Data,
+}
+
+/// A fault of a member that its operator should know. It prints as the words after "the server NAME".
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "camelCase")]
+pub enum MemberProblem {
+    #[error("has a damaged copy of {store}, and waits for a majority with intact ones: {reason}")]
+    Damaged { store: StoreKind, reason: String },
+    #[error("had a damaged copy of {store}, and has no vote there until it has received a fresh one")]
+    Healing { store: StoreKind },
+    #[error("has replaced a damaged copy of {store}: check its disk, then delete {}", old_copy.display())]
+    Healed { store: StoreKind, old_copy: PathBuf },
+}
+
+impl StoreKind {
+    pub const ALL: [Self; 3] = [Self::Objects, Self::KeyValue, Self::Data];
+
+    /// The name in metrics and file names.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Objects => "objects",
+            Self::KeyValue => "keyvalue",
+            Self::Data => "data",
+        }
+    }
+}
+
+impl fmt::Display for StoreKind {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Objects => "the cluster's store",
+            Self::KeyValue => "the key-value store",
+            Self::Data => "the data store",
+        })
+    }
 }

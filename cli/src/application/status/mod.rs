@@ -34,6 +34,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
         }
         objects => objects?,
     };
+    crate::member::warn_of_problems(&cluster.client).await;
     let mut rows = rows::rows(&objects);
     let chosen = args
         .cluster

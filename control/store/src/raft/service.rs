@@ -251,6 +251,7 @@ impl Member {
         let peer_of = |id: &u64, known: &Peer| if *id == self.id { own.clone() } else { known.clone() };
         let status = |id: &u64, peer: Peer| MemberStatus {
             is_reachable: *id == self.id || self.peers.is_reachable(*id, &peer.address),
+            problems: Vec::new(),
             name: peer.name,
             address: peer.address,
             role: match id {

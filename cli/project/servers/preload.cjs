@@ -46,7 +46,7 @@ function onTerminate() {
   Promise.all([...servers].map((server) => new Promise((resolve) => server.close(resolve)))).then(() => process.exit());
 }
 
-// Otherwise the status would quote the log's last line, which is the version of Node.js.
+// The status has only the end of the log, which may lack the message of an error with a long stack.
 function recordCrash(error) {
   if (process.listenerCount("uncaughtException") > 0) return;
   try {

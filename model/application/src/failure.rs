@@ -45,7 +45,19 @@ pub(crate) fn cause(message: &str) -> Option<&str> {
     // Rust prints this hint after the text of a panic.
     let mut lines =
         message.trim_end().lines().filter(|line| !line.starts_with("note: run with `RUST_BACKTRACE"));
-    if message.ends_with('\n') { lines.next_back() } else { lines.next() }
+    if !message.ends_with('\n') {
+        return lines.next();
+    }
+    let last = lines.next_back()?;
+    // Node.js ends the report of an uncaught error with its stack, its properties, and its own version.
+    let error = last.starts_with("Node.js v").then(|| lines.rfind(|line| names_error(line)));
+    Some(error.flatten().unwrap_or(last))
+}
+
+/// Whether a line begins like `TypeError: …`, `Error [ERR_X]: …` or `[error: …]`.
+fn names_error(line: &str) -> bool {
+    let name = line.split([':', ' ']).next().unwrap_or_default();
+    ["Error", "error", "Exception"].iter().any(|suffix| name.ends_with(suffix))
 }
 
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
@@ -76,6 +88,14 @@ mod tests {
 
     use super::*;
     use crate::manifest::typed;
+
+    #[test]
+    fn a_crash_of_node_is_explained_by_its_error() {
+        let log = "Error: earlier\n  throw err;\n  ^\n\nError: Cannot find module 'pg'\nRequire stack:\n- /app/a.js\n    \
+                   at require (node:internal) {\n  error: 1\n}\n\nNode.js v20.1.0\n";
+        assert_eq!(cause(log), Some("Error: Cannot find module 'pg'"));
+        assert_eq!(cause("Error: earlier\nno port\n"), Some("no port"));
+    }
 
     #[test]
     fn a_container_that_starts_or_was_lost_has_not_failed() {

@@ -98,6 +98,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         Some(project) => project.commit().await,
         None => None,
     };
+    source.set_read_only(inputs.keeps_sqlite());
     let program = source.load(!args.no_build, &args.settings.program).await?;
     let inputs = inputs.after_build(&source, |generated| Inputs::of_deployment(generated, &args.settings))?;
     check_bindings(&source, &inputs, args, cluster.as_ref(), &namespace).await?;

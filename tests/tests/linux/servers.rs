@@ -18,13 +18,20 @@ const FIXED_PORT: &str = "require('http').createServer((request, response) => {
   check();
 }).listen(5123, 'localhost');";
 
-const FASTAPI: &str = "from fastapi import FastAPI
+const FASTAPI: &str = "import sqlite3
+from fastapi import FastAPI
 from fastapi.middleware.trustedhost import TrustedHostMiddleware
 app = FastAPI()
 app.add_middleware(TrustedHostMiddleware, allowed_hosts=['*.localhost'])
 @app.get('/double')
 def double(n: int = 0):
     return 2 * n
+@app.get('/write')
+def write(file: str):
+    try:
+        sqlite3.connect(file).execute('CREATE TABLE t (a)')
+    except sqlite3.Error as error:
+        return str(error)
 ";
 
 const GO: &str = r#"package main
@@ -105,13 +112,17 @@ async fn the_starter_of_express_runs_without_its_secrets_and_shares_its_packages
 }
 
 #[tokio::test]
-async fn fastapi_has_its_native_code_and_is_checked_by_its_host_name() {
+async fn fastapi_has_its_native_code_is_checked_by_its_host_name_and_writes_sqlite_only_to_its_volume() {
     needs_tools(&["server-wheels"]);
     let project = ServerProject::create("python");
     project.write("main.py", FASTAPI);
     project.write("requirements.txt", "fastapi");
-    let site = Site::at(&project.deploy(&["--health-path", "/double"]).ok());
+    fs::create_dir(project.dir.join("data")).unwrap();
+    project.write("data/README", "");
+    let site = Site::at(&project.deploy(&["--health-path", "/double", "--storage-path", "/app/data"]).ok());
     assert_eq!(site.get("/double?n=21").await, "42");
+    assert_eq!(site.get("/write?file=data/a.db").await, "null");
+    assert_eq!(site.get("/write?file=a.db").await, r#""unable to open database file""#);
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use super::{Source, migrations};
 use crate::{
     flags::{DeploymentArgs, ProgramArgs, variable},
     project::{
-        DeclaredBindings, DeclaredValues, LocalServers,
+        DeclaredBindings, DeclaredValues, LocalServers, LocalSqlite,
         file::{Limits, ProjectFile, Scaling, Storage},
     },
 };
@@ -47,7 +47,7 @@ pub struct Inputs {
     pub(super) is_django: bool,
     pub(super) may_change_kind: bool,
     /// See [`crate::project::Project::local_sqlite`].
-    pub(super) local_sqlite: Option<String>,
+    pub(super) local_sqlite: Option<LocalSqlite>,
     pub(super) local_servers: LocalServers,
     /// See [`crate::project::Project::address_secrets`].
     pub(super) address_secrets: Vec<String>,

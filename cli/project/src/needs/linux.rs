@@ -1,13 +1,16 @@
 //! Keeps an application from changing between WebAssembly and Linux unnoticed, and a server's SQLite files from being lost.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 use anyhow::ensure;
 use naru_application::{ProgramKind, claim::patched_mounts, names::PROCESS};
-use serde_json::json;
+use serde_json::Value;
 
 use super::{Target, inputs::Inputs, merge::Merged};
-use crate::program::{DataUse, Trigger};
+use crate::{
+    program::{DataUse, Trigger},
+    project::APP_DIR,
+};
 
 const WASM: &str = "wasm";
 
@@ -54,24 +57,74 @@ pub fn check_port(merged: &Merged, inputs: &Inputs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses a server that uses SQLite and has no volume, unless the user wants none.
+impl Inputs {
+    /// Whether the project is a server with an SQLite database that must last. Its image is then packed read-only, because
+    /// no search of its code can tell where it opens that file.
+    pub fn keeps_sqlite(&self) -> bool {
+        let settings = self.file.iter().flatten().chain(&self.flags);
+        let mut variables =
+            settings.filter(|(key, _)| key.starts_with("env.")).filter_map(|(_, value)| value.as_str());
+        let has_url = variables.any(is_sqlite_url) || self.secrets.values().any(|value| is_sqlite_url(value));
+        self.is_server && !self.declines_storage() && (has_url || self.local_sqlite.is_some())
+    }
+
+    fn declines_storage(&self) -> bool {
+        let key = "storage.enabled";
+        let file = self.file.as_ref().filter(|_| self.unset.iter().all(|name| name != key));
+        self.flags.get(key).or_else(|| file?.get(key)).and_then(Value::as_bool) == Some(false)
+    }
+}
+
+/// Refuses a server that uses SQLite and has no volume, or cannot know of it, unless the user wants none.
 pub fn check_sqlite(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
-    let mut variables = merged.spec.version.env.iter().chain(&inputs.secrets);
-    let url =
-        variables.find(|(_, value)| inputs.is_server && value.starts_with("sqlite") && value.contains("://"));
-    let variable = url.map(|(name, _)| format!("the variable {name}"));
-    let Some(user) = variable.or_else(|| inputs.local_sqlite.clone()) else { return Ok(()) };
-    if merged.given.get("storage.enabled") == Some(&json!(false)) {
+    if !inputs.is_server || inputs.declines_storage() {
         return Ok(());
     }
+    let (version, sqlite) = (&merged.spec.version, inputs.local_sqlite.as_ref());
+    let variables = || version.env.iter().chain(&inputs.secrets);
+    let variable =
+        variables().find(|(_, value)| is_sqlite_url(value)).map(|(name, _)| format!("the variable {name}"));
+    let Some(user) = variable.or_else(|| sqlite.map(|sqlite| sqlite.file.clone())) else { return Ok(()) };
     let claimed = merged.spec.storage.iter().flat_map(|storage| &storage.paths).map(String::as_str);
-    let kept = claimed.chain(patched_mounts(&merged.spec.version)).collect::<Vec<_>>().join(" or ");
+    let dirs: Vec<_> = claimed.chain(patched_mounts(version)).collect();
+    let kept = dirs.join(" or ");
     ensure!(
-        !kept.is_empty(),
+        !dirs.is_empty(),
         "{user} uses SQLite, and as a Linux container, {} would lose that database whenever it stops: give --storage-path \
          /data and keep the database there, or give --no-storage if it writes none that must last",
         target.name.name
     );
-    merged.warn(format!("{user} uses SQLite: a database lasts only if its file is in {kept}"));
+    let has_unseen_variables = version.pod_template_patch.is_some()
+        || target.existing.is_some_and(|existing| {
+            existing.secret_names.iter().any(|name| !inputs.secrets.contains_key(name))
+        });
+    let is_known = |dir: &&str| {
+        let mut texts =
+            variables().map(|(_, value)| value).chain(&version.args).chain(sqlite.map(|sqlite| &sqlite.code));
+        Path::new(dir).starts_with(APP_DIR) || texts.any(|text| names_dir(text, dir))
+    };
+    ensure!(
+        has_unseen_variables || dirs.iter().any(is_known),
+        "{user} uses SQLite, but neither the code nor a variable names {kept}, so the database would not be kept: set \
+         its path in one of them, or give its directory as --storage-path, such as {APP_DIR}/data for ./data"
+    );
+    if inputs.keeps_sqlite() {
+        merged.notes.push(format!(
+            "{user} uses SQLite, so the project's files are read-only: the database must be in {kept}"
+        ));
+    }
     Ok(())
+}
+
+fn is_sqlite_url(value: &str) -> bool {
+    value.starts_with("sqlite") && value.contains("://")
+}
+
+/// Whether `text` has the absolute path `dir`. `./data` and `/database` are not `/data`.
+fn names_dir(text: &str, dir: &str) -> bool {
+    let is_in_name = |c: char| c.is_alphanumeric() || "._-".contains(c);
+    let parts = || text.split(dir.trim_end_matches('/'));
+    parts()
+        .zip(parts().skip(1))
+        .any(|(before, after)| !before.ends_with(is_in_name) && !after.starts_with(is_in_name))
 }

@@ -10,7 +10,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::{
     flags::ProgramArgs,
-    program::Program,
+    program::{Program, ServerParts},
     project::{Built, NeedsLinux, Project, file::FILE_NAME},
     watch::Watched,
 };
@@ -19,6 +19,7 @@ use crate::{
 pub struct Source {
     text: String,
     project: Option<Project>,
+    is_read_only: bool,
 }
 
 impl Source {
@@ -39,13 +40,17 @@ impl Source {
         if project.is_none() && path.is_dir() {
             Program::load(text)?; // It says what the directory lacks.
         }
-        Ok(Self { text: text.into(), project })
+        Ok(Self { text: text.into(), project, is_read_only: false })
     }
 
     /// The source with the settings that its last build has written, if it has written any.
     pub(super) fn generated(&self) -> anyhow::Result<Option<Self>> {
         let Some(project) = &self.project else { return Ok(None) };
-        Ok(project.generated()?.map(|project| Self { text: self.text.clone(), project: Some(project) }))
+        Ok(project.generated()?.map(|project| Self {
+            text: self.text.clone(),
+            project: Some(project),
+            ..*self
+        }))
     }
 
     pub fn project(&self) -> Option<&Project> {
@@ -55,12 +60,17 @@ impl Source {
     /// The same source as a Linux server, after its build for WebAssembly has failed with `cause`.
     pub fn on_linux(self, cause: &NeedsLinux) -> anyhow::Result<Self> {
         let project = self.project.map(|project| project.on_linux(cause)).transpose()?;
-        Ok(Self { text: self.text, project })
+        Ok(Self { project, ..self })
     }
 
     /// The project, if it is built to a Linux image and so depends on the nodes' processor.
     pub fn linux_project(&mut self) -> Option<&mut Project> {
         self.project.as_mut().filter(|project| project.is_linux())
+    }
+
+    /// Chooses whether a server without a Dockerfile is kept from writing its own files.
+    pub fn set_read_only(&mut self, is_read_only: bool) {
+        self.is_read_only = is_read_only;
     }
 
     /// Reads the program. With `build`, builds a project first, and says so on stderr. Dropping the future stops the build.
@@ -99,11 +109,14 @@ impl Source {
         let mut private = self.project.as_ref().map(Project::private_paths).unwrap_or_default();
         let named: Vec<_> = flags.files().cloned().collect();
         private.extend_from_slice(&named);
+        let is_read_only = self.is_read_only;
         let load = move || match built {
             Built::File(path) => Program::load(path.to_str().context("the project's path is not UTF-8")?),
             Built::Parts(parts) => Program::of_parts(&parts, &name, &private),
             Built::Workload(components) => Program::of_workload(&components, &name),
-            Built::Server(base, parts) => Program::of_server(&base, &parts, &name, &named),
+            Built::Server(base, parts) => {
+                Program::of_server(&base, &ServerParts { is_read_only, ..parts }, &name, &named)
+            }
             Built::Archive(path) => Program::of_archive(&path, &name),
         };
         tokio::task::spawn_blocking(load).await?

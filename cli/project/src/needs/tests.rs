@@ -602,10 +602,11 @@ fn a_server_with_sqlite_needs_a_volume_and_its_ports_must_agree() {
     let mut web = linux(&[]);
     web.write("package.json", r#"{"dependencies": {"express": "5"}}"#);
     web.check_refused(None, "--secret DB=sqlite:///a", "the variable DB uses SQLite");
-    web.write("db.js", "require('node:sqlite')");
+    web.write("db.js", "require('node:sqlite'); open('./data/a.db', '/database')");
     web.check_refused(None, "", "db.js uses SQLite");
     web.deploy(None, "--no-storage").unwrap();
-    web.deploy(None, "--storage-path /data").unwrap();
-    web.check_note("only if its file is in /data");
+    web.check_refused(None, "--storage-path /data", "nor a variable names /data");
+    web.deploy(None, "--storage-path /data --env DB=file:/data/a.db").unwrap();
+    web.check_note("the database must be in /data");
     web.check_refused(None, "--port 3000 --env PORT=5000", "PORT names another");
 }

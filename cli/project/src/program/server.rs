@@ -21,6 +21,8 @@ use crate::base_image::BaseImage;
 
 /// The user and group that own the files and run the server. Tenants' containers must not be root.
 const USER: u64 = 1000;
+/// Frameworks and packages keep caches in these directories, so they are writable also in a read-only image.
+const CACHE_DIRS: [&str; 2] = [".next", "node_modules"];
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The entries of a layer, by their absolute paths in the image. Their parents need not be listed.
@@ -54,6 +56,8 @@ pub struct ServerParts {
     pub programs_dir: PathBuf,
     pub env: Vec<(&'static str, &'static str)>,
     pub port: u16,
+    /// Whether root owns the files, so that the server cannot write them.
+    pub is_read_only: bool,
 }
 
 impl ServerParts {
@@ -62,7 +66,9 @@ impl ServerParts {
         let private: Vec<_> = private.iter().filter_map(|path| path.canonicalize().ok()).collect();
         let mut layers = Vec::new();
         for entries in self.layers.iter().filter(|entries| !entries.is_empty()) {
-            layers.push(PackedLayer::pack(base.temporary_file()?, |to| write_layer(entries, &private, to))?);
+            layers.push(PackedLayer::pack(base.temporary_file()?, |to| {
+                write_layer(entries, &private, self.is_read_only, to)
+            })?);
         }
         let archive = base.temporary_file()?;
         base.extend(layers, self.settings(base), &archive)?;
@@ -101,7 +107,14 @@ impl LayerEntry {
         }
     }
 
-    fn append(&self, archive: &mut tar::Builder<impl Write>, path: &Path) -> anyhow::Result<()> {
+    fn append(
+        &self,
+        archive: &mut tar::Builder<impl Write>,
+        path: &Path,
+        is_read_only: bool,
+    ) -> anyhow::Result<()> {
+        let is_cache = path.iter().any(|name| CACHE_DIRS.iter().any(|dir| name == *dir));
+        let owned = |kind, size| owned_header(kind, size, if is_read_only && !is_cache { 0 } else { USER });
         match self {
             Self::Directory => archive.append_data(&mut owned(EntryType::Directory, 0), path, io::empty())?,
             Self::Link(target) => archive.append_link(&mut owned(EntryType::Symlink, 0), path, target)?,
@@ -128,29 +141,34 @@ impl LayerEntry {
     }
 }
 
-fn write_layer(entries: &LayerEntries, private: &[PathBuf], to: &mut dyn Write) -> anyhow::Result<()> {
+fn write_layer(
+    entries: &LayerEntries,
+    private: &[PathBuf],
+    is_read_only: bool,
+    to: &mut dyn Write,
+) -> anyhow::Result<()> {
     let mut archive = tar::Builder::new(to);
     let parents: BTreeSet<_> = entries.keys().filter_map(|path| path.parent()).collect();
     let dirs: BTreeSet<_> = parents.into_iter().flat_map(Path::ancestors).collect();
     for dir in dirs.iter().filter(|dir| dir.parent().is_some()) {
-        LayerEntry::Directory.append(&mut archive, dir.strip_prefix("/")?)?;
+        LayerEntry::Directory.append(&mut archive, dir.strip_prefix("/")?, is_read_only)?;
     }
     for (path, entry) in entries {
         let is_private = entry.source().is_some_and(|source| private.iter().any(|file| file == source));
         if !is_private && (entry.source().is_some() || !dirs.contains(path.as_path())) {
-            let appended = entry.append(&mut archive, path.strip_prefix("/")?);
+            let appended = entry.append(&mut archive, path.strip_prefix("/")?, is_read_only);
             appended.with_context(|| format!("cannot add {}", entry.source().unwrap_or(path).display()))?;
         }
     }
     Ok(archive.finish()?)
 }
 
-/// The header of an executable entry of the server's user. `size` is in bytes.
-fn owned(kind: EntryType, size: usize) -> Header {
+/// The header of an executable entry. `size` is in bytes.
+fn owned_header(kind: EntryType, size: usize, owner: u64) -> Header {
     let mut header = header(kind, size);
     header.set_mode(0o755);
-    header.set_uid(USER);
-    header.set_gid(USER);
+    header.set_uid(owner);
+    header.set_gid(owner);
     header.set_mtime(0);
     header
 }

@@ -89,11 +89,11 @@ pub trait Kind: Send + Sync {
         None
     }
 
-    /// A source file that keeps an SQLite database in the container's own files.
+    /// The code that keeps an SQLite database in the container's own files.
     ///
     /// # Errors
     /// If the code uses a store that this kind cannot reach.
-    fn local_sqlite(&self) -> anyhow::Result<Option<String>> {
+    fn local_sqlite(&self) -> anyhow::Result<Option<LocalSqlite>> {
         Ok(None)
     }
 
@@ -201,6 +201,14 @@ impl DeclaredBindings {
         });
         format!("Naru does not provide {}", subjects.collect::<Vec<_>>().join(", "))
     }
+}
+
+/// A server's own use of SQLite.
+pub struct LocalSqlite {
+    /// The first source file that shows it.
+    pub file: String,
+    /// All of the server's source code, which may name the database's directory.
+    pub code: String,
 }
 
 /// The result of a build.

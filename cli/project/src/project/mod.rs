@@ -44,8 +44,9 @@ use crate::{dotenv, flags::ProgramArgs, program::service_name};
 use build_command::BuildCommand;
 use file::{Build, FILE_NAME, ProjectFile};
 use kind::Kind;
-pub use kind::{Built, DeclaredBindings, DeclaredValues, NeedsLinux};
+pub use kind::{Built, DeclaredBindings, DeclaredValues, LocalSqlite, NeedsLinux};
 use kinds::ChosenKind;
+pub(crate) use kinds::linux::APP_DIR;
 pub use local_servers::{LocalServers, is_local_url};
 use output::MissingOutput;
 use schema::DEFAULT_DATABASE;
@@ -312,7 +313,7 @@ impl Project {
     }
 
     /// See [`Kind::local_sqlite`].
-    pub(crate) fn local_sqlite(&self) -> anyhow::Result<Option<String>> {
+    pub(crate) fn local_sqlite(&self) -> anyhow::Result<Option<LocalSqlite>> {
         self.kind.local_sqlite()
     }
 

@@ -25,11 +25,12 @@ use crate::{
     project::{
         assets,
         file::{FILE_NAME, ProjectFile},
-        kind::{Built, Kind},
+        kind::{Built, Kind, LocalSqlite},
         output,
         toolchain::Toolchain,
     },
 };
+pub use files::APP_DIR;
 use go::Go;
 use language::Language;
 use node::Node;
@@ -162,7 +163,7 @@ impl Kind for LinuxServer {
         Some(&self.reason)
     }
 
-    fn local_sqlite(&self) -> anyhow::Result<Option<String>> {
+    fn local_sqlite(&self) -> anyhow::Result<Option<LocalSqlite>> {
         let code = signs::Code::read(&self.dir)?;
         if let Some((file, store)) = code.store() {
             bail!(

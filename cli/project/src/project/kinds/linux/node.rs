@@ -259,6 +259,7 @@ impl Language for Node {
             working_dir,
             env,
             port: option.or(in_code).unwrap_or(DEFAULT_PORT),
+            ..ServerParts::default()
         })
     }
 }

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use super::files;
 use crate::{
-    project::manifest::read_json,
+    project::{kind::LocalSqlite, manifest::read_json},
     server_code::{SCRIPT_EXTENSIONS, has_extension},
 };
 
@@ -85,9 +85,12 @@ impl Code {
         self.find(&STORES)
     }
 
-    /// A file that uses SQLite.
-    pub fn sqlite(&self) -> Option<String> {
-        self.find(&SQLITE).map(|(file, _)| file.to_owned())
+    pub fn sqlite(&self) -> Option<LocalSqlite> {
+        let (file, _) = self.find(&SQLITE)?;
+        Some(LocalSqlite {
+            file: file.to_owned(),
+            code: self.0.iter().map(|(_, code)| code.as_str()).collect(),
+        })
     }
 
     /// The port of a server that ignores `PORT`: the number after the first of `prefixes` that has one, in the files with

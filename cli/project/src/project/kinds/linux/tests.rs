@@ -57,7 +57,8 @@ fn a_server_is_found_unless_another_kind_is_asked_for() {
 fn the_stores_and_the_port_of_a_server_are_read_from_its_code() {
     let check = |file: (&str, &str)| {
         let (_parent, dir) = project(&[FASTAPI, file]);
-        detect_fastapi(&dir, None).unwrap().unwrap().local_sqlite().map_err(|error| error.to_string())
+        let found = detect_fastapi(&dir, None).unwrap().unwrap().local_sqlite();
+        found.map(|found| found.map(|sqlite| sqlite.file)).map_err(|error| error.to_string())
     };
     assert_eq!(check(("db.js", "require('better-sqlite3')")), Ok(Some("db.js".into())));
     assert!(check(("package.json", r#"{"dependencies": {"sqlite3": "5"}}"#)).unwrap().is_some());

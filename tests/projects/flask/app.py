@@ -1,4 +1,5 @@
 import hashlib
+import io
 import os
 import sys
 import urllib.error
@@ -6,6 +7,7 @@ import urllib.request
 
 from flask import Flask, Response, make_response, render_template, request, session, url_for
 from spin_sdk.wit.imports import fermyon_spin_sqlite_2_0_0 as sqlite
+from werkzeug.datastructures import FileStorage
 
 app = Flask(__name__)
 app.secret_key = os.environ["SECRET_KEY"]
@@ -37,6 +39,15 @@ def settings():
 def echo():
     data = request.get_data()
     return Response(data[start : start + 50_000] for start in range(0, len(data), 50_000))
+
+
+@app.get("/upload")
+def upload():
+    try:
+        FileStorage(io.BytesIO(b"a")).save(request.args["to"])
+    except OSError as error:
+        return str(error)
+    return "saved"
 
 
 @app.get("/hashes")

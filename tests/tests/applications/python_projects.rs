@@ -83,6 +83,8 @@ async fn flask_has_its_templates_a_session_and_a_secret_that_is_read_at_import()
     assert_eq!(settings, json!({ "key": "hunter2", "mean": 2, "url": site.url.as_str(), "files": files }));
     assert_eq!(site.get("/static/site.css").await, "p { color: red }\n");
     assert_eq!(site.get("/sql").await, "3");
+    assert!(site.get("/upload?to=static/a").await.contains("uploads in /app/static are lost"));
+    assert_eq!(site.get("/upload?to=/tmp/a").await, "saved");
     let hashes = site.get("/hashes").await;
     assert!(hashes.starts_with("6083ab0f748e6271 17726a48edb64183 PBKDF2's iteration count is"), "{hashes}");
     assert_eq!(site.get("/fetch?url=http://flask/sql").await, "3");

@@ -52,7 +52,7 @@ def _run_inline(to_thread):
 PATCHES = {
     "anyio.to_thread": _run_inline,
     "django.core.files.storage.filesystem": volumes.refuse_django_uploads,
-    "werkzeug.datastructures": volumes.warn_of_werkzeug_uploads,
+    "werkzeug.datastructures": volumes.refuse_werkzeug_uploads,
 }
 
 

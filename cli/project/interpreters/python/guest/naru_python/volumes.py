@@ -1,6 +1,7 @@
-"""Tells the files that outlive the container from those that do not, and reports writes that would be lost."""
+"""Tells the files that outlive the container from those that do not, and refuses uploads that would be lost."""
 
 import functools
+import io
 import os
 import sys
 
@@ -28,36 +29,35 @@ def refuse_django_uploads(filesystem):
 
         path = storage.path(name)
         is_static = settings.STATIC_ROOT and path.startswith(os.path.abspath(settings.STATIC_ROOT) + "/")
-        if _is_lost_unexpectedly(path) and not is_static:
-            message = f"cannot save a file: {_explain_loss(storage.location)}"
-            log_once(message)  # Without DEBUG, Django prints no errors.
-            raise OSError(message)
+        if not is_static:
+            _require_kept(path, storage.location)
         return save(storage, name, content)
 
     filesystem.FileSystemStorage._save = save_if_kept
 
 
-def warn_of_werkzeug_uploads(datastructures):
-    """Only a warning, since many applications save an upload just to process it."""
+def refuse_werkzeug_uploads(datastructures):
     save = datastructures.FileStorage.save
 
-    def save_and_warn(file, dst, *arguments, **options):
-        if isinstance(dst, str | os.PathLike) and _is_lost_unexpectedly(path := os.path.abspath(dst)):
-            log_once(f"warning: {_explain_loss(os.path.dirname(path))}")
+    def save_if_kept(file, dst, *arguments, **options):
+        name = dst.name if isinstance(getattr(dst, "raw", dst), io.FileIO) else dst
+        if isinstance(name, str | os.PathLike):
+            path = os.path.abspath(name)
+            _require_kept(path, os.path.dirname(path))
         return save(file, dst, *arguments, **options)
 
-    datastructures.FileStorage.save = save_and_warn
+    datastructures.FileStorage.save = save_if_kept
 
 
-def _is_lost_unexpectedly(path):
-    return not (path.startswith("/tmp/") or is_in_volume(path))
-
-
-def _explain_loss(directory):
-    return (
-        f"uploads in {directory} are lost when this container is replaced, and other replicas do not see them: "
-        "give them a directory of their own, and name it with --storage-path"
+def _require_kept(path, directory):
+    if path.startswith("/tmp/") or is_in_volume(path):
+        return
+    message = (
+        f"cannot save a file: uploads in {directory} are lost when this container is replaced, and other replicas do not see "
+        "them: give them a directory of their own, and name it with --storage-path; or use /tmp if they need not last"
     )
+    log_once(message)  # Without DEBUG, Django prints no errors.
+    raise OSError(message)
 
 
 @functools.cache

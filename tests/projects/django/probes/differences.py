@@ -9,7 +9,18 @@ import sqlite3
 
 from django.core.files.base import ContentFile
 from django.core.files.storage import FileSystemStorage
-from naru_python.sqlite import session
+from naru_python.sqlite import files, session
+
+
+def open_imported(file, name):
+    """Looks for a file and opens it, while the database has tables but no record, as after `naru db import`."""
+    with contextlib.closing(session.Session()) as host:
+        host.execute(f"DROP VIEW {files.VIEW}")
+    files._recorded_path = None
+    try:
+        return os.path.exists(name) or sqlite3.connect(name)
+    finally:
+        sqlite3.connect(file).close()
 
 
 def cases(file):
@@ -29,6 +40,8 @@ def cases(file):
         yield db.commit, "an earlier request ended"
     yield lambda: (file.exists(), file.name in os.listdir(file.parent)), "(True, False)"
     yield lambda: sqlite3.connect(f"file:{file.name}?mode=ro", uri=True).execute("DELETE FROM t"), "readonly"
+    yield lambda: open_imported(file, "imported.db"), "True"
+    yield lambda: open_imported(file, "imported.data"), "imported.data was reported as missing"
     yield lambda: sqlite3.connect("second.db"), f"stands for {file}"
     _sqlite3.connect("shipped.db").execute("CREATE TABLE IF NOT EXISTS s AS SELECT 'local'")
     yield lambda: sqlite3.connect("shipped.db").execute("SELECT * FROM s").fetchone(), "local"

@@ -193,6 +193,11 @@ export const sections = {
   },
 
   Sockets: {
+    "sockets/stores": {
+      naru: ["<undefined>", "<undefined>"],
+      api: "`AsyncLocalStorage` with `node:net`",
+      text: "The callbacks of a socket see no store, since a pool shares it among requests. Use `await`, or `AsyncLocalStorage.bind`.",
+    },
     "sockets/readRefused": {
       naru: ["rejected"],
       api: "`socket.readable` after a refused connection",

@@ -7,6 +7,7 @@ import blobstore from "wasi:blobstore/blobstore@0.2.0-draft";
 import container from "wasi:blobstore/container@0.2.0-draft";
 import types from "wasi:blobstore/types@0.2.0-draft";
 import environment from "wasi:cli/environment@0.2.12";
+import { context } from "./context.js";
 import { discardPool } from "./crypto/random.js";
 import { readFile } from "./files.js";
 import { requireTls } from "./net/connection.js";
@@ -64,5 +65,6 @@ export async function loadApplication() {
   await (0, eval)(`(async function () { "use strict"; ${source}\n})`)();
   if (typeof handler !== "function") throw new TypeError(`${BUNDLE} has registered no handler`);
   keepTimers();
+  context.hasLoaded = true;
   return handler;
 }

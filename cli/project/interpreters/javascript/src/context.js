@@ -1,6 +1,7 @@
 // The values of all `AsyncLocalStorage`s for the running code.
 
-export const context = { stores: undefined };
+/** Until the application `hasLoaded`, the running code belongs to no visitor. */
+export const context = { stores: undefined, hasLoaded: false };
 
 export function runIn(stores, callback, receiver, args) {
   const outer = context.stores;

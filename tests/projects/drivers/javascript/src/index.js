@@ -3,6 +3,7 @@
 import { connect } from "cloudflare:sockets";
 import { env } from "cloudflare:workers";
 import assert from "node:assert";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import net from "node:net";
 import tls from "node:tls";
@@ -107,9 +108,21 @@ const checks = {
 const pool = new pg.Pool({ connectionString: env.DATABASE_URL, application_name: "pool", idleTimeoutMillis: 0 });
 pool.on("error", () => {});
 
+const visitor = new AsyncLocalStorage();
+/** Reads the store in the context of the instance's first request to the pool. */
+let readFirstStore;
+
+async function queryPool() {
+  assert.equal(readFirstStore?.(), undefined);
+  readFirstStore ??= AsyncLocalStorage.bind(() => visitor.getStore());
+  const { rows } = await pool.query("select pg_backend_pid() as pid");
+  assert.equal(visitor.getStore(), "kim");
+  return rows[0].pid;
+}
+
 const routes = {
   checks: (name) => (name ? checks[name]().then(() => "ok") : JSON.stringify(Object.keys(checks))),
-  pool: async () => (await pool.query("select pg_backend_pid() as pid")).rows[0].pid,
+  pool: () => visitor.run("kim", queryPool),
   forget: async () => void (await new pg.Client({ connectionString: PLAIN, application_name: "forgotten" }).connect()),
 };
 

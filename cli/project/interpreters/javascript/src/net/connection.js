@@ -3,6 +3,7 @@
 import tcp from "naru:net/tcp@0.1.0";
 import tls from "naru:net/tls@0.1.0";
 import { decodeLatin1 } from "../bytes.js";
+import { runIn } from "../context.js";
 import { readFile } from "../files.js";
 import { reportError } from "../web/console.js";
 import { socketError, fromHost } from "./errors.js";
@@ -112,7 +113,7 @@ export class Connection {
     this.#socket?.[Symbol.dispose]();
     this.#session?.[Symbol.dispose]();
     this.#output = [];
-    for (const { done } of this.#writes.splice(0)) queueMicrotask(() => done(reason));
+    for (const { done } of this.#writes.splice(0)) queueMicrotask(() => callApplication(() => done(reason)));
   }
 
   abandon() {
@@ -149,7 +150,7 @@ export class Connection {
     this.#hasEnded = isClosed || bytes.length === 0;
     if (this.#isHandshaking && isEstablished) {
       const handshake = this.#session.describe();
-      this.#checkHandshake?.(handshake);
+      if (this.#checkHandshake) runIn(undefined, this.#checkHandshake, undefined, [handshake]);
       this.handshake = handshake;
       this.#notify("secure");
     } else if (this.#isHandshaking && this.#hasEnded) {
@@ -236,10 +237,13 @@ export class Connection {
   }
 }
 
-/** An exception of one connection's user must not stop the others. */
+/**
+ * An exception of one connection's user must not stop the others. The callback gets no `AsyncLocalStorage` values, because
+ * nothing tells which visitor a pool has lent the connection to.
+ */
 function callApplication(callback) {
   try {
-    callback();
+    runIn(undefined, callback, undefined, []);
   } catch (error) {
     reportError(error);
   }

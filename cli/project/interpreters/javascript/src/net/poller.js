@@ -1,7 +1,6 @@
 // Drives all connections of the instance, on one call to the host. Like timers, they run only while a request is in flight.
 
 import tcp from "naru:net/tcp@0.1.0";
-import { context, runIn } from "../context.js";
 import { hostCall } from "../tasks.js";
 import { keepAllTimers, latestRequest, oldestRequest, requestsInFlight, sleep } from "../timers.js";
 
@@ -19,7 +18,7 @@ let isWaiting = false;
 export function register(connection) {
   // A driver would hang if the timer for its next attempt to connect ended with a request.
   keepAllTimers();
-  connections.set(connection, { opened: latestRequest(), used: latestRequest(), isReused: false, stores: context.stores });
+  connections.set(connection, { opened: latestRequest(), used: latestRequest(), isReused: false });
   schedule();
 }
 
@@ -49,10 +48,7 @@ function wait() {
 /** Returns whether anything has arrived. */
 function pollAll() {
   let hasReceived = false;
-  for (const [connection, { opened, stores }] of Array.from(connections)) {
-    // The present stores are those of the visitor who began the wait. A pool's connection outlives its first visitor, too.
-    hasReceived = runIn(opened < oldestRequest() ? undefined : stores, connection.poll, connection, []) || hasReceived;
-  }
+  for (const connection of Array.from(connections.keys())) hasReceived = connection.poll() || hasReceived;
   if (hasReceived) schedule();
   else wait();
   return hasReceived;

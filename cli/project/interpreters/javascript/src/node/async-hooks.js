@@ -1,7 +1,11 @@
 // `AsyncLocalStorage`. The engine has no hook for `await`, so finish.mjs rewrites a bundle that uses this class to
 // call `then`, which passes the values on.
+//
+// A value ends with its request, as a timer does. Otherwise a driver's loop that reads a pooled socket would show its first
+// visitor's value to all later ones.
 
 import { bindContext, context, runIn } from "../context.js";
+import { latestRequest, oldestRequest } from "../timers.js";
 import { unsupported } from "../unsupported.js";
 
 let isInstalled = false;
@@ -75,13 +79,14 @@ export class AsyncLocalStorage {
   }
 
   getStore() {
-    if (context.stores?.has(this)) return context.stores.get(this);
-    return this.#defaultValue;
+    const entry = context.stores?.get(this);
+    return entry && entry.lastRequest >= oldestRequest() ? entry.store : this.#defaultValue;
   }
 
   run(store, callback, ...args) {
     install();
-    return runIn(new Map(context.stores).set(this, store), callback, undefined, args);
+    const lastRequest = context.hasLoaded ? latestRequest() : Infinity;
+    return runIn(new Map(context.stores).set(this, { store, lastRequest }), callback, undefined, args);
   }
 
   exit(callback, ...args) {

@@ -147,6 +147,35 @@ impl Servers {
     }
 }
 
+/// Requests `path`, which responds with the id of its session, until one is repeated. Returns the ids.
+async fn until_reused(site: &Site, path: &str) -> Vec<String> {
+    let mut seen = Vec::new();
+    eventually("a connection serves a second request", async || {
+        let session = site.get(path).await;
+        let is_known = seen.contains(&session);
+        seen.push(session.clone());
+        if is_known { Ok(()) } else { Err(session) }
+    })
+    .await;
+    seen
+}
+
+/// A pool keeps its connection after a commit, and loses it if a request leaves a transaction open.
+async fn check_transactions(site: &Site) {
+    let postgres = ("pg_backend_pid()", "pg_stat_activity where pid");
+    let mysql = ("connection_id()", "information_schema.processlist where id");
+    for (driver, (id, sessions)) in [("pg", postgres), ("postgres", postgres), ("mysql2", mysql)] {
+        until_reused(site, &format!("/{driver}/begin;commit;select {id}")).await;
+        let session = site.get(&format!("/{driver}/begin;select {id}")).await;
+        assert_ne!(site.get(&format!("/{driver}/select {id}")).await, session, "{driver}");
+        eventually("the transaction's session ends", async || {
+            let count = site.get(&format!("/{driver}/select count(*) from {sessions} = {session}")).await;
+            if count == "0" { Ok(()) } else { Err(driver) }
+        })
+        .await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drivers_of_javascript_and_python_reach_their_servers_with_and_without_tls() {
     naru_test_needs::programs(&["node", "npm", "python3"]);
@@ -157,16 +186,11 @@ async fn drivers_of_javascript_and_python_reach_their_servers_with_and_without_t
     let site = servers.check(&dir).await;
 
     // A pool keeps its connection between requests, and replaces one that the server has closed meanwhile.
-    let mut seen = Vec::new();
-    eventually("a connection serves a second request", async || {
-        let session = site.get("/pool").await;
-        let is_known = seen.contains(&session);
-        seen.push(session.clone());
-        if is_known { Ok(()) } else { Err(session) }
-    })
-    .await;
+    let seen = until_reused(&site, "/pool").await;
     assert_eq!(servers.sessions("bool_and(pg_terminate_backend(pid, 60000))", "pool"), "t");
     assert!(!seen.contains(&site.get("/pool").await));
+
+    check_transactions(&site).await;
 
     // Connections that nobody closes do not add up.
     for _ in 0..12 {

@@ -41,6 +41,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/net/logins.js",
     "src/net/poller.js",
     "src/net/sockets.js",
+    "src/net/transactions.js",
     "src/node/assert.js",
     "src/node/async-hooks.js",
     "src/node/buffer.js",

@@ -120,7 +120,20 @@ async function queryPool() {
   return rows[0].pid;
 }
 
+const single = postgres(PLAIN, { max: 1 });
+const mysqlPool = mysql.createPool("mysql://app:PASSWORD@mysql.default/shop");
+
+/** Runs statements on a pool's connection, and returns the last one's first value. */
+async function runScript(query, script) {
+  let rows;
+  for (const statement of decodeURIComponent(script).split(";")) rows = await query(statement);
+  return Object.values(rows[0])[0];
+}
+
 const routes = {
+  pg: (script) => runScript(async (text) => (await pool.query(text)).rows, script),
+  postgres: (script) => runScript((text) => single.unsafe(text), script),
+  mysql2: (script) => runScript(async (text) => (await mysqlPool.query(text))[0], script),
   checks: (name) => (name ? checks[name]().then(() => "ok") : JSON.stringify(Object.keys(checks))),
   pool: () => visitor.run("kim", queryPool),
   forget: async () => void (await new pg.Client({ connectionString: PLAIN, application_name: "forgotten" }).connect()),

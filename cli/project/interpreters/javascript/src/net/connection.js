@@ -5,9 +5,10 @@ import tls from "naru:net/tls@0.1.0";
 import { decodeLatin1 } from "../bytes.js";
 import { runIn } from "../context.js";
 import { readFile } from "../files.js";
-import { reportError } from "../web/console.js";
+import { console, reportError } from "../web/console.js";
 import { socketError, fromHost } from "./errors.js";
 import { markUsed, register, schedule, unregister } from "./poller.js";
+import { observerFor } from "./transactions.js";
 
 const CHUNK_BYTES = 64 * 1024;
 const EMPTY = new Uint8Array();
@@ -54,6 +55,8 @@ export class Connection {
   #output = [];
   #unencryptedBytes = 0;
   #isFlushing = false;
+  #hasTraffic = false;
+  #observer;
 
   constructor(host, port) {
     this.host = withoutBrackets(host);
@@ -86,6 +89,7 @@ export class Connection {
   write(bytes, done) {
     if (this.#closeReason) return done(this.#closeReason);
     markUsed(this);
+    if (bytes?.length > 0) this.#observe(bytes)?.sent(bytes);
     this.#writes.push({ bytes, done });
     this.#attempt(() => this.#flush());
   }
@@ -122,6 +126,14 @@ export class Connection {
     this.#notify("abandoned");
   }
 
+  /** Fails the connection if it has a transaction, so that the server rolls that back, and a pool drops the connection. */
+  abortTransaction() {
+    if (!this.#observer?.isInTransaction) return;
+    const message = `a request ended without a commit, so Naru has closed its connection to ${this.server}`;
+    console.warn(`naru: warning: ${message}`);
+    this.#fail(socketError("ECONNRESET", message));
+  }
+
   /** Makes what progress it can, but reads only one chunk. Returns whether the listener may have got anything. */
   poll() {
     let hasReceived = false;
@@ -141,6 +153,12 @@ export class Connection {
     return this.#session !== undefined && !this.handshake;
   }
 
+  #observe(bytes) {
+    if (!this.#hasTraffic) this.#observer = observerFor(bytes);
+    this.#hasTraffic = true;
+    return this.#observer;
+  }
+
   #receive() {
     if (this.#closeReason || this.#hasEnded || !(this.#isReading || this.#isHandshaking)) return false;
     const bytes = this.#socket.read();
@@ -156,6 +174,7 @@ export class Connection {
     } else if (this.#isHandshaking && this.#hasEnded) {
       throw socketError("ECONNRESET", `${this.server} has closed the connection during the TLS handshake`);
     }
+    if (plaintext.length > 0) this.#observe(plaintext)?.received(plaintext);
     if (plaintext.length > 0 && !this.#closeReason) this.#notify("data", plaintext);
     if (this.#hasEnded && !this.#closeReason) this.#notify("end");
     return true;
@@ -226,10 +245,13 @@ export class Connection {
     try {
       action();
     } catch (thrown) {
-      const error = fromHost(thrown, this.server);
-      queueMicrotask(() => this.#notify("error", error));
-      this.close(error);
+      this.#fail(fromHost(thrown, this.server));
     }
+  }
+
+  #fail(error) {
+    queueMicrotask(() => this.#notify("error", error));
+    this.close(error);
   }
 
   #notify(event, value = undefined) {

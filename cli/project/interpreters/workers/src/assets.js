@@ -1,6 +1,6 @@
 // The application's static files, which the host serves: https://developers.cloudflare.com/workers/static-assets/binding/
 
-import { follow } from "./fetcher.js";
+import { follow, withOrigin } from "./fetcher.js";
 import { host } from "./host.js";
 
 const ORIGIN = "http://assets.naru.internal";
@@ -31,9 +31,8 @@ export const assets = {
 };
 
 function fetchAsset({ url, method, headers: given }) {
-  const { pathname, search } = new URL(url);
   const headers = FORWARDED.filter((name) => given.has(name)).map((name) => [name, given.get(name)]);
-  return host().fetchInternal(`${ORIGIN}${pathname}${search}`, { method, headers, redirect: "manual" });
+  return host().fetchInternal(withOrigin(ORIGIN, url), { method, headers, redirect: "manual" });
 }
 
 /**

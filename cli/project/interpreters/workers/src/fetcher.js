@@ -14,14 +14,19 @@ export function serveSelf(handle) {
   callSelf = handle;
 }
 
+/** The path and the query of `url`, at `origin`. */
+export function withOrigin(origin, url) {
+  const { pathname, search } = new URL(url);
+  // The path of a URL such as `x:.example.com` would become a part of the host.
+  if (!pathname.startsWith("/")) throw new TypeError("the fetch of a binding needs an HTTP URL");
+  return `${origin}${pathname}${search}`;
+}
+
 /** A binding to the application `target` of the same namespace, or to this one if `target` is empty. */
 export function createService({ name, target }) {
   const send = (request) => {
     if (!target) return callSelf(request);
-    const { pathname, search } = new URL(request.url);
-    // The path of a URL such as `x:.example.com` would become a part of the host.
-    if (!pathname.startsWith("/")) throw new TypeError(`env.${name}.fetch needs an HTTP URL`);
-    return fetch(`http://${target}${pathname}${search}`, request);
+    return fetch(withOrigin(`http://${target}`, request.url), request);
   };
   return withFailingMembers(
     { fetch: async (input, init) => follow(new Request(input, init), send) },

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 
+import { assets } from "../src/assets.js";
 import { createEnv } from "../src/env.js";
 import { createHandler, createWaitUntil } from "../src/handler.js";
 import { install } from "./fakes.js";
@@ -133,4 +134,9 @@ test("no spelling of a path passes the patterns of run_worker_first", async () =
     assert.equal(await text(path), "handler", path);
   }
   assert.deepEqual([await text("/a.css"), await text("/admin/logo.png")], ["file", "file"]);
+});
+
+test("no URL leads the binding of the assets to another host", async () => {
+  install({ fetchInternal: (url) => new Response(url) });
+  await assert.rejects(assets.fetch("x:.example.com/a"), /needs an HTTP URL/);
 });

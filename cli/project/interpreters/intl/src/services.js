@@ -20,7 +20,7 @@ export function defineService(name, create, methods, boundMethod) {
     for (const option in given) {
       const value = (options[option] = given[option]);
       // i18next passes all values of a message as options, and those may have no text.
-      key += `\0${option} ${typeof value} ${value?.toString ? String(value) : value === null}`;
+      key += JSON.stringify([option, typeof value, value?.toString ? String(value) : value === null]);
     }
     const object = new.target ? this : Object.create(Service.prototype);
     implementations.set(object, createOnce(key, tag, extension, { ...options, localeMatcher: "lookup" }));

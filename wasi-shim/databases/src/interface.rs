@@ -65,7 +65,10 @@ pub trait FunctionKind {
 pub struct Blocking;
 
 /// An `async func`.
-pub struct Concurrent;
+pub type Concurrent = Async<true>;
+
+/// An `async func`. With `IS_INPUT`, its completion changes [`Guest::input_count`].
+pub struct Async<const IS_INPUT: bool>;
 
 impl FunctionKind for Blocking {
     fn define<P: ComponentNamedList + Lift + 'static, R: Lower + 'static>(
@@ -80,7 +83,7 @@ impl FunctionKind for Blocking {
     }
 }
 
-impl FunctionKind for Concurrent {
+impl<const IS_INPUT: bool> FunctionKind for Async<IS_INPUT> {
     fn define<P: ComponentNamedList + Lift + 'static, R: Lower + 'static>(
         interface: &mut Interface<'_>,
         name: &str,
@@ -97,6 +100,9 @@ impl FunctionKind for Concurrent {
                     // wasmtime does not poll this future during a blocking call, which may need the same connection.
                     None => AbortOnDropHandle::new(tokio::spawn(call)).await?,
                 };
+                if IS_INPUT {
+                    accessor.with(|mut store| store.get().record_input());
+                }
                 Ok((accessor.with(|mut store| complete(store.as_context_mut()))?,))
             })
         })
@@ -106,7 +112,7 @@ impl FunctionKind for Concurrent {
 /// Defines a WIT resource whose values are in the guest's table.
 pub fn define_resource<T: Send + 'static>(interface: &mut Interface<'_>, name: &str) -> Result<()> {
     interface.resource(name, ResourceType::host::<T>(), |mut store, index| {
-        store.data_mut().table().delete(Resource::<T>::new_own(index))?;
+        store.data_mut().without_input(|guest| guest.table().delete(Resource::<T>::new_own(index)))?;
         Ok(())
     })
 }
@@ -134,7 +140,7 @@ pub fn into_resource<T: Send + 'static>(
     mut store: StoreContextMut<'_, Guest>,
     value: T,
 ) -> Result<Resource<T>> {
-    Ok(store.data_mut().table().push(value)?)
+    Ok(store.data_mut().without_input(|guest| guest.table().push(value))?)
 }
 
 /// Streams a complete result. Fetching rows on demand would let a slow reader hold locks, and would block the

@@ -60,7 +60,7 @@ impl Lease {
 
     /// Takes a request out of the queue, as the first of an instance that was new or idle.
     pub fn admit(&self, request: Option<&Arc<Recording>>) {
-        self.store.data().requests().reset(request);
+        self.store.data().begin_requests(request);
         if let Some(request) = request {
             request.admit();
         }

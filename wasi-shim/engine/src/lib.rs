@@ -34,11 +34,11 @@ pub use engine::{Engine, EngineSettings};
 pub use instance::{
     Application, AssetSource, BackendCall, Backpressure, CapabilityStates, Connection, ConnectionAccount,
     ContainerContext, CountedConnection, Egress, Environment, FileOwner, Guest, HostDir, HttpBody,
-    InstanceRequests, Limits, LogStream, LogWriter, Message, Messages, Mount, MountError, NetworkError,
-    NetworkNamespace, OpenDir, OpenMount, OutOfCpuTime, PipeReader, PipeWriter, PodHost, PodNetwork, Program,
-    Protocol, RequestEvent, RequestObserver, RequestScope, Stdin, Streams, SubscriptionError, Termination,
-    WeighHandle, create_socket, create_socket_and_wait, data_service, failure_of, source_address,
-    store_access,
+    InputObserver, InstanceRequests, Limits, LogStream, LogWriter, Message, Messages, Mount, MountError,
+    NetworkError, NetworkNamespace, OpenDir, OpenMount, OutOfCpuTime, PipeReader, PipeWriter, PodHost,
+    PodNetwork, Program, Protocol, RequestEvent, RequestObserver, RequestScope, Stdin, Streams,
+    SubscriptionError, Termination, WeighHandle, create_socket, create_socket_and_wait, data_service,
+    failure_of, source_address, store_access,
 };
 pub use instance_source::InstanceSource;
 pub use lease::Lease;

@@ -182,6 +182,7 @@ impl preopens02::Host for Preopens<'_> {
 
 impl preopens03::Host for Preopens<'_> {
     fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
+        self.0.stop_counting_inputs();
         directories(self.0)
     }
 }

@@ -17,8 +17,8 @@ use http_body_util::BodyExt;
 use naru_connections::BodyWith;
 use naru_records::{OpenSpan, Recording, method_name, truncated};
 use naru_wasm_engine::{
-    Capability, ContainerContext, Environment, Guest, HttpBody, Linkers, NetworkError, RequestScope,
-    SettingsError, WASI_02, WASI_03, WeighHandle,
+    Capability, ContainerContext, Environment, Guest, HttpBody, InputObserver, Linkers, NetworkError,
+    RequestScope, SettingsError, WASI_02, WASI_03, WeighHandle,
 };
 use wasmtime::component::{Accessor, Resource};
 use wasmtime_wasi_http::{
@@ -81,7 +81,10 @@ impl Capability for OutgoingHttp {
     }
 
     fn instantiate(_: &Arc<Queues>, environment: &Arc<Environment>) -> HttpState {
-        HttpState { context: WasiHttpCtx::new(), sender: Sender(environment.clone()) }
+        HttpState {
+            context: WasiHttpCtx::new(),
+            sender: Sender { environment: environment.clone(), inputs: None },
+        }
     }
 }
 
@@ -90,7 +93,11 @@ pub struct HttpState {
     sender: Sender,
 }
 
-struct Sender(Arc<Environment>);
+struct Sender {
+    environment: Arc<Environment>,
+    /// Set for WASI 0.3, whose guests read a body without calling the host.
+    inputs: Option<InputObserver>,
+}
 
 type Completion = Box<dyn Future<Output = Result<(), Error>> + Send>;
 
@@ -127,13 +134,17 @@ async fn send_03(
 ) -> wasmtime::Result<(Result<Resource<p3::Response>, p3::bindings::http::types::ErrorCode>,)> {
     let scope = accessor.with(|mut store| {
         let guest = store.get();
+        let inputs = guest.input_observer();
+        guest.state::<OutgoingHttp>().sender.inputs = Some(inputs);
         if guest.environment().application.get().is_some() {
             guest.table().get_mut(&request)?.authority.get_or_insert(Authority::from_static(SELF));
         }
         wasmtime::error::Ok(RequestScope::of(&mut store))
     })?;
-    let accessor = accessor.with_getter::<WasiHttp>(OutgoingHttp::view);
-    match scope.run(WasiHttp::send(&accessor, request)).await {
+    let http = accessor.with_getter::<WasiHttp>(OutgoingHttp::view);
+    let sent = scope.run(WasiHttp::send(&http, request)).await;
+    accessor.with(|mut store| store.get().record_input());
+    match sent {
         Ok(response) => Ok((Ok(response),)),
         Err(error) => Ok((Err(error.downcast()?),)),
     }
@@ -252,7 +263,8 @@ impl WasiHttpHooks for Sender {
         options: Option<RequestOptions>,
         _written: Completion,
     ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Completion), Error>> + Send> {
-        let (environment, scope) = (self.0.clone(), RequestScope::current());
+        let (environment, inputs, scope) =
+            (self.environment.clone(), self.inputs.clone(), RequestScope::current());
         Box::new(async move {
             let limit = options.and_then(|options| options.first_byte_timeout).unwrap_or(FIRST_BYTE);
             let uri = request.uri().clone();
@@ -261,8 +273,11 @@ impl WasiHttpHooks for Sender {
                 log_failure(&environment, &uri, &format_args!("no response within {limit:?}"));
                 return Err(Error::HttpResponseTimeout);
             };
-            let response =
-                response.map_err(|error| to_guest(&error))?.map(|body| into_guest(body, environment, uri));
+            let mut response = response.map_err(|error| to_guest(&error))?;
+            if let Some(inputs) = inputs {
+                response = response.map(|body| inputs.observe(body));
+            }
+            let response = response.map(|body| into_guest(body, environment, uri));
             Ok((response, Box::new(async { Ok(()) }) as Completion))
         })
     }

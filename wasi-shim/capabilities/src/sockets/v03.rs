@@ -32,7 +32,10 @@ type Context<'a> = StoreContextMut<'a, Guest>;
 type HostResult<T> = wasmtime::Result<(Result<T, ErrorCode>,)>;
 
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
-    ip_name_lookup::add_to_linker::<Guest, Names>(linker, |guest| Resolver(guest.environment()))?;
+    ip_name_lookup::add_to_linker::<Guest, Names>(linker, |guest| {
+        guest.stop_counting_inputs();
+        Resolver(guest.environment())
+    })?;
     let mut types = linker.instance("wasi:sockets/types@0.3.0")?;
     of_both_kinds::<TcpSocket>(&mut types, "tcp-socket")?;
     of_both_kinds::<UdpSocket>(&mut types, "udp-socket")?;
@@ -284,6 +287,7 @@ fn tcp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
     types.func_wrap(
         "[static]tcp-socket.create",
         |mut store: Context<'_>, (family,): (IpAddressFamily,)| {
+            store.data_mut().stop_counting_inputs();
             if !store.data_mut().open_socket() {
                 return too_many();
             }
@@ -342,6 +346,7 @@ fn udp(types: &mut LinkerInstance<'_, Guest>) -> wasmtime::Result<()> {
         |mut store: Context<'_>, (family,): (IpAddressFamily,)| {
             Box::new(async move {
                 let guest = store.data_mut();
+                guest.stop_counting_inputs();
                 if !guest.open_socket() {
                     return too_many();
                 }

@@ -97,6 +97,7 @@ impl Capability for Tcp {
                 // If this returned at once, a busy connection would keep the guest's other events from arriving.
                 tokio::task::yield_now().await;
                 readiness.0.notified().await;
+                accessor.with(|mut store| store.get().record_input());
                 Ok(())
             })
         })

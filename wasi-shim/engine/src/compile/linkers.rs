@@ -11,6 +11,7 @@ use wasmtime_wasi::I32Exit;
 
 use super::{
     binary::{Binary, Format},
+    clocks_and_random,
     compiled::Compiled,
     load_error::{LoadError, MissingImports},
     missing_imports,
@@ -54,6 +55,7 @@ impl Linkers {
         }
         core.allow_shadowing(true);
         components.allow_shadowing(true);
+        clocks_and_random::link(&mut components, is_concurrent)?;
         // wasmtime's function traps for codes from 126 on. Linux keeps the low eight bits.
         core.func_wrap("wasi_snapshot_preview1", "proc_exit", |code: i32| -> wasmtime::Result<()> {
             Err(I32Exit(code & 0xff).into())

@@ -10,6 +10,7 @@
 
 mod address_space;
 mod binary;
+mod clocks_and_random;
 mod compile_cost;
 mod compiled;
 mod compiler;

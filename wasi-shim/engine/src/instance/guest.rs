@@ -24,6 +24,7 @@ use wasmtime_wasi::{WasiCtx, WasiCtxBuilder, WasiCtxView, WasiView, p1::WasiP1Ct
 use super::{
     environment::Environment,
     failure::{Killed, OutOfCpuTime},
+    inputs::{InputObserver, Inputs},
     instance_requests::InstanceRequests,
     output::{LogStream, Output},
 };
@@ -47,6 +48,7 @@ pub struct Guest {
     /// The number of this instance's sockets.
     sockets: Arc<AtomicU32>,
     requests: Arc<InstanceRequests>,
+    inputs: Inputs,
     /// Set when a component is instantiated.
     pub(crate) component: Option<Component>,
     /// The state of each capability that the instance has used.
@@ -119,6 +121,7 @@ impl Guest {
             environment: environment.clone(),
             sockets,
             requests,
+            inputs: Inputs::default(),
             component: None,
             states: Vec::new(),
             request_states: Vec::new(),
@@ -188,7 +191,50 @@ impl Guest {
     }
 
     pub fn environment(&self) -> &Arc<Environment> {
+        self.record_input();
         &self.environment
+    }
+
+    /// A number that changes whenever the guest may have learnt something from outside. `None` if that is not tracked.
+    pub fn input_count(&self) -> Option<u64> {
+        self.inputs.count().filter(|_| self.environment.streams.stdin.is_none())
+    }
+
+    /// Changes [`Self::input_count`]. Every `async` host function must call this after it has waited.
+    pub fn record_input(&self) {
+        self.inputs.record();
+    }
+
+    pub fn input_observer(&self) -> InputObserver {
+        self.inputs.observer()
+    }
+
+    /// To be called when the guest gets a source of streams that no [`InputObserver`] sees.
+    pub fn stop_counting_inputs(&mut self) {
+        self.inputs.has_unobserved_source = true;
+    }
+
+    /// Accesses the instance's state without counting that as an input.
+    pub fn without_input<T>(&mut self, access: impl FnOnce(&mut Self) -> T) -> T {
+        let calls = self.inputs.calls.get();
+        let output = access(self);
+        self.inputs.calls.set(calls);
+        output
+    }
+
+    /// As [`WasiView::ctx`], for functions whose results are no input.
+    pub(crate) fn wasi_without_input(&mut self) -> WasiCtxView<'_> {
+        match &mut self.wasi {
+            Wasi::Component { context, table } => WasiCtxView { ctx: context, table },
+            Wasi::Preview1(_) => unreachable!("core modules are linked to WASI 0.1 only"),
+        }
+    }
+
+    /// Begins the first request of an instance that was new or idle.
+    pub(crate) fn begin_requests(&self, request: Option<&Arc<Recording>>) {
+        self.inputs.has_requests.set(true);
+        self.record_input();
+        self.requests.reset(request);
     }
 
     pub fn requests(&self) -> &InstanceRequests {
@@ -197,6 +243,7 @@ impl Guest {
 
     /// Adds the request that `task` serves. wasmtime reuses the IDs of tasks that have finished.
     pub fn add_request(&mut self, task: GuestTaskId, request: Option<&Arc<Recording>>) {
+        self.record_input();
         self.request_states.retain(|(known, _)| *known != Some(task));
         self.requests.add(task, request);
     }
@@ -204,6 +251,7 @@ impl Guest {
     /// A capability's state that no other request sees, made on first use. It is dropped when the instance becomes idle,
     /// at the latest. To be called after [`RequestScope::of`](crate::RequestScope::of).
     pub fn request_state<T: Default + Send + 'static>(&mut self) -> &mut T {
+        self.record_input();
         let (states, task) = (&mut self.request_states, self.calling_task);
         let index = states.iter().position(|(known, state)| *known == task && state.is::<T>());
         let index = index.unwrap_or(states.len());
@@ -239,10 +287,7 @@ impl Guest {
 
     /// The resource table of a component.
     pub fn table(&mut self) -> &mut ResourceTable {
-        match &mut self.wasi {
-            Wasi::Component { table, .. } => table,
-            Wasi::Preview1(_) => unreachable!("core modules are linked to WASI 0.1 only"),
-        }
+        self.ctx().table
     }
 
     /// A trigger's state in this instance, made on first use, together with the table of handles.
@@ -256,6 +301,7 @@ impl Guest {
         capability: TypeId,
         create: fn(&Arc<Environment>) -> Box<dyn Any + Send>,
     ) -> (&mut (dyn Any + Send), &mut ResourceTable) {
+        self.record_input();
         let table = match &mut self.wasi {
             Wasi::Component { table, .. } => table,
             Wasi::Preview1(context) => context.ctx().table,
@@ -371,9 +417,7 @@ fn is_in_pod(pod: &Environment, peer: SocketAddr) -> bool {
 
 impl WasiView for Guest {
     fn ctx(&mut self) -> WasiCtxView<'_> {
-        match &mut self.wasi {
-            Wasi::Component { context, table } => WasiCtxView { ctx: context, table },
-            Wasi::Preview1(_) => unreachable!("core modules are linked to WASI 0.1 only"),
-        }
+        self.record_input();
+        self.wasi_without_input()
     }
 }

@@ -68,6 +68,7 @@ async fn call<T: Send + 'static>(
         Some(result) => result,
         None => AbortOnDropHandle::new(tokio::spawn(operation)).await?,
     };
+    guest.with(|mut guest| guest.get().record_input());
     Ok((result.map_err(Into::into),))
 }
 

@@ -19,6 +19,7 @@ use std::{
 
 use futures::{StreamExt as _, stream::FuturesUnordered, task::AtomicWaker};
 use http::{Method, Request, Response, StatusCode, uri::Scheme};
+use http_body::Body as _;
 use naru_records::Recording;
 use naru_wasm_engine::{Guest, HttpBody, Lease, Metered, ModuleKind, NoInstance, event_loops};
 use naru_wasm_settings::RequestLimits;
@@ -444,6 +445,7 @@ async fn call(
     let is_head = head.method == Method::HEAD;
     let uri = head.uri.into_parts();
     let (call, received) = accessor.with(|mut store| {
+        let body = if body.is_end_stream() { body } else { store.get().input_observer().observe(body) };
         let http = exchange::view(store.get());
         let (scheme, headers) =
             (uri.scheme.or(Some(Scheme::HTTP)), FieldMap::new_immutable(http.hooks, head.headers));

@@ -17,14 +17,16 @@ pub const MAX_STORED_PAGE_BYTES: usize = PAGE_BYTES + 8;
 pub const MAX_PAGES: usize = 256;
 /// The most pages of a database: 1 GiB.
 pub const MAX_DATABASE_PAGES: u32 = 1 << 18;
-/// The most pages that a transaction changes: 64 MiB.
+/// The most pages that a transaction changes without a reservation: 64 MiB.
 pub const MAX_TRANSACTION_PAGES: usize = 1 << 14;
-/// The longest transaction. Every version can be read for this long after the next one was committed.
+/// The longest ordinary transaction. Every version can be read for this long after the next one was committed.
 pub const TRANSACTION_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time without a request of the holder after which a waiting writer gets the lock.
 pub const LOCK_SILENCE: Duration = Duration::from_secs(1);
 /// The time that one request waits for the lock.
 pub const LOCK_WAIT: Duration = Duration::from_millis(1500);
+/// The time without a renewal after which a reservation no longer keeps writers away. It covers a change of the leader.
+pub const RESERVATION_SILENCE: Duration = Duration::from_secs(20);
 const MAX_REASON_BYTES: usize = 512;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -96,6 +98,11 @@ pub enum DatabaseOperation {
     Restore { commit: Id, version: Version, to: Option<DatabaseName> },
     /// Deletes the database with its history.
     Delete,
+    /// Reserves the head for a large transaction, or renews that. Its commit may then have any size, and other transactions fail
+    /// with [`Error::Locked`]. [`Error::Conflict`] if `parent` is not the head. Any new head ends the reservation.
+    Reserve { commit: Id, parent: Version },
+    /// Ends the reservation, if it is for this commit.
+    Release(Id),
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -26,6 +26,9 @@ pub enum Error {
     Unavailable(String),
     #[error("the data store did not confirm the write; it may or may not have been applied")]
     OutcomeUnknown,
+    /// The database is reserved for another client's large transaction.
+    #[error("{0}")]
+    Locked(String),
 }
 
 impl Error {

@@ -82,6 +82,7 @@ impl ServiceError for Error {
             | Self::NotFound(_)
             | Self::Conflict(_)
             | Self::Expired(_)
+            | Self::Locked(_)
             | Self::QuotaExceeded(_) => ErrorKind::Final,
         }
     }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use naru_data_client::{
     Error, Id, UnixMillis,
-    databases::{Commit, DatabaseResponse, Head, MAX_TRANSACTION_PAGES, Page, Version},
+    databases::{
+        Commit, DatabaseResponse, Head, MAX_DATABASE_PAGES, MAX_TRANSACTION_PAGES, PAGE_BYTES, Page, Version,
+    },
 };
 use naru_store::DataBatch;
 
@@ -45,6 +47,11 @@ pub enum Change {
         version: Version,
     },
     Delete,
+    Reserve {
+        commit: Id,
+        parent: Version,
+    },
+    Release(Id),
 }
 
 /// All that a plan depends on apart from the view and the request.
@@ -98,7 +105,7 @@ impl Change {
         match self {
             Self::Stage { commit, .. } | Self::Restore { commit, .. } => Some(*commit),
             Self::Commit(commit) => Some(commit.id),
-            Self::Mark(_) | Self::Delete => None,
+            Self::Mark(_) | Self::Delete | Self::Reserve { .. } | Self::Release(_) => None,
         }
     }
 
@@ -109,6 +116,8 @@ impl Change {
             Self::Commit(commit) => planner.commit(commit),
             Self::Mark(reason) => planner.mark(reason),
             Self::Restore { commit, source, version } => planner.restore(*commit, source, *version),
+            Self::Reserve { commit, parent } => planner.reserve(*commit, *parent),
+            Self::Release(commit) => return planner.release(*commit),
             Self::Delete => return planner.delete(),
         }?;
         if circumstances.is_limited && matches!(plan, Plan::Write { .. }) {
@@ -146,7 +155,7 @@ impl Planner<'_> {
         let mut edit = Edit::new(self.database, self.now);
         let mut draft = edit.draft(stored.as_ref(), commit, origin);
         edit.add(&mut draft, pages, &[]);
-        check_size(&draft)?;
+        self.check_transaction(&draft)?;
         draft.parts += 1;
         edit.save(&draft);
         write(edit, self.charge(origin, draft.last_page), Some(DatabaseResponse::Done))
@@ -193,7 +202,7 @@ impl Planner<'_> {
             return write(edit, charge, None);
         }
         edit.add(&mut draft, &commit.pages, &truncated);
-        check_size(&draft)?;
+        self.check_transaction(&draft)?;
         let head = edit.publish(&draft, page_count, self.random)?;
         write(edit, charge, Some(DatabaseResponse::Committed { head, is_contended: false }))
     }
@@ -268,6 +277,42 @@ impl Planner<'_> {
         write(edit, Charge::Free, Some(DatabaseResponse::Done))
     }
 
+    fn reserve(&self, commit: Id, parent: Version) -> Result<Plan, Error> {
+        if parent != self.database.head().version {
+            return Err(self.conflict());
+        }
+        self.database.check_reservation(commit, self.now)?;
+        let mut edit = Edit::new(self.database, self.now);
+        edit.reserve(commit);
+        // A database that has pages has the rows of this batch already.
+        let charge = if self.database.head().page_count == 0 { Charge::Growth } else { Charge::Free };
+        write(edit, charge, Some(DatabaseResponse::Done))
+    }
+
+    fn release(&self, commit: Id) -> Result<Plan, Error> {
+        if !self.database.state.is_reserved_for(commit) {
+            return Ok(Plan::Respond(DatabaseResponse::Done));
+        }
+        let mut edit = Edit::new(self.database, self.now);
+        edit.release();
+        write(edit, Charge::Free, Some(DatabaseResponse::Done))
+    }
+
+    /// Imports and restores pass a reservation, so that a transaction that runs wild cannot prevent them.
+    fn check_transaction(&self, draft: &Draft) -> Result<(), Error> {
+        if !draft.origin.is_transaction() {
+            return Ok(());
+        }
+        self.database.check_reservation(draft.commit, self.now)?;
+        let is_reserved = self.database.state.is_reserved_for(draft.commit);
+        let limit = if is_reserved { MAX_DATABASE_PAGES.into() } else { MAX_TRANSACTION_PAGES as u64 };
+        if draft.pages > limit {
+            let mebibytes = (limit * PAGE_BYTES as u64) >> 20;
+            return Err(Error::Invalid(format!("this transaction can change at most {mebibytes} MiB")));
+        }
+        Ok(())
+    }
+
     fn receipt(&self, commit: Id) -> Result<Option<Head>, Error> {
         Ok(receipts(self.database)?.into_iter().find(|head| head.version.commit == commit))
     }
@@ -325,15 +370,6 @@ fn write(edit: Edit<'_>, charge: Charge, response: Option<DatabaseResponse>) -> 
 
 fn committed(head: Head) -> Plan {
     Plan::Respond(DatabaseResponse::Committed { head, is_contended: false })
-}
-
-fn check_size(draft: &Draft) -> Result<(), Error> {
-    if draft.origin.is_transaction() && draft.pages > MAX_TRANSACTION_PAGES as u64 {
-        return Err(Error::Invalid(
-            "a transaction can change at most 64 MiB; split it into smaller ones".into(),
-        ));
-    }
-    Ok(())
 }
 
 fn check_count(database: &Database) -> Result<(), Error> {

@@ -141,6 +141,14 @@ impl<'a> Edit<'a> {
         self.state.floor = number;
     }
 
+    pub fn reserve(&mut self, commit: Id) {
+        self.state.reserve(commit, self.now);
+    }
+
+    pub fn release(&mut self) {
+        self.state.reservation = None;
+    }
+
     pub fn finish(mut self) -> Result<DataBatch, Error> {
         self.batch.put(&CATALOG, Entry::Head.key(&self.database.space), encode(&self.state));
         let key = layout::schedule_key(EVERY_PASS, &self.database.space);
@@ -165,6 +173,7 @@ impl<'a> Edit<'a> {
             encode(&replaced),
         );
         self.state.current = Point { head, generation, time: self.now };
+        self.release();
     }
 }
 

@@ -67,6 +67,15 @@ pub struct DatabaseState {
     pub last_number: u64,
     /// Versions and drafts with lower numbers were deleted.
     pub floor: u64,
+    pub reservation: Option<Reservation>,
+}
+
+/// The claim of a large transaction to be the head's successor.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Reservation {
+    pub commit: Id,
+    pub since: UnixMillis,
+    pub renewed: UnixMillis,
 }
 
 /// A version, with the place of its pages.

@@ -17,6 +17,7 @@ mod layout;
 mod locks;
 mod pins;
 mod reads;
+mod reservation;
 mod retention;
 mod shortage; // Writes at a full quota.
 mod sweep; // Deletes pages.
@@ -104,7 +105,13 @@ impl Databases {
             DatabaseOperation::Begin { since, lock: Some(holder) } => {
                 writer(holder).acquire().await?;
                 let _activity = writer(holder).activity(true);
-                self.begin(tenant, &space, since).await
+                let began = self.begin(tenant, &space, since).await?;
+                let database = Database::load(self.rows.local()?, &tenant.uid, &space)?;
+                database
+                    .admit_writer(self.rows.clock.now())
+                    .await
+                    .inspect_err(|_| writer(holder).release())?;
+                Ok(began)
             }
             DatabaseOperation::Read { version, pages } => self.read(tenant, &space, version, pages).await,
             DatabaseOperation::Unlock(holder) => {
@@ -140,6 +147,10 @@ impl Databases {
                 Ok(response)
             }
             DatabaseOperation::Delete => self.write(tenant, &space, Change::Delete).await,
+            DatabaseOperation::Reserve { commit, parent } => {
+                self.write(tenant, &space, Change::Reserve { commit, parent }).await
+            }
+            DatabaseOperation::Release(commit) => self.write(tenant, &space, Change::Release(commit)).await,
         }
     }
 

@@ -38,7 +38,7 @@ pub fn status_code(error: &Error) -> StatusCode {
         Error::Invalid(_) if *error == body_too_large() => StatusCode::PAYLOAD_TOO_LARGE,
         Error::Invalid(_) => StatusCode::BAD_REQUEST,
         Error::NotFound(_) => StatusCode::NOT_FOUND,
-        Error::Conflict(_) => StatusCode::CONFLICT,
+        Error::Conflict(_) | Error::Locked(_) => StatusCode::CONFLICT,
         Error::Expired(_) => StatusCode::GONE,
         Error::QuotaExceeded(_) => StatusCode::TOO_MANY_REQUESTS,
         Error::Unauthorized(_) => StatusCode::FORBIDDEN,

@@ -141,7 +141,11 @@ impl From<VfsError> for DatabaseError {
         match error {
             VfsError::Sqlite(error) => error.into(),
             VfsError::OutOfMemory => Self::OutOfMemory,
-            VfsError::Busy | VfsError::Refused | VfsError::Outdated | VfsError::Replaced => {
+            VfsError::Busy
+            | VfsError::Refused
+            | VfsError::Outdated
+            | VfsError::Replaced
+            | VfsError::Store(StoreError::Locked(_)) => {
                 Self::Sqlite { code: ffi::SQLITE_BUSY, message: error.to_string() }
             }
             VfsError::TooLarge | VfsError::TooLong | VfsError::Store(StoreError::QuotaExceeded(_)) => {

@@ -217,9 +217,11 @@ impl From<Error> for BlobError {
         match &error {
             Error::NotFound(subject) if subject == blobs::CONTAINER => Self::NoSuchContainer,
             Error::NotFound(_) => Self::NoSuchObject,
-            Error::Invalid(_) | Error::Conflict(_) | Error::Expired(_) | Error::QuotaExceeded(_) => {
-                Self::Rejected(error.to_string())
-            }
+            Error::Invalid(_)
+            | Error::Conflict(_)
+            | Error::Expired(_)
+            | Error::Locked(_)
+            | Error::QuotaExceeded(_) => Self::Rejected(error.to_string()),
             Error::Unauthorized(_) | Error::Unavailable(_) | Error::OutcomeUnknown => {
                 Self::Failed(error.to_string())
             }

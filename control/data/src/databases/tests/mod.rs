@@ -5,6 +5,7 @@ mod history;
 mod lock;
 mod model;
 mod quota;
+mod reservation;
 mod unfinished;
 
 use std::{

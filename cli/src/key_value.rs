@@ -1,22 +1,34 @@
 //! `naru kv`: reads and writes the cluster's key-value store.
 
-use std::io::{self, ErrorKind, IsTerminal as _, Read as _, Write as _};
+use std::{
+    fs::File,
+    io::{self, ErrorKind, IsTerminal as _, Read as _, Write as _},
+    path::Path,
+};
 
 use anyhow::{Context as _, bail, ensure};
+use futures::{StreamExt as _, stream};
 use http::Request;
 use k8s_openapi::ByteString;
 use naru_keyvalue::{API_GROUP, StoreList};
-use naru_keyvalue_client::{MAX_VALUE_BYTES, check_store_name};
+use naru_keyvalue_client::{Attributes, Entry, MAX_VALUE_BYTES, check_store_name};
+use naru_oci_fallback::Progress;
 use naru_store::ValueAttributes;
+use naru_wasi_shim::redis_set_command;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
     args::{KeyValueArgs, KeyValueCommand, OutputFormat},
     cluster::{self, Cluster},
+    export,
     output::{self, printable},
-    progress::human_size,
+    progress::{human_size, shown},
+    signals,
 };
+
+/// The number of keys that an export reads at once.
+const CONCURRENT_READS: usize = 16;
 
 /// One store of a namespace.
 pub struct KeyValueStore {
@@ -30,6 +42,14 @@ pub struct KeyList {
     /// Where the next page begins, if there is one.
     #[serde(rename = "continue")]
     pub cursor: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct EntryResponse {
+    value: ByteString,
+    expires_at: Option<u64>,
+    metadata: Option<String>,
 }
 
 impl KeyValueStore {
@@ -67,6 +87,15 @@ impl KeyValueStore {
         Ok(())
     }
 
+    async fn entry(&self, key: &str) -> anyhow::Result<Option<Entry>> {
+        let request = Request::get(format!("{}&attributes=true", self.value_url(key))).body(Vec::new())?;
+        let response: Option<EntryResponse> = self.client.request(request).await?;
+        Ok(response.map(|EntryResponse { value, expires_at, metadata }| Entry {
+            value: value.0.into(),
+            attributes: Attributes { expires_at, metadata },
+        }))
+    }
+
     fn value_url(&self, key: &str) -> String {
         format!("{}/values?key={}", self.path, encoded(key))
     }
@@ -96,6 +125,7 @@ pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
             let value = value.map_or_else(read_stdin, |value| Ok(value.into_encoded_bytes()))?;
             store.set(&key, value).await
         }
+        KeyValueCommand::Export { file } => export_store(&store, &args.store, &file).await,
         KeyValueCommand::Rm { keys } => {
             for key in keys {
                 store.delete(&key).await?;
@@ -131,6 +161,41 @@ async fn list_keys(store: &KeyValueStore, format: OutputFormat) -> anyhow::Resul
     match format {
         OutputFormat::Table => Ok(()),
         OutputFormat::Json => output::say(serde_json::to_string_pretty(&for_json)?),
+    }
+}
+
+async fn export_store(store: &KeyValueStore, name: &str, file: &Path) -> anyhow::Result<()> {
+    export::check_absent(file)?;
+    let (shutdown, progress) = (signals::shutdown_token()?, Progress::default());
+    let draft = export::draft_file(file)?;
+    let writing = shown("exporting the keys", &progress, write_commands(store, draft.as_file(), &progress));
+    let written = shutdown.run_until_cancelled(writing).await.context("interrupted")?;
+    let count = written.with_context(|| format!("cannot export the store {name}"))?;
+    ensure!(count > 0, "the store {name} has no keys: choose one of `naru kv ls --stores` with --store");
+    export::publish_file(draft, file, false)?;
+    let size = human_size(progress.done());
+    output::say(format_args!("exported the keys of {name} to {}: {count} ({size})", file.display()))
+}
+
+/// Writes a Redis command for each key, and returns their number.
+async fn write_commands(store: &KeyValueStore, mut file: &File, progress: &Progress) -> anyhow::Result<u64> {
+    let (mut count, mut cursor) = (0, None::<String>);
+    loop {
+        let page = store.keys(cursor.as_deref()).await?;
+        let read = |key: String| async move { (store.entry(&key).await, key) };
+        let mut entries = stream::iter(page.keys).map(read).buffered(CONCURRENT_READS);
+        while let Some((entry, key)) = entries.next().await {
+            // The key may have expired since it was listed.
+            let Some(entry) = entry? else { continue };
+            let command = redis_set_command(&key, &entry);
+            file.write_all(&command)?;
+            progress.add(command.len() as u64);
+            count += 1;
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            return Ok(count);
+        }
     }
 }
 

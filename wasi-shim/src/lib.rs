@@ -39,6 +39,7 @@ pub use naru_wasm_engine::{
 use naru_wasm_engine::{Capability as _, ConvertError, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};
 use naru_wasm_storage::{Blobstore, KeyValue};
+pub use naru_wasm_storage::{redis_set_command, s3_marker_key, s3_object_key};
 pub use naru_wasm_triggers::{
     AdmittedCaller, Caller, ComponentSpec, Container, ContainerSpec, Exec, ExecError, ExitReason, ExitStatus,
     ListenError, SetLimitsError, StartError, Stats,

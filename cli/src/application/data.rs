@@ -41,10 +41,10 @@ impl ReplicatedData {
     async fn list(service: &dyn DataService, owner: &str) -> Result<Self, Error> {
         let responses = tokio::try_join!(
             service.call(Request::ListDatabases(Some(owner.into()))),
-            service.blob(owner, BlobOperation::CountContainers),
+            service.blob(owner, BlobOperation::ListContainers { after: None }),
             service.call(Request::ListQueues),
         )?;
-        let (Response::Databases(databases), BlobResponse::Count(containers), Response::Queues(queues)) =
+        let (Response::Databases(databases), BlobResponse::Names(containers), Response::Queues(queues)) =
             responses
         else {
             return Err(Error::unexpected_response());
@@ -54,7 +54,7 @@ impl ReplicatedData {
             queues.into_iter().filter(|queue| is_own(&queue.name) && queue.backlog + queue.failed > 0);
         Ok(Self {
             databases: databases.into_iter().map(|database| database.name).collect(),
-            has_blobs: containers > 0,
+            has_blobs: !containers.is_empty(),
             queues: queues.map(|queue| queue.name).collect(),
         })
     }

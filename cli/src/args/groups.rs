@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Deploy and watch it",
         &["deploy", "status", "logs", "console", "history", "promote", "rollback", "delete"],
     ),
-    ("Manage its secrets and data", &["secret", "db", "kv", "queue", "task"]),
+    ("Manage its secrets and data", &["secret", "db", "kv", "blob", "queue", "task"]),
     ("Run a cluster", &["up", "down", "doctor", "server", "node", "runtime"]),
     ("Administer a cluster", &["kubeconfig", "access", "tenant", "token", "member", "snapshot", "image"]),
     ("Other commands", &["version", "completion"]),

@@ -47,4 +47,9 @@ pub enum KeyValueCommand {
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<String>,
     },
+    /// Save a store, with expiry and metadata, as commands for `redis-cli --pipe`. Stop its writers first.
+    Export {
+        /// The file to create.
+        file: PathBuf,
+    },
 }

@@ -3,6 +3,7 @@
 mod admin;
 mod api;
 mod application;
+mod blob;
 mod console;
 mod data;
 mod db;
@@ -36,6 +37,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 pub use admin::*;
 pub use api::*;
 pub use application::*;
+pub use blob::*;
 pub use console::*;
 pub use data::*;
 pub use db::*;
@@ -162,6 +164,11 @@ pub enum Command {
     Db {
         #[command(subcommand)]
         command: DbCommand,
+    },
+    /// Export the blobs of applications.
+    Blob {
+        #[command(subcommand)]
+        command: BlobCommand,
     },
     /// Show queues and schedules, send messages, and handle those that have failed.
     ///

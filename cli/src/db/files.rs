@@ -8,7 +8,6 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use naru_files::durable;
 use naru_oci_fallback::Progress;
 
 use super::{
@@ -16,7 +15,7 @@ use super::{
     parent,
     pipe::{SOURCE_FILE, TARGET_FILE},
 };
-use crate::{output, progress::shown, signals};
+use crate::{export, output, progress::shown, signals};
 
 /// The endings of the files beside a database that SQLite takes for a part of it.
 const JOURNALS: [&str; 2] = ["-wal", "-journal"];
@@ -85,10 +84,7 @@ pub async fn export(database: &Database<'_>, file: &Path, replaces: bool) -> any
         return Err(database.not_found());
     }
     let (shutdown, progress) = (signals::shutdown_token()?, Progress::default());
-    let unwritable = || format!("cannot write {shown_file}");
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // The temporary file is readable only by its owner, and is deleted unless it is renamed.
-    let draft = tempfile::Builder::new().prefix(".naru-export-").tempfile_in(dir).with_context(unwritable)?;
+    let draft = export::draft_file(file)?;
     let service = &*database.cluster.service;
     let receiving = naru_sqlite_vfs::export(
         service,
@@ -101,9 +97,7 @@ pub async fn export(database: &Database<'_>, file: &Path, replaces: bool) -> any
     let received =
         shutdown.run_until_cancelled(shown(&format!("exporting {name}"), &progress, receiving)).await;
     received.context("interrupted")?.with_context(|| format!("cannot export {name}"))?;
-    draft.as_file().sync_all().with_context(unwritable)?;
-    let renamed = if replaces { draft.persist(file) } else { draft.persist_noclobber(file) };
-    renamed.map_err(io::Error::from).and_then(|_| durable::flush_parent(file)).with_context(unwritable)?;
+    export::publish_file(draft, file, replaces)?;
     output::say(format_args!(
         "exported version {} of {name} to {shown_file} ({})",
         head.version.number,

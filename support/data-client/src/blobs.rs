@@ -86,8 +86,10 @@ pub enum BlobOperation {
     Clear,
     /// Responds with [`BlobResponse::Count`]: the bytes that the store counts towards the quota.
     Size,
-    /// Responds with [`BlobResponse::Count`]. Unlike the size, it is 0 as soon as the store is cleared.
-    CountContainers,
+    /// Responds with [`BlobResponse::Names`]: the next page of the store's containers.
+    ListContainers {
+        after: Option<String>,
+    },
     /// Deletes the chunks of an upload. Has no effect if the upload is finished or unknown.
     Abort(Id),
     /// As [`Self::Finish`], but only while the object has the content `replaces`, or with `None`, does not exist.
@@ -122,6 +124,7 @@ impl BlobOperation {
             | Self::ContainerInfo(container)
             | Self::DeleteContainer(container) => check_names([container]),
             Self::List { container, after } => check_names(after.iter().chain([container])),
+            Self::ListContainers { after } => check_names(after),
             Self::Open { name, .. } => check_names([&name.container, &name.object]),
             Self::Append { chunk, .. } if chunk.len() != CHUNK_BYTES => {
                 Err(Error::Invalid(format!("a chunk must have {CHUNK_BYTES} bytes")))
@@ -139,12 +142,7 @@ impl BlobOperation {
             Self::Rename { from, to } => {
                 check_names([&from.container, &from.object, &to.container, &to.object])
             }
-            Self::Read { .. }
-            | Self::Append { .. }
-            | Self::Abort(_)
-            | Self::Clear
-            | Self::Size
-            | Self::CountContainers => Ok(()),
+            Self::Read { .. } | Self::Append { .. } | Self::Abort(_) | Self::Clear | Self::Size => Ok(()),
         }
     }
 
@@ -157,7 +155,7 @@ impl BlobOperation {
                 | Self::Open { .. }
                 | Self::Read { .. }
                 | Self::Size
-                | Self::CountContainers
+                | Self::ListContainers { .. }
         )
     }
 

@@ -10,5 +10,5 @@ mod host_functions;
 mod key_value;
 mod memory;
 
-pub use blobs::Blobstore;
-pub use key_value::KeyValue;
+pub use blobs::{Blobstore, s3_marker_key, s3_object_key};
+pub use key_value::{KeyValue, redis_set_command};

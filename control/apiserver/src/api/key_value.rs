@@ -76,9 +76,13 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
             form::to_bytes(&json!({ "keys": page.keys, "continue": page.cursor }))
         }
         protocol::Response::Counter(value) => form::to_bytes(&json!({ "value": value })),
-        protocol::Response::Entry(_) | protocol::Response::Listing(_) => {
-            unreachable!("no request of the API reads attributes")
+        protocol::Response::Entry(entry) => {
+            let entry = entry.map(|Entry { value, attributes: Attributes { expires_at, metadata } }| {
+                json!({ "value": ByteString(value.into()), "expiresAt": expires_at, "metadata": metadata })
+            });
+            form::to_bytes(&json!(entry))
         }
+        protocol::Response::Listing(_) => unreachable!("no request of the API lists attributes"),
     };
     Ok(unaudited("application/json", body))
 }
@@ -92,6 +96,7 @@ async fn operation(exchange: Exchange<'_>, subresource: &str) -> Result<Operatio
     let key =
         parameter("key").ok_or_else(|| ApiError::BadRequest("the parameter \"key\" is missing".into()))?;
     Ok(match exchange.parts.method {
+        Method::GET if exchange.query.flag("attributes") => Operation::GetEntry(key),
         Method::GET => Operation::Get(vec![key]),
         Method::PUT => Operation::Set(vec![(key, exchange.body.read().await?)]),
         Method::DELETE => Operation::Delete(vec![key]),

@@ -226,8 +226,13 @@ fn read(
             let spaces = view.spaces(&layout.namespace, &format!("{KIND}/{store}/")).map_err(unavailable)?;
             BlobResponse::Count(spaces.iter().map(|(_, usage)| usage.bytes).sum())
         }
-        BlobOperation::CountContainers => {
-            BlobResponse::Count(view.usage(&layout.namespace, &layout.containers).map_err(unavailable)?.rows)
+        BlobOperation::ListContainers { after } => {
+            let keys = (Bound::Excluded(after.clone().unwrap_or_default().into_bytes()), Bound::Unbounded);
+            let rows =
+                view.range(&layout.namespace, &layout.containers, keys).map_err(unavailable)?.take(MAX_NAMES);
+            let names: Result<_, _> =
+                rows.map(|row| row.map(|row| String::from_utf8_lossy(row.key()).into_owned())).collect();
+            BlobResponse::Names(names.map_err(unavailable)?)
         }
         _ => unreachable!("the operation is a read"),
     })

@@ -215,3 +215,16 @@ async fn listings_and_exports_have_only_finished_objects() {
     export(&fixture.blobs.rows.local().unwrap(), "uid", &mut describe).unwrap();
     assert_eq!(records.join(" "), "c@1000 c2@5 a 1 End b 261120 1 End");
 }
+
+#[tokio::test]
+async fn containers_are_listed_after_a_name() {
+    let fixture = Fixture::new().await;
+    for (store, container) in [("shop", "c.d"), ("shop2", "e")] {
+        let create = BlobOperation::CreateContainer { container: container.into(), created: None };
+        fixture.blobs.execute(&fixture.tenant, store, create).await.unwrap();
+    }
+    for (after, names) in [(None, vec!["c", "c.d"]), (Some("c"), vec!["c.d"]), (Some("c.d"), vec![])] {
+        let listed = fixture.call(BlobOperation::ListContainers { after: after.map(String::from) }).await;
+        assert_eq!(listed, Ok(BlobResponse::Names(names.into_iter().map(String::from).collect())));
+    }
+}

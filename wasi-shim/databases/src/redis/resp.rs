@@ -103,7 +103,8 @@ impl RedisCommand {
         self.words.len() + 24
     }
 
-    pub(super) fn encode(&self, buffer: &mut Vec<u8>) {
+    /// Appends the command in Redis' protocol.
+    pub fn encode(&self, buffer: &mut Vec<u8>) {
         write!(buffer, "*{}\r\n", self.count).expect("vectors grow");
         buffer.extend_from_slice(&self.words);
     }

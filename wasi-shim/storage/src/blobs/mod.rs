@@ -22,6 +22,8 @@ use self::{
     backend::Backend, cluster::ClusterBackend, directory::DirectoryBackend, s3::S3Backend, store::Blobs,
 };
 
+pub use s3::{s3_marker_key, s3_object_key};
+
 pub struct Blobstore;
 
 impl Capability for Blobstore {

@@ -179,6 +179,19 @@ impl From<naru_s3::Error> for BlobError {
     }
 }
 
+/// The key of a container's marker, below the prefix. Fails as [`s3_object_key`] does.
+pub fn s3_marker_key(container: &str) -> Result<String, BlobError> {
+    ContainerName::new(container.into()).map(|_| format!("{MARKERS}/{container}"))
+}
+
+/// The key of an object, below the prefix. It has no control characters, and no segment that is empty, `.` or `..`.
+///
+/// # Errors
+/// If a guest could not use these names.
+pub fn s3_object_key(container: &str, object: &str) -> Result<String, BlobError> {
+    ContainerName::new(container.into())?.object(object.into()).map(|_| format!("{container}/{object}"))
+}
+
 fn found<T>(result: object_store::Result<T>) -> Result<Option<T>, BlobError> {
     match result {
         Err(object_store::Error::NotFound { .. }) => Ok(None),

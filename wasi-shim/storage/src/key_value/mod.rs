@@ -29,6 +29,8 @@ use self::{
     store::{Store, StoreError},
 };
 
+pub use self::redis::redis_set_command;
+
 /// The number of characters of a guest's label that events show.
 const SHOWN_LABEL_CHARS: usize = 128;
 

@@ -183,6 +183,13 @@ fn set(pairs: &[(String, Bytes)]) -> RedisCommand {
         .fold(RedisCommand::new("MSET"), |command, (key, value)| command.arg(key).arg(join(None, value)))
 }
 
+/// The command with which this backend would store an entry, in Redis' protocol.
+pub fn redis_set_command(key: &str, entry: &Entry) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    set_entry(key, entry).encode(&mut encoded);
+    encoded
+}
+
 fn set_entry(key: &str, Entry { value, attributes }: &Entry) -> RedisCommand {
     let command = RedisCommand::new("SET").arg(key).arg(join(attributes.metadata.as_deref(), value));
     match attributes.expires_at {

@@ -185,7 +185,7 @@ SOAK_long := $(LONG) & not test(/^(upgrade|churn)::/)
 SOAK_TESTS := $(addprefix soak-,api applications workloads linux resilience long upgrade churn)
 
 # These only start other programs, and need no optimisation.
-DEV_BENCHES := $(addprefix bench-,startup projects keyvalue data)
+DEV_BENCHES := $(addprefix bench-,startup projects keyvalue data distance)
 # These are clients or peers themselves. The last four measure a crate in their own process, and only print their tables.
 OPTIMISED_BENCHES := $(addprefix bench-,deployment applications api http gateway wake workers linux members \
   raft_log scheduler fairness admission)
@@ -252,7 +252,7 @@ $(DEV_BENCHES): bench-%: setup-bench samples guests tools
 
 # Parts of the harness declare needs, which fails in the first tier's profile.
 $(BENCH_PARTS): export NEXTEST_PROFILE := system
-bench-projects: client-packages
+bench-projects bench-distance: client-packages
 
 $(OPTIMISED_BENCHES): bench-%: setup-bench samples guests tools
 	$(BENCH_ENV) $(CARGO_BENCH) --bench $*

@@ -12,10 +12,10 @@ use std::{
 use naru_tests::{
     api::{Api, MERGE},
     applications::{Fixture, Guest, MariaDb, Pod, Postgres, Redis},
-    bench::{LoadFigures, Samples, Table, cpu_seconds, private_mib, report, wrk_script},
+    bench::{LoadFigures, Samples, Table, cpu_seconds, private_mib, report, three_hosts, wrk_script},
     eventually_within, guest,
     hosts::Network,
-    members::{CONFIG_MAPS, NAMES, config_map, leader},
+    members::{CONFIG_MAPS, config_map},
 };
 use serde_json::json;
 
@@ -158,16 +158,7 @@ async fn one_member(settings: &Settings, table: &mut Table) {
 
 /// An application with default settings, at its URL. All hosts share this host's cores and disk.
 async fn three_members(mut network: Network, settings: &Settings, table: &mut Table) {
-    let mut hosts = NAMES.map(|name| network.host_on_real_disk(name));
-    hosts[0].serve(&[]).await;
-    let (url, member_token, node_token) = (hosts[0].url(), hosts[0].token("member"), hosts[0].token("node"));
-    for host in &mut hosts[1..] {
-        host.join_as_member(&url, &member_token).await;
-    }
-    leader(&hosts[0], hosts.len()).await;
-    for host in &mut hosts {
-        host.join_as_node(&host.url(), &node_token);
-    }
+    let hosts = three_hosts(&mut network).await;
     let (file, kubeconfig) =
         (guest("spin7").display().to_string(), hosts[0].kubeconfig().display().to_string());
     hosts[0]

@@ -5,6 +5,7 @@
 //! curl reach every host by address. There is no route to the outside. All processes of a host exit with its init
 //! process, which exits when the value is dropped or the test is killed.
 
+mod delay;
 mod disk;
 
 pub use disk::Loss;
@@ -453,6 +454,11 @@ impl Host {
 
     pub fn plug_in(&self) {
         run("ip", &["link", "set", &self.link(), "up"]);
+    }
+
+    /// Delays every packet that this host sends. Afterwards, it can neither be partitioned nor boot again.
+    pub fn delay(&self, duration: std::time::Duration) {
+        delay::insert(&self.link(), &bridge(self.address.octets()[2]), duration);
     }
 
     /// The network's end of this host's link.

@@ -20,6 +20,13 @@ pub fn cache_home() -> (&'static str, PathBuf) {
     ("XDG_CACHE_HOME", tools_dir().join("cache"))
 }
 
+/// Builds the interpreter unless it is in the cache. That needs npm's registry, so call this before leaving the host's network.
+pub fn build_interpreter() {
+    let dir = tempfile::tempdir().expect("a temp dir");
+    finish(naru_command().args(["new", "shop", "--language", "js"]).current_dir(&dir)).ok();
+    finish(naru_command().args(["deploy", "shop", "--dry-run"]).current_dir(&dir).envs([cache_home()])).ok();
+}
+
 /// A project's directory, and the cluster to which it is deployed.
 pub struct JavaScriptProject {
     pub cluster: Cluster,

@@ -147,28 +147,34 @@ impl Postgres {
 
     /// Starts a server with further arguments of `postgres`.
     pub async fn start_with(args: &[&str]) -> Self {
-        let (mut initdb, mut postgres) = (Self::command("initdb"), Self::command("postgres"));
-        let mut server = Server::launch("ready to accept connections", |dir, port| {
+        let mut initdb = Self::command("initdb");
+        initdb.args(["data", "--username=app", "--pwfile=password", "--no-sync", "--no-locale", "-EUTF8"]);
+        Self::launch(initdb, "ready to accept connections", args).await
+    }
+
+    /// Starts a copy of this server that follows its log.
+    pub async fn start_standby(&self) -> Self {
+        let mut copy = Self::command("pg_basebackup");
+        copy.args(["-D", "data", "--write-recovery-conf", "--checkpoint=fast", "-d", &self.url()]);
+        Self::launch(copy, "started streaming WAL", &[]).await
+    }
+
+    /// Starts a server on the directory `data`, which `create` makes.
+    async fn launch(mut create: Command, ready_text: &'static str, args: &[&str]) -> Self {
+        let mut postgres = Self::command("postgres");
+        let mut server = Server::launch(ready_text, |dir, port| {
             fs::write(dir.join("password"), Self::PASSWORD).expect("the temp dir is writable");
             if rustix::process::geteuid().is_root() {
                 for path in [dir, &dir.join("password")] {
                     std::os::unix::fs::chown(path, Some(NOBODY), Some(NOBODY))
                         .expect("root may change owners");
                 }
-                initdb.uid(NOBODY).gid(NOBODY);
+                create.uid(NOBODY).gid(NOBODY);
                 postgres.uid(NOBODY).gid(NOBODY);
             }
-            initdb.args([
-                "data",
-                "--username=app",
-                "--pwfile=password",
-                "--no-sync",
-                "--no-locale",
-                "-EUTF8",
-            ]);
-            finish(initdb.current_dir(dir)).ok();
+            finish(create.current_dir(dir)).ok();
             // Connections from pods have other source addresses than 127.0.0.1.
-            fs::write(dir.join("data/pg_hba.conf"), "host all all all scram-sha-256\n")
+            fs::write(dir.join("data/pg_hba.conf"), "host all,replication all all scram-sha-256\n")
                 .expect("a writable file");
             postgres.args(["-D", "data", "-h", "127.0.0.1", "-p", port, "-k", ""]).args(args);
             postgres
@@ -186,8 +192,11 @@ impl Postgres {
 
     /// The trimmed output of `psql`, without headers.
     pub fn sql(&self, statement: &str) -> String {
-        let url = format!("postgres://app:{}@{}/postgres", Self::PASSWORD, self.server.address);
-        finish(Self::command("psql").args(["-XAtc", statement, &url])).ok().trim().to_owned()
+        finish(Self::command("psql").args(["-XAtc", statement, &self.url()])).ok().trim().to_owned()
+    }
+
+    pub fn url(&self) -> String {
+        format!("postgres://app:{}@{}/postgres", Self::PASSWORD, self.server.address)
     }
 
     fn command(program: &str) -> Command {

@@ -20,7 +20,11 @@ use std::{
     time::Duration,
 };
 
-use crate::Cluster;
+use crate::{
+    Cluster, eventually,
+    hosts::{Host, Network},
+    members::{NAMES, leader},
+};
 
 /// Measured values of one quantity.
 #[derive(Debug, Clone, Default)]
@@ -57,6 +61,26 @@ impl Samples {
     pub fn max(&self) -> f64 {
         self.quantile(1.0)
     }
+}
+
+/// Three hosts on the real disk, each with a member and a node that is ready.
+pub async fn three_hosts(network: &mut Network) -> [Host; 3] {
+    let mut hosts = NAMES.map(|name| network.host_on_real_disk(name));
+    hosts[0].serve(&[]).await;
+    let (url, member_token, node_token) = (hosts[0].url(), hosts[0].token("member"), hosts[0].token("node"));
+    for host in &mut hosts[1..] {
+        host.join_as_member(&url, &member_token).await;
+    }
+    leader(&hosts[0], hosts.len()).await;
+    for host in &mut hosts {
+        host.join_as_node(&host.url(), &node_token);
+    }
+    eventually("the nodes are ready", async || {
+        let nodes = hosts[0].kubectl().run(&["get", "nodes", "--no-headers"]).stdout;
+        if nodes.matches(" Ready ").count() == hosts.len() { Ok(()) } else { Err(nodes) }
+    })
+    .await;
+    hosts
 }
 
 /// CPU time that a process and its children have used, in seconds. Children that have exited do not count.

@@ -178,6 +178,8 @@ declare_needs() {
         # The tests know these by Debian's names and paths. Ubuntu's Chromium is a snap.
         want docker-registry docker-registry -
         want '/usr/lib/postgresql/*/bin/postgres' postgresql -
+        want pgloader pgloader -
+        want aws awscli - -
         want /usr/sbin/mariadbd mariadb-server -
         want /usr/sbin/mosquitto mosquitto -
         want /usr/sbin/nats-server nats-server -

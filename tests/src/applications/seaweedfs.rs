@@ -53,6 +53,8 @@ impl SeaweedFs {
                 .args(["-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"])
                 .arg(format!("-s3.ip.bind={ip}"))
                 .args(ports.iter().map(|(flag, socket)| format!("-{flag}={}", port(socket))))
+                // As in S3. By default, each segment of a key can have only 255 bytes.
+                .env("WEED_FILER_OPTIONS_MAX_FILE_NAME_LENGTH", "1024")
                 .envs([("AWS_ACCESS_KEY_ID", Self::ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", Self::SECRET_KEY)]);
             command
         })

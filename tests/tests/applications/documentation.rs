@@ -1,6 +1,7 @@
 //! The README and the tutorials, word for word.
 
 mod guides;
+mod moving_data;
 
 use naru_tests::{checkout, rust_template, walkthrough::Walkthrough};
 

@@ -8,10 +8,9 @@ use std::{
 };
 
 use naru_tests::{
-    finish,
-    javascript::cache_home,
+    javascript::{build_interpreter, cache_home},
     linux::run,
-    naru_command, needs_tools,
+    needs_tools,
     pebble::Pebble,
     prepared, tool,
     walkthrough::{Walkthrough, in_language},
@@ -20,7 +19,7 @@ use serde_json::Value;
 
 use super::{page, reader_with_cargo};
 
-fn guide(name: &str) -> String {
+pub fn guide(name: &str) -> String {
     page(&format!("docs/guides/{name}.md"))
 }
 
@@ -28,15 +27,20 @@ async fn export(reader: &mut Walkthrough, name: &str, path: &Path) {
     reader.run(&format!("export {name}='{}'", path.display()), &[]).await;
 }
 
-fn node_dir(reader: &Walkthrough) -> PathBuf {
+pub fn node_dir(reader: &Walkthrough) -> PathBuf {
     fs::read_dir(reader.home().join(".naru/nodes")).unwrap().next().unwrap().unwrap().path()
 }
 
 /// Starts a cluster, and enters a new project. `language` is the value of `--language`.
 async fn enter_project(reader: &mut Walkthrough, language: &str) {
+    enter_project_with(reader, language, "").await;
+}
+
+/// As [`enter_project`], with flags for `naru up`.
+pub async fn enter_project_with(reader: &mut Walkthrough, language: &str, flags: &str) {
     let (name, cache) = cache_home();
     export(reader, name, &cache).await;
-    reader.run(&format!("naru up --detach; naru new shop --language {language}; cd shop"), &[]).await;
+    reader.run(&format!("naru up --detach {flags}; naru new shop --language {language}; cd shop"), &[]).await;
     // Commands for access and data do not guess a cluster while the reader's other one is unreachable.
     reader.run("export KUBECONFIG=~/.naru/kubeconfig", &[]).await;
     prepared::restore_modules(&node_dir(reader));
@@ -48,13 +52,6 @@ async fn follow_the_guides_with_code(reader: &mut Walkthrough, language: &str) {
         reader.follow(&in_language(&guide(name), language)).await;
     }
     prepared::save_modules(&node_dir(reader));
-}
-
-/// Builds the interpreter of JavaScript unless it is in the cache. That needs npm's registry, which a reader cannot reach.
-fn build_the_javascript_interpreter() {
-    let dir = tempfile::tempdir().unwrap();
-    finish(naru_command().args(["new", "shop", "--language", "js"]).current_dir(&dir)).ok();
-    finish(naru_command().args(["deploy", "shop", "--dry-run"]).current_dir(&dir).envs([cache_home()])).ok();
 }
 
 /// Commits the project, and runs the scripts of its workflow in a clone, with a home that has no kubeconfig.
@@ -90,7 +87,7 @@ async fn push(reader: &mut Walkthrough) {
 async fn the_guides_work_for_javascript() {
     naru_test_needs::root();
     naru_test_needs::programs(&["node", "npm", "git"]);
-    build_the_javascript_interpreter();
+    build_interpreter();
     let mut reader = Walkthrough::new(0);
     enter_project(&mut reader, "js").await;
 

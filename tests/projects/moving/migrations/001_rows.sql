@@ -1,0 +1,14 @@
+CREATE TABLE orders (id INTEGER PRIMARY KEY AUTOINCREMENT, item TEXT NOT NULL, price REAL, receipt BLOB);
+INSERT INTO orders VALUES
+  (1, char(9, 10, 13) || '\N "''나루🚢 ', 0.1 + 0.2, x'00ff5c0a'),
+  (2, '', 1e300, x''),
+  (9007199254740993, 'NULL', NULL, NULL),
+  (9007199254740999, 'deleted', NULL, NULL);
+DELETE FROM orders WHERE item = 'deleted';
+
+CREATE TABLE "Order Lines" (
+  id INTEGER PRIMARY KEY, "order" INTEGER REFERENCES orders (id), "größe" INT, "isPaid" BOOLEAN, sent DATETIME, notes TEXT
+);
+INSERT INTO "Order Lines" VALUES
+  (1, 1, 9223372036854775807, 1, '2026-03-01 09:30:00.123456', '{"b":1,"a":[]}'),
+  (7, 9007199254740993, -9223372036854775808, 0, '2026-03-01T10:30:00+01:00', NULL);

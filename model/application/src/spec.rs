@@ -79,8 +79,8 @@ pub struct ApplicationSpec {
     /// and blobs need no claim: they are replicated in the cluster's data store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
-    /// The time in which a version must become ready. The default is 180. Its release command has the same time before
-    /// that, or 600 by default.
+    /// The time in which a version must become ready. The default is 180, or 600 with new migrations.
+    /// Its release command has the same time before that, or 600 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress_deadline_seconds: Option<i32>,
 }

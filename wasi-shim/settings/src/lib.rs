@@ -152,7 +152,7 @@ pub struct S3Settings {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SqliteSettings {
-    /// The directory of all database files. Unused with an `owner`.
+    /// The directory of all database files. With an `owner`, it has the temporary data of migrations and tasks.
     pub dir: DataDir,
     /// The owner of the databases in the cluster's data store. With `None`, they are files.
     pub owner: Option<String>,

@@ -20,6 +20,9 @@ pub fn start(container: &Arc<Lifecycle>, source: &InstanceSource) -> bool {
 }
 
 async fn run(container: Arc<Lifecycle>, kind: ModuleKind, lease: Lease) {
+    if !container.prepared().await {
+        return;
+    }
     container.context.cpu.wait_for_quota().await;
     let guest = Metered::new(lease.run(), Box::pin(call(kind, lease).map(Termination::of)));
     let termination = until_exited(&container, guest).await;

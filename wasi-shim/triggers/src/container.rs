@@ -209,6 +209,11 @@ impl Container {
         &self.0.lifecycle
     }
 
+    /// Waits for the set-up that outlasts the start, such as a long migration. Returns false if the container has exited instead.
+    pub async fn prepared(&self) -> bool {
+        self.lifecycle().prepared().await
+    }
+
     /// Accepts connections on a non-blocking `listener`. Only for wasi:http containers.
     pub fn listen(&self, listener: std::net::TcpListener) -> Result<(), ListenError> {
         self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, listener).map_err(ListenError))

@@ -70,6 +70,27 @@ impl Lifecycle {
         self.sources.iter().position(|source| is_named(source) && has_kind(source.kind))
     }
 
+    /// Waits for [`ContainerContext::preparation`]. Returns false if the container has exited instead.
+    pub async fn prepared(&self) -> bool {
+        let Some(preparation) = self.context.preparation.get() else { return true };
+        let termination = tokio::select! {
+            biased;
+            result = preparation.clone() => match result {
+                Ok(()) => return true,
+                Err(_) if self.killed.is_cancelled() => Termination::Killed,
+                Err(message) => {
+                    // A rollout names the log's last line as the cause.
+                    self.context.log_line(&message);
+                    Termination::Exit(1)
+                }
+            },
+            () = self.killed.cancelled() => Termination::Killed,
+            () = self.stopping.cancelled() => Termination::Stopped,
+        };
+        self.terminate(&termination);
+        false
+    }
+
     /// Ends the subscriptions, after the messages that the container has accepted.
     pub async fn finish_messages(&self) {
         self.context.pod_messages.close();

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use futures::future::{BoxFuture, Shared};
 use http::{Request, Response, request::Parts};
 use naru_records::{Recording, SpanId};
 use naru_wasm_settings::ContainerSettings;
@@ -54,6 +55,9 @@ pub struct ContainerContext {
     pub application: OnceLock<Weak<dyn Application>>,
     /// Set if the container has static files.
     pub assets: OnceLock<Weak<dyn AssetSource>>,
+    /// Set by a capability whose set-up outlasts the start. Commands, subscriptions and readiness wait for it, and the
+    /// container exits if it fails, with this message.
+    pub preparation: OnceLock<Shared<BoxFuture<'static, Result<(), String>>>>,
     pub(crate) pool_shares: PoolShares,
     /// Set by the first file operation, which most containers never have.
     file_threads: OnceLock<Arc<FileThreads>>,
@@ -112,6 +116,7 @@ impl ContainerContext {
             pod_messages: TaskTracker::new(),
             application: OnceLock::new(),
             assets: OnceLock::new(),
+            preparation: OnceLock::new(),
             pool_shares: PoolShares::default(),
             file_threads: OnceLock::new(),
             logged: Mutex::default(),

@@ -103,6 +103,9 @@ impl Subscription {
 
     /// Subscribes to a server, and again after each failure.
     async fn maintain(self, subscribe: Subscribe, report: impl Fn(SubscriptionState)) {
+        if !self.container.prepared().await {
+            return;
+        }
         let (context, closing) = (&self.container.context, &self.closing);
         let MessageTrigger { component, channel, .. } = &self.trigger;
         // No message could wake the pod, so a subscription counts as a request in flight.

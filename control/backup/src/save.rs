@@ -187,7 +187,8 @@ fn namespaces_with_data(objects: &Snapshot, view: &DataView) -> Result<(Vec<Name
     let (mut namespaces, mut bytes) = (Vec::new(), 0);
     for namespace in objects.range(&Scope::all(NAMESPACES), None) {
         let usage = view.namespace_usage(&namespace.meta.uid)?;
-        if usage.rows > 0 {
+        // One wrong counter must not leave a namespace out.
+        if usage.rows > 0 || !view.spaces(&namespace.meta.uid, "")?.is_empty() {
             namespaces.push(Namespace { name: namespace.key.name().into(), uid: namespace.meta.uid.clone() });
             bytes += usage.bytes;
         }

@@ -67,10 +67,12 @@ impl DamageLatch {
     /// Sets the latch. Returns the first finding, since later ones are its consequences.
     pub fn report(&self, problem: impl fmt::Display) -> Damage {
         let damage = Damage { dir: self.0.dir.clone(), problem: problem.to_string(), is_loss: false };
-        if self.0.damage.set(damage.clone()).is_ok() {
-            tracing::error!(%problem, "found damage in the store");
-        }
+        let _ = self.0.damage.set(damage.clone());
         self.get().cloned().unwrap_or(damage)
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.0.dir
     }
 
     pub fn get(&self) -> Option<&Damage> {

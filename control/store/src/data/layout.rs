@@ -163,6 +163,11 @@ pub fn space_bytes(key_len: usize) -> u64 {
 
 pub fn failed(error: impl Into<redb::Error>) -> StoreError {
     let error: redb::Error = error.into();
+    if let redb::Error::Io(error) = &error
+        && let Some(damage) = error.get_ref().and_then(|cause| cause.downcast_ref::<crate::Damage>())
+    {
+        return damage.clone().into();
+    }
     StoreError::Unusable(format!("cannot use the data store's file: {error}"))
 }
 

@@ -65,8 +65,17 @@ impl Tables {
         batches: &[&DataBatch],
         position: &[u8],
     ) -> Result<Vec<BatchOutcome>, StoreError> {
+        self.apply_with(batches, |_| position.to_vec())
+    }
+
+    /// As [`Tables::apply`], with a position that depends on the outcomes.
+    pub fn apply_with(
+        &mut self,
+        batches: &[&DataBatch],
+        position: impl FnOnce(&[BatchOutcome]) -> Vec<u8>,
+    ) -> Result<Vec<BatchOutcome>, StoreError> {
         let cipher = self.encryptor.value_cipher();
-        let mut catalog = vec![(Section::Position.key(""), position.to_vec())];
+        let mut catalog = Vec::new();
         let is_new_cipher = !batches.is_empty() && !self.ciphers.contains(cipher.name());
         if is_new_cipher {
             catalog.push((Section::Samples.key(cipher.name()), cipher.sample()));
@@ -77,6 +86,7 @@ impl Tables {
             Transaction::new(write.open_table(TABLE).map_err(failed)?, &self.encryptor, &cipher)?;
         let outcomes = batches.iter().map(|batch| transaction.apply(batch)).collect::<Result<Vec<_>, _>>()?;
         self.unsynced_bytes += transaction.written_bytes + TRANSACTION_BYTES;
+        catalog.push((Section::Position.key(""), position(&outcomes)));
         transaction.finish(&catalog)?;
         write.commit().map_err(failed)?;
         if is_new_cipher {
@@ -89,7 +99,7 @@ impl Tables {
     /// bookkeeping.
     pub fn sync(&mut self) -> Result<(), StoreError> {
         let mut write = self.database.begin_write().map_err(failed)?;
-        // Without the allocator's state, the first start after a crash would read the whole file.
+        // This saves the allocator's state for the next start, and commits in two phases, which tells damage from a crash.
         write.set_quick_repair(true);
         write.commit().map_err(failed)?;
         self.unsynced_bytes = 0;

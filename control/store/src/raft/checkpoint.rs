@@ -2,8 +2,8 @@
 //!
 //! Applying entries does not write here, because the log already has them. A checkpoint writes all changes
 //! since the last one in one transaction, together with the id of the last log entry that it includes. After
-//! a crash, later entries are applied again from the log. The file is open only while it is written or read,
-//! so it is complete and closed at all other times.
+//! a crash, later entries are applied again from the log. redb has the file open only while it is written
+//! or read, so it is complete at all other times.
 //!
 //! Changes are appended in chunks. One redb row per object would take six times as much CPU and three times
 //! the disk space. When most of the file is outdated, it is replaced by a new one. Every row has a checksum,
@@ -11,7 +11,7 @@
 
 use std::{
     collections::HashSet,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -27,12 +27,16 @@ use redb::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    LogId, StoredMembership,
+    LogId, SnapshotMeta, StoredMembership,
+    checked_file::{CheckedFile, STATE_FILE},
+    digest::Digest,
+    integrity,
     regularly_flushed_file::RegularlyFlushedFile,
     reserve::{Reserve, is_full},
 };
 use crate::{
-    Entry, Key, Revision, Snapshot,
+    Damage, Entry, Key, Revision, Snapshot,
+    damage::DamageLatch,
     encryption::{DecryptionError, Encryptor},
 };
 
@@ -66,6 +70,16 @@ pub struct Position {
     pub revision: u64,
     /// Whether the checkpoint is a snapshot from the leader. If so, the log may end before this position.
     pub is_installed: bool,
+    pub digest: Digest,
+}
+
+impl Position {
+    /// The position of a leader's snapshot, whose id ends with the digest.
+    pub fn installed(meta: &SnapshotMeta, revision: u64) -> Self {
+        let digest = meta.snapshot_id.rsplit('-').next().and_then(|digest| digest.parse().ok());
+        let (applied, membership) = (meta.last_log_id, meta.last_membership.clone());
+        Self { applied, membership, revision, is_installed: true, digest: Digest(digest.unwrap_or_default()) }
+    }
 }
 
 /// The checkpoint's position, with a count and a checksum of all rows, including stale ones.
@@ -84,8 +98,9 @@ struct Record {
 pub enum CheckpointError {
     #[error("cannot use {}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
-    #[error("{} is corrupted: {reason}", path.display())]
-    Corrupted { path: PathBuf, reason: String },
+    /// Has the finding, with the name of the file.
+    #[error("{0}")]
+    Corrupted(String),
     #[error(transparent)]
     Undecryptable(DecryptionError),
     #[error("the store is closed")]
@@ -108,11 +123,37 @@ pub struct Checkpoint {
     reserve: Arc<Reserve>,
     /// Held while the file is open: redb refuses to open it twice.
     in_use: Arc<Mutex<()>>,
+    /// The file as it was last read or written. It has a latch of its own, since the state in memory can replace it.
+    file: Arc<Mutex<Option<Arc<CheckedFile>>>>,
+    /// The group's latch.
+    pub damage: DamageLatch,
 }
 
 impl Checkpoint {
     pub fn new(dir: &Path, encryptor: Arc<Encryptor>, reserve: Arc<Reserve>) -> Self {
-        Self { path: dir.join("state.redb"), encryptor, reserve, in_use: Arc::default() }
+        let (path, damage) = (dir.join(STATE_FILE), DamageLatch::new(dir));
+        Self { path, encryptor, reserve, in_use: Arc::default(), file: Arc::default(), damage }
+    }
+
+    pub fn reporting_to(self, damage: &DamageLatch) -> Self {
+        Self { damage: damage.clone(), ..self }
+    }
+
+    /// The verified file; `None` if there has never been one. The caller must have exclusive access.
+    pub fn file(&self) -> io::Result<Option<Arc<CheckedFile>>> {
+        let mut known = self.file.lock();
+        if known.is_none() && fs::exists(&self.path)? {
+            *known = Some(self.open(&self.path, false)?);
+        }
+        if let Some(file) = &*known {
+            file.check_name()?;
+            integrity::verify(file)?;
+        }
+        Ok(known.clone())
+    }
+
+    fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<CheckedFile>> {
+        CheckedFile::open(path, is_new, DamageLatch::new(self.damage.dir())).map(Arc::new)
     }
 
     /// Reads the state and its position; `None` if there is no file.
@@ -123,11 +164,9 @@ impl Checkpoint {
     /// As [`Checkpoint::load`], but takes no memory for the entries that `known` has at the same revision.
     pub fn load_sharing(&self, known: &Snapshot) -> Result<Option<(Snapshot, Position)>, CheckpointError> {
         let _in_use = self.use_alone();
-        if !fs::exists(&self.path).map_err(|error| self.io(error))? {
-            return Ok(None);
-        }
-        self.guarded(|| {
-            let database = self.open_to_read()?;
+        let loaded = self.guarded(|| {
+            let Some(file) = self.file()? else { return Ok(None) };
+            let database = open_to_read(&file)?;
             let transaction = database.begin_read().map_err(redb::Error::from)?;
             let record = {
                 let table = transaction.open_table(POSITION).map_err(redb::Error::from)?;
@@ -145,7 +184,11 @@ impl Checkpoint {
                 )));
             }
             Ok(Some((loading.view, record.position)))
-        })
+        });
+        if let Err(CheckpointError::Corrupted(problem)) = &loaded {
+            self.damage.report(problem);
+        }
+        loaded
     }
 
     /// Writes the state `view` at `position`. `changed` has all keys that changed since the last checkpoint;
@@ -223,7 +266,8 @@ impl Checkpoint {
         changed: &HashSet<Key>,
         position: &Position,
     ) -> Result<Option<usize>, CheckpointFailure> {
-        let database = open_to_write(&self.path, false)?;
+        let Some(file) = self.file()? else { return Ok(None) };
+        let database = open_to_write(&file)?;
         let record = {
             let transaction = database.begin_read().map_err(redb::Error::from)?;
             let table = transaction.open_table(POSITION).map_err(redb::Error::from)?;
@@ -247,30 +291,22 @@ impl Checkpoint {
     }
 
     fn create_by_draft(&self, view: &Snapshot, position: &Position) -> Result<(), CheckpointFailure> {
-        let database = open_to_write(&self.draft(), true)?;
+        let file = self.open(&self.draft(), true)?;
+        let database = open_to_write(&file)?;
         let rows = view.entries().map(|entry| (&entry.key, Some(entry.clone())));
         write(&database, Record::default(), rows, position, &self.encryptor)?;
         database.close()?;
         fs::rename(self.draft(), &self.path)?;
+        *self.file.lock() = Some(file);
         File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
         Ok(())
     }
 
-    /// Opens the file without changing it. If a crash interrupted a checkpoint, redb first restores the
-    /// previous one.
-    fn open_to_read(&self) -> Result<ReadOnlyDatabase, CheckpointFailure> {
-        match builder().open_read_only(&self.path) {
-            Err(DatabaseError::RepairAborted) => {
-                builder().set_check_integrity_on_open(true).open(&self.path)?.close()?;
-                Ok(builder().open_read_only(&self.path)?)
-            }
-            opened => Ok(opened?),
-        }
-    }
-
     /// Runs `work` and reports a panic as corruption, since redb panics on some corrupted files.
     fn guarded<T>(&self, work: impl FnOnce() -> Result<T, CheckpointFailure>) -> Result<T, CheckpointError> {
-        let damaged = |reason: String| CheckpointError::Corrupted { path: self.path.clone(), reason };
+        let damaged = |reason: String| {
+            CheckpointError::Corrupted(format!("{} is corrupted: {reason}", self.path.display()))
+        };
         match catch_unwind(AssertUnwindSafe(work)) {
             Ok(Ok(done)) => Ok(done),
             Ok(Err(CheckpointFailure::Io(error))) => Err(self.io(error)),
@@ -281,7 +317,10 @@ impl Checkpoint {
     }
 
     fn io(&self, error: io::Error) -> CheckpointError {
-        CheckpointError::Io { path: self.path.clone(), error }
+        match error.downcast::<Damage>() {
+            Ok(damage) => CheckpointError::Corrupted(damage.problem),
+            Err(error) => CheckpointError::Io { path: self.path.clone(), error },
+        }
     }
 }
 
@@ -294,10 +333,6 @@ enum CheckpointFailure {
 
 impl From<io::Error> for CheckpointFailure {
     fn from(error: io::Error) -> Self {
-        // redb only reads data that it has written, so if some is missing, the file was truncated.
-        if error.kind() == io::ErrorKind::UnexpectedEof || error.kind() == io::ErrorKind::InvalidData {
-            return Self::Damage(error.to_string());
-        }
         Self::Io(error)
     }
 }
@@ -323,10 +358,17 @@ fn builder() -> Builder {
     builder
 }
 
-/// Opens the database at `path`, or creates it if `is_new`.
-fn open_to_write(path: &Path, is_new: bool) -> Result<Database, CheckpointFailure> {
-    let file = OpenOptions::new().read(true).write(true).create_new(is_new).open(path)?;
-    Ok(builder().create_with_backend(RegularlyFlushedFile::new(file)?)?)
+fn open_to_write(file: &Arc<CheckedFile>) -> Result<Database, DatabaseError> {
+    builder().create_with_backend(RegularlyFlushedFile::new(file.clone()))
+}
+
+/// Opens the file without changing it. If a crash interrupted a checkpoint, redb first restores the previous one.
+fn open_to_read(file: &Arc<CheckedFile>) -> Result<ReadOnlyDatabase, DatabaseError> {
+    let open = || builder().open_read_only_with_backend(RegularlyFlushedFile::new(file.clone()));
+    match open() {
+        Err(DatabaseError::RepairAborted) => open_to_write(file)?.close().and_then(|()| open()),
+        opened => opened,
+    }
 }
 
 /// Appends rows with the state of these keys at `position` to a file with the given `record`. Returns the
@@ -338,7 +380,9 @@ fn write<'a>(
     position: &Position,
     encryptor: &Encryptor,
 ) -> Result<usize, CheckpointFailure> {
-    let transaction = database.begin_write().map_err(redb::Error::from)?;
+    let mut transaction = database.begin_write().map_err(redb::Error::from)?;
+    // Otherwise, redb would take damage for an interrupted commit, and roll it back.
+    transaction.set_two_phase_commit(true);
     {
         let mut chunks = Chunks::new(transaction.open_table(CHUNKS).map_err(redb::Error::from)?)?;
         let mut row = Vec::new();

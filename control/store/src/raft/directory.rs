@@ -2,13 +2,14 @@
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, ErrorKind, Read as _, Write as _},
+    io::{self, Read as _, Write as _},
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
 use naru_files::format::{Format, FormatError};
 
+use super::twin_file;
 use crate::{
     Damage, StoreError,
     damage::{ACCEPT_LOSS, DamageLatch},
@@ -146,13 +147,17 @@ pub struct Identity {
 
 pub fn identity(dir: &Path) -> Result<Identity, StoreError> {
     let path = dir.join(MEMBER_FILE);
-    let text = match fs::read_to_string(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Ok(Identity { id: super::FIRST_MEMBER, begins: true });
+    let Some(text) = twin_file::read(&path)? else {
+        // A member that has joined must not take the first one's place.
+        if introducer(dir).is_some() {
+            let path = path.display();
+            return Err(StoreError::Unusable(format!(
+                "{path} and its copy are missing; let this host join again"
+            )));
         }
-        Err(error) => return Err(unusable(dir, &format!("cannot read {}: {error}", path.display()), false)),
-        Ok(text) => text,
+        return Ok(Identity { id: super::FIRST_MEMBER, begins: true });
     };
+    let text = String::from_utf8_lossy(&text);
     let mut words = text.split_whitespace();
     let id = words.next().and_then(|id| id.parse().ok());
     let id = id.ok_or_else(|| unusable(dir, &format!("{} is corrupted", path.display()), false))?;
@@ -160,10 +165,13 @@ pub fn identity(dir: &Path) -> Result<Identity, StoreError> {
 }
 
 pub fn set_identity(dir: &Path, identity: Identity) -> io::Result<()> {
-    let mut file = File::create(dir.join(MEMBER_FILE))?;
-    writeln!(file, "{} {}", identity.id, if identity.begins { BEGINS } else { "" })?;
-    file.sync_all()?;
-    File::open(dir)?.sync_all()
+    let text = format!("{} {}\n", identity.id, if identity.begins { BEGINS } else { "" });
+    twin_file::write(&dir.join(MEMBER_FILE), text.as_bytes())
+}
+
+/// Whether the group in `dir` began with a state instead of an empty one.
+pub fn was_restored(dir: &Path) -> Result<bool, StoreError> {
+    identity(dir).map(|identity| identity.begins && identity.id != super::FIRST_MEMBER)
 }
 
 /// The directory of a store that is to replace the one in `dir`.

@@ -1,10 +1,13 @@
 //! The state machine of a Raft group, for the parts that all groups share.
 
-use std::io;
+use std::{io, sync::Arc};
 
 use tokio::sync::watch;
 
-use super::{StateMachine, data::DataStateMachine, state_machine::Installed};
+use super::{
+    StateMachine, checked_file::CheckedFile, data::DataStateMachine, digest::RecentDigests,
+    state_machine::Installed,
+};
 use crate::Snapshot;
 
 #[derive(Clone)]
@@ -51,6 +54,21 @@ impl GroupState {
         match self {
             Self::Objects(state_machine) => state_machine.has_applied(index).await,
             Self::Data(state_machine) => state_machine.has_applied(index).await,
+        }
+    }
+
+    pub fn digests(&self) -> &RecentDigests {
+        match self {
+            Self::Objects(state_machine) => state_machine.digests(),
+            Self::Data(state_machine) => state_machine.digests(),
+        }
+    }
+
+    /// The file with the state, if there is one, after [`CheckedFile::check_name`]. Blocks.
+    pub fn file(&self) -> io::Result<Option<Arc<CheckedFile>>> {
+        match self {
+            Self::Objects(state_machine) => state_machine.file(),
+            Self::Data(state_machine) => state_machine.file(),
         }
     }
 

@@ -10,7 +10,7 @@
 //! a new file is begun whose start frame has an earlier or later log id. Files are deleted once all their
 //! entries are purged.
 //!
-//! An index in memory has the location of each entry. The newest entries are also kept decoded, because they are
+//! An index in memory has the location and checksum of each entry. The newest entries are also kept decoded, because they are
 //! applied right after they are appended.
 
 use std::{
@@ -37,10 +37,13 @@ use super::{
     LogId, Peer, Types, Vote,
     codec::{self, Malformed, Reader, Writer},
     reserve::{Reserve, is_full},
-    segments::{self, Location, SegmentError, Segments},
+    segments::{Location, SegmentError, Segments, is_damage},
     state_machine::Installed,
 };
-use crate::encryption::{self, DecryptionError, Encryptor};
+use crate::{
+    damage::DamageLatch,
+    encryption::{self, DecryptionError, Encryptor},
+};
 
 /// The limits of the decoded entry cache, in entries and bytes. It serves members that lag slightly. The newest entry
 /// is cached regardless, since it is applied at once.
@@ -84,6 +87,7 @@ struct LogInner {
     snapshots: OnceLock<watch::Receiver<Installed>>,
     encryptor: Arc<Encryptor>,
     reserve: Arc<Reserve>,
+    damage: DamageLatch,
 }
 
 #[derive(Default)]
@@ -117,6 +121,8 @@ pub struct Expectation {
     pub is_there: bool,
     /// Whether the operator accepts the loss of the latest writes, up to the whole log.
     pub accepts_loss: bool,
+    /// Gets the damage that later reads find.
+    pub damage: DamageLatch,
 }
 
 impl Log {
@@ -156,6 +162,7 @@ impl Log {
             snapshots: OnceLock::new(),
             encryptor,
             reserve,
+            damage: expected.damage.clone(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -179,8 +186,7 @@ impl Log {
         };
         let files = self.shared.files.lock();
         for location in locations {
-            let Some(file) = files.reader(location.segment) else { continue };
-            let Ok(body) = segments::read(&file, location) else { continue };
+            let Ok(body) = files.read(location) else { continue };
             // Other damage is reported when the entry is applied.
             if let Err(Malformed { undecryptable: Some(error) }) =
                 read_entry(&mut Reader::new(body.into()), &self.shared.encryptor)
@@ -189,6 +195,17 @@ impl Log {
             }
         }
         Ok(())
+    }
+
+    /// The numbers of the log's files. Blocks.
+    pub fn segments(&self) -> Vec<u64> {
+        self.shared.files.lock().numbers()
+    }
+
+    /// See [`super::segments::SegmentCheck::scrub`]. Blocks, but writes do not wait for it.
+    pub fn scrub(&self, segment: u64, offset: u64, bytes: usize) -> io::Result<Option<u64>> {
+        let check = self.shared.files.lock().check(segment);
+        check.map_or(Ok(None), |check| check.scrub(offset, bytes))
     }
 
     /// Starts a new segment, and returns the index of the last entry before it.
@@ -318,10 +335,9 @@ impl Log {
         };
         match found {
             FoundEntries::Decoded(entries) => Ok(entries),
-            FoundEntries::OnDisk(locations) => locations
-                .into_iter()
-                .map(|location| read_from(&files, location, &self.shared.encryptor))
-                .collect(),
+            FoundEntries::OnDisk(locations) => {
+                locations.into_iter().map(|location| self.shared.read(&files, location)).collect()
+            }
         }
     }
 
@@ -365,6 +381,12 @@ impl LogInner {
         self.index.lock()
     }
 
+    fn read(&self, files: &Segments, location: Location) -> io::Result<Entry<Types>> {
+        let report = |error| if is_damage(&error) { self.damage.report(error).into() } else { error };
+        let body = files.read(location).map_err(report)?;
+        read_entry(&mut Reader::new(body.into()), &self.encryptor).map_err(io::Error::other)
+    }
+
     /// Runs `change` on the files, on a thread where it may block.
     async fn write<T: Send + 'static>(
         self: Arc<Self>,
@@ -372,6 +394,7 @@ impl LogInner {
     ) -> io::Result<T> {
         let write = move || {
             let mut files = self.files.lock();
+            self.damage.check()?;
             change(&mut files, &self)
         };
         tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
@@ -440,7 +463,8 @@ impl LogInner {
         let mut index = self.index();
         for (entry, place) in entries.into_iter().zip(places) {
             let (offset, len) = (frame.offset + place.start as u64, place.len() as u32);
-            let location = Location { segment: frame.segment, offset, len };
+            let crc = crc32fast::hash(&writer.0[place.clone()]);
+            let location = Location { segment: frame.segment, offset, len, crc };
             index.slots.push_back(Slot { id: entry.log_id, location, may_be_encrypted: false });
             index.remember(entry, place.len());
         }
@@ -501,11 +525,11 @@ impl Index {
 
     /// Adds a frame read from a file to the index. The error says what is wrong with it.
     fn replay(&mut self, location: Location, payload: &[u8]) -> Result<(), String> {
-        let mut reader = Reader::new(Bytes::copy_from_slice(payload));
-        self.replay_frame(location, &mut reader).map_err(|error| error.to_string())
+        self.replay_frame(location, payload).map_err(|error| error.to_string())
     }
 
-    fn replay_frame(&mut self, location: Location, reader: &mut Reader) -> Result<(), Malformed> {
+    fn replay_frame(&mut self, location: Location, payload: &[u8]) -> Result<(), Malformed> {
+        let reader = &mut Reader::new(Bytes::copy_from_slice(payload));
         match reader.u8()? {
             START => {
                 let (before, vote) = (read_log_id(reader)?, read_vote(reader)?);
@@ -523,7 +547,8 @@ impl Index {
                     if id.index != self.last().map_or(0, |last| last.index + 1) {
                         return Err(Malformed::default());
                     }
-                    let location = Location { offset, len: len as u32, ..location };
+                    let crc = crc32fast::hash(&payload[reader.position() - len..reader.position()]);
+                    let location = Location { offset, len: len as u32, crc, ..location };
                     self.slots.push_back(Slot { id, location, may_be_encrypted });
                 }
             }
@@ -607,7 +632,7 @@ impl RaftLogReader<Types> for Log {
                 .shared
                 .clone()
                 .write(move |files, shared| {
-                    locations.iter().map(|location| read_from(files, *location, &shared.encryptor)).collect()
+                    locations.iter().map(|location| shared.read(files, *location)).collect()
                 })
                 .await
                 .map_err(|error| StorageIOError::read_logs(AnyError::new(&error)).into()),
@@ -625,12 +650,6 @@ impl RaftLogReader<Types> for Log {
         };
         self.try_get_log_entries(start..end).await
     }
-}
-
-fn read_from(files: &Segments, location: Location, encryptor: &Encryptor) -> io::Result<Entry<Types>> {
-    let file = files.reader(location.segment).ok_or_else(|| io::Error::other("a log file is gone"))?;
-    let body = segments::read(&file, location)?;
-    read_entry(&mut Reader::new(body.into()), encryptor).map_err(io::Error::other)
 }
 
 impl RaftLogStorage<Types> for Log {

@@ -46,6 +46,8 @@ pub enum Request {
     Record,
     /// Requests a check of whether the sender is reachable at this address.
     Reach(String),
+    /// Requests the digest after the log entry with this index.
+    Digest(u64),
 }
 
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
@@ -172,6 +174,10 @@ impl Request {
                 writer.u8(5);
                 write_json(&mut writer, change)?;
             }
+            Self::Digest(index) => {
+                writer.u8(20);
+                writer.u64(*index);
+            }
             Self::Members => writer.u8(6),
             Self::Lead => writer.u8(7),
             Self::CheckSpace => writer.u8(8),
@@ -210,6 +216,7 @@ impl Request {
             9 => Self::Record,
             10 => Self::Reach(read_json(&mut reader)?),
             11 => Self::Chunk(read_position(&mut reader)?, reader.bytes()?),
+            20 => Self::Digest(reader.u64()?),
             _ => return Err(Malformed::default()),
         };
         Ok((envelope, request))

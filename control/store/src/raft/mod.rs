@@ -26,30 +26,37 @@
 //!
 //! Specification: <https://raft.github.io/raft.pdf>
 
+mod checked_file;
 mod checkpoint;
 mod codec;
 mod command;
+mod comparison;
 mod data;
 mod dead_leader;
+mod digest;
 mod directory;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod group_state;
 mod handover;
+mod integrity;
 mod leadership;
 mod log;
 mod messages;
+mod opened;
 mod peers;
 mod proposer;
 mod reads;
 mod regularly_flushed_file;
 mod reserve;
+mod scrub;
 mod secondary;
 mod segments;
 mod service;
 mod snapshot_stream;
 mod standing;
 mod state_machine;
+mod twin_file;
 
 #[cfg(test)]
 mod member_tests;
@@ -60,7 +67,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -78,17 +85,19 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::{
     checkpoint::{Checkpoint, CheckpointError, Position},
+    comparison::Comparison,
     data::{StoppedData, Upkeep},
     directory::{Directory, Identity},
     group_state::GroupState,
     handover::Handover,
     log::{Expectation, Log},
+    opened::Opened,
     peers::Peers,
     proposer::{InFlight, Proposal, Proposer},
     reads::Reads,
     reserve::Reserve,
+    scrub::Scrub,
     secondary::Primary,
-    segments::SegmentError,
     snapshot_stream::{ReceivedChunks, SnapshotStream},
     state_machine::StateMachine,
 };
@@ -200,6 +209,8 @@ pub struct Member {
     proposals: mpsc::Sender<Proposal>,
     failure: FailureCell,
     damage: DamageLatch,
+    /// See [`Comparison::is_disputed`].
+    is_disputed: Arc<AtomicBool>,
     log: Log,
     /// The file that records how everything on disk is encrypted.
     mark: PathBuf,
@@ -307,12 +318,12 @@ impl Member {
                 Raft::new(id, Arc::new(data_config()), peers.clone(), log.clone(), data).await
             }
         };
-        let raft = raft.map_err(|error| StoreError::Internal(error.into()))?;
+        let raft = raft.map_err(|error| directory.damage.explain(StoreError::Internal(error.into())))?;
         if let Err(error) = lead_if_alone(&raft, id, initial_voters, last).await {
             // Nothing may write once the directory is unlocked, since the caller may try again.
             state_machine.close().await;
             let _ = raft.shutdown().await;
-            return Err(error);
+            return Err(directory.damage.explain(error));
         }
 
         let (proposals, queue) = mpsc::channel(proposer::QUEUE);
@@ -378,7 +389,23 @@ impl Member {
             leadership,
         );
         let replace = dead_leader::replace(handover.clone());
-        let tasks = vec![tokio::spawn(work), tokio::spawn(follow), tokio::spawn(replace)];
+        let (state, damage) = (state_machine.clone(), directory.damage.clone());
+        let scrub = Scrub {
+            state: state.clone(),
+            log: log.clone(),
+            handover: handover.clone(),
+            damage: damage.clone(),
+        };
+        let is_disputed = Arc::<AtomicBool>::default();
+        let comparison =
+            Comparison { state, handover: handover.clone(), damage, is_disputed: is_disputed.clone() };
+        let tasks = vec![
+            tokio::spawn(work),
+            tokio::spawn(follow),
+            tokio::spawn(replace),
+            tokio::spawn(scrub.run()),
+            tokio::spawn(comparison.run()),
+        ];
         Ok(Self {
             id,
             name: name.unwrap_or_default(),
@@ -396,6 +423,7 @@ impl Member {
             proposals,
             failure,
             damage: directory.damage.clone(),
+            is_disputed,
             log,
             mark: dir.join("sealed"),
             dir: dir.into(),
@@ -465,6 +493,7 @@ impl Member {
 
     /// See [`super::Store::propose`].
     pub async fn propose(&self, ops: Vec<Op>, writer: AllowedWriter) -> Result<Pending, StoreError> {
+        self.check_trusted()?;
         if let Some(reason) = self.failure.get() {
             return Err(StoreError::Unusable(reason.into()));
         }
@@ -500,6 +529,7 @@ impl Member {
     }
 
     async fn read_latest(&self, reads: &Reads) -> Result<(), StoreError> {
+        self.check_trusted()?;
         // A single voter has applied everything that it acknowledged, so it need not contact others.
         if self.metrics.borrow().membership_config.voter_ids().eq([self.id]) {
             return Ok(());
@@ -520,6 +550,7 @@ impl Member {
     /// As [`Member::read_index`], but a leader with a valid lease need not contact the others. That relies on clocks of
     /// about the same speed, so it is for writes: they fail anyway if something else has changed.
     pub async fn catch_up(&self) -> Result<(), StoreError> {
+        self.check_trusted()?;
         // The member that takes over requests votes at once, so the others do not wait for the lease to expire.
         let has_lease =
             !self.handover.is_in_flight() && leadership::has_lease(&self.metrics.borrow(), &self.peers);
@@ -685,73 +716,6 @@ pub fn create(dir: &Path, view: &Snapshot, encryptor: Arc<Encryptor>) -> Result<
     log.map_err(|error| failed(&error))?;
     let id = u64::from(rand::random::<u32>()) + FIRST_MEMBER + 1;
     directory::set_identity(dir, Identity { id, begins: true }).map_err(|error| failed(&error))
-}
-
-/// The verified contents of a data directory.
-struct Opened {
-    directory: Directory,
-    log: Log,
-    view: Snapshot,
-    saved: Option<Position>,
-    checkpoint: Checkpoint,
-    reserve: Arc<Reserve>,
-}
-
-impl Opened {
-    fn open(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Self, StoreError> {
-        let unusable =
-            |error: &dyn std::fmt::Display, is_loss| directory::unusable(dir, &error.to_string(), is_loss);
-        let directory = Directory::lock(dir)?;
-        let reserve = Arc::new(Reserve::new(dir));
-        let checkpoint = Checkpoint::new(dir, encryptor.clone(), reserve.clone());
-        let loaded = checkpoint.load().map_err(|error| match error {
-            CheckpointError::Undecryptable(error) => StoreError::Unusable(error.to_string()),
-            error => unusable(&error, false),
-        })?;
-        let is_configured = encryptor.is_configured();
-        let log_dir = directory::log_dir(dir);
-        let expected = Expectation { is_there: loaded.is_some(), accepts_loss: directory::accepts_loss(dir) };
-        let log = Log::open(&log_dir, &expected, encryptor, reserve.clone())
-            .map_err(|error| unusable(&error, matches!(error, SegmentError::CutShort { .. })))?;
-        let (view, saved) = loaded.unzip();
-        let applied = saved.as_ref().and_then(|position| position.applied);
-        check_log(dir, &log, saved.as_ref(), &expected)?;
-        reserve.prepare();
-        log.prepare(applied).map_err(|error| {
-            StoreError::Unusable(format!("{error}; the store needs some free disk space to start"))
-        })?;
-        directory::remove_accept_loss(dir);
-        if !is_configured {
-            // From now on, everything is written without encryption.
-            let _ = fs::remove_file(dir.join("sealed"));
-        }
-        // Remove an unfinished file of a crash now, since the next checkpoint may not need a new file for a
-        // long time.
-        let _ = checkpoint.discard_draft();
-        Ok(Self { directory, log, view: view.unwrap_or_default(), saved, checkpoint, reserve })
-    }
-}
-
-/// Checks that the log of the member in `dir` continues its `saved` state, and can be decrypted from there on.
-fn check_log(
-    dir: &Path,
-    log: &Log,
-    saved: Option<&Position>,
-    expected: &Expectation,
-) -> Result<(), StoreError> {
-    let unusable = |reason: &str, is_loss| {
-        directory::unusable(dir, &format!("{} {reason}", directory::log_dir(dir).display()), is_loss)
-    };
-    let applied = saved.and_then(|position| position.applied);
-    let (before, last) = log.range();
-    if before > applied {
-        return Err(unusable("begins after what state.redb holds: files are missing", false));
-    }
-    let is_installed = saved.is_some_and(|position| position.is_installed);
-    if last < applied && !is_installed && !expected.accepts_loss {
-        return Err(unusable("ends before what state.redb holds: it was cut short", true));
-    }
-    log.check_decryptable(applied).map_err(|error| StoreError::Unusable(error.to_string()))
 }
 
 /// The data store purges its log by size, and limits the bytes of a request instead of its entries.

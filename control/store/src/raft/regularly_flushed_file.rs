@@ -4,23 +4,23 @@
 //! written, every flush of the log waits, too, and with it every write of a client.
 
 use std::{
-    fs::File,
     io,
-    ops::Bound,
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
-use redb::{BackendError, DatabaseError, StorageBackend, backends::FileBackend};
+use redb::StorageBackend;
+
+use super::checked_file::CheckedFile;
 
 /// Bytes that are written between two flushes.
 const PIECE: usize = 1 << 20;
 
 #[derive(Debug)]
 pub struct RegularlyFlushedFile {
-    file: FileBackend,
+    file: Arc<CheckedFile>,
     /// Bytes written since the last flush.
     unflushed: AtomicUsize,
     /// The error of a failed flush. All later flushes fail with it, since they might not report that earlier data was
@@ -29,8 +29,8 @@ pub struct RegularlyFlushedFile {
 }
 
 impl RegularlyFlushedFile {
-    pub fn new(file: File) -> Result<Self, DatabaseError> {
-        Ok(Self { file: FileBackend::new(file)?, unflushed: AtomicUsize::new(0), failure: OnceLock::new() })
+    pub fn new(file: Arc<CheckedFile>) -> Self {
+        Self { file, unflushed: AtomicUsize::new(0), failure: OnceLock::new() }
     }
 }
 
@@ -62,19 +62,6 @@ impl StorageBackend for RegularlyFlushedFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
     }
-
-    fn close(&self) -> io::Result<()> {
-        self.file.close()
-    }
-
-    // redb needs no other locks for a database with one writer.
-    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        self.file.try_lock_range(start, end)
-    }
-
-    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.file.unlock_range(start, end)
-    }
 }
 
 #[cfg(test)]
@@ -82,7 +69,10 @@ mod tests {
     use super::*;
 
     fn new_file() -> RegularlyFlushedFile {
-        RegularlyFlushedFile::new(tempfile::tempfile().expect("a file")).expect("a backend")
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = CheckedFile::open(&dir.path().join("file"), true, Default::default()).expect("a file");
+        file.set_len(3 * PIECE as u64).expect("a length");
+        RegularlyFlushedFile::new(Arc::new(file))
     }
 
     #[test]
@@ -93,7 +83,6 @@ mod tests {
             file.unflushed.load(Ordering::Relaxed)
         };
         assert_eq!([PIECE - 2, 1, 1, 5, 2 * PIECE].map(unflushed), [PIECE - 2, PIECE - 1, 0, 5, 0]);
-        assert_eq!(file.len().expect("a length"), 7 + 2 * PIECE as u64);
     }
 
     #[test]

@@ -14,9 +14,10 @@
 //! wrong place is invalid.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     fs::{self, File, OpenOptions},
-    io::{self, Read as _, Write as _},
+    io::{self, BufReader, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _},
+    num::NonZeroU64,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -53,12 +54,23 @@ pub struct Location {
     pub segment: u64,
     pub offset: u64,
     pub len: u32,
+    pub crc: u32,
+}
+
+/// One file of a log as the next start would find it, with the length that it must have.
+pub struct SegmentCheck {
+    file: io::Result<File>,
+    path: PathBuf,
+    segment: u64,
+    end: u64,
 }
 
 /// The segment files of a log, oldest first. New frames are appended to the last one.
 pub struct Segments {
     dir: PathBuf,
     files: VecDeque<(u64, Arc<File>)>,
+    /// The lengths of the files before the last.
+    ends: BTreeMap<u64, u64>,
     /// The length of the last file.
     end: u64,
     /// Bytes of disk space that are allocated for the last file.
@@ -78,7 +90,7 @@ impl Segments {
         mut visit: impl FnMut(Location, &[u8]) -> Result<(), String>,
     ) -> Result<Option<Self>, SegmentError> {
         let sequence = Self::list(dir)?;
-        let mut files = VecDeque::new();
+        let (mut files, mut ends) = (VecDeque::new(), BTreeMap::new());
         let (mut end, mut len) = (0, 0);
         for (position, segment) in sequence.iter().copied().enumerate() {
             if let Some((before, _)) = files.back()
@@ -101,6 +113,7 @@ impl Segments {
                 SegmentError::Corrupted { path: path.clone(), offset: offset as u64, reason }
             })? as u64;
             len = text.len() as u64;
+            ends.extend((!is_last).then_some((segment, end)));
             files.push_back((segment, Arc::new(file)));
         }
         let last = files.back().map_or(0, |(segment, _)| *segment);
@@ -118,8 +131,15 @@ impl Segments {
         }
         // A process that was killed may not have flushed its last frame, which counts as durable from now on.
         file.sync_all().map_err(io)?;
-        let segments =
-            Self { dir: dir.into(), files, end, reserved: end, is_broken: false, mark: Mark::open(dir) };
+        let segments = Self {
+            dir: dir.into(),
+            files,
+            ends,
+            end,
+            reserved: end,
+            is_broken: false,
+            mark: Mark::open(dir),
+        };
         segments.mark.set(last, end);
         Ok(Some(segments))
     }
@@ -127,7 +147,15 @@ impl Segments {
     /// Creates a log with a first frame that contains `payload`.
     pub fn create(dir: &Path, payload: &[u8]) -> io::Result<Self> {
         let (files, mark) = (VecDeque::new(), Mark::open(dir));
-        let mut segments = Self { dir: dir.into(), files, end: 0, reserved: 0, is_broken: false, mark };
+        let mut segments = Self {
+            dir: dir.into(),
+            files,
+            ends: BTreeMap::new(),
+            end: 0,
+            reserved: 0,
+            is_broken: false,
+            mark,
+        };
         segments.roll(payload)?;
         Ok(segments)
     }
@@ -178,7 +206,7 @@ impl Segments {
         let offset = self.end + HEADER as u64;
         self.end += frame.len() as u64;
         self.mark.set(segment, self.end);
-        Ok(Location { segment, offset, len: payload.len() as u32 })
+        Ok(Location { segment, offset, len: payload.len() as u32, crc: payload_crc(&frame) })
     }
 
     /// Whether the allocated disk space is enough for a frame with `len` bytes of payload.
@@ -226,6 +254,7 @@ impl Segments {
             full.set_len(self.end)?;
         }
         let file = OpenOptions::new().read(true).append(true).open(&path)?;
+        self.ends.extend(self.files.back().map(|(full, _)| (*full, self.end)));
         self.files.push_back((next, Arc::new(file)));
         (self.end, self.reserved) = (frame.len() as u64, frame.len() as u64);
         self.mark.set(next, self.end);
@@ -238,7 +267,10 @@ impl Segments {
             && *oldest < segment
             && self.files.len() > 1
         {
-            fs::remove_file(path_of(&self.dir, *oldest))?;
+            match fs::remove_file(path_of(&self.dir, *oldest)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => self.ends.remove(oldest),
+            };
             self.files.pop_front();
         }
         Ok(())
@@ -257,9 +289,41 @@ impl Segments {
         &self.files.back().expect("a log has at least one file").1
     }
 
-    /// Opens the file with the number `segment` for reading.
-    pub fn reader(&self, segment: u64) -> Option<Arc<File>> {
-        self.files.iter().find(|(number, _)| *number == segment).map(|(_, file)| file.clone())
+    /// The numbers of all files.
+    pub fn numbers(&self) -> Vec<u64> {
+        self.files.iter().map(|(number, _)| *number).collect()
+    }
+
+    /// Reads and verifies the bytes at `location`.
+    pub fn read(&self, location: Location) -> io::Result<Vec<u8>> {
+        let file = self.files.iter().find(|(number, _)| *number == location.segment);
+        let (_, file) = file.ok_or_else(|| io::Error::other("a log file is gone"))?;
+        let mut bytes = vec![0; location.len as usize];
+        let read = file.read_exact_at(&mut bytes, location.offset);
+        read.and_then(|()| (crc32fast::hash(&bytes) == location.crc).then_some(bytes).ok_or_else(mismatch))
+            .map_err(|error| locate(error, &path_of(&self.dir, location.segment), location.offset))
+    }
+
+    /// `None` if the file with this number was purged.
+    pub fn check(&self, segment: u64) -> Option<SegmentCheck> {
+        let end = if segment == self.segment() { self.end } else { *self.ends.get(&segment)? };
+        let path = path_of(&self.dir, segment);
+        Some(SegmentCheck { file: File::open(&path), path, segment, end })
+    }
+}
+
+impl SegmentCheck {
+    /// Verifies about `bytes` of frames from `start` on. Returns the offset of the next frame, if there is one.
+    pub fn scrub(self, start: u64, bytes: usize) -> io::Result<Option<u64>> {
+        let mut file = self.file.map_err(|error| locate(error, &self.path, 0))?;
+        evict(&file, start, bytes);
+        file.seek(SeekFrom::Start(start))?;
+        let (mut reader, mut offset) = (BufReader::new(file), start);
+        while offset < self.end.min(start + bytes as u64) {
+            let len = pass_frame(&mut reader, self.segment, offset);
+            offset += len.map_err(|error| locate(error, &self.path, offset))?;
+        }
+        Ok((offset < self.end).then_some(offset))
     }
 }
 
@@ -294,11 +358,44 @@ impl Mark {
     }
 }
 
-/// Reads the bytes at `location` of its file.
-pub fn read(file: &File, location: Location) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; location.len as usize];
-    file.read_exact_at(&mut bytes, location.offset)?;
-    Ok(bytes)
+/// Whether the error of a read means that written bytes are lost. File systems report their own findings as `BADMSG` and `UCLEAN`.
+pub fn is_damage(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound)
+        || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+}
+
+/// Drops a range from the kernel's cache where possible, so that the next read shows what the disk has.
+pub fn evict(file: &File, offset: u64, len: usize) {
+    let _ = rustix::fs::fadvise(file, offset, NonZeroU64::new(len as u64), rustix::fs::Advice::DontNeed);
+}
+
+fn mismatch() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "a record fails its checksum")
+}
+
+/// Adds the place to an error that means damage.
+fn locate(error: io::Error, path: &Path, offset: u64) -> io::Error {
+    if !is_damage(&error) {
+        return error;
+    }
+    let corrupted = SegmentError::Corrupted { path: path.into(), offset, reason: error.to_string() };
+    io::Error::new(ErrorKind::InvalidData, corrupted)
+}
+
+/// Reads and verifies the frame at `offset`, and returns its length.
+fn pass_frame(reader: &mut impl io::Read, segment: u64, offset: u64) -> io::Result<u64> {
+    let mut header = [0; HEADER];
+    reader.read_exact(&mut header)?;
+    let (len, crc) = parse_header(segment, offset, &header).ok_or_else(mismatch)?;
+    let mut rest = vec![0; len + 1];
+    reader.read_exact(&mut rest)?;
+    let is_sound = rest.pop() == Some(TRAILER) && crc32fast::hash(&rest) == crc;
+    is_sound.then_some((HEADER + len + 1) as u64).ok_or_else(mismatch)
+}
+
+fn payload_crc(frame: &[u8]) -> u32 {
+    u32::from_le_bytes(frame[8..12].try_into().expect("four bytes"))
 }
 
 fn path_of(dir: &Path, segment: u64) -> PathBuf {
@@ -327,10 +424,13 @@ fn header_crc(segment: u64, offset: u64, header: &[u8]) -> u32 {
 
 /// The payload's length and crc from the header at `offset`, if that is valid.
 fn header_at(segment: u64, text: &[u8], offset: usize) -> Option<(usize, u32)> {
-    let header = text.get(offset..offset + HEADER)?;
+    parse_header(segment, offset as u64, text.get(offset..offset + HEADER)?)
+}
+
+fn parse_header(segment: u64, offset: u64, header: &[u8]) -> Option<(usize, u32)> {
     let word = |index: usize| u32::from_le_bytes(header[index..index + 4].try_into().expect("four bytes"));
-    let is_sound = word(0) == MAGIC && word(12) == header_crc(segment, offset as u64, &header[..12]);
-    is_sound.then(|| (word(4) as usize, word(8)))
+    let is_sound = word(0) == MAGIC && word(12) == header_crc(segment, offset, &header[..12]);
+    is_sound.then(|| (word(4) as usize, payload_crc(header)))
 }
 
 /// Visits the frames of one file. Returns where they end, or the offset and type of damage.
@@ -347,9 +447,14 @@ fn scan(
             if is_last && offset > 0 && is_torn(segment, text, offset) {
                 return Ok(offset);
             }
-            return Err((offset, "a record fails its checksum".into()));
+            return Err((offset, mismatch().to_string()));
         };
-        let location = Location { segment, offset: (offset + HEADER) as u64, len: payload.len() as u32 };
+        let location = Location {
+            segment,
+            offset: (offset + HEADER) as u64,
+            len: payload.len() as u32,
+            crc: payload_crc(&text[offset..]),
+        };
         visit(location, payload).map_err(|reason| (offset, reason))?;
         offset = end;
     }
@@ -427,7 +532,7 @@ mod tests {
         assert_eq!(open(dir.path()).unwrap(), payloads);
         let mut log = Segments::open(dir.path(), false, |_, _| Ok(())).unwrap().unwrap();
         let location = log.append(b"later").unwrap();
-        assert_eq!(read(&log.reader(location.segment).unwrap(), location).unwrap(), b"later");
+        assert_eq!(log.read(location).unwrap(), b"later");
         payloads.push(b"later".to_vec());
         assert_eq!(open(dir.path()).unwrap(), payloads);
     }

@@ -130,6 +130,10 @@ impl Member {
                 let applied = self.state_machine.applied();
                 messages::write_outcomes(writer, applied, outcomes);
             }
+            Request::Digest(index) => {
+                let digest = self.digest_at(index).await;
+                messages::write_json(writer, &digest)?;
+            }
             Request::Members => messages::write_json(writer, &self.members())?,
             Request::ReadPoint { is_for_write } => writer.u64(self.read_point_here(is_for_write).await?),
             Request::Lead => self.raft.trigger().elect().await?,

@@ -11,7 +11,9 @@ use tokio::sync::{oneshot, watch};
 
 use super::{
     LogId, Reply, SnapshotMeta, SnapshotStream, StoredMembership, Types,
+    checked_file::CheckedFile,
     checkpoint::{Checkpoint, CheckpointError, Position},
+    digest::RecentDigests,
 };
 use crate::{Change, Key, Snapshot, cache::Cache};
 
@@ -41,6 +43,7 @@ struct StateMachineInner {
     applied: watch::Sender<u64>,
     installed: watch::Sender<Installed>,
     checkpoint: Checkpoint,
+    digests: RecentDigests,
     /// Locked while entries are applied, so that position and cache always match.
     state: Mutex<AppliedState>,
     /// The state of the checkpoint file. Locked while a checkpoint is written.
@@ -68,9 +71,20 @@ impl StateMachine {
         let position = saved.clone().unwrap_or_default();
         let index = position.applied.map_or(0, |id| id.index);
         let (applied, installed) = (watch::Sender::new(index), watch::Sender::new(Installed::UpTo(index)));
+        let digests = RecentDigests::new(index, position.digest);
         let state = Mutex::new(AppliedState { position, changed: HashSet::new() });
         let saved = Mutex::new(Saved { position: saved, is_doubtful: false, is_closed: false });
-        Self { shared: Arc::new(StateMachineInner { cache, applied, installed, checkpoint, state, saved }) }
+        Self {
+            shared: Arc::new(StateMachineInner {
+                cache,
+                applied,
+                installed,
+                checkpoint,
+                digests,
+                state,
+                saved,
+            }),
+        }
     }
 
     /// A receiver that reports when snapshots are on disk.
@@ -88,6 +102,16 @@ impl StateMachine {
     pub async fn has_applied(&self, index: u64) {
         let mut applied = self.shared.applied.subscribe();
         applied.wait_for(|applied| *applied >= index).await.expect("this value holds the sender");
+    }
+
+    pub fn digests(&self) -> &RecentDigests {
+        &self.shared.digests
+    }
+
+    /// See [`Checkpoint::file`].
+    pub fn file(&self) -> io::Result<Option<Arc<CheckedFile>>> {
+        let _alone = self.shared.checkpoint.use_alone();
+        self.shared.checkpoint.file()
     }
 
     /// All objects as of the last applied entry.
@@ -111,7 +135,7 @@ impl StateMachine {
         // Take this lock first, as a snapshot of the last checkpoint must not wait for the new one longer than needed.
         let alone = shared.checkpoint.use_alone();
         let mut saved = shared.saved();
-        if saved.is_closed {
+        if saved.is_closed || shared.checkpoint.damage.get().is_some() {
             return Err(CheckpointError::Closed);
         }
         let mut state = shared.state();
@@ -149,7 +173,7 @@ impl StateMachine {
 
     fn apply_one(&self, state: &mut AppliedState, entry: Entry<Types>) -> Reply {
         state.position.applied = Some(entry.log_id);
-        match entry.payload {
+        let reply = match entry.payload {
             EntryPayload::Blank => Reply::default(),
             EntryPayload::Membership(membership) => {
                 state.position.membership = StoredMembership::new(Some(entry.log_id), membership);
@@ -162,31 +186,33 @@ impl StateMachine {
                 let written =
                     succeeded.flat_map(|(ops, _)| ops).filter(|op| !matches!(op.change, Change::Check));
                 state.changed.extend(written.map(|op| op.key.clone()));
-                Reply(outcomes)
+                let reply = Reply(outcomes);
+                state.position.digest = state.position.digest.after(&command, &reply);
+                reply
             }
-        }
+        };
+        self.shared.digests.record(entry.log_id.index, state.position.digest);
+        reply
     }
 
     /// Replaces the whole state by a snapshot from the leader.
     fn install(&self, meta: &SnapshotMeta, snapshot_stream: SnapshotStream) -> Result<(), AnyError> {
         let view = snapshot_stream.into_view().map_err(|error| AnyError::new(&error))?;
-        let position = Position {
-            applied: meta.last_log_id,
-            membership: meta.last_membership.clone(),
-            revision: view.revision().0,
-            is_installed: true,
-        };
+        let position = Position::installed(meta, view.revision().0);
         let shared = &self.shared;
         let alone = shared.checkpoint.use_alone();
         let mut saved = shared.saved();
         let mut state = shared.state();
+        shared.checkpoint.damage.check().map_err(|error| AnyError::new(&error))?;
         saved.is_doubtful = true;
         shared.checkpoint.save(&alone, &view, None, &position).map_err(|error| AnyError::new(&error))?;
         shared.cache.replace(view);
         saved.position = Some(position.clone());
         saved.is_doubtful = false;
+        let index = meta.last_log_id.map_or(0, |id| id.index);
+        shared.digests.record(index, position.digest);
         *state = AppliedState { position, changed: HashSet::new() };
-        shared.applied.send_replace(meta.last_log_id.map_or(0, |id| id.index));
+        shared.applied.send_replace(index);
         Ok(())
     }
 
@@ -206,8 +232,9 @@ impl StateMachineInner {
 }
 
 pub fn meta(position: &Position) -> SnapshotMeta {
-    let snapshot_id =
-        position.applied.map_or_else(String::new, |id| format!("{}-{}", id.leader_id.term, id.index));
+    let snapshot_id = position
+        .applied
+        .map_or_else(String::new, |id| format!("{}-{}-{}", id.leader_id.term, id.index, position.digest.0));
     SnapshotMeta { last_log_id: position.applied, last_membership: position.membership.clone(), snapshot_id }
 }
 

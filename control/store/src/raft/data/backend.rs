@@ -3,9 +3,7 @@
 //! Unlike `RegularlyFlushedFile`, it never flushes inside a write: redb holds locks there that readers need.
 
 use std::{
-    fs::File,
     io::{self, ErrorKind},
-    os::unix::fs::{FileExt as _, MetadataExt as _},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -14,7 +12,10 @@ use std::{
 
 use redb::StorageBackend;
 
-use crate::raft::reserve::{Reserve, is_full};
+use crate::raft::{
+    checked_file::CheckedFile,
+    reserve::{Reserve, is_full},
+};
 
 /// The written bytes from which a flush is due. Flushes of the logs on the same disk wait for all unflushed bytes.
 const FLUSH_BYTES: usize = 1 << 20;
@@ -27,7 +28,7 @@ pub struct Backend(Arc<BackendInner>);
 
 #[derive(Debug)]
 struct BackendInner {
-    file: File,
+    file: Arc<CheckedFile>,
     reserve: Arc<Reserve>,
     unflushed_bytes: AtomicUsize,
     was_full: AtomicBool,
@@ -36,7 +37,7 @@ struct BackendInner {
 }
 
 impl Backend {
-    pub fn new(file: File, reserve: Arc<Reserve>) -> Self {
+    pub fn new(file: Arc<CheckedFile>, reserve: Arc<Reserve>) -> Self {
         let (unflushed_bytes, was_full) = (AtomicUsize::new(0), AtomicBool::new(false));
         Self(Arc::new(BackendInner { file, reserve, unflushed_bytes, was_full, failure: OnceLock::new() }))
     }
@@ -58,7 +59,11 @@ impl Backend {
 
     /// The file's bytes on the disk, without its holes.
     pub fn allocated_bytes(&self) -> u64 {
-        self.0.file.metadata().map_or(0, |file| file.blocks() * 512)
+        self.0.file.allocated_bytes()
+    }
+
+    pub fn file(&self) -> &Arc<CheckedFile> {
+        &self.0.file
     }
 
     fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
@@ -72,11 +77,11 @@ impl Backend {
 
 impl StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.file.metadata()?.len())
+        self.0.file.len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.file.read_exact_at(out, offset)
+        self.0.file.read(offset, out)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -90,7 +95,7 @@ impl StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.0.unflushed_bytes.fetch_add(data.len(), Ordering::Relaxed);
-        let write = || self.0.file.write_all_at(data, offset);
+        let write = || self.0.file.write(offset, data);
         self.change(|| self.0.reserve.help(data.len() as u64 + STEP_BYTES, is_full, write))
     }
 }

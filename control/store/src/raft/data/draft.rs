@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     DataBatch, DataView, Encryptor, StoreError,
+    damage::DamageLatch,
     data::{BatchOutcome, RowCopier},
     raft::checkpoint::Position,
 };
@@ -100,7 +101,12 @@ impl Seed {
 
     pub(super) fn new(dir: PathBuf, encryptor: Arc<Encryptor>) -> Result<Self, StoreError> {
         location::create_dir(&dir)?;
-        Ok(Self(Draft::new(&FileSettings { dir, encryptor, reserve: Arc::default() })?))
+        Ok(Self(Draft::new(&FileSettings {
+            damage: DamageLatch::new(&dir),
+            dir,
+            encryptor,
+            reserve: Arc::default(),
+        })?))
     }
 
     pub fn apply(&mut self, batch: &DataBatch) -> Result<BatchOutcome, StoreError> {

@@ -1,7 +1,6 @@
 //! An open file with rows, and their position in the log. All methods block.
 
 use std::{
-    fs::OpenOptions,
     io::ErrorKind,
     path::{Path, PathBuf},
     sync::Arc,
@@ -15,10 +14,14 @@ use super::{backend::Backend, unwritable};
 use crate::{
     Change, DataBatch, DataView, Encryptor, Op, StoreError,
     cache::Conflict,
+    damage::DamageLatch,
     data::{BatchOutcome, Tables},
     raft::{
         Log, LogId, Reply, StoredMembership, Types,
+        checked_file::{CheckedFile, STATE_FILE},
         checkpoint::Position,
+        digest::Digest,
+        integrity,
         reserve::{Reserve, is_full},
     },
 };
@@ -29,6 +32,7 @@ pub struct FileSettings {
     pub dir: PathBuf,
     pub encryptor: Arc<Encryptor>,
     pub reserve: Arc<Reserve>,
+    pub damage: DamageLatch,
 }
 
 /// After any error, the file must be opened again. That is [`StoreError::Full`] if the cause may be a full disk.
@@ -36,29 +40,43 @@ pub struct StateFile {
     tables: Tables,
     pub backend: Backend,
     position: Position,
+    /// The digest after each entry of the last [`StateFile::apply`], with its index.
+    pub digests: Vec<(u64, Digest)>,
 }
 
 /// The complete file of the group in `dir`.
 pub fn state_path(dir: &Path) -> PathBuf {
-    dir.join("state.redb")
+    dir.join(STATE_FILE)
 }
 
 impl StateFile {
     pub fn create(path: &Path, settings: &FileSettings) -> Result<Self, StoreError> {
-        let backend = open_backend(path, true, settings)?;
+        let backend = Backend::new(open_file(path, true, settings)?, settings.reserve.clone());
         let tables = Tables::create(backend.clone(), settings.encryptor.clone());
         let tables = tables.map_err(|error| classify(&backend, error))?;
-        Ok(Self { tables, backend, position: Position::default() })
+        Ok(Self { tables, backend, position: Position::default(), digests: Vec::new() })
     }
 
+    /// Opens the group's file, and verifies all of it.
     pub fn open(settings: &FileSettings) -> Result<Self, StoreError> {
-        let path = state_path(&settings.dir);
-        let backend = open_backend(&path, false, settings)?;
-        let opened = Tables::open(backend.clone(), settings.encryptor.clone());
-        let (tables, position) = opened.map_err(|error| classify(&backend, error))?;
-        let position = serde_json::from_slice(&position)
-            .map_err(|error| StoreError::Unusable(format!("{} is corrupted: {error}", path.display())))?;
-        Ok(Self { tables, backend, position })
+        Self::reopen(&open_file(&state_path(&settings.dir), false, settings)?, settings)
+    }
+
+    /// Opens a file that redb has closed. It is not verified again if its checksums are known.
+    pub fn reopen(file: &Arc<CheckedFile>, settings: &FileSettings) -> Result<Self, StoreError> {
+        let backend = Backend::new(file.clone(), settings.reserve.clone());
+        let unreadable = |error| {
+            classify(&backend, StoreError::Unusable(format!("cannot read the data store's file: {error}")))
+        };
+        integrity::verify(file).map_err(unreadable)?;
+        let opened = integrity::guarded(file, || Tables::open(backend.clone(), settings.encryptor.clone()));
+        let (tables, position) = opened.map_err(unreadable)?.map_err(|error| classify(&backend, error))?;
+        let position: Position =
+            serde_json::from_slice(&position).map_err(|error| unreadable(file.report(error)))?;
+        if position == Position::default() && tables.view()?.total_usage()?.rows > 0 {
+            return Err(unreadable(file.report("it is an unfinished copy")));
+        }
+        Ok(Self { tables, backend, position, digests: Vec::new() })
     }
 
     pub fn position(&self) -> &Position {
@@ -79,11 +97,24 @@ impl StateFile {
         batches: &[&DataBatch],
         position: Position,
     ) -> Result<Vec<BatchOutcome>, StoreError> {
+        self.write_with(batches, position, |_, _| ())
+    }
+
+    /// As [`StateFile::write`], with a position that depends on the outcomes.
+    fn write_with(
+        &mut self,
+        batches: &[&DataBatch],
+        mut position: Position,
+        complete: impl FnOnce(&mut Position, &[BatchOutcome]),
+    ) -> Result<Vec<BatchOutcome>, StoreError> {
         let flushed = self.backend.flush_if_due();
         let applied = flushed
             .map_err(|error| StoreError::Unusable(format!("cannot flush the data store's file: {error}")))
             .and_then(|()| {
-                self.tables.apply(batches, &serde_json::to_vec(&position).expect("it is plain data"))
+                self.tables.apply_with(batches, |outcomes| {
+                    complete(&mut position, outcomes);
+                    serde_json::to_vec(&position).expect("it is plain data")
+                })
             });
         let outcomes = applied.map_err(|error| classify(&self.backend, error))?;
         self.position = position;
@@ -108,14 +139,23 @@ impl StateFile {
                 batches.push(&*write.0);
             }
         }
-        let mut outcomes = self.write(&batches, position)?.into_iter().map(|outcome| match outcome {
-            Ok(()) => Ok(Vec::new()),
-            Err(rejection) => Err(Conflict { index: rejection.0, current: None }),
-        });
-        Ok(entries
-            .iter()
-            .map(|entry| Reply(outcomes.by_ref().take(transactions(entry).len()).collect()))
-            .collect())
+        let (mut replies, mut digests) = (Vec::new(), Vec::new());
+        self.write_with(&batches, position, |position, outcomes| {
+            let mut outcomes = outcomes.iter().map(|outcome| match outcome {
+                Ok(()) => Ok(Vec::new()),
+                Err(rejection) => Err(Conflict { index: rejection.0, current: None }),
+            });
+            for entry in entries {
+                let reply = Reply(outcomes.by_ref().take(transactions(entry).len()).collect());
+                if let EntryPayload::Normal(command) = &entry.payload {
+                    position.digest = position.digest.after(command, &reply);
+                }
+                digests.push((entry.log_id.index, position.digest));
+                replies.push(reply);
+            }
+        })?;
+        self.digests = digests;
+        Ok(replies)
     }
 
     /// Applies the entries of `log` that this file lacks, up to `last`.
@@ -175,14 +215,15 @@ fn transactions(entry: &Entry<Types>) -> &[Vec<Op>] {
     }
 }
 
-fn open_backend(path: &Path, is_new: bool, settings: &FileSettings) -> Result<Backend, StoreError> {
-    match OpenOptions::new().read(true).write(true).create_new(is_new).open(path) {
-        Ok(file) => Ok(Backend::new(file, settings.reserve.clone())),
+fn open_file(path: &Path, is_new: bool, settings: &FileSettings) -> Result<Arc<CheckedFile>, StoreError> {
+    match CheckedFile::open(path, is_new, settings.damage.clone()) {
+        Ok(file) => Ok(Arc::new(file)),
         Err(error) if is_full(&error) => Err(StoreError::Full(unwritable(path, &error).to_string())),
         Err(error) => Err(unwritable(path, &error)),
     }
 }
 
 fn classify(backend: &Backend, error: StoreError) -> StoreError {
-    if backend.was_full() { StoreError::Full(error.to_string()) } else { error }
+    let error = if backend.was_full() { StoreError::Full(error.to_string()) } else { error };
+    backend.file().damage.explain(error)
 }

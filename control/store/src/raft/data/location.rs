@@ -5,7 +5,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, ErrorKind, Write as _},
+    io::{self, Write as _},
     os::unix::{
         ffi::{OsStrExt as _, OsStringExt as _},
         fs::DirBuilderExt as _,
@@ -14,7 +14,10 @@ use std::{
 };
 
 use super::{file::state_path, unwritable};
-use crate::{StoreError, raft::directory::Directory};
+use crate::{
+    StoreError,
+    raft::{directory::Directory, twin_file},
+};
 
 /// The file in the store's directory with the path of a separate directory.
 const LOCATION_FILE: &str = "data-location";
@@ -27,12 +30,7 @@ pub fn default_dir(store_dir: &Path) -> PathBuf {
 
 /// The separate directory of the store in `store_dir`, if it has one.
 pub fn separate_dir(store_dir: &Path) -> Result<Option<PathBuf>, StoreError> {
-    let path = store_dir.join(LOCATION_FILE);
-    match fs::read(&path) {
-        Ok(bytes) => Ok(Some(std::ffi::OsString::from_vec(bytes).into())),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StoreError::Unusable(format!("cannot read {}: {error}", path.display()))),
-    }
+    Ok(twin_file::read(&store_dir.join(LOCATION_FILE))?.map(|path| std::ffi::OsString::from_vec(path).into()))
 }
 
 pub fn has_joined(store_dir: &Path) -> bool {
@@ -44,7 +42,8 @@ pub fn record_joined(store_dir: &Path) -> Result<(), StoreError> {
 }
 
 pub fn record_separate_dir(store_dir: &Path, dir: &Path) -> Result<(), StoreError> {
-    write_file(store_dir, LOCATION_FILE, dir.as_os_str().as_bytes())
+    let path = store_dir.join(LOCATION_FILE);
+    twin_file::write(&path, dir.as_os_str().as_bytes()).map_err(|error| unwritable(&path, &error))
 }
 
 /// An unused name in `parent`.

@@ -18,12 +18,11 @@ use crate::{
     Encryptor, MemberSettings, StoreError, Transport,
     data::RowCopier,
     raft::{
-        GroupState, InitialVoters, Log, LogId, Member, Peer, Storage, StoredMembership, check_log,
+        GroupState, InitialVoters, Log, LogId, Member, Peer, Storage, StoredMembership,
         checkpoint::Position,
         directory::{self, Directory},
-        log::Expectation,
+        opened::open_log,
         reserve::Reserve,
-        segments::SegmentError,
     },
 };
 
@@ -79,25 +78,26 @@ impl OpenedData {
         location::create_dir(&dir)?;
         let directory = Directory::lock(&dir)?;
         Draft::remove_all(&dir);
-        let settings = FileSettings { reserve: Arc::new(Reserve::new(&dir)), dir, encryptor };
+        let settings = FileSettings {
+            reserve: Arc::new(Reserve::new(&dir)),
+            dir,
+            encryptor,
+            damage: directory.damage.clone(),
+        };
         let dir = settings.dir.as_path();
         if !state_path(dir).exists() {
             let mut draft = Draft::new(&settings)?;
             draft.complete(Position::default())?;
             draft.publish()?;
         }
-        let file = StateFile::open(&settings)
-            .map_err(|error| StoreError::Unusable(format!("{error} (in {})", dir.display())))?;
-        let (applied, log_dir) = (file.position().applied, directory::log_dir(dir));
-        Log::trim(&log_dir, FILES_AT_START, applied);
-        let expected =
-            Expectation { is_there: applied.is_some(), accepts_loss: directory::accepts_loss(dir) };
-        let log = Log::open(&log_dir, &expected, settings.encryptor.clone(), settings.reserve.clone())
-            .map_err(|error| {
-                directory::unusable(dir, &error.to_string(), matches!(error, SegmentError::CutShort { .. }))
-            })?;
+        let file = StateFile::open(&settings).map_err(|error| {
+            directory.damage.explain(StoreError::Unusable(format!("{error} (in {})", dir.display())))
+        })?;
+        let applied = file.position().applied;
+        Log::trim(&directory::log_dir(dir), FILES_AT_START, applied);
+        let saved = applied.map(|_| file.position());
+        let log = open_log(&directory, saved, settings.encryptor.clone(), settings.reserve.clone())?;
         log.hold_data();
-        check_log(dir, &log, Some(file.position()), &expected)?;
         Ok(Self { file, log, settings, directory })
     }
 
@@ -109,7 +109,8 @@ impl OpenedData {
             let membership =
                 Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, Peer::default())]));
             let membership = StoredMembership::new(applied, membership);
-            self.file.write(&[], Position { applied, membership, revision: 0, is_installed: true })?;
+            self.file
+                .write(&[], Position { applied, membership, is_installed: true, ..Position::default() })?;
             self.file.sync()?;
         }
         let dir = &self.settings.dir;

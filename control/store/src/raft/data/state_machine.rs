@@ -32,7 +32,9 @@ use crate::{
     data::RowCopier,
     raft::{
         Log, LogId, Reply, SnapshotMeta, SnapshotStream, StoredMembership, Types,
+        checked_file::CheckedFile,
         checkpoint::Position,
+        digest::RecentDigests,
         state_machine::{Installed, meta},
     },
 };
@@ -69,6 +71,7 @@ pub(super) struct DataStateInner {
     /// `None` while the file is out of use.
     view: Mutex<Option<DataView>>,
     applied: watch::Sender<u64>,
+    digests: RecentDigests,
     /// The position of the last sync, whose index `installed` has, too.
     synced: Mutex<Position>,
     installed: watch::Sender<Installed>,
@@ -80,6 +83,8 @@ pub(super) struct DataStateInner {
 struct FileWriter {
     /// `None` after an error.
     file: Option<StateFile>,
+    /// The blocks of `file`, whose checksums outlive an error. `None` once the store is closed.
+    blocks: Option<Arc<CheckedFile>>,
     /// The last entry whose outcome Raft knows. A reopened file is brought there.
     applied: Option<LogId>,
 }
@@ -104,8 +109,13 @@ impl DataStateMachine {
             log_users: Arc::default(),
             log,
             view: Mutex::new(Some(file.view()?)),
-            writer: Mutex::new(FileWriter { file: Some(file), applied: position.applied }),
+            writer: Mutex::new(FileWriter {
+                blocks: Some(file.backend.file().clone()),
+                file: Some(file),
+                applied: position.applied,
+            }),
             applied: watch::Sender::new(index),
+            digests: RecentDigests::new(index, position.digest),
             synced: Mutex::new(position),
             installed: watch::Sender::new(Installed::UpTo(index)),
             unsynced: watch::Sender::new(Unsynced::Nothing),
@@ -123,6 +133,17 @@ impl DataStateMachine {
     /// A receiver of the last entry that is durable in the file.
     pub fn installed(&self) -> watch::Receiver<Installed> {
         self.shared.installed.subscribe()
+    }
+
+    pub fn digests(&self) -> &RecentDigests {
+        &self.shared.digests
+    }
+
+    /// The file after [`CheckedFile::check_name`], unless it is closed. Blocks.
+    pub fn file(&self) -> io::Result<Option<Arc<CheckedFile>>> {
+        let writer = self.shared.writer.lock();
+        let blocks = writer.blocks.clone().filter(|_| self.shared.failure.get().is_none());
+        blocks.map(|blocks| blocks.check_name().map(|()| blocks)).transpose()
     }
 
     pub fn applied(&self) -> u64 {
@@ -159,7 +180,8 @@ impl DataStateMachine {
     /// Waits for the current write, and closes the file. Blocks.
     pub fn close(&self) {
         self.shared.stop("the store is closed");
-        self.shared.writer.lock().file = None;
+        let mut writer = self.shared.writer.lock();
+        (writer.file, writer.blocks) = (None, None);
     }
 
     pub(super) fn is_out_of_use(&self) -> bool {
@@ -272,6 +294,7 @@ impl DataStateMachine {
 
 impl DataStateInner {
     fn check_open(&self) -> Result<(), StoreError> {
+        self.settings.damage.check()?;
         self.failure.get().map_or(Ok(()), |reason| Err(StoreError::Unusable(reason.clone())))
     }
 
@@ -289,7 +312,8 @@ impl DataStateInner {
         let mut file = match writer.file.take() {
             Some(file) => file,
             None => {
-                let mut file = StateFile::open(&self.settings)?;
+                let blocks = writer.blocks.as_ref().expect("the store is open");
+                let mut file = StateFile::reopen(blocks, &self.settings)?;
                 file.replay(&self.log, writer.applied)?;
                 file
             }
@@ -312,6 +336,9 @@ impl DataStateInner {
         let replaced = self.view.lock().replace(view);
         drop(replaced);
         let index = index_of(file.position().applied);
+        for (index, digest) in file.digests.iter().copied().chain([(index, file.position().digest)]) {
+            self.digests.record(index, digest);
+        }
         self.applied.send_if_modified(|applied| std::mem::replace(applied, index) != index);
         let unsynced = match file.tables().unsynced_bytes() {
             0 => Unsynced::Nothing,
@@ -336,12 +363,14 @@ impl DataStateInner {
     fn replace(&self, writer: &mut FileWriter, mut draft: Draft) -> Result<(), StoreError> {
         self.check_open()?;
         let position = draft.file().position().clone();
+        let blocks = draft.file().backend.file().clone();
         draft.publish().inspect_err(|error| self.stop(&error.to_string()))?;
+        writer.blocks = Some(blocks.clone());
         if let Some(old) = writer.file.take() {
             old.discard(VIEW_GRACE);
         }
         writer.applied = position.applied;
-        match StateFile::open(&self.settings).and_then(|file| self.publish(&file).map(|()| file)) {
+        match StateFile::reopen(&blocks, &self.settings).and_then(|file| self.publish(&file).map(|()| file)) {
             Ok(file) => writer.file = Some(file),
             // The next sync opens the file again, and waits for space or reports the damage.
             Err(_) => {

@@ -1,5 +1,7 @@
 //! The data store on disk, alone and with several members in one process.
 
+mod damage;
+
 use std::{
     collections::HashMap,
     fs,

@@ -112,8 +112,7 @@ impl DataStateMachine {
             if summary(draft.file().view()?.total_usage()?) != expected {
                 return Err(refused("rows of the snapshot are missing"));
             }
-            let (applied, membership) = (meta.last_log_id, meta.last_membership);
-            draft.complete(Position { applied, membership, revision: 0, is_installed: true })?;
+            draft.complete(Position::installed(&meta, 0))?;
             Ok(DataSnapshot::Received(Box::new(draft)))
         })
         .await

@@ -151,7 +151,7 @@ impl Upkeep {
     }
 
     /// Rewrites the file with the current encryption settings, and purges all earlier entries.
-    async fn rewrite(&self) -> Result<(), StoreError> {
+    pub async fn rewrite(&self) -> Result<(), StoreError> {
         let last = self.log.roll().await.map_err(|error| StoreError::Unusable(error.to_string()))?;
         let shared = self.state_machine.shared.clone();
         blocking(move || {

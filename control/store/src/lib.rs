@@ -348,7 +348,8 @@ impl Store {
         }
     }
 
-    /// Whether this member knows a leader. It stops doing so about a second after it has lost its majority.
+    /// Whether this member knows a leader. It stops doing so about a second after it has lost its majority or its
+    /// leader, or its disk has stalled.
     pub fn has_leader(&self) -> bool {
         self.member.as_ref().is_none_or(|member| member.has_leader())
     }
@@ -398,6 +399,7 @@ impl Store {
         let Some(member) = &self.member else { return Vec::new() };
         let mut members = member.all_members().await;
         member.adjust_roles(&mut members);
+        member.add_illnesses(&mut members);
         members
     }
 

@@ -16,6 +16,11 @@ pub trait Transport: Send + Sync + 'static {
     /// Connects to the member at `address` (`10.0.0.2:6443`). That member passes the accepted stream to
     /// [`crate::Store::serve_member`].
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>>;
+
+    /// If this transport avoids large packets: one that does not, with which members find links that lose them.
+    fn with_full_size_packets(&self) -> Option<Arc<dyn Transport>> {
+        None
+    }
 }
 
 /// The settings of this member of a replicated store.
@@ -76,6 +81,12 @@ pub enum MemberProblem {
     Healing { store: StoreKind },
     #[error("has replaced a damaged copy of {store}: check its disk, then delete {}", old_copy.display())]
     Healed { store: StoreKind, old_copy: PathBuf },
+    #[error("has a disk that finishes no writes: check that disk")]
+    DiskStalled,
+    #[error("has no contact with {}: check the host and its network", peers.join(", "))]
+    NoContact { peers: Vec<String> },
+    #[error("loses large packets to or from {}: check the MTU of the network between them", peers.join(", "))]
+    LosesLargePackets { peers: Vec<String> },
 }
 
 impl StoreKind {

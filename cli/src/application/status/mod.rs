@@ -25,9 +25,9 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     let objects = match NamespaceObjects::read(&cluster.client, &namespace, ListParams::default()).await {
         Err(error) if has_no_leader(&error) => {
             eprintln!(
-                "naru: warning: the control plane has no leader, because a majority of its members is missing (see `naru \
-                 member ls`); running and idle applications go on serving, but nothing can change, and this is the last \
-                 known state"
+                "naru: warning: the control plane has no leader, because a majority of its members is missing, or this \
+                 server cannot follow it (see `naru member ls`); running and idle applications go on serving, but nothing \
+                 can change here, and this is the last known state"
             );
             has_leader = false;
             NamespaceObjects::read(&cluster.client, &namespace, ListParams::default().match_any()).await?

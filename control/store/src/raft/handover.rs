@@ -1,4 +1,4 @@
-//! Leadership transfer: before the leader stops, or because its disk is full.
+//! Leadership transfer: before the leader stops, because its disk is full, or because it cannot commit.
 
 use std::{
     sync::{
@@ -32,7 +32,7 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Whether a leadership transfer is in flight, during which writes wait.
+    /// Whether a leadership transfer is in flight, during which writes wait, and this member requests no votes.
     pub fn is_in_flight(&self) -> bool {
         self.is_in_flight.load(Ordering::Relaxed)
     }
@@ -66,13 +66,19 @@ impl Handover {
         {
             return false;
         }
+        let is_replaced = self.step_down().await;
+        if is_replaced {
+            tracing::warn!("another member leads now, since the disk of this one is full");
+        }
+        is_replaced
+    }
+
+    /// Falls silent until the others have elected a leader. Returns false if they do not, and this member leads on.
+    pub async fn step_down(&self) -> bool {
         self.resign(true);
         let is_replaced = timeout(DEADLINE, self.replaced()).await.is_ok();
         if !self.is_stopping.load(Ordering::Relaxed) {
             self.resign(false);
-        }
-        if is_replaced {
-            tracing::warn!("another member leads now, since the disk of this one is full");
         }
         is_replaced
     }
@@ -86,9 +92,7 @@ impl Handover {
 
     fn resign(&self, resigns: bool) {
         self.is_in_flight.store(resigns, Ordering::Relaxed);
-        let config = self.raft.runtime_config();
-        config.elect(!resigns);
-        config.heartbeat(!resigns);
+        self.raft.runtime_config().heartbeat(!resigns);
     }
 
     /// Requests a takeover by a member that `may_lead`, as soon as one has replicated this leader's whole log.

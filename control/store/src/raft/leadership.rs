@@ -6,11 +6,14 @@ use openraft::{ChangeMembers, Raft, ServerState};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Log, Metrics, MetricsReceiver, Types, peers::Peers, state_machine::Installed};
+use super::{
+    Log, Metrics, MetricsReceiver, Types,
+    leader::{Leader, leader},
+    peers::Peers,
+    state_machine::Installed,
+};
 use crate::Term;
 
-/// A leader that has not heard from a majority for this time, in milliseconds, may have been replaced.
-const MAJORITY_SILENCE: u64 = 1000;
 /// The leader lease: how long a follower votes for no other candidate after acknowledging this leader. Shorter than the
 /// maximum election timeout, to allow for clock drift.
 const LEASE: Duration = Duration::from_millis(super::ELECTION_TIMEOUT_MAX * 6 / 7);
@@ -25,42 +28,13 @@ const MAX_LAG: u64 = 64;
 /// The maximum number of voters. More would only make writes slower.
 const MAX_VOTERS: usize = 5;
 
-/// The current leader, as far as this member knows.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Leader {
-    /// This member is the leader.
-    Here(Term),
-    At {
-        id: u64,
-        address: String,
-    },
-    Unknown,
-}
-
-pub fn leader(metrics: &Metrics) -> Leader {
-    let membership = metrics.membership_config.membership();
-    match metrics.current_leader {
-        Some(id) if id == metrics.id => {
-            let is_alone = membership.voter_ids().eq([id]);
-            let has_majority =
-                metrics.millis_since_quorum_ack.is_some_and(|silent| silent < MAJORITY_SILENCE);
-            if metrics.state == ServerState::Leader && (is_alone || has_majority) {
-                Leader::Here(Term(metrics.current_term))
-            } else {
-                Leader::Unknown
-            }
-        }
-        Some(id) => {
-            let address = membership.get_node(&id).map(|peer| peer.address.clone());
-            address.map_or(Leader::Unknown, |address| Leader::At { id, address })
-        }
-        None => Leader::Unknown,
-    }
-}
-
 /// The term in which this member leads, once it has applied all entries of earlier terms.
 pub fn leading(metrics: &Metrics) -> Option<Term> {
-    let Leader::Here(term) = leader(metrics) else { return None };
+    term_of(&leader(metrics), metrics)
+}
+
+fn term_of(leader: &Leader, metrics: &Metrics) -> Option<Term> {
+    let Leader::Here(term) = *leader else { return None };
     // The first entry of a term is the leader's own.
     metrics.last_applied.is_some_and(|id| id.leader_id.term == term.0).then_some(term)
 }
@@ -82,8 +56,9 @@ pub async fn follow(
     loop {
         let (current, is_nearly, is_alone, promotion) = {
             let metrics = metrics.borrow();
-            let current = leading(&metrics);
-            let is_nearly = current.is_none() && metrics.state == ServerState::Leader;
+            let is_stalled = log.health().is_stalled();
+            let current = term_of(&log.health().leader(&metrics), &metrics);
+            let is_nearly = current.is_none() && !is_stalled && metrics.state == ServerState::Leader;
             (
                 current,
                 is_nearly,

@@ -36,6 +36,7 @@ use tokio::sync::{Notify, watch};
 use super::{
     LogId, Peer, Types, Vote,
     codec::{self, Malformed, Reader, Writer},
+    health::Health,
     reserve::{Reserve, is_full},
     segments::{Location, SegmentError, Segments, is_damage},
     state_machine::Installed,
@@ -81,6 +82,7 @@ struct LogInner {
     /// Bytes of the entries that the log had when it was opened.
     opened_with: u64,
     grown: Notify,
+    health: Health,
     /// The index of the last entry that was passed to [`Log::record_refusal`], or 0.
     refused: watch::Sender<u64>,
     /// See [`Log::follow_snapshots`].
@@ -158,6 +160,7 @@ impl Log {
             written: AtomicU64::new(written),
             opened_with: written,
             grown: Notify::new(),
+            health: Health::default(),
             refused: watch::Sender::new(0),
             snapshots: OnceLock::new(),
             encryptor,
@@ -245,6 +248,10 @@ impl Log {
         let _ = self.shared.snapshots.set(snapshots);
     }
 
+    pub fn health(&self) -> &Health {
+        &self.shared.health
+    }
+
     /// The bytes of all entries ever appended, as a measure of growth.
     pub fn written(&self) -> u64 {
         self.shared.written.load(Ordering::Relaxed)
@@ -262,7 +269,7 @@ impl Log {
     }
 
     /// Allocates disk space for `len` more bytes. On a full disk, this succeeds for writes that free space
-    /// (`frees_space`), and for a few others after each start.
+    /// (`frees_space`), and for a few others after each start. [`io::ErrorKind::WouldBlock`] on a stalled disk.
     pub async fn reserve(&self, len: usize, frees_space: bool) -> io::Result<()> {
         let is_privileged = frees_space || self.written() < self.shared.opened_with + FIRST_BYTES;
         // There is almost always enough space, and checking that here is faster than on another thread.
@@ -271,7 +278,12 @@ impl Log {
         {
             return Ok(());
         }
-        self.shared.clone().write(move |files, shared| shared.claim(files, len, is_privileged)).await
+        let claim = self.shared.clone().write(move |files, shared| shared.claim(files, len, is_privileged));
+        tokio::select! {
+            biased;
+            error = self.health().stalled() => Err(error),
+            claimed = claim => claimed,
+        }
     }
 }
 
@@ -393,6 +405,7 @@ impl LogInner {
         change: impl FnOnce(&mut Segments, &Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let write = move || {
+            let _write = self.health.begin_write();
             let mut files = self.files.lock();
             self.damage.check()?;
             change(&mut files, &self)
@@ -428,6 +441,8 @@ impl LogInner {
         let mut writer = Writer::default();
         writer.u8(VOTE);
         write_vote(&mut writer, Some(vote));
+        #[cfg(test)]
+        self.health.faults().delay_write();
         files.append(&writer.0)?;
         self.index().vote = Some(vote);
         Ok(())
@@ -459,6 +474,8 @@ impl LogInner {
             let last = self.index().last();
             self.roll(files, last)?;
         }
+        #[cfg(test)]
+        self.health.faults().delay_write();
         let frame = files.append(&writer.0)?;
         let mut index = self.index();
         for (entry, place) in entries.into_iter().zip(places) {

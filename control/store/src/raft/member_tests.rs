@@ -116,7 +116,7 @@ fn voters(store: &Store) -> usize {
     store.members().iter().filter(|member| member.role != Role::Learner).count()
 }
 
-async fn until(mut is_so: impl FnMut() -> bool) {
+pub(super) async fn until(mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !is_so() {
         assert!(Instant::now() < deadline, "it did not come true");
@@ -208,7 +208,12 @@ async fn writes_go_on_without_the_leader_and_none_is_lost() {
 async fn a_leader_whose_process_has_exited_is_replaced_before_the_timeouts() {
     let cluster = Cluster::of_three().await;
     let member = |at: usize| cluster.stores[at].member.as_ref().unwrap();
-    let use_timeouts = |is_so| (0..3).for_each(|at| member(at).raft.runtime_config().elect(is_so));
+    let use_timeouts = |is_so: bool| {
+        for at in 0..3 {
+            *member(at).log.health().faults().loses_pre_votes.lock() = !is_so;
+            member(at).raft.runtime_config().elect(is_so);
+        }
+    };
     // On a slow host, leadership may change until the timeouts are off, and some members may not know the leader yet.
     let (first, term) = loop {
         let first = cluster.leader(&[0, 1, 2]).await;

@@ -48,6 +48,10 @@ pub enum Request {
     Reach(String),
     /// Requests the digest after the log entry with this index.
     Digest(u64),
+    /// Queries whether this member has no leader either.
+    PreVote,
+    /// Requests this member's findings about ill hosts. The bytes are padding.
+    Probe(Bytes),
 }
 
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
@@ -71,6 +75,8 @@ pub enum PeerRejection {
     WrongMember,
     #[error("{}", StoreError::NoLeader)]
     NoLeader,
+    #[error("the disk of this member has stalled")]
+    DiskStalled,
     #[error("{0}")]
     Other(String),
 }
@@ -83,6 +89,7 @@ impl PeerRejection {
             Self::LeftBehind => 2,
             Self::WrongMember => 3,
             Self::NoLeader => 4,
+            Self::DiskStalled => 30,
         });
         writer.bytes(self.to_string().as_bytes());
     }
@@ -94,6 +101,7 @@ impl PeerRejection {
             Ok(2) => Self::LeftBehind,
             Ok(3) => Self::WrongMember,
             Ok(4) => Self::NoLeader,
+            Ok(30) => Self::DiskStalled,
             _ => Self::Other(
                 response.text().map_or_else(|_| "malformed response".into(), |text| text.to_string()),
             ),
@@ -178,6 +186,11 @@ impl Request {
                 writer.u8(20);
                 writer.u64(*index);
             }
+            Self::PreVote => writer.u8(30),
+            Self::Probe(padding) => {
+                writer.u8(31);
+                writer.bytes(padding);
+            }
             Self::Members => writer.u8(6),
             Self::Lead => writer.u8(7),
             Self::CheckSpace => writer.u8(8),
@@ -217,6 +230,8 @@ impl Request {
             10 => Self::Reach(read_json(&mut reader)?),
             11 => Self::Chunk(read_position(&mut reader)?, reader.bytes()?),
             20 => Self::Digest(reader.u64()?),
+            30 => Self::PreVote,
+            31 => Self::Probe(reader.bytes()?),
             _ => return Err(Malformed::default()),
         };
         Ok((envelope, request))

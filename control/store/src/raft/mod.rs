@@ -21,6 +21,7 @@
 //! - A read of the latest state gets a read index from the leader, which hears from a majority first (`reads`). Before a write, it
 //!   may trust a lease instead, because a write that builds on old data fails by its precondition.
 //! - A member that loses contact with the leader queries the others, and exits if it is no longer a member (`standing`).
+//! - A member with a stalled disk or a bad link sends its clients away, and deposes no leader (`illness`).
 //! - The key-value store and the data store are further groups on the same members (`secondary`, `data`).
 //! - The store gets streams to the other members, and knows neither TLS nor certificates (docs/concepts/decisions/members.md).
 //!
@@ -33,18 +34,23 @@ mod command;
 mod comparison;
 mod data;
 mod dead_leader;
+mod diagnosis;
 mod digest;
 mod directory;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod group_state;
 mod handover;
+mod health;
+mod illness;
 mod integrity;
+mod leader;
 mod leadership;
 mod log;
 mod messages;
 mod opened;
 mod peers;
+mod pre_vote;
 mod proposer;
 mod reads;
 mod regularly_flushed_file;
@@ -56,8 +62,11 @@ mod service;
 mod snapshot_stream;
 mod standing;
 mod state_machine;
+mod stuck_leader;
 mod twin_file;
 
+#[cfg(test)]
+mod illness_tests;
 #[cfg(test)]
 mod member_tests;
 #[cfg(test)]
@@ -87,9 +96,11 @@ use self::{
     checkpoint::{Checkpoint, CheckpointError, Position},
     comparison::Comparison,
     data::{StoppedData, Upkeep},
+    diagnosis::Diagnosis,
     directory::{Directory, Identity},
     group_state::GroupState,
     handover::Handover,
+    leader::Leader,
     log::{Expectation, Log},
     opened::Opened,
     peers::Peers,
@@ -201,6 +212,9 @@ pub struct Member {
     leading: watch::Receiver<Option<Term>>,
     peers: Peers,
     handover: Handover,
+    diagnosis: Diagnosis,
+    /// See [`Proposer::serves_guests`].
+    serves_guests: bool,
     reads: Reads,
     reads_for_writes: Reads,
     /// Held during a membership change.
@@ -338,7 +352,9 @@ impl Member {
             is_in_flight: Arc::default(),
             is_stopping: Arc::default(),
         };
+        let (serves_guests, diagnosis) = (primary.is_some(), Diagnosis::default());
         let proposer = Proposer {
+            serves_guests,
             raft: raft.clone(),
             metrics: metrics.clone(),
             peers: peers.clone(),
@@ -405,6 +421,11 @@ impl Member {
             tokio::spawn(replace),
             tokio::spawn(scrub.run()),
             tokio::spawn(comparison.run()),
+            tokio::spawn(illness::watch(
+                handover.clone(),
+                log.clone(),
+                (!serves_guests).then(|| diagnosis.clone()),
+            )),
         ];
         Ok(Self {
             id,
@@ -416,6 +437,8 @@ impl Member {
             leading,
             peers,
             handover,
+            diagnosis,
+            serves_guests,
             reads: Reads::default(),
             reads_for_writes: Reads::for_writes(),
             changing: tokio::sync::Mutex::default(),
@@ -470,15 +493,18 @@ impl Member {
     pub fn other_leader(&self) -> Option<String> {
         let server = self.raft.server_metrics();
         let now = server.borrow();
-        let leader = now.current_leader.filter(|leader| *leader != self.id)?;
+        let leader =
+            now.current_leader.filter(|leader| *leader != self.id && !self.log.health().is_isolated())?;
         now.membership_config.membership().get_node(&leader).map(|peer| peer.address.clone())
     }
 
     /// Waits until `is_done`, which depends on [`Member::leading`] and [`Member::other_leader`].
     pub async fn wait_for_leadership(&self, is_done: impl Fn() -> bool) {
         let (mut server, mut leading) = (self.raft.server_metrics(), self.leading());
+        let mut isolation = self.log.health().isolation();
         while !is_done() {
             tokio::select! {
+                Ok(()) = isolation.changed() => (),
                 Ok(()) = server.changed() => (),
                 Ok(()) = leading.changed() => (),
                 else => std::future::pending().await, // The store is closed.
@@ -525,7 +551,12 @@ impl Member {
 
     /// See [`super::Store::read_index`].
     pub async fn read_index(&self) -> Result<(), StoreError> {
-        self.read_latest(&self.reads).await
+        let health = self.log.health();
+        tokio::select! {
+            biased;
+            read = self.read_latest(&self.reads) => read,
+            () = health.isolated(), if self.serves_guests && !health.is_isolated() => Err(StoreError::NoLeader),
+        }
     }
 
     async fn read_latest(&self, reads: &Reads) -> Result<(), StoreError> {
@@ -559,7 +590,11 @@ impl Member {
 
     /// See [`super::Store::has_leader`].
     pub fn has_leader(&self) -> bool {
-        leadership::leader(&self.metrics.borrow()) != leadership::Leader::Unknown
+        self.leader() != Leader::Unknown
+    }
+
+    fn leader(&self) -> Leader {
+        self.log.health().leader(&self.metrics.borrow())
     }
 
     /// Waits until there is another member.

@@ -98,6 +98,8 @@ struct PeerLink {
     warned_at: Option<Instant>,
     /// The number of requests in flight.
     calls: usize,
+    /// The number of responses to requests with log entries, including refusals.
+    entry_responses: u64,
 }
 
 impl Peers {
@@ -112,6 +114,20 @@ impl Peers {
             .get(address)
             .and_then(|link| link.responded)
             .is_some_and(|(by, at)| by == id && at.elapsed() < SILENCE)
+    }
+
+    /// Separate connections for probes: see [`Transport::with_full_size_packets`].
+    pub fn with_full_size_packets(&self) -> Self {
+        let transport = self.0.transport.clone();
+        Self::new(
+            self.0.own,
+            transport.as_ref().and_then(|usual| usual.with_full_size_packets()).or(transport),
+        )
+    }
+
+    /// A number that grows whenever the member at `address` accepts or refuses log entries.
+    pub fn entry_responses(&self, address: &str) -> u64 {
+        self.0.link(address, |link| link.entry_responses)
     }
 
     /// Whether the host at `address` refuses connections, as it does after a member's process has exited.
@@ -132,7 +148,7 @@ impl Peers {
         let (shared, address) = (self.0.clone(), address.to_owned());
         tokio::spawn(async move {
             if !shared.begin(&address) {
-                let source = io::Error::other("too many requests wait for it");
+                let source = io::Error::new(io::ErrorKind::TimedOut, "too many requests wait for it");
                 return Err(CallError::Unreachable { address, source });
             }
             let response = shared.call(to, address.clone(), request).await;
@@ -164,10 +180,16 @@ impl PeersInner {
         let deadline =
             if matches!(request, Request::Install { .. }) { INSTALL_DEADLINE } else { RESPONSE_DEADLINE };
         let message = request.encode(Envelope { from: self.own, to });
+        let has_entries = matches!(&request, Request::Append(append) if !append.entries.is_empty());
+        let is_probe = matches!(request, Request::Probe(_));
         drop(request);
         let mut stream = match self.free(&address).await {
             Some(stream) => stream,
-            None => self.connect(&address).await.map_err(|source| self.lost(address.clone(), source))?,
+            None => match self.connect(&address).await {
+                Ok(stream) => stream,
+                Err(source) if is_probe => return Err(CallError::Unreachable { address, source }),
+                Err(source) => return Err(self.lost(address, source)),
+            },
         };
         let exchange = async {
             messages::send(&mut stream, &message?).await?;
@@ -177,11 +199,15 @@ impl PeersInner {
             timeout(deadline, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let response = response.map_err(|source| CallError::Lost { address: address.clone(), source })?;
         self.keep(&address, stream);
+        if has_entries {
+            self.link(&address, |link| link.entry_responses += 1);
+        }
         let mut response = Reader::new(response);
         let rejection = PeerRejection::read(&mut response);
         match &rejection {
+            _ if is_probe => (),
             Some(PeerRejection::LeftBehind) => self.left_behind(&address),
-            Some(PeerRejection::WrongMember) => (),
+            Some(PeerRejection::WrongMember | PeerRejection::DiskStalled) => (),
             _ => self.link(&address, |link| link.responded = Some((to, Instant::now()))),
         }
         rejection.map_or(Ok(response), |reason| Err(CallError::Refused(reason)))

@@ -28,7 +28,8 @@ use super::{
     Command, FailureCell, GroupState, Log, MetricsReceiver, Types, WRITE_TIMEOUT, applied_unless_lagging,
     codec,
     handover::Handover,
-    leadership::{Leader, leader},
+    health::Health,
+    leader::Leader,
     messages::{self, Request},
     peers::{CallError, Peers},
     reserve::is_full,
@@ -87,6 +88,9 @@ pub struct Proposer {
     pub log: Log,
     pub queue: mpsc::Receiver<Proposal>,
     pub failure: FailureCell,
+    /// Whether this is a store for guests. Their calls have little time, and can turn to another member, so they do not wait
+    /// out an isolation that begins while they are here.
+    pub serves_guests: bool,
 }
 
 /// This leader's proposed but uncommitted batches, tracked if there are several voters. Clones share them.
@@ -147,11 +151,20 @@ impl Drop for Turn {
 impl Proposer {
     pub async fn run(mut self) {
         while let Some(first) = self.queue.recv().await {
+            let gives_up = self.serves_guests && !self.log.health().is_isolated();
             let batch = self.fill(first).await;
             if !batch.is_empty() {
-                self.propose(batch).await;
+                self.propose(batch, gives_up).await;
+            }
+            if gives_up && self.log.health().is_isolated() {
+                let queued = std::iter::from_fn(|| self.queue.try_recv().ok()).take(QUEUE);
+                refuse(queued.collect(), || StoreError::NoLeader);
             }
         }
+    }
+
+    fn leader(&self) -> Leader {
+        self.log.health().leader(&self.metrics.borrow())
     }
 
     /// Builds a batch from `first` and the queued transactions, within the batch limits, until it can be proposed.
@@ -173,7 +186,7 @@ impl Proposer {
             }
             let may_begin = in_flight.borrow_and_update().lets_begin(batch.len(), is_full);
             // If another member is the leader, it decides when the batch begins.
-            if may_begin || !matches!(leader(&self.metrics.borrow()), Leader::Here(_)) {
+            if may_begin || !matches!(self.leader(), Leader::Here(_)) {
                 break;
             }
             next = tokio::select! {
@@ -186,13 +199,14 @@ impl Proposer {
         batch
     }
 
-    async fn propose(&mut self, mut batch: Vec<Proposal>) {
+    /// With `gives_up`, the batch does not wait for a leader while this member is isolated.
+    async fn propose(&mut self, mut batch: Vec<Proposal>, gives_up: bool) {
         if let Some(reason) = self.failure.get() {
             return refuse(batch, || StoreError::Unusable(reason.into()));
         }
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            let leader = match leader(&self.metrics.borrow()) {
+            let leader = match self.leader() {
                 Leader::Here(_) if self.handover.is_in_flight() => Leader::Unknown,
                 leader => leader,
             };
@@ -216,7 +230,7 @@ impl Proposer {
             if batch.is_empty() {
                 return;
             }
-            if Instant::now() > deadline {
+            if Instant::now() > deadline || (gives_up && self.log.health().is_isolated()) {
                 return refuse(batch, || StoreError::NoLeader);
             }
             sleep(LEADER_POLL).await;
@@ -224,9 +238,12 @@ impl Proposer {
     }
 
     /// Writes a batch as the leader, and returns when the next one may begin. Returns the batch unwritten if leadership
-    /// was transferred because the local disk is full.
+    /// was transferred because the local disk is full, or if that has stalled.
     async fn write(&mut self, mut batch: Vec<Proposal>) -> Vec<Proposal> {
         if let Err(error) = self.reserve(&batch, false).await {
+            if error.kind() == io::ErrorKind::WouldBlock {
+                return batch;
+            }
             let reason = format!("{error}; nothing was written");
             if !is_full(&error) {
                 refuse(batch, || StoreError::Unusable(reason.clone()));
@@ -264,6 +281,7 @@ impl Proposer {
             command,
             replies,
             metrics: self.metrics.clone(),
+            health: self.log.health().clone(),
             failure: self.failure.clone(),
             again: self.again.clone(),
             voters: self.metrics.borrow().membership_config.voter_ids().count(),
@@ -293,11 +311,17 @@ impl Proposer {
                 return batch;
             }
         }
+        if self.log.health().is_isolated() {
+            return batch; // The check has waited for the disk.
+        }
         let (command, replies) = split(batch);
         let call = self.peers.call(leader, address, Request::Write(command.clone()));
         let mut server = self.raft.server_metrics();
         let is_replaced = async {
-            let _ = server.wait_for(|now| now.current_leader.is_some_and(|current| current != leader)).await;
+            tokio::select! {
+                _ = server.wait_for(|now| now.current_leader.is_some_and(|current| current != leader)) => (),
+                () = self.log.health().leader_lost(), if self.serves_guests => (),
+            }
             sleep(FAREWELL).await;
         };
         let reply = tokio::select! {
@@ -335,9 +359,14 @@ impl Proposer {
         }
         // Clients must be able to read their own writes on this member, too. If it lags, it refuses their reads.
         let (state_machine, log) = (self.state_machine.clone(), self.log.clone());
+        let serves_guests = self.serves_guests;
         // Detached, so that callers learn of their committed writes even if the proposer stops.
         tokio::spawn(async move {
-            let _ = timeout(WRITE_TIMEOUT, applied_unless_lagging(&state_machine, &log, applied)).await;
+            tokio::select! {
+                _ = timeout(WRITE_TIMEOUT, applied_unless_lagging(&state_machine, &log, applied)) => (),
+                // Each read of a guest has a read index.
+                () = log.health().isolated(), if serves_guests => (),
+            }
             let view = state_machine.view();
             for (reply, outcome) in done {
                 let _ = reply.send(outcome.and_then(|outcome| outcome.read(&view)));
@@ -359,6 +388,7 @@ struct Batch {
     command: Command,
     replies: Vec<(AllowedWriter, OutcomeSender)>,
     metrics: MetricsReceiver,
+    health: Health,
     failure: FailureCell,
     again: mpsc::WeakSender<Proposal>,
     /// The number of members that vote.
@@ -369,7 +399,7 @@ impl Batch {
     async fn finish(self, written: impl Future<Output = Result<ClientWriteResult<Types>, RecvError>>) {
         let written = tokio::select! {
             written = written => written,
-            () = majority_lost(&self.metrics) => {
+            () = majority_lost(&self.metrics, &self.health) => {
                 return fail_all(self.replies.into_iter().map(|(_, reply)| reply), || StoreError::OutcomeUnknown);
             }
         };
@@ -417,11 +447,11 @@ impl Batch {
 
 /// Returns once this member has been without a majority, or not the leader, for a while. Never returns with a single
 /// voter.
-async fn majority_lost(metrics: &MetricsReceiver) {
+async fn majority_lost(metrics: &MetricsReceiver, health: &Health) {
     let mut lost_at = None;
     loop {
         sleep(MAJORITY_TIMEOUT / 8).await;
-        if matches!(leader(&metrics.borrow()), Leader::Here(_)) {
+        if matches!(health.leader(&metrics.borrow()), Leader::Here(_)) {
             lost_at = None;
         } else if lost_at.get_or_insert_with(Instant::now).elapsed() > MAJORITY_TIMEOUT {
             return;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::{Member, leadership::leader};
+use super::{Member, leader::leader};
 
 /// The delay before a query is retried, unless the leader changes sooner.
 const RETRY: Duration = Duration::from_millis(20);

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use openraft::{
     ChangeMembers, Entry, EntryPayload, Membership, Snapshot as RaftSnapshot,
     error::{ClientWriteError, RaftError},
-    raft::{AppendEntriesResponse, ClientWriteResponse},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, ClientWriteResponse},
 };
 use tokio::{
     sync::oneshot,
@@ -17,9 +17,11 @@ use tokio::{
 use super::{
     Command, Member, Peer, SnapshotMeta, SnapshotStream, StateMachine, Types, WRITE_TIMEOUT,
     codec::Writer,
-    leadership::{Leader, has_lease, leader},
+    leader::Leader,
+    leadership::has_lease,
     messages::{self, ANYONE, MembersChange, PeerRejection, REMOVED, Request},
     peers::CallError,
+    pre_vote,
     proposer::{self, AllowedWriter, Proposal},
     reserve::is_full,
     snapshot_stream::ChunkPosition,
@@ -69,13 +71,20 @@ impl Member {
         }
         // A member that was removed while it was down does not know it, and requests votes. While there is a leader, it
         // gets none anyway.
-        let has_leader = || self.metrics.borrow().current_leader.is_some();
+        let has_leader =
+            || !self.log.health().is_isolated() && self.metrics.borrow().current_leader.is_some();
         if matches!(request, Request::Vote(_))
             && !is_member(envelope.from)
             && is_member(self.id)
             && has_leader()
         {
             anyhow::bail!(REMOVED);
+        }
+        // These requests would wait for the disk, and pile up.
+        let needs_disk =
+            matches!(request, Request::Append(_) | Request::Vote(_) | Request::Lead | Request::CheckSpace);
+        if (needs_disk || is_for_leader) && self.log.health().is_stalled() {
+            anyhow::bail!(PeerRejection::DiskStalled);
         }
         match request {
             Request::Append(mut request) => {
@@ -103,14 +112,14 @@ impl Member {
                             self.log.record_refusal(request.leader_commit.map_or(0, |id| id.index));
                         }
                         request.entries.clear();
-                        let reply = self.raft.append_entries(request).await?;
+                        let reply = self.append(request).await?;
                         if matches!(reply, AppendEntriesResponse::Success) {
                             return Err(error.into());
                         }
                         return Ok(messages::write_json(writer, &reply)?);
                     }
                 }
-                messages::write_json(writer, &self.raft.append_entries(request).await?)?;
+                messages::write_json(writer, &self.append(request).await?)?;
             }
             Request::Vote(request) => messages::write_json(writer, &self.raft.vote(request).await?)?,
             Request::Chunk(position, chunk) => {
@@ -137,12 +146,16 @@ impl Member {
             Request::Members => messages::write_json(writer, &self.members())?,
             Request::ReadPoint { is_for_write } => writer.u64(self.read_point_here(is_for_write).await?),
             Request::Lead => self.raft.trigger().elect().await?,
+            Request::PreVote => {
+                messages::write_json(writer, &pre_vote::grants(&self.handover, self.log.health()))?;
+            }
+            Request::Probe(_) => messages::write_json(writer, &self.findings())?,
             Request::CheckSpace => {
                 self.state_machine.check_proposal(proposer::BATCH_BYTES / 4, false)?;
                 self.log.reserve(proposer::BATCH_BYTES, false).await?;
             }
             Request::Change(change) => {
-                let Leader::Here(_) = leader(&self.metrics.borrow()) else {
+                let Leader::Here(_) = self.leader() else {
                     return Err(StoreError::NoLeader.into());
                 };
                 writer.u64(self.change_here(change).await?);
@@ -152,6 +165,17 @@ impl Member {
             }
         }
         Ok(())
+    }
+
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> anyhow::Result<AppendEntriesResponse<u64>> {
+        let response = self.raft.append_entries(request).await?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.log.health().record_leader();
+        }
+        Ok(response)
     }
 
     /// Allocates disk space for the leader's entries, whose message has this size.
@@ -224,7 +248,7 @@ impl Member {
     /// The members as seen by the leader, which is in contact with all of them. Without a leader, this member's own
     /// view.
     pub async fn all_members(&self) -> Vec<MemberStatus> {
-        let leader = leader(&self.metrics.borrow());
+        let leader = self.leader();
         let Leader::At { id, address } = leader else { return self.members() };
         if let Ok(Ok(mut reply)) = self.peers.call(id, &address, Request::Members).await
             && let Ok(members) = messages::read_json(&mut reply)
@@ -245,7 +269,7 @@ impl Member {
         let metrics = self.metrics.borrow();
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
-        let leader = match leader(&metrics) {
+        let leader = match self.log.health().leader(&metrics) {
             Leader::Here(_) => Some(self.id),
             Leader::At { id, .. } => Some(id),
             Leader::Unknown => None,
@@ -271,7 +295,7 @@ impl Member {
     pub async fn change(&self, change: MembersChange) -> Result<u64, StoreError> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         loop {
-            let known = leader(&self.metrics.borrow());
+            let known = self.leader();
             let leader = if known == Leader::Unknown { self.leader_of_others().await } else { known };
             match leader {
                 Leader::Here(_) => return self.change_here(change).await,
@@ -486,7 +510,7 @@ impl Member {
 
     /// The log index that covers all writes so far, whichever member is the leader.
     pub(super) async fn read_point(&self, is_for_write: bool) -> anyhow::Result<u64> {
-        let leader = leader(&self.metrics.borrow());
+        let leader = self.leader();
         match leader {
             Leader::Here(_) => self.read_point_here(is_for_write).await,
             Leader::At { id, address } => {
@@ -497,6 +521,7 @@ impl Member {
                 tokio::select! {
                     reply = self.peers.call(id, &address, question) => Ok(reply??.u64()?),
                     _ = is_replaced => Err(StoreError::NoLeader.into()),
+                    () = self.log.health().isolated() => Err(StoreError::NoLeader.into()),
                 }
             }
             Leader::Unknown => Err(StoreError::NoLeader.into()),

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{
     LogId, Member, MembersChange, Peer,
-    leadership::{Leader, leader},
+    leader::{Leader, leader},
     messages::{self, ANYONE, PeerRejection, REMOVED, Request},
     peers::CallError,
 };

@@ -12,7 +12,9 @@ use super::{DataStateMachine, blocking, location};
 use crate::{
     StoreError,
     raft::{
-        FailureCell, Log, LogId, Member, Metrics, START_TIMEOUT, handover::Handover, messages::Request,
+        FailureCell, Log, LogId, Member, Metrics, START_TIMEOUT,
+        handover::Handover,
+        messages::{PeerRejection, Request},
         peers::CallError,
     },
 };
@@ -113,8 +115,9 @@ impl Upkeep {
         }
         let responses = join_all(calls).await;
         let with_space = responses.iter().filter(|response| matches!(response, Ok(Ok(Ok(_))))).count();
-        let has_refusal =
-            responses.iter().any(|response| matches!(response, Ok(Ok(Err(CallError::Refused(_))))));
+        let has_refusal = responses
+            .iter()
+            .any(|response| matches!(response, Ok(Ok(Err(CallError::Refused(PeerRejection::Other(_)))))));
         let are_full = has_refusal && (with_space + 1) * 2 <= others.len() + 1;
         self.state_machine.shared.space.others_are_full.store(are_full, Ordering::Relaxed);
     }

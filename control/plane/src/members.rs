@@ -14,6 +14,7 @@ use http_body_util::Empty;
 use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
 use naru_access::auth::pki::Pki;
+use naru_guest_store_client::connect_with_small_packets;
 use naru_store::{MemberStream, Transport};
 use rustls::{
     AlertDescription, ClientConfig, RootCertStore,
@@ -58,14 +59,14 @@ pub(super) struct MemberResponse {
 #[derive(Default)]
 pub(super) struct MemberTransport {
     /// Without an ALPN name, which each connection adds.
-    member: OnceLock<ClientConfig>,
+    member: Arc<OnceLock<ClientConfig>>,
     http: OnceLock<ClientConfig>,
 }
 
 impl MemberTransport {
     pub fn use_certificates(&self, pki: &Pki) -> Result<(), String> {
         // Only members have certificates of the proxy's CA.
-        for (place, certificate) in [(&self.member, &pki.proxy_client), (&self.http, &pki.kubelet_client)] {
+        for (place, certificate) in [(&*self.member, &pki.proxy_client), (&self.http, &pki.kubelet_client)] {
             let mut roots = RootCertStore::empty();
             for certificate in CertificateDer::pem_slice_iter(pki.ca().as_bytes()) {
                 let certificate = certificate.map_err(|error| error.to_string())?;
@@ -81,7 +82,7 @@ impl MemberTransport {
 
     /// Sends a GET request on a new connection. The caller sets the deadline.
     pub async fn get(&self, address: &str, path: &str) -> io::Result<MemberResponse> {
-        let stream = dial(self.http.get().cloned(), b"http/1.1", address.to_owned()).await?;
+        let stream = dial(self.http.get().cloned(), b"http/1.1", address.to_owned(), Packets::Small).await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(io::Error::other)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
@@ -91,14 +92,24 @@ impl MemberTransport {
     }
 }
 
+#[derive(Clone, Copy)]
+enum Packets {
+    Small,
+    FullSize,
+}
+
 async fn dial(
     config: Option<ClientConfig>,
     protocol: &[u8],
     address: String,
+    packets: Packets,
 ) -> io::Result<TlsStream<TcpStream>> {
     let mut config = config.ok_or_else(|| io::Error::other("this member is starting"))?;
     config.alpn_protocols = vec![protocol.to_vec()];
-    let stream = TcpStream::connect(address).await?;
+    let stream = match packets {
+        Packets::Small => connect_with_small_packets(&address).await?,
+        Packets::FullSize => TcpStream::connect(address).await?,
+    };
     stream.set_nodelay(true)?;
     naru_connections::close_if_silent(&stream)?;
     let name = ServerName::try_from(SERVER_NAME).expect("it is a host name");
@@ -121,15 +132,29 @@ async fn dial_store(
     config: Option<ClientConfig>,
     protocol: &[u8],
     address: String,
+    packets: Packets,
 ) -> io::Result<Box<dyn MemberStream>> {
-    let stream = dial(config, protocol, address).await?;
+    let stream = dial(config, protocol, address, packets).await?;
     naru_connections::close_if_host_is_lost(stream.get_ref().0)?;
     Ok(Box::new(stream))
 }
 
 impl Transport for MemberTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        Box::pin(dial_store(self.member.get().cloned(), MEMBER_PROTOCOL, address))
+        Box::pin(dial_store(self.member.get().cloned(), MEMBER_PROTOCOL, address, Packets::Small))
+    }
+
+    fn with_full_size_packets(&self) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(ProbeTransport(self.member.clone())))
+    }
+}
+
+/// Connects as other programs of the host do, to find the links on which they lose packets.
+struct ProbeTransport(Arc<OnceLock<ClientConfig>>);
+
+impl Transport for ProbeTransport {
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
+        Box::pin(dial_store(self.0.get().cloned(), MEMBER_PROTOCOL, address, Packets::FullSize))
     }
 }
 
@@ -138,7 +163,7 @@ pub(super) struct ProtocolTransport(pub Arc<MemberTransport>, pub &'static [u8])
 
 impl Transport for ProtocolTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        Box::pin(dial_store(self.0.member.get().cloned(), self.1, address))
+        Box::pin(dial_store(self.0.member.get().cloned(), self.1, address, Packets::Small))
     }
 }
 

@@ -7,7 +7,6 @@ use naru_tasks::TICK;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufStream},
-    net::TcpStream,
     sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot},
     time::{Instant, sleep},
 };
@@ -15,6 +14,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::{
     protocol::{Protocol, Reply, ServiceError},
+    tcp::connect_with_small_packets,
     wire::{self, Header},
 };
 
@@ -62,7 +62,7 @@ impl<P: Protocol> Connection<P> {
         token: String,
         ping_timeout: Duration,
     ) -> io::Result<Result<Self, P::Error>> {
-        let stream = TcpStream::connect(server).await?;
+        let stream = connect_with_small_packets(server).await?;
         stream.set_nodelay(true)?;
         rustix::net::sockopt::set_tcp_user_timeout(&stream, HOST_TIMEOUT.as_millis() as u32)?;
         let name = SERVER_NAME.try_into().expect("it is a host name");

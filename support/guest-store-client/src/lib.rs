@@ -10,6 +10,7 @@ mod client; // Failover between servers.
 mod connection; // Pipelined requests to one server.
 mod payload;
 mod protocol;
+mod tcp;
 mod window; // The bound on requests in flight.
 pub mod wire;
 
@@ -18,6 +19,7 @@ pub use client::{Access, AccessError, FAILOVER_TIMEOUT, FailoverClient};
 pub use connection::{Connection, RESPONSE_TIMEOUT};
 pub use payload::Payload;
 pub use protocol::{ErrorKind, Protocol, Reply, ServiceError};
+pub use tcp::connect_with_small_packets;
 pub use window::Window;
 
 /// The audience of the tokens with which pods authenticate.

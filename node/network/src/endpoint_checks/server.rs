@@ -1,8 +1,8 @@
 //! Reports to other nodes whether the worker of an endpoint on this node responds.
 //!
 //! A probe is a TCP connection, so that the kernel's part of it tells a frozen runtime from a lost host. The client sends
-//! the endpoint's address and a newline. It gets one byte back, or nothing for as long as the worker is frozen. The pod
-//! notices none of this.
+//! the endpoint's address and a newline. It gets a line back, or nothing for as long as the worker is frozen. The pod
+//! notices none of this. Both lines are padded to fill a packet, so a link that loses large packets loses probes, too.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -21,10 +21,11 @@ use crate::Network;
 
 const PORT: u16 = 10271;
 /// The response for a WebAssembly container whose worker responds.
-const SERVED: u8 = b'+';
+const SERVED: &str = "+";
 /// The response for all other addresses, such as those of Linux containers.
-const NOT_SERVED: u8 = b'-';
-const MAX_QUERY_BYTES: u64 = 64;
+const NOT_SERVED: &str = "-";
+/// Fills a jumbo frame.
+const MAX_LINE_BYTES: u32 = 9000;
 /// The maximum number of probes in flight; one source gets half. Further ones are closed, which clients take for a sign of life.
 const MAX_CONNECTIONS: u64 = 2048;
 /// The longest life of a connection. Clients give up much earlier.
@@ -43,8 +44,21 @@ pub(super) fn address(range: Ipv4Net) -> SocketAddr {
 pub(super) async fn query(mut stream: TcpStream, endpoint: SocketAddr) -> bool {
     // A reset leaves no socket in `TIME_WAIT`.
     let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
-    stream.write_all(format!("{endpoint}\n").as_bytes()).await.is_ok()
-        && stream.read_u8().await.is_ok_and(|response| response == SERVED)
+    write_padded(&mut stream, &endpoint.to_string()).await.is_ok()
+        && read_padded(&mut stream).await.is_ok_and(|response| response == SERVED)
+}
+
+async fn write_padded(stream: &mut TcpStream, text: &str) -> io::Result<()> {
+    let width = SockRef::from(&*stream).tcp_mss()?.clamp(1, MAX_LINE_BYTES) as usize - 1;
+    let line = format!("{text}{}\n", " ".repeat(width.saturating_sub(text.len())));
+    stream.write_all(line.as_bytes()).await
+}
+
+async fn read_padded(stream: &mut TcpStream) -> io::Result<String> {
+    let mut line = String::new();
+    BufReader::new(stream.take(MAX_LINE_BYTES.into())).read_line(&mut line).await?;
+    line.truncate(line.find([' ', '\n']).unwrap_or(line.len()));
+    Ok(line)
 }
 
 /// Serves probes until the future is dropped.
@@ -102,16 +116,12 @@ async fn listen(address: SocketAddr) -> TcpListener {
 }
 
 async fn respond(network: &Network, mut stream: TcpStream) -> io::Result<()> {
-    let mut line = String::new();
-    BufReader::with_capacity(MAX_QUERY_BYTES as usize, (&mut stream).take(MAX_QUERY_BYTES))
-        .read_line(&mut line)
-        .await?;
-    let endpoint: SocketAddr = line.trim_end().parse().map_err(io::Error::other)?;
+    let endpoint: SocketAddr = read_padded(&mut stream).await?.parse().map_err(io::Error::other)?;
     let is_served = tokio::select! {
         is_served = network.serves(endpoint) => is_served,
         _ = stream.read_u8() => return Ok(()), // The client has given up.
     };
-    stream.write_u8(if is_served { SERVED } else { NOT_SERVED }).await
+    write_padded(&mut stream, if is_served { SERVED } else { NOT_SERVED }).await
 }
 
 impl Network {

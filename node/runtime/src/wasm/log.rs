@@ -13,8 +13,9 @@ use std::{
     io::{self, Write},
     path::{Path, PathBuf},
     sync::{
-        Arc, Weak,
+        Arc, LazyLock, Weak,
         atomic::{AtomicUsize, Ordering},
+        mpsc,
     },
 };
 
@@ -23,6 +24,7 @@ use naru_wasi_shim::{LogStream, LogWriter};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use super::write_queue::WriteQueue;
 use crate::error::PodError;
 
 /// A line with more bytes is split into several entries.
@@ -35,26 +37,34 @@ const MAX_FILE: u64 = 16 << 20;
 const MAX_OPEN: usize = 1024;
 /// Bytes that may be buffered for an attached client; a container never blocks on a client.
 const MAX_WAITING: usize = 1 << 20;
+const GAP: &[u8] = b"naru: earlier output was dropped, because the node's disk had stalled";
 
 static OPEN: AtomicUsize = AtomicUsize::new(0);
+static WRITES: LazyLock<Arc<WriteQueue>> = LazyLock::new(Arc::default);
 
 pub struct LogFile {
-    /// The log file. `None` if the output is not logged.
-    path: Option<PathBuf>,
+    /// `None` if the output is not logged. Locked only by the thread of [`WRITES`].
+    file: Option<Arc<Mutex<RotatedFile>>>,
+    /// Held while lines are queued.
+    state: Mutex<LogState>,
+}
+
+struct RotatedFile {
+    path: PathBuf,
     /// A directory above the file, in which pods may create symlinks.
     root: PathBuf,
-    max_file: u64,
-    /// Held while lines are written to the file.
-    state: Mutex<LogState>,
+    max_size: u64,
+    file: Option<File>,
+    size: u64,
+    has_failed: bool,
 }
 
 #[derive(Default)]
 struct LogState {
-    file: Option<File>,
-    size: u64,
     /// The incomplete last line of each stream.
     unfinished: [Vec<u8>; 2],
-    has_failed: bool,
+    /// Whether the last lines were dropped.
+    has_gap: bool,
     /// Clients that get a copy of all further output.
     attached: Vec<Weak<Waiting>>,
 }
@@ -137,24 +147,20 @@ impl LogFile {
     }
 
     fn with_max_file(root: &Path, path: Option<&Path>, max_file: u64) -> io::Result<Self> {
-        let size = path.map_or(Ok(0), size)?;
-        let state = LogState { size, ..LogState::default() };
-        let (path, root) = (path.map(Path::to_owned), root.to_owned());
-        Ok(Self { path, root, max_file, state: Mutex::new(state) })
-    }
-
-    fn open(&self, path: &Path) -> io::Result<File> {
-        guest_files::open_to_append(&self.root, path, 0o666)
+        let Some(path) = path else { return Ok(Self { file: None, state: Mutex::default() }) };
+        WRITES.start()?;
+        let (size, path, root) = (size(path)?, path.to_owned(), root.to_owned());
+        let file = RotatedFile { path, root, max_size: max_file, file: None, size, has_failed: false };
+        Ok(Self { file: Some(Arc::new(Mutex::new(file))), state: Mutex::default() })
     }
 
     /// Continues in a new file at the same path, after the old one was renamed.
     pub fn reopen(&self) -> io::Result<()> {
-        let mut state = self.state();
-        state.close();
-        if let Some(path) = &self.path {
-            state.size = self.open(path)?.metadata()?.len();
-        }
-        Ok(())
+        let Some(file) = self.file.clone() else { return Ok(()) };
+        let (sender, reopened) = mpsc::channel();
+        WRITES.push(0, move || drop(sender.send(file.lock().reopen())));
+        WRITES.flush();
+        reopened.try_recv().unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     pub fn attach(&self) -> Attached {
@@ -179,47 +185,19 @@ impl LogFile {
                 append(&mut lines, &now, stream, 'P', &text);
             }
         }
-        self.put(&mut state, &lines);
-        state.close();
-    }
-
-    fn put(&self, state: &mut LogState, lines: &[u8]) {
-        if lines.is_empty() {
-            return;
-        }
-        match self.try_put(state, lines) {
-            Ok(()) => state.has_failed = false,
-            // The container keeps running; its output is lost until writes succeed again.
-            Err(error) if !state.has_failed => {
-                tracing::warn!(path = ?self.path, %error, "a container's output is lost");
-                state.has_failed = true;
-            }
-            Err(_) => {}
+        self.put(&mut state, lines);
+        if let Some(file) = self.file.clone() {
+            WRITES.push(0, move || file.lock().close());
+            WRITES.flush();
         }
     }
 
-    fn try_put(&self, state: &mut LogState, lines: &[u8]) -> io::Result<()> {
-        let Some(path) = &self.path else { return Ok(()) };
-        if state.size > 0 && state.size + lines.len() as u64 > self.max_file {
-            state.close();
-            let mut rotated = path.clone().into_os_string();
-            rotated.push(".1");
-            fs::rename(path, rotated)?;
-            state.size = 0;
+    fn put(&self, state: &mut LogState, mut lines: Vec<u8>) {
+        let Some(file) = self.file.clone().filter(|_| !lines.is_empty()) else { return };
+        if state.has_gap {
+            append(&mut lines, &timestamp(), LogStream::Stderr, 'F', GAP);
         }
-        if let Some(file) = &mut state.file {
-            append_whole(file, lines)?;
-        } else {
-            let mut file = self.open(path)?;
-            append_whole(&mut file, lines)?;
-            if OPEN.fetch_add(1, Ordering::Relaxed) < MAX_OPEN {
-                state.file = Some(file);
-            } else {
-                OPEN.fetch_sub(1, Ordering::Relaxed);
-            }
-        }
-        state.size += lines.len() as u64;
-        Ok(())
+        state.has_gap = !WRITES.push(lines.capacity(), move || file.lock().put(&lines));
     }
 
     fn state(&self) -> MutexGuard<'_, LogState> {
@@ -227,11 +205,62 @@ impl LogFile {
     }
 }
 
+impl RotatedFile {
+    fn open(&self) -> io::Result<File> {
+        guest_files::open_to_append(&self.root, &self.path, 0o666)
+    }
+
+    fn reopen(&mut self) -> io::Result<()> {
+        self.close();
+        self.size = self.open()?.metadata()?.len();
+        Ok(())
+    }
+
+    fn put(&mut self, lines: &[u8]) {
+        match self.try_put(lines) {
+            Ok(()) => self.has_failed = false,
+            // The container keeps running; its output is lost until writes succeed again.
+            Err(error) if !self.has_failed => {
+                tracing::warn!(path = ?self.path, %error, "a container's output is lost");
+                self.has_failed = true;
+            }
+            Err(_) => {}
+        }
+    }
+
+    fn try_put(&mut self, lines: &[u8]) -> io::Result<()> {
+        if self.size > 0 && self.size + lines.len() as u64 > self.max_size {
+            self.close();
+            fs::rename(&self.path, self.path.with_added_extension("1"))?;
+            self.size = 0;
+        }
+        if let Some(file) = &mut self.file {
+            append_whole(file, lines)?;
+        } else {
+            let mut file = self.open()?;
+            append_whole(&mut file, lines)?;
+            if OPEN.fetch_add(1, Ordering::Relaxed) < MAX_OPEN {
+                self.file = Some(file);
+            } else {
+                OPEN.fetch_sub(1, Ordering::Relaxed);
+            }
+        }
+        self.size += lines.len() as u64;
+        Ok(())
+    }
+
+    fn close(&mut self) {
+        if self.file.take().is_some() {
+            OPEN.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
 impl LogWriter for LogFile {
     fn write(&self, stream: LogStream, bytes: &[u8]) {
         let mut state = self.state();
         state.attached.retain(|reader| reader.upgrade().is_some_and(|reader| reader.put(stream, bytes)));
-        if self.path.is_none() {
+        if self.file.is_none() {
             return;
         }
         let mut lines = Vec::new();
@@ -261,25 +290,19 @@ impl LogWriter for LogFile {
                 *unfinished = Vec::new();
             }
         }
-        self.put(&mut state, &lines);
+        self.put(&mut state, lines);
     }
 }
 
-impl Drop for LogFile {
+impl Drop for RotatedFile {
     fn drop(&mut self) {
-        self.state().close();
+        self.close();
     }
 }
 
 impl LogState {
     fn unfinished(&mut self, stream: LogStream) -> &mut Vec<u8> {
         &mut self.unfinished[usize::from(stream == LogStream::Stderr)]
-    }
-
-    fn close(&mut self) {
-        if self.file.take().is_some() {
-            OPEN.fetch_sub(1, Ordering::Relaxed);
-        }
     }
 }
 
@@ -325,8 +348,12 @@ mod tests {
         (dir, log)
     }
 
-    fn path_of(log: &LogFile) -> &Path {
-        log.path.as_deref().unwrap()
+    /// The path, once all lines are in the file.
+    fn path_of(log: &LogFile) -> PathBuf {
+        let (sender, written) = mpsc::channel();
+        assert!(WRITES.push(0, move || sender.send(()).unwrap()));
+        written.recv().unwrap();
+        log.file.as_ref().unwrap().lock().path.clone()
     }
 
     /// The log's lines without their timestamps, which are validated.
@@ -349,9 +376,9 @@ mod tests {
         log.write(LogStream::Stdout, b"one\ntwo ");
         log.write(LogStream::Stderr, b"oh");
         log.write(LogStream::Stdout, b"halves\n\n");
-        assert_eq!(lines(path_of(&log)), ["stdout F one", "stdout F two halves", "stdout F "]);
+        assert_eq!(lines(&path_of(&log)), ["stdout F one", "stdout F two halves", "stdout F "]);
         log.finish();
-        assert_eq!(lines(path_of(&log))[3], "stderr P oh");
+        assert_eq!(lines(&path_of(&log))[3], "stderr P oh");
     }
 
     #[tokio::test]
@@ -386,7 +413,7 @@ mod tests {
         log.write(LogStream::Stdout, &vec![b'a'; MAX_LINE - 1]);
         log.write(LogStream::Stdout, &vec![b'b'; MAX_LINE - 1]);
         log.write(LogStream::Stdout, b"end\n");
-        let lines = lines(path_of(&log));
+        let lines = lines(&path_of(&log));
         let shape = lines.iter().map(|line| (&line[..9], line.len() - 9)).collect::<Vec<_>>();
         assert_eq!(shape, [("stdout P ", MAX_LINE), ("stdout P ", MAX_LINE), ("stdout F ", 1)]);
         let text: String = lines.iter().map(|line| &line[9..]).collect();
@@ -400,10 +427,10 @@ mod tests {
             log.write(LogStream::Stdout, format!("line {number}\n").as_bytes());
         }
         let log_dir = dir.path().join("pod/main");
-        assert_eq!(fs::read_dir(&log_dir).unwrap().count(), 2);
         assert!(fs::metadata(path_of(&log)).unwrap().len() <= 1000);
+        assert_eq!(fs::read_dir(&log_dir).unwrap().count(), 2);
         let older = lines(&log_dir.join("0.log.1"));
-        let newer = lines(path_of(&log));
+        let newer = lines(&path_of(&log));
         assert_eq!(newer.last().unwrap(), "stdout F line 499");
         assert_eq!(older.len() + newer.len(), 500 - older[0][14..].parse::<usize>().unwrap());
     }
@@ -418,7 +445,7 @@ mod tests {
         log.reopen().unwrap();
         log.write(LogStream::Stdout, b"after\n");
         assert_eq!(lines(&aside), ["stdout F before", "stdout F between"]);
-        assert_eq!(lines(path_of(&log)), ["stdout F after"]);
+        assert_eq!(lines(&path_of(&log)), ["stdout F after"]);
     }
 
     #[test]

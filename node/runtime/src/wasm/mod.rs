@@ -31,6 +31,7 @@ mod source; // The source address of connections.
 pub mod spin; // Spin applications.
 mod standby; // Log lines, imports and traces, for the node's telemetry.
 pub mod worker; // Processes for trust groups.
+mod write_queue; // The thread that writes logs.
 
 use std::{
     path::{Path, PathBuf},

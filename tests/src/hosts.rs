@@ -7,8 +7,10 @@
 
 mod delay;
 mod disk;
+mod illness;
 
 pub use disk::Loss;
+pub use illness::{Illness, IllnessGuard};
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,5 @@
 //! Clients of all members of a control plane write, read and watch a few ConfigMaps, while members are killed, paused and cut
-//! off, hosts lose power, disks fill up, and logs lose their last write.
+//! off, hosts lose power or fall ill, disks fill up, and logs lose their last write.
 //! The history of the clients' requests must be consistent with a single copy of the objects: see
 //! `naru_tests::history`. Other clients check the key-value store: see `counter`.
 //!
@@ -22,7 +22,7 @@ use naru_tests::{
     api::{Api, Reply},
     eventually,
     history::{Event, EventKind, History, Object, Operation, Request, Response, Revision},
-    hosts::{Host, Network},
+    hosts::{Host, Illness, Network},
     is_soak,
     members::leader,
 };
@@ -184,11 +184,13 @@ enum Trouble {
     Paused,
     /// The member is partitioned from the others. Clients still reach it.
     CutOff,
+    Ill(Illness),
     DiskFull,
     LogCut,
 }
 
 impl Trouble {
+    /// All but the illnesses.
     const ALL: [Self; 7] = [
         Self::Killed,
         Self::LosesPower,
@@ -220,6 +222,10 @@ impl Trouble {
                 network.partition(&[&rest[0]], &others);
                 sleep(time).await;
                 network.heal();
+            }
+            Self::Ill(illness) => {
+                let _guard = illness.inject(&hosts[number], &hosts[(number + 1) % MEMBERS]);
+                sleep(time).await;
             }
             Self::DiskFull => {
                 let host = &mut hosts[number];
@@ -293,7 +299,11 @@ async fn round(
         while round.began.elapsed() < ROUND {
             // The times are part of the test; nothing waits for a state here.
             sleep(Duration::from_millis(rng.random_range(0..1500))).await;
-            let trouble = Trouble::ALL[rng.random_range(0..Trouble::ALL.len())];
+            let trouble = if rng.random_ratio(1, 4) {
+                Trouble::Ill(Illness::ALL[rng.random_range(0..Illness::ALL.len())])
+            } else {
+                Trouble::ALL[rng.random_range(0..Trouble::ALL.len())]
+            };
             let (host, time) = (rng.random_range(0..MEMBERS), rng.random_range(100..5000));
             println!("{:9.3} s {trouble:?}: member {host}", round.began.elapsed().as_secs_f64());
             trouble.happen(network, hosts, host, Duration::from_millis(time)).await;

@@ -4,7 +4,7 @@
 //! For each fault, it prints the failed requests and the longest gap between two responses. It asserts no times but a generous
 //! bound on recovery, which is shorter than the control plane needs to notice a lost node.
 //!
-//! `make soak` has all faults, and the gate one of each sort. `NARU_TORTURE_FAULTS` chooses others by a word of their names,
+//! `make soak` has all faults, and the gate a few. `NARU_TORTURE_FAULTS` chooses others by a word of their names,
 //! such as `Worker,Drain`.
 
 mod data;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use data::DataHistory;
 use deployment::Deployment;
 use fault::{Fault, Process};
-use naru_tests::{DEADLINE, is_soak};
+use naru_tests::{DEADLINE, hosts::Illness, is_soak};
 use traffic::{Selection, Stream, Traffic};
 
 /// The bound on recovery at the gateways that a fault has spared. Nodes count as lost after 50 seconds.
@@ -55,6 +55,7 @@ fn faults() -> Vec<Fault> {
     let mut all = vec![PowerLoss, QuickReboot, Rollout, Drain, FullDisk, MemoryPressure, NoMajority];
     all.extend(processes.into_iter().flat_map(|process| [Kill(process), Freeze(process)]));
     all.extend([5, 41, 120].map(|seconds| Partition { seconds }));
+    all.extend(Illness::ALL.map(Ill));
     all.push(Restore);
     if let Ok(words) = std::env::var("NARU_TORTURE_FAULTS") {
         all.retain(|fault| words.split(',').any(|word| format!("{fault:?}").contains(word)));
@@ -90,6 +91,9 @@ async fn check(fault: Fault, deployment: &mut Deployment, history: &mut History)
     violations.extend(traffic.serves(expected, Instant::now(), RECOVERY).await.err());
     // The fault's duration is part of the test; nothing waits for a state here.
     tokio::time::sleep_until((began + fault.duration()).into()).await;
+    if let Fault::Ill(illness) = fault {
+        deployment.status_names(victim, illness).await;
+    }
     injected.repair(deployment).await;
     let repaired = Instant::now();
     violations.extend(traffic.serves(&everything, repaired, DEADLINE).await.err());

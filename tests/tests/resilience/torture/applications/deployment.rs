@@ -6,7 +6,7 @@ use naru_tests::{
     CommandOutput, Kubectl,
     api::Api,
     eventually, eventually_within, finish, guest,
-    hosts::{Host, Network},
+    hosts::{Host, Illness, Network},
     members::{NAMES, leader},
     naru_binary, sample,
 };
@@ -100,6 +100,7 @@ impl Deployment {
             fault,
             Fault::Kill(Process::Server)
                 | Fault::Freeze(Process::Server)
+                | Fault::Ill(_)
                 | Fault::PowerLoss
                 | Fault::FullDisk
         );
@@ -158,6 +159,22 @@ impl Deployment {
             };
             let has_all = nodes.len() == BUSY_APPLICATIONS.len() + IDLE_APPLICATIONS.len();
             if has_all && nodes.values().all(are_apart) { Ok(()) } else { Err(format!("{nodes:?}")) }
+        })
+        .await;
+    }
+
+    /// Waits until `naru status` names the illness of the host with this index.
+    pub async fn status_names(&self, host: usize, illness: Illness) {
+        let problem = match illness {
+            Illness::StalledDisk => "has a disk that finishes no writes",
+            Illness::CutLink | Illness::OneWayLoss => "has no contact with",
+            Illness::LargePacketLoss => "loses large packets",
+            Illness::RandomLoss => return, // TCP hides it.
+        };
+        let warning = format!("the server {} {problem}", self.hosts[host].name);
+        eventually(&warning, async || {
+            let warnings = self.naru(&["status"]).stderr;
+            if warnings.contains(&warning) { Ok(()) } else { Err(warnings) }
         })
         .await;
     }

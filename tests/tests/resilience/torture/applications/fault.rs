@@ -2,7 +2,13 @@
 
 use std::time::Duration;
 
-use naru_tests::{eventually, hosts::Host, is_soak, memory_cgroup::MemoryCgroup, signal};
+use naru_tests::{
+    eventually,
+    hosts::{Host, Illness, IllnessGuard},
+    is_soak,
+    memory_cgroup::MemoryCgroup,
+    signal,
+};
 use rustix::process::Signal;
 
 use super::deployment::Deployment;
@@ -20,6 +26,7 @@ pub enum Fault {
     Partition {
         seconds: u64,
     },
+    Ill(Illness),
     Kill(Process),
     Freeze(Process),
     /// Another program fills the disk.
@@ -66,18 +73,23 @@ pub struct InjectedFault {
     /// The processes that were killed or frozen.
     pids: Vec<u32>,
     cgroup: Option<MemoryCgroup>,
+    illness: Option<IllnessGuard>,
 }
 
 impl Fault {
     /// Whether the gateway of the host with the fault goes on serving.
     pub fn spares_gateway(self) -> bool {
         let affects_runtime = matches!(self, Self::Kill(Process::Runtime) | Self::Freeze(Process::Runtime));
-        !affects_runtime && !matches!(self, Self::PowerLoss | Self::QuickReboot | Self::Partition { .. })
+        let loses_packets = matches!(self, Self::Ill(Illness::OneWayLoss | Illness::RandomLoss));
+        !affects_runtime
+            && !loses_packets
+            && !matches!(self, Self::PowerLoss | Self::QuickReboot | Self::Partition { .. })
     }
 
     pub fn fails_no_stateless_request(self) -> bool {
         match self {
             Self::Kill(process) | Self::Freeze(process) => process.is_service(),
+            Self::Ill(_) => false,
             Self::FullDisk | Self::MemoryPressure | Self::NoMajority | Self::Drain | Self::Rollout => true,
             Self::PowerLoss | Self::QuickReboot | Self::Partition { .. } | Self::Restore => false,
         }
@@ -89,6 +101,7 @@ impl Fault {
             Self::Partition { seconds } => seconds,
             Self::PowerLoss | Self::NoMajority | Self::Freeze(Process::Agent) if is_soak() => 75,
             Self::FullDisk | Self::MemoryPressure | Self::Freeze(Process::Server) if is_soak() => 30,
+            Self::Ill(_) if is_soak() => 30,
             Self::NoMajority => 8,
             _ => 0,
         })
@@ -101,7 +114,8 @@ impl Fault {
         victim: usize,
         on_effect: impl Fn(),
     ) -> InjectedFault {
-        let mut injected = InjectedFault { fault: self, victim, pids: Vec::new(), cgroup: None };
+        let mut injected =
+            InjectedFault { fault: self, victim, pids: Vec::new(), cgroup: None, illness: None };
         let (kubectl, host) = (deployment.kubectl_beside(victim), &mut deployment.hosts[victim]);
         let node = format!("node/{}", host.name);
         match self {
@@ -117,6 +131,10 @@ impl Fault {
             Self::Partition { .. } => {
                 let hosts = &deployment.hosts;
                 deployment.network.partition(&[&hosts[victim]], &others(victim).map(|index| &hosts[index]));
+            }
+            Self::Ill(illness) => {
+                let hosts = &deployment.hosts;
+                injected.illness = Some(illness.inject(&hosts[victim], &hosts[others(victim)[0]]));
             }
             Self::Kill(process) if process.is_service() => host.kill(process.subcommand()),
             Self::Kill(process) => injected.pids = signal_all(host, process, Signal::KILL),
@@ -163,6 +181,7 @@ impl InjectedFault {
         match self.fault {
             Fault::PowerLoss => boot(host),
             Fault::Partition { .. } => deployment.network.heal(),
+            Fault::Ill(_) => drop(self.illness),
             Fault::Kill(process) if process.is_service() => host.start_again(process.subcommand()),
             Fault::Freeze(process) if process.is_service() => host.resume(process.subcommand()),
             Fault::Kill(process) | Fault::Freeze(process) => {

@@ -1,6 +1,10 @@
-//! Shows on stderr what the pods of a rollout have to say: warning events, and the log of one that has failed.
+//! Shows on stderr what the pods of a rollout have to say: warning events, the progress of migrations, and the
+//! log of one that has failed.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{ListParams, LogParams};
@@ -10,13 +14,19 @@ use naru_application::{
     names::{CONTAINER, Track},
     task,
 };
-use naru_model::{Object as _, pod::is_ready};
+use naru_model::{
+    Object as _,
+    pod::{is_ready, phase},
+};
+use naru_sqlite_vfs::Progress;
 
 use super::{api::ApplicationApi, logs, progress::revision, retry::ATTEMPT_TIMEOUT};
 use crate::output;
 
 const LOG_LINES: usize = 20;
 const LOG_BYTES: i64 = 64 << 10;
+/// The time between two searches of the logs for the progress of migrations, and the timeout of one.
+const MIGRATION_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Prints each message about a rollout once.
 pub struct Reporter<'a> {
@@ -26,17 +36,21 @@ pub struct Reporter<'a> {
     /// Whether the write replaces a version that has failed, whose pods may repeat their error until they are deleted.
     follows_failure: bool,
     shown: BTreeSet<String>,
+    /// The last search for migrations. `None` if the version has neither those nor a release command.
+    searched: Option<Instant>,
 }
 
 impl<'a> Reporter<'a> {
     pub fn new(api: &'a ApplicationApi, written: &Application) -> Self {
         let latest = written.status.as_ref().and_then(|status| status.history.last());
         let follows_failure = latest.is_some_and(|record| record.state == VersionState::Failed);
+        let version = &written.spec.version;
         Self {
             api,
             follows_failure,
             since: revision(written.metadata.resource_version.as_deref()),
             shown: BTreeSet::new(),
+            searched: (version.migrations.is_some() || !version.release.is_empty()).then(Instant::now),
         }
     }
 
@@ -53,6 +67,31 @@ impl<'a> Reporter<'a> {
         for warning in warnings.ok().flatten().unwrap_or_default() {
             self.show(format!("warning: {warning}"));
         }
+    }
+
+    /// Shows how far a large transaction of a migration or a release command is. Errors are ignored.
+    pub async fn show_migrations(&mut self) {
+        if self.searched.is_some_and(|time| time.elapsed() >= MIGRATION_INTERVAL) {
+            if let Ok(Some(line)) = tokio::time::timeout(MIGRATION_INTERVAL, self.migration_progress()).await
+            {
+                self.show(line);
+            }
+            self.searched = Some(Instant::now());
+        }
+    }
+
+    async fn migration_progress(&self) -> Option<String> {
+        let mut pods = self.api.list_of_tasks::<Pod>().await.ok()?;
+        pods.extend(self.api.list::<Pod>().await.ok()?);
+        pods.retain(|pod| phase(pod) == "Running" && !is_ready(pod));
+        let params = LogParams { tail_lines: Some(1), ..tail(false) };
+        for pod in &pods {
+            let log = self.api.namespaced::<Pod>().logs(pod.name(), &params).await.unwrap_or_default();
+            if let Some(start) = log.find(&format!("naru: {}", Progress::PREFIX)) {
+                return log[start..].trim_end().strip_prefix("naru: ").map(str::to_owned);
+            }
+        }
+        None
     }
 
     async fn warnings(&self) -> Option<Vec<String>> {

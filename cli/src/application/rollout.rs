@@ -131,6 +131,7 @@ pub async fn settled(
                 reporter.show(format!("waiting for {name}: {reason}"));
             }
             reporter.show_warnings().await;
+            reporter.show_migrations().await;
             reported_at = Instant::now();
         }
         poll_delay(started).await;
@@ -227,7 +228,11 @@ pub fn default_timeout(application: &Application) -> Duration {
     // A release command may wait for that of an earlier version.
     let releases: u32 = if application.spec.version.release.is_empty() { 0 } else { 2 };
     let releasing = (task::release_timeout(&application.spec) + task::DEADLINE_MARGIN) * releases;
-    releasing + Duration::from_secs(seconds.unsigned_abs().into()) + DEADLINE_MARGIN
+    let starting = match application.spec.version.migrations {
+        Some(_) => task::release_timeout(&application.spec),
+        None => Duration::from_secs(seconds.unsigned_abs().into()),
+    };
+    releasing + starting + DEADLINE_MARGIN
 }
 
 /// Waits for a certificate that has been ordered. Warns if there is none in time, and the URL is then that of plain HTTP.

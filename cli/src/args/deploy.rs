@@ -30,7 +30,7 @@ pub struct DeployArgs {
     /// The format for --dry-run.
     #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "yaml", requires = "dry_run")]
     pub output: ManifestFormat,
-    /// How long this version may take to become ready [default: 3m], and its release command before that [default: 10m].
+    /// How long this version may take to become ready [default: 3m, with new migrations 10m], and its release command before that [default: 10m].
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub timeout: Option<Duration>,
     #[command(flatten)]

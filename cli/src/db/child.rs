@@ -15,7 +15,7 @@ use naru_data_client::{
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse},
 };
 use naru_sqlite_vfs::{
-    Database,
+    Database, Maintenance, PageCache, Scratch, Unlimited,
     rusqlite::{Connection, types::Value},
 };
 
@@ -24,6 +24,8 @@ use super::{
     pipe::{self, ALLOW_UNCONFINED, Job, Report, Row, SOURCE_FILE, TARGET_FILE},
 };
 use crate::output;
+
+const CACHE_BYTES: usize = 32 << 20;
 
 /// The parent, as the data store.
 struct Relay;
@@ -38,20 +40,35 @@ fn work() -> anyhow::Result<()> {
     let job: Job = pipe::read(&mut io::stdin().lock())?;
     // SQLite seeds its random numbers from a file, at their first use.
     Connection::open_in_memory()?.query_row("SELECT random()", [], |_| Ok(()))?;
-    let confined = confinement::enter(matches!(job, Job::Normalize));
+    match job {
+        Job::Normalize => {
+            confine(true)?;
+            Ok(naru_sqlite_vfs::normalize(Path::new(SOURCE_FILE), Path::new(TARGET_FILE))?)
+        }
+        Job::Sql { name, sql, scratch_dir } => {
+            // Only a large transaction fails without this file.
+            let mut file = tempfile::tempfile_in(&scratch_dir).ok();
+            let missing = move || {
+                io::Error::other(format!("cannot create a file in {}; set TMPDIR", scratch_dir.display()))
+            };
+            confine(false)?;
+            run_sql(name, &sql, Scratch::new(move || file.take().ok_or_else(&missing)))
+        }
+    }
+}
+
+fn confine(needs_files: bool) -> anyhow::Result<()> {
+    let confined = confinement::enter(needs_files);
     let allowed = std::env::var(ALLOW_UNCONFINED).unwrap_or_default().to_lowercase();
     if !matches!(allowed.as_str(), "1" | "true" | "t" | "yes" | "y" | "on") {
         confined.with_context(|| {
             format!("this host cannot confine SQLite (if you trust the data, set {ALLOW_UNCONFINED}=true)")
         })?;
     }
-    match job {
-        Job::Normalize => Ok(naru_sqlite_vfs::normalize(Path::new(SOURCE_FILE), Path::new(TARGET_FILE))?),
-        Job::Sql { name, sql } => run_sql(name, &sql),
-    }
+    Ok(())
 }
 
-fn run_sql(name: DatabaseName, sql: &str) -> anyhow::Result<()> {
+fn run_sql(name: DatabaseName, sql: &str, scratch: Arc<Scratch>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build()?;
     let mut last_columns: Vec<String> = Vec::new();
     let on_row = move |columns: &[String], values: &[Value]| {
@@ -63,7 +80,17 @@ fn run_sql(name: DatabaseName, sql: &str) -> anyhow::Result<()> {
         let _ = send(&Report::Row(Row { columns: changed, values: values.iter().map(text).collect() }));
     };
     let result = runtime.block_on(async {
-        let database = Database::new(Arc::new(Relay), name);
+        let maintenance = Maintenance {
+            scratch,
+            report: Box::new(|progress| _ = send(&Report::Progress(progress.to_string()))),
+        };
+        let database = Database::new(
+            Arc::new(Relay),
+            name,
+            Arc::new(Unlimited),
+            PageCache::new(CACHE_BYTES),
+            Some(maintenance),
+        );
         naru_sqlite_vfs::run_script(&database, sql, on_row).await
     });
     runtime.shutdown_background();

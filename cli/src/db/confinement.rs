@@ -1,5 +1,5 @@
 //! Confines SQLite's process as a compiler is: no files, sockets, signals or programs. For an import it can open the files of its
-//! directory, and no others.
+//! directory, and no others. For statements it keeps one temporary file without a name.
 
 use std::{
     fs::File,
@@ -12,6 +12,7 @@ use nix::{
     sched::{CloneFlags, unshare},
     unistd::chroot,
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const MEMORY_BYTES: u64 = 4 << 30;
 
@@ -20,6 +21,7 @@ macro_rules! calls {
 }
 
 const TIME_CALLS: &[libc::c_long] = calls!(SYS_gettimeofday);
+const SCRATCH_CALLS: &[libc::c_long] = calls!(SYS_ftruncate SYS_pread64 SYS_pwrite64);
 /// There are none for links, which could lead the parent to another file.
 const FILE_CALLS: &[libc::c_long] = calls!(
     SYS_faccessat SYS_faccessat2 SYS_fchmod SYS_fcntl SYS_fdatasync SYS_fstat SYS_fsync SYS_ftruncate SYS_getcwd SYS_getdents64
@@ -35,7 +37,13 @@ const OLDER_FILE_CALLS: &[libc::c_long] = &[];
 /// Confines this process, which must have one thread. If one step fails, the other still applies.
 pub fn enter(needs_files: bool) -> io::Result<()> {
     if !needs_files {
-        return naru_wasi_shim::confine_process(MEMORY_BYTES, TIME_CALLS);
+        let size = Some(
+            getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX).min(naru_sqlite_vfs::MAX_SCRATCH_BYTES),
+        );
+        let limited =
+            setrlimit(Resource::Fsize, Rlimit { current: size, maximum: size }).map_err(io::Error::from);
+        return naru_wasi_shim::confine_process(MEMORY_BYTES, &[TIME_CALLS, SCRATCH_CALLS].concat())
+            .and(limited);
     }
     // Some distributions lack Landlock, and others forbid user namespaces.
     let restricted = change_root().or_else(|_| restrict_with_landlock()).map_err(|error| {

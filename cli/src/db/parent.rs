@@ -14,7 +14,10 @@ use tokio::{
 };
 
 use super::pipe::{self, ALLOW_UNCONFINED, Job, MAX_REPORT_BYTES, Report, Row};
-use crate::{children, output};
+use crate::{children, output, signals};
+
+/// The place of large transactions without `TMPDIR`. Many hosts keep `/tmp` in memory.
+const SCRATCH_DIR: &str = "/var/tmp";
 
 /// Dropping it kills the process.
 struct SqliteProcess {
@@ -29,31 +32,47 @@ pub async fn run_sql(
     sql: String,
     mut on_row: impl FnMut(Row) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut process = SqliteProcess::start(Path::new("/"), &Job::Sql { name: name.clone(), sql }).await?;
-    let mut holder = None;
-    loop {
-        match process.receive().await? {
-            Report::Request(operation) if is_of_transaction(&operation) => {
-                if let DatabaseOperation::Begin { lock, .. } = &operation {
-                    holder = lock.or(holder);
+    let scratch_dir = std::env::var_os("TMPDIR").and_then(|dir| std::path::absolute(dir).ok());
+    let job = Job::Sql {
+        name: name.clone(),
+        sql,
+        scratch_dir: scratch_dir.unwrap_or_else(|| SCRATCH_DIR.into()).into(),
+    };
+    let mut process = SqliteProcess::start(Path::new("/"), &job).await?;
+    let (mut holder, mut reserved) = (None, None);
+    let relaying = async {
+        loop {
+            match process.receive().await? {
+                Report::Request(operation) if is_of_transaction(&operation) => {
+                    if let DatabaseOperation::Begin { lock, .. } = &operation {
+                        holder = lock.or(holder);
+                    }
+                    if let DatabaseOperation::Reserve { commit, .. } = &operation {
+                        reserved = Some(*commit);
+                    }
+                    process.send(&service.database(name, operation).await).await?;
                 }
-                process.send(&service.database(name, operation).await).await?;
-            }
-            Report::Request(_) => {
-                process
-                    .send(&Err::<(), _>(Error::Unauthorized("`naru db sql` only runs transactions".into())))
-                    .await?;
-            }
-            Report::Row(row) => on_row(row)?,
-            Report::Finished(result) => {
-                // The application's writers would otherwise wait for a lock that the process has kept.
-                if let Some(holder) = holder {
-                    let _ = service.database(name, DatabaseOperation::Unlock(holder)).await;
+                Report::Request(_) => {
+                    process
+                        .send(&Err::<(), _>(Error::Unauthorized(
+                            "`naru db sql` only runs transactions".into(),
+                        )))
+                        .await?;
                 }
-                return process.finish(result).await;
+                Report::Row(row) => on_row(row)?,
+                Report::Progress(text) => eprintln!("naru: {:.200}", output::printable(&text, &[])),
+                Report::Finished(result) => return process.finish(result).await,
             }
         }
+    };
+    let result = signals::shutdown_token()?.run_until_cancelled(relaying).await;
+    // The application's writers would otherwise wait until these run out.
+    for operation in
+        reserved.map(DatabaseOperation::Release).into_iter().chain(holder.map(DatabaseOperation::Unlock))
+    {
+        let _ = service.database(name, operation).await;
     }
+    result.context("interrupted; the last transaction was committed either completely or not at all")?
 }
 
 /// Has [`pipe::SOURCE_FILE`] in `dir` checked, and copied to [`pipe::TARGET_FILE`]. The process can open no other files.
@@ -61,7 +80,9 @@ pub async fn normalize(dir: &Path) -> anyhow::Result<()> {
     let mut process = SqliteProcess::start(dir, &Job::Normalize).await?;
     match process.receive().await? {
         Report::Finished(result) => process.finish(result).await,
-        Report::Request(_) | Report::Row(_) => bail!("SQLite's process has sent an unexpected message"),
+        Report::Request(_) | Report::Row(_) | Report::Progress(_) => {
+            bail!("SQLite's process has sent an unexpected message")
+        }
     }
 }
 
@@ -72,6 +93,8 @@ fn is_of_transaction(operation: &DatabaseOperation) -> bool {
         DatabaseOperation::Begin { .. }
             | DatabaseOperation::Read { .. }
             | DatabaseOperation::Unlock(_)
+            | DatabaseOperation::Reserve { .. }
+            | DatabaseOperation::Release(_)
             | DatabaseOperation::Stage { parent: Some(_), .. }
             | DatabaseOperation::Commit(Commit { parent: Some(_), .. })
     )
@@ -85,6 +108,8 @@ impl SqliteProcess {
             .env_clear()
             .env("TMPDIR", ".")
             .envs(std::env::var_os(ALLOW_UNCONFINED).map(|value| (ALLOW_UNCONFINED, value)));
+        // Ctrl-C would look like a crash.
+        command.process_group(0);
         // With standard error, it could read and control the terminal.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().context("cannot start SQLite's process")?;

@@ -1,6 +1,9 @@
 //! The messages between `naru db` and SQLite's process, on its standard input and output: each is a length and postcard.
 
-use std::io::{self, Read};
+use std::{
+    ffi::OsString,
+    io::{self, Read},
+};
 
 use naru_data_client::databases::{DatabaseName, DatabaseOperation};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -16,7 +19,7 @@ pub const ALLOW_UNCONFINED: &str = "NARU_ALLOW_UNCONFINED_WORKER";
 /// The first message to the process. All others are the results of its requests.
 #[derive(Serialize, Deserialize)]
 pub enum Job {
-    Sql { name: DatabaseName, sql: String },
+    Sql { name: DatabaseName, sql: String, scratch_dir: OsString },
     Normalize,
 }
 
@@ -26,6 +29,7 @@ pub enum Report {
     /// It names no database: the parent knows the only one.
     Request(DatabaseOperation),
     Row(Row),
+    Progress(String),
     Finished(Result<(), String>),
 }
 

@@ -124,6 +124,8 @@ pub enum Command {
     /// With descriptors, in this order: standard input, if there is one; the directories of SQLite, of blobs and of
     /// assets, if their paths are not empty; each component's code, and its mounts; the listeners.
     Start(Box<Start>),
+    /// Waits for the migrations that outlast the start. `T` is `bool`: false if the container has exited instead.
+    AwaitPreparation,
     /// Makes the container exit with 0, unless it is in use. `T` is `bool`: whether it has.
     Unload,
     /// The pod has got a network namespace. With further listeners.

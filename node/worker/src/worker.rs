@@ -191,6 +191,7 @@ impl WorkerState {
                 running.container.stop(grace).await;
                 Ok(done(()))
             }
+            Command::AwaitPreparation => Ok(done(container()?.prepared().await)),
             Command::Unload => Ok(done(container()?.exit_if_unused())),
             Command::JoinNamespace => {
                 let running = self.running(id).ok_or(EXITED)?;

@@ -84,10 +84,18 @@ impl From<NetworkError> for DatabaseError {
 }
 
 /// Cancels `work` after [`TIMEOUT`].
-pub async fn with_timeout<T>(
+pub fn with_timeout<T>(
+    work: impl Future<Output = Result<T, DatabaseError>>,
+) -> impl Future<Output = Result<T, DatabaseError>> {
+    within(TIMEOUT, work)
+}
+
+/// Cancels `work` after `limit`.
+pub async fn within<T>(
+    limit: Duration,
     work: impl Future<Output = Result<T, DatabaseError>>,
 ) -> Result<T, DatabaseError> {
     let timed_out =
-        |_| DatabaseError::Connection(format!("timed out after {TIMEOUT:?}; the outcome is unknown"));
-    tokio::time::timeout(TIMEOUT, work).await.map_err(timed_out)?
+        |_| DatabaseError::Connection(format!("timed out after {limit:?}; the outcome is unknown"));
+    tokio::time::timeout(limit, work).await.map_err(timed_out)?
 }

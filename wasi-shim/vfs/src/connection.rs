@@ -26,10 +26,13 @@ use crate::{
 };
 
 /// SQLite's own cache is small, because any commit of another connection empties it.
-const SETTINGS: &str = "PRAGMA temp_store = MEMORY; PRAGMA journal_mode = MEMORY; PRAGMA cache_size = -512; PRAGMA cell_size_check = ON";
+const SETTINGS: &str = "PRAGMA temp_store = MEMORY; PRAGMA journal_mode = MEMORY; PRAGMA cache_size = -512";
+/// The cache's size also bounds the sorter's memory. Freed pages are zeroed, or a dropped table would go on filling the quota.
+const MAINTENANCE_SETTINGS: &str =
+    "PRAGMA temp_store = FILE; PRAGMA cache_size = -2048; PRAGMA secure_delete = ON";
 /// Setting these does nothing, whatever the host allows.
 const FIXED_PRAGMAS: &str =
-    "busy_timeout journal_mode locking_mode max_page_count page_size schema_version temp_store";
+    "busy_timeout journal_mode locking_mode max_page_count page_size schema_version temp_store threads";
 /// The settings that a replacement of the connection takes over, apart from `case_sensitive_like`.
 const COPIED_PRAGMAS: &str = "analysis_limit automatic_index defer_foreign_keys foreign_keys ignore_check_constraints \
     legacy_alter_table query_only recursive_triggers secure_delete";
@@ -78,7 +81,10 @@ impl PagedConnection {
         let mut sqlite = ffi::open_connection(pager.clone())?;
         database.host.configure(&mut sqlite)?;
         sqlite.busy_timeout(Duration::ZERO)?;
-        sqlite.execute_batch(&format!("{SETTINGS}; PRAGMA max_page_count = {MAX_DATABASE_PAGES}"))?;
+        sqlite.execute_batch(if database.maintenance.is_some() { MAINTENANCE_SETTINGS } else { SETTINGS })?;
+        sqlite.execute_batch(&format!(
+            "PRAGMA cell_size_check = ON; PRAGMA max_page_count = {MAX_DATABASE_PAGES}"
+        ))?;
         pager.lock().abandon();
 
         let (traces, counter_base) = (Arc::<Traces>::default(), Arc::<Mutex<CounterBase>>::default());
@@ -165,6 +171,7 @@ impl PagedConnection {
     ) -> Result<(R, End), VfsError> {
         let epoch = grant.as_ref().map(|grant| grant.snapshot.position.epoch);
         self.epoch = epoch.or(self.epoch);
+        let _scope = ffi::StatementScope::enter(&self.pager);
         self.pager.lock().begin(grant);
         let is_writer = self.access() == Some(Access::Write);
         let result = (epoch.is_none() || self.refresh_schema()).then(|| work(&mut self.sqlite));
@@ -219,7 +226,7 @@ impl CounterBase {
 
 fn authorize(host: &dyn Host, traces: &Traces, request: &AuthContext<'_>) -> Authorization {
     let decision = match request.action {
-        // A database without a name is in memory. A URI could choose another VFS.
+        // A database without a name is temporary. A URI could choose another VFS.
         AuthAction::Attach { filename } if !filename.is_empty() => Authorization::Deny,
         AuthAction::Unknown { code: SQLITE_ATTACH, .. } => Authorization::Deny,
         AuthAction::Pragma { pragma_name, pragma_value: Some(_) } if is_among(FIXED_PRAGMAS, pragma_name) => {

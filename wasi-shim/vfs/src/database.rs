@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use naru_data_client::{
-    DataService, Id,
+    DataService, Error, Id,
     databases::{DatabaseName, Page, Version},
 };
 use parking_lot::Mutex;
@@ -13,12 +13,11 @@ use crate::{
     VfsError,
     cache::{DatabaseCache, PageCache},
     changes::Changes,
-    host::{Host, Unlimited},
+    host::Host,
+    large::{Maintenance, RepeatingService},
     protocol::{Access, Effect, Protocol, Snapshot, TICK, Ticket, TransactionError},
     requests::Requests,
 };
-
-const DEFAULT_CACHE_BYTES: usize = 32 << 20;
 
 /// One database, for all sessions of a container. They share round trips, commits and cached pages.
 pub struct Database {
@@ -26,8 +25,9 @@ pub struct Database {
     name: DatabaseName,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) cache: DatabaseCache,
+    pub(crate) maintenance: Option<Maintenance>,
     /// Requests are tasks, so that the end of one session does not cancel those of others.
-    runtime: Handle,
+    pub(crate) runtime: Handle,
     /// Never held over `.await`. Effects are carried out under it, so the cache has each version before a transaction does.
     transactions: Mutex<Transactions>,
 }
@@ -57,18 +57,18 @@ pub struct Turn {
 pub type Submission = oneshot::Receiver<Result<(), TransactionError>>;
 
 impl Database {
-    /// A client without limits. It sends nothing until it is used. Must be called inside a tokio runtime.
-    pub fn new(service: Arc<dyn DataService>, name: DatabaseName) -> Arc<Self> {
-        Self::with_host(service, name, Arc::new(Unlimited), PageCache::new(DEFAULT_CACHE_BYTES))
-    }
-
-    /// As [`Self::new`], within the limits of `host`.
-    pub fn with_host(
-        service: Arc<dyn DataService>,
+    /// A client within the limits of `host`. With `maintenance`, its transactions may be large. It sends nothing until it is
+    /// used. Must be called inside a tokio runtime.
+    pub fn new(
+        mut service: Arc<dyn DataService>,
         name: DatabaseName,
         host: Arc<dyn Host>,
         cache: Arc<PageCache>,
+        maintenance: Option<Maintenance>,
     ) -> Arc<Self> {
+        if maintenance.is_some() {
+            service = Arc::new(RepeatingService(service));
+        }
         let transactions = Mutex::new(Transactions {
             protocol: Protocol::new(Id::random(), Instant::now()),
             last_ticket: 0,
@@ -76,7 +76,7 @@ impl Database {
             submissions: HashMap::new(),
         });
         let (cache, runtime) = (DatabaseCache::new(cache), Handle::current());
-        Arc::new(Self { service, name, host, cache, runtime, transactions })
+        Arc::new(Self { service, name, host, cache, maintenance, runtime, transactions })
     }
 
     /// Keeps the head as a restore point. `reason` has at most 512 bytes.
@@ -95,6 +95,25 @@ impl Database {
         access: Access,
         deadline: Instant,
     ) -> Result<Grant, VfsError> {
+        if self.maintenance.is_none() {
+            return self.queue_for(access, deadline).await;
+        }
+        // A large transaction builds on a durable version, and the protocol does not know of its commit.
+        let access = if access > Access::Read { Access::Write } else { Access::Read };
+        let mut result = self.queue_for(access, deadline).await;
+        // The reservation may be this client's own, whose release is in flight.
+        while matches!(result, Err(VfsError::Store(Error::Locked(_)))) && Instant::now() < deadline {
+            tokio::time::sleep(TICK).await;
+            match self.queue_for(access, deadline).await {
+                // The earlier error has the reason.
+                Err(VfsError::Busy) => break,
+                later => result = later,
+            }
+        }
+        result
+    }
+
+    async fn queue_for(self: &Arc<Self>, access: Access, deadline: Instant) -> Result<Grant, VfsError> {
         let (sender, receiver) = oneshot::channel();
         let ticket = self.update(|transactions, now| {
             transactions.last_ticket += 1;
@@ -119,7 +138,7 @@ impl Database {
         Ok(response.ok_or(VfsError::Interrupted)??)
     }
 
-    fn requests(&self) -> Requests<'_> {
+    pub(crate) fn requests(&self) -> Requests<'_> {
         Requests { service: &*self.service, name: &self.name }
     }
 

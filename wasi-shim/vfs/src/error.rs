@@ -1,5 +1,7 @@
 //! The errors of replicated databases.
 
+use std::time::Duration;
+
 use naru_data_client::{Error, page::DamagedPage};
 
 /// Why a call failed. It has committed nothing, unless the error is [`Error::OutcomeUnknown`] or [`VfsError::Interrupted`].
@@ -28,11 +30,16 @@ pub enum VfsError {
     )]
     Closed,
     #[error(
-        "a transaction can change at most 64 MiB, so this one was rolled back; split it into smaller ones"
+        "a transaction can change at most 64 MiB, so this one was rolled back; split it into smaller ones, or run it as a \
+         migration, as a task or with `naru db sql`"
     )]
     TooLarge,
-    #[error("a transaction can take at most 60 seconds, so this one was rolled back")]
-    TooLong,
+    #[error("a transaction can take at most {} seconds, so this one was rolled back", .0.as_secs())]
+    TooLong(Duration),
+    #[error(
+        "the transaction was rolled back, because its temporary files cannot be kept on this host's disk: {0}"
+    )]
+    Scratch(std::io::Error),
     #[error("the transaction's pages exceed the memory limit, so it was rolled back")]
     OutOfMemory,
     #[error("the statement was interrupted; its outcome is unknown")]

@@ -26,7 +26,7 @@ pub trait Host: Send + Sync + 'static {
         futures::executor::block_on(event);
     }
 
-    /// Drops a connection, which takes CPU time but does not wait for the store.
+    /// Drops a connection or its files, which takes time but does not wait for the store.
     fn discard(&self, connection: Box<dyn Send>) {
         drop(connection);
     }

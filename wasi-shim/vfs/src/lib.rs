@@ -16,6 +16,7 @@ mod error;
 mod ffi;
 mod files; // Import and export.
 mod host;
+mod large; // Transactions of any size.
 mod pager; // The file, as SQLite sees it.
 mod protocol; // Begin, lock and commit. Pure.
 mod reader; // Cache misses and read-ahead.
@@ -30,10 +31,11 @@ pub use database::Database;
 pub use error::VfsError;
 pub use files::{export, import, normalize};
 pub use host::{HeldBytes, Host, Unlimited};
+pub use large::{MAINTENANCE_TIMEOUT, MAX_SCRATCH_BYTES, Maintenance, Progress, Scratch};
 pub use rusqlite;
 pub use script::{Table, run_script};
 pub use session::Session;
-pub use sql::Intent;
+pub use sql::{Intent, is_vacuum};
 
 /// The start of the reason of a restore point that precedes a migration. The migration's name follows.
 pub const BEFORE_MIGRATION: &str = "before the migration ";

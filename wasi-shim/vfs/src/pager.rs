@@ -13,6 +13,7 @@ use crate::{
     Database, VfsError,
     changes::{Changes, CountedPage},
     database::{Grant, Submission, Turn},
+    large::{LargeTransaction, MAINTENANCE_TIMEOUT, ScratchFile},
     protocol::Access,
     reader::SnapshotReader,
 };
@@ -57,6 +58,8 @@ struct Transaction {
     committed: Changes,
     /// The writes since then. They include those of rollbacks.
     written: Changes,
+    /// If this is set, it has the pages, and the changes above have only the sizes.
+    large: Option<Box<LargeTransaction>>,
 }
 
 impl Pager {
@@ -79,6 +82,18 @@ impl Pager {
     /// Begins a statement.
     pub fn begin(&mut self, grant: Option<Grant>) {
         (self.lacked, self.failure, self.has_committed) = (None, None, false);
+        self.resume(grant);
+        let Some(open) = self.transaction.as_mut().filter(|open| open.turn.is_some()) else { return };
+        match &open.large {
+            Some(large) => large.set_paused(false),
+            None => {
+                open.large =
+                    LargeTransaction::begin(&self.database, open.reader.snapshot.position.head.version)
+            }
+        }
+    }
+
+    fn resume(&mut self, grant: Option<Grant>) {
         let Some(open) = &mut self.transaction else {
             self.transaction = grant.map(Transaction::new);
             return;
@@ -100,17 +115,26 @@ impl Pager {
             return Err(failure);
         }
         let Some(mut open) = transaction else { return Ok(end) };
-        let must_submit = !open.committed.is_empty() || !open.reader.snapshot.is_settled;
+        let large = open.large.take_if(|large| large.has_committed());
+        let must_submit = large.is_some() || !open.committed.is_empty() || !open.reader.snapshot.is_settled;
         if self.lock == FileLock::None {
             // The next batch can be changed in place once no snapshot has it.
             drop(open.reader);
-            let turn = open.turn.filter(|_| must_submit);
-            return Ok(turn.map_or(end, |turn| End::Submitted(turn.submit(open.committed))));
+            return Ok(match (open.turn.filter(|_| must_submit), large) {
+                (Some(turn), Some(large)) => End::Submitted(large.submit(turn, open.committed.page_count)?),
+                (Some(turn), None) => End::Submitted(turn.submit(open.committed)),
+                (None, _) => end,
+            });
         }
         if must_submit {
             return Err(VfsError::Invalid("a call cannot both end a transaction and begin one".into()));
         }
-        open.turn.take_if(|_| self.lock == FileLock::Read);
+        if self.lock == FileLock::Read {
+            (open.turn, open.large) = (None, None);
+        }
+        if let Some(large) = &open.large {
+            large.set_paused(true);
+        }
         if let Some(turn) = &open.turn {
             turn.set_paused(true);
         }
@@ -121,6 +145,19 @@ impl Pager {
     /// Gives up the turn and the changes. All further reads and writes of the transaction fail at once.
     pub fn abandon(&mut self) {
         self.transaction = None;
+    }
+
+    /// `None` if the client keeps all in memory.
+    pub fn temporary_file(&self) -> Option<ScratchFile> {
+        Some(ScratchFile::new(
+            self.database.maintenance.as_ref()?.scratch.clone(),
+            self.database.host.clone(),
+        ))
+    }
+
+    /// Makes the statement fail, and abandons its transaction then.
+    pub fn fail(&mut self, error: VfsError) {
+        self.failure.get_or_insert(error);
     }
 
     pub fn schema_cookie(&mut self) -> Option<[u8; 4]> {
@@ -143,7 +180,8 @@ impl Pager {
     pub fn unlock(&mut self, lock: FileLock) {
         self.lock = self.lock.min(lock);
         if let Some(open) = self.transaction.as_mut().filter(|_| lock < FileLock::Write) {
-            open.written = Changes::none(open.committed.page_count);
+            open.truncate(0);
+            open.written.page_count = open.committed.page_count;
         }
     }
 
@@ -180,7 +218,7 @@ impl Pager {
     pub fn truncate(&mut self, size: u64) -> Option<()> {
         self.try_to(|open, _| {
             let (next, 0) = locate(size) else { return Err(wrong_page_size()) };
-            open.written.truncate(next - 1);
+            open.truncate(next - 1);
             Ok(())
         })
     }
@@ -188,9 +226,12 @@ impl Pager {
     /// For `SQLITE_FCNTL_COMMIT_PHASETWO`. A sync would not do: a rollback syncs, too, and `VACUUM` truncates afterwards.
     pub fn commit(&mut self) -> Option<()> {
         self.has_committed = true;
-        self.try_to(|open, _| {
-            if !open.written.is_empty() {
-                open.check_time()?;
+        self.try_to(|open, database| {
+            if !open.written.is_empty() || open.large.as_ref().is_some_and(|large| large.has_written()) {
+                open.check_time(database)?;
+                if let Some(large) = &mut open.large {
+                    large.commit(open.written.page_count)?;
+                }
                 let next = Changes::none(open.written.page_count);
                 open.committed.merge(std::mem::replace(&mut open.written, next));
             }
@@ -211,7 +252,7 @@ impl Transaction {
     fn new(Grant { snapshot, turn }: Grant) -> Self {
         let none = Changes::none(snapshot.page_count());
         let (reader, started) = (SnapshotReader::new(snapshot), Instant::now());
-        Self { reader, turn, started, committed: none.clone(), written: none }
+        Self { reader, turn, started, committed: none.clone(), written: none, large: None }
     }
 
     fn read(
@@ -220,11 +261,14 @@ impl Transaction {
         number: u32,
         content: &mut [u8; PAGE_BYTES],
     ) -> Result<(), VfsError> {
-        self.check_time()?;
+        self.check_time(database)?;
         let stored = match self.written.pages.get(&number).or_else(|| self.committed.pages.get(&number)) {
             Some(changed) => Some(changed.page.clone()),
             None if number > self.written.page_count => None,
-            None => self.reader.page(database, number)?,
+            None => match &mut self.large {
+                Some(large) => large.read(&mut self.reader, number)?,
+                None => self.reader.page(database, number)?,
+            },
         };
         match stored {
             // The store's copy may be intact.
@@ -241,20 +285,31 @@ impl Transaction {
         content: &[u8; PAGE_BYTES],
     ) -> Result<(), VfsError> {
         let page = page::encode(number, content);
+        self.written.page_count = self.written.page_count.max(number);
+        if let Some(large) = &mut self.large {
+            return large.write(&page);
+        }
         let counted = CountedPage::new(&*database.host, page.clone()).or_else(|| {
             database.cache.clear_all();
             CountedPage::new(&*database.host, page)
         });
         self.written.pages.insert(number, counted.ok_or(VfsError::OutOfMemory)?);
-        self.written.page_count = self.written.page_count.max(number);
         if self.written.pages.len() + self.committed.pages.len() > MAX_TRANSACTION_PAGES {
             return Err(VfsError::TooLarge);
         }
         Ok(())
     }
 
-    fn check_time(&self) -> Result<(), VfsError> {
-        if self.started.elapsed() > TRANSACTION_TIMEOUT { Err(VfsError::TooLong) } else { Ok(()) }
+    fn truncate(&mut self, page_count: u32) {
+        self.written.truncate(page_count);
+        if let Some(large) = &mut self.large {
+            large.truncate(page_count);
+        }
+    }
+
+    fn check_time(&self, database: &Database) -> Result<(), VfsError> {
+        let limit = if database.maintenance.is_some() { MAINTENANCE_TIMEOUT } else { TRANSACTION_TIMEOUT };
+        if self.started.elapsed() > limit { Err(VfsError::TooLong(limit)) } else { Ok(()) }
     }
 }
 

@@ -42,6 +42,15 @@ impl Requests<'_> {
         _ = self.service.database(self.name, DatabaseOperation::Unlock(holder)).await;
     }
 
+    pub async fn reserve(self, commit: Id, parent: Version) -> Result<(), Error> {
+        self.without_effect(DatabaseOperation::Reserve { commit, parent }).await.map(drop)
+    }
+
+    /// After a failure, the reservation runs out.
+    pub async fn release(self, commit: Id) {
+        _ = self.without_effect(DatabaseOperation::Release(commit)).await;
+    }
+
     pub async fn mark(self, reason: String) -> Result<(), Error> {
         self.without_effect(DatabaseOperation::Mark(reason)).await.map(drop)
     }

@@ -89,7 +89,9 @@ impl Session {
             deadline += started.elapsed();
             work = attempt.0;
             let (result, end) = match attempt.1 {
-                Err(VfsError::Store(Error::Expired(_))) if may_begin_again && !has_expired => {
+                Err(VfsError::Store(Error::Expired(_)) | VfsError::Refused)
+                    if may_begin_again && !has_expired =>
+                {
                     has_expired = true;
                     continue;
                 }

@@ -32,6 +32,11 @@ impl Intent {
     }
 }
 
+/// Whether a script has one statement, which is `VACUUM`.
+pub fn is_vacuum(script: &str) -> bool {
+    is_among("VACUUM", first_word(script).0) && split(script).len() == 1
+}
+
 /// Whether `word` is one of the words in `list`, in any case.
 pub fn is_among(list: &str, word: &str) -> bool {
     list.split(' ').any(|listed| listed.eq_ignore_ascii_case(word))

@@ -210,8 +210,13 @@ impl<'a> Inputs<'a> {
             .then(|| NotReady { reason, message: shortened(&error.to_string()) })
     }
 
-    /// The time in which a pod must become ready.
+    /// The time in which a pod must become ready. New migrations get as long as a release command.
     pub fn deadline(&self) -> Duration {
+        let stable = self.application.status.as_ref().and_then(|status| status.record(status.version?));
+        let applied = stable.and_then(|record| record.version.migrations.as_ref());
+        if self.spec.version.migrations.as_ref().is_some_and(|wanted| Some(wanted) != applied) {
+            return naru_application::task::release_timeout(self.spec);
+        }
         let seconds = self.spec.progress_deadline_seconds;
         seconds.map_or(DEFAULT_DEADLINE, |seconds| Duration::from_secs(seconds.unsigned_abs().into()))
     }

@@ -92,7 +92,7 @@ impl BackendMounts {
                 None => BlobStore::Directory(temporary("blobs")),
             },
             sqlite: SqliteSettings {
-                dir: if options.sqlite.is_some() { DataDir::default() } else { temporary("sqlite") },
+                dir: temporary("sqlite"),
                 owner: options.sqlite,
                 labels: vec![DEFAULT_LABEL.into()],
                 migrations: Vec::new(),

@@ -1,5 +1,5 @@
-//! The steps before a pod becomes ready: a service whose image has the label `dev.naru.initialize` loads its application,
-//! and brokers confirm the subscriptions of a subscriber.
+//! The steps before a pod becomes ready: long migrations finish, a service whose image has the label `dev.naru.initialize` loads
+//! its application, and brokers confirm the subscriptions of a subscriber.
 //!
 //! The container runs meanwhile, so its start holds up no other pod, and its log and tunnels work. Its CRI status has the reason
 //! [`naru_protocol::INITIALIZING`]. A container that wakes is not initialized again: its pod is ready, and a request waits.
@@ -28,6 +28,7 @@ const SUBSCRIPTION_GRACE: Duration = Duration::from_secs(10);
 /// The steps that a container needs.
 #[derive(Debug, Clone, Copy)]
 pub struct Initialization {
+    pub migrates: bool,
     pub loads_application: bool,
     pub subscribes: bool,
     pub serves_http: bool,
@@ -58,12 +59,15 @@ impl OnFailure {
 
 impl Initialization {
     pub fn is_needed(self) -> bool {
-        self.loads_application || self.subscribes
+        self.migrates || self.loads_application || self.subscribes
     }
 
     /// # Errors
     /// The status with which the container has exited instead.
     pub async fn run(self, container: &RemoteContainer) -> Result<(), ExitStatus> {
+        if self.migrates && !container.prepared().await {
+            return Err(container.wait().await);
+        }
         if self.loads_application {
             load_application(container, self.on_failure).await?;
         }
@@ -151,8 +155,13 @@ mod tests {
             [(0, true, Some(Some("refused".to_owned()))), (1, true, Some(None)), (1, false, None)]
         {
             let on_failure = OnFailure::of_attempt(attempt);
-            let steps =
-                Initialization { loads_application: false, subscribes: true, serves_http, on_failure };
+            let steps = Initialization {
+                migrates: false,
+                loads_application: false,
+                subscribes: true,
+                serves_http,
+                on_failure,
+            };
             let outcome = tokio::time::timeout(TIMEOUT, steps.subscription_failure(states.clone())).await;
             assert_eq!(outcome.ok(), expected);
         }

@@ -458,12 +458,7 @@ impl Backend for Wasm {
         );
         let subscribes =
             loaded.triggers.as_ref().is_some_and(|triggers| triggers.subscribe_to_server(&messaging));
-        let initialization = Initialization {
-            loads_application,
-            subscribes,
-            serves_http: loaded.is_http(),
-            on_failure: OnFailure::of_attempt(attempt),
-        };
+        let serves_http = loaded.is_http();
         let assets = loaded.assets(labels).await.map_err(unusable)?;
         let http_ports = if loaded.is_http() {
             let is_spin =
@@ -505,6 +500,13 @@ impl Backend for Wasm {
             })
         });
         let (settings, backend_mounts) = read.await.map_err(PodError::Invalid)?;
+        let initialization = Initialization {
+            migrates: settings.sqlite.owner.is_some() && !settings.sqlite.migrations.is_empty(),
+            loads_application,
+            subscribes,
+            serves_http,
+            on_failure: OnFailure::of_attempt(attempt),
+        };
         if settings.queue_owner.is_none() {
             spin::warn_of_crons(triggers.as_ref(), &*host);
         }

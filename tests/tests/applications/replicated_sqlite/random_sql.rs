@@ -59,7 +59,9 @@ async fn compare(seed: u64, steps: usize) {
         (Network::new(seed), StdRng::seed_from_u64(seed), tempfile::tempdir().unwrap());
     let plain = Connection::open(dir.path().join("plain.db")).unwrap();
     plain.execute_batch("PRAGMA synchronous = OFF").unwrap();
-    let mut sessions = [1 << 20, 2000].map(|cache_bytes| Session::new(network.client(cache_bytes)));
+    let mut sessions =
+        [network.client(1 << 20), network.client(2000), network.maintainer(tempfile::tempfile)]
+            .map(Session::new);
     let mut statements = vec![format!("PRAGMA auto_vacuum = {}", seed % 2)];
     for step in 0..steps {
         let (template, table) = match OPENING.get(step) {
@@ -88,7 +90,7 @@ async fn compare(seed: u64, steps: usize) {
             let before =
                 expected.entry(network.backend.head().await.version).or_insert_with(|| content(&plain));
             assert!(*before == wanted, "seed {seed}: {sql} has made no commit");
-            current = random.random_range(0..2);
+            current = random.random_range(0..sessions.len());
         }
     }
 

@@ -15,7 +15,7 @@ async fn two_containers() -> (Arc<Network>, [Session; 2]) {
 }
 
 /// Runs statements, and looks for a text in each result or error.
-async fn check(session: &mut Session, cases: &[(&str, &str)]) {
+pub async fn check(session: &mut Session, cases: &[(&str, &str)]) {
     for (sql, expected) in cases {
         let result = format!("{:?}", session.query(sql).await.map(|table| table.rows));
         assert!(result.contains(expected), "{sql}: expected {expected} in {result:.300}");

@@ -11,7 +11,7 @@ use naru_data_client::{
     DataService, Error, Id, Request, Response,
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse, Head, Version},
 };
-use naru_sqlite_vfs::{Database, PageCache, Table, Unlimited, rusqlite::Connection};
+use naru_sqlite_vfs::{Database, Maintenance, PageCache, Scratch, Table, Unlimited, rusqlite::Connection};
 use naru_store::{DataStore, Store};
 use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
@@ -105,6 +105,12 @@ impl Backend {
         }
     }
 
+    /// Five seconds pass, and the leader's memory is lost.
+    pub fn elect_leader(&self) {
+        self.now.fetch_add(5000, Relaxed);
+        *self.executor.lock() = leader(&self.store, &self.objects, &self.now);
+    }
+
     /// Drops all versions that only transactions need, also those that are being read.
     async fn collect(&self) {
         self.now.fetch_add(70_000, Relaxed);
@@ -143,7 +149,13 @@ impl Network {
 
     /// The database as another container has it.
     pub fn client(self: &Arc<Self>, cache_bytes: usize) -> Arc<Database> {
-        Database::with_host(self.clone(), name(), Arc::new(Unlimited), PageCache::new(cache_bytes))
+        Database::new(self.clone(), name(), Arc::new(Unlimited), PageCache::new(cache_bytes), None)
+    }
+
+    /// The database as a migration has it.
+    pub fn maintainer(self: &Arc<Self>, scratch: fn() -> std::io::Result<std::fs::File>) -> Arc<Database> {
+        let maintenance = Maintenance { scratch: Scratch::new(scratch), report: Box::new(|_| ()) };
+        Database::new(self.clone(), name(), Arc::new(Unlimited), PageCache::new(1 << 20), Some(maintenance))
     }
 
     /// Runs `overtaking` while the first commit of `overtaken` is on its way. The store must have no lock.

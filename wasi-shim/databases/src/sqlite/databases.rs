@@ -22,7 +22,7 @@ use crate::{
 pub struct Databases {
     host: Arc<SqliteHost>,
     /// `None` if they are files.
-    replicated: Option<ReplicatedDatabases>,
+    replicated: Option<Arc<ReplicatedDatabases>>,
     pool: Arc<Pool<SqliteSession>>,
     temporary_warning: Once,
 }
@@ -46,7 +46,7 @@ impl Databases {
             Some(_) if settings.defers_migrations => {}
             Some(replicated) => {
                 replicated.mark_all().await?;
-                replicated.migrate_all().await?;
+                replicated.prepare().await?;
             }
             None => migrate_files(&host).await?,
         }

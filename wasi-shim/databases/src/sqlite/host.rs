@@ -13,6 +13,7 @@ use rusqlite::{
     Connection,
     hooks::{AuthAction, Authorization},
 };
+use rustix::fs::{AtFlags, Mode, OFlags};
 use tokio::sync::Semaphore;
 
 use super::{files, job, policy};
@@ -20,6 +21,7 @@ use crate::DatabaseError;
 
 /// The jobs of a container that run at the same time, for each of its two queues.
 const MAX_JOBS: usize = 4;
+const SCRATCH_FILE: &str = "scratch";
 
 pub struct SqliteHost {
     pub context: Arc<ContainerContext>,
@@ -60,8 +62,16 @@ impl SqliteHost {
         policy::open(&files::database_path(dir, label), self.context.settings.sqlite.dir.is_temporary)
     }
 
+    /// The file for the temporary data of large transactions. It has a name, so that it counts as ephemeral storage. Blocks.
+    pub fn create_scratch_file(&self) -> std::io::Result<std::fs::File> {
+        let dir = self.dir()?;
+        // An earlier load of the container may still have the old file open.
+        _ = rustix::fs::unlinkat(dir, SCRATCH_FILE, AtFlags::empty());
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        Ok(rustix::fs::openat(dir, SCRATCH_FILE, flags, Mode::RUSR | Mode::WUSR)?.into())
+    }
+
     fn dir(&self) -> std::io::Result<&OwnedFd> {
-        use rustix::fs::{Mode, OFlags};
         if let Some(dir) = self.dir.get() {
             return Ok(dir);
         }

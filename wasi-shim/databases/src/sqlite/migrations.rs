@@ -1,5 +1,6 @@
 //! Applies each migration to a database once.
 
+use naru_sqlite_vfs::is_vacuum;
 use naru_wasm_engine::ContainerContext;
 use naru_wasm_settings::Migration;
 use ring::digest;
@@ -62,7 +63,21 @@ impl MigrationStatus {
 
 /// Applies the migration at `index` to a file. Closing the connection rolls back after an error.
 pub fn apply(mut connection: Connection, all: &[Migration], index: usize) -> Result<(), DatabaseError> {
-    if begin(&mut connection, all, index)? {
+    let apply = if is_vacuum(&all[index].sql) { vacuum } else { commit };
+    apply(&mut connection, all, index)
+}
+
+/// Applies a migration that is a lone `VACUUM`, which cannot run in the transaction that records it.
+pub fn vacuum(connection: &mut Connection, all: &[Migration], index: usize) -> Result<(), DatabaseError> {
+    if MigrationStatus::read(connection, all, &all[index].database)?.pending.contains(&index) {
+        connection.authorizer(Some(|request: AuthContext<'_>| policy::authorize(request.action)))?;
+        connection.execute_batch(&all[index].sql)?;
+    }
+    commit(connection, all, index)
+}
+
+fn commit(connection: &mut Connection, all: &[Migration], index: usize) -> Result<(), DatabaseError> {
+    if begin(connection, all, index)? {
         connection.execute_batch("COMMIT")?;
     }
     Ok(())
@@ -82,7 +97,7 @@ pub fn begin(connection: &mut Connection, all: &[Migration], index: usize) -> Re
     if connection.execute(record, (&migration.name, checksum(migration)))? == 0 {
         return Ok(false);
     }
-    if !is_renamed(connection, all, migration)? {
+    if !is_vacuum(&migration.sql) && !is_renamed(connection, all, migration)? {
         run(connection, migration)?;
     }
     connection.authorizer(Some(|request: AuthContext<'_>| policy::authorize(request.action)))?;

@@ -93,7 +93,7 @@ pub fn confine(connection: &mut Connection) -> rusqlite::Result<()> {
 pub fn authorize(action: AuthAction<'_>) -> Authorization {
     let is_in = |list: &str, name: &str| list.split(' ').any(|listed| listed.eq_ignore_ascii_case(name));
     match action {
-        // A database without a name is in memory.
+        // A database without a name is temporary.
         AuthAction::Attach { filename: "" } => Authorization::Allow,
         AuthAction::Attach { .. } | AuthAction::Unknown { code: ffi::SQLITE_ATTACH, .. } => {
             Authorization::Deny

@@ -13,7 +13,12 @@ use super::{
     job, policy, statement,
     types::{Column, ConnectionStatus, Row, Value},
 };
-use crate::{DatabaseError, Reservation, error::with_timeout, interface::Rows, pool::Poolable};
+use crate::{
+    DatabaseError, Reservation,
+    error::{TIMEOUT, within},
+    interface::Rows,
+    pool::Poolable,
+};
 
 pub struct SqliteSession {
     pub label: String,
@@ -82,7 +87,9 @@ impl SqliteSession {
     ) -> Result<Rows<Column, Row>, DatabaseError> {
         // This remains if the call is cancelled.
         (self.status.is_closed, self.status.is_in_transaction) = (true, false);
-        let executed = with_timeout(async {
+        let limit =
+            if self.host.context.settings.is_task { naru_sqlite_vfs::MAINTENANCE_TIMEOUT } else { TIMEOUT };
+        let executed = within(limit, async {
             match &mut self.backend {
                 Backend::File(file) => {
                     let work = move |open: Box<OpenFile>| {

@@ -90,6 +90,9 @@ impl Container {
         };
         let fixture = Fixture::with(ContainerSettings { sqlite, ..ContainerSettings::default() });
         let databases = Databases::new(&fixture.context, store.clone()).await.map_err(|error| error.0)?;
+        if let Some(preparation) = fixture.context.preparation.get() {
+            preparation.clone().await?;
+        }
         Ok(Self { fixture, databases })
     }
 
@@ -455,4 +458,27 @@ async fn drivers_get_result_codes_functions_and_the_status() {
         container.check_on(&mut session, &[("INSERT OR ROLLBACK INTO t (rowid) VALUES (1)", "UNIQUE")]).await;
         assert!(!session.status.is_in_transaction && !session.status.is_closed);
     }
+}
+
+/// The table, its journals and its sorted rows each exceed the container's 16 MiB.
+#[tokio::test]
+async fn migrations_rebuild_a_table_that_exceeds_the_memory() {
+    let dir = TempDir::new().unwrap();
+    let scratch = DataDir { path: dir.path().into(), is_temporary: true };
+    let sqlite = SqliteSettings { dir: scratch, owner: Some("notes".into()), ..SqliteSettings::default() };
+    let fill = format!(
+        "CREATE TABLE t AS {NUMBERS} SELECT i, 0 AS kind, i || hex(zeroblob(450)) AS body FROM n LIMIT 20000"
+    );
+    let rebuild = "UPDATE t SET kind = 1; SAVEPOINT s; UPDATE t SET i = 0; ROLLBACK TO s; ALTER TABLE t DROP COLUMN kind;
+        CREATE TABLE new AS SELECT * FROM t ORDER BY body; DROP TABLE t; ALTER TABLE new RENAME TO t";
+    let migrations = [&fill, rebuild, "-- Compacts.\nVACUUM;"];
+    let container = Container::start_with(sqlite, &FakeStore::new(), &migrations).await.unwrap();
+    let cases = [
+        ("SELECT sum(i) FROM t WHERE body = i || hex(zeroblob(450))", "Integer(200010000)"),
+        ("PRAGMA freelist_count", "Integer(0)"),
+        ("PRAGMA integrity_check", "Text(\"ok\")"),
+        ("SELECT count(*) FROM _naru_migrations", "Integer(3)"),
+    ];
+    container.check(&cases).await;
+    eventually("the disk is free", || fs::metadata(dir.path().join("scratch")).unwrap().len() == 0).await;
 }

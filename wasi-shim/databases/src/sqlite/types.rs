@@ -141,16 +141,17 @@ impl From<VfsError> for DatabaseError {
         match error {
             VfsError::Sqlite(error) => error.into(),
             VfsError::OutOfMemory => Self::OutOfMemory,
-            VfsError::Busy
-            | VfsError::Refused
-            | VfsError::Outdated
-            | VfsError::Replaced
-            | VfsError::Store(StoreError::Locked(_)) => {
+            VfsError::Busy | VfsError::Refused | VfsError::Outdated | VfsError::Replaced => {
                 Self::Sqlite { code: ffi::SQLITE_BUSY, message: error.to_string() }
             }
-            VfsError::TooLarge | VfsError::TooLong | VfsError::Store(StoreError::QuotaExceeded(_)) => {
-                Self::Limit(error.to_string())
+            // Drivers repeat a statement at once after a plain `SQLITE_BUSY`, because that has waited.
+            VfsError::Store(StoreError::Locked(message)) => {
+                Self::Sqlite { code: ffi::SQLITE_BUSY_TIMEOUT, message }
             }
+            VfsError::TooLarge
+            | VfsError::TooLong(_)
+            | VfsError::Scratch(_)
+            | VfsError::Store(StoreError::QuotaExceeded(_)) => Self::Limit(error.to_string()),
             _ => Self::Connection(error.to_string()),
         }
     }

@@ -88,6 +88,16 @@ fn a_sleeping_application_stays_awake_until_a_hanging_version_has_missed_its_dea
 }
 
 #[test]
+fn only_a_version_with_new_migrations_has_ten_minutes() {
+    for (migrations, seconds) in [("old", 180), ("new", 600)] {
+        let mut fixture = Fixture::with(json!({ "image": "v1", "migrations": "old" }));
+        fixture.deploy(json!({ "image": "hangs", "migrations": migrations }));
+        fixture.wait(seconds);
+        assert!(fixture.ready().contains(&format!("not ready within {seconds}s")), "{}", fixture.ready());
+    }
+}
+
+#[test]
 fn a_version_that_was_never_ready_is_never_good() {
     let mut fixture = Fixture::with(json!({ "image": "v1" }));
     fixture.deploy(json!({ "image": "hangs" }));

@@ -223,6 +223,11 @@ impl RemoteContainer {
         self.log.write(LogStream::Stderr, format!("naru: {text}\n").as_bytes());
     }
 
+    /// Waits for its migrations, which have a timeout of their own. Returns false if it exits instead.
+    pub async fn prepared(&self) -> bool {
+        self.link.call::<bool>(self.id, Command::AwaitPreparation, Vec::new()).await == Ok(true)
+    }
+
     /// The worst state among its subscriptions to servers.
     pub fn subscriptions(&self) -> watch::Receiver<SubscriptionState> {
         self.subscriptions.subscribe()
@@ -747,7 +752,8 @@ fn describe(spec: PreparedContainer) -> io::Result<(Start, Vec<OwnedFd>)> {
         Ok(())
     };
     let uses_sqlite = imports().any(|name| naru_wasi_shim::is_sqlite(name));
-    pass(&mut settings.sqlite.dir, uses_sqlite && settings.sqlite.owner.is_none())?;
+    let needs_files = uses_sqlite && (settings.sqlite.owner.is_none() || settings.is_task);
+    pass(&mut settings.sqlite.dir, needs_files || !settings.sqlite.migrations.is_empty())?;
     if let BlobStore::Directory(dir) = &mut settings.blob_store {
         pass(dir, imports().any(|name| naru_wasi_shim::is_blobstore(name)))?;
     }

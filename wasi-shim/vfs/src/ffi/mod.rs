@@ -4,6 +4,8 @@
 
 #![allow(unsafe_code, reason = "rusqlite has no interface for file systems")]
 
+mod temporary;
+
 use std::{
     cell::Cell,
     ffi::{CStr, CString, c_char, c_int, c_void},
@@ -17,7 +19,10 @@ use rusqlite::{
     ffi::{self, sqlite3_context, sqlite3_file, sqlite3_value, sqlite3_vfs},
 };
 
+use self::temporary::TemporaryFile;
 use crate::pager::{FileLock, Pager};
+
+pub use temporary::StatementScope;
 
 const VFS_NAME: &CStr = c"naru";
 /// The name of every file.
@@ -47,7 +52,7 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
 };
 
 thread_local! {
-    /// The pager of the connection that this thread is opening. Without one, the VFS opens nothing.
+    /// The pager of the connection that this thread is opening. Without one, the VFS opens no database.
     static OPENING: Cell<Option<Arc<Mutex<Pager>>>> = const { Cell::new(None) };
 }
 
@@ -136,7 +141,7 @@ fn register() -> c_int {
         let Some(default) = ffi::sqlite3_vfs_find(ptr::null()).as_ref() else { return ffi::SQLITE_ERROR };
         let vfs = sqlite3_vfs {
             iVersion: 2,
-            szOsFile: size_of::<File>() as c_int,
+            szOsFile: size_of::<File>().max(size_of::<TemporaryFile>()) as c_int,
             pNext: ptr::null_mut(),
             zName: VFS_NAME.as_ptr(),
             pAppData: ptr::null_mut(),
@@ -160,11 +165,14 @@ unsafe extern "C" fn open(
     // SAFETY: `file` points to `szOsFile` aligned bytes, and `granted_flags` is null or writable. Without methods, SQLite does
     // not close the file.
     unsafe {
-        let Some(pager) = OPENING.take().filter(|_| flags & ffi::SQLITE_OPEN_MAIN_DB != 0) else {
+        if let Some(pager) = OPENING.take().filter(|_| flags & ffi::SQLITE_OPEN_MAIN_DB != 0) {
+            file.cast::<File>().write(File { base: sqlite3_file { pMethods: &raw const METHODS }, pager });
+        } else if let Some(temporary) = TemporaryFile::open(flags) {
+            file.cast::<TemporaryFile>().write(temporary);
+        } else {
             file.write(sqlite3_file { pMethods: ptr::null() });
             return ffi::SQLITE_CANTOPEN;
-        };
-        file.cast::<File>().write(File { base: sqlite3_file { pMethods: &raw const METHODS }, pager });
+        }
         if !granted_flags.is_null() {
             granted_flags.write(flags);
         }
@@ -176,7 +184,7 @@ extern "C" fn delete(_: *mut sqlite3_vfs, _: *const c_char, _: c_int) -> c_int {
     ffi::SQLITE_OK
 }
 
-/// There are no journal files.
+/// No journal outlives its transaction.
 unsafe extern "C" fn access(_: *mut sqlite3_vfs, _: *const c_char, _: c_int, exists: *mut c_int) -> c_int {
     // SAFETY: SQLite passes a writable result.
     unsafe { exists.write(0) };
@@ -213,12 +221,25 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
 }
 
 unsafe extern "C" fn read(file: *mut sqlite3_file, buffer: *mut c_void, length: c_int, offset: i64) -> c_int {
-    // SAFETY: The file is open. The buffer has `length` writable bytes, which are initialised before they are borrowed.
-    let result = unsafe {
+    // SAFETY: The file is open, and the buffer has `length` writable bytes.
+    unsafe { read_into(buffer, length, |buffer| pager(file).read(buffer, offset as u64)) }
+}
+
+/// `fill` gets zeros, and returns whether all of them are within the file.
+///
+/// # Safety
+/// `buffer` must have `length` writable bytes.
+unsafe fn read_into(
+    buffer: *mut c_void,
+    length: c_int,
+    fill: impl FnOnce(&mut [u8]) -> Option<bool>,
+) -> c_int {
+    // SAFETY: The bytes are initialised before they are borrowed.
+    let buffer = unsafe {
         buffer.cast::<u8>().write_bytes(0, length as usize);
-        pager(file).read(slice::from_raw_parts_mut(buffer.cast(), length as usize), offset as u64)
+        slice::from_raw_parts_mut(buffer.cast(), length as usize)
     };
-    match result {
+    match fill(buffer) {
         Some(true) => ffi::SQLITE_OK,
         Some(false) => ffi::SQLITE_IOERR_SHORT_READ,
         None => ffi::SQLITE_IOERR_READ,

@@ -232,7 +232,7 @@ soak-long: youki
 
 $(SOAK_TESTS): soak-%: setup-system tools clients samples guests
 	@rm -rf $(CARGO_TARGET_DIR)/tmp/prepared
-	$(NEXTEST) $(if $(filter churn,$*),--no-capture) -E 'package(naru-tests) & $(SOAK_$*) & ($(TESTS))'
+	$(NEXTEST) $(if $(filter churn,$*),--no-capture) -E '(package(naru-tests) | $(LONG)) & $(SOAK_$*) & ($(TESTS))'
 
 torture-applications: setup-system tools samples guests
 	$(NEXTEST) --no-capture -E '$(FAULTS) & ($(TESTS))'

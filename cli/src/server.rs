@@ -119,11 +119,7 @@ async fn serve(
     others.retain(|other| other.name != contact.name);
     let _clocks = AbortOnDropHandle::new(tokio::spawn(compare_clocks(member.kubeconfig.clone(), others)));
     shutdown.run_until_cancelled(token::print_how_to_join(&member.kubeconfig, contact.listen)).await;
-    let failure = tokio::select! {
-        () = shutdown.cancelled() => None,
-        failure = member.plane.failed() => Some(failure),
-    };
-    member.plane.shutdown().await;
+    let failure = member.plane.run(shutdown).await?;
     failure.map_or(Ok(()), |failure| bail!("the server cannot go on: {failure}"))
 }
 

@@ -90,7 +90,10 @@ pub async fn blocking<T: Send + 'static>(
 /// The client's error for a failure that wrote nothing. Paths and other details go to the log only.
 pub fn unavailable(error: StoreError) -> Error {
     match error {
-        StoreError::NoLeader | StoreError::LagsBehind => Error::Unavailable(error.to_string()),
+        StoreError::NoLeader | StoreError::LagsBehind | StoreError::Healing(_) => {
+            Error::Unavailable(error.to_string())
+        }
+        StoreError::Damaged(_) => Error::Unavailable("this server's copy is damaged; see its log".into()),
         StoreError::Full(_) => Error::QuotaExceeded("the disk of the data store is full".into()),
         error => failed(&error),
     }

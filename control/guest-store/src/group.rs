@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use naru_guest_store_client::ServiceError;
-use naru_store::{Change, Draft, InitialVoters, Key, Op, Precondition, Scope, Store, StoreError};
+use naru_store::{Change, Draft, InitialVoters, Key, Op, Precondition, Scope, Store, StoreError, StoreKind};
 use naru_tasks::BackoffSchedule;
 use tokio::{
     sync::SetOnce,
@@ -46,11 +46,13 @@ pub struct Group<K: GroupKind> {
     /// Set once the group is open on this member.
     pub store: SetOnce<K::Store>,
     pub kind: K,
+    /// Set if the group could not be opened, because this member waits for a fresh copy.
+    damaged: SetOnce<StoreKind>,
 }
 
 impl<K: GroupKind> Group<K> {
     pub fn new(objects: Store, kind: K) -> Self {
-        Self { objects, store: SetOnce::new(), kind }
+        Self { objects, store: SetOnce::new(), kind, damaged: SetOnce::new() }
     }
 
     /// The store. Starts the group if this is its first use.
@@ -78,6 +80,9 @@ impl<K: GroupKind> Group<K> {
     }
 
     async fn start(&self) -> Result<&K::Store, K::Error> {
+        if let Some(store) = self.damaged.get() {
+            return Err(K::unavailable(StoreError::Healing(*store)));
+        }
         if !self.is_used() {
             self.objects.read_index().await.map_err(K::unavailable)?;
             let record =
@@ -95,8 +100,19 @@ impl<K: GroupKind> Group<K> {
         })
     }
 
-    /// Opens the group on this member if the record exists.
+    /// Opens the group on this member if the record exists. A damaged copy that cannot be replaced yet is left to
+    /// [`Group::open_on_first_use`], so that the other groups work meanwhile.
     pub async fn open_if_used(&self) -> Result<(), StoreError> {
+        match self.try_open().await {
+            Err(StoreError::Healing(store)) => {
+                let _ = self.damaged.set(store);
+                Ok(())
+            }
+            opened => opened,
+        }
+    }
+
+    async fn try_open(&self) -> Result<(), StoreError> {
         let Some(record) = self.objects.snapshot().get(&Self::record_key()) else { return Ok(()) };
         let voters =
             serde_json::from_slice(&record.json).map_err(|error| StoreError::Internal(error.into()))?;
@@ -112,7 +128,7 @@ impl<K: GroupKind> Group<K> {
                 return store;
             }
             let revision = self.objects.snapshot().revision();
-            if let Err(error) = self.open_if_used().await {
+            if let Err(error) = self.try_open().await {
                 tracing::error!(%error, "cannot open the {}; will retry", K::NAME);
                 sleep(delay).await;
                 delay = BACKOFF.next(delay);

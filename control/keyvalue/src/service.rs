@@ -94,6 +94,7 @@ impl KeyValue {
             return Ok(Snapshot::default());
         }
         let values = self.group.started().await?;
+        values.check_intact().map_err(unavailable)?;
         if !allows_stale {
             values.read_index().await.map_err(unavailable)?;
         }

@@ -11,6 +11,7 @@ mod leading; // The leader's tasks.
 mod member_events; // Events about lost members.
 mod members; // Connections to other members.
 mod metrics;
+mod restart; // After damage to a store.
 mod serve;
 mod snapshots; // Scheduled snapshots.
 mod stores;
@@ -177,16 +178,22 @@ pub struct ControlPlane {
     client: ApiClient,
     audit: Option<Arc<Audit>>,
     supervisor: Supervisor,
+    /// For a restart.
+    settings: PlaneSettings,
 }
 
 impl ControlPlane {
     /// Starts all tasks; the API is serving once this returns.
     pub fn start(settings: PlaneSettings) -> BoxFuture<'static, Result<Self, StartError>> {
         // Boxed, because an `async fn` is compiled again in each crate that awaits it.
-        Box::pin(Self::start_tasks(settings))
+        Box::pin(Self::start_despite_damage(settings))
     }
 
-    async fn start_tasks(settings: PlaneSettings) -> Result<Self, StartError> {
+    /// `None` if a store has found damage meanwhile, which another start repairs.
+    async fn start_tasks(
+        settings: &PlaneSettings,
+        transport: Arc<MemberTransport>,
+    ) -> Result<Option<Self>, StartError> {
         let data_dir = &settings.data_dir;
         let audit = settings.audit.as_ref().map(Audit::open).transpose()?;
         let encryptor =
@@ -194,15 +201,21 @@ impl ControlPlane {
         naru_files::data_dir::create(data_dir)
             .map_err(|source| StartError::DataDir { path: data_dir.clone(), source })?;
         // Opening the store takes its lock, so that a second process fails before it changes anything.
-        let transport = Arc::new(MemberTransport::default());
         let has_others = has_others(data_dir);
         let member = MemberSettings { name: settings.name.clone(), transport: transport.clone(), has_others };
         let store = Store::open_member(&data_dir.join("store"), encryptor, member).await?;
-        match Self::start_on(store.clone(), &settings, audit, transport).await {
-            Ok(plane) => Ok(plane),
+        let supervisor = Supervisor::default();
+        match Self::start_on(store.clone(), settings, audit, transport, supervisor.clone()).await {
+            Ok(plane) => Ok(Some(plane)),
             Err(error) => {
                 store.close().await;
-                Err(error)
+                if !store.heals_on_restart() {
+                    return Err(error);
+                }
+                supervisor.stopped().await;
+                // A task may have opened another group meanwhile.
+                store.close().await;
+                Ok(None)
             }
         }
     }
@@ -212,6 +225,7 @@ impl ControlPlane {
         settings: &PlaneSettings,
         audit: Option<Audit>,
         transport: Arc<MemberTransport>,
+        supervisor: Supervisor,
     ) -> Result<Self, StartError> {
         // The store flushes its files, but not the name of its directory.
         durable::flush_dir(&settings.data_dir)
@@ -246,7 +260,6 @@ impl ControlPlane {
         let (endpoint, for_pods) = endpoint::choose(address, own, settings.local_address);
         let listeners = std::iter::once(listener).chain(for_pods).collect();
         let server = Arc::new(serve::Server::new(listeners, tls, stores));
-        let supervisor = Supervisor::default();
         // If the start fails, this stops the tasks started so far.
         let unless_started = supervisor.shutdown().clone().drop_guard();
         let serving_all = server.clone();
@@ -431,7 +444,8 @@ impl ControlPlane {
         kubeconfigs.write()?;
         supervisor.keep_endless("certificates", move || certificates::keep_renewed(kubeconfigs.clone()));
         unless_started.disarm();
-        Ok(Self { address, pki, client, audit, supervisor })
+        let settings = PlaneSettings { listen: address, ..settings.clone() };
+        Ok(Self { address, pki, client, audit, supervisor, settings })
     }
 
     /// The URL for clients on this host: `https://127.0.0.1:6443`.
@@ -496,6 +510,7 @@ async fn catch_up_unless_dismissed(store: &Store) -> Result<(), StartError> {
     tokio::select! {
         () = catch_up(store) => Ok(()),
         reason = store.dismissed() => Err(StartError::Refused(reason)),
+        reason = store.stopped() => Err(StoreError::Unusable(reason).into()),
     }
 }
 

@@ -3,10 +3,7 @@
 //! Both sides present certificates of the cluster's CA. The protocol is chosen in the TLS handshake:
 //! [`MEMBER_PROTOCOL`] for the store, HTTP for images.
 
-use std::{
-    io,
-    sync::{Arc, OnceLock},
-};
+use std::{io, sync::Arc};
 
 use futures::future::BoxFuture;
 use http::{Request, Response, header};
@@ -16,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use naru_access::auth::pki::Pki;
 use naru_guest_store_client::connect_with_small_packets;
 use naru_store::{MemberStream, Transport};
+use parking_lot::Mutex;
 use rustls::{
     AlertDescription, ClientConfig, RootCertStore,
     pki_types::{CertificateDer, ServerName, pem::PemObject as _},
@@ -59,11 +57,12 @@ pub(super) struct MemberResponse {
 #[derive(Default)]
 pub(super) struct MemberTransport {
     /// Without an ALPN name, which each connection adds.
-    member: Arc<OnceLock<ClientConfig>>,
-    http: OnceLock<ClientConfig>,
+    member: Arc<Mutex<Option<ClientConfig>>>,
+    http: Mutex<Option<ClientConfig>>,
 }
 
 impl MemberTransport {
+    /// Replaces earlier certificates, since only those of the running member are renewed.
     pub fn use_certificates(&self, pki: &Pki) -> Result<(), String> {
         // Only members have certificates of the proxy's CA.
         for (place, certificate) in [(&*self.member, &pki.proxy_client), (&self.http, &pki.kubelet_client)] {
@@ -75,14 +74,15 @@ impl MemberTransport {
             let config = naru_trust::tls_builder()
                 .with_root_certificates(roots)
                 .with_client_cert_resolver(certificate.clone());
-            let _ = place.set(config);
+            *place.lock() = Some(config);
         }
         Ok(())
     }
 
     /// Sends a GET request on a new connection. The caller sets the deadline.
     pub async fn get(&self, address: &str, path: &str) -> io::Result<MemberResponse> {
-        let stream = dial(self.http.get().cloned(), b"http/1.1", address.to_owned(), Packets::Small).await?;
+        let config = self.http.lock().clone();
+        let stream = dial(config, b"http/1.1", address.to_owned(), Packets::Small).await?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(io::Error::other)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(connection));
@@ -141,7 +141,7 @@ async fn dial_store(
 
 impl Transport for MemberTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        Box::pin(dial_store(self.member.get().cloned(), MEMBER_PROTOCOL, address, Packets::Small))
+        Box::pin(dial_store(self.member.lock().clone(), MEMBER_PROTOCOL, address, Packets::Small))
     }
 
     fn with_full_size_packets(&self) -> Option<Arc<dyn Transport>> {
@@ -150,11 +150,11 @@ impl Transport for MemberTransport {
 }
 
 /// Connects as other programs of the host do, to find the links on which they lose packets.
-struct ProbeTransport(Arc<OnceLock<ClientConfig>>);
+struct ProbeTransport(Arc<Mutex<Option<ClientConfig>>>);
 
 impl Transport for ProbeTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        Box::pin(dial_store(self.0.get().cloned(), MEMBER_PROTOCOL, address, Packets::FullSize))
+        Box::pin(dial_store(self.0.lock().clone(), MEMBER_PROTOCOL, address, Packets::FullSize))
     }
 }
 
@@ -163,7 +163,7 @@ pub(super) struct ProtocolTransport(pub Arc<MemberTransport>, pub &'static [u8])
 
 impl Transport for ProtocolTransport {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn MemberStream>>> {
-        Box::pin(dial_store(self.0.member.get().cloned(), self.1, address, Packets::Small))
+        Box::pin(dial_store(self.0.member.lock().clone(), self.1, address, Packets::Small))
     }
 }
 

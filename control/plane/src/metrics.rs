@@ -7,7 +7,7 @@ use naru_controllers::WorkQueueMetrics;
 use naru_data::Data;
 use naru_keyvalue::KeyValue;
 use naru_scheduler::SchedulerMetrics;
-use naru_store::{MemberStatus, Role, Store};
+use naru_store::{MemberProblem, MemberStatus, Role, Store, StoreKind};
 use prometheus_client::{
     collector::Collector,
     encoding::DescriptorEncoder,
@@ -59,6 +59,13 @@ impl Collector for MemberCollector {
         gauges(&mut encoder, "naru_store_has_leader", "Whether this member knows a leader.", values)?;
         let values = groups.iter().map(|(name, _, term)| ([("store", *name)], term.is_some().into()));
         gauges(&mut encoder, "naru_store_is_leader", "Whether this member is the leader.", values)?;
+        let damaged: Vec<_> = self.store.own_problems().iter().filter_map(damage_state).collect();
+        let values = StoreKind::ALL.into_iter().flat_map(|store| {
+            ["waiting", "healing", "healed"].map(|state| {
+                ([("store", store.label()), ("state", state)], i64::from(damaged.contains(&(store, state))))
+            })
+        });
+        gauges(&mut encoder, "naru_store_damaged", "Whether this member's copy is or was damaged.", values)?;
 
         if let Some(usage) =
             self.data.store().and_then(|store| store.view().and_then(|view| view.total_usage()).ok())
@@ -102,6 +109,15 @@ impl Collector for MemberCollector {
             expiries.iter().map(|(name, expiry)| ([("certificate", name.as_str())], expiry.as_second()));
         let help = "When a certificate of this member expires, as Unix time.";
         gauges(&mut encoder, "naru_certificate_expiration_timestamp_seconds", help, values)
+    }
+}
+
+fn damage_state(problem: &MemberProblem) -> Option<(StoreKind, &'static str)> {
+    match problem {
+        MemberProblem::Damaged { store, .. } => Some((*store, "waiting")),
+        MemberProblem::Healing { store } => Some((*store, "healing")),
+        MemberProblem::Healed { store, .. } => Some((*store, "healed")),
+        _ => None,
     }
 }
 

@@ -40,7 +40,10 @@ struct LatchInner {
 impl fmt::Display for Damage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { dir, problem, is_loss } = self;
-        write!(formatter, "{problem}; restore the data directory {} from a backup", dir.display())?;
+        write!(
+            formatter,
+            "{problem}; restore a backup with `naru snapshot restore FILE --data-dir NEW-DIR`"
+        )?;
         if *is_loss {
             let accept = dir.join(ACCEPT_LOSS);
             write!(
@@ -49,7 +52,7 @@ impl fmt::Display for Damage {
                 accept.display()
             )?;
         }
-        write!(formatter, ", or move it away to start empty (nothing in it was changed)")
+        write!(formatter, ", or move {} away to start empty (nothing in it was changed)", dir.display())
     }
 }
 

@@ -78,6 +78,7 @@ impl DataStore {
     /// # Errors
     /// [`StoreError::Full`] while a full disk keeps the file out of use, and [`StoreError::Unusable`] after the store stopped.
     pub fn view(&self) -> Result<DataView, StoreError> {
+        self.group.check_intact()?;
         match &self.rows {
             RowSource::Replicated(state_machine) => state_machine.view(),
             RowSource::Memory(tables) => tables.lock().view(),

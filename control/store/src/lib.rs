@@ -38,7 +38,7 @@ use std::{
 use cache::Cache;
 use futures::future::{BoxFuture, join_all};
 use naru_model::{ApiError, StoreOutage};
-use raft::{AllowedWriter, Member, MembersChange, Peer};
+use raft::{AllowedWriter, LocalCopy, Member, MembersChange, Peer, open_or_replace};
 
 pub use attributes::ValueAttributes;
 pub use damage::Damage;
@@ -128,6 +128,11 @@ pub enum StoreError {
     /// This member's copy cannot be trusted. Other members may have sound ones.
     #[error(transparent)]
     Damaged(#[from] Damage),
+    /// Nothing was written. Other members may have intact copies.
+    #[error(
+        "this server's copy of {0} is damaged, and waits for a fresh one from a majority of intact servers"
+    )]
+    Healing(StoreKind),
     /// The disk is full and nothing was written. A later write may succeed. The text is for the operator.
     #[error("{0}")]
     Full(String),
@@ -149,6 +154,11 @@ impl From<StoreError> for ApiError {
             StoreError::LagsBehind => {
                 Self::StoreUnavailable { message: error.to_string(), outage: StoreOutage::MemberDiskFull }
             }
+            StoreError::Damaged(_) | StoreError::Healing(_) => Self::StoreUnavailable {
+                message: "this server's copy of the store is damaged; see the server's log".into(),
+                // Clients then turn to another server.
+                outage: StoreOutage::NoLeader,
+            },
             StoreError::Refused(reason) => Self::BadRequest(reason),
             StoreError::OutcomeUnknown => Self::OutcomeUnknown,
             StoreError::Expired(revision) => {
@@ -158,10 +168,7 @@ impl From<StoreError> for ApiError {
                 tracing::error!(reason, "the store refused a request");
                 Self::Internal("the disk of the cluster's store is full; nothing was written".into())
             }
-            StoreError::Precondition { .. }
-            | StoreError::Unusable(_)
-            | StoreError::Damaged(_)
-            | StoreError::Internal(_) => {
+            StoreError::Precondition { .. } | StoreError::Unusable(_) | StoreError::Internal(_) => {
                 tracing::error!(
                     error = format!("{:#}", anyhow::Error::from(error)),
                     "the store refused a request"
@@ -221,6 +228,8 @@ impl Store {
 
     /// As [`Store::open_encrypted`], for a member that others can join. If another member may be the leader, does not
     /// wait for it: see [`Store::read_index`].
+    ///
+    /// A damaged copy is replaced, here and in the other groups. After [`StoreError::Healing`], the caller should try again.
     pub async fn open_member(
         dir: &Path,
         encryptor: Encryptor,
@@ -237,7 +246,10 @@ impl Store {
     ) -> BoxFuture<'_, Result<Self, StoreError>> {
         Box::pin(async move {
             let encryptor = Arc::new(encryptor);
-            let (member, cache) = Member::open(dir, encryptor.clone(), settings, None).await?;
+            let transport = settings.as_ref().map(|settings| settings.transport.clone());
+            let open = || Member::open(dir, encryptor.clone(), settings.clone(), None);
+            let (member, cache) =
+                open_or_replace(LocalCopy::new(dir, StoreKind::Objects), transport, open).await?;
             Ok(Self { cache, member: Some(Arc::new(member)), encryptor, writer: AllowedWriter::AnyLeader })
         })
     }
@@ -259,7 +271,9 @@ impl Store {
         Box::pin(async move {
             let Some(primary) = &self.member else { return Ok(Self::in_memory()) };
             let encryptor = self.encryptor.clone();
-            let (member, cache) = primary.open_secondary(initial, encryptor.clone(), transport).await?;
+            let open = || primary.open_secondary(initial.clone(), encryptor.clone(), transport.clone());
+            let (member, cache) =
+                open_or_replace(primary.copy_of(StoreKind::KeyValue), Some(transport.clone()), open).await?;
             Ok(Self { cache, member: Some(member), encryptor, writer: AllowedWriter::AnyLeader })
         })
     }
@@ -270,7 +284,7 @@ impl Store {
     /// has changed, they are moved.
     ///
     /// # Errors
-    /// [`StoreError::Unusable`] if this member has had data that is missing or damaged now, or an encryption key is missing.
+    /// [`StoreError::Unusable`] if this member has had data that is missing now, or an encryption key is missing.
     pub fn open_data(
         &self,
         initial: InitialVoters,
@@ -279,8 +293,10 @@ impl Store {
     ) -> BoxFuture<'_, Result<DataStore, StoreError>> {
         Box::pin(async move {
             let Some(primary) = &self.member else { return Ok(DataStore::in_memory()) };
+            let open =
+                || primary.open_data(initial.clone(), self.encryptor.clone(), transport.clone(), dir.clone());
             let (member, state_machine) =
-                primary.open_data(initial, self.encryptor.clone(), transport, dir).await?;
+                open_or_replace(primary.copy_of(StoreKind::Data), Some(transport.clone()), open).await?;
             Ok(DataStore::replicated(member, state_machine))
         })
     }
@@ -400,7 +416,23 @@ impl Store {
         let mut members = member.all_members().await;
         member.adjust_roles(&mut members);
         member.add_illnesses(&mut members);
+        Box::pin(member.add_reported_problems(&mut members)).await;
         members
+    }
+
+    /// The copies of this member, in all three groups, that are or were damaged.
+    pub fn own_problems(&self) -> Vec<MemberProblem> {
+        self.member.as_ref().map(|member| member.own_problems()).unwrap_or_default()
+    }
+
+    /// Fails while this member's copy is damaged or incomplete, so that [`Store::snapshot`] is worse than stale.
+    pub fn check_intact(&self) -> Result<(), StoreError> {
+        self.member.as_ref().map_or(Ok(()), |member| member.check_intact())
+    }
+
+    /// After [`Store::close`]: whether one of the groups has stopped because of damage, which opening them again repairs.
+    pub fn heals_on_restart(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.heals_on_restart())
     }
 
     /// Adds a member, to which replication begins once it responds. It becomes a voter when it has caught up and the

@@ -96,7 +96,7 @@ impl Member {
 
     /// Fails if this member's state must be neither served nor built on.
     pub(super) fn check_trusted(&self) -> Result<(), StoreError> {
-        self.damage.check()?;
+        self.check_intact()?;
         if self.is_disputed.load(Ordering::Relaxed) {
             Err(StoreError::Unusable(DISPUTED.into()))
         } else {

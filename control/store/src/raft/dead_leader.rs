@@ -34,7 +34,7 @@ pub async fn replace(handover: Handover) {
         if last_heard(raft).await != Some(heard_at) {
             continue;
         }
-        if handover.is_in_flight() || !handover.peers.is_gone(&address).await {
+        if handover.is_in_flight() || handover.peers.is_healing() || !handover.peers.is_gone(&address).await {
             sleep(MISSED).await;
             continue;
         }

@@ -74,6 +74,18 @@ impl Directory {
         let _ = lock.write_all_at(format!("{:<10}\n", std::process::id()).as_bytes(), 0);
         Ok(Self { _lock: lock, damage: DamageLatch::new(dir) })
     }
+
+    /// Locks an existing directory whose log or record of the format may be destroyed.
+    pub fn lock_damaged(dir: &Path) -> Result<Self, StoreError> {
+        let refuse = |error| StoreError::Unusable(format!("cannot write to {}: {error}", dir.display()));
+        if !log_dir(dir).exists() {
+            fs::create_dir(log_dir(dir)).map_err(refuse)?;
+        }
+        if let Err(FormatError::Corrupted(_)) = FORMAT.check(dir) {
+            FORMAT.record(dir).map_err(refuse)?;
+        }
+        Self::lock(dir)
+    }
 }
 
 /// Refuses to begin an empty store where [`replace`] was interrupted between two renames.
@@ -126,6 +138,11 @@ pub fn lost_among_others(dir: &Path) -> StoreError {
          join again with another --data-dir",
         dir.display()
     ))
+}
+
+/// Whether anything is left of a store in `dir`.
+pub fn was_used(dir: &Path) -> bool {
+    log_dir(dir).exists() || dir.join(LOCK_FILE).exists()
 }
 
 pub fn log_dir(dir: &Path) -> PathBuf {

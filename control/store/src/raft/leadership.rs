@@ -69,7 +69,7 @@ pub async fn follow(
         // While a leader's snapshot is written, this member hears nothing, which is no reason for an election.
         let is_deaf = *installed.borrow_and_update() == Installed::InFlight;
         // Elections and heartbeats are only needed with other members. One that lags could only disturb the leader.
-        raft.runtime_config().tick(!is_alone && !is_deaf && !log.is_lagging());
+        raft.runtime_config().tick(!is_alone && !is_deaf && !log.is_lagging() && !peers.is_healing());
         state.send_if_modified(|known| std::mem::replace(known, current) != current);
         if promoting.as_ref().is_none_or(AbortOnDropHandle::is_finished)
             && let Some(voters) = promotion
@@ -84,11 +84,12 @@ pub async fn follow(
         }
         let delay = if is_nearly { NEARLY } else { CHECK_EVERY };
         tokio::select! {
-            changed = server.changed() => if changed.is_err() { return },
+            changed = server.changed() => if changed.is_err() { break },
             Ok(()) = installed.changed() => (),
             () = sleep(delay), if is_nearly || !is_alone => (),
         }
     }
+    state.send_replace(None);
 }
 
 /// Whether this member needs neither elections nor heartbeats. The last member of a control plane still has to be

@@ -236,6 +236,10 @@ impl Log {
         self.shared.save_vote(&mut files, Vote::new(leader.term, leader.node_id))
     }
 
+    pub fn vote(&self) -> Option<Vote> {
+        self.shared.index().vote
+    }
+
     /// Demotes this member to a candidate, if it was the last leader.
     pub fn forget_leadership(&self) {
         let mut index = self.shared.index();

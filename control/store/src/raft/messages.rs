@@ -36,6 +36,10 @@ pub enum Request {
     },
     /// A membership change forwarded to the leader.
     Change(MembersChange),
+    /// The sender has stopped because of damage, and requests that the leader commit an entry without it.
+    Fence,
+    /// Requests the state of the member's copies.
+    Problems,
     /// Requests the member list from the leader.
     Members,
     /// The leader requests that this member take over.
@@ -132,6 +136,8 @@ const FIRST_BYTES: usize = 60 << 10;
 pub struct Envelope {
     pub from: u64,
     pub to: u64,
+    /// With [`Request::Append`], the last index that the recipient has acknowledged in this term; otherwise 0.
+    pub acknowledged: u64,
 }
 
 /// The head of [`Request::Append`] without its entries.
@@ -142,6 +148,7 @@ impl Request {
         let mut writer = Writer::default();
         writer.u64(envelope.from);
         writer.u64(envelope.to);
+        writer.u64(envelope.acknowledged);
         match self {
             Self::Append(request) => {
                 writer.u8(0);
@@ -191,6 +198,8 @@ impl Request {
                 writer.u8(31);
                 writer.bytes(padding);
             }
+            Self::Fence => writer.u8(40),
+            Self::Problems => writer.u8(41),
             Self::Members => writer.u8(6),
             Self::Lead => writer.u8(7),
             Self::CheckSpace => writer.u8(8),
@@ -205,7 +214,7 @@ impl Request {
 
     pub fn decode(bytes: Bytes) -> Result<(Envelope, Self), Malformed> {
         let mut reader = Reader::new(bytes);
-        let envelope = Envelope { from: reader.u64()?, to: reader.u64()? };
+        let envelope = Envelope { from: reader.u64()?, to: reader.u64()?, acknowledged: reader.u64()? };
         let request = match reader.u8()? {
             0 => {
                 let (vote, prev_log_id, leader_commit): AppendHead = read_json(&mut reader)?;
@@ -232,6 +241,8 @@ impl Request {
             20 => Self::Digest(reader.u64()?),
             30 => Self::PreVote,
             31 => Self::Probe(reader.bytes()?),
+            40 => Self::Fence,
+            41 => Self::Problems,
             _ => return Err(Malformed::default()),
         };
         Ok((envelope, request))
@@ -340,7 +351,7 @@ mod tests {
 
     #[tokio::test]
     async fn requests_survive_the_way_to_another_member() {
-        let envelope = Envelope { from: 1, to: 7 };
+        let envelope = Envelope { from: 1, to: 7, acknowledged: 8 };
         let id = LogId::new(CommittedLeaderId::new(3, 1), 9);
         let command = Command::new(vec![
             vec![put("a", "1", Precondition::Absent)],

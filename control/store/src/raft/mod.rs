@@ -23,6 +23,7 @@
 //! - A member that loses contact with the leader queries the others, and exits if it is no longer a member (`standing`).
 //! - A member with a stalled disk or a bad link sends its clients away, and deposes no leader (`illness`).
 //! - The key-value store and the data store are further groups on the same members (`secondary`, `data`).
+//! - A member with a damaged copy stops, and gets a fresh one (`healing`).
 //! - The store gets streams to the other members, and knows neither TLS nor certificates (docs/concepts/decisions/members.md).
 //!
 //! Specification: <https://raft.github.io/raft.pdf>
@@ -41,6 +42,7 @@ mod directory;
 pub mod fuzzing;
 mod group_state;
 mod handover;
+mod healing;
 mod health;
 mod illness;
 mod integrity;
@@ -48,6 +50,7 @@ mod leader;
 mod leadership;
 mod log;
 mod messages;
+mod offline;
 mod opened;
 mod peers;
 mod pre_vote;
@@ -74,16 +77,14 @@ mod tests;
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fs,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
 use futures::future::BoxFuture;
-use openraft::{
-    Config, EntryPayload, Raft, RaftLogReader as _, RaftMetrics, ServerState, SnapshotPolicy, error::Fatal,
-};
+use openraft::{Config, Raft, RaftMetrics, ServerState, SnapshotPolicy, error::Fatal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -93,15 +94,16 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use self::{
-    checkpoint::{Checkpoint, CheckpointError, Position},
+    checkpoint::CheckpointError,
     comparison::Comparison,
-    data::{StoppedData, Upkeep},
+    data::Upkeep,
     diagnosis::Diagnosis,
     directory::{Directory, Identity},
     group_state::GroupState,
     handover::Handover,
+    healing::{Fence, Monitor},
     leader::Leader,
-    log::{Expectation, Log},
+    log::Log,
     opened::Opened,
     peers::Peers,
     proposer::{InFlight, Proposal, Proposer},
@@ -113,11 +115,10 @@ use self::{
     state_machine::StateMachine,
 };
 use super::{
-    MemberSettings, Op, Snapshot, StoreError, Term,
+    MemberSettings, Op, StoreError, StoreKind, Term,
     cache::{Cache, Outcome},
     damage::DamageLatch,
     encryption::Encryptor,
-    export::beyond_all_known,
 };
 
 pub use self::{
@@ -125,7 +126,9 @@ pub use self::{
     command::{Command, Reply},
     data::{DataStateMachine, Seed},
     directory::{check_format, secondary_dir, set_introducer},
+    healing::{LocalCopy, open_or_replace},
     messages::MembersChange,
+    offline::{create, join, leave_others},
     proposer::AllowedWriter,
     secondary::InitialVoters,
 };
@@ -225,6 +228,9 @@ pub struct Member {
     damage: DamageLatch,
     /// See [`Comparison::is_disputed`].
     is_disputed: Arc<AtomicBool>,
+    copy: LocalCopy,
+    /// Held while a fence is committed.
+    last_fence: tokio::sync::Mutex<Option<Fence>>,
     log: Log,
     /// The file that records how everything on disk is encrypted.
     mark: PathBuf,
@@ -239,6 +245,7 @@ pub struct Member {
 
 struct Running {
     tasks: Vec<JoinHandle<()>>,
+    monitor: JoinHandle<()>,
     directory: Directory,
 }
 
@@ -305,8 +312,18 @@ impl Member {
         primary: Option<Primary>,
     ) -> Result<Self, StoreError> {
         let Storage { directory, log, reserve, state: state_machine, has_state } = storage;
+        let copy = match (&primary, &state_machine) {
+            (None, _) => LocalCopy::new(dir, StoreKind::Objects),
+            (Some(primary), GroupState::Objects(_)) => LocalCopy::new(&primary.dir, StoreKind::KeyValue),
+            (Some(primary), GroupState::Data(_)) => LocalCopy::new(&primary.dir, StoreKind::Data),
+        };
+        let fence = copy.fence()?;
+        if fence.is_some() {
+            // With a vote for the fence's leader, this member refuses all earlier ones.
+            log.prepare(fence).map_err(|error| data::unwritable(dir, &error))?;
+        }
         let (id, initial_voters, primary) = match primary {
-            Some(Primary { id, initial_voters, metrics }) => (id, initial_voters, Some(metrics)),
+            Some(Primary { id, initial_voters, metrics, .. }) => (id, initial_voters, Some(metrics)),
             None => {
                 let Identity { id, begins } = directory::identity(dir)?;
                 (id, begins.then(|| (id, Peer::default())).into_iter().collect(), None)
@@ -314,7 +331,12 @@ impl Member {
         };
         let has_others = settings.as_ref().is_some_and(|settings| settings.has_others);
         if has_others {
-            if primary.is_none() && id == FIRST_MEMBER && log.range().1.is_none() && !has_state {
+            if primary.is_none()
+                && id == FIRST_MEMBER
+                && log.range().1.is_none()
+                && !has_state
+                && fence.is_none()
+            {
                 return Err(directory::lost_among_others(dir));
             }
             // A leader that was away may have missed writes, so it must be elected again.
@@ -322,18 +344,24 @@ impl Member {
         }
         let (name, transport) = settings.map(|settings| (settings.name, settings.transport)).unzip();
         let peers = Peers::new(id, transport);
+        peers.set_fence(fence);
+        let configured = |config| Arc::new(Config { enable_tick: fence.is_none(), ..config });
         log.follow_snapshots(state_machine.installed());
         let last = log.range().1.map_or(0, |id| id.index);
         let raft = match state_machine.clone() {
             GroupState::Objects(objects) => {
-                Raft::new(id, Arc::new(config()), peers.clone(), log.clone(), objects).await
+                Raft::new(id, configured(config()), peers.clone(), log.clone(), objects).await
             }
             GroupState::Data(data) => {
-                Raft::new(id, Arc::new(data_config()), peers.clone(), log.clone(), data).await
+                Raft::new(id, configured(data_config()), peers.clone(), log.clone(), data).await
             }
         };
         let raft = raft.map_err(|error| directory.damage.explain(StoreError::Internal(error.into())))?;
-        if let Err(error) = lead_if_alone(&raft, id, initial_voters, last).await {
+        peers.use_metrics(raft.metrics());
+        // A part of the log may name this member as the only voter.
+        if fence.is_none()
+            && let Err(error) = lead_if_alone(&raft, id, initial_voters, last).await
+        {
             // Nothing may write once the directory is unlocked, since the caller may try again.
             state_machine.close().await;
             let _ = raft.shutdown().await;
@@ -427,6 +455,13 @@ impl Member {
                 (!serves_guests).then(|| diagnosis.clone()),
             )),
         ];
+        let monitor = Monitor {
+            raft: raft.clone(),
+            peers: peers.clone(),
+            damage: directory.damage.clone(),
+            copy: copy.clone(),
+        };
+        let monitor = tokio::spawn(monitor.run());
         Ok(Self {
             id,
             name: name.unwrap_or_default(),
@@ -447,13 +482,15 @@ impl Member {
             failure,
             damage: directory.damage.clone(),
             is_disputed,
+            copy,
+            last_fence: tokio::sync::Mutex::default(),
             log,
             mark: dir.join("sealed"),
             dir: dir.into(),
             secondary: OnceLock::new(),
             data: OnceLock::new(),
             received_chunks: Mutex::default(),
-            running: Mutex::new(Some(Running { tasks, directory })),
+            running: Mutex::new(Some(Running { tasks, monitor, directory })),
         })
     }
 
@@ -546,7 +583,12 @@ impl Member {
             () = self.proposals.closed() => Fatal::Panicked,
         };
         self.failure.set(&fatal);
-        self.failure.get().unwrap_or_default().into()
+        match self.damage.get() {
+            // The advice to restore a backup is wrong for a member that heals.
+            Some(damage) if !self.copy.others().is_empty() => damage.problem.clone(),
+            Some(damage) => damage.to_string(),
+            None => self.failure.get().unwrap_or_default().into(),
+        }
     }
 
     /// See [`super::Store::read_index`].
@@ -657,6 +699,7 @@ impl Member {
             task.abort();
             let _ = task.await;
         }
+        let _ = running.monitor.await;
         drop(running.directory);
     }
 }
@@ -669,88 +712,6 @@ async fn applied_unless_lagging(state_machine: &GroupState, log: &Log, index: u6
         () = state_machine.has_applied(index) => Ok(()),
         () = log.lagging() => Err(StoreError::LagsBehind),
     }
-}
-
-/// Prepares the directory of a new member with this id, which gets its data from the others.
-pub fn join(dir: &Path, id: u64) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    directory::set_identity(dir, Identity { id, begins: false })
-}
-
-/// Makes the member in `dir` the only one of a new control plane with the same objects. Uncommitted writes are kept.
-/// The old data stays in a sibling directory, whose path is returned; `None` if the member is the only one already.
-pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Option<PathBuf>, StoreError> {
-    let failed =
-        |error: io::Error| StoreError::Unusable(format!("cannot write to {}: {error}", dir.display()));
-    let (mut view, members) = replay(dir, &encryptor).await?;
-    let secondary =
-        if secondary_dir(dir).exists() { Some(replay(&secondary_dir(dir), &encryptor).await?) } else { None };
-    let data = StoppedData::open(dir, encryptor.clone()).await?;
-    if members <= 1
-        && secondary.as_ref().is_none_or(|(_, members)| *members <= 1)
-        && data.as_ref().is_none_or(|(_, members)| *members <= 1)
-    {
-        return Ok(None);
-    }
-    let (draft, old) = (directory::draft_dir(dir), dir.with_extension(format!("before-{}", view.revision.0)));
-    let _ = fs::remove_dir_all(&draft);
-    if let Some((values, _)) = secondary {
-        create(&secondary_dir(&draft), &values, encryptor.clone())?;
-    }
-    // Clients may know revisions of writes that only the others had.
-    view.revision = beyond_all_known(view.revision)?;
-    create(&draft, &view, encryptor)?;
-    if let Some((data, _)) = data {
-        data.copy_to(&draft).await?;
-    }
-    directory::replace(dir, &draft, &old).map_err(failed)?;
-    Ok(Some(old))
-}
-
-/// The state of the stopped member in `dir` after all entries of its log, and the number of members.
-async fn replay(dir: &Path, encryptor: &Arc<Encryptor>) -> Result<(Snapshot, usize), StoreError> {
-    let (mut log, view, saved) = {
-        let (dir, encryptor) = (dir.to_owned(), encryptor.clone());
-        let opened = spawn_blocking(move || Opened::open(&dir, encryptor)).await;
-        let opened = opened.map_err(|error| StoreError::Internal(error.into()))??;
-        // No other process can lock the directory before this one exits, or starts the store.
-        (opened.log, opened.view, opened.saved.unwrap_or_default())
-    };
-    let cache = Cache::new(view);
-    let mut members = saved.membership.membership().nodes().count();
-    let mut next = saved.applied.map_or(0, |id| id.index + 1);
-    loop {
-        let entries = log.try_get_log_entries(next..next + KEPT_ENTRIES).await;
-        let entries = entries.map_err(|error| StoreError::Internal(error.into()))?;
-        let Some(last) = entries.last() else { break };
-        next = last.log_id.index + 1;
-        for entry in entries {
-            match entry.payload {
-                EntryPayload::Normal(command) => {
-                    cache.apply(command.transactions().iter().map(Vec::as_slice));
-                }
-                EntryPayload::Membership(membership) => members = membership.nodes().count(),
-                EntryPayload::Blank => (),
-            }
-        }
-    }
-    Ok((cache.snapshot(), members))
-}
-
-/// Creates a store in `dir` with the objects of `view`. Its member gets a new id, so that returning members of the old
-/// cluster do not belong to it.
-pub fn create(dir: &Path, view: &Snapshot, encryptor: Arc<Encryptor>) -> Result<(), StoreError> {
-    let failed = |error: &dyn std::fmt::Display| StoreError::Unusable(error.to_string());
-    let _directory = Directory::lock(dir)?;
-    let reserve = Arc::<Reserve>::default();
-    let checkpoint = Checkpoint::new(dir, encryptor.clone(), reserve.clone());
-    let position = Position { revision: view.revision().0, ..Position::default() };
-    checkpoint.save(&checkpoint.use_alone(), view, None, &position).map_err(|error| failed(&error))?;
-    // The log begins empty, and the first start makes this member the leader, as in any new store.
-    let log = Log::open(&directory::log_dir(dir), &Expectation::default(), encryptor, reserve);
-    log.map_err(|error| failed(&error))?;
-    let id = u64::from(rand::random::<u32>()) + FIRST_MEMBER + 1;
-    directory::set_identity(dir, Identity { id, begins: true }).map_err(|error| failed(&error))
 }
 
 /// The data store purges its log by size, and limits the bytes of a request instead of its entries.

@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     io,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 use tokio::{io::AsyncReadExt as _, task::JoinHandle, time::timeout};
 
 use super::{
-    LogId, Peer, SnapshotMeta, Types, Vote,
+    LogId, MetricsReceiver, Peer, SnapshotMeta, Types, Vote,
     codec::{Malformed, Reader},
     data::{DataSnapshot, SnapshotChunks},
     messages::{self, Envelope, PeerRejection, Request},
@@ -76,11 +76,16 @@ pub enum CallError {
 #[derive(Clone)]
 pub struct Peers(Arc<PeersInner>);
 
+#[derive(Default)]
 struct PeersInner {
     /// This member's id.
     own: u64,
     /// `None` for a store that will never have other members.
     transport: Option<Arc<dyn Transport>>,
+    /// Set once Raft runs.
+    metrics: OnceLock<MetricsReceiver>,
+    /// The entry that this member must apply before it takes part in elections again: see `healing`.
+    fence: Mutex<Option<LogId>>,
     /// The connection state for each address.
     links: Mutex<HashMap<String, PeerLink>>,
     /// For each member, the last term in which it has acknowledged this leader, and when that request was sent.
@@ -104,7 +109,24 @@ struct PeerLink {
 
 impl Peers {
     pub fn new(own: u64, transport: Option<Arc<dyn Transport>>) -> Self {
-        Self(Arc::new(PeersInner { own, transport, links: Mutex::default(), followed: Mutex::default() }))
+        Self(Arc::new(PeersInner { own, transport, ..PeersInner::default() }))
+    }
+
+    pub fn use_metrics(&self, metrics: MetricsReceiver) {
+        let _ = self.0.metrics.set(metrics);
+    }
+
+    pub fn fence(&self) -> Option<LogId> {
+        *self.0.fence.lock()
+    }
+
+    pub fn set_fence(&self, fence: Option<LogId>) {
+        *self.0.fence.lock() = fence;
+    }
+
+    /// Whether this member has dropped a damaged copy, and has not caught up yet. It must neither vote nor campaign.
+    pub fn is_healing(&self) -> bool {
+        self.fence().is_some()
     }
 
     /// Whether the member with this id has responded recently at `address`.
@@ -179,9 +201,10 @@ impl PeersInner {
     async fn call(&self, to: u64, address: String, request: Request) -> Result<Reader, CallError> {
         let deadline =
             if matches!(request, Request::Install { .. }) { INSTALL_DEADLINE } else { RESPONSE_DEADLINE };
-        let message = request.encode(Envelope { from: self.own, to });
         let has_entries = matches!(&request, Request::Append(append) if !append.entries.is_empty());
         let is_probe = matches!(request, Request::Probe(_));
+        let acknowledged = self.acknowledged(to, &request).map_or(0, |id| id.index);
+        let message = request.encode(Envelope { from: self.own, to, acknowledged });
         drop(request);
         let mut stream = match self.free(&address).await {
             Some(stream) => stream,
@@ -211,6 +234,13 @@ impl PeersInner {
             _ => self.link(&address, |link| link.responded = Some((to, Instant::now()))),
         }
         rejection.map_or(Ok(response), |reason| Err(CallError::Refused(reason)))
+    }
+
+    /// See [`Envelope::acknowledged`].
+    fn acknowledged(&self, by: u64, request: &Request) -> Option<LogId> {
+        let Request::Append(request) = request else { return None };
+        let metrics = self.metrics.get()?.borrow();
+        metrics.replication.as_ref()?.get(&by)?.filter(|_| metrics.vote == request.vote)
     }
 
     /// Warns that the member at `address` belongs to another control plane. This member may still serve clients, with

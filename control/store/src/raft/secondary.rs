@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -35,6 +36,7 @@ pub struct Primary {
     pub id: u64,
     pub initial_voters: BTreeMap<u64, Peer>,
     pub metrics: MetricsReceiver,
+    pub dir: PathBuf,
 }
 
 impl Member {
@@ -54,7 +56,7 @@ impl Member {
     ) -> Result<(Arc<Self>, Arc<Cache>), StoreError> {
         let (dir, joined) = (directory::secondary_dir(&self.dir), self.dir.join(JOINED_FILE));
         let (primary, has_others) = self.as_primary(initial);
-        if has_others && joined.exists() && !directory::log_dir(&dir).exists() {
+        if has_others && joined.exists() && !directory::was_used(&dir) {
             return Err(directory::lost_among_others(&dir));
         }
         if joined.exists() && !dir.exists() {
@@ -79,7 +81,10 @@ impl Member {
         let has_others = self.membership().nodes().any(|(id, _)| *id != self.id);
         // After a restore, the initial voters are those of a cluster that no longer exists.
         let initial_voters = if has_others { initial.voters } else { self.voters().voters };
-        (Primary { id: self.id, initial_voters, metrics: self.metrics.clone() }, has_others)
+        (
+            Primary { id: self.id, initial_voters, metrics: self.metrics.clone(), dir: self.dir.clone() },
+            has_others,
+        )
     }
 
     /// This host's members of the secondary groups that are open.

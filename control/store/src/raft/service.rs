@@ -52,6 +52,8 @@ impl Member {
     async fn handle(&self, message: Bytes, writer: &mut Writer) -> anyhow::Result<()> {
         let size = message.len();
         let (envelope, request) = Request::decode(message)?;
+        // A damaged member must not count as one that follows or votes.
+        anyhow::ensure!(self.damage.get().is_none(), PeerRejection::NoLeader);
         let is_member =
             |id: u64| self.metrics.borrow().membership_config.membership().get_node(&id).is_some();
         if envelope.to == ANYONE {
@@ -64,8 +66,10 @@ impl Member {
             }
             anyhow::bail!(PeerRejection::WrongMember);
         }
-        let is_for_leader =
-            matches!(request, Request::Write(_) | Request::ReadPoint { .. } | Request::Change(_));
+        let is_for_leader = matches!(
+            request,
+            Request::Write(_) | Request::ReadPoint { .. } | Request::Change(_) | Request::Fence
+        );
         if is_for_leader && !is_member(envelope.from) {
             anyhow::bail!(REMOVED);
         }
@@ -87,7 +91,16 @@ impl Member {
             anyhow::bail!(PeerRejection::DiskStalled);
         }
         match request {
+            Request::PreVote | Request::Vote(_) | Request::Lead if self.peers.is_healing() => {
+                anyhow::bail!(StoreError::Healing(self.copy.store));
+            }
+            Request::Fence => {
+                let fence = self.commit_fence(envelope.from).await?;
+                messages::write_json(writer, &fence)?;
+            }
+            Request::Problems => messages::write_json(writer, &self.own_problems())?,
             Request::Append(mut request) => {
+                self.check_acknowledged(request.vote, envelope.acknowledged)?;
                 if let Some(first) = request.entries.first() {
                     if request.prev_log_id.is_none() && first.log_id.index > 0 {
                         anyhow::bail!("this member lacks log entries: remove it and let it join anew");
@@ -495,7 +508,8 @@ impl Member {
     }
 
     /// The log index that covers all writes so far, if this member is the leader.
-    async fn read_point_here(&self, is_for_write: bool) -> anyhow::Result<u64> {
+    pub(super) async fn read_point_here(&self, is_for_write: bool) -> anyhow::Result<u64> {
+        self.check_intact()?;
         if self.handover.is_in_flight() {
             // The others would hear from this member, and elect nobody.
             return Err(StoreError::NoLeader.into());

@@ -146,7 +146,7 @@ impl Member {
     }
 
     /// Ids and addresses of the other members.
-    fn others(&self) -> Vec<(u64, String)> {
+    pub(super) fn others(&self) -> Vec<(u64, String)> {
         let metrics = self.metrics.borrow();
         let others = metrics.membership_config.membership().nodes().filter(|(id, _)| **id != self.id);
         others.map(|(id, peer)| (*id, peer.address.clone())).collect()

@@ -202,6 +202,9 @@ impl StateMachine {
         let shared = &self.shared;
         let alone = shared.checkpoint.use_alone();
         let mut saved = shared.saved();
+        if saved.is_closed {
+            return Err(AnyError::new(&CheckpointError::Closed));
+        }
         let mut state = shared.state();
         shared.checkpoint.damage.check().map_err(|error| AnyError::new(&error))?;
         saved.is_doubtful = true;

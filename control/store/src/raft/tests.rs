@@ -8,9 +8,9 @@ use std::{
 
 use tokio::time::timeout;
 
-use super::*;
+use super::{checkpoint::Checkpoint, log::Expectation, *};
 use crate::{
-    Key, Precondition, Revision, Scope, Store,
+    Key, Precondition, Revision, Scope, Snapshot, Store,
     tests::{contents, delete, key, put},
 };
 
@@ -364,7 +364,7 @@ async fn expect_rejections(named: &str, damage: impl Fn(&Path) -> Vec<(PathBuf, 
         }
         let before = files(dir.path());
         let reason = rejection(dir.path()).await;
-        assert!(reason.contains(named) && reason.contains("restore the data directory"), "{reason}");
+        assert!(reason.contains(named) && reason.contains("naru snapshot restore"), "{reason}");
         assert!(
             !reason.contains('\n') && reason.matches(&*dir.path().to_string_lossy()).count() >= 1,
             "{reason}"
@@ -613,7 +613,7 @@ mod conformance {
     };
     use tempfile::TempDir;
 
-    use super::super::*;
+    use super::*;
 
     struct Builder;
 

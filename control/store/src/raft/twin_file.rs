@@ -48,11 +48,11 @@ fn encode(content: &[u8]) -> Vec<u8> {
     [format!("{:08x}\n", crc32fast::hash(content)).as_bytes(), content].concat()
 }
 
-fn write_copy(path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn write_copy(path: &Path, content: &[u8]) -> io::Result<()> {
     durable::replace(path, encode(content), 0o644, Flush::ToDisk)
 }
 
-fn read_copy(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_copy(path: &Path) -> io::Result<Vec<u8>> {
     let stored = fs::read(path)?;
     let content = stored.get(HEADER_BYTES..).filter(|content| encode(content) == stored);
     content.map(Vec::from).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is corrupted"))

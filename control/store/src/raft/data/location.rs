@@ -16,13 +16,16 @@ use std::{
 use super::{file::state_path, unwritable};
 use crate::{
     StoreError,
-    raft::{directory::Directory, twin_file},
+    raft::{
+        directory::{self, Directory},
+        twin_file,
+    },
 };
 
 /// The file in the store's directory with the path of a separate directory.
 const LOCATION_FILE: &str = "data-location";
 /// The file in the store's directory that records that this member may have voted in the data store's group.
-const JOINED_FILE: &str = "data-joined";
+pub const JOINED_FILE: &str = "data-joined";
 
 pub fn default_dir(store_dir: &Path) -> PathBuf {
     store_dir.join("data")
@@ -31,6 +34,11 @@ pub fn default_dir(store_dir: &Path) -> PathBuf {
 /// The separate directory of the store in `store_dir`, if it has one.
 pub fn separate_dir(store_dir: &Path) -> Result<Option<PathBuf>, StoreError> {
     Ok(twin_file::read(&store_dir.join(LOCATION_FILE))?.map(|path| std::ffi::OsString::from_vec(path).into()))
+}
+
+/// The directory of the last start.
+pub fn current_dir(store_dir: &Path) -> Result<PathBuf, StoreError> {
+    Ok(separate_dir(store_dir)?.unwrap_or_else(|| default_dir(store_dir)))
 }
 
 pub fn has_joined(store_dir: &Path) -> bool {
@@ -59,7 +67,7 @@ pub fn create_dir(dir: &Path) -> Result<(), StoreError> {
 
 /// The directory to use. With a `parent` other than last time, the data is moved there first. Blocks.
 pub fn resolve(store_dir: &Path, parent: Option<&Path>, has_others: bool) -> Result<PathBuf, StoreError> {
-    let current = separate_dir(store_dir)?.unwrap_or_else(|| default_dir(store_dir));
+    let current = current_dir(store_dir)?;
     let has_data = state_path(&current).exists();
     let parent = parent.map(|parent| {
         fs::create_dir_all(parent)
@@ -78,6 +86,14 @@ pub fn resolve(store_dir: &Path, parent: Option<&Path>, has_others: bool) -> Res
         return Ok(moved);
     }
     if !has_data && has_joined(store_dir) {
+        // Without the log, too, the disk may just not be mounted.
+        if has_others && directory::log_dir(&current).exists() {
+            return Err(directory::unusable(
+                &current,
+                &format!("{} is missing", state_path(&current).display()),
+                false,
+            ));
+        }
         return Err(missing(store_dir, &current, has_others));
     }
     let Some(parent) = parent else { return Ok(current) };

@@ -9,7 +9,7 @@
 mod backend; // The file under redb.
 mod draft; // Files that are being filled.
 mod file;
-mod location; // The group's directory.
+pub mod location; // The group's directory.
 mod open;
 mod space; // The margin on the disk.
 mod state_machine;
@@ -29,7 +29,7 @@ pub use self::{
 use crate::StoreError;
 
 /// Runs `work` on a thread where it may block.
-async fn blocking<T: Send + 'static>(
+pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
     tokio::task::spawn_blocking(work)
@@ -37,6 +37,6 @@ async fn blocking<T: Send + 'static>(
         .unwrap_or_else(|error| Err(StoreError::Unusable(format!("the data store has failed: {error}"))))
 }
 
-fn unwritable(path: &std::path::Path, error: &std::io::Error) -> StoreError {
+pub fn unwritable(path: &std::path::Path, error: &std::io::Error) -> StoreError {
     StoreError::Unusable(format!("cannot write to {}: {error}", path.display()))
 }

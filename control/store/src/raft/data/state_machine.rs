@@ -193,7 +193,7 @@ impl DataStateMachine {
         self.shared.synced.lock().applied.map(|id| id.index)
     }
 
-    pub(super) async fn sync(&self) -> Result<(), StoreError> {
+    pub async fn sync(&self) -> Result<(), StoreError> {
         self.with_file(StateFile::sync).await
     }
 

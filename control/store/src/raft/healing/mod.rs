@@ -1,0 +1,115 @@
+//! Replaces a member's damaged copy of a group by a fresh one. The argument for its safety is in docs/concepts/decisions/damage.md.
+//!
+//! 1. The member stops its Raft and records the damage (`monitor`). To the others, it has crashed.
+//! 2. The leader commits an empty entry without it, the *fence* (`fence`).
+//! 3. The member sets its files aside, and starts empty (`local_copy`).
+//! 4. Until it has applied the fence, it serves nothing, takes no part in elections, and follows no earlier leader.
+//!
+//! **Invariant:** no file is moved or deleted before step 2. Not here: finding damage in files.
+
+mod fence;
+mod local_copy;
+mod monitor;
+
+#[cfg(test)]
+mod tests;
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+pub use self::{fence::Fence, local_copy::LocalCopy, monitor::Monitor};
+use super::{
+    Member,
+    data::blocking,
+    directory,
+    messages::{self, Request},
+    peers::Peers,
+};
+use crate::{MemberProblem, MemberStatus, StoreError, StoreKind, Transport};
+
+/// The timeout for another member's report of its problems.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Calls `open`, which opens the group of `copy`. A damaged copy is replaced by an empty one first, if a leader agrees.
+///
+/// # Errors
+/// [`StoreError::Healing`] if none does yet, and [`StoreError::Damaged`] if there is no other voter.
+pub async fn open_or_replace<T, F: Future<Output = Result<T, StoreError>>>(
+    copy: LocalCopy,
+    transport: Option<Arc<dyn Transport>>,
+    open: impl Fn() -> F,
+) -> Result<T, StoreError> {
+    let recorded = copy.damage()?;
+    let is_new = recorded.is_none();
+    let damage = match recorded {
+        Some(damage) => damage,
+        None => match Box::pin(open()).await {
+            Err(StoreError::Damaged(damage)) => damage,
+            opened => return opened,
+        },
+    };
+    let others = copy.others();
+    if others.is_empty() || transport.is_none() {
+        return Err(damage.into());
+    }
+    let (id, store) = (directory::identity(&copy.store_dir)?.id, copy.store);
+    if is_new {
+        tracing::error!(problem = damage.problem, "this server's copy of {store} is damaged");
+        copy.record_damage(&damage)?;
+    }
+    // No other process may act as this member while the fence is committed.
+    let locked = copy.lock()?;
+    let fence = fence::request(&Peers::new(id, transport), others).await.ok_or(StoreError::Healing(store))?;
+    blocking(move || copy.set_aside(&locked, fence)).await?;
+    tracing::warn!("the damaged copy of {store} is set aside, and the leader sends a fresh one");
+    Box::pin(open()).await
+}
+
+impl Member {
+    /// Fails while this member's copy is damaged or incomplete.
+    pub fn check_intact(&self) -> Result<(), StoreError> {
+        self.damage.check()?;
+        if self.peers.is_healing() { Err(StoreError::Healing(self.copy.store)) } else { Ok(()) }
+    }
+
+    /// This host's copy of a group.
+    pub fn copy_of(&self, store: StoreKind) -> LocalCopy {
+        LocalCopy::new(&self.copy.store_dir, store)
+    }
+
+    /// See [`crate::Store::own_problems`].
+    pub fn own_problems(&self) -> Vec<MemberProblem> {
+        StoreKind::ALL.into_iter().filter_map(|store| self.copy_of(store).problem()).collect()
+    }
+
+    /// Adds the problems that each of `members` reports of itself.
+    pub async fn add_reported_problems(&self, members: &mut [MemberStatus]) {
+        let (others, own) = (self.others(), self.own_peer());
+        let mut reports = Vec::new();
+        for member in members {
+            if member.name == own.name {
+                member.problems.extend(self.own_problems());
+            } else if let Some((id, address)) =
+                others.iter().find(|(_, address)| member.is_reachable && *address == member.address)
+            {
+                let report = timeout(REPORT_TIMEOUT, self.peers.call(*id, address, Request::Problems));
+                reports.push(async move {
+                    if let Ok(Ok(Ok(mut report))) = report.await {
+                        member.problems.append(&mut messages::read_json(&mut report).unwrap_or_default());
+                    }
+                });
+            }
+        }
+        join_all(reports).await;
+    }
+
+    /// See [`crate::Store::heals_on_restart`].
+    pub fn heals_on_restart(&self) -> bool {
+        let is_recorded =
+            |member: &Self| member.damage.get().is_some() && matches!(member.copy.damage(), Ok(Some(_)));
+        (is_recorded(self) || self.secondaries().into_iter().any(is_recorded))
+            && !self.copy.others().is_empty()
+    }
+}

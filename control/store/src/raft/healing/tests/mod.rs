@@ -1,0 +1,266 @@
+//! Three hosts with all three groups in one process, whose files get damaged.
+
+mod cluster;
+mod faults;
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+use self::{
+    cluster::{Cluster, Host, WrongResult, eventually},
+    faults::Fault,
+};
+use super::LocalCopy;
+use crate::{
+    Encryptor, MemberProblem, Store, StoreError, StoreKind,
+    damage::DamageLatch,
+    raft::{
+        Vote,
+        messages::{self, Request},
+        peers::CallError,
+    },
+};
+
+/// One case of damage.
+#[derive(Debug, Clone, Copy)]
+struct Trial {
+    seed: u64,
+    victim: usize,
+    store: StoreKind,
+    is_in_log: bool,
+    is_running: bool,
+    fault: Fault,
+}
+
+impl Trial {
+    /// Any twelve successive seeds cover both files of each group, stopped and running.
+    fn new(seed: u64) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        Self {
+            seed,
+            victim: random.random_range(0..3),
+            store: StoreKind::ALL[(seed % 3) as usize],
+            is_in_log: seed & 1 == 1,
+            is_running: seed & 2 == 2,
+            fault: Fault::ALL[random.random_range(0..Fault::ALL.len())],
+        }
+    }
+
+    /// Returns whether the copy was replaced. If not, the damage was in unused bytes.
+    async fn run(self, cluster: &mut Cluster) -> Result<bool, WrongResult> {
+        let Self { victim, store, .. } = self;
+        let (random, dir) = (&mut StdRng::seed_from_u64(!self.seed), cluster.group_dir(victim, store));
+        let earlier = files(&dir);
+        cluster.write(store, (victim + 1) % 3, random).await;
+        cluster.verify(store).await?;
+        cluster.host(victim).flush(store).await;
+        if !self.is_running {
+            cluster.stop(victim).await;
+        }
+        let is_target = |path: &PathBuf| {
+            path.extension().is_some_and(|end| end == if self.is_in_log { "log" } else { "redb" })
+        };
+        let path = files(&dir).into_keys().rfind(is_target).unwrap();
+        self.fault.inject(&path, earlier.get(&path).map_or(&[], Vec::as_slice), random);
+        if self.is_running {
+            // An error is fine here, and so is a right result from memory.
+            cluster.compare(victim, store).await?;
+            cluster.write(store, (victim + 1) % 3, random).await;
+            if cluster.host(victim).member(store).scrub().await.is_err() {
+                cluster.host(victim).member(store).stopped().await;
+            }
+            cluster.stop(victim).await;
+        }
+        cluster.start(victim).await;
+        cluster.verify(store).await?;
+        cluster.write(store, victim, random).await;
+        cluster.verify(store).await?;
+        cluster.host(victim).member(store).scrub().await.expect("no damage is left");
+        Ok(cluster.take_old_copy(victim, store))
+    }
+}
+
+/// The state file and the log of a group.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let log = fs::read_dir(dir.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    log.chain([dir.join("state.redb")])
+        .filter_map(|path| Some((path.clone(), fs::read(path).ok()?)))
+        .collect()
+}
+
+fn destroy_log(dir: &Path) {
+    let oldest = files(dir).into_keys().next().unwrap();
+    fs::write(oldest, [7; 100]).unwrap();
+}
+
+async fn run_trials(seeds: Range<u64>) {
+    let (mut cluster, mut replaced) = (Cluster::of(3, "checked").await, 0);
+    for trial in seeds.clone().map(Trial::new) {
+        println!("{trial:?}");
+        replaced += usize::from(trial.run(&mut cluster).await.unwrap());
+    }
+    println!("{replaced} copies were replaced");
+    assert!(replaced * 4 >= seeds.count(), "most faults hit bytes that are in use");
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn random_damage_to_one_member_gives_no_wrong_result_and_heals() {
+    run_trials(0..20).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn random_damage_heals_a_thousand_times_in_soak() {
+    for first in (20..1020).step_by(100) {
+        run_trials(first..first + 100).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trial_gives_a_wrong_result_without_the_checks() {
+    let trial = Trial {
+        store: StoreKind::Data,
+        is_in_log: false,
+        is_running: false,
+        fault: Fault::BitOfKey,
+        ..Trial::new(0)
+    };
+    for (name, expected) in
+        [("checked", Ok(true)), (DamageLatch::UNCHECKED, Err(WrongResult { host: trial.victim }))]
+    {
+        let mut cluster = Cluster::of(3, name).await;
+        assert_eq!(trial.run(&mut cluster).await, expected);
+        cluster.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_copy_neither_votes_nor_serves_nor_follows_an_old_leader_across_restarts() {
+    let (mut cluster, store) = (Cluster::of(3, "checked").await, StoreKind::Objects);
+    // The log of the first member begins with a membership in which it is alone.
+    let (dir, id) = (cluster.group_dir(0, store), cluster.host(0).member(store).id);
+    cluster.stop(0).await;
+    destroy_log(&dir);
+    let damaged = files(&dir);
+    for _ in 0..2 {
+        // The leader does not know this address.
+        let empty = eventually(async || cluster.open_objects(0, "hidden").await).await;
+        assert_eq!(empty.own_problems(), [MemberProblem::Healing { store }]);
+        assert!(matches!(empty.read_index().await, Err(StoreError::Healing(_))));
+        let other = cluster.host(1).member(store);
+        let call = async |request| other.peers.call(id, "hidden", request).await.unwrap();
+        for request in [Request::Vote(VoteRequest::new(Vote::new(1000, other.id), None)), Request::Lead] {
+            assert!(matches!(call(request).await, Err(CallError::Refused(_))));
+        }
+        let stale = AppendEntriesRequest {
+            vote: Vote::new_committed(1, other.id),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let response = messages::read_json(&mut call(Request::Append(stale)).await.unwrap());
+        assert!(matches!(response, Ok(AppendEntriesResponse::<u64>::HigherVote(_))), "{response:?}");
+        cluster.disconnect("hidden").await;
+        empty.close().await;
+    }
+    let refused = Store::leave_others(&dir, Encryptor::default()).await.unwrap_err();
+    assert!(refused.to_string().contains("incomplete"), "{refused}");
+
+    // Further damage does not displace the original.
+    destroy_log(&dir);
+    cluster.start(0).await;
+    cluster.verify(store).await.unwrap();
+    assert!(files(&dir.join("damaged")).into_values().eq(damaged.into_values()));
+    // The majority needs the healed member now.
+    cluster.stop(1).await;
+    cluster.write(store, 0, &mut StdRng::seed_from_u64(0)).await;
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_damaged_members_stop_the_group_and_keep_their_files() {
+    let (mut cluster, store) = (Cluster::of(3, "checked").await, StoreKind::Data);
+    for at in [1, 2] {
+        cluster.host(at).member(store).damage.report("a test says so");
+    }
+    for at in [1, 2] {
+        cluster.host(at).member(store).stopped().await;
+        assert!(cluster.host(at).data.view().is_err());
+    }
+    cluster.stop(1).await;
+    let before = files(&cluster.group_dir(1, store));
+    assert!(matches!(cluster.try_start(1).await, Err(StoreError::Healing(StoreKind::Data))));
+    assert!(files(&cluster.group_dir(1, store)) == before);
+    let expected = [MemberProblem::Damaged { store, reason: "a test says so".into() }];
+    eventually(async || {
+        let members = cluster.host(0).objects.all_members().await;
+        if members.iter().any(|member| member.problems == expected) { Ok(()) } else { Err(members) }
+    })
+    .await;
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_has_lost_acknowledged_entries_is_replaced_by_one_member_at_a_time() {
+    let (mut cluster, store) = (Cluster::of(3, "checked").await, StoreKind::KeyValue);
+    // Only the leader that got the acknowledgements can tell, and a slow host may elect another.
+    loop {
+        let leading = |at| Some((at, cluster.host(at).values.term()?));
+        let (leader, term) = eventually(async || (0..3).find_map(leading).ok_or("no leader")).await;
+        let id = |at: usize| cluster.host(at % 3).member(store).id;
+        let (victim, victim_id, other_id) = ((leader + 1) % 3, id(leader + 1), id(leader + 2));
+        let earlier = files(&cluster.group_dir(victim, store));
+        cluster.write(store, leader, &mut StdRng::seed_from_u64(term.0)).await;
+        let is_acknowledged = |host: &Host| {
+            let metrics = host.member(store).metrics.borrow();
+            metrics.replication.as_ref().is_none_or(|all| all[&victim_id] >= metrics.last_applied)
+        };
+        cluster.verify(store).await.unwrap();
+        eventually(async || is_acknowledged(cluster.host(leader)).then_some(()).ok_or("it lags")).await;
+        cluster.stop(victim).await;
+        let member = cluster.host(leader).member(store);
+        assert!(
+            member.commit_fence(victim_id).await.is_err() || member.commit_fence(other_id).await.is_err()
+        );
+        for (path, content) in earlier {
+            fs::write(path, content).unwrap();
+        }
+        cluster.start(victim).await;
+        cluster.verify(store).await.unwrap();
+        if cluster.take_old_copy(victim, store) {
+            return cluster.close().await;
+        }
+        assert_ne!(cluster.host(leader).values.term(), Some(term), "the loss went unnoticed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_member_stays_stopped_and_names_the_way_to_its_backup() {
+    let (mut cluster, store) = (Cluster::of(1, "checked").await, StoreKind::Data);
+    let objects = cluster.host(0).objects.clone();
+    cluster.host(0).member(store).damage.report("a test says so");
+    let reason = cluster.host(0).data.stopped().await;
+    cluster.stop(0).await;
+    assert!(!objects.heals_on_restart());
+    for reason in [reason, cluster.try_start(0).await.unwrap_err().to_string()] {
+        assert!(reason.starts_with("a test says so") && reason.contains("naru snapshot restore"), "{reason}");
+    }
+}
+
+#[test]
+fn a_record_that_is_damaged_itself_means_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let copy = LocalCopy::new(dir.path(), StoreKind::Objects);
+    copy.set_aside(&copy.lock().unwrap(), crate::raft::LogId::default()).unwrap();
+    assert!(copy.fence().unwrap().is_some());
+    let path = dir.path().join("objects-healing");
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace(":0", ":1")).unwrap();
+    assert!(copy.fence().is_err() && copy.damage().unwrap().is_some());
+}

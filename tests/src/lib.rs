@@ -12,6 +12,7 @@ mod cluster;
 mod cluster_files;
 pub mod collector;
 pub mod csi_driver;
+pub mod damage;
 mod echo;
 pub mod etcd;
 mod foreground;

@@ -1,6 +1,7 @@
 //! Clusters of several processes and hosts, under crashes and partitions.
 
 mod churn;
+mod damage;
 mod failing_tasks;
 mod first_week;
 mod guides;

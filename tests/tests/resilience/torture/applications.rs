@@ -56,7 +56,7 @@ fn faults() -> Vec<Fault> {
     all.extend(processes.into_iter().flat_map(|process| [Kill(process), Freeze(process)]));
     all.extend([5, 41, 120].map(|seconds| Partition { seconds }));
     all.extend(Illness::ALL.map(Ill));
-    all.push(Restore);
+    all.extend([DamageWhileStopped, DamageWhileRunning, Restore]);
     if let Ok(words) = std::env::var("NARU_TORTURE_FAULTS") {
         all.retain(|fault| words.split(',').any(|word| format!("{fault:?}").contains(word)));
         assert!(!all.is_empty(), "no fault is named by NARU_TORTURE_FAULTS={words}");

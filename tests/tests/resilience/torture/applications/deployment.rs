@@ -101,6 +101,8 @@ impl Deployment {
             Fault::Kill(Process::Server)
                 | Fault::Freeze(Process::Server)
                 | Fault::Ill(_)
+                | Fault::DamageWhileStopped
+                | Fault::DamageWhileRunning
                 | Fault::PowerLoss
                 | Fault::FullDisk
         );

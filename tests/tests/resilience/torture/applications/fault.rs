@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use naru_tests::{
-    eventually,
+    damage, eventually,
     hosts::{Host, Illness, IllnessGuard},
     is_soak,
     memory_cgroup::MemoryCgroup,
@@ -35,6 +35,9 @@ pub enum Fault {
     MemoryPressure,
     /// The members on the other two hosts are down.
     NoMajority,
+    /// Bits flip in the files of all three stores of a server.
+    DamageWhileStopped,
+    DamageWhileRunning,
     Drain,
     /// A new version of each busy application.
     Rollout,
@@ -90,7 +93,13 @@ impl Fault {
         match self {
             Self::Kill(process) | Self::Freeze(process) => process.is_service(),
             Self::Ill(_) => false,
-            Self::FullDisk | Self::MemoryPressure | Self::NoMajority | Self::Drain | Self::Rollout => true,
+            Self::FullDisk
+            | Self::MemoryPressure
+            | Self::NoMajority
+            | Self::Drain
+            | Self::Rollout
+            | Self::DamageWhileStopped
+            | Self::DamageWhileRunning => true,
             Self::PowerLoss | Self::QuickReboot | Self::Partition { .. } | Self::Restore => false,
         }
     }
@@ -163,6 +172,12 @@ impl Fault {
                     deployment.hosts[index].kill("server");
                 }
             }
+            Self::DamageWhileStopped => {
+                host.kill("server");
+                damage_stores(host);
+                host.start_again("server");
+            }
+            Self::DamageWhileRunning => damage_stores(host),
             Self::Drain => {
                 on_effect();
                 kubectl.run(&["drain", &node, "--ignore-daemonsets", "--timeout=120s"]).ok();
@@ -200,6 +215,9 @@ impl InjectedFault {
                     deployment.hosts[index].start_again("server");
                 }
             }
+            Fault::DamageWhileStopped | Fault::DamageWhileRunning => {
+                damage::wait_until_healed(host, &damage::STORES).await
+            }
             Fault::Drain => drop(kubectl.run(&["uncordon", &host.name]).ok()),
             Fault::QuickReboot | Fault::Rollout | Fault::Restore => {}
         }
@@ -213,6 +231,12 @@ impl InjectedFault {
 /// The indexes of the hosts other than `victim`.
 fn others(victim: usize) -> [usize; 2] {
     [(victim + 1) % 3, (victim + 2) % 3]
+}
+
+fn damage_stores(host: &Host) {
+    for store in damage::STORES {
+        damage::flip_bits(host, store);
+    }
 }
 
 fn boot(host: &mut Host) {

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
-use super::layout;
+use super::{layout, pieces};
 use crate::{Change, Key, Op, Precondition, Quota, StoreError, VALUES};
 
 /// Operations on the rows of one namespace, which are applied in order, all or none.
@@ -92,7 +92,7 @@ pub struct DataWrite(pub(crate) Arc<DataBatch>);
 impl Usage {
     /// The bytes that a row counts as, given the lengths of its key and value.
     pub fn row_bytes(key_len: usize, value_len: usize) -> u64 {
-        layout::row_bytes(layout::ID_BYTES + key_len, value_len)
+        pieces::row_bytes(layout::ID_BYTES + key_len, value_len)
     }
 }
 

@@ -19,13 +19,9 @@ pub const TABLE: TableDefinition<Raw, Raw> = TableDefinition::new("rows");
 pub const ID_BYTES: usize = 8;
 /// The bytes of a catalog key before the name.
 pub const SECTION_BYTES: usize = ID_BYTES + 1;
-const HEADER_BYTES: usize = 8;
+pub const HEADER_BYTES: usize = 8;
 const IS_ENCRYPTED: u32 = 1 << 31;
-const RECORD_BYTES: usize = 24;
-/// The size of redb's smallest page, and its overhead in a leaf and for each row there.
-const PAGE_BYTES: usize = 4096;
-const LEAF_OVERHEAD: usize = 4;
-const ROW_OVERHEAD: usize = 8;
+pub const RECORD_BYTES: usize = 24;
 
 /// The kinds of rows in the catalog. Those that every transaction writes are adjacent, so that they mostly share a page.
 #[derive(Debug, Clone, Copy)]
@@ -146,19 +142,6 @@ pub fn plain_len(stored: &[u8]) -> usize {
 
 fn length_word(stored: &[u8]) -> u32 {
     stored.get(4..HEADER_BYTES).and_then(|word| word.try_into().ok()).map_or(0, u32::from_le_bytes)
-}
-
-/// The estimated bytes of a row in the file. Small rows share pages, which are two thirds full on average. Others have a page
-/// of their own, whose size is a power of two.
-pub fn row_bytes(stored_key_len: usize, plain_len: usize) -> u64 {
-    let len = ROW_OVERHEAD + stored_key_len + HEADER_BYTES + plain_len;
-    let is_shared = LEAF_OVERHEAD + 2 * len <= PAGE_BYTES;
-    (if is_shared { len * 3 / 2 } else { (LEAF_OVERHEAD + len).next_power_of_two().max(PAGE_BYTES) }) as u64
-}
-
-/// The estimated bytes of a space's record, whose key has this length.
-pub fn space_bytes(key_len: usize) -> u64 {
-    row_bytes(key_len, RECORD_BYTES)
 }
 
 pub fn failed(error: impl Into<redb::Error>) -> StoreError {

@@ -7,6 +7,7 @@ use redb::{Builder, CompactionError, Database, Durability, ReadableDatabase as _
 use super::{
     BatchOutcome, DataBatch, DataView,
     layout::{self, SECTION_BYTES, Section, TABLE, failed},
+    pieces::Packer,
     transaction::Transaction,
 };
 use crate::{Encryptor, StoreError};
@@ -22,6 +23,9 @@ pub struct Tables {
     /// The names of the ciphers with which values may have been written to this file.
     ciphers: BTreeSet<String>,
     unsynced_bytes: u64,
+    packer: Packer,
+    /// Each view is a further owner.
+    readers: Arc<()>,
 }
 
 impl Tables {
@@ -56,7 +60,14 @@ impl Tables {
     fn new(backend: impl StorageBackend, encryptor: Arc<Encryptor>) -> Result<Self, StoreError> {
         let database =
             Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend).map_err(failed)?;
-        Ok(Self { database, encryptor, ciphers: BTreeSet::new(), unsynced_bytes: 0 })
+        Ok(Self {
+            database,
+            encryptor,
+            ciphers: BTreeSet::new(),
+            unsynced_bytes: 0,
+            packer: Packer::default(),
+            readers: Arc::default(),
+        })
     }
 
     /// Applies the batches and records `position` in one transaction, which is not durable yet.
@@ -82,8 +93,12 @@ impl Tables {
         }
         let mut write = self.database.begin_write().map_err(failed)?;
         write.set_durability(Durability::None).map_err(failed)?;
-        let mut transaction =
-            Transaction::new(write.open_table(TABLE).map_err(failed)?, &self.encryptor, &cipher)?;
+        let mut transaction = Transaction::new(
+            write.open_table(TABLE).map_err(failed)?,
+            &self.encryptor,
+            &cipher,
+            &mut self.packer,
+        )?;
         let outcomes = batches.iter().map(|batch| transaction.apply(batch)).collect::<Result<Vec<_>, _>>()?;
         self.unsynced_bytes += transaction.written_bytes + TRANSACTION_BYTES;
         catalog.push((Section::Position.key(""), position(&outcomes)));
@@ -113,7 +128,15 @@ impl Tables {
 
     pub fn view(&self) -> Result<DataView, StoreError> {
         let read = self.database.begin_read().map_err(failed)?;
-        Ok(DataView::new(read.open_table(TABLE).map_err(failed)?, self.encryptor.clone()))
+        Ok(DataView::new(
+            read.open_table(TABLE).map_err(failed)?,
+            self.encryptor.clone(),
+            self.readers.clone(),
+        ))
+    }
+
+    pub fn has_views(&self) -> bool {
+        Arc::strong_count(&self.readers) > 1
     }
 
     /// Whether nothing was ever written to this file with other encryption settings than the current ones.

@@ -185,13 +185,30 @@ async fn random_batches_and_reads_agree_with_a_model() {
 }
 
 #[tokio::test]
+async fn values_of_all_lengths_are_read_back_and_leave_no_pieces() {
+    let (store, mut random) = (DataStore::in_memory(), StdRng::seed_from_u64(1));
+    let bytes: Vec<u8> = (0..70_000).map(|_| random.random()).collect();
+    for len in
+        [192, 4074, 4074 + 192, 8106, 8170, 60_000, 65_514].into_iter().flat_map(|len| len - 2..len + 3)
+    {
+        store.write(put("n", "k", &bytes[..len], None)).await.unwrap();
+        assert_eq!(store.view().unwrap().get("n", "s", b"k").unwrap().unwrap(), bytes[..len]);
+    }
+    let pieces = || store.view().unwrap().between(&[1], &[u8::MAX; 2]).unwrap().count();
+    assert_eq!(pieces(), 1);
+    let mut deletion = DataBatch::new(&"n".into(), None);
+    deletion.delete(&"s".into(), "k");
+    store.write(deletion).await.unwrap();
+    assert_eq!(pieces(), 0);
+}
+
+#[tokio::test]
 async fn a_copy_goes_on_in_the_middle_of_a_space() {
     let store = DataStore::in_memory();
     for number in 0..12_u8 {
         store.write(put("n", &number.to_string(), &vec![number; 255 << 10], None)).await.unwrap();
     }
     let view = store.view().unwrap();
-    assert_eq!(view.total_usage().unwrap().bytes >> 10, 12 * 256, "a chunk counts as its page");
     assert_eq!(RowCopier::new(view.clone()).next_batch().unwrap().unwrap().ops.len(), 5);
     assert!(contents(&copy(view.clone()).await.view().unwrap()).into_iter().eq(contents(&view)));
 }

@@ -10,6 +10,7 @@ use redb::{ReadableTable as _, Table};
 use super::{
     BatchOutcome, Condition, DataBatch, DataOp, Rejection, Usage,
     layout::{self, Address, Raw, Record, Section, failed},
+    pieces::{self, Packer},
 };
 use crate::{Encryptor, StoreError, encryption::ValueCipher};
 
@@ -20,6 +21,7 @@ pub struct Transaction<'a> {
     table: Table<'a, Raw, Raw>,
     encryptor: &'a Encryptor,
     cipher: &'a ValueCipher,
+    packer: &'a mut Packer,
     /// The changed records of spaces and namespaces, which are written once, at the end.
     records: BTreeMap<Vec<u8>, Record>,
     total: Record,
@@ -46,9 +48,10 @@ impl<'a> Transaction<'a> {
         table: Table<'a, Raw, Raw>,
         encryptor: &'a Encryptor,
         cipher: &'a ValueCipher,
+        packer: &'a mut Packer,
     ) -> Result<Self, StoreError> {
         let total = Record::read(&table, &Section::Total.key(""))?;
-        Ok(Self { table, encryptor, cipher, records: BTreeMap::new(), total, written_bytes: 0 })
+        Ok(Self { table, encryptor, cipher, packer, records: BTreeMap::new(), total, written_bytes: 0 })
     }
 
     /// After an error, the transaction must not be committed.
@@ -80,7 +83,7 @@ impl<'a> Transaction<'a> {
             self.records.insert(space.key, space.record);
         }
         self.records.insert(namespace_key, namespace);
-        self.total = total;
+        self.total.usage = total.usage;
         Ok(Ok(()))
     }
 
@@ -127,7 +130,7 @@ impl<'a> Transaction<'a> {
         let usage = |len: Option<usize>| {
             len.map_or(Usage::default(), |len| Usage {
                 rows: 1,
-                bytes: layout::row_bytes(stored_key.len(), len),
+                bytes: pieces::row_bytes(stored_key.len(), len),
             })
         };
         planned.replace_row(usage(old_len), usage(value.map(Bytes::len)));
@@ -179,7 +182,9 @@ impl<'a> Transaction<'a> {
             return Ok(value.cloned());
         }
         let stored = self.table.get(address.stored_key).map_err(failed)?;
-        stored.map(|stored| address.decode(stored.value(), self.encryptor)).transpose()
+        stored
+            .map(|stored| address.decode(&pieces::join(&self.table, stored.value())?, self.encryptor))
+            .transpose()
     }
 
     fn has_prefix(&self, plan: &Plan<'_>, prefix: &[u8]) -> Result<bool, StoreError> {
@@ -201,10 +206,11 @@ impl<'a> Transaction<'a> {
         for (key, &(space, value)) in &plan.writes {
             if let Some(value) = value {
                 let stored = Address { namespace, space, stored_key: key }.encode(value, self.cipher);
-                self.table.insert(key.as_slice(), stored.as_slice()).map_err(failed)?;
-                self.written_bytes += layout::row_bytes(key.len(), value.len());
+                self.total.id += 1;
+                self.packer.insert(&mut self.table, key, &stored, self.total.id)?;
+                self.written_bytes += pieces::row_bytes(key.len(), value.len());
             } else {
-                self.table.remove(key.as_slice()).map_err(failed)?;
+                Packer::remove(&mut self.table, key)?;
                 self.written_bytes += DELETION_BYTES;
             }
         }
@@ -217,7 +223,7 @@ impl PlannedSpace {
     fn replace_row(&mut self, old: Usage, new: Usage) {
         let usage = &mut self.record.usage;
         if usage.rows == 0 {
-            usage.bytes = layout::space_bytes(self.key.len());
+            usage.bytes = pieces::row_bytes(self.key.len(), layout::RECORD_BYTES);
         }
         replace(usage, old, new);
         if usage.rows == 0 {

@@ -11,17 +11,20 @@ use redb::{OwnedAccessGuard, OwnedRange, ReadOnlyTable};
 use super::{
     Usage,
     layout::{self, Address, ID_BYTES, Raw, Record, SECTION_BYTES, Section, failed},
+    pieces,
 };
 use crate::{Encryptor, StoreError};
 
 /// One consistent state of the data store. Cheap to clone, and never blocks writers. Reads may wait for the disk.
 ///
 /// While a view or one of its rows is alive, the space of deleted rows is not reused. Its reads fail after the store was closed,
-/// or its file was replaced or reopened.
+/// or its file was reopened.
 #[derive(Clone)]
 pub struct DataView {
     table: Arc<ReadOnlyTable<Raw, Raw>>,
     encryptor: Arc<Encryptor>,
+    /// Keeps the file open if it is replaced.
+    _reader: Arc<()>,
 }
 
 /// Rows of one space, in the order of their keys. Ends after the first error.
@@ -36,18 +39,18 @@ pub struct DataRow {
     space: Arc<SpaceName>,
 }
 
-/// The names and keys with which a space's values are decoded.
+/// The names and the view with which a space's values are decoded.
 struct SpaceName {
     namespace: String,
     space: String,
-    encryptor: Arc<Encryptor>,
+    view: DataView,
 }
 
 type StoredRow = (OwnedAccessGuard<Raw>, OwnedAccessGuard<Raw>);
 
 impl DataView {
-    pub(super) fn new(table: ReadOnlyTable<Raw, Raw>, encryptor: Arc<Encryptor>) -> Self {
-        Self { table: Arc::new(table), encryptor }
+    pub(super) fn new(table: ReadOnlyTable<Raw, Raw>, encryptor: Arc<Encryptor>, reader: Arc<()>) -> Self {
+        Self { table: Arc::new(table), encryptor, _reader: reader }
     }
 
     pub fn get(&self, namespace: &str, space: &str, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -55,7 +58,7 @@ impl DataView {
         let stored_key = layout::row_key(id, key);
         let stored = self.table.get(stored_key.as_slice()).map_err(failed)?;
         let address = Address { namespace, space, stored_key: &stored_key };
-        stored.map(|stored| address.decode(stored.value(), &self.encryptor)).transpose()
+        stored.map(|stored| self.decode(address, stored.value())).transpose()
     }
 
     /// The rows with these keys. A range that ends before it begins is empty.
@@ -136,6 +139,10 @@ impl DataView {
         self.table.range_owned::<&[u8]>(start..end).map_err(failed)
     }
 
+    fn decode(&self, address: Address<'_>, row: &[u8]) -> Result<Bytes, StoreError> {
+        address.decode(&pieces::join(&*self.table, row)?, &self.encryptor)
+    }
+
     fn id(&self, namespace: &str, space: &str) -> Result<Option<u64>, StoreError> {
         let record = Record::read(&*self.table, &layout::space_key(namespace, space))?;
         Ok((record.id != 0).then_some(record.id))
@@ -150,8 +157,7 @@ impl DataView {
     ) -> Result<DataRows, StoreError> {
         let bounds = self.id(namespace, space)?.map(bounds).filter(|(start, end)| start < end);
         let range = bounds.map(|(start, end)| self.between(&start, &end)).transpose()?;
-        let space =
-            SpaceName { namespace: namespace.into(), space: space.into(), encryptor: self.encryptor.clone() };
+        let space = SpaceName { namespace: namespace.into(), space: space.into(), view: self.clone() };
         Ok(DataRows { range, space: Arc::new(space) })
     }
 }
@@ -188,9 +194,14 @@ impl DataRow {
         &self.key.value()[ID_BYTES..]
     }
 
+    /// The bytes that the row counts as in a [`Usage`]. Does not read the value.
+    pub fn usage_bytes(&self) -> u64 {
+        Usage::row_bytes(self.key().len(), layout::plain_len(self.value.value()))
+    }
+
     /// Verifies, copies and decrypts the value.
     pub fn value(&self) -> Result<Bytes, StoreError> {
-        let SpaceName { namespace, space, encryptor } = &*self.space;
-        Address { namespace, space, stored_key: self.key.value() }.decode(self.value.value(), encryptor)
+        let SpaceName { namespace, space, view } = &*self.space;
+        view.decode(Address { namespace, space, stored_key: self.key.value() }, self.value.value())
     }
 }

@@ -4,7 +4,6 @@ use std::{
     fs::{self, File},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use super::{
@@ -88,7 +87,7 @@ impl Drop for Draft {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
         if let Some(file) = self.file.take() {
-            file.discard(Duration::ZERO);
+            file.discard();
         }
     }
 }

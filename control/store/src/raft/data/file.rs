@@ -44,6 +44,13 @@ pub struct StateFile {
     pub digests: Vec<(u64, Digest)>,
 }
 
+/// The bytes of a file on the disk, and those that its rows count as.
+#[derive(Clone, Copy, Default)]
+pub struct FileSize {
+    pub allocated: u64,
+    pub used: u64,
+}
+
 /// The complete file of the group in `dir`.
 pub fn state_path(dir: &Path) -> PathBuf {
     dir.join(STATE_FILE)
@@ -89,6 +96,10 @@ impl StateFile {
 
     pub fn view(&self) -> Result<DataView, StoreError> {
         self.tables.view().map_err(|error| classify(&self.backend, error))
+    }
+
+    pub fn size(&self) -> Result<FileSize, StoreError> {
+        Ok(FileSize { allocated: self.backend.allocated_bytes(), used: self.view()?.total_usage()?.bytes })
     }
 
     /// Applies batches in one transaction, after which the rows are at `position`.
@@ -195,12 +206,15 @@ impl StateFile {
         self.tables.compact().map_err(|error| classify(&self.backend, error))
     }
 
-    /// Closes a file that has lost its name, after a `delay` for its readers. Does not block, though freeing a large file takes
+    /// Closes a file that has lost its name, once its views are dropped. Does not block, though freeing a large file takes
     /// seconds.
-    pub fn discard(self, delay: Duration) {
+    pub fn discard(self) {
+        const VIEW_CHECK_INTERVAL: Duration = Duration::from_millis(200);
         self.backend.fail(ErrorKind::NotFound);
         let close = move || {
-            thread::sleep(delay);
+            while self.tables.has_views() {
+                thread::sleep(VIEW_CHECK_INTERVAL);
+            }
             drop(self);
         };
         // Without a thread, the file is closed here.

@@ -7,6 +7,7 @@
 //! Not here: rows and batches (`crate::data`). Log, proposer, reads and elections are those of the other groups.
 
 mod backend; // The file under redb.
+mod compaction;
 mod draft; // Files that are being filled.
 mod file;
 pub mod location; // The group's directory.
@@ -14,7 +15,7 @@ mod open;
 mod space; // The margin on the disk.
 mod state_machine;
 mod transfer; // Snapshots between members.
-mod upkeep; // Purging, compaction and re-encryption.
+mod upkeep; // Purging and re-encryption.
 
 #[cfg(test)]
 mod tests;

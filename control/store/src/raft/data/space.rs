@@ -24,6 +24,8 @@ pub struct Space {
     dir: PathBuf,
     reserve: Arc<Reserve>,
     margin_bytes: AtomicU64,
+    /// The free bytes below which a node on the same disk evicts pods, by default.
+    eviction_bytes: u64,
     /// Set while this member leads, and too many other voters have reached their margin.
     pub others_are_full: AtomicBool,
 }
@@ -36,6 +38,7 @@ impl Space {
             dir: settings.dir.clone(),
             reserve: settings.reserve.clone(),
             margin_bytes: AtomicU64::new(margin),
+            eviction_bytes: total / 10,
             others_are_full: AtomicBool::new(false),
         }
     }
@@ -68,6 +71,18 @@ impl Space {
     /// Checks that a member may store `bytes` that the leader has accepted.
     pub fn check_copy(&self, bytes: u64) -> io::Result<()> {
         self.check_free((self.margin_bytes() / 2).saturating_add(bytes))
+    }
+
+    /// Whether the disk can take `bytes` for a while, without causing refused writes or evictions.
+    pub fn can_spare(&self, bytes: u64) -> bool {
+        let free = self.free_bytes();
+        let rest = free.saturating_sub(bytes);
+        rest >= self.margin_bytes() / 4 * 5 && !(rest..free).contains(&self.eviction_bytes)
+    }
+
+    /// Whether a node on this disk evicts pods, and would not with `bytes` more of free space.
+    pub fn lacks(&self, bytes: u64) -> bool {
+        (1..=bytes).contains(&self.eviction_bytes.saturating_sub(self.free_bytes()))
     }
 
     /// The bytes of log to keep for other members. Never 0, or one that lags by a single entry would need a snapshot.

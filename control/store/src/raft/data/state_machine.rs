@@ -7,7 +7,7 @@ use std::{
     io::{self, ErrorKind},
     sync::{Arc, OnceLock},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use openraft::{
@@ -16,14 +16,14 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::watch,
+    sync::{Mutex as AsyncMutex, OwnedMutexGuard, watch},
     time::{sleep, timeout},
 };
 
 use super::{
     blocking,
     draft::Draft,
-    file::{FileSettings, StateFile},
+    file::{FileSettings, FileSize, StateFile},
     space::Space,
     transfer::{DataSnapshot, Incoming},
 };
@@ -43,8 +43,6 @@ use crate::{
 const SYNC_DELAY: Duration = Duration::from_secs(1);
 /// The delay between attempts to use the file on a full disk.
 const RETRY: Duration = Duration::from_millis(500);
-/// The time for which views of a replaced file stay valid.
-const VIEW_GRACE: Duration = Duration::from_secs(2);
 /// The bytes of committed entries that may wait for the file. Raft keeps them all in memory.
 const MAX_BACKLOG_BYTES: u64 = 16 << 20;
 /// The time that the leader's entries wait for the backlog. Well below the election timeout.
@@ -66,6 +64,8 @@ pub(super) struct DataStateInner {
     /// Has further owners while a copy of the file needs the log.
     pub log_users: Arc<()>,
     log: Log,
+    /// Held during a copy of the file. Otherwise, one with old encryption keys could replace a later one.
+    copying: Arc<AsyncMutex<()>>,
     /// Locked during writes, so async code must not wait for it.
     writer: Mutex<FileWriter>,
     /// `None` while the file is out of use.
@@ -108,6 +108,7 @@ impl DataStateMachine {
             incoming: Incoming::default(),
             log_users: Arc::default(),
             log,
+            copying: Arc::default(),
             view: Mutex::new(Some(file.view()?)),
             writer: Mutex::new(FileWriter {
                 blocks: Some(file.backend.file().clone()),
@@ -229,32 +230,62 @@ impl DataStateMachine {
     /// Replaces the file by a copy with the current encryption settings, unless it never had others. Writes go on meanwhile.
     /// Rewriting rows in place would leave the old values in free pages.
     pub(super) async fn rewrite(&self) -> Result<(), StoreError> {
-        /// Rounds in which the copy catches up with the log before writes have to wait for it.
-        const ROUNDS: usize = 3;
-        let _log_user = self.shared.log_users.clone();
+        let turn = self.shared.copying.clone().lock_owned().await;
         if self.with_file(|file| Ok(file.tables().has_current_cipher())).await? {
             return Ok(());
         }
+        self.replace_by_copy(turn, false).await.map(drop)
+    }
+
+    /// Replaces the file by a copy without its free pages. Reads and writes go on meanwhile. Returns the size of the copy
+    /// before those writes.
+    pub(super) async fn compact_by_copy(&self) -> Result<FileSize, StoreError> {
+        self.replace_by_copy(self.shared.copying.clone().lock_owned().await, true).await
+    }
+
+    /// An optional copy leaves half of the time and the disk's last space to clients.
+    async fn replace_by_copy(
+        &self,
+        turn: OwnedMutexGuard<()>,
+        is_optional: bool,
+    ) -> Result<FileSize, StoreError> {
+        /// Rounds in which the copy catches up with the log before writes have to wait for it.
+        const ROUNDS: usize = 6;
+        let _log_user = self.shared.log_users.clone();
         let (view, position) = self.current().await?;
-        let has_space = self.shared.space.check_copy(view.total_usage()?.bytes);
+        let used = view.total_usage()?.bytes;
+        let has_space = self.shared.space.check_copy(used);
         has_space.map_err(|error| StoreError::Full(error.to_string()))?;
         let (shared, mut copier) = (self.shared.clone(), RowCopier::new(view));
         // The thread goes on if this future is dropped, until the store is closed.
         blocking(move || {
+            let (_turn, mut start) = (turn, Instant::now());
             let mut draft = Draft::new(&shared.settings)?;
             while draft.copy_some(&mut copier)? {
                 shared.check_open()?;
+                if is_optional {
+                    if !shared.space.can_spare(0) {
+                        return Err(StoreError::Full("the disk has no space for the copy".into()));
+                    }
+                    thread::sleep(start.elapsed());
+                    start = Instant::now();
+                }
             }
             drop(copier);
             draft.complete(position)?;
+            let size = draft.file().size()?;
+            if size.used != used {
+                return Err(StoreError::Unusable("the copy of the data store's file lacks rows".into()));
+            }
             for _ in 0..ROUNDS {
                 let applied = shared.writer.lock().applied;
                 draft.file().replay(&shared.log, applied)?;
+                draft.file().sync()?;
             }
             let mut writer = shared.writer.lock();
             draft.file().replay(&shared.log, writer.applied)?;
             draft.file().sync()?;
-            shared.replace(&mut writer, draft)
+            shared.replace(&mut writer, draft).map(|()| size)
         })
         .await
     }
@@ -367,7 +398,7 @@ impl DataStateInner {
         draft.publish().inspect_err(|error| self.stop(&error.to_string()))?;
         writer.blocks = Some(blocks.clone());
         if let Some(old) = writer.file.take() {
-            old.discard(VIEW_GRACE);
+            old.discard();
         }
         writer.applied = position.applied;
         match StateFile::reopen(&blocks, &self.settings).and_then(|file| self.publish(&file).map(|()| file)) {

@@ -6,6 +6,7 @@ use std::{
     collections::HashMap,
     fs,
     io::{self, ErrorKind},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -196,6 +197,10 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
+fn allocated_bytes(store_dir: &Path) -> u64 {
+    fs::metadata(state_path(&location::default_dir(store_dir))).unwrap().blocks() * 512
+}
+
 fn has_text(dir: &Path, text: &str) -> bool {
     files(dir)
         .iter()
@@ -299,6 +304,47 @@ async fn a_nearly_full_disk_refuses_growth_and_gets_the_space_of_deleted_rows() 
     space.set_margin_bytes(1 << 20);
     host.data.write(put("n", "more", b"1", UNLIMITED)).await.unwrap();
     assert_eq!(host.data.view().unwrap().total_usage().unwrap().rows, 2);
+    host.stop().await;
+}
+
+#[tokio::test]
+async fn values_of_any_size_take_little_more_on_the_disk_and_in_the_quota() {
+    for len in [1400, 2100, 4101, 6200, 33_000, 255 << 10] {
+        let (root, count) = (tempfile::tempdir().unwrap(), (3 << 20) / len);
+        let store = DataStore::create(root.path(), Encryptor::default()).unwrap();
+        let mut batch = DataBatch::new(&"n".into(), None);
+        (0..count).for_each(|number| batch.put(&"s".into(), format!("{number:025}"), vec![1; len]));
+        store.write(batch).await.unwrap();
+        let counted = store.view().unwrap().total_usage().unwrap().bytes;
+        store.finish().await.unwrap();
+        let percent = [counted, allocated_bytes(root.path())].map(|bytes| 100 * bytes / (count * len) as u64);
+        assert!(percent.iter().all(|percent| *percent < 125), "values of {len} bytes take {percent:?} %");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_space_of_deleted_rows_returns_while_reads_and_writes_go_on() {
+    let (root, network, mut model) = (tempfile::tempdir().unwrap(), Network::default(), Model::new(9));
+    let host = network.start("amber", root.path()).await;
+    let mut deletion = DataBatch::new(&"large".into(), None);
+    for number in 0..40 {
+        host.data.write(put("large", &number.to_string(), &vec![1; 1 << 20], UNLIMITED)).await.unwrap();
+        deletion.delete(&"s".into(), number.to_string());
+    }
+    host.state_machine().sync().await.unwrap();
+    let (backup, full) = (host.data.view().unwrap(), allocated_bytes(root.path()));
+    host.data.write(deletion).await.unwrap();
+    let deadline = Instant::now() + Duration::from_mins(1);
+    while allocated_bytes(root.path()) > full / 2 {
+        assert!(Instant::now() < deadline, "the file does not shrink");
+        model.write(&host.data, 5).await;
+        assert_eq!(contents(&host.data.view().unwrap()), model.rows);
+    }
+    model.write(&host.data, 50).await;
+    assert_eq!(contents(&backup).len(), 40, "a view outlives its file");
+    host.stop().await;
+    let host = network.start("amber", root.path()).await;
+    host.expect(&model).await;
     host.stop().await;
 }
 

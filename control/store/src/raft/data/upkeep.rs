@@ -8,7 +8,7 @@ use std::{
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{DataStateMachine, blocking, location};
+use super::{DataStateMachine, blocking, compaction::keep_compact, location};
 use crate::{
     StoreError,
     raft::{
@@ -21,13 +21,14 @@ use crate::{
 
 /// The most entries that are kept for members that lag. Each takes 56 bytes of memory.
 const KEPT_ENTRIES: u64 = 250_000;
+/// While no member is known to lag, the log has this share of the rows' size, or else this many bytes.
+const LOG_SHARE: u64 = 16;
+const MIN_LOG_BYTES: u64 = 32 << 20;
 /// The interval between checks of the disks while they are short of space, and otherwise without writes.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// The timeout for another member's response about its disk.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-/// The delay after a compaction that a view has prevented.
-const COMPACTION_BACKOFF: Duration = Duration::from_secs(10);
 /// The time that followers have to fetch entries which must be purged.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -42,7 +43,7 @@ impl Upkeep {
     pub(in crate::raft) async fn run(self, failure: FailureCell) {
         let error = tokio::select! {
             error = self.state_machine.keep_synced() => error,
-            error = self.keep_compact() => error,
+            error = keep_compact(&self.state_machine, &self.handover) => error,
             error = self.keep_purged() => error,
             error = self.check_members() => error,
         };
@@ -76,20 +77,30 @@ impl Upkeep {
         if self.log.newest_file_bytes() > shared.space.margin_bytes() / 2 {
             let _ = self.log.roll().await;
         }
-        let has_others = self.handover.metrics.borrow().membership_config.membership().nodes().count() > 1;
-        let is_needed = has_others || Arc::strong_count(&shared.log_users) > 1;
-        let kept_bytes = if is_needed { shared.space.log_bytes() } else { 0 };
-        let point = self
-            .state_machine
-            .synced()
-            .and_then(|synced| self.log.purge_point(kept_bytes, KEPT_ENTRIES, synced));
-        if let Some(point) = point {
+        if let Some(point) = self.purge_point() {
             self.purge(point).await;
         }
         if !shared.settings.reserve.is_whole() {
             let reserve = shared.settings.reserve.clone();
             let _ = tokio::task::spawn_blocking(move || reserve.settle()).await;
         }
+    }
+
+    /// The last entry that can go. A long log is kept only for a member that lags, and for a copy of the file.
+    fn purge_point(&self) -> Option<u64> {
+        let (shared, synced) = (&self.state_machine.shared, self.state_machine.synced()?);
+        let long = self.log.purge_point(shared.space.log_bytes(), KEPT_ENTRIES, synced);
+        if Arc::strong_count(&shared.log_users) > 1 {
+            return long;
+        }
+        let metrics = self.handover.metrics.borrow().clone();
+        if metrics.membership_config.membership().nodes().count() <= 1 {
+            return self.log.purge_point(0, KEPT_ENTRIES, synced);
+        }
+        let matched = metrics.replication.into_iter().flatten().map(|(_, id)| id.map_or(0, |id| id.index));
+        let usage = self.state_machine.view().and_then(|view| view.total_usage()).unwrap_or_default();
+        let bytes = (usage.bytes / LOG_SHARE).max(MIN_LOG_BYTES);
+        long.max(self.log.purge_point(bytes, KEPT_ENTRIES, matched.fold(synced, u64::min)))
     }
 
     /// Requests a purge up to a synced entry. Errors mean that Raft has stopped.
@@ -120,37 +131,6 @@ impl Upkeep {
             .any(|response| matches!(response, Ok(Ok(Err(CallError::Refused(PeerRejection::Other(_)))))));
         let are_full = has_refusal && (with_space + 1) * 2 <= others.len() + 1;
         self.state_machine.shared.space.others_are_full.store(are_full, Ordering::Relaxed);
-    }
-
-    /// Compacts the file once much was deleted on a disk that is short of space. Otherwise growth would be refused for ever, as
-    /// redb keeps its free pages.
-    async fn keep_compact(&self) -> StoreError {
-        let (state_machine, space) = (&self.state_machine, &self.state_machine.shared.space);
-        let mut peak = match state_machine.with_file(|file| Ok(file.backend.allocated_bytes())).await {
-            Ok(allocated) => allocated,
-            Err(error) => return error,
-        };
-        let mut previous = 0;
-        loop {
-            sleep(if space.is_short() { SHORT_INTERVAL } else { IDLE_INTERVAL }).await;
-            let Ok(usage) = state_machine.view().and_then(|view| view.total_usage()) else { continue };
-            let is_shrinking = usage.bytes < std::mem::replace(&mut previous, usage.bytes);
-            peak = peak.max(usage.bytes);
-            let worthwhile = (peak / 8).min(space.margin_bytes()).max(1 << 20);
-            if is_shrinking || peak - usage.bytes < worthwhile || !space.is_short() {
-                continue;
-            }
-            let is_leader = self.handover.leading.borrow().is_some();
-            if is_leader {
-                self.handover.to_one_with_space().await;
-            }
-            tracing::warn!("compacting the data store's file, since its disk is nearly full");
-            match state_machine.compact().await {
-                Ok(true) => peak = usage.bytes,
-                Ok(false) => sleep(COMPACTION_BACKOFF).await,
-                Err(error) => return error,
-            }
-        }
     }
 
     /// Rewrites the file with the current encryption settings, and purges all earlier entries.

@@ -70,7 +70,7 @@ impl Executor {
             Request::Blob(_, BlobOperation::Append { .. }) => Demand::Part,
             _ => Demand::Commit(Usage::row_bytes(0, encode_request(request).len())),
         };
-        let mut shortage = Shortage::new(&self.databases, tenant, upload(request).map(|(_, id)| id));
+        let mut shortage = Shortage::new(&self.databases, tenant, upload(request).map(|(_, id)| id), None);
         while let Some(quota) = shortage.relieve(tenant.quota, demand).await? {
             let result = self.route(&Tenant { quota, ..tenant.clone() }, request.clone()).await;
             if !matches!(result, Err(Error::QuotaExceeded(_))) {
@@ -133,7 +133,24 @@ pub fn export(
     namespace: &str,
     emit: &mut dyn FnMut(Record) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    databases::export(view, namespace, emit)?;
+    // In a restore, the former content of a database could take the space that the blobs need.
     blobs::export(view, namespace, emit)?;
+    databases::export(view, namespace, emit)?;
     queues::export(view, namespace, emit)
+}
+
+/// An estimate of the bytes that the restore of a database's or a blob store's record counts towards the quota.
+pub fn usage_bytes(record: &Record) -> u64 {
+    /// More than the rows that name a container or an object, with those that remain of one that it replaces.
+    const RECORD_BYTES: u64 = 320;
+    let row = |len| Usage::row_bytes(databases::PageKey::BYTES, len);
+    match record {
+        Record::Pages(pages) => pages.iter().map(|page| row(page.data.len())).sum(),
+        Record::Chunk(chunk) => row(chunk.len()),
+        Record::Container { container, .. } => RECORD_BYTES + Usage::row_bytes(container.len(), 0),
+        Record::Object { name, .. } => {
+            RECORD_BYTES + Usage::row_bytes(name.container.len() + name.object.len(), 0)
+        }
+        Record::Database { .. } | Record::End | Record::Message { .. } => 0,
+    }
 }

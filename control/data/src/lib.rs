@@ -17,7 +17,7 @@ mod service; // Pods, the API and other members as clients; the leader's tasks.
 mod tenant;
 
 pub use consumers::{Consumer, Consumers, Delivery, DeliveryOutcome, NoConsumerError};
-pub use executor::{Executor, LocalService, export};
+pub use executor::{Executor, LocalService, export, usage_bytes};
 pub use queues::QueueMetrics;
 pub use rows::Clock;
 pub use service::{Admission, Data, DataServer, DataSettings};

@@ -4,8 +4,12 @@ use std::{sync::Arc, time::SystemTime};
 
 use bytes::Bytes;
 use naru_data_client::{Error, UnixMillis};
-use naru_store::{DataBatch, DataError, DataStore, DataView, StoreError};
+use naru_store::{DataBatch, DataError, DataOp, DataStore, DataView, Quota, StoreError, Usage};
 use serde::{Serialize, de::DeserializeOwned};
+
+/// The row with a namespace's [`credit`]. No owner has the name of its space.
+pub const CREDIT_SPACE: &str = "quota/.all/credit";
+pub const CREDIT_KEY: &[u8] = b"bytes";
 
 /// The source of the time, which tests replace.
 #[derive(Clone)]
@@ -16,6 +20,37 @@ pub struct Clock(Arc<dyn Fn() -> UnixMillis + Send + Sync>);
 pub struct Rows {
     pub store: DataStore,
     pub clock: Clock,
+}
+
+/// The bytes that count towards a namespace's quota and towards the cluster's limit.
+#[derive(Clone, Copy)]
+pub struct Fill {
+    pub namespace: u64,
+    pub total: u64,
+}
+
+impl Fill {
+    pub fn read(view: &DataView, namespace: &str) -> Result<Self, Error> {
+        let credit = credit(view, namespace)?;
+        Ok(Self {
+            namespace: view.namespace_usage(namespace).map_err(unavailable)?.bytes.saturating_sub(credit),
+            total: view.total_usage().map_err(unavailable)?.bytes.saturating_sub(credit),
+        })
+    }
+
+    /// The bytes that must be freed before `bytes` more fit.
+    pub fn excess(self, bytes: u64, quota: Quota) -> u64 {
+        let excess = |used: u64, limit| used.saturating_add(bytes).saturating_sub(limit);
+        excess(self.namespace, quota.namespace_bytes).max(excess(self.total, quota.total_bytes))
+    }
+
+    /// Fails as a write of `bytes` would.
+    pub fn check(self, bytes: u64, quota: Quota) -> Result<(), Error> {
+        if self.namespace.saturating_add(bytes) > quota.namespace_bytes {
+            return Err(over_quota(quota.namespace_bytes));
+        }
+        if self.excess(bytes, quota) > 0 { Err(over_limit(quota.total_bytes)) } else { Ok(()) }
+    }
 }
 
 impl Clock {
@@ -45,16 +80,16 @@ impl Rows {
     }
 
     /// Applies a batch. `false` means that a condition does not hold, so nothing was written.
-    pub async fn write(&self, batch: DataBatch) -> Result<bool, Error> {
+    pub async fn write(&self, mut batch: DataBatch) -> Result<bool, Error> {
         let quota = batch.quota;
+        if let Some(quota) = quota {
+            batch.quota = Some(raised(quota, credit(&self.local()?, &batch.namespace)?));
+        }
         match self.store.write(batch).await {
             Ok(()) => Ok(true),
             Err(DataError::Condition(_)) => Ok(false),
             Err(DataError::NamespaceQuota) => Err(over_quota(quota.map_or(0, |quota| quota.namespace_bytes))),
-            Err(DataError::TotalQuota) => Err(Error::QuotaExceeded(format!(
-                "the write exceeds the cluster's data limit of {} bytes; delete data, or raise --max-data-size",
-                quota.map_or(0, |quota| quota.total_bytes)
-            ))),
+            Err(DataError::TotalQuota) => Err(over_limit(quota.map_or(0, |quota| quota.total_bytes))),
             Err(DataError::Store(StoreError::OutcomeUnknown | StoreError::Internal(_))) => {
                 Err(Error::OutcomeUnknown)
             }
@@ -65,12 +100,41 @@ impl Rows {
     /// As [`Rows::write`], for a batch that commits earlier parts. Those may have exceeded the quota, and the store checks
     /// only batches that add bytes.
     pub async fn write_last_part(&self, batch: DataBatch) -> Result<bool, Error> {
-        let used = self.local()?.namespace_usage(&batch.namespace).map_err(unavailable)?.bytes;
+        let used = Fill::read(&self.local()?, &batch.namespace)?.namespace;
         if let Some(quota) = batch.quota.filter(|quota| used > quota.namespace_bytes) {
             return Err(over_quota(quota.namespace_bytes));
         }
         self.write(batch).await
     }
+}
+
+/// The bytes of a namespace that do not count for now: the history that its databases keep after overdrafts.
+pub fn credit(view: &DataView, namespace: &str) -> Result<u64, Error> {
+    view.get(namespace, CREDIT_SPACE, CREDIT_KEY)
+        .map_err(unavailable)?
+        .map_or(Ok(0), |stored| decode(&stored))
+}
+
+pub fn raised(quota: Quota, bytes: u64) -> Quota {
+    Quota {
+        namespace_bytes: quota.namespace_bytes.saturating_add(bytes),
+        total_bytes: quota.total_bytes.saturating_add(bytes),
+    }
+}
+
+/// The bytes that the rows of a batch count as.
+pub fn written_bytes(batch: &DataBatch) -> u64 {
+    let bytes = |op: &DataOp| match op {
+        DataOp::Put { key, value, .. } => Usage::row_bytes(key.len(), value.len()),
+        DataOp::Expect { .. } | DataOp::Delete { .. } => 0,
+    };
+    batch.ops.iter().map(bytes).sum()
+}
+
+fn over_limit(total_bytes: u64) -> Error {
+    Error::QuotaExceeded(format!(
+        "the write exceeds the cluster's data limit of {total_bytes} bytes; delete data, or raise --max-data-size"
+    ))
 }
 
 fn over_quota(namespace_bytes: u64) -> Error {

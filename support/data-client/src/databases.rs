@@ -94,10 +94,12 @@ pub enum DatabaseOperation {
     History { before: Option<u64> },
     /// Makes the content of a restore point the new head of this database, or of the one named `to`. The head that it
     /// replaces becomes a restore point. It may take long: the response is [`DatabaseResponse::Progress`] until it is
-    /// [`DatabaseResponse::Committed`], and the client repeats the request meanwhile.
+    /// [`DatabaseResponse::Committed`], and the client repeats the request meanwhile. It reserves the head.
     Restore { commit: Id, version: Version, to: Option<DatabaseName> },
     /// Deletes the database with its history.
     Delete,
+    /// Fails with [`Error::QuotaExceeded`] unless the data of the database's owner can grow by this many bytes. Reserves nothing.
+    CheckGrowth(u64),
     /// Reserves the head for a large transaction, or renews that. Its commit may then have any size, and other transactions fail
     /// with [`Error::Locked`]. [`Error::Conflict`] if `parent` is not the head. Any new head ends the reservation.
     Reserve { commit: Id, parent: Version },
@@ -200,7 +202,14 @@ impl DatabaseOperation {
     }
 
     pub(crate) fn is_write(&self) -> bool {
-        !matches!(self, Self::Begin { .. } | Self::Read { .. } | Self::Unlock(_) | Self::History { .. })
+        !matches!(
+            self,
+            Self::Begin { .. }
+                | Self::Read { .. }
+                | Self::Unlock(_)
+                | Self::History { .. }
+                | Self::CheckGrowth(_)
+        )
     }
 
     pub(crate) fn is_repeatable(&self) -> bool {

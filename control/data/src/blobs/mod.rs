@@ -56,7 +56,7 @@ pub struct Blobs {
     hasher: RandomState,
     /// The time of the last read of each content, by the uid of the namespace. Locked for single statements.
     downloads: Mutex<HashMap<Arc<str>, HashMap<Id, UnixMillis>>>,
-    /// The namespaces that may have replaced an object since [`Blobs::free_replaced`]. Locked for single statements.
+    /// The namespaces that may have replaced an object since [`free_replaced`]. Locked for single statements.
     may_have_replaced: Mutex<HashSet<Arc<str>>>,
 }
 
@@ -144,16 +144,11 @@ impl Blobs {
                     if !(is_full && self.may_have_replaced.lock().remove(&tenant.uid)) {
                         return Err(error);
                     }
-                    self.free_replaced(tenant).await?;
+                    free_replaced(&self.rows, tenant).await?;
                 }
             }
         }
         Err(Error::Unavailable("too many clients change these objects at once".into()))
-    }
-
-    /// Deletes the chunks of replaced objects early, for a write that has failed at the quota. Their downloads fail.
-    async fn free_replaced(&self, tenant: &Tenant) -> Result<(), Error> {
-        sweep(&self.rows, tenant, replaced_chunks).await
     }
 
     /// Deletes abandoned uploads, and the contents of replaced objects.
@@ -170,6 +165,11 @@ impl Blobs {
         sweep(&self.rows, tenant, move |layout, view, from| collection(layout, view, from, now, &downloads))
             .await
     }
+}
+
+/// Deletes the chunks of replaced objects early, for a write that has failed at the quota. Their downloads fail.
+pub async fn free_replaced(rows: &Rows, tenant: &Tenant) -> Result<(), Error> {
+    sweep(rows, tenant, replaced_chunks).await
 }
 
 /// Applies the batches that `plan` makes for each store with loose contents. It takes and returns the id at which to go on.

@@ -15,7 +15,7 @@ use naru_store::DataBatch;
 
 use super::{
     batch_sizes::SIZES,
-    database::Database,
+    database::{Database, Difference},
     edit::{Edit, receipts},
     layout::{self, Draft, Origin},
     retention::DRAFT_SILENCE,
@@ -101,6 +101,16 @@ impl Change {
         }
     }
 
+    pub fn is_import(&self) -> bool {
+        matches!(self, Self::Stage { parent: None, .. } | Self::Commit(Commit { parent: None, .. }))
+    }
+
+    /// See [`Database::may_overdraw`].
+    pub fn may_overdraw(&self, database: &Database) -> bool {
+        let is_reserved = self.commit_id().is_some_and(|commit| database.state.is_reserved_for(commit));
+        is_reserved || self.is_import() || matches!(self, Self::Restore { .. })
+    }
+
     pub fn commit_id(&self) -> Option<Id> {
         match self {
             Self::Stage { commit, .. } | Self::Restore { commit, .. } => Some(*commit),
@@ -154,7 +164,7 @@ impl Planner<'_> {
         }
         let mut edit = Edit::new(self.database, self.now);
         let mut draft = edit.draft(stored.as_ref(), commit, origin);
-        edit.add(&mut draft, pages, &[]);
+        edit.add(&mut draft, pages, &[])?;
         self.check_transaction(&draft)?;
         draft.parts += 1;
         edit.save(&draft);
@@ -196,12 +206,12 @@ impl Planner<'_> {
             if let Some(eviction) = self.eviction(stored.as_ref())? {
                 return Ok(eviction);
             }
-            edit.add(&mut draft, &[], &truncated);
+            edit.add(&mut draft, &[], &truncated)?;
             draft.truncation = Some((page_count, after));
             edit.save(&draft);
             return write(edit, charge, None);
         }
-        edit.add(&mut draft, &commit.pages, &truncated);
+        edit.add(&mut draft, &commit.pages, &truncated)?;
         self.check_transaction(&draft)?;
         let head = edit.publish(&draft, page_count, self.random)?;
         write(edit, charge, Some(DatabaseResponse::Committed { head, is_contended: false }))
@@ -229,30 +239,40 @@ impl Planner<'_> {
         }
     }
 
-    /// Copies the next pages into a new generation. It does not depend on the head, so writers cannot make it start again.
+    /// Copies the next pages that differ from the head's. It reserves the head, or every writer would make it start again.
     fn restore(&self, commit: Id, source: &Arc<str>, version: Version) -> Result<Plan, Error> {
         if let Some(head) = self.receipt(commit)? {
             return Ok(committed(head));
         }
         let source = Database::load(self.database.view.clone(), &self.database.namespace, source)?;
         let (point, _) = source.find(version)?.ok_or_else(|| source.expired(version))?;
-        let origin = Origin::Restore(version);
+        let origin = Origin::Restore { source: version, parent: self.database.head().version };
         let stored = self.draft(commit, origin)?;
         let mut edit = Edit::new(self.database, self.now);
         let mut draft = edit.draft(stored.as_ref(), commit, origin);
-        let reader = source.reader(point)?;
-        let (numbers, rest) = reader.numbers_after(draft.last_page, SIZES.copies)?;
-        edit.add(&mut draft, &reader.read(numbers)?, &[]);
-        let total_pages = point.head.page_count;
-        let response = if let Some(done_pages) = rest {
+        let (wanted, present) = (source.reader(point)?, self.database.reader(self.database.state.current)?);
+        let total_pages = point.head.page_count.max(self.database.head().page_count);
+        let (mut pages, mut absent, mut done_pages) = (Vec::new(), Vec::new(), draft.last_page);
+        let end = total_pages.min(done_pages + SIZES.comparisons as u32);
+        while done_pages < end && pages.len() < SIZES.copies {
+            done_pages += 1;
+            match wanted.difference(&present, done_pages)? {
+                Difference::None => {}
+                Difference::Absent => absent.push(done_pages),
+                Difference::Page(page) => pages.push(page),
+            }
+        }
+        edit.add(&mut draft, &pages, &absent)?;
+        let response = if done_pages < total_pages {
             if let Some(eviction) = self.eviction(stored.as_ref())? {
                 return Ok(eviction);
             }
             draft.last_page = done_pages;
+            edit.reserve(commit);
             edit.save(&draft);
             DatabaseResponse::Progress { done_pages, total_pages }
         } else {
-            let head = edit.publish(&draft, total_pages, self.random)?;
+            let head = edit.publish(&draft, point.head.page_count, self.random)?;
             DatabaseResponse::Committed { head, is_contended: false }
         };
         write(edit, Charge::Growth, Some(response))

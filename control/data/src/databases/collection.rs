@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use naru_data_client::{Error, UnixMillis};
-use naru_store::{DataBatch, DataRow, Usage};
+use naru_store::{DataBatch, Usage};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -17,7 +17,7 @@ use super::{
     retention::{DAY, MONTH, Policy},
     sweep::{self, Gap, Sweep},
 };
-use crate::rows::{decode, encode, unavailable};
+use crate::rows::{decode, encode};
 
 /// Maximum number of rows of each table that [`sheddable_bytes`] reads.
 const MAX_MEASURED_ROWS: usize = 10_000;
@@ -45,7 +45,10 @@ struct Collector<'a> {
 pub fn next_batch(database: &Database, policy: &Policy) -> Result<Option<DataBatch>, Error> {
     let drafts = database.drafts()?;
     // Drafts come first, because a sweep would take the rows of a doomed one for committed.
-    if let Some(draft) = drafts.iter().find(|draft| database.is_doomed(draft) || policy.has_expired(draft)) {
+    if let Some(draft) = drafts
+        .iter()
+        .find(|draft| database.is_doomed(draft) || policy.has_expired(draft, database.may_overdraw(draft)))
+    {
         return sweep::discard(database, draft).map(Some);
     }
     let key = Entry::Collector.key(&database.space);
@@ -91,7 +94,7 @@ pub fn sheddable_bytes(database: &Database, policy: &Policy) -> Result<u64, Erro
         for row in database.rows(table, &[], &[])?.take(MAX_MEASURED_ROWS) {
             let row = row?;
             small.rows += 1;
-            small.bytes += Usage::row_bytes(row.key().len(), row.value().map_err(unavailable)?.len());
+            small.bytes += row.usage_bytes();
         }
     }
     let drafts =
@@ -110,25 +113,22 @@ pub fn sheddable_bytes(database: &Database, policy: &Policy) -> Result<u64, Erro
     Ok(small.bytes + pages.rows.saturating_sub(needed) * (pages.bytes / pages.rows.max(1)))
 }
 
-/// A lower bound for the bytes that shedding all history would free. Pages are compressed, so only reading them tells.
+/// A lower bound for the bytes that shedding all history would free. Pages are compressed, so only their rows tell.
 /// Stops counting at `enough`.
 pub fn measure_history(database: &Database, policy: &Policy, enough: u64) -> Result<u64, Error> {
     if oldest_sheddable(database, policy)?.is_none() {
         return Ok(0);
     }
-    let size = |row: &DataRow| {
-        row.value().map(|value| Usage::row_bytes(row.key().len(), value.len())).map_err(unavailable)
-    };
-    let mut kept = vec![database.state.current];
-    for number in &policy.pinned {
+    let (mut kept, protected) = (vec![database.state.current], protected(database, policy)?);
+    for number in &protected {
         kept.extend(database.replaced(*number)?.map(|version| version.point));
     }
     let drafts = database.drafts()?;
     let mut bytes = 0;
     for row in database.rows(Table::Versions, &[], &[])?.take(MAX_MEASURED_ROWS) {
         let row = row?;
-        if !policy.pinned.contains(&layout::field(row.key(), 0)) {
-            bytes += size(&row)?;
+        if !protected.contains(&layout::field(row.key(), 0)) {
+            bytes += row.usage_bytes();
         }
     }
     let mut newer: Option<PageKey> = None;
@@ -146,7 +146,7 @@ pub fn measure_history(database: &Database, policy: &Policy, enough: u64) -> Res
         let versions = key.number..successor.map_or(u64::MAX, |next| next.number);
         if !kept.iter().any(|point| point.generation == key.generation && versions.contains(&point.number()))
         {
-            bytes += size(&row)?;
+            bytes += row.usage_bytes();
         }
     }
     Ok(bytes)
@@ -154,13 +154,21 @@ pub fn measure_history(database: &Database, policy: &Policy, enough: u64) -> Res
 
 /// The oldest version that the policy allows to drop early.
 pub fn oldest_sheddable(database: &Database, policy: &Policy) -> Result<Option<Replaced>, Error> {
+    let protected = protected(database, policy)?;
     for version in database.versions(0, u64::MAX)? {
         let version = version?;
-        if !policy.is_pinned(&version) {
+        if !protected.contains(&version.point.number()) {
             return Ok(policy.may_shed(&version).then_some(version));
         }
     }
     Ok(None)
+}
+
+/// The numbers of the versions that are not dropped early, however old they are.
+fn protected(database: &Database, policy: &Policy) -> Result<Vec<u64>, Error> {
+    let mut numbers = if policy.spares_marks { database.marks()? } else { Vec::new() };
+    numbers.extend(&policy.pinned);
+    Ok(numbers)
 }
 
 /// The methods that return a `bool` say whether they have found work.
@@ -226,8 +234,15 @@ impl Collector<'_> {
         }
         let Some(oldest) = oldest_sheddable(self.database, self.policy)? else { return Ok(false) };
         let horizon = self.policy.horizon.unwrap_or_else(|| self.policy.horizon_after(oldest.time));
-        let run =
-            self.run(oldest.point.number(), |next| next.time <= horizon && self.policy.may_shed(next))?;
+        let protected = protected(self.database, self.policy)?;
+        let run = self.run(oldest.point.number(), |next| {
+            let number = next.point.number();
+            let is_marked = self.marks.contains(&number);
+            // The budget waits for a new mark, or the import of a large database could not be undone.
+            let is_awaited = self.policy.horizon.is_none() && self.policy.now.abs_diff(next.time) < DAY;
+            let is_spared = is_marked && is_awaited;
+            next.time <= horizon && self.policy.may_shed(next) && !is_spared && !protected.contains(&number)
+        })?;
         self.drop_run(&run)
     }
 

@@ -10,7 +10,7 @@ use naru_data_client::{
 use naru_store::{DataBatch, DataRow, DataView, Usage};
 use serde::de::DeserializeOwned;
 
-use super::layout::{self, CATALOG, DatabaseState, Draft, Entry, Origin, PageKey, Point, Replaced, Table};
+use super::layout::{self, CATALOG, DatabaseState, Draft, Entry, PageKey, Point, Replaced, Table};
 use crate::rows::{decode, unavailable};
 
 /// All methods read from the same state of the store, which may be stale.
@@ -28,6 +28,13 @@ pub struct PageReader<'a> {
     point: Point,
     /// The numbers of drafts, whose rows belong to no version.
     hidden: Vec<u64>,
+}
+
+/// A page of one version, compared with that of another.
+pub enum Difference {
+    None,
+    Absent,
+    Page(Page),
 }
 
 impl Database {
@@ -130,7 +137,14 @@ impl Database {
     pub fn is_doomed(&self, draft: &Draft) -> bool {
         draft.is_abandoned
             || draft.number < self.state.floor
-            || matches!(draft.origin, Origin::Transaction(parent) if parent != self.head().version)
+            || draft.origin.parent().is_some_and(|parent| parent != self.head().version)
+    }
+
+    /// Whether a draft is that of an import, a restore or a large transaction.
+    pub fn may_overdraw(&self, draft: &Draft) -> bool {
+        let is_reserved =
+            self.state.reservation.is_some_and(|reservation| reservation.commit == draft.commit);
+        !self.is_doomed(draft) && (is_reserved || !draft.origin.is_transaction())
     }
 
     /// The numbers of the marked versions, in ascending order.
@@ -171,6 +185,24 @@ impl PageReader<'_> {
             numbers.extend(self.row(after)?.map(|_| after));
         }
         Ok((numbers, Some(after)))
+    }
+
+    /// Compares a page with that of `other`.
+    pub fn difference(&self, other: &Self, number: u32) -> Result<Difference, Error> {
+        let (row, other_row) = match (self.row(number)?, other.row(number)?) {
+            (None, None) => return Ok(Difference::None),
+            (None, Some(_)) => return Ok(Difference::Absent),
+            (Some(row), other_row) => (row, other_row),
+        };
+        let is_shared = other_row.as_ref().is_some_and(|other_row| other_row.key() == row.key());
+        if is_shared && self.database.space == other.database.space {
+            return Ok(Difference::None);
+        }
+        let data = row.value().map_err(unavailable)?;
+        if other_row.map(|row| row.value()).transpose().map_err(unavailable)?.as_ref() == Some(&data) {
+            return Ok(Difference::None);
+        }
+        Ok(Difference::Page(Page { number, data: data.into() }))
     }
 
     fn row(&self, page: u32) -> Result<Option<DataRow>, Error> {

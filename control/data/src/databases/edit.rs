@@ -48,7 +48,7 @@ impl<'a> Edit<'a> {
             number,
             commit,
             origin,
-            generation: if origin.is_transaction() { self.state.current.generation } else { number },
+            generation: if origin.parent().is_some() { self.state.current.generation } else { number },
             parts: 0,
             lists: 0,
             pages: 0,
@@ -61,16 +61,19 @@ impl<'a> Edit<'a> {
     }
 
     /// Adds pages to a draft, and tombstones for the pages `truncated`.
-    pub fn add(&mut self, draft: &mut Draft, pages: &[Page], truncated: &[u32]) {
+    pub fn add(&mut self, draft: &mut Draft, pages: &[Page], truncated: &[u32]) -> Result<(), Error> {
         let (space, generation, number) = (&self.database.space, draft.generation, draft.number);
         let key = |page, is_tombstone| PageKey { generation, page, number, is_tombstone }.encode();
         for page in pages {
             let key = key(page.number, false);
             // A page that is sent again replaces its row, and must not count twice.
-            if page.number > draft.last_page {
-                draft.bytes += Usage::row_bytes(key.len(), page.data.len());
-                draft.last_page = page.number;
+            if page.number <= draft.last_page {
+                let old =
+                    self.database.page_rows(generation, page.number, number, number)?.next().transpose()?;
+                draft.bytes = draft.bytes.saturating_sub(old.map_or(0, |row| row.usage_bytes()));
             }
+            draft.bytes += Usage::row_bytes(key.len(), page.data.len());
+            draft.last_page = draft.last_page.max(page.number);
             self.batch.put(space, key, page.data.0.clone());
         }
         for page in truncated {
@@ -78,12 +81,13 @@ impl<'a> Edit<'a> {
         }
         draft.pages += pages.len() as u64;
         // The first version of a generation replaces no rows, so it needs no list.
-        if draft.origin.is_transaction() && !(pages.is_empty() && truncated.is_empty()) {
+        if draft.origin.parent().is_some() && !(pages.is_empty() && truncated.is_empty()) {
             let list: Vec<_> =
                 pages.iter().map(|page| page.number).chain(truncated.iter().copied()).collect();
             self.batch.put(space, Table::Lists.key(&[generation, number, draft.lists]), encode(&list));
             draft.lists += 1;
         }
+        Ok(())
     }
 
     /// Keeps the draft, and its pages invisible.
@@ -101,7 +105,7 @@ impl<'a> Edit<'a> {
                 return Ok(head);
             }
             Origin::Import => "before an import".to_owned(),
-            Origin::Restore(source) => format!("before the restore of version {}", source.number),
+            Origin::Restore { source, .. } => format!("before the restore of version {}", source.number),
         };
         self.mark(&reason)?;
         // Transactions may have passed the draft's number.

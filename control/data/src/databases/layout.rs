@@ -82,7 +82,7 @@ pub struct Reservation {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Point {
     pub head: Head,
-    /// Each import, restore and deletion begins a generation, which shares no page rows with others.
+    /// Each import and deletion begins a generation, which shares no page rows with others.
     pub generation: u64,
     pub time: UnixMillis,
 }
@@ -123,8 +123,10 @@ pub enum Origin {
     /// Has the parent.
     Transaction(Version),
     Import,
-    /// Has the source.
-    Restore(Version),
+    Restore {
+        source: Version,
+        parent: Version,
+    },
 }
 
 impl Table {
@@ -143,6 +145,8 @@ impl Entry {
 }
 
 impl PageKey {
+    pub const BYTES: usize = 25;
+
     pub fn encode(self) -> Vec<u8> {
         Table::Pages.key(&[self.generation, self.page.into(), 2 * self.number + u64::from(self.is_tombstone)])
     }
@@ -167,6 +171,14 @@ impl Point {
 impl Origin {
     pub fn from_parent(parent: Option<Version>) -> Self {
         parent.map_or(Self::Import, Self::Transaction)
+    }
+
+    /// The version whose other pages the draft keeps.
+    pub fn parent(self) -> Option<Version> {
+        match self {
+            Self::Transaction(parent) | Self::Restore { parent, .. } => Some(parent),
+            Self::Import => None,
+        }
     }
 
     pub fn is_transaction(self) -> bool {

@@ -14,7 +14,9 @@ mod collection; // Drops versions.
 mod database;
 mod edit;
 mod layout;
+mod loans;
 mod locks;
+mod overdraft;
 mod pins;
 mod reads;
 mod reservation;
@@ -32,23 +34,27 @@ use naru_data_client::{
     Error, Id,
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse, DatabaseSummary, Version},
 };
-use naru_store::{DataBatch, DataOp, Quota, Usage};
+use naru_store::Quota;
 
 use self::{
     changes::{Change, Charge, Circumstances, Plan},
     database::Database,
     layout::CATALOG,
+    loans::Loan,
     locks::Locks,
+    overdraft::{Decision, Grant, Overdraft},
     pins::{Pins, Purpose},
     retention::RECENT,
     turns::Turns,
-    upkeep::Upkeep,
+    upkeep::{Scope, Upkeep},
 };
 use crate::{
-    rows::{Rows, blocking},
+    blobs,
+    rows::{Fill, Rows, blocking, written_bytes},
     tenant::Tenant,
 };
 
+pub use layout::PageKey;
 pub use reads::export;
 pub use shortage::{Demand, Shortage};
 
@@ -56,8 +62,10 @@ pub use shortage::{Demand, Shortage};
 const FEW_PAGES: usize = 4;
 /// The attempts of a request that may fail because of another leader's writes, or the collector's.
 const MAX_STALE_ATTEMPTS: usize = 32;
-/// The bytes by which a [`Charge::Rewrite`] may exceed the quota, but at most the quota again. The largest transaction fits.
-const MAX_OVERDRAFT: u64 = 160 << 20;
+/// The grants for one batch. Other writes may take its space before it is applied.
+const MAX_GRANTS: usize = 3;
+const OVERDRAFT_IS_TAKEN: &str = "the data quota is full, and only one migration, import or restore of a namespace at a time \
+                                  may exceed it; try again when the other has finished";
 
 /// Executes the requests about all databases.
 pub struct Databases {
@@ -74,7 +82,10 @@ struct Writing<'a> {
     change: Arc<Change>,
     /// Whether a read index has passed since the request came.
     is_current: bool,
-    /// The quota with an overdraft or a credit, for batches with this charge.
+    /// False once another change is known to have the overdraft.
+    may_overdraw: bool,
+    grant: Option<Grant>,
+    /// The quota with the bytes that may be borrowed, for batches with this charge.
     raised_quota: Option<(Charge, Quota)>,
 }
 
@@ -85,6 +96,7 @@ enum Attempt {
     /// The view was, or may have been, outdated.
     Stale,
     Full(Error, Charge, Demand),
+    Overdraws(Error, Overdraft),
 }
 
 impl Databases {
@@ -146,6 +158,9 @@ impl Databases {
                 }
                 Ok(response)
             }
+            DatabaseOperation::CheckGrowth(bytes) => {
+                Box::pin(self.check_growth(tenant, &name.owner, bytes)).await
+            }
             DatabaseOperation::Delete => self.write(tenant, &space, Change::Delete).await,
             DatabaseOperation::Reserve { commit, parent } => {
                 self.write(tenant, &space, Change::Reserve { commit, parent }).await
@@ -159,10 +174,36 @@ impl Databases {
         blocking(move || reads::list(&view, &namespace, owner.as_deref())).await
     }
 
-    /// One pass of the collection. With nothing to do, it reads one empty range and two sums.
+    /// One pass of the collection. With nothing to do, it reads two empty ranges and two sums.
     pub async fn collect(&self, tenant: &Tenant) -> Result<(), Error> {
         self.pins.tidy(self.rows.clock.now());
-        Upkeep { rows: &self.rows, pins: &self.pins, tenant, is_urgent: false, waiting: None }.pass().await
+        let upkeep = Upkeep { rows: &self.rows, pins: &self.pins, tenant, is_urgent: false, waiting: None };
+        upkeep.collect_due().await?;
+        if !loans::list(&self.rows.local()?, &tenant.uid)?.is_empty() {
+            let _turn = self.turns.take(&tenant.uid, &shortage::TURN.into()).await;
+            upkeep.collect_due().await?;
+            upkeep.settle_loans().await?;
+        }
+        upkeep.shed_near_quota().await
+    }
+
+    /// See [`DatabaseOperation::CheckGrowth`].
+    async fn check_growth(
+        &self,
+        tenant: &Tenant,
+        owner: &str,
+        bytes: u64,
+    ) -> Result<DatabaseResponse, Error> {
+        if Fill::read(&self.rows.latest().await?, &tenant.uid)?.excess(bytes, tenant.quota) > 0 {
+            let mut shortage = Shortage::new(self, tenant, None, None);
+            let upkeep = shortage.begin().await?;
+            blobs::free_replaced(&self.rows, tenant).await?;
+            let (fill, others) = (upkeep.committed_fill().await?, layout::space_prefix(Some(owner)));
+            if !upkeep.can_free(fill.excess(bytes, tenant.quota), Scope::Except(others.into())).await? {
+                fill.check(bytes, tenant.quota)?;
+            }
+        }
+        Ok(DatabaseResponse::Done)
     }
 
     async fn begin(
@@ -208,39 +249,66 @@ impl Databases {
         space: &Arc<str>,
         change: Change,
     ) -> Result<DatabaseResponse, Error> {
-        let mut writing =
-            Writing { tenant, space, change: Arc::new(change), is_current: false, raised_quota: None };
-        let (mut stale_attempts, mut quota_error) = (0, None);
-        let mut shortage = Shortage::new(self, tenant, writing.change.commit_id());
+        let mut writing = Writing {
+            tenant,
+            space,
+            change: Arc::new(change),
+            is_current: false,
+            may_overdraw: true,
+            grant: None,
+            raised_quota: None,
+        };
+        let (mut stale_attempts, mut grants, mut quota_error) = (0, 0, None);
+        let mut shortage = Shortage::new(self, tenant, writing.change.commit_id(), Some(space));
         while stale_attempts < MAX_STALE_ATTEMPTS {
             match self.attempt(&writing).await? {
                 Attempt::Responded(response) => return Ok(response),
-                Attempt::Advanced => {}
+                Attempt::Advanced => (writing.grant, grants) = (None, 0),
                 Attempt::Stale => {
                     self.rows.latest().await?;
                     writing.is_current = true;
                     stale_attempts += 1;
                 }
+                Attempt::Overdraws(error, overdraft) => {
+                    let error = quota_error.get_or_insert(error);
+                    grants += 1;
+                    let upkeep = Box::pin(shortage.begin()).await?;
+                    match Box::pin(overdraft.decide(upkeep, space)).await? {
+                        Decision::Granted(grant) if grants <= MAX_GRANTS => writing.grant = Some(grant),
+                        Decision::Taken => {
+                            writing.may_overdraw = false;
+                            *error = Error::QuotaExceeded(OVERDRAFT_IS_TAKEN.into());
+                        }
+                        _ => return Err(self.refuse(&writing, error.clone()).await),
+                    }
+                }
                 Attempt::Full(error, charge, demand) => {
                     // The first error has the quota without any overdraft or credit.
                     let error = quota_error.get_or_insert(error).clone();
-                    let quota =
-                        if charge == Charge::Rewrite { with_overdraft(tenant.quota) } else { tenant.quota };
+                    let quota = charge.limit(tenant.quota);
                     let next = if charge == Charge::Rewrite && writing.raised_quota.is_none() {
                         Some(quota)
                     } else {
                         Box::pin(shortage.relieve(quota, demand)).await?
                     };
                     let Some(next) = next else {
-                        // If this fails, the collector deletes the draft once it is silent.
-                        drop(Box::pin(self.discard_draft(&writing)).await);
-                        return Err(error);
+                        return Err(self.refuse(&writing, error).await);
                     };
                     writing.raised_quota = Some((charge, next));
                 }
             }
         }
         Err(Error::Unavailable("the database changes too often; try again".into()))
+    }
+
+    /// Ends a write that does not fit. If that fails, its draft and its reservation expire.
+    async fn refuse(&self, writing: &Writing<'_>, error: Error) -> Error {
+        if let Change::Restore { commit, .. } = *writing.change {
+            let release = Writing { change: Arc::new(Change::Release(commit)), ..*writing };
+            drop(Box::pin(self.attempt(&release)).await);
+        }
+        drop(Box::pin(self.discard_draft(writing)).await);
+        error
     }
 
     /// Deletes the parts that a failed write has stored.
@@ -274,6 +342,7 @@ impl Databases {
             random: Id::random(),
             is_limited: tenant.quota.namespace_bytes < u64::MAX,
         };
+        let may_overdraw = writing.may_overdraw && change.may_overdraw(&database);
         let is_light = change.is_light(&database);
         let plan = compute(is_light, move || change.plan(&database, circumstances)).await;
         let (mut batch, charge, response) = match plan {
@@ -282,6 +351,14 @@ impl Databases {
             Ok(Plan::Respond(response)) => return Ok(Attempt::Responded(response)),
             Err(error) => return Err(error),
         };
+        if may_overdraw && charge != Charge::Free {
+            let is_last = matches!(response, Some(DatabaseResponse::Committed { .. }));
+            let overdraft = Overdraft { batch, charge, is_import: writing.change.is_import(), is_last };
+            return match self.write_granted(writing, &overdraft).await {
+                Err(error @ Error::QuotaExceeded(_)) => Ok(Attempt::Overdraws(error, overdraft)),
+                written => Ok(Attempt::after(written?, response)),
+            };
+        }
         batch.quota = match writing.raised_quota {
             _ if charge == Charge::Free => None,
             Some((raised_for, quota)) if raised_for == charge => Some(quota),
@@ -299,11 +376,31 @@ impl Databases {
         let written =
             if is_last_part { self.rows.write_last_part(batch).await } else { self.rows.write(batch).await };
         match written {
-            Ok(true) => Ok(response.map_or(Attempt::Advanced, Attempt::Responded)),
-            Ok(false) => Ok(Attempt::Stale),
             Err(error @ Error::QuotaExceeded(_)) => Ok(Attempt::Full(error, charge, demand)),
-            Err(error) => Err(error),
+            written => Ok(Attempt::after(written?, response)),
         }
+    }
+
+    /// Writes a batch that may overdraw the quota, as far as that is granted.
+    async fn write_granted(&self, writing: &Writing<'_>, overdraft: &Overdraft) -> Result<bool, Error> {
+        let (tenant, mut batch) = (writing.tenant, overdraft.batch.clone());
+        let grant = writing.grant.filter(|grant| grant.loan.is_some() == overdraft.is_last);
+        let Grant { quota, loan } = grant.unwrap_or(Grant { quota: tenant.quota, loan: None });
+        // Otherwise, the log would get each part twice.
+        Fill::read(&self.rows.local()?, &tenant.uid)?.check(written_bytes(&batch), quota)?;
+        if let Some(loan) = loan {
+            let database = Database::load(self.rows.local()?, &tenant.uid, writing.space)?;
+            // Transactions may have passed an import since the grant.
+            database.set_loan(&mut batch, Some(Loan { number: database.head().version.number, ..loan }))?;
+        }
+        batch.quota = Some(quota);
+        self.rows.write(batch).await
+    }
+}
+
+impl Attempt {
+    fn after(is_written: bool, response: Option<DatabaseResponse>) -> Self {
+        if is_written { response.map_or(Self::Advanced, Self::Responded) } else { Self::Stale }
     }
 }
 
@@ -313,20 +410,4 @@ async fn compute<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     if is_light { work() } else { blocking(work).await }
-}
-
-fn written_bytes(batch: &DataBatch) -> u64 {
-    let bytes = |op: &DataOp| match op {
-        DataOp::Put { key, value, .. } => Usage::row_bytes(key.len(), value.len()),
-        DataOp::Expect { .. } | DataOp::Delete { .. } => 0,
-    };
-    batch.ops.iter().map(bytes).sum()
-}
-
-fn with_overdraft(quota: Quota) -> Quota {
-    let overdraft = quota.namespace_bytes.min(MAX_OVERDRAFT);
-    Quota {
-        namespace_bytes: quota.namespace_bytes.saturating_add(overdraft),
-        total_bytes: quota.total_bytes.saturating_add(overdraft),
-    }
 }

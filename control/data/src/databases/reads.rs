@@ -25,7 +25,7 @@ pub fn changed_pages(database: &Database, since: Version) -> Result<Option<Vec<u
     if since == head.version {
         return Ok(Some(Vec::new()));
     }
-    if database.find(since)?.is_none_or(|(point, _)| point.generation != generation) {
+    if database.find(since)?.is_none_or(|(point, _)| point.head.lineage != head.lineage) {
         return Ok(None);
     }
     let lists =

@@ -59,7 +59,7 @@ impl Database {
     /// The text begins with that of `SQLITE_BUSY`, which libraries look for.
     fn locked(&self, reservation: Reservation, now: UnixMillis) -> Error {
         Error::Locked(format!(
-            "database is locked: a migration, a task or `naru db sql` has been changing {} for {} s; reads go on, and \
+            "database is locked: a restore, a migration, a task or `naru db sql` has been changing {} for {} s; reads go on, and \
              writes work again when it has finished",
             self.name(),
             now.saturating_sub(reservation.since) / 1000

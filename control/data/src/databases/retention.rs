@@ -1,6 +1,9 @@
 //! Decides how long versions and drafts are kept. All times are in milliseconds.
 
-use naru_data_client::{Id, UnixMillis, databases::TRANSACTION_TIMEOUT};
+use naru_data_client::{
+    Id, UnixMillis,
+    databases::{RESERVATION_SILENCE, TRANSACTION_TIMEOUT},
+};
 
 use super::layout::{Draft, Replaced};
 
@@ -27,6 +30,9 @@ pub struct Policy {
     pub is_urgent: bool,
     /// The commit of that write, whose draft stays.
     pub waiting: Option<Id>,
+    /// Marked versions, and versions from this number on, are not dropped early.
+    pub spares_marks: bool,
+    pub spared_from: Option<u64>,
 }
 
 impl Policy {
@@ -49,9 +55,10 @@ impl Policy {
         self.pinned.contains(&version.point.number())
     }
 
-    /// Whether a version may be dropped early.
+    /// Whether a version is old enough to be dropped early.
     pub fn may_shed(&self, version: &Replaced) -> bool {
-        !self.is_pinned(version) && (self.is_urgent || !self.is_recent(version))
+        self.spared_from.is_none_or(|from| version.point.number() < from)
+            && (self.is_urgent || !self.is_recent(version))
     }
 
     /// The horizon that sheds the first eighth of a history that begins at `oldest`.
@@ -59,8 +66,10 @@ impl Policy {
         oldest + (self.now.saturating_sub(oldest) / 8).max(1000)
     }
 
-    pub fn has_expired(&self, draft: &Draft) -> bool {
-        let timeout = if self.is_urgent { DRAFT_SILENCE } else { RECENT };
+    /// During an overdraft every write is urgent, and must not end it after a change of the leader.
+    pub fn has_expired(&self, draft: &Draft, may_overdraw: bool) -> bool {
+        let silence = if may_overdraw { RESERVATION_SILENCE.as_millis() as u64 } else { DRAFT_SILENCE };
+        let timeout = if self.is_urgent { silence } else { RECENT };
         self.now.abs_diff(draft.touched) > timeout && self.waiting != Some(draft.commit)
     }
 }

@@ -95,7 +95,7 @@ impl Gap {
 pub fn discard(database: &Database, draft: &Draft) -> Result<DataBatch, Error> {
     let (mut batch, key) = (database.batch(), Table::Drafts.key(&[draft.number]));
     batch.expect(&database.space, key.clone(), Condition::Equals(encode(draft)));
-    let is_complete = if draft.origin.is_transaction() {
+    let is_complete = if draft.origin.parent().is_some() {
         delete_listed(database, draft, &mut batch)?
     } else {
         purge(database, draft.generation, &mut batch)?
@@ -108,7 +108,7 @@ pub fn discard(database: &Database, draft: &Draft) -> Result<DataBatch, Error> {
     Ok(batch)
 }
 
-/// Deletes rows of a transaction's draft. Returns whether these are the last.
+/// Deletes rows of a draft that has a parent. Returns whether these are the last.
 fn delete_listed(database: &Database, draft: &Draft, batch: &mut DataBatch) -> Result<bool, Error> {
     let fields = [draft.generation, draft.number];
     for list in database.rows(Table::Lists, &fields, &fields)? {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     blobs::uploads,
-    rows::{Rows, blocking, unavailable},
+    rows::{Fill, Rows, blocking, unavailable},
     tenant::Tenant,
 };
 
@@ -39,11 +39,23 @@ pub struct Upkeep<'a> {
     pub waiting: Option<Id>,
 }
 
-/// The bytes in use.
-#[derive(Clone, Copy)]
-pub struct Fill {
-    pub namespace: u64,
-    pub total: u64,
+/// The history that may be shed. **Invariant:** a mark goes early only for the sake of its own database.
+#[derive(Clone)]
+pub enum Scope {
+    Unmarked,
+    /// Also the marked versions of this space.
+    WithMarksOf(Arc<str>),
+    /// The unmarked versions of other spaces. A name that ends with a slash stands for all spaces of an owner.
+    Except(Arc<str>),
+    /// Only the versions of this space that have lower numbers, marked or not.
+    Before(Arc<str>, u64),
+}
+
+/// The [`Policy`] for each database of a namespace.
+struct Policies {
+    common: Policy,
+    scope: Scope,
+    pins: Arc<Pins>,
 }
 
 /// A namespace's storage usage, by purpose.
@@ -53,6 +65,8 @@ pub struct Breakdown {
     /// The bytes of the unfinished write [`Upkeep::waiting`], and those of all others.
     pub own_unfinished: u64,
     pub other_unfinished: u64,
+    /// The bytes of the largest of those others that may overdraw the quota. Only the largest does.
+    pub other_overdraft: u64,
     /// An estimate of the history that can be shed.
     pub history: u64,
 }
@@ -65,10 +79,36 @@ struct Survey {
     bytes: u64,
 }
 
+/// An upload or a draft.
+struct Unfinished {
+    id: Id,
+    bytes: u64,
+    may_overdraw: bool,
+}
+
+impl Policies {
+    fn get(&self, database: &Database) -> Policy {
+        let (common, space) = (self.common.clone(), &database.space);
+        let (spares_marks, spared_from) = match &self.scope {
+            Scope::Unmarked => (true, None),
+            Scope::WithMarksOf(own) => (own != space, None),
+            Scope::Except(own) => {
+                (true, (own == space || (own.ends_with('/') && space.starts_with(&**own))).then_some(0))
+            }
+            Scope::Before(own, number) => (false, Some(if own == space { *number } else { 0 })),
+        };
+        let pinned = self.pins.pinned(&database.namespace, space, common.is_urgent, common.now);
+        Policy { pinned, spares_marks, spared_from, ..common }
+    }
+}
+
 impl Upkeep<'_> {
-    /// Collects what is due, and then sheds history while the namespace or the cluster is almost full.
-    pub async fn pass(self) -> Result<(), Error> {
-        self.collect_due().await?;
+    pub fn load(self, space: &Arc<str>) -> Result<Database, Error> {
+        Database::load(self.rows.local()?, &self.tenant.uid, space)
+    }
+
+    /// Sheds history while the namespace or the cluster is almost full.
+    pub async fn shed_near_quota(self) -> Result<(), Error> {
         let quota = self.tenant.quota;
         let is_almost_full = |fill: Fill| {
             is_almost(fill.namespace, quota.namespace_bytes) || is_almost(fill.total, quota.total_bytes)
@@ -81,7 +121,7 @@ impl Upkeep<'_> {
             let needs_space = is_almost_full(fill)
                 && fill.namespace >= spared
                 && is_almost_full(self.committed_fill().await?);
-            if !needs_space || !self.shed(spared).await? {
+            if !needs_space || !self.shed(spared, Scope::Unmarked).await? {
                 break;
             }
         }
@@ -89,20 +129,18 @@ impl Upkeep<'_> {
     }
 
     /// Reads all databases with history and all unfinished uploads, so it is only for a namespace near a quota.
-    pub async fn breakdown(self) -> Result<Breakdown, Error> {
-        let (view, tenant, pins, policy) =
-            (self.rows.local()?, self.tenant.clone(), self.pins.clone(), self.policy(None));
-        blocking(move || breakdown(&view, &tenant, &pins, policy)).await
+    pub async fn breakdown(self, scope: Scope) -> Result<Breakdown, Error> {
+        let (view, namespace, policies) = (self.rows.local()?, self.tenant.uid.clone(), self.policies(scope));
+        blocking(move || breakdown(&view, &namespace, &policies)).await
     }
 
     /// Whether shedding all history is certain to free `bytes`. May read every page key of the namespace.
-    pub async fn can_free(self, mut bytes: u64) -> Result<bool, Error> {
-        let (view, namespace, pins, mut policy) =
-            (self.rows.local()?, self.tenant.uid.clone(), self.pins.clone(), self.policy(None));
+    pub async fn can_free(self, mut bytes: u64, scope: Scope) -> Result<bool, Error> {
+        let (view, namespace, policies) = (self.rows.local()?, self.tenant.uid.clone(), self.policies(scope));
         blocking(move || {
             for space in scheduled(&view, &namespace, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
                 let database = Database::load(view.clone(), &namespace, &space)?;
-                policy.pinned = pins.pinned(&namespace, &space, policy.is_urgent, policy.now);
+                let policy = policies.get(&database);
                 bytes = bytes.saturating_sub(collection::measure_history(&database, &policy, bytes)?);
                 if bytes == 0 {
                     return Ok(true);
@@ -114,15 +152,15 @@ impl Upkeep<'_> {
     }
 
     /// The usage without the unfinished writes of any namespace.
-    async fn committed_fill(self) -> Result<Fill, Error> {
+    pub async fn committed_fill(self) -> Result<Fill, Error> {
         let (view, tenant) = (self.rows.local()?, self.tenant.clone());
         blocking(move || {
-            let mut fill = fill(&view, &tenant)?;
+            let mut fill = Fill::read(&view, &tenant.uid)?;
             for namespace in view.namespaces().map_err(unavailable)? {
                 let is_own = namespace == tenant.uid;
                 // The others matter only near the cluster's limit.
                 if is_own || is_almost(fill.total, tenant.quota.total_bytes) {
-                    let bytes = unfinished(&view, &namespace)?.iter().map(|(_, bytes)| bytes).sum();
+                    let bytes = unfinished(&view, &namespace)?.iter().map(|write| write.bytes).sum();
                     fill.total = fill.total.saturating_sub(bytes);
                     if is_own {
                         fill.namespace = fill.namespace.saturating_sub(bytes);
@@ -135,7 +173,7 @@ impl Upkeep<'_> {
     }
 
     pub fn fill(self) -> Result<Fill, Error> {
-        fill(&self.rows.local()?, self.tenant)
+        Fill::read(&self.rows.local()?, &self.tenant.uid)
     }
 
     /// Whether a batch can fail at a quota. Otherwise the disk is full, which shedding does not help with.
@@ -155,35 +193,45 @@ impl Upkeep<'_> {
     }
 
     /// Drops the namespace's oldest versions, if its history has more than `spared` bytes. Returns whether there were any.
-    pub async fn shed(self, spared: u64) -> Result<bool, Error> {
-        let (view, namespace, pins) = (self.rows.local()?, self.tenant.uid.clone(), self.pins.clone());
-        let policy = self.policy(None);
-        let surveyed = policy.clone();
-        let survey = blocking(move || survey(&view, &namespace, &pins, surveyed)).await?;
+    pub async fn shed(self, spared: u64, scope: Scope) -> Result<bool, Error> {
+        let (view, namespace, policies) =
+            (self.rows.local()?, self.tenant.uid.clone(), self.policies(scope.clone()));
+        let policy = policies.common.clone();
+        let survey = blocking(move || survey(&view, &namespace, &policies)).await?;
         let oldest = survey.oldest.iter().map(|(_, time)| *time).min();
         let Some(oldest) = oldest.filter(|_| survey.bytes >= spared) else { return Ok(false) };
+        // The estimate includes the marked versions.
+        if spared > 0 && !self.can_free(spared, scope.clone()).await? {
+            return Ok(false);
+        }
         let horizon = policy.horizon_after(oldest);
         let spaces =
             survey.oldest.into_iter().filter(|(_, time)| *time <= horizon).map(|(space, _)| space).collect();
-        self.visit_all(spaces, Some(horizon)).await?;
+        self.visit_all(spaces, Some((horizon, scope))).await?;
         Ok(true)
     }
 
     /// A database that fails does not hold up the others.
-    async fn visit_all(self, spaces: BTreeSet<Arc<str>>, horizon: Option<UnixMillis>) -> Result<(), Error> {
-        let visits: Vec<_> = spaces.into_iter().map(|space| self.visit(space, horizon)).collect();
+    async fn visit_all(
+        self,
+        spaces: BTreeSet<Arc<str>>,
+        shedding: Option<(UnixMillis, Scope)>,
+    ) -> Result<(), Error> {
+        let visits: Vec<_> = spaces.into_iter().map(|space| self.visit(space, shedding.clone())).collect();
         let results: Vec<_> = stream::iter(visits).buffer_unordered(CONCURRENT_VISITS).collect().await;
         results.into_iter().collect()
     }
 
-    async fn visit(self, space: Arc<str>, horizon: Option<UnixMillis>) -> Result<(), Error> {
+    /// `shedding` has the horizon. Without it, only the database's own budget sheds history.
+    async fn visit(self, space: Arc<str>, shedding: Option<(UnixMillis, Scope)>) -> Result<(), Error> {
+        let (horizon, scope) = shedding.unzip();
+        let scope = scope.unwrap_or_else(|| Scope::WithMarksOf(space.clone()));
         // The time stands still, or the visit of a busy database would never end.
-        let policy = self.policy(horizon);
+        let now = self.rows.clock.now();
         for _ in 0..MAX_BATCHES {
-            let pinned = self.pins.pinned(&self.tenant.uid, &space, self.is_urgent, self.rows.clock.now());
-            let policy = Policy { pinned, ..policy.clone() };
-            let (view, namespace, space) = (self.rows.local()?, self.tenant.uid.clone(), space.clone());
-            let plan = move || collection::next_batch(&Database::load(view, &namespace, &space)?, &policy);
+            let database = self.load(&space)?;
+            let policy = Policy { now, horizon, ..self.policies(scope.clone()).get(&database) };
+            let plan = move || collection::next_batch(&database, &policy);
             let Some(batch) = blocking(plan).await? else { break };
             if !self.rows.write(batch).await? {
                 self.rows.latest().await?;
@@ -192,15 +240,15 @@ impl Upkeep<'_> {
         Ok(())
     }
 
-    fn policy(self, horizon: Option<UnixMillis>) -> Policy {
-        Policy {
+    fn policies(self, scope: Scope) -> Policies {
+        let common = Policy {
             now: self.rows.clock.now(),
-            pinned: Vec::new(),
             budget: self.tenant.quota.namespace_bytes / 2,
-            horizon,
             is_urgent: self.is_urgent,
             waiting: self.waiting,
-        }
+            ..Policy::default()
+        };
+        Policies { common, scope, pins: self.pins.clone() }
     }
 }
 
@@ -215,47 +263,48 @@ fn scheduled(
     Ok(rows.map(|row| Ok(layout::scheduled_space(row.map_err(unavailable)?.key()))))
 }
 
-fn fill(view: &DataView, tenant: &Tenant) -> Result<Fill, Error> {
-    let namespace = view.namespace_usage(&tenant.uid).map_err(unavailable)?.bytes;
-    Ok(Fill { namespace, total: view.total_usage().map_err(unavailable)?.bytes })
-}
-
 fn is_almost(bytes: u64, limit: u64) -> bool {
     bytes > limit / 8 * 7
 }
 
-/// The id and the bytes of each upload and draft.
-fn unfinished(view: &DataView, namespace: &Arc<str>) -> Result<Vec<(Id, u64)>, Error> {
-    let mut sizes = uploads::sizes(view, namespace)?;
+fn unfinished(view: &DataView, namespace: &Arc<str>) -> Result<Vec<Unfinished>, Error> {
+    let uploads = uploads::sizes(view, namespace)?.into_iter();
+    let mut writes: Vec<_> =
+        uploads.map(|(id, bytes)| Unfinished { id, bytes, may_overdraw: false }).collect();
     for space in scheduled(view, namespace, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
-        let drafts = Database::load(view.clone(), namespace, &space)?.drafts()?;
-        sizes.extend(drafts.iter().map(|draft| (draft.commit, draft.bytes)));
+        let database = Database::load(view.clone(), namespace, &space)?;
+        for draft in database.drafts()? {
+            let may_overdraw = database.may_overdraw(&draft);
+            writes.push(Unfinished { id: draft.commit, bytes: draft.bytes, may_overdraw });
+        }
     }
-    Ok(sizes)
+    Ok(writes)
 }
 
 /// Every database that has drafts or history is in the schedule.
-fn breakdown(view: &DataView, tenant: &Tenant, pins: &Pins, mut policy: Policy) -> Result<Breakdown, Error> {
-    let (unfinished, mut history) = (unfinished(view, &tenant.uid)?, 0);
-    for space in scheduled(view, &tenant.uid, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
-        let database = Database::load(view.clone(), &tenant.uid, &space)?;
-        policy.pinned = pins.pinned(&tenant.uid, &space, policy.is_urgent, policy.now);
-        history += collection::sheddable_bytes(&database, &policy)?;
+fn breakdown(view: &DataView, namespace: &Arc<str>, policies: &Policies) -> Result<Breakdown, Error> {
+    let mut history = 0;
+    for space in scheduled(view, namespace, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
+        let database = Database::load(view.clone(), namespace, &space)?;
+        history += collection::sheddable_bytes(&database, &policies.get(&database))?;
     }
-    let all: u64 = unfinished.iter().map(|(_, bytes)| bytes).sum();
-    let own: u64 =
-        unfinished.iter().filter(|(id, _)| policy.waiting == Some(*id)).map(|(_, bytes)| bytes).sum();
-    let Fill { namespace, total } = fill(view, tenant)?;
+    let (own, others): (Vec<_>, Vec<_>) =
+        unfinished(view, namespace)?.into_iter().partition(|write| policies.common.waiting == Some(write.id));
+    let [own_unfinished, other_unfinished] =
+        [&own, &others].map(|writes| writes.iter().map(|write| write.bytes).sum::<u64>());
+    let overdrafts = others.iter().filter(|write| write.may_overdraw).map(|write| write.bytes);
+    let other_overdraft = overdrafts.max().unwrap_or(0);
+    let (Fill { namespace, total }, all) = (Fill::read(view, namespace)?, own_unfinished + other_unfinished);
     let committed = Fill { namespace: namespace.saturating_sub(all), total: total.saturating_sub(all) };
-    Ok(Breakdown { committed, own_unfinished: own, other_unfinished: all - own, history })
+    Ok(Breakdown { committed, own_unfinished, other_unfinished, other_overdraft, history })
 }
 
 /// Every database that has history is in the schedule.
-fn survey(view: &DataView, namespace: &Arc<str>, pins: &Pins, mut policy: Policy) -> Result<Survey, Error> {
+fn survey(view: &DataView, namespace: &Arc<str>, policies: &Policies) -> Result<Survey, Error> {
     let mut survey = Survey::default();
     for space in scheduled(view, namespace, UnixMillis::MAX)?.collect::<Result<BTreeSet<_>, _>>()? {
         let database = Database::load(view.clone(), namespace, &space)?;
-        policy.pinned = pins.pinned(namespace, &space, policy.is_urgent, policy.now);
+        let policy = policies.get(&database);
         if let Some(version) = collection::oldest_sheddable(&database, &policy)? {
             survey.bytes += collection::history_bytes(&database)?;
             survey.oldest.push((space, version.time));

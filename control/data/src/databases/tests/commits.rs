@@ -86,18 +86,18 @@ async fn abandoned_parts_block_nobody_and_are_collected() {
 }
 
 #[tokio::test]
-async fn a_restore_passes_a_busy_writer_and_can_be_undone() {
+async fn a_restore_keeps_writers_away_stores_only_the_differences_and_can_be_undone() {
     let fixture = Fixture::new();
     let good = fixture.write(&filled(1..=20, 1), 20).await;
     let restore = DatabaseOperation::Restore { commit: Id::random(), version: good, to: None };
-    let mut responses = Vec::new();
-    for value in 2..6 {
-        fixture.write(&filled([1], value), 20).await;
-        responses.push(fixture.call(restore.clone()).await.unwrap());
-    }
-    let head = fixture.head().await;
-    assert_eq!(responses[0], DatabaseResponse::Progress { done_pages: 6, total_pages: 20 });
-    assert_eq!(responses[3], DatabaseResponse::Committed { head, is_contended: false });
+    fixture.write(&filled([1], 5), 20).await;
+    let before = fixture.usage().bytes;
+    let progress = fixture.call(restore.clone()).await;
+    assert_eq!(progress, Ok(DatabaseResponse::Progress { done_pages: 10, total_pages: 20 }));
+    assert!(matches!(fixture.try_write(&filled([1], 6), 20).await, Err(Error::Locked(_))));
+    let (response, head) = (fixture.call(restore).await, fixture.head().await);
+    assert_eq!(response, Ok(DatabaseResponse::Committed { head, is_contended: false }));
+    assert!(fixture.usage().bytes < before / 10 * 11);
     assert_ne!(head.lineage, Id::default());
     assert_eq!(fixture.read(head.version).await, Some(filled(1..=20, 1)));
 

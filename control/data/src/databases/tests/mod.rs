@@ -4,6 +4,7 @@ mod commits;
 mod history;
 mod lock;
 mod model;
+mod overdraft;
 mod quota;
 mod reservation;
 mod unfinished;

@@ -195,7 +195,8 @@ impl Model {
                 self.refused.insert(id);
             }
             Err(Error::OutcomeUnknown) => {}
-            Ok(DatabaseResponse::Progress { .. }) | Err(Error::Expired(_) | Error::Unavailable(_)) => {
+            Ok(DatabaseResponse::Progress { .. })
+            | Err(Error::Expired(_) | Error::Unavailable(_) | Error::Locked(_)) => {
                 assert!(!self.applied.contains_key(&id), "{response:?}");
             }
             other => panic!("{other:?}"),
@@ -268,7 +269,7 @@ impl Model {
     }
 }
 
-fn load(client: &Fixture) -> Database {
+pub fn load(client: &Fixture) -> Database {
     Database::load(client.store().view().unwrap(), &client.tenant.uid, &layout::space(&client.name)).unwrap()
 }
 

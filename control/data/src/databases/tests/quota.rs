@@ -59,17 +59,3 @@ async fn a_full_quota_allows_rewrites_and_deletions_within_a_bound() {
     fixture.database("next").write(&filled(1..=10, 1), 10).await;
     assert_eq!(fixture.usage(), Usage::default());
 }
-
-#[tokio::test]
-async fn a_restore_that_does_not_fit_keeps_its_source_and_frees_its_copy() {
-    let mut fixture = with_quota(2).await;
-    let good = fixture.head().await.version;
-    fixture.write(&filled(1..=20, 1), 20).await;
-    fixture.tenant.quota.namespace_bytes = used(&fixture) / 4 * 5;
-    let restore = DatabaseOperation::Restore { commit: Id::random(), version: good, to: None };
-    assert!(matches!(fixture.call(restore.clone()).await, Ok(DatabaseResponse::Progress { .. })));
-    assert!(matches!(fixture.call(restore).await, Err(Error::QuotaExceeded(_))));
-
-    fixture.write(&filled(21..=27, 2), 27).await;
-    assert_eq!(fixture.read(good).await, Some(filled(1..=20, 0)));
-}

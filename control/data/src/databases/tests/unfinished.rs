@@ -20,7 +20,7 @@ impl Fixture {
     async fn with_history() -> Self {
         let mut fixture = Fixture::new();
         fixture.tenant.quota.namespace_bytes = 1_850_000;
-        for value in 0..=10 {
+        for value in 0..=14 {
             fixture.advance(HOUR);
             fixture.write(&filled(1..=20, value), 20).await;
         }
@@ -30,13 +30,13 @@ impl Fixture {
         fixture
     }
 
-    async fn blob(&self, operation: BlobOperation) -> Result<(), Error> {
+    pub async fn blob(&self, operation: BlobOperation) -> Result<(), Error> {
         let executor =
             Executor::new(self.store().clone(), Store::in_memory(), self.databases.rows.clock.clone());
         executor.execute(&self.tenant, Request::Blob("photos".into(), operation)).await.map(drop)
     }
 
-    async fn upload(&self, chunks: u32) -> Result<Id, Error> {
+    pub async fn upload(&self, chunks: u32) -> Result<Id, Error> {
         let content = Id::random();
         for index in 0..chunks {
             self.blob(BlobOperation::Append { content, index, chunk: vec![0; CHUNK_BYTES].into() }).await?;
@@ -44,7 +44,7 @@ impl Fixture {
         Ok(content)
     }
 
-    async fn finish(&self, content: Id, index: u32, bytes: usize) -> Result<(), Error> {
+    pub async fn finish(&self, content: Id, index: u32, bytes: usize) -> Result<(), Error> {
         let name = ObjectName { container: "c".into(), object: content.to_string() };
         self.blob(BlobOperation::Finish { content, index, chunk: vec![0; bytes].into(), name, created: None })
             .await
@@ -100,14 +100,14 @@ async fn only_a_silent_upload_gives_way_to_another() {
 async fn an_import_or_a_commit_that_cannot_fit_leaves_nothing_and_destroys_nothing() {
     let fixture = Fixture::with_history().await;
     let (other, before) = (fixture.database("other"), fixture.kept().await);
-    let import = commit(None, &Content::new(), 600);
+    let import = commit(None, &Content::new(), 900);
     for part in 0..5 {
-        let staged = other.stage(&import, part, &filled(100 * part + 1..=100 * part + 100, 1)).await;
+        let staged = other.stage(&import, part, &filled(180 * part + 1..=180 * part + 180, 1)).await;
         assert_eq!(staged.is_ok(), part < 4, "{staged:?}");
         fixture.collect().await;
     }
     assert_eq!(other.usage(), Usage::default());
-    assert!(matches!(other.try_write(&filled(1..=600, 1), 600).await, Err(Error::QuotaExceeded(_))));
+    assert!(matches!(other.try_write(&filled(1..=900, 1), 900).await, Err(Error::QuotaExceeded(_))));
     assert_eq!(fixture.kept().await, before);
 }
 
@@ -144,7 +144,7 @@ async fn a_history_of_small_pages_is_not_shed_for_a_write_that_would_still_not_f
 #[tokio::test]
 async fn an_upload_that_fills_the_cluster_costs_other_namespaces_no_history() {
     let mut fixture = Fixture::with_history().await;
-    fixture.tenant.quota.total_bytes = 2_600_000;
+    fixture.tenant.quota.total_bytes = 2_500_000;
     let (before, mut neighbour) = (fixture.kept().await, fixture.database("other"));
     neighbour.tenant.uid = "neighbour".into();
     let content = neighbour.upload(6).await.unwrap();

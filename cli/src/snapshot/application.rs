@@ -57,6 +57,7 @@ pub async fn restore(args: &RestoreArgs, name: &str, shutdown: &CancellationToke
         "the snapshot of {created} has no data of an application {name} in the namespace {namespace}{}",
         claim.as_ref().map(|claim| format!("; it leaves out the claim {claim}")).unwrap_or_default()
     );
+    data.check_quota(&target.data).await.context("nothing was changed")?;
     let mut lines = changes(&data);
     lines.extend(unchanged(&data, databases, stores.into_keys()));
     lines.extend(claim.map(|claim| format!("the claim {claim} stays as it is: snapshots leave out volumes")));
@@ -92,10 +93,10 @@ fn omitted_claim(application: &ApplicationName, data: &ApplicationData) -> Optio
 fn changes(data: &ApplicationData) -> Vec<String> {
     let database = |label| {
         format!(
-            "the database {label} is replaced; its present state is a restore point while the quota has space for it"
+            "the database {label} is replaced; its present state is a restore point, at a full quota for an hour"
         )
     };
-    let mut lines: Vec<_> = data.databases.iter().map(database).collect();
+    let mut lines: Vec<_> = data.databases.keys().map(database).collect();
     if data.has_blob_store {
         let blobs = counted(data.contents.blobs, "blob");
         lines.push(format!("all blobs are deleted for good, and replaced by the snapshot's {blobs}"));
@@ -121,7 +122,7 @@ fn unchanged(
     databases: Vec<String>,
     stores: impl Iterator<Item = String>,
 ) -> Vec<String> {
-    let databases = databases.into_iter().filter(|label| !data.databases.contains(label));
+    let databases = databases.into_iter().filter(|label| !data.databases.contains_key(label));
     let stores = stores.filter(|store| data.owns(store) && !data.stores.contains_key(store));
     databases
         .map(|label| format!("the database {label}"))

@@ -11,8 +11,9 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use naru_data_client::{
-    DataService, Error, Record, Replay,
+    DataService, Error, Record, Replay, Request, Response,
     blobs::{BlobOperation, BlobResponse},
+    databases::{DatabaseName, DatabaseOperation},
 };
 use naru_store::{Entry, Export, Key, ValueAttributes};
 use tokio::runtime::Handle;
@@ -28,12 +29,13 @@ pub struct ApplicationData {
     pub summary: Summary,
     /// The application's share of the snapshot, without claims.
     pub contents: Contents,
-    /// The labels of its databases.
-    pub databases: BTreeSet<String>,
+    /// The labels of its databases, each with the bytes that it counts towards the quota.
+    pub databases: BTreeMap<String, u64>,
     /// Whether its blob store has a container.
     pub has_blob_store: bool,
     /// The keys of its key-value stores.
     pub stores: BTreeMap<String, BTreeSet<String>>,
+    blob_bytes: u64,
     filter: Filter,
 }
 
@@ -79,7 +81,8 @@ impl SnapshotSource {
         on_progress: OnProgress,
     ) -> Result<ApplicationData, RestoreError> {
         let mut filter = Filter { namespace: namespace.into(), application: application.into(), uid: None };
-        let (mut contents, mut databases, mut has_blob_store) = (Contents::default(), BTreeSet::new(), false);
+        let (mut contents, mut databases, mut has_blob_store) = (Contents::default(), BTreeMap::new(), false);
+        let mut blob_bytes = 0;
         let mut stores = BTreeMap::<String, BTreeSet<String>>::new();
         let summary = self.read(on_progress, |_, part| {
             match part {
@@ -94,12 +97,19 @@ impl SnapshotSource {
                     }
                 }
                 Part::Data(owner, records) if owner.name == namespace => {
+                    let mut label = String::new();
                     for record in filter.records(records) {
                         let record = record.map_err(|_| self.damaged())?;
                         contents.count(&record);
                         has_blob_store |= matches!(record, Record::Container { .. });
-                        if let Record::Database { name, .. } = record {
-                            databases.insert(name.label);
+                        let bytes = naru_data::usage_bytes(&record);
+                        match record {
+                            Record::Database { name, .. } => {
+                                label = name.label;
+                                databases.insert(label.clone(), bytes);
+                            }
+                            Record::Pages(_) => *databases.entry(label.clone()).or_default() += bytes,
+                            _ => blob_bytes += bytes,
                         }
                     }
                 }
@@ -107,7 +117,7 @@ impl SnapshotSource {
             }
             Ok(())
         })?;
-        Ok(ApplicationData { summary, contents, databases, has_blob_store, stores, filter })
+        Ok(ApplicationData { summary, contents, databases, has_blob_store, stores, blob_bytes, filter })
     }
 
     /// Writes the data that [`SnapshotSource::find_application`] has found. Needs a thread of a tokio runtime.
@@ -178,6 +188,41 @@ impl SnapshotSource {
 }
 
 impl ApplicationData {
+    /// Checks that the databases and blobs fit into the quota in place of the present ones. Changes nothing.
+    pub async fn check_quota(&self, service: &dyn DataService) -> Result<(), RestoreError> {
+        let failed = |source| RestoreError::Data { namespace: self.filter.namespace.clone(), source };
+        let bytes = self.growth(service).await.map_err(failed)?;
+        if bytes == 0 {
+            return Ok(());
+        }
+        let name = DatabaseName { owner: self.filter.application.clone(), label: "default".into() };
+        match service.database(&name, DatabaseOperation::CheckGrowth(bytes)).await {
+            Err(source @ Error::QuotaExceeded(_)) => Err(RestoreError::TooLarge { bytes, source }),
+            checked => checked.map(drop).map_err(failed),
+        }
+    }
+
+    /// A database that shrinks frees nothing, since its former content stays as a restore point.
+    async fn growth(&self, service: &dyn DataService) -> Result<u64, Error> {
+        let owner = &self.filter.application;
+        let Response::Databases(present) = service.call(Request::ListDatabases(Some(owner.clone()))).await?
+        else {
+            return Err(Error::unexpected_response());
+        };
+        let mut bytes = self.blob_bytes;
+        for (label, wanted) in &self.databases {
+            let present = present.iter().find(|database| database.name.label == *label);
+            bytes += wanted.saturating_sub(present.map_or(0, |database| database.stored_bytes));
+        }
+        if !self.has_blob_store {
+            return Ok(bytes);
+        }
+        match service.blob(owner, BlobOperation::Size).await? {
+            BlobResponse::Count(freed) => Ok(bytes.saturating_sub(freed)),
+            _ => Err(Error::unexpected_response()),
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.contents == Contents::default() && !self.has_blob_store
     }

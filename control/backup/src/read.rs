@@ -56,6 +56,8 @@ pub enum RestoreError {
     Encryption(EncryptionConfigError),
     #[error("cannot write the data of the namespace {namespace}")]
     Data { namespace: String, source: naru_data_client::Error },
+    #[error("the snapshot's data needs {bytes} bytes more than the application has now")]
+    TooLarge { bytes: u64, source: naru_data_client::Error },
     #[error("cannot write a key-value store: {0}")]
     Values(WriteValuesError),
 }

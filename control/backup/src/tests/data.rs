@@ -163,3 +163,23 @@ async fn one_application_is_restored_into_a_recreated_namespace_and_its_neighbou
     ];
     assert_eq!(writes, BTreeSet::from(expected.map(str::to_owned)));
 }
+
+#[tokio::test]
+async fn a_restore_is_refused_beforehand_unless_it_fits_in_place_of_the_present_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let source = snapshot(&dir.path().join("snapshot")).await;
+    let data = source.find_application("team", "shop", &go_on).unwrap();
+    let full_of = async |owner| {
+        let store = DataStore::in_memory();
+        let mut service = fill(&store, "uid", records(owner, "new", 2)).await;
+        service.tenant.quota.namespace_bytes = store.view().unwrap().total_usage().unwrap().bytes + 2000;
+        service
+    };
+    let refused = data.check_quota(&full_of("blog").await).await;
+    assert!(matches!(refused, Err(crate::RestoreError::TooLarge { .. })), "{refused:?}");
+
+    let (service, (log, _logged)) = (full_of("shop").await, mpsc::unbounded_channel());
+    data.check_quota(&service).await.unwrap();
+    let restoring = move || source.restore_application(&data, &Target { service, log }, &go_on);
+    tokio::task::spawn_blocking(restoring).await.unwrap().unwrap();
+}

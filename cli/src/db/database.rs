@@ -105,7 +105,7 @@ impl<'a> Database<'a> {
         let points = self.history(Some(new.version.number)).await.unwrap_or_default();
         Some(match points.first().filter(|point| point.reason.is_some()) {
             Some(point) => format!(
-                "the content before ({}) is a restore point; to undo: naru db restore --at {} {}",
+                "the content before ({}) is a restore point, at a full quota for an hour; to undo: naru db restore --at {} {}",
                 size(point.page_count),
                 point.version.number,
                 self.flags()

@@ -91,8 +91,11 @@ impl DamageLatch {
         self.0.damage.wait().await.clone()
     }
 
-    /// Replaces `error` by the damage that has caused it, if there is any.
+    /// Replaces `error` by the damage that has caused it, if there is any. An invalid row sets the latch.
     pub fn explain(&self, error: StoreError) -> StoreError {
+        if let StoreError::InvalidRow(_) = error {
+            self.report(&error);
+        }
         self.get().map_or(error, |damage| damage.clone().into())
     }
 

@@ -128,6 +128,9 @@ pub enum StoreError {
     /// This member's copy cannot be trusted. Other members may have sound ones.
     #[error(transparent)]
     Damaged(#[from] Damage),
+    /// Bytes of the data store make no sense, though its file has returned what was written.
+    #[error("the data store's file is corrupted: {0} is invalid")]
+    InvalidRow(String),
     /// Nothing was written. Other members may have intact copies.
     #[error(
         "this server's copy of {0} is damaged, and waits for a fresh one from a majority of intact servers"
@@ -168,7 +171,10 @@ impl From<StoreError> for ApiError {
                 tracing::error!(reason, "the store refused a request");
                 Self::Internal("the disk of the cluster's store is full; nothing was written".into())
             }
-            StoreError::Precondition { .. } | StoreError::Unusable(_) | StoreError::Internal(_) => {
+            StoreError::Precondition { .. }
+            | StoreError::Unusable(_)
+            | StoreError::InvalidRow(_)
+            | StoreError::Internal(_) => {
                 tracing::error!(
                     error = format!("{:#}", anyhow::Error::from(error)),
                     "the store refused a request"

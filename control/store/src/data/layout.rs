@@ -155,5 +155,5 @@ pub fn failed(error: impl Into<redb::Error>) -> StoreError {
 }
 
 pub fn damaged(subject: &str) -> StoreError {
-    StoreError::Unusable(format!("the data store's file is corrupted: {subject} is invalid"))
+    StoreError::InvalidRow(subject.into())
 }

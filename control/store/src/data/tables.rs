@@ -10,7 +10,7 @@ use super::{
     pieces::Packer,
     transaction::Transaction,
 };
-use crate::{Encryptor, StoreError};
+use crate::{Encryptor, StoreError, damage::DamageLatch};
 
 /// The size of redb's cache. Half of it may be unwritten pages, which a flush writes at once. The kernel caches the rest.
 const CACHE_BYTES: usize = 32 << 20;
@@ -24,6 +24,8 @@ pub struct Tables {
     ciphers: BTreeSet<String>,
     unsynced_bytes: u64,
     packer: Packer,
+    /// Gets the invalid rows that views find.
+    pub damage: DamageLatch,
     /// Each view is a further owner.
     readers: Arc<()>,
 }
@@ -66,6 +68,7 @@ impl Tables {
             ciphers: BTreeSet::new(),
             unsynced_bytes: 0,
             packer: Packer::default(),
+            damage: DamageLatch::default(),
             readers: Arc::default(),
         })
     }
@@ -132,6 +135,7 @@ impl Tables {
             read.open_table(TABLE).map_err(failed)?,
             self.encryptor.clone(),
             self.readers.clone(),
+            self.damage.clone(),
         ))
     }
 

@@ -13,7 +13,7 @@ use super::{
     layout::{self, Address, ID_BYTES, Raw, Record, SECTION_BYTES, Section, failed},
     pieces,
 };
-use crate::{Encryptor, StoreError};
+use crate::{Encryptor, StoreError, damage::DamageLatch};
 
 /// One consistent state of the data store. Cheap to clone, and never blocks writers. Reads may wait for the disk.
 ///
@@ -25,6 +25,7 @@ pub struct DataView {
     encryptor: Arc<Encryptor>,
     /// Keeps the file open if it is replaced.
     _reader: Arc<()>,
+    damage: DamageLatch,
 }
 
 /// Rows of one space, in the order of their keys. Ends after the first error.
@@ -49,8 +50,13 @@ struct SpaceName {
 type StoredRow = (OwnedAccessGuard<Raw>, OwnedAccessGuard<Raw>);
 
 impl DataView {
-    pub(super) fn new(table: ReadOnlyTable<Raw, Raw>, encryptor: Arc<Encryptor>, reader: Arc<()>) -> Self {
-        Self { table: Arc::new(table), encryptor, _reader: reader }
+    pub(super) fn new(
+        table: ReadOnlyTable<Raw, Raw>,
+        encryptor: Arc<Encryptor>,
+        reader: Arc<()>,
+        damage: DamageLatch,
+    ) -> Self {
+        Self { table: Arc::new(table), encryptor, _reader: reader, damage }
     }
 
     pub fn get(&self, namespace: &str, space: &str, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -140,7 +146,9 @@ impl DataView {
     }
 
     fn decode(&self, address: Address<'_>, row: &[u8]) -> Result<Bytes, StoreError> {
-        address.decode(&pieces::join(&*self.table, row)?, &self.encryptor)
+        let value =
+            pieces::join(&*self.table, row).and_then(|stored| address.decode(&stored, &self.encryptor));
+        value.map_err(|error| self.damage.explain(error))
     }
 
     fn id(&self, namespace: &str, space: &str) -> Result<Option<u64>, StoreError> {

@@ -77,7 +77,9 @@ impl StateFile {
         };
         integrity::verify(file).map_err(unreadable)?;
         let opened = integrity::guarded(file, || Tables::open(backend.clone(), settings.encryptor.clone()));
-        let (tables, position) = opened.map_err(unreadable)?.map_err(|error| classify(&backend, error))?;
+        let (mut tables, position) =
+            opened.map_err(unreadable)?.map_err(|error| classify(&backend, error))?;
+        tables.damage = settings.damage.clone();
         let position: Position =
             serde_json::from_slice(&position).map_err(|error| unreadable(file.report(error)))?;
         if position == Position::default() && tables.view()?.total_usage()?.rows > 0 {

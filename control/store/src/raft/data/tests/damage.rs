@@ -3,6 +3,7 @@
 use std::os::unix::fs::FileExt as _;
 
 use openraft::RaftLogReader as _;
+use redb::StorageBackend as _;
 use tempfile::TempDir;
 
 use super::*;
@@ -174,6 +175,18 @@ fn blocks_that_change_under_an_open_data_file_are_never_read_or_built_on() {
     assert!(fs::read(&path).unwrap() == bytes);
 }
 
+#[test]
+fn a_value_that_was_damaged_before_it_was_written_stops_the_group() {
+    let images = Images::new();
+    let settings = settings(images.dir.path());
+    let file = StateFile::open(&settings).unwrap();
+    for at in memchr::memmem::find_iter(&images.closed, "row 9 in") {
+        file.backend.write(at as u64, b"R").unwrap();
+    }
+    check_rows(&file).unwrap_err();
+    assert!(settings.damage.get().unwrap().problem.contains("a row of"));
+}
+
 #[tokio::test]
 async fn a_damaged_log_entry_is_not_passed_on() {
     let dir = tempfile::tempdir().unwrap();
@@ -263,10 +276,9 @@ async fn a_member_whose_outcomes_differ_is_outvoted_and_the_others_are_not() {
     batch.expect(&"s".into(), "k", Condition::Present);
     // The writes may fail, since their leader stops.
     let writer = &hosts[(wrong + 1) % 3];
-    let _ = tokio::join!(
-        writer.data.write(batch),
-        writer.store.transact(vec![objects::put("late", "1", Precondition::Any)])
-    );
+    let _ = writer.data.write(batch).await;
+    until(|| hosts[wrong].member().damage.get().is_some()).await;
+    let _ = writer.store.transact(vec![objects::put("late", "1", Precondition::Any)]).await;
     let is_damaged = |host: &Host| {
         [host.member(), host.store.member.as_ref().unwrap()].map(|member| member.damage.get().is_some())
     };

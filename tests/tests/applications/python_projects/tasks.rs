@@ -13,6 +13,16 @@ print("run", len(database.execute("SELECT * FROM runs", []).rows), "with", os.en
 sys.exit(int(sys.argv[1]))
 "#;
 
+/// Changes more than a request may.
+const LARGE: &str = r#"
+import sqlite3
+database = sqlite3.connect("app.db")
+database.execute("BEGIN")
+for table in "abcde":
+    database.execute(f"CREATE TABLE {table} AS SELECT randomblob(1e6), zeroblob(14e6)")
+database.rollback()
+"#;
+
 #[tokio::test]
 async fn tasks_and_releases_run_once_with_the_applications_secrets_and_data() {
     let project = PythonProject::start("flask");
@@ -26,6 +36,7 @@ async fn tasks_and_releases_run_once_with_the_applications_secrets_and_data() {
     assert_eq!((failed.code, failed.stdout.as_str()), (42, "run 2 with hunter2\n"), "{}", failed.stderr);
     assert!(task(&["flask", "routes"]).ok().contains("/settings"));
     assert_eq!(task(&["sh"]).code, 127);
+    task(&["python", "-c", LARGE]).ok();
 
     project.write("naru.toml", "release = 'python -m record 3'");
     let refusal = project.deploy(&["--no-build"]).refused();

@@ -133,15 +133,23 @@ impl Backends {
         let no_port =
             || BackendError::NoEndpoint(format!("the Service or its port {} does not exist", service.port));
         let port = self.port(service).ok_or_else(no_port)?;
+        let needs_connection = service.tls.is_some() || request.parts.headers.contains_key(header::UPGRADE);
+        let is_callable = |endpoint: SocketAddr| !needs_connection && self.local.serves(endpoint);
         let (mut failed, mut last_error) = (Vec::new(), None);
         while failed.len() < MAX_TRIES
-            && let Some(Choice { endpoint, wake_up }) = self.network.choose(&port, client, &failed).await
+            && let Some(Choice { endpoint, wake_up }) =
+                self.network.choose_nearby(&port, client, &failed, is_callable).await
         {
             if let (Some(trace), Some(wake_up)) = (trace, wake_up) {
                 trace.wake_up.get_or_init(|| wake_up);
             }
             let (watch, delivery) = (self.network.watch(&port, endpoint), Delivery::default());
-            let local = self.call_locally(endpoint, service, port.traffic(), client_address, trace, &request);
+            let local = if is_callable(endpoint) {
+                self.call_locally(endpoint, port.traffic(), client_address, trace, &request)
+            } else {
+                None
+            };
+            let _pending = port.count_request(local.is_some());
             // Workers do not speak TLS.
             if local.is_none()
                 && service.tls.is_none()
@@ -195,20 +203,15 @@ impl Backends {
         })))
     }
 
-    /// Passes a request to a container of this process. `None` if it needs a connection.
+    /// Passes a request to a container of this process. `None` if that has just stopped.
     fn call_locally(
         &self,
         endpoint: SocketAddr,
-        service: &BackendService,
         traffic: &Arc<Traffic>,
         client: SocketAddr,
         trace: Option<&RequestTrace<'_>>,
         request: &Resendable,
     ) -> Option<ResponseFuture> {
-        let is_upgrade = request.parts.headers.contains_key(header::UPGRADE);
-        if service.tls.is_some() || is_upgrade || !self.local.serves(endpoint) {
-            return None;
-        }
         // The local server may stop at this moment, which counts as a refused connection, as for any other endpoint.
         let arrival = trace.map(RequestTrace::arrival).unwrap_or_default();
         self.local.call(endpoint, traffic, client, arrival, request.copy()).ok()

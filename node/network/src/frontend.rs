@@ -16,7 +16,12 @@ use naru_records::Timestamp;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use super::{gateway_tokens::GatewayTokens, health::LocalEndpoints, traffic::Traffic};
+use super::{
+    gateway_tokens::GatewayTokens,
+    health::LocalEndpoints,
+    locality::{Load, PendingRequest},
+    traffic::Traffic,
+};
 
 /// The largest number of clients that a port remembers for session affinity.
 const MAX_CLIENTS: usize = 65_536;
@@ -26,6 +31,9 @@ const MAX_CLIENTS: usize = 65_536;
 pub struct Frontend {
     targets: RwLock<Targets>,
     next: AtomicUsize,
+    /// As `next`, for [`Frontend::choose_nearby`]: among the remote endpoints, and among the local ones.
+    next_by_side: [AtomicUsize; 2],
+    load: Load,
     /// The last endpoint of each client, for session affinity. Locked for a look-up, never over `.await`.
     clients: Mutex<HashMap<IpAddr, (SocketAddr, Instant)>>,
     /// Notified when the endpoints change.
@@ -43,6 +51,8 @@ pub struct Frontend {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Targets {
     pub endpoints: Arc<[SocketAddr]>,
+    /// Those of `endpoints` that are on this node, sorted.
+    pub local: Arc<[SocketAddr]>,
     /// Separate endpoints for in-cluster clients, with `externalTrafficPolicy: Local`.
     pub inside: Option<Inside>,
     pub affinity: Option<Duration>,
@@ -73,7 +83,7 @@ impl Targets {
         };
         let inside = self.inside.clone();
         let inside = inside.map(|inside| Inside { endpoints: in_family(&inside.endpoints), ..inside });
-        Self { endpoints: in_family(&self.endpoints), inside, ..self.clone() }
+        Self { endpoints: in_family(&self.endpoints), local: in_family(&self.local), inside, ..self.clone() }
     }
 
     /// Drops the in-cluster endpoints too if external clients have none and a socket of this process would accept their
@@ -208,6 +218,37 @@ impl Frontend {
         self.choose_among(client, |endpoint| !failed.contains(&endpoint))
     }
 
+    /// An endpoint of this node, unless those are busier than the others; then one of the others. `None` if that side has no usable
+    /// one, or if no preference applies. It applies if `is_preferable` holds for all endpoints of this node.
+    pub(super) fn choose_nearby(
+        &self,
+        client: IpAddr,
+        is_preferable: impl Fn(SocketAddr) -> bool,
+        is_usable: impl Fn(SocketAddr) -> bool,
+    ) -> Option<SocketAddr> {
+        let targets = self.targets.read();
+        let (local, remote) =
+            (targets.local.len(), targets.endpoints.len().saturating_sub(targets.local.len()));
+        if local == 0 || remote == 0 || targets.affinity.is_some() || !targets.admit(client) {
+            return None;
+        }
+        let (endpoints, here) = (targets.endpoints.clone(), targets.local.clone());
+        drop(targets);
+        if !here.iter().copied().all(is_preferable) {
+            return None;
+        }
+        let is_local = self.load.prefers_local(local, remote);
+        let side = if is_local { &here } else { &endpoints };
+        round_robin(&self.next_by_side[usize::from(is_local)], side, |endpoint| {
+            here.binary_search(&endpoint).is_ok() == is_local && is_usable(endpoint)
+        })
+    }
+
+    /// Counts a gateway's request until its response begins.
+    pub fn count_request(&self, is_local: bool) -> PendingRequest<'_> {
+        self.load.add(is_local)
+    }
+
     pub(super) fn choose_among(
         &self,
         client: IpAddr,
@@ -227,7 +268,7 @@ impl Frontend {
             return None;
         }
         let endpoints = targets.endpoints_for(client);
-        let Some(timeout) = targets.affinity else { return self.round_robin(endpoints, &is_usable) };
+        let Some(timeout) = targets.affinity else { return round_robin(&self.next, endpoints, &is_usable) };
         let mut clients = self.clients.lock();
         let remembered = clients
             .get(&client)
@@ -235,7 +276,7 @@ impl Frontend {
                 now.duration_since(*used) < timeout && endpoints.contains(endpoint) && is_usable(*endpoint)
             })
             .map(|(endpoint, _)| *endpoint);
-        let endpoint = remembered.or_else(|| self.round_robin(endpoints, &is_usable))?;
+        let endpoint = remembered.or_else(|| round_robin(&self.next, endpoints, &is_usable))?;
         if clients.len() >= MAX_CLIENTS && !clients.contains_key(&client) {
             clients.retain(|_, (_, used)| now.duration_since(*used) < timeout);
             if clients.len() >= MAX_CLIENTS {
@@ -246,27 +287,27 @@ impl Frontend {
         Some(endpoint)
     }
 
-    fn round_robin(
-        &self,
-        endpoints: &[SocketAddr],
-        is_usable: impl Fn(SocketAddr) -> bool,
-    ) -> Option<SocketAddr> {
-        // The counter is read once: other threads advance it, and could make this one miss the only usable endpoint.
-        let first = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(endpoints.len())?;
-        let in_turn = endpoints[first..].iter().chain(&endpoints[..first]).copied();
-        let Some((skipped, endpoint)) = in_turn.enumerate().find(|(_, endpoint)| is_usable(*endpoint)) else {
-            self.next.fetch_sub(1, Ordering::Relaxed); // No endpoint was chosen, so the rotation stays.
-            return None;
-        };
-        if skipped > 0 {
-            self.next.fetch_add(skipped, Ordering::Relaxed);
-        }
-        Some(endpoint)
-    }
-
     pub(super) fn targets(&self) -> Targets {
         self.targets.read().clone()
     }
+}
+
+fn round_robin(
+    next: &AtomicUsize,
+    endpoints: &[SocketAddr],
+    is_usable: impl Fn(SocketAddr) -> bool,
+) -> Option<SocketAddr> {
+    // The counter is read once: other threads advance it, and could make this one miss the only usable endpoint.
+    let first = next.fetch_add(1, Ordering::Relaxed).checked_rem(endpoints.len())?;
+    let in_turn = endpoints[first..].iter().chain(&endpoints[..first]).copied();
+    let Some((skipped, endpoint)) = in_turn.enumerate().find(|(_, endpoint)| is_usable(*endpoint)) else {
+        next.fetch_sub(1, Ordering::Relaxed); // No endpoint was chosen, so the rotation stays.
+        return None;
+    };
+    if skipped > 0 {
+        next.fetch_add(skipped, Ordering::Relaxed);
+    }
+    Some(endpoint)
 }
 
 #[cfg(test)]
@@ -286,6 +327,24 @@ mod tests {
 
     fn client(last: u8) -> IpAddr {
         IpAddr::from([127, 0, 0, last])
+    }
+
+    #[test]
+    fn a_local_endpoint_is_preferred_while_it_is_not_busier() {
+        let frontend = frontend(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"], None);
+        frontend.set(Targets { local: ["127.0.0.1:2".parse().unwrap()].into(), ..frontend.targets() });
+        let choose = || frontend.choose_nearby(client(1), |_| true, |_| true).map(|endpoint| endpoint.port());
+        assert_eq!([choose(), choose()], [Some(2); 2]);
+        let begin = |_| choose().map(|port| (port, frontend.count_request(port == 2))).unwrap();
+        let (ports, pending): (Vec<_>, Vec<_>) = (0..7).map(begin).unzip();
+        assert_eq!(ports, [2, 1, 3, 2, 1, 3, 2]);
+        drop(pending);
+        assert_eq!(choose(), Some(2));
+
+        assert_eq!(frontend.choose_nearby(client(1), |_| false, |_| true), None);
+        assert_eq!(frontend.choose_nearby(client(1), |_| true, |endpoint| endpoint.port() != 2), None);
+        frontend.set(Targets { affinity: Some(Duration::from_secs(1)), ..frontend.targets() });
+        assert_eq!(choose(), None);
     }
 
     #[test]

@@ -23,6 +23,7 @@ mod gateway_tokens; // Proofs that a request comes from a gateway.
 mod hand_over; // Listening sockets that outlive this process.
 mod health; // Health checks of load balancers.
 mod listeners; // Listening sockets.
+mod locality; // The preference for replicas on this node.
 mod nftables; // Services that nftables forwards.
 mod policies; // Enforces NetworkPolicies.
 mod policy_rules; // nftables rules for NetworkPolicies.
@@ -75,6 +76,7 @@ pub use endpoint_checks::{EndpointWatch, Progress, WatchedBody};
 pub use frontend::Frontend;
 pub use gateway_tokens::gateway_token;
 pub use hand_over::ListenerKeeper;
+pub use locality::PendingRequest;
 pub use nftables::RulesCheck;
 pub use policies::PolicyError;
 pub use reserved_ports::PortScanner;

@@ -121,6 +121,24 @@ impl Network {
         Some(choice)
     }
 
+    /// As [`Network::choose`], for a gateway's request. Its first attempt stays on this node while the replicas there are not
+    /// busier than the others, if `is_preferable` holds for them.
+    pub async fn choose_nearby(
+        &self,
+        frontend: &Frontend,
+        client: IpAddr,
+        failed: &[SocketAddr],
+        is_preferable: impl Fn(SocketAddr) -> bool,
+    ) -> Option<Choice> {
+        if failed.is_empty()
+            && let Some(endpoint) =
+                frontend.choose_nearby(client, is_preferable, |endpoint| !self.is_ejected(endpoint))
+        {
+            return Some(Choice { endpoint, wake_up: None });
+        }
+        self.choose(frontend, client, failed).await
+    }
+
     /// An endpoint that is not in `failed`: an ejected one only if there is no other. After a failure, those that have just
     /// responded to a probe come first.
     pub(super) fn choose_by_health(

@@ -84,7 +84,11 @@ impl Entry {
                 frontend.set(Targets { sleeper: None, ..targets("Cluster") });
                 self.headless.insert(key, frontend);
             }
-            let internal = targets(&service.internal_traffic_policy);
+            let mut internal = targets(&service.internal_traffic_policy);
+            let local = backends.usable(&port.name, protocol, true).into_iter();
+            // A terminating pod is no endpoint while another node has a ready one.
+            internal.local =
+                local.filter(|endpoint| internal.endpoints.binary_search(endpoint).is_ok()).collect();
             for address in parsed::<IpAddr>(&service.cluster_ips) {
                 let address = SocketAddr::new(address, port.port as u16);
                 let targets = internal.in_family(address);

@@ -91,6 +91,7 @@ fn is_of_transaction(operation: &DatabaseOperation) -> bool {
     matches!(
         operation,
         DatabaseOperation::Begin { .. }
+            | DatabaseOperation::Lock { .. }
             | DatabaseOperation::Read { .. }
             | DatabaseOperation::Unlock(_)
             | DatabaseOperation::Reserve { .. }

@@ -70,6 +70,9 @@ pub enum DatabaseOperation {
     /// the order of arrival. After [`LOCK_WAIT`] it fails with [`Error::Conflict`]; a holder that tries again at once keeps
     /// its place.
     Begin { since: Version, lock: Option<Id> },
+    /// As `Begin` with a lock, but the leader need not hear from a majority, so the head may be outdated. For writers that
+    /// withhold their results until a commit or a `Begin` has proved that head.
+    Lock { since: Version, holder: Id },
     /// Responds with [`DatabaseResponse::Pages`], in the order of the request, without those that were never written or are
     /// beyond the end. [`Error::Expired`] if the version is not kept: a read never gets a page of another version.
     Read { version: Version, pages: Vec<u32> },
@@ -129,10 +132,12 @@ pub struct Commit {
 pub enum DatabaseResponse {
     Done,
     /// `changed` has the pages that may differ between `since` and the head, apart from those beyond the head's end. `None`
-    /// means any page.
+    /// means any page. `pages` has the content of some of them at the head.
     Began {
         head: Head,
         changed: Option<Vec<u32>>,
+        #[serde(deserialize_with = "naru_guest_store_client::bounded::list")]
+        pages: Vec<Page>,
     },
     Pages(#[serde(deserialize_with = "naru_guest_store_client::bounded::list")] Vec<Page>),
     /// `head` is the one that this commit has made. With `is_contended`, another writer waits, so a holder that has kept the
@@ -205,6 +210,7 @@ impl DatabaseOperation {
         !matches!(
             self,
             Self::Begin { .. }
+                | Self::Lock { .. }
                 | Self::Read { .. }
                 | Self::Unlock(_)
                 | Self::History { .. }

@@ -82,7 +82,13 @@ impl Request {
 
     /// Whether the request may wait for a lock, for [`crate::databases::LOCK_WAIT`].
     pub fn waits_for_lock(&self) -> bool {
-        matches!(self, Self::Database(_, DatabaseOperation::Begin { lock: Some(_), .. }))
+        matches!(
+            self,
+            Self::Database(
+                _,
+                DatabaseOperation::Begin { lock: Some(_), .. } | DatabaseOperation::Lock { .. }
+            )
+        )
     }
 
     /// Whether `error`, in response to a repetition, proves that no earlier attempt was or will be applied.

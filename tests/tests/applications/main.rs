@@ -25,6 +25,7 @@ mod python_projects;
 mod remedies;
 mod replicated_sqlite;
 mod requests;
+mod round_trips;
 mod sample;
 mod spin;
 mod standby;

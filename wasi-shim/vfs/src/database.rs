@@ -12,7 +12,7 @@ use tokio::{runtime::Handle, sync::oneshot};
 use crate::{
     VfsError,
     cache::{DatabaseCache, PageCache},
-    changes::Changes,
+    changes::{Changes, CountedPage},
     host::Host,
     large::{Maintenance, RepeatingService},
     protocol::{Access, Effect, Protocol, Snapshot, TICK, Ticket, TransactionError},
@@ -128,6 +128,11 @@ impl Database {
         Ok(Grant { snapshot, turn: (access != Access::Read).then_some(turn) })
     }
 
+    /// A reader's grant for the latest known version.
+    pub(crate) fn known_grant(&self) -> Grant {
+        Grant { snapshot: self.transactions.lock().protocol.known_snapshot(), turn: None }
+    }
+
     /// Fetches pages. Blocks, until the job is cancelled at the latest.
     pub(crate) fn read(self: &Arc<Self>, version: Version, numbers: Vec<u32>) -> Result<Vec<Page>, VfsError> {
         let database = self.clone();
@@ -156,8 +161,13 @@ impl Database {
         match effect {
             Effect::Advance(position, changed) => self.cache.advance(position, changed),
             Effect::Keep(position, changes) => self.cache.fill(position, changes.pages.values()),
+            Effect::Fill(position, pages) => {
+                let counted: Vec<_> =
+                    pages.into_iter().map_while(|page| CountedPage::new(&*self.host, page)).collect();
+                self.cache.fill(position, counted.iter());
+            }
             Effect::Begin(request) => self.spawn(move |database| async move {
-                let result = database.requests().begin(request.since.head.version, request.lock).await;
+                let result = database.requests().begin(request).await;
                 database.update(|transactions, now| transactions.protocol.began(request, result, now));
             }),
             Effect::Commit(request) => self.spawn(move |database| async move {

@@ -1,7 +1,8 @@
 //! SQLite on pages in the cluster's data store. `docs/concepts/decisions/sqlite-vfs.md` has the reasons.
 //!
 //! Invariants:
-//! - Transactions are strictly serializable. Safety depends on the store's parent check, never on a clock or a lock.
+//! - Transactions are strictly serializable, apart from [`Intent::SharedRead`]. Safety depends on the store's parent check,
+//!   never on a clock or a lock.
 //! - No result is returned before all that it has committed, or read from other transactions, is durable.
 //! - SQLite trusts its caches if a counter in the file is equal. So a connection that has seen a failed commit, or another
 //!   lineage, is never used again.
@@ -34,8 +35,8 @@ pub use host::{HeldBytes, Host, Unlimited};
 pub use large::{MAINTENANCE_TIMEOUT, MAX_SCRATCH_BYTES, Maintenance, Progress, Scratch};
 pub use rusqlite;
 pub use script::{Table, run_script};
-pub use session::Session;
-pub use sql::{Intent, is_vacuum};
+pub use session::{Freshness, Session};
+pub use sql::{Intent, begins_with, is_vacuum};
 
 /// The start of the reason of a restore point that precedes a migration. The migration's name follows.
 pub const BEFORE_MIGRATION: &str = "before the migration ";

@@ -7,7 +7,7 @@ use naru_data_client::{
     databases::{Commit, DatabaseName, DatabaseOperation, DatabaseResponse, Head, MAX_PAGES, Page, Version},
 };
 
-use crate::protocol::CommitRequest;
+use crate::protocol::{BeginRequest, BeginResponse, CommitRequest};
 
 /// A write with an unknown outcome is sent again this often, unless this time has passed. A service that has taken longer has
 /// made attempts of its own.
@@ -22,10 +22,14 @@ pub struct Requests<'a> {
 }
 
 impl Requests<'_> {
-    /// Returns the head, and the pages that have changed.
-    pub async fn begin(self, since: Version, lock: Option<Id>) -> Result<(Head, Option<Vec<u32>>), Error> {
-        match self.without_effect(DatabaseOperation::Begin { since, lock }).await? {
-            DatabaseResponse::Began { head, changed } => Ok((head, changed)),
+    pub async fn begin(self, request: BeginRequest) -> Result<BeginResponse, Error> {
+        let since = request.since.head.version;
+        let operation = match request.lock {
+            Some(holder) if !request.confirms => DatabaseOperation::Lock { since, holder },
+            lock => DatabaseOperation::Begin { since, lock },
+        };
+        match self.without_effect(operation).await? {
+            DatabaseResponse::Began { head, changed, pages } => Ok(BeginResponse { head, changed, pages }),
             _ => Err(Error::unexpected_response()),
         }
     }

@@ -29,14 +29,32 @@ pub struct Session {
     /// Set while a job has the connection, which is lost if the call is cancelled.
     is_closed: bool,
     counters: Counters,
+    freshness: Freshness,
     keeps_tainted_connections: bool,
+}
+
+/// The evidence that a successful call has left about the latest version that its client knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Freshness {
+    /// That version has all commits that were acknowledged before the call.
+    Confirmed,
+    /// The call was an [`Intent::SharedRead`], and has requested no confirmation.
+    Shared,
+    Unknown,
 }
 
 impl Session {
     /// Calls neither SQLite nor the store.
     pub fn new(database: Arc<Database>) -> Self {
         let counters = Counters::default();
-        Self { database, connection: None, is_closed: false, counters, keeps_tainted_connections: false }
+        Self {
+            database,
+            connection: None,
+            is_closed: false,
+            counters,
+            freshness: Freshness::Unknown,
+            keeps_tainted_connections: false,
+        }
     }
 
     /// Breaks an invariant, so that tests can show that they notice it.
@@ -47,6 +65,11 @@ impl Session {
 
     pub fn counters(&self) -> Counters {
         self.counters
+    }
+
+    /// That of the last call, if it has succeeded.
+    pub fn freshness(&self) -> Freshness {
+        self.freshness
     }
 
     /// For the next user of a clean session.
@@ -78,13 +101,27 @@ impl Session {
         let may_begin_again = !self.is_in_transaction() && !has_private_data;
         let mut access = match intent {
             Intent::Nothing => None,
-            Intent::Read => Some(Access::Read),
+            Intent::Read | Intent::SharedRead => Some(Access::Read),
             Intent::Write if may_begin_again => Some(Access::PipelinedWrite),
             Intent::Write | Intent::Transaction => Some(Access::Write),
         };
         let (mut deadline, mut has_expired) = (Instant::now() + BUSY_TIMEOUT, false);
+        // The commits of a client for maintenance bypass its known version.
+        let mut is_shared = intent == Intent::SharedRead
+            && may_begin_again
+            && !self.is_closed
+            && self.database.maintenance.is_none();
         loop {
-            let grant = self.acquire(access, deadline).await?;
+            // Only the first attempt shares: the known version may be one that the store no longer keeps.
+            let grant = if std::mem::take(&mut is_shared) {
+                self.freshness = Freshness::Shared;
+                Some(self.database.known_grant())
+            } else {
+                let grant = self.acquire(access, deadline).await?;
+                let is_reader = grant.as_ref().is_some_and(|grant| grant.turn.is_none());
+                self.freshness = if is_reader { Freshness::Confirmed } else { Freshness::Unknown };
+                grant
+            };
             let (started, attempt) = (Instant::now(), self.attempt(grant, work).await?);
             deadline += started.elapsed();
             work = attempt.0;
@@ -107,7 +144,7 @@ impl Session {
                 }
                 End::Complete | End::Lacked(_) => {}
                 End::Submitted(submission) => match submission.await.map_err(|_| VfsError::Interrupted)? {
-                    Ok(()) => {}
+                    Ok(()) => self.freshness = Freshness::Confirmed,
                     Err(TransactionError::Refused) if may_begin_again && Instant::now() < deadline => {
                         access = Some(Access::Write);
                         continue;

@@ -7,6 +7,9 @@ use crate::ffi;
 pub enum Intent {
     Nothing,
     Read,
+    /// A read for which an earlier confirmation of the head is enough. Outside of a transaction, it gets the latest durable
+    /// version that this client knows, without a request.
+    SharedRead,
     /// It writes, and begins no transaction that outlasts it.
     Write,
     /// It begins a transaction that writes.
@@ -34,7 +37,12 @@ impl Intent {
 
 /// Whether a script has one statement, which is `VACUUM`.
 pub fn is_vacuum(script: &str) -> bool {
-    is_among("VACUUM", first_word(script).0) && split(script).len() == 1
+    begins_with(script, "VACUUM") && split(script).len() == 1
+}
+
+/// Whether the first word of a statement is one of the words in `list`.
+pub fn begins_with(sql: &str, list: &str) -> bool {
+    is_among(list, first_word(sql).0)
 }
 
 /// Whether `word` is one of the words in `list`, in any case.
@@ -66,7 +74,9 @@ fn first_word(sql: &str) -> (&str, &str) {
 /// Skips white space, comments and semicolons.
 fn skip_blanks(mut sql: &str) -> &str {
     loop {
-        sql = sql.trim_start_matches(|character: char| character.is_ascii_whitespace() || character == ';');
+        sql = sql.trim_start_matches(|character: char| {
+            character.is_ascii_whitespace() || matches!(character, ';' | '\u{feff}')
+        });
         if !sql.starts_with("--") && !sql.starts_with("/*") {
             return sql;
         }

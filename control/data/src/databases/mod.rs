@@ -44,7 +44,6 @@ use self::{
     locks::Locks,
     overdraft::{Decision, Grant, Overdraft},
     pins::{Pins, Purpose},
-    retention::RECENT,
     turns::Turns,
     upkeep::{Scope, Upkeep},
 };
@@ -55,7 +54,7 @@ use crate::{
 };
 
 pub use layout::PageKey;
-pub use reads::export;
+pub use reads::{export, recent_pages};
 pub use shortage::{Demand, Shortage};
 
 /// The most pages that are read without a thread for blocking work.
@@ -112,12 +111,16 @@ impl Databases {
     ) -> Result<DatabaseResponse, Error> {
         let space = layout::space(name);
         let writer = |id| self.locks.writer(&tenant.uid, &space, id);
+        let confirms = !matches!(operation, DatabaseOperation::Lock { .. });
         match operation {
-            DatabaseOperation::Begin { since, lock: None } => self.begin(tenant, &space, since).await,
-            DatabaseOperation::Begin { since, lock: Some(holder) } => {
+            DatabaseOperation::Begin { since, lock: None } => {
+                self.begin(tenant, &space, since, confirms).await
+            }
+            DatabaseOperation::Begin { since, lock: Some(holder) }
+            | DatabaseOperation::Lock { since, holder } => {
                 writer(holder).acquire().await?;
                 let _activity = writer(holder).activity(true);
-                let began = self.begin(tenant, &space, since).await?;
+                let began = self.begin(tenant, &space, since, confirms).await?;
                 let database = Database::load(self.rows.local()?, &tenant.uid, &space)?;
                 database
                     .admit_writer(self.rows.clock.now())
@@ -206,17 +209,35 @@ impl Databases {
         Ok(DatabaseResponse::Done)
     }
 
+    /// Without `confirms`, the head may be outdated, but is never older than `since`: a client would take that for a restore.
     async fn begin(
         &self,
         tenant: &Tenant,
         space: &Arc<str>,
         since: Version,
+        confirms: bool,
     ) -> Result<DatabaseResponse, Error> {
-        let database = Database::load(self.rows.latest().await?, &tenant.uid, space)?;
-        Ok(DatabaseResponse::Began {
-            head: database.head(),
-            changed: reads::changed_pages(&database, since)?,
-        })
+        let local =
+            if confirms { None } else { Some(Database::load(self.rows.local()?, &tenant.uid, space)?) };
+        let database = match local {
+            Some(local) if since.number > 0 && local.find(since)?.is_some() => local,
+            _ => {
+                tracing::trace!(%space, "a majority confirms the head");
+                Database::load(self.rows.latest().await?, &tenant.uid, space)?
+            }
+        };
+        let (head, changed) = (database.head(), reads::changed_pages(&database, since)?);
+        let few = changed
+            .as_ref()
+            .filter(|changed| (1..=reads::MAX_ATTACHED_PAGES).contains(&changed.len()))
+            .cloned();
+        let pages = match few {
+            Some(few) => {
+                compute(few.len() <= FEW_PAGES, move || reads::attached_pages(&database, few)).await?
+            }
+            None => Vec::new(),
+        };
+        Ok(DatabaseResponse::Began { head, changed, pages })
     }
 
     async fn read(
@@ -235,8 +256,7 @@ impl Databases {
         }
         let (point, replaced) = found.ok_or_else(|| database.expired(version))?;
         let now = self.rows.clock.now();
-        // Ordinary transactions end long before this, and so leave the pins to those who need them.
-        if replaced.is_some_and(|time| now.abs_diff(time) > RECENT / 4) {
+        if reads::needs_pin(replaced, now) {
             self.pins.touch(&tenant.uid, space, version.number, Purpose::Read, now);
         }
         let is_light = pages.len() <= FEW_PAGES;

@@ -3,14 +3,16 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use naru_data_client::{
-    Error, Record,
-    databases::{DatabaseSummary, MAX_PAGES, RestorePoint, Version},
+    Error, Record, UnixMillis,
+    databases::{DatabaseName, DatabaseSummary, MAX_PAGES, Page, RestorePoint, Version},
 };
+use naru_guest_store::SMALL_BYTES;
 use naru_store::DataView;
 
 use super::{
     database::{Database, value},
     layout::{self, Point, Table},
+    retention::RECENT,
 };
 use crate::rows::unavailable;
 
@@ -18,6 +20,10 @@ use crate::rows::unavailable;
 const MAX_CHANGED_LISTS: usize = 1024;
 const MAX_CHANGED_PAGES: usize = 8192;
 const MAX_RESTORE_POINTS: usize = 1000;
+/// With more changed pages, a `Begin` sends none of them: the client is likely to need only a few.
+pub const MAX_ATTACHED_PAGES: usize = 32;
+/// With these, the response still needs no reservation.
+const MAX_ATTACHED_BYTES: usize = SMALL_BYTES - 1024;
 
 /// The pages that may differ between `since` and the head. `None` means any page.
 pub fn changed_pages(database: &Database, since: Version) -> Result<Option<Vec<u32>>, Error> {
@@ -41,6 +47,41 @@ pub fn changed_pages(database: &Database, since: Version) -> Result<Option<Vec<u
     pages.sort_unstable();
     pages.dedup();
     Ok(Some(pages))
+}
+
+/// As many of these pages of the head as fit into the response to a `Begin`.
+pub fn attached_pages(database: &Database, numbers: Vec<u32>) -> Result<Vec<Page>, Error> {
+    let (reader, mut pages, mut bytes) = (database.reader(database.state.current)?, Vec::new(), 0);
+    for number in numbers {
+        let Some(page) = reader.read([number])?.pop() else { continue };
+        bytes += page.data.len();
+        if bytes > MAX_ATTACHED_BYTES {
+            break;
+        }
+        pages.push(page);
+    }
+    Ok(pages)
+}
+
+/// Whether a read must keep a version that was replaced at this time from being collected. Ordinary transactions end long
+/// before, and so leave the pins to those who need them.
+pub fn needs_pin(replaced: Option<UnixMillis>, now: UnixMillis) -> bool {
+    replaced.is_some_and(|time| now.abs_diff(time) > RECENT / 4)
+}
+
+/// The response to a `Read`, from the view of any member. A version never changes, and the view that has it has all of its
+/// pages. `None` if the view lacks it, or the leader must pin it. Blocks.
+pub fn recent_pages(
+    view: DataView,
+    namespace: &Arc<str>,
+    name: &DatabaseName,
+    version: Version,
+    numbers: Vec<u32>,
+    now: UnixMillis,
+) -> Result<Option<Vec<Page>>, Error> {
+    let database = Database::load(view, namespace, &layout::space(name))?;
+    let found = database.find(version)?.filter(|(_, replaced)| !needs_pin(*replaced, now));
+    found.map(|(point, _)| database.reader(point)?.read(numbers)).transpose()
 }
 
 /// The versions that have pages, with the head, newest first.

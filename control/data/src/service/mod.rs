@@ -7,6 +7,7 @@
 //! **Invariant:** [`naru_data_client::Error::Unavailable`] means that a request has had no effect.
 
 mod data;
+mod follower_reads; // The one request that needs no leader.
 mod forwarder; // The connections to another member that leads.
 mod group;
 mod orphans; // The rows of deleted namespaces and owners.

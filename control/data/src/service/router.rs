@@ -11,11 +11,16 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    follower_reads::FollowerReads,
     forwarder::Forwarder,
     rate::WriteRates,
     received::{MAX_AGE, Received},
 };
-use crate::{executor::Executor, rows::Clock, tenant::Tenant};
+use crate::{
+    executor::Executor,
+    rows::{Clock, Rows},
+    tenant::Tenant,
+};
 
 /// The time that a request waits for an election. After it, the client tries another member: this one may be cut off.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -41,7 +46,7 @@ struct Route {
 
 enum Target {
     Here(Leadership, WriteRates),
-    At(Forwarder),
+    At(Forwarder, FollowerReads),
 }
 
 /// One term in which this member leads. Its writes fail in any other.
@@ -90,7 +95,10 @@ impl Router {
                 let executor = Arc::new(Executor::new(store.clone(), objects.clone(), Clock::system()));
                 Target::Here(Leadership { store, executor }, WriteRates::default())
             }
-            DataLeader::At(address) => Target::At(Forwarder::new(self.transport.clone(), address.clone())),
+            DataLeader::At(address) => Target::At(
+                Forwarder::new(self.transport.clone(), address.clone()),
+                FollowerReads::new(Rows { store: store.clone(), clock: Clock::system() }),
+            ),
             DataLeader::Unknown => return None,
         };
         Some(Arc::new(Route { leader: leader.clone(), target, superseded: CancellationToken::new() }))
@@ -132,8 +140,11 @@ impl Router {
                 check_age(arrived)?;
                 route.unless_superseded(leadership.executor.execute(tenant, request)).await
             }
-            Target::At(_) if origin == Origin::Member => return Err(leader_changed()),
-            Target::At(forwarder) => {
+            Target::At(..) if origin == Origin::Member => return Err(leader_changed()),
+            Target::At(forwarder, reads) => {
+                if let Some(response) = reads.serve(tenant, &received.request).await {
+                    return Ok(response);
+                }
                 let prepared = route.unless_superseded(forwarder.prepare(tenant, &received)).await;
                 let (connection, permit) = prepared.ok_or_else(leader_changed)??;
                 let Received { request, payload, arrived } = received;

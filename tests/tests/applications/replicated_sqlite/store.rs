@@ -1,8 +1,11 @@
 //! A data store in memory with one database, and a way to it that loses, repeats and falsifies requests.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use futures::future::BoxFuture;
@@ -33,6 +36,8 @@ pub struct Network {
     pub faults: Mutex<Faults>,
     pub reads: AtomicUsize,
     random: Mutex<StdRng>,
+    /// Those that clients have got.
+    heads: Mutex<HashMap<Version, Head>>,
     /// Commits that arrive later.
     delayed: Mutex<Vec<DatabaseOperation>>,
     /// Reports the next commit, which then waits.
@@ -142,6 +147,7 @@ impl Network {
             faults: Mutex::default(),
             reads: AtomicUsize::new(0),
             random: Mutex::new(StdRng::seed_from_u64(seed)),
+            heads: Mutex::default(),
             delayed: Mutex::default(),
             gate: Mutex::default(),
         })
@@ -186,9 +192,25 @@ impl Network {
         let faults = *self.faults.lock();
         match (&mut operation, faults.defect) {
             (DatabaseOperation::Begin { lock: None, .. }, Some(Defect::StaleHead(head))) => {
-                return Ok(DatabaseResponse::Began { head, changed: None });
+                return Ok(DatabaseResponse::Began { head, changed: None, pages: Vec::new() });
             }
             (DatabaseOperation::Begin { lock, .. }, _) if faults.has_no_lock => *lock = None,
+            (&mut DatabaseOperation::Lock { since, .. }, _) => {
+                // A leader that was replaced knows nothing newer than its client.
+                let stale = self.heads.lock().get(&since).copied();
+                if let Some(head) =
+                    stale.filter(|_| faults.are_random && self.random.lock().random_ratio(1, 4))
+                {
+                    return Ok(DatabaseResponse::Began {
+                        head,
+                        changed: Some(Vec::new()),
+                        pages: Vec::new(),
+                    });
+                }
+                if faults.has_no_lock {
+                    operation = DatabaseOperation::Begin { since, lock: None };
+                }
+            }
             (DatabaseOperation::Read { .. }, _) => _ = self.reads.fetch_add(1, Relaxed),
             (DatabaseOperation::Commit(commit), defect) => {
                 let gate = self.gate.lock().take();
@@ -242,6 +264,13 @@ impl Network {
 impl DataService for Network {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
         let Request::Database(_, operation) = request else { panic!("{request:?}") };
-        Box::pin(async move { self.send(operation).await.map(Response::Database) })
+        Box::pin(async move {
+            let response = self.send(operation).await?;
+            if let DatabaseResponse::Began { head, .. } | DatabaseResponse::Committed { head, .. } = &response
+            {
+                self.heads.lock().insert(head.version, *head);
+            }
+            Ok(Response::Database(response))
+        })
     }
 }

@@ -1,10 +1,11 @@
-//! Clients make transfers at once. None that was acknowledged is lost, none that failed is there, and reads are fresh.
+//! Clients make transfers at once. None that was acknowledged is lost, none that failed is there, and reads are as fresh as
+//! `docs/reference/wasm-databases.md` promises.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
 use naru_data_client::{Error, databases::DatabaseOperation};
-use naru_sqlite_vfs::{Session, Table, VfsError, rusqlite::types::Value};
+use naru_sqlite_vfs::{Freshness, Intent, Session, Table, VfsError, rusqlite::types::Value};
 use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
@@ -71,6 +72,20 @@ async fn insert(session: &mut Session, id: i64, begin: Option<&str>) -> Result<T
     session.query("COMMIT").await
 }
 
+/// Replaces `known` with the transfers that a read has. Returns whether the next read may share its confirmation.
+async fn check_read(session: &mut Session, known: &mut Vec<i64>, may_share: bool) -> Result<bool, String> {
+    let intent = if may_share { Intent::SharedRead } else { Intent::Read };
+    let read =
+        session.execute(intent, |connection| Table::query(connection, "SELECT id FROM transfers")).await;
+    let Some(table) = tolerate(read.and_then(|table| Ok(table?)))? else { return Ok(false) };
+    let present = integers(&table);
+    if let Some(id) = known.iter().find(|id| !present.contains(id)) {
+        return Err(format!("a request has heard of the transfer {id}, and does not see it"));
+    }
+    *known = present;
+    Ok(session.freshness() != Freshness::Unknown)
+}
+
 impl Bank {
     async fn open(seed: u64) -> Self {
         let network = Network::new(seed);
@@ -78,8 +93,8 @@ impl Bank {
         Self { network, ledger: Mutex::default() }
     }
 
-    /// One statement, or a transaction that starts with `begin`.
-    async fn transfer(&self, session: &mut Session, begin: Option<&str>) -> Result<(), String> {
+    /// One statement, or a transaction that starts with `begin`. Returns its id, if it is acknowledged.
+    async fn transfer(&self, session: &mut Session, begin: Option<&str>) -> Result<Option<i64>, String> {
         let id = {
             let mut ledger = self.ledger.lock();
             ledger.last_id += 1;
@@ -94,7 +109,7 @@ impl Bank {
         if session.is_in_transaction() {
             session.query("ROLLBACK").await.unwrap();
         }
-        tolerate(result).map(drop)
+        Ok(tolerate(result)?.map(|_| id))
     }
 
     /// Looks for the latest acknowledged transfer, by a read or by a write that changes no page.
@@ -111,14 +126,39 @@ impl Bank {
         }
     }
 
+    /// A request that reads, writes and reads on. Each read must have all that was acknowledged before the request's last input,
+    /// its own writes, and all that an earlier read had. `shares_after_input` breaks the rule for sharing.
+    async fn check_request(
+        &self,
+        session: &mut Session,
+        input: impl Future<Output = ()>,
+        shares_after_input: bool,
+    ) -> Result<(), String> {
+        let acknowledged = || self.ledger.lock().acknowledged.clone();
+        let mut known = acknowledged();
+        let mut may_share = check_read(session, &mut known, false).await?;
+        may_share = check_read(session, &mut known, may_share).await?;
+        input.await;
+        known.extend(acknowledged());
+        check_read(session, &mut known, may_share && shares_after_input).await?;
+
+        // Here the commit is the confirmation.
+        known.extend(acknowledged());
+        let own = self.transfer(session, None).await?;
+        known.extend(own);
+        let may_share = own.is_some() && session.freshness() == Freshness::Confirmed;
+        check_read(session, &mut known, may_share).await.map(drop)
+    }
+
     async fn work(&self, session: &mut Session, seed: u64, steps: usize) -> Result<(), String> {
         let mut random = StdRng::seed_from_u64(seed);
         for _ in 0..steps {
             match random.random_range(0..10) {
-                0 => self.transfer(session, Some("BEGIN")).await?,
-                1 => self.transfer(session, Some("BEGIN IMMEDIATE")).await?,
+                0 => _ = self.transfer(session, Some("BEGIN")).await?,
+                1 => _ = self.transfer(session, Some("BEGIN IMMEDIATE")).await?,
                 2..6 => self.check_freshness(session, random.random()).await?,
-                _ => self.transfer(session, None).await?,
+                6 => self.check_request(session, tokio::task::yield_now(), false).await?,
+                _ => _ = self.transfer(session, None).await?,
             }
         }
         Ok(())
@@ -190,6 +230,14 @@ async fn overtake(
     bank.check_freshness(&mut second, false).await
 }
 
+/// A request hears of another client's transfer.
+async fn hear(shares_after_input: bool) -> Result<(), String> {
+    let bank = Bank::open(0).await;
+    let [mut reader, mut writer] = [(); 2].map(|()| Session::new(bank.network.client(1 << 20)));
+    let input = async { assert_eq!(bank.transfer(&mut writer, None).await, Ok(Some(1))) };
+    bank.check_request(&mut reader, input, shares_after_input).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transfers_survive_faults_with_and_without_the_lock() {
     for seed in 0..2 {
@@ -207,7 +255,9 @@ async fn transfers_survive_faults_in_soak() {
 #[tokio::test]
 async fn the_checks_of_transfers_catch_each_broken_variant() {
     assert_eq!(overtake(|_| None, false).await, Ok(()));
+    assert_eq!(hear(false).await, Ok(()));
     for (result, expected) in [
+        (hear(true).await, "has heard of the transfer 1"),
         (overtake(|_| Some(Defect::NoParentCheck), false).await, "transfer 2 is lost"),
         (overtake(|_| Some(Defect::DroppedCommits), false).await, "is lost"),
         (overtake(Some, false).await, "stale or torn read"),

@@ -1,10 +1,13 @@
 //! `fermyon:spin/sqlite` without a version and at 2.0.0, `spin:sqlite/sqlite` at 3.0.0 and 3.1.0, and `naru:sqlite`.
 //!
 //! Specifications: <https://github.com/spinframework/spin/tree/main/wit>, and `wit/sqlite.wit` in this crate.
+//!
+//! No function here changes `Guest::input_count`. `shared_reads` decides which of their results are inputs.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use futures::{TryFutureExt as _, future::BoxFuture};
+use naru_sqlite_vfs::Freshness;
 use naru_wasm_engine::{
     Capability, ContainerContext, Environment, Guest, Linkers, SettingsError, data_service,
 };
@@ -14,12 +17,13 @@ use wasmtime::{Result, component::Resource};
 use super::{
     databases::Databases,
     session::SqliteSession,
-    types::{CodedError, Column, Error, QueryResult, Row, TypedResult, Value},
+    shared_reads::SharedReads,
+    types::{BatchResult, BatchStatement, CodedError, Column, Error, QueryResult, Row, TypedResult, Value},
 };
 use crate::{
     DatabaseError, Reservation,
     interface::{
-        Blocking, Concurrent, FunctionKind, Interface, Rows, completing, define_resource, into_resource,
+        Async, Blocking, FunctionKind, Interface, Rows, completing, define_resource, into_resource,
         into_stream, returning,
     },
     pool::Pooled,
@@ -34,8 +38,11 @@ pub struct SqliteInstance {
     /// The connections of the unversioned interface, which has numbers instead of resources.
     numbered: HashMap<u32, SqliteHandle>,
     last_number: u32,
+    /// Never held over `.await`.
+    reads: Arc<parking_lot::Mutex<SharedReads>>,
 }
 
+type Concurrent = Async<false>;
 /// A guest's `connection`.
 type SqliteHandle = Arc<Mutex<Pooled<SqliteSession>>>;
 type Pending<T, E = Error> = BoxFuture<'static, Result<T, E>>;
@@ -77,20 +84,25 @@ impl Capability for Sqlite {
     }
 
     fn instantiate(databases: &Arc<Databases>, _: &Arc<Environment>) -> SqliteInstance {
-        SqliteInstance { databases: databases.clone(), numbered: HashMap::new(), last_number: 0 }
+        SqliteInstance {
+            databases: databases.clone(),
+            numbered: HashMap::new(),
+            last_number: 0,
+            reads: Arc::default(),
+        }
     }
 }
 
 fn link_own(linkers: &mut Linkers) -> Result<()> {
     let interface = &mut linkers.components.instance("naru:sqlite/database@0.1.0")?;
-    define_own::<Blocking>(interface, "[static]connection.open", "[method]connection.execute")?;
+    define_own::<Blocking>(interface, "[static]connection.open", "[method]connection.")?;
     Blocking::define(interface, "[method]connection.status", |guest, (handle,)| {
-        let handle = guest.table().get::<SqliteHandle>(&handle)?.clone();
+        let handle = connection(guest, &handle)?;
         returning(async move { handle.lock().await.status })
     })?;
     if linkers.is_concurrent {
         let interface = &mut linkers.components.instance("naru:sqlite/concurrent@0.1.0")?;
-        define_own::<Concurrent>(interface, "open", "execute")?;
+        define_own::<Concurrent>(interface, "open", "")?;
     }
     Ok(())
 }
@@ -98,36 +110,49 @@ fn link_own(linkers: &mut Linkers) -> Result<()> {
 fn define_own<K: FunctionKind>(
     interface: &mut Interface<'_>,
     open_name: &str,
-    execute_name: &str,
+    method_prefix: &str,
 ) -> Result<()> {
     define_resource::<SqliteHandle>(interface, "connection")?;
     K::define(interface, open_name, |guest, (label,)| {
         completing(open(guest, label).map_err(CodedError::cannot_open), into_resource)
     })?;
-    K::define(interface, execute_name, |guest, (handle, sql, parameters): Statement| {
-        let handle = guest.table().get(&handle)?.clone();
-        let executing = execute_typed(guest, handle, sql, parameters).map_err(CodedError::from);
-        returning(executing.map_ok(|Rows { columns, rows, .. }| TypedResult { columns, rows }))
+    K::define(
+        interface,
+        &format!("{method_prefix}execute"),
+        |guest, (handle, sql, parameters): Statement| {
+            let handle = connection(guest, &handle)?;
+            let executing = execute_typed(guest, handle, sql, parameters).map_err(CodedError::from);
+            returning(executing.map_ok(|Rows { columns, rows, .. }| TypedResult { columns, rows }))
+        },
+    )?;
+    K::define(interface, &format!("{method_prefix}batch"), |guest, (handle, statements)| {
+        let handle = connection(guest, &handle)?;
+        returning(batch(guest, handle, statements).map_err(CodedError::from))
     })
 }
 
 fn define_unversioned(interface: &mut Interface<'_>) -> Result<()> {
     Blocking::define(interface, "open", |guest, (label,)| {
         completing(open(guest, label), |mut store, handle| {
-            let state = store.data_mut().state::<Sqlite>();
-            state.last_number = state.last_number.wrapping_add(1);
-            state.numbered.insert(state.last_number, handle);
-            Ok(state.last_number)
+            with_state(store.data_mut(), |state| {
+                state.last_number = state.last_number.wrapping_add(1);
+                state.numbered.insert(state.last_number, handle);
+                Ok(state.last_number)
+            })
         })
     })?;
-    Blocking::define(interface, "execute", |guest, (number, sql, parameters): (u32, _, _)| {
-        match guest.state::<Sqlite>().numbered.get(&number).cloned() {
+    Blocking::define(
+        interface,
+        "execute",
+        |guest, (number, sql, parameters): (u32, _, _)| match with_state(guest, |state| {
+            state.numbered.get(&number).cloned()
+        }) {
             Some(handle) => returning(execute(guest, handle, sql, parameters).map_ok(query_result)),
             None => returning(async { Err(Error::InvalidConnection) }),
-        }
-    })?;
+        },
+    )?;
     interface.func_wrap("close", |mut store, (number,): (u32,)| {
-        store.data_mut().state::<Sqlite>().numbered.remove(&number);
+        with_state(store.data_mut(), |state| state.numbered.remove(&number));
         Ok(())
     })
 }
@@ -144,17 +169,26 @@ fn define_connection(interface: &mut Interface<'_>) -> Result<()> {
 
 fn define_counters<K: FunctionKind>(interface: &mut Interface<'_>, suffix: &str) -> Result<()> {
     K::define(interface, &format!("[method]connection.changes{suffix}"), |guest, (handle,)| {
-        let handle = guest.table().get::<SqliteHandle>(&handle)?.clone();
+        let handle = connection(guest, &handle)?;
         returning(async move { handle.lock().await.status.changes })
     })?;
     K::define(interface, &format!("[method]connection.last-insert-rowid{suffix}"), |guest, (handle,)| {
-        let handle = guest.table().get::<SqliteHandle>(&handle)?.clone();
+        let handle = connection(guest, &handle)?;
         returning(async move { handle.lock().await.status.last_insert_rowid })
     })
 }
 
+fn with_state<T>(guest: &mut Guest, access: impl FnOnce(&mut SqliteInstance) -> T) -> T {
+    guest.without_input(|guest| access(guest.state::<Sqlite>()))
+}
+
+fn connection(guest: &mut Guest, handle: &Resource<SqliteHandle>) -> Result<SqliteHandle> {
+    Ok(guest.without_input(|guest| guest.table().get(handle).cloned())?)
+}
+
 fn open(guest: &mut Guest, label: String) -> Pending<SqliteHandle> {
-    let (databases, environment) = (guest.state::<Sqlite>().databases.clone(), guest.environment().clone());
+    let (databases, environment) =
+        guest.without_input(|guest| (guest.state::<Sqlite>().databases.clone(), guest.environment().clone()));
     Box::pin(async move {
         Ok(Arc::new(Mutex::new(databases.open(&label, &environment.program.settings.databases).await?)))
     })
@@ -164,12 +198,12 @@ fn execute_on_resource(
     guest: &mut Guest,
     (handle, sql, parameters): Statement,
 ) -> Result<Pending<Rows<String, Row>>> {
-    let handle = guest.table().get(&handle)?.clone();
+    let handle = connection(guest, &handle)?;
     Ok(execute(guest, handle, sql, parameters))
 }
 
 fn execute(
-    guest: &Guest,
+    guest: &mut Guest,
     handle: SqliteHandle,
     sql: String,
     parameters: Vec<Value>,
@@ -182,21 +216,68 @@ fn execute(
 }
 
 fn execute_typed(
-    guest: &Guest,
+    guest: &mut Guest,
     handle: SqliteHandle,
     sql: String,
     parameters: Vec<Value>,
 ) -> Pending<Rows<Column, Row>, DatabaseError> {
-    let (context, size) =
-        (guest.environment(), sql.len() + parameters.iter().map(Value::size).sum::<usize>());
-    let memory = Reservation::new(&context.memory, size).map_err(|error| error.reported(context, &"SQLite"));
-    let (context, summary) = (context.context.clone(), StatementSummary::new(&sql, !parameters.is_empty()));
+    let (bytes, summary) =
+        (statement_bytes(&sql, &parameters), StatementSummary::new(&sql, !parameters.is_empty()));
+    call(guest, handle, bytes, summary, |session, memory, may_share| {
+        Box::pin(session.execute(sql, parameters, memory, may_share))
+    })
+}
+
+fn batch(
+    guest: &mut Guest,
+    handle: SqliteHandle,
+    statements: Vec<BatchStatement>,
+) -> Pending<Vec<BatchResult>, DatabaseError> {
+    let bytes = statements.iter().map(|one| statement_bytes(&one.sql, &one.parameters)).sum();
+    let summary = match &statements[..] {
+        [only] => StatementSummary::new(&only.sql, !only.parameters.is_empty()),
+        _ => StatementSummary::new("BATCH", false),
+    };
+    call(guest, handle, bytes, summary, |session, memory, _| {
+        Box::pin(session.batch(statements, memory).map_ok(|(results, _)| results))
+    })
+}
+
+/// Runs `work` as a span. It gets the connection, the memory for `bytes` of arguments, and whether a read may share a
+/// confirmation.
+fn call<T, F>(
+    guest: &mut Guest,
+    handle: SqliteHandle,
+    bytes: usize,
+    summary: StatementSummary,
+    work: F,
+) -> Pending<T, DatabaseError>
+where
+    T: Send + 'static,
+    F: FnOnce(&mut SqliteSession, Reservation, bool) -> BoxFuture<'_, Result<T, DatabaseError>>
+        + Send
+        + 'static,
+{
+    let context = guest.without_input(|guest| guest.environment().context.clone());
+    let memory =
+        Reservation::new(&context.memory, bytes).map_err(|error| error.reported(&context, &"SQLite"));
+    let (reads, input_count) = (with_state(guest, |state| state.reads.clone()), guest.input_count());
     Box::pin(async move {
         let memory = memory?;
         let mut session = handle.lock().await;
         let label = session.label.clone();
-        context.trace(summary.call("sqlite", &label), session.execute(sql, parameters, memory)).await
+        let inputs = reads.lock().begin(&label, input_count);
+        let may_share = reads.lock().may_share(inputs, Instant::now());
+        let result =
+            context.trace(summary.call("sqlite", &label), work(&mut session, memory, may_share)).await;
+        let freshness = if result.is_ok() { session.freshness() } else { Freshness::Unknown };
+        reads.lock().end(&label, inputs, freshness, Instant::now());
+        result
     })
+}
+
+fn statement_bytes(sql: &str, parameters: &[Value]) -> usize {
+    size_of::<BatchStatement>() + sql.len() + parameters.iter().map(Value::size).sum::<usize>()
 }
 
 fn query_result(Rows { columns, rows, .. }: Rows<String, Row>) -> QueryResult {

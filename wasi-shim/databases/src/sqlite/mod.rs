@@ -3,6 +3,7 @@
 //! SQLite runs in this process, on statements and files that are not trusted.
 
 mod allocator; // Limits memory and stack.
+mod batch;
 mod capability;
 mod costly_functions; // Limits functions that cannot be interrupted.
 mod databases;
@@ -17,6 +18,7 @@ mod policy; // Limits statements.
 mod regexp;
 mod replicated;
 mod session;
+mod shared_reads; // Saves confirmations by the data store.
 mod statement;
 #[cfg(test)]
 mod tests;

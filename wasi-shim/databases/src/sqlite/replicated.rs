@@ -230,6 +230,9 @@ impl ReplicatedDatabases {
                 )),
             })?;
         status.warn_of_edits(&self.host.context);
+        if status.pending.is_empty() {
+            return Ok(());
+        }
         for index in status.pending {
             let migration = &self.host.context.settings.sqlite.migrations[index];
             let reason = match timeout(MAINTENANCE_TIMEOUT, self.apply(index)).await {
@@ -240,7 +243,12 @@ impl ReplicatedDatabases {
             };
             return Err(MigrationError::Failed(migrations::failure(migration, &reason)));
         }
-        Ok(())
+        // Another client has applied them. A read that shares an earlier confirmation must see them, too.
+        session
+            .query("SELECT 1")
+            .await
+            .map(drop)
+            .map_err(|error| MigrationError::Unavailable(error.to_string()))
     }
 
     /// Tries until the migration is applied, by this replica or another. The inner error is that of its SQL.

@@ -5,13 +5,14 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use naru_sqlite_vfs::{Counters, Database, Intent, Session, VfsError};
+use naru_sqlite_vfs::{Counters, Database, Freshness, Intent, Session, VfsError};
 use rusqlite::{Connection, TransactionState, hooks::AuthContext};
 
 use super::{
+    batch::{self, BatchResults},
     host::{SqliteHost, display_name},
     job, policy, statement,
-    types::{Column, ConnectionStatus, Row, Value},
+    types::{BatchStatement, Column, ConnectionStatus, Row, Value},
 };
 use crate::{
     DatabaseError, Reservation,
@@ -78,13 +79,48 @@ impl SqliteSession {
         }
     }
 
-    /// Runs a statement. `memory` counts the arguments, and the result takes from the same account.
+    /// Runs a statement. `memory` counts the arguments, and the result takes from the same account. With `may_share`, a read
+    /// needs no new confirmation by the data store.
     pub async fn execute(
         &mut self,
         sql: String,
         parameters: Vec<Value>,
         memory: Reservation,
+        may_share: bool,
     ) -> Result<Rows<Column, Row>, DatabaseError> {
+        let intent = match Intent::of(&sql) {
+            Intent::Read if may_share => Intent::SharedRead,
+            intent => intent,
+        };
+        self.run(intent, move |connection| {
+            statement::execute(connection, &sql, &parameters, memory.another())
+        })
+        .await
+    }
+
+    /// Runs statements as one transaction. `memory` is as for [`Self::execute`].
+    pub async fn batch(
+        &mut self,
+        statements: Vec<BatchStatement>,
+        memory: Reservation,
+    ) -> Result<BatchResults, DatabaseError> {
+        let intent = batch::intent(&statements);
+        self.run(intent, move |connection| batch::execute(connection, &statements, memory.another())).await
+    }
+
+    /// That of the last call, if it has succeeded.
+    pub fn freshness(&self) -> Freshness {
+        match &self.backend {
+            Backend::File(_) => Freshness::Unknown,
+            Backend::Replicated(session) => session.freshness(),
+        }
+    }
+
+    async fn run<T: Send + 'static>(
+        &mut self,
+        intent: Intent,
+        work: impl Fn(&Connection) -> Result<T, DatabaseError> + Send + 'static,
+    ) -> Result<T, DatabaseError> {
         // This remains if the call is cancelled.
         (self.status.is_closed, self.status.is_in_transaction) = (true, false);
         let limit =
@@ -92,9 +128,7 @@ impl SqliteSession {
         let executed = within(limit, async {
             match &mut self.backend {
                 Backend::File(file) => {
-                    let work = move |open: Box<OpenFile>| {
-                        (statement::execute(&open.connection, &sql, &parameters, memory), open)
-                    };
+                    let work = move |open: Box<OpenFile>| (work(&open.connection), open);
                     let (result, open) = file.run(&self.host, work).await?;
                     self.status = ConnectionStatus {
                         changes: open.connection.changes(),
@@ -107,10 +141,7 @@ impl SqliteSession {
                     result
                 }
                 Backend::Replicated(session) => {
-                    let intent = Intent::of(&sql);
-                    let work = move |connection: &mut Connection| {
-                        statement::execute(connection, &sql, &parameters, memory.another())
-                    };
+                    let work = move |connection: &mut Connection| work(connection);
                     let result = session.execute(intent, work).await;
                     let Counters { changes, total_changes, last_insert_rowid } = session.counters();
                     self.status = ConnectionStatus {

@@ -1,3 +1,5 @@
+mod round_trips;
+
 use std::{
     fs,
     path::Path,
@@ -39,19 +41,28 @@ struct FakeStore {
     service: LocalService,
     error: Mutex<Option<Error>>,
     writes: AtomicUsize,
+    operations: Mutex<Vec<DatabaseOperation>>,
 }
 
 impl FakeStore {
     fn new() -> Arc<Self> {
         let executor = Arc::new(Executor::new(DataStore::in_memory(), Store::in_memory(), Clock::system()));
         let service = LocalService { executor, tenant: Tenant::unlimited("shop", "uid") };
-        Arc::new(Self { service, error: Mutex::default(), writes: AtomicUsize::new(0) })
+        Arc::new(Self {
+            service,
+            error: Mutex::default(),
+            writes: AtomicUsize::new(0),
+            operations: Mutex::default(),
+        })
     }
 }
 
 impl DataService for FakeStore {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
         self.writes.fetch_add(usize::from(request.is_write() || request.waits_for_lock()), Relaxed);
+        if let Request::Database(_, operation) = &request {
+            self.operations.lock().push(operation.clone());
+        }
         match self.error.lock().clone() {
             Some(error) if request.is_write() || matches!(error, Error::Unavailable(_)) => {
                 Box::pin(std::future::ready(Err(error)))
@@ -120,8 +131,10 @@ impl Container {
     async fn check_on(&self, session: &mut SqliteSession, cases: &[(&str, &str)]) {
         for &(sql, expected) in cases {
             let memory = Reservation::new(&self.fixture.context.memory, 0).unwrap();
-            let result =
-                format!("{:?}", session.execute(sql.into(), vec![], memory).await.map(|result| result.rows));
+            let result = format!(
+                "{:?}",
+                session.execute(sql.into(), vec![], memory, false).await.map(|result| result.rows)
+            );
             assert!(result.contains(expected), "{sql:.200}: expected {expected} in {result:.200}");
         }
     }
@@ -363,7 +376,7 @@ async fn a_write_whose_result_exceeds_the_memory_is_rolled_back() {
         // The result is charged to an account of its own, so that SQLite itself does not run out of memory first.
         let memory = Reservation::new(&Arc::new(MemoryAccount::new(1 << 20)), 0).unwrap();
         let insert = "INSERT INTO t VALUES (1), (2), (3) RETURNING zeroblob(600000)";
-        assert!(session.execute(insert.into(), vec![], memory).await.is_err());
+        assert!(session.execute(insert.into(), vec![], memory, false).await.is_err());
         container.check_on(&mut session, &[("SELECT count(*) FROM t", "Integer(0)")]).await;
     }
 }

@@ -44,6 +44,25 @@ pub struct TypedResult {
     pub rows: Vec<Row>,
 }
 
+/// The `statement` of `naru:sqlite`.
+#[derive(ComponentType, Lift)]
+#[component(record)]
+pub struct BatchStatement {
+    pub sql: String,
+    pub parameters: Vec<Value>,
+}
+
+/// The `statement-result` of `naru:sqlite`.
+#[derive(Debug, ComponentType, Lower)]
+#[component(record)]
+pub struct BatchResult {
+    pub columns: Vec<Column>,
+    pub rows: Vec<Row>,
+    pub changes: u64,
+    #[component(name = "last-insert-rowid")]
+    pub last_insert_rowid: i64,
+}
+
 /// The `error` of `naru:sqlite`.
 #[derive(Debug, ComponentType, Lower)]
 #[component(record)]

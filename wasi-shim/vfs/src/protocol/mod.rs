@@ -2,7 +2,8 @@
 //! the effects.
 //!
 //! **Freshness.** Requests are numbered. The response to a `Begin` or a `Commit` proves a head at some time after the request was
-//! sent, so it serves all transactions that arrived before that.
+//! sent, so it serves all transactions that arrived before that. A `Begin` for pipelined writers only takes the lock, and
+//! leaves the proof to their commit.
 //!
 //! **Writers** take turns, and may build on unconfirmed batches. At most one request of theirs is in flight. A batch is sent only
 //! after the one before it was confirmed, and fails with it. A transaction that has changed nothing on an unsettled snapshot joins
@@ -25,7 +26,9 @@ use naru_data_client::{
 
 use crate::changes::Changes;
 
-pub use types::{Access, BeginRequest, CommitRequest, Effect, Position, Snapshot, Ticket, TransactionError};
+pub use types::{
+    Access, BeginRequest, BeginResponse, CommitRequest, Effect, Position, Snapshot, Ticket, TransactionError,
+};
 
 pub const TICK: Duration = Duration::from_millis(100);
 /// The interval at which an active holder renews the lock. Commits do not count: a new leader may have given the lock to another
@@ -132,6 +135,11 @@ impl Protocol {
         self.head.epoch
     }
 
+    /// The latest durable version that is known. It has all that any transaction of this client has returned.
+    pub fn known_snapshot(&self) -> Snapshot {
+        Snapshot { position: self.head, unconfirmed: Vec::new(), is_settled: true }
+    }
+
     /// A transaction begins. A writer gives up after `deadline`, unless its queue moves or the store stalls.
     pub fn arrive(&mut self, ticket: Ticket, access: Access, deadline: Instant, now: Instant) {
         let queue = if access == Access::Read { &mut self.readers } else { &mut self.writers };
@@ -170,13 +178,8 @@ impl Protocol {
         }
     }
 
-    /// The response to a `Begin`: the head, and the changed pages.
-    pub fn began(
-        &mut self,
-        request: BeginRequest,
-        result: Result<(Head, Option<Vec<u32>>), Error>,
-        now: Instant,
-    ) {
+    /// The response to a `Begin`.
+    pub fn began(&mut self, request: BeginRequest, result: Result<BeginResponse, Error>, now: Instant) {
         let is_for_writers = request.lock.is_some();
         if is_for_writers {
             self.writing = None;
@@ -184,9 +187,14 @@ impl Protocol {
             self.is_fetching = false;
         }
         match result {
-            Ok((head, changed)) => {
+            Ok(BeginResponse { head, changed, pages }) => {
                 self.learn(request.since, head, changed);
-                self.verified = self.verified.max(request.number);
+                if self.head.head == head && !pages.is_empty() {
+                    self.effects.push(Effect::Fill(self.head, pages));
+                }
+                if request.confirms {
+                    self.verified = self.verified.max(request.number);
+                }
                 if is_for_writers {
                     let new = Lock { taken: now, renewed: now, informed: now, is_contended: false };
                     self.lock.get_or_insert(new).renewed = now;
@@ -265,7 +273,7 @@ impl Protocol {
     fn serve_readers(&mut self) {
         let verified = self.verified;
         while let Some(reader) = self.readers.pop_front_if(|reader| reader.request <= verified) {
-            let snapshot = Snapshot { position: self.head, unconfirmed: Vec::new(), is_settled: true };
+            let snapshot = self.known_snapshot();
             self.effects.push(Effect::Grant(reader.ticket, Ok(snapshot)));
         }
         if !self.readers.is_empty() && !self.is_fetching {
@@ -341,7 +349,24 @@ impl Protocol {
 
     fn begin(&mut self, lock: Option<Id>) {
         self.sent += 1;
-        self.effects.push(Effect::Begin(BeginRequest { number: self.sent, since: self.head, lock }));
+        let confirms = lock.is_none() || self.do_writers_need_proof();
+        self.effects.push(Effect::Begin(BeginRequest {
+            number: self.sent,
+            since: self.head,
+            lock,
+            confirms,
+        }));
+    }
+
+    /// Whether the next thing that writers wait for is a proof of the head, and not just the lock.
+    fn do_writers_need_proof(&self) -> bool {
+        match self.batches.front() {
+            Some(batch) => batch.changes.is_empty(),
+            None => {
+                self.turn.is_none()
+                    && self.writers.front().is_some_and(|writer| writer.access == Access::Write)
+            }
+        }
     }
 
     fn commit(&mut self, now: Instant) {

@@ -43,8 +43,8 @@ impl Fixture {
     /// The commit of writer 1 on version 1 is in flight, and writer 2 has the turn.
     fn pipelined() -> Self {
         let mut fixture = Self::new();
-        assert_eq!(fixture.arrive(1, PipelinedWrite), "lock");
-        assert_eq!(fixture.locked(Ok(head(1))), "grant 1 at 1+0");
+        assert_eq!(fixture.arrive(1, PipelinedWrite), "lock only");
+        assert_eq!(fixture.locked(Ok(head(1))), "grant 1 at 1+0 unsettled");
         assert_eq!(fixture.arrive(2, PipelinedWrite), "");
         assert_eq!(fixture.submit(1, &[1, 2]), "grant 2 at 1+1 unsettled, commit [1, 2] on 1 keeping");
         fixture
@@ -73,7 +73,11 @@ impl Fixture {
 
     fn began(&mut self, index: usize, result: Result<Head, Error>) -> String {
         let request = self.begins[index].take().unwrap();
-        self.protocol.began(request, result.map(|head| (head, Some(Vec::new()))), self.now);
+        self.protocol.began(
+            request,
+            result.map(|head| BeginResponse { head, changed: Some(Vec::new()), pages: Vec::new() }),
+            self.now,
+        );
         self.effects()
     }
 
@@ -96,11 +100,11 @@ impl Fixture {
     fn describe(&mut self, effect: Effect) -> Option<String> {
         Some(match effect {
             Effect::Advance(position, None) => format!("forget all in epoch {}", position.epoch),
-            Effect::Advance(..) | Effect::Keep(..) | Effect::Tick => return None,
+            Effect::Advance(..) | Effect::Keep(..) | Effect::Fill(..) | Effect::Tick => return None,
             Effect::Begin(request) => {
                 let index = usize::from(request.lock.is_some());
                 assert!(self.begins[index].replace(request).is_none());
-                ["fetch", "lock"][index].into()
+                if request.confirms { ["fetch", "lock"][index] } else { "lock only" }.into()
             }
             Effect::Commit(CommitRequest { parent, changes, keeps_lock, .. }) => {
                 let (pages, lock) = (changes.pages.keys(), if keeps_lock { "keeping" } else { "releasing" });
@@ -136,10 +140,21 @@ fn readers_share_only_a_request_that_was_sent_after_they_came() {
 fn a_single_writer_takes_two_requests() {
     let mut client = Fixture::new();
     client.arrive(1, PipelinedWrite);
-    assert_eq!(client.locked(Err(Error::Conflict(String::new()))), "lock");
-    assert_eq!(client.locked(Ok(head(1))), "grant 1 at 1+0");
+    assert_eq!(client.locked(Err(Error::Conflict(String::new()))), "lock only");
+    assert_eq!(client.locked(Ok(head(1))), "grant 1 at 1+0 unsettled");
     assert_eq!(client.submit(1, &[1]), "commit [1] on 1 releasing");
     assert_eq!(client.committed(Ok((2, false))), "done 1");
+}
+
+#[test]
+fn a_lock_alone_proves_nothing_to_readers_transactions_or_a_writer_without_changes() {
+    let mut client = Fixture::new();
+    assert_eq!(client.arrive(1, Read), "fetch");
+    assert_eq!(client.arrive(2, PipelinedWrite), "lock only");
+    client.arrive(3, Write);
+    assert_eq!(client.locked(Ok(head(1))), "grant 2 at 1+0 unsettled");
+    assert_eq!(client.submit(2, &[]), "lock");
+    assert_eq!(client.locked(Ok(head(2))), "grant 1 at 2+0, refused 2, grant 3 at 2+0");
 }
 
 #[test]
@@ -205,7 +220,7 @@ fn a_contended_lock_is_released_although_writers_wait() {
     client.submit(2, &[1]);
     assert_eq!(client.committed(Ok((2, true))), "done 1, commit [1] on 2 releasing");
     assert_eq!(client.arrive(3, PipelinedWrite), "");
-    assert_eq!(client.committed(Ok((3, true))), "done 2, lock");
+    assert_eq!(client.committed(Ok((3, true))), "done 2, lock only");
 }
 
 #[test]
@@ -238,7 +253,7 @@ fn a_working_writer_keeps_the_lock_and_a_hanging_one_loses_it_and_its_turn() {
     let mut client = Fixture::new();
     client.arrive(1, Write);
     client.locked(Ok(head(1)));
-    assert_eq!(client.wait(400), "lock");
+    assert_eq!(client.wait(400), "lock only");
     client.protocol.set_paused(1, Some(client.now));
     assert_eq!(client.locked(Ok(head(1))), "");
     assert_eq!(client.arrive(2, Write), "");
@@ -248,7 +263,7 @@ fn a_working_writer_keeps_the_lock_and_a_hanging_one_loses_it_and_its_turn() {
     assert_eq!(client.submit(1, &[1]), "refused 1");
 
     client.arrive(3, Write);
-    assert_eq!(client.wait(5000), "busy 3, lock");
+    assert_eq!(client.wait(5000), "busy 3, lock only");
 }
 
 #[test]

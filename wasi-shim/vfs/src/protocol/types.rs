@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use naru_data_client::{
     Error, Id,
-    databases::{Head, Version},
+    databases::{Head, Page, Version},
 };
 
 use crate::{VfsError, changes::Changes};
@@ -55,6 +55,15 @@ pub struct BeginRequest {
     pub(super) number: u64,
     pub since: Position,
     pub lock: Option<Id>,
+    /// Whether the response must prove its head, which takes the store a round trip of its own.
+    pub confirms: bool,
+}
+
+/// The fields of `DatabaseResponse::Began`.
+pub struct BeginResponse {
+    pub head: Head,
+    pub changed: Option<Vec<u32>>,
+    pub pages: Vec<Page>,
 }
 
 pub struct CommitRequest {
@@ -71,6 +80,8 @@ pub enum Effect {
     Advance(Position, Option<Vec<u32>>),
     /// These pages are durable at this position.
     Keep(Position, Arc<Changes>),
+    /// As `Keep`, for pages that the store has sent.
+    Fill(Position, Vec<Page>),
     /// The response goes to `Protocol::began`.
     Begin(BeginRequest),
     /// The response goes to `Protocol::committed`.

@@ -1,15 +1,13 @@
 // Runs D1's statements on the host's SQLite.
 //
 // Each call takes a connection from the host's pool, and returns it before any other code runs. So no request sees the
-// transaction of another. Nothing that can fail follows the commit.
+// transaction of another. Only the conversion of the results follows the commit.
 
 import { drop, host } from "./host.js";
 import { controlsTransaction, splitStatements } from "./sql.js";
 
 const QUERY = /^\s*SELECT\b/i;
 const SCHEMA_CHANGE = /^\s*(ALTER|CREATE|DROP)\b/i;
-/** With the resolution `FAIL`, a statement that fails keeps its earlier changes: https://sqlite.org/lang_conflict.html */
-const FAIL_RESOLUTION = /\b(OR\s|CONFLICT\s|RAISE\s*\()\s*FAIL\b/i;
 const ROW_CHANGE = /^\s*(DELETE|INSERT|REPLACE|UPDATE|WITH\b[^]*\b(DELETE|INTO|UPDATE))\b/i;
 const LAST_ROW_ID = /\blast_insert_rowid\b/i;
 
@@ -32,8 +30,6 @@ export class Connector {
   #label;
   /** D1 has one connection, so `last_insert_rowid()` knows the inserts of earlier calls. This is the instance's last. */
   #lastRowId = 0n;
-  /** Whether the schema has the resolution `FAIL`. `undefined` until the first write. */
-  #hasFailInSchema;
 
   constructor(label) {
     this.#label = label;
@@ -44,48 +40,33 @@ export class Connector {
     const scripts = prepared.map(toScript).filter(({ statements }) => statements.length > 0);
     const statements = scripts.flatMap((script) => script.statements);
     if (statements.length === 0) throw d1Error("No SQL statements detected.");
-    const others = statements.filter((statement) => !QUERY.test(statement));
     // A `BEGIN` would end with its call, and protect none of the later ones. A `COMMIT` would split a batch.
-    if (others.some(controlsTransaction))
+    if (statements.some((statement) => !QUERY.test(statement) && controlsTransaction(statement)))
       throw d1Error("SQL cannot begin or end a transaction or a savepoint: use batch");
     const connection = callSqlite(() => host().sqlite.Connection.open(this.#label));
     try {
       if (statements.some((statement) => LAST_ROW_ID.test(statement))) this.#restoreLastRowId(connection);
-      const run = () => scripts.map((script) => this.#runScript(connection, script));
-      if (others.some((statement) => FAIL_RESOLUTION.test(statement))) this.#hasFailInSchema = undefined;
-      // The host commits statements outside of transactions in groups, which is faster.
-      if (statements.length === 1 && this.#isAtomic(connection, statements[0])) return run();
-      return inTransaction(connection, others.length === 0 ? "DEFERRED" : "IMMEDIATE", run);
+      const started = Date.now();
+      const results = runAll(connection, scripts.flatMap(withParameters));
+      const duration = (Date.now() - started) / scripts.length;
+      let end = 0;
+      return scripts.map(({ statements: own }) => {
+        end += own.length;
+        return this.#toTable(own, results.slice(end - own.length, end), duration);
+      });
     } finally {
       drop(connection);
     }
   }
 
-  #isAtomic(connection, statement) {
-    if (!ROW_CHANGE.test(statement)) return true;
-    if (FAIL_RESOLUTION.test(statement)) return false;
-    this.#hasFailInSchema ??= execute(
-      connection,
-      "SELECT sql FROM sqlite_schema WHERE sql LIKE '%fail%'",
-    ).rows.some(({ values }) => FAIL_RESOLUTION.test(values[0].val));
-    return !this.#hasFailInSchema;
-  }
-
-  /** The parameters and the rows are those of the last statement. */
-  #runScript(connection, { statements, parameters }) {
-    const started = Date.now();
-    const before = statements.every((statement) => QUERY.test(statement)) ? undefined : connection.status();
-    for (const statement of statements.slice(0, -1)) execute(connection, statement);
-    const { columns, rows } = execute(connection, statements.at(-1), parameters);
-    let changes = 0;
-    if (before) {
-      const after = connection.status();
-      changes = Number(after.totalChanges) - Number(before.totalChanges);
-      this.#lastRowId = BigInt(after.lastInsertRowid) || this.#lastRowId;
-    }
+  /** The rows are those of the last statement. */
+  #toTable(statements, results, duration) {
+    const { columns, rows, lastInsertRowid = 0 } = results.at(-1);
+    const changes = results.reduce((sum, result) => sum + Number(result.changes ?? 0), 0);
+    this.#lastRowId = BigInt(lastInsertRowid) || this.#lastRowId;
     const meta = {
       served_by: "naru",
-      duration: Date.now() - started,
+      duration,
       changes,
       last_row_id: Number(this.#lastRowId),
       changed_db: changes > 0 || statements.some((statement) => SCHEMA_CHANGE.test(statement)),
@@ -113,21 +94,19 @@ function toScript({ statement, params }) {
   return { statements: isPlain ? [statement] : splitStatements(statement), parameters: params.map(toSqlite) };
 }
 
-function inTransaction(connection, mode, run) {
-  execute(connection, `BEGIN ${mode}`);
-  try {
-    const result = run();
-    execute(connection, "COMMIT");
-    return result;
-  } catch (error) {
-    try {
-      // The host also rolls back a connection that is dropped, but only later, while other writers wait.
-      execute(connection, "ROLLBACK");
-    } catch {
-      // Some errors end the transaction themselves.
-    }
-    throw error;
-  }
+/** The parameters are those of a script's last statement. */
+function withParameters({ statements, parameters }) {
+  return statements.map((sql, index) => ({
+    sql,
+    parameters: index === statements.length - 1 ? parameters : [],
+  }));
+}
+
+/** A single change of rows needs a transaction, too: https://sqlite.org/lang_conflict.html describes `FAIL`. */
+function runAll(connection, statements) {
+  const [{ sql, parameters }] = statements;
+  if (statements.length === 1 && !ROW_CHANGE.test(sql)) return [execute(connection, sql, parameters)];
+  return callSqlite(() => connection.batch(statements));
 }
 
 function execute(connection, sql, parameters = []) {

@@ -1,4 +1,4 @@
-// Splits SQL into statements, since the host runs one in each call.
+// Splits SQL into statements, since the host takes them one by one.
 
 /** A comment, a quoted text or name, a word, or any other character but white space. */
 const TOKEN = /--[^\n]*|\/\*[^]*?(?:\*\/|$)|'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|\w+|\S/g;

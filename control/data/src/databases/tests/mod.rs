@@ -7,6 +7,7 @@ mod model;
 mod overdraft;
 mod quota;
 mod reservation;
+mod round_trips;
 mod unfinished;
 
 use std::{
@@ -84,7 +85,7 @@ impl Fixture {
 
     async fn begin(&self, since: Version) -> (Head, Option<Vec<u32>>) {
         match self.call(DatabaseOperation::Begin { since, lock: None }).await {
-            Ok(DatabaseResponse::Began { head, changed }) => (head, changed),
+            Ok(DatabaseResponse::Began { head, changed, .. }) => (head, changed),
             other => panic!("{other:?}"),
         }
     }

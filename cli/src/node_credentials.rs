@@ -534,7 +534,9 @@ mod tests {
         let second = write(&file, &pki, "https://127.0.0.1:2");
         credentials.reload().await.unwrap();
         assert_eq!(leaf(&*credentials), second);
-        assert!(credentials.servers().unwrap().list().contains(&"127.0.0.1:2".to_owned()));
+        assert!(
+            credentials.servers().unwrap().list([127, 0, 0, 1].into()).contains(&"127.0.0.1:2".to_owned())
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Serves the runtime, which has no access to the API: writes events for its warnings, and gets tokens for pods that use
 //! the key-value store.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use futures::TryStreamExt as _;
 use naru_guest_store_client::TOKEN_AUDIENCE;
@@ -37,13 +37,20 @@ pub struct RuntimeRequests {
     api_servers: Option<ApiServers>,
     /// The only server, if there is no list.
     api_address: String,
+    node_address: IpAddr,
     ca_certificates: Vec<Vec<u8>>,
 }
 
 impl RuntimeRequests {
     pub fn new(settings: &AgentSettings, node: Arc<NodeContext>) -> Self {
         let (api_servers, reset) = (settings.api_servers.clone(), services::reset_of(settings));
-        Self { node, api_servers, api_address: reset.api_address, ca_certificates: reset.api_ca_certs }
+        Self {
+            node,
+            api_servers,
+            api_address: reset.api_address,
+            node_address: settings.api_address,
+            ca_certificates: reset.api_ca_certs,
+        }
     }
 
     /// Serves the runtime, and reconnects when it restarts. Never returns.
@@ -97,7 +104,7 @@ impl RuntimeRequests {
         let Some(api_servers) = &self.api_servers else { return std::future::pending().await };
         let mut sent = Vec::new();
         loop {
-            let servers = api_servers.list();
+            let servers = api_servers.list(self.node_address);
             if servers != sent {
                 sent.clone_from(&servers);
                 let _ = grants.send(KeyValueGrant { servers, ..Default::default() }).await;
@@ -119,7 +126,7 @@ impl RuntimeRequests {
             servers: self
                 .api_servers
                 .as_ref()
-                .map_or_else(|| vec![self.api_address.clone()], ApiServers::list),
+                .map_or_else(|| vec![self.api_address.clone()], |servers| servers.list(self.node_address)),
             ca_certificates: self.ca_certificates.clone(),
             ..Default::default()
         })

@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::{
     attempts::{Attempts, Call, no_response},
-    connection::{Connection, RESPONSE_TIMEOUT},
+    connection::{Connection, IDLE_TIMEOUT, RESPONSE_TIMEOUT},
     protocol::{ErrorKind, Protocol, Reply, ServiceError},
     window::Window,
 };
@@ -33,6 +33,8 @@ const CONNECT_DELAY: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time after which a server that does not respond to a ping is left for another.
 const PING_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The least time between two attempts to return to the preferred server.
+const RETURN_INTERVAL: Duration = Duration::from_secs(10);
 /// The size of all requests in flight, which allows 256 small ones. Further calls wait.
 const IN_FLIGHT_BYTES: usize = 8 << 20;
 
@@ -54,12 +56,22 @@ pub struct AccessError(pub String);
 /// A client with one connection at a time.
 pub struct FailoverClient<P: Protocol> {
     access: Box<dyn Fn() -> BoxFuture<'static, Result<Access, AccessError>> + Send + Sync>,
-    connection: Mutex<Option<Connection<P>>>,
-    /// The server of the last connection, which is tried last. Locked while connecting, so that concurrent calls share the
-    /// connection.
-    last_server: tokio::sync::Mutex<String>,
+    /// Never held over `.await`.
+    current: Arc<Mutex<CurrentServer<P>>>,
+    /// Locked while connecting, so that concurrent calls share the connection.
+    connecting: tokio::sync::Mutex<()>,
     has_several_servers: AtomicBool,
     in_flight: Window,
+}
+
+/// The server of the last connection.
+struct CurrentServer<P: Protocol> {
+    address: String,
+    /// `None` after a failure.
+    connection: Option<Connection<P>>,
+    is_preferred: bool,
+    used: Instant,
+    next_return: Instant,
 }
 
 impl<P: Protocol> FailoverClient<P> {
@@ -68,10 +80,18 @@ impl<P: Protocol> FailoverClient<P> {
     where
         F: Future<Output = Result<Access, AccessError>> + Send + 'static,
     {
+        let now = Instant::now();
+        let current = CurrentServer {
+            address: String::new(),
+            connection: None,
+            is_preferred: true,
+            used: now,
+            next_return: now,
+        };
         Self {
             access: Box::new(move || access().boxed()),
-            connection: Mutex::default(),
-            last_server: tokio::sync::Mutex::default(),
+            current: Arc::new(Mutex::new(current)),
+            connecting: tokio::sync::Mutex::default(),
             has_several_servers: AtomicBool::new(false),
             in_flight: Window::new(IN_FLIGHT_BYTES),
         }
@@ -82,7 +102,12 @@ impl<P: Protocol> FailoverClient<P> {
         let mut attempts = Attempts::start();
         loop {
             let delay = match self.attempt(payload.clone(), attempts.started, call.lock_wait()).await {
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    if !call.is_write() && call.lock_wait().is_none() {
+                        self.return_if_due(payload);
+                    }
+                    return Ok(response);
+                }
                 Err(error) => attempts.delay_after(call, error, self.call_timeout())?,
             };
             sleep(delay).await;
@@ -120,37 +145,79 @@ impl<P: Protocol> FailoverClient<P> {
         };
         if result.as_ref().is_err_and(|error| error.kind() != ErrorKind::Final) {
             // The server may be cut off from the others. Requests in flight still get their responses.
-            self.connection.lock().take_if(|current| current.is_same(&connection));
+            self.current.lock().connection.take_if(|current| current.is_same(&connection));
         }
         result
     }
 
     fn open_connection(&self) -> Option<Connection<P>> {
-        self.connection.lock().clone().filter(Connection::is_open)
+        let mut current = self.current.lock();
+        let connection = current.connection.clone().filter(Connection::is_open)?;
+        current.used = Instant::now();
+        Some(connection)
+    }
+
+    /// After a failover, sends a copy of `read` to the preferred server, and changes to that server if it succeeds there. The
+    /// preferred one is mostly on this host, so any other costs each call a round trip. No call waits for this.
+    fn return_if_due(&self, read: Bytes) {
+        {
+            let mut current = self.current.lock();
+            if current.is_preferred || Instant::now() < current.next_return {
+                return;
+            }
+            current.next_return = Instant::now() + RETURN_INTERVAL;
+        }
+        let (access, current) = ((self.access)(), self.current.clone());
+        tokio::spawn(timeout(RETURN_INTERVAL, async move {
+            let Access { servers, ca_certificates, token } = access.await.ok()?;
+            let (tls, ping_timeout) = (connector(ca_certificates, P::NAME), ping_timeout(&servers));
+            let preferred = servers.into_iter().next()?;
+            let (address, connection) = open::<P>(preferred, tls, token, ping_timeout).await.ok()?;
+            let permit = Window::new(IN_FLIGHT_BYTES).enter(read.len(), false).await;
+            timeout(PING_TIMEOUT, connection.call(read, permit)).await.ok()?.ok()?;
+            current.lock().replace(address, connection, true);
+            Some(())
+        }));
     }
 
     async fn connect(&self) -> Result<Connection<P>, P::Error> {
-        let mut last_server = self.last_server.lock().await;
+        let _connecting = self.connecting.lock().await;
         if let Some(connection) = self.open_connection() {
             return Ok(connection);
         }
         let Access { mut servers, ca_certificates, token } =
             (self.access)().await.map_err(|AccessError(reason)| P::Error::unavailable(reason))?;
-        let has_several = servers.len() > 1;
-        self.has_several_servers.store(has_several, Relaxed);
-        let next = servers.iter().position(|server| *server == *last_server).map_or(0, |last| last + 1);
+        self.has_several_servers.store(servers.len() > 1, Relaxed);
+        let (preferred, next) = (servers.first().cloned(), self.current.lock().successor(&servers));
         servers.rotate_left(next);
-        let (tls, ping_timeout) =
-            (connector(ca_certificates, P::NAME), if has_several { PING_TIMEOUT } else { RESPONSE_TIMEOUT });
+        let (tls, ping_timeout) = (connector(ca_certificates, P::NAME), ping_timeout(&servers));
         let attempts: Vec<_> = servers
             .into_iter()
             .map(|server| open::<P>(server, tls.clone(), token.clone(), ping_timeout))
             .collect();
         let (server, connection) = first_success(attempts, CONNECT_DELAY).await.map_err(clearest)?;
-        *last_server = server;
-        *self.connection.lock() = Some(connection.clone());
+        let is_preferred = preferred.as_ref() == Some(&server);
+        self.current.lock().replace(server, connection.clone(), is_preferred);
         Ok(connection)
     }
+}
+
+impl<P: Protocol> CurrentServer<P> {
+    /// Requests in flight still get their responses.
+    fn replace(&mut self, address: String, connection: Connection<P>, is_preferred: bool) {
+        (self.address, self.connection) = (address, Some(connection));
+        (self.is_preferred, self.used) = (is_preferred, Instant::now());
+    }
+
+    /// The index of the server to try first. This one comes last, unless its connection was just closed for being idle.
+    fn successor(&self, servers: &[String]) -> usize {
+        let own = servers.iter().position(|server| *server == self.address);
+        own.filter(|_| self.used.elapsed() < IDLE_TIMEOUT).map_or(0, |own| own + 1)
+    }
+}
+
+fn ping_timeout(servers: &[String]) -> Duration {
+    if servers.len() > 1 { PING_TIMEOUT } else { RESPONSE_TIMEOUT }
 }
 
 async fn open<P: Protocol>(

@@ -25,7 +25,7 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time after which a host that acknowledges no data counts as dead, as after a loss of power.
 const HOST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The idle time after which the connection is closed.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
+pub const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 const PING_ID: u32 = 0;
 
 /// A handle on the connection's task, which exits when all handles are dropped and all responses have arrived.

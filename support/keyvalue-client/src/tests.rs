@@ -82,20 +82,23 @@ enum Step {
     Freeze,
 }
 
-/// A client whose first server is down. The second takes the next step of `script` on each connection.
-async fn client(script: Vec<Step>) -> Client {
+/// A client of these servers, and their side of TLS.
+fn client_of(servers: Vec<String>) -> (Client, TlsAcceptor) {
     let identity = rcgen::generate_simple_self_signed(["kubernetes".into()]).unwrap();
     let key = PrivateKeyDer::try_from(identity.signing_key.serialize_der()).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(naru_trust::crypto_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let tls =
         TlsAcceptor::from(Arc::new(config.with_single_cert(vec![identity.cert.der().clone()], key).unwrap()));
+    let access =
+        Access { servers, ca_certificates: vec![identity.cert.der().to_vec()], token: "token".into() };
+    (Client::new(move || std::future::ready(Ok(access.clone()))), tls)
+}
+
+/// A client whose first server is down. The second takes the next step of `script` on each connection.
+async fn client(script: Vec<Step>) -> Client {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let access = Access {
-        servers: vec!["127.0.0.1:0".into(), listener.local_addr().unwrap().to_string()],
-        ca_certificates: vec![identity.cert.der().to_vec()],
-        token: "token".into(),
-    };
+    let (client, tls) = client_of(vec!["127.0.0.1:0".into(), listener.local_addr().unwrap().to_string()]);
     tokio::spawn(async move {
         let mut silent = Vec::new();
         for step in script {
@@ -116,7 +119,7 @@ async fn client(script: Vec<Step>) -> Client {
             }
         }
     });
-    Client::new(move || std::future::ready(Ok(access.clone())))
+    client
 }
 
 #[tokio::test]
@@ -146,4 +149,33 @@ async fn a_frozen_server_is_pinged_and_left() {
     let client = client(vec![Step::Freeze, Step::Respond(Ok(Response::Counter(1)))]).await;
     assert_eq!(client.increment("store", "key", 1).await, Err(Error::OutcomeUnknown));
     assert_eq!(client.increment("store", "key", 1).await, Ok(1));
+}
+
+/// Responds to all requests of its first connection with `first`, and to later ones with `flag`.
+async fn serve(listener: TcpListener, tls: TlsAcceptor, mut first: Option<Reply>, flag: bool) {
+    while let Ok((stream, _)) = listener.accept().await {
+        let Ok(mut stream) = tls.accept(stream).await else { continue };
+        let reply = first.take().unwrap_or(Ok(Response::Flag(flag)));
+        tokio::spawn(async move {
+            while let Ok(header) = Header::read(&mut stream, MAX_PAYLOAD_BYTES).await {
+                header.read_bytes(&mut stream).await?;
+                let reply = if header.id == 0 { Ok(Response::Done) } else { reply.clone() };
+                wire::write_frame(&mut stream, header.id, &wire::encode(&reply)).await?;
+                stream.flush().await?;
+            }
+            std::io::Result::Ok(())
+        });
+    }
+}
+
+#[tokio::test]
+async fn a_client_returns_to_its_preferred_server_once_that_serves_a_read() {
+    let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (preferred, other) = (bind().await, bind().await);
+    let (client, tls) =
+        client_of([&preferred, &other].map(|server| server.local_addr().unwrap().to_string()).into());
+    tokio::spawn(serve(preferred, tls.clone(), Some(Err(Error::Unavailable("no leader".into()))), true));
+    tokio::spawn(serve(other, tls, None, false));
+    let returned = async { while !client.exists("store", "key").await.unwrap() {} };
+    tokio::time::timeout(std::time::Duration::from_mins(1), returned).await.unwrap();
 }

@@ -6,7 +6,7 @@
 use std::{
     collections::VecDeque,
     io,
-    net::{Shutdown, SocketAddr},
+    net::{IpAddr, Shutdown, SocketAddr},
     os::fd::AsFd as _,
     path::PathBuf,
     sync::Arc,
@@ -105,9 +105,11 @@ impl ApiServers {
         self.0.addresses.lock()
     }
 
-    /// The addresses as `host:port`. The server that responded last comes first.
-    pub fn list(&self) -> Vec<String> {
-        self.addresses().iter().map(SocketAddr::to_string).collect()
+    /// The addresses as `host:port`. A server at the node's `own` address comes first, and then the one that responded last.
+    pub fn list(&self, own: IpAddr) -> Vec<String> {
+        let mut addresses = self.known();
+        addresses.sort_by_key(|address| address.ip() != own);
+        addresses.iter().map(SocketAddr::to_string).collect()
     }
 
     /// Connects to the first server that responds.
@@ -344,6 +346,7 @@ mod tests {
         assert_eq!(servers.known(), [first, second]);
         servers.leave_if_full(&status(StoreOutage::MemberDiskFull));
         assert_eq!(servers.known(), [second, first]);
+        assert_eq!(servers.list(first.ip()), [first.to_string(), second.to_string()]);
     }
 
     #[tokio::test]

@@ -120,13 +120,10 @@ impl Databases {
             | DatabaseOperation::Lock { since, holder } => {
                 writer(holder).acquire().await?;
                 let _activity = writer(holder).activity(true);
-                let began = self.begin(tenant, &space, since, confirms).await?;
-                let database = Database::load(self.rows.local()?, &tenant.uid, &space)?;
-                database
-                    .admit_writer(self.rows.clock.now())
+                reservation::admit_writer(&self.rows, &tenant.uid, &space)
                     .await
                     .inspect_err(|_| writer(holder).release())?;
-                Ok(began)
+                self.begin(tenant, &space, since, confirms).await
             }
             DatabaseOperation::Read { version, pages } => self.read(tenant, &space, version, pages).await,
             DatabaseOperation::Unlock(holder) => {

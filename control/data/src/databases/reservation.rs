@@ -2,7 +2,7 @@
 //!
 //! Unlike the lock, a reservation is stored, so minutes of work survive a change of the leader. Safety does not depend on it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use naru_data_client::{Error, Id, UnixMillis, databases::RESERVATION_SILENCE};
 
@@ -10,12 +10,35 @@ use super::{
     database::Database,
     layout::{DatabaseState, Reservation},
 };
+use crate::rows::Rows;
 
 /// Writers wait for a reservation up to this age in milliseconds. Then they fail at once, or they would occupy the instances
 /// that readers need.
 const MAX_AWAITED_AGE: u64 = 4000;
 /// The delay of the response to a writer that waits. It tries again at once.
 const POLL_DELAY: Duration = Duration::from_millis(100);
+
+/// Fails if a writer must give up the lock that it has just taken. [`Error::Conflict`] makes it try again.
+///
+/// It waits with the lock, so that it comes before the next transaction of a task that works in batches.
+pub async fn admit_writer(rows: &Rows, namespace: &Arc<str>, space: &Arc<str>) -> Result<(), Error> {
+    let check = || -> Result<(), Error> {
+        let (database, now) = (Database::load(rows.local()?, namespace, space)?, rows.clock.now());
+        let Some(reservation) = database.reservation(now) else { return Ok(()) };
+        let error = database.locked(reservation, now);
+        Err(if now.abs_diff(reservation.since) > MAX_AWAITED_AGE {
+            error
+        } else {
+            Error::Conflict(error.to_string())
+        })
+    };
+    let result = check();
+    if !matches!(result, Err(Error::Conflict(_))) {
+        return result;
+    }
+    tokio::time::sleep(POLL_DELAY).await;
+    check()
+}
 
 impl DatabaseState {
     /// Whether `commit` is that of the large transaction that has reserved the head.
@@ -38,17 +61,6 @@ impl Database {
     pub fn check_reservation(&self, commit: Id, now: UnixMillis) -> Result<(), Error> {
         let other = self.reservation(now).filter(|reservation| reservation.commit != commit);
         other.map_or(Ok(()), |other| Err(self.locked(other, now)))
-    }
-
-    /// Fails if a writer must not have the lock now. [`Error::Conflict`] makes it wait.
-    pub async fn admit_writer(&self, now: UnixMillis) -> Result<(), Error> {
-        let Some(reservation) = self.reservation(now) else { return Ok(()) };
-        let error = self.locked(reservation, now);
-        if now.abs_diff(reservation.since) > MAX_AWAITED_AGE {
-            return Err(error);
-        }
-        tokio::time::sleep(POLL_DELAY).await;
-        Err(Error::Conflict(error.to_string()))
     }
 
     fn reservation(&self, now: UnixMillis) -> Option<Reservation> {

@@ -56,3 +56,13 @@ async fn a_reservation_ends_with_its_own_release_or_with_silence() {
     assert!(!is_locked(&fixture).await);
     assert!(matches!(fixture.send(large).await, Err(Error::Conflict(_))));
 }
+
+#[tokio::test]
+async fn a_waiting_writer_gets_the_lock_when_the_reservation_ends() {
+    let (fixture, large) = reserved().await;
+    let begin = DatabaseOperation::Begin { since: Version::default(), lock: Some(Id::random()) };
+    let mut waiting = Box::pin(fixture.call(begin));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    let committed = fixture.send(large).await.unwrap();
+    assert!(matches!(waiting.await, Ok(DatabaseResponse::Began { head, .. }) if head == committed));
+}

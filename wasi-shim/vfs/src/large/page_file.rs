@@ -1,11 +1,8 @@
-//! Pages in a temporary file. They are in their stored form, so their checksums cover the local disk, too.
+//! Pages in a temporary file, in their stored form.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use naru_data_client::{
-    databases::{MAX_PAGES, MAX_STORED_PAGE_BYTES, PAGE_BYTES, Page},
-    page,
-};
+use naru_data_client::databases::{MAX_PAGES, MAX_STORED_PAGE_BYTES, Page};
 
 use super::scratch::{Scratch, ScratchFile};
 use crate::{HeldBytes, Host, VfsError};
@@ -42,15 +39,13 @@ impl PageFile {
         self.slots.get(&number).map(|slot| self.read(number, *slot)).transpose()
     }
 
-    /// The pages for one request that follow the page `after`, checked.
+    /// The pages for one request that follow the page `after`.
     pub fn part(&self, after: u32) -> Result<Vec<Page>, VfsError> {
-        let mut content = [0; PAGE_BYTES];
-        let checked = |(number, slot): (&u32, &Slot)| {
-            let page = self.read(*number, *slot)?;
-            page::decode(&page, &mut content)?;
-            Ok(page)
-        };
-        self.slots.range(after + 1..).take(MAX_PAGES).map(checked).collect()
+        self.slots
+            .range(after + 1..)
+            .take(MAX_PAGES)
+            .map(|(number, slot)| self.read(*number, *slot))
+            .collect()
     }
 
     pub fn insert(&mut self, page: &Page) -> Result<(), VfsError> {

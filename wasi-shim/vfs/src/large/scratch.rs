@@ -1,4 +1,6 @@
 //! Any number of temporary files within one real file. So they have one bound, and a confined process needs one descriptor.
+//!
+//! Each block has a checksum in memory. Otherwise one bad disk could get wrong rows committed to all members.
 
 use std::{fs::File, io, ops::Range, os::unix::fs::FileExt as _, sync::Arc};
 
@@ -8,11 +10,12 @@ use crate::{HeldBytes, Host, VfsError};
 
 /// A `VACUUM` has the largest database four times: as it was read, its copy, the journal, and the changes.
 pub const MAX_SCRATCH_BYTES: u64 = 5 << 30;
+const BLOCK_BYTES: usize = 4 << 10;
 const EXTENT_BYTES: usize = 64 << 10;
 /// The first extents of a file are in memory, so small transactions need no disk.
 const MEMORY_EXTENTS: usize = 16;
 /// The memory for an extent on the disk.
-const EXTENT_OVERHEAD: usize = 128;
+const EXTENT_OVERHEAD: usize = 320;
 
 /// The real file. It is opened on first use, and is empty while no temporary file needs it.
 pub struct Scratch(Mutex<Disk>);
@@ -36,7 +39,14 @@ pub struct ScratchFile {
 enum Extent {
     Memory(Vec<u8>),
     /// Has the offset in the real file.
-    Disk(Arc<Scratch>, u64),
+    Disk(Arc<Scratch>, u64, [Block; EXTENT_BYTES / BLOCK_BYTES]),
+}
+
+/// The number of bytes that were written from the start of a block, and their CRC-32.
+#[derive(Clone, Copy, Default)]
+struct Block {
+    length: u16,
+    checksum: u32,
 }
 
 impl Scratch {
@@ -53,7 +63,7 @@ impl Scratch {
             return Err(VfsError::Scratch(io::Error::other(reason)));
         }
         disk.size = disk.size.max(offset + EXTENT_BYTES as u64);
-        Ok(Extent::Disk(self.clone(), offset))
+        Ok(Extent::Disk(self.clone(), offset, Default::default()))
     }
 
     fn with_file(&self, operation: impl FnOnce(&File) -> io::Result<()>) -> Result<(), VfsError> {
@@ -79,8 +89,10 @@ impl ScratchFile {
             let piece = &mut buffer[range];
             match &self.extents[index].0 {
                 Extent::Memory(bytes) => piece.copy_from_slice(&bytes[start..start + piece.len()]),
-                Extent::Disk(scratch, base) => {
-                    scratch.with_file(|file| file.read_exact_at(piece, base + start as u64))?;
+                Extent::Disk(scratch, base, blocks) => {
+                    scratch.with_file(|file| {
+                        blocks[start / BLOCK_BYTES].read(file, piece, base + start as u64)
+                    })?;
                 }
             }
         }
@@ -100,8 +112,10 @@ impl ScratchFile {
             let piece = &content[range];
             match &mut self.extents[index].0 {
                 Extent::Memory(bytes) => bytes[start..start + piece.len()].copy_from_slice(piece),
-                Extent::Disk(scratch, base) => {
-                    scratch.with_file(|file| file.write_all_at(piece, *base + start as u64))?;
+                Extent::Disk(scratch, base, blocks) => {
+                    scratch.with_file(|file| {
+                        blocks[start / BLOCK_BYTES].write(file, piece, *base + start as u64)
+                    })?;
                 }
             }
         }
@@ -126,6 +140,44 @@ impl ScratchFile {
     }
 }
 
+/// `offset` is that of `piece` in the real file.
+impl Block {
+    fn read(self, file: &File, piece: &mut [u8], offset: u64) -> io::Result<()> {
+        let start = offset as usize % BLOCK_BYTES;
+        piece.copy_from_slice(&self.load(file, offset)?[start..start + piece.len()]);
+        Ok(())
+    }
+
+    fn write(&mut self, file: &File, piece: &[u8], offset: u64) -> io::Result<()> {
+        let (start, old_length) = (offset as usize % BLOCK_BYTES, usize::from(self.length));
+        let length = old_length.max(start + piece.len());
+        let checksum = if piece.len() == length {
+            crc32fast::hash(piece)
+        } else if start == old_length {
+            let mut hasher = crc32fast::Hasher::new_with_initial(self.checksum);
+            hasher.update(piece);
+            hasher.finalize()
+        } else {
+            let mut content = self.load(file, offset)?;
+            content[start..start + piece.len()].copy_from_slice(piece);
+            crc32fast::hash(&content[..length])
+        };
+        file.write_all_at(piece, offset)?;
+        *self = Self { length: length as u16, checksum };
+        Ok(())
+    }
+
+    fn load(self, file: &File, offset: u64) -> io::Result<[u8; BLOCK_BYTES]> {
+        let mut content = [0; BLOCK_BYTES];
+        let written = &mut content[..usize::from(self.length)];
+        file.read_exact_at(written, offset - offset % BLOCK_BYTES as u64)?;
+        if crc32fast::hash(written) != self.checksum {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "it has returned damaged data"));
+        }
+        Ok(content)
+    }
+}
+
 /// Emptying the real file can take a second, and this may be a thread that serves requests.
 impl Drop for ScratchFile {
     fn drop(&mut self) {
@@ -137,7 +189,7 @@ impl Drop for ScratchFile {
 
 impl Drop for Extent {
     fn drop(&mut self) {
-        let Self::Disk(scratch, offset) = self else { return };
+        let Self::Disk(scratch, offset, _) = self else { return };
         let mut disk = scratch.0.lock();
         disk.free.push(*offset);
         if (disk.free.len() * EXTENT_BYTES) as u64 == disk.size {
@@ -148,13 +200,41 @@ impl Drop for Extent {
     }
 }
 
-/// Splits an access at the borders of extents: each extent's index, the offset in it, and the range of the caller's buffer.
+/// Splits an access at the borders of blocks: each extent's index, the offset in it, and the range of the caller's buffer.
 fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (usize, usize, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let (position, from) = (offset as usize + done, done);
         let start = position % EXTENT_BYTES;
-        done = length.min(done + EXTENT_BYTES - start);
+        done = length.min(done + BLOCK_BYTES - start % BLOCK_BYTES);
         (from < length).then_some((position / EXTENT_BYTES, start, from..done))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Unlimited;
+
+    #[test]
+    fn a_file_returns_its_writes_or_an_error_but_never_damage() {
+        let disk = tempfile::tempfile().unwrap();
+        let opened = disk.try_clone().unwrap();
+        let mut file = ScratchFile::new(Scratch::new(move || opened.try_clone()), Arc::new(Unlimited));
+        let first = MEMORY_EXTENTS * EXTENT_BYTES;
+        let mut expected = vec![0; first + 80_000];
+        let writes = [(0, 4), (4, 4096), (4000, 5000), (0, 4096), (7, 1), (60_000, 20_000)];
+        for (value, (offset, length)) in (1..).zip(writes) {
+            let piece = &mut expected[first + offset..][..length];
+            piece.fill(value);
+            file.write(piece, (first + offset) as u64).unwrap();
+        }
+        let mut found = vec![9; expected.len()];
+        assert!(file.read(&mut found, 0).unwrap() && found == expected);
+        assert!(!file.read(&mut found, 1).unwrap());
+
+        disk.write_all_at(&[0], 100).unwrap();
+        // A write beside the damage must not give it a valid checksum.
+        assert!(file.write(&[1], first as u64 + 1).is_err() && file.read(&mut found, 0).is_err());
+    }
 }

@@ -163,8 +163,8 @@ impl AdapterConfig {
             let name = &producer.queue;
             ensure!(
                 self.queues.iter().any(|queue| queue.name == *name),
-                "the queue {name} has no consumer here, and in Naru a queue belongs to one application: add it to \
-                 `queues.consumers`, or remove its producer"
+                "the queue {name} has no consumer here, and in Naru a queue belongs to one application: remove its producer; \
+                 or give this Worker a handler `queue`, and add the queue to `queues.consumers`"
             );
             let binding = Binding::new(&producer.binding, BindingKind::Queue, name);
             self.bindings.push(Binding { delay: producer.delivery_delay, ..binding });

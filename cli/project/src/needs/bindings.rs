@@ -30,9 +30,17 @@ impl Inputs {
         let waived: Vec<_> = waivers.iter().map(String::as_str).collect();
         let refused: Vec<_> =
             bindings.missing_names().into_iter().filter(|name| !waivers.contains(*name)).collect();
+        // Unlike a call of AI or analytics, a Durable Object is usually the core of its application.
+        let is_durable =
+            |name: &&str| bindings.missing.get(*name).is_some_and(|key| key == "durable_objects");
+        let caveat = if refused.iter().any(is_durable) {
+            " (a feature that uses a Durable Object cannot work here until it is rewritten, as for D1)"
+        } else {
+            ""
+        };
         ensure!(
             refused.is_empty(),
-            "{}: remove each from the project; or, {}",
+            "{}{caveat}: remove each from the project; or, {}",
             bindings.describe_missing(&refused),
             imports::remedy(&waived, refused.iter().copied())
         );

@@ -127,7 +127,7 @@ fn a_worker_is_refused_until_each_binding_is_there_or_waived() {
         ("ai.binding = 'AI'", "the binding AI of `ai`", "--allow-missing AI"),
         (
             "durable_objects.bindings = [{ name = 'A' }]\ninvented = [{ binding = 'B' }]",
-            "the binding A of `durable_objects`, the binding B of `invented`",
+            "the binding A of `durable_objects`, the binding B of `invented` (a feature that uses a Durable Object",
             "--allow-missing A --allow-missing B",
         ),
         (

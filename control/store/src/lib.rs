@@ -431,9 +431,9 @@ impl Store {
         self.member.as_ref().map(|member| member.own_problems()).unwrap_or_default()
     }
 
-    /// Fails while this member's copy is damaged or incomplete, so that [`Store::snapshot`] is worse than stale.
+    /// Fails while this member's copy is damaged, incomplete or disputed, so that [`Store::snapshot`] is worse than stale.
     pub fn check_intact(&self) -> Result<(), StoreError> {
-        self.member.as_ref().map_or(Ok(()), |member| member.check_intact())
+        self.member.as_ref().map_or(Ok(()), |member| member.check_trusted())
     }
 
     /// After [`Store::close`]: whether one of the groups has stopped because of damage, which opening them again repairs.

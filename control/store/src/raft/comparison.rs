@@ -31,7 +31,7 @@ pub struct Comparison {
     pub state: GroupState,
     pub handover: Handover,
     pub damage: DamageLatch,
-    /// Set while the verdict is [`Verdict::Disputed`].
+    /// Set from a [`Verdict::Disputed`] until a majority confirms this member's state.
     pub is_disputed: Arc<AtomicBool>,
 }
 
@@ -57,8 +57,9 @@ impl Comparison {
                     .report(format!("the state in {dir} differs from the majority's at log entry {index}"));
                 return;
             }
-            let is_disputed = verdict == Verdict::Disputed;
-            if !self.is_disputed.swap(is_disputed, Ordering::Relaxed) && is_disputed {
+            if verdict == Verdict::Confirmed {
+                self.is_disputed.store(false, Ordering::Relaxed);
+            } else if verdict == Verdict::Disputed && !self.is_disputed.swap(true, Ordering::Relaxed) {
                 tracing::error!(dir = %self.damage.dir().display(), index, "{DISPUTED}");
             }
             sleep(INTERVAL).await;
@@ -95,8 +96,12 @@ impl Member {
     }
 
     /// Fails if this member's state must be neither served nor built on.
-    pub(super) fn check_trusted(&self) -> Result<(), StoreError> {
+    pub fn check_trusted(&self) -> Result<(), StoreError> {
         self.check_intact()?;
+        self.check_undisputed()
+    }
+
+    pub(super) fn check_undisputed(&self) -> Result<(), StoreError> {
         if self.is_disputed.load(Ordering::Relaxed) {
             Err(StoreError::Unusable(DISPUTED.into()))
         } else {

@@ -53,10 +53,10 @@ impl Scrub {
         }
         let problem =
             error.downcast::<crate::Damage>().map_or_else(|error| error.to_string(), |found| found.problem);
-        if self.handover.metrics.borrow().membership_config.membership().nodes().count() > 1 {
+        if !self.handover.other_voters().is_empty() {
             return Err(self.damage.report(problem).into());
         }
-        // The only member still has all that its log and checkpoint hold, and would lose it by stopping.
+        // The only voter still has all that its log and checkpoint hold, and would lose it by stopping.
         tracing::error!(problem, "found damage in the store; writing the file again: check this disk");
         let Self { state, log, handover, .. } = self.clone();
         match state {

@@ -148,6 +148,7 @@ impl Member {
                 messages::write_json(writer, &self.raft.install_full_snapshot(vote, snapshot).await?.vote)?;
             }
             Request::Write(command) => {
+                self.check_undisputed()?;
                 let outcomes = self.write_for_another(&command).await;
                 let applied = self.state_machine.applied();
                 messages::write_outcomes(writer, applied, outcomes);
@@ -509,7 +510,7 @@ impl Member {
 
     /// The log index that covers all writes so far, if this member is the leader.
     pub(super) async fn read_point_here(&self, is_for_write: bool) -> anyhow::Result<u64> {
-        self.check_intact()?;
+        self.check_trusted()?;
         if self.handover.is_in_flight() {
             // The others would hear from this member, and elect nobody.
             return Err(StoreError::NoLeader.into());

@@ -65,6 +65,8 @@ impl Member {
         let mut contacts = self.others();
         if known_as.is_none() {
             contacts.extend(self.introducer.clone().map(|address| (ANYONE, address)));
+            // The first member has no introducer, and no list while it heals.
+            contacts.extend(self.copy.others());
         }
         let (record, contact) = self.request_record(contacts).await.ok_or(StoreError::NoLeader)?;
         let recorded = record.peer.ok_or_else(|| StoreError::Refused(REMOVED.into()))?;

@@ -37,7 +37,7 @@ pub struct LocalCopy {
 /// The record of a copy that is not intact.
 #[derive(Serialize, Deserialize)]
 enum CopyRecord {
-    Damaged { problem: String },
+    Damaged { problem: String, is_loss: bool },
     CatchingUp { fence: LogId },
 }
 
@@ -48,6 +48,7 @@ impl LocalCopy {
 
     /// Refuses to make the copies in `store_dir` the only ones, if one of them is not intact.
     pub fn check_all(store_dir: &Path) -> Result<(), StoreError> {
+        StoreKind::ALL.into_iter().try_for_each(|store| Self::new(store_dir, store).apply_accepted_loss())?;
         let broken = StoreKind::ALL.into_iter().find(|store| Self::new(store_dir, *store).record().is_some());
         broken.map_or(Ok(()), |store| {
             Err(StoreError::Unusable(format!(
@@ -56,11 +57,23 @@ impl LocalCopy {
         })
     }
 
+    /// Forgets that the log's end is missing, if the operator has accepted that. After a shared loss of power on disks that
+    /// ignore flushes, no majority is left to heal from.
+    pub fn apply_accepted_loss(&self) -> Result<(), StoreError> {
+        let Some(Damage { dir, is_loss: true, .. }) = self.damage()? else { return Ok(()) };
+        if !directory::accepts_loss(&dir) || dir.join(PENDING_OLD_COPY).exists() {
+            return Ok(());
+        }
+        remove(&self.record_path())
+            .and_then(|()| durable::flush_dir(&self.store_dir))
+            .map_err(|error| unwritable(&dir, &error))
+    }
+
     /// The recorded damage. The files may look intact, as after a lost write.
     pub fn damage(&self) -> Result<Option<Damage>, StoreError> {
-        let Some(CopyRecord::Damaged { problem }) = self.record() else { return Ok(None) };
+        let Some(CopyRecord::Damaged { problem, is_loss }) = self.record() else { return Ok(None) };
         let problem = format!("{problem} (recorded in {})", self.record_path().display());
-        Ok(Some(Damage { dir: self.dir()?, problem, is_loss: false }))
+        Ok(Some(Damage { dir: self.dir()?, problem, is_loss }))
     }
 
     /// The fence that this copy has yet to reach.
@@ -68,14 +81,18 @@ impl LocalCopy {
         match self.record() {
             None => Ok(None),
             Some(CopyRecord::CatchingUp { fence }) => Ok(Some(fence)),
-            Some(CopyRecord::Damaged { problem }) => Err(directory::unusable(&self.dir()?, &problem, false)),
+            Some(CopyRecord::Damaged { problem, .. }) => {
+                Err(directory::unusable(&self.dir()?, &problem, false))
+            }
         }
     }
 
     pub fn problem(&self) -> Option<MemberProblem> {
         let store = self.store;
         match self.record() {
-            Some(CopyRecord::Damaged { problem }) => Some(MemberProblem::Damaged { store, reason: problem }),
+            Some(CopyRecord::Damaged { problem, .. }) => {
+                Some(MemberProblem::Damaged { store, reason: problem })
+            }
             Some(CopyRecord::CatchingUp { .. }) => Some(MemberProblem::Healing { store }),
             None => {
                 let old_copy = self.dir().ok()?.join(OLD_COPY);
@@ -86,7 +103,7 @@ impl LocalCopy {
 
     pub fn record_damage(&self, damage: &Damage) -> Result<(), StoreError> {
         let path = self.record_path();
-        self.write_record(&CopyRecord::Damaged { problem: damage.problem.clone() })
+        self.write_record(&CopyRecord::Damaged { problem: damage.problem.clone(), is_loss: damage.is_loss })
             // An empty record also means damage, and fits on a full disk.
             .or_else(|_| File::create(&path)?.sync_all().and_then(|()| durable::flush_parent(&path)))
             .map_err(|error| unwritable(&path, &error))
@@ -178,6 +195,7 @@ impl LocalCopy {
             Err(error) if error.kind() == NotFound => None,
             Err(error) => Some(CopyRecord::Damaged {
                 problem: format!("the record of earlier damage is unreadable: {error}"),
+                is_loss: false,
             }),
         }
     }

@@ -27,7 +27,7 @@ use super::{
     messages::{self, Request},
     peers::Peers,
 };
-use crate::{MemberProblem, MemberStatus, StoreError, StoreKind, Transport};
+use crate::{MemberProblem, MemberStatus, StoreError, StoreKind, Transport, damage::ACCEPT_LOSS};
 
 /// The timeout for another member's report of its problems.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,6 +41,7 @@ pub async fn open_or_replace<T, F: Future<Output = Result<T, StoreError>>>(
     transport: Option<Arc<dyn Transport>>,
     open: impl Fn() -> F,
 ) -> Result<T, StoreError> {
+    copy.apply_accepted_loss()?;
     let recorded = copy.damage()?;
     let is_new = recorded.is_none();
     let damage = match recorded {
@@ -58,6 +59,13 @@ pub async fn open_or_replace<T, F: Future<Output = Result<T, StoreError>>>(
     if is_new {
         tracing::error!(problem = damage.problem, "this server's copy of {store} is damaged");
         copy.record_damage(&damage)?;
+        if damage.is_loss {
+            let accept = damage.dir.join(ACCEPT_LOSS);
+            tracing::warn!(
+                "only if no majority of intact servers is left, create {} to continue without the missing writes",
+                accept.display()
+            );
+        }
     }
     // No other process may act as this member while the fence is committed.
     let locked = copy.lock()?;

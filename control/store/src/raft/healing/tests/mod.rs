@@ -185,6 +185,19 @@ async fn an_empty_copy_neither_votes_nor_serves_nor_follows_an_old_leader_across
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_operator_can_accept_a_lost_end_of_the_log_but_no_other_damage() {
+    for is_loss in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        Store::open(dir.path()).await.unwrap().close().await;
+        let damage = crate::Damage { dir: dir.path().into(), problem: "a test says so".into(), is_loss };
+        LocalCopy::new(dir.path(), StoreKind::Objects).record_damage(&damage).unwrap();
+        assert!(matches!(Store::open(dir.path()).await, Err(StoreError::Damaged(_))));
+        fs::write(dir.path().join(crate::damage::ACCEPT_LOSS), "").unwrap();
+        assert_eq!(Store::open(dir.path()).await.is_ok(), is_loss);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn two_damaged_members_stop_the_group_and_keep_their_files() {
     let (mut cluster, store) = (Cluster::of(3, "checked").await, StoreKind::Data);
     for at in [1, 2] {

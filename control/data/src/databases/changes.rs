@@ -294,7 +294,12 @@ impl Planner<'_> {
         }
         let mut edit = Edit::new(self.database, self.now);
         edit.delete(self.random);
-        write(edit, Charge::Free, Some(DatabaseResponse::Done))
+        let mut batch = edit.finish()?;
+        // The loan was for this database's history. Other databases must not fill it with data that stays.
+        if self.database.loan()?.is_some() {
+            self.database.set_loan(&mut batch, None)?;
+        }
+        Ok(Plan::Write { batch, charge: Charge::Free, response: Some(DatabaseResponse::Done) })
     }
 
     fn reserve(&self, commit: Id, parent: Version) -> Result<Plan, Error> {

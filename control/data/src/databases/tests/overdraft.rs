@@ -85,6 +85,16 @@ async fn a_full_database_is_replaced_and_restored_and_repays_with_its_own_histor
 }
 
 #[tokio::test]
+async fn a_loan_ends_with_its_database() {
+    let (shop, _) = full(false).await;
+    let lent = || credit(&shop.store().view().unwrap(), &shop.tenant.uid).unwrap();
+    shop.import(40, 2).await.unwrap();
+    assert!(lent() > 0);
+    shop.call(DatabaseOperation::Delete).await.unwrap();
+    assert_eq!(lent(), 0);
+}
+
+#[tokio::test]
 async fn a_change_that_cannot_fit_is_refused_and_deletes_nothing() {
     let (shop, blog) = full(false).await;
     let (good, copy) = (shop.head().await.version, shop.database("copy"));

@@ -27,7 +27,7 @@ mod watch; // Notices changed files, for `naru dev`.
 
 pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
 pub use naru_wasm_spin::NATS_URL;
-pub use needs::{Existing, Inputs, Needs, Source, Target, claim_secrets};
+pub use needs::{Existing, Inputs, Needs, Source, Target, claim_secrets, names_outside_stores};
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
 pub use project::{NeedsLinux, Project, UnappliedSchema, default_application_name, name_in_environment};
 pub use registry_login::stored_auth;

@@ -141,6 +141,8 @@ impl Inputs {
             project.check_takes_migrations()?;
         }
         let runtime_config = config_file.as_deref().map(read_runtime_config).transpose()?;
+        let bindings = project.map(|project| project.declared_bindings()).unwrap_or_default();
+        check_redis_labels(runtime_config.as_deref().unwrap_or_default(), &bindings.key_value_labels)?;
         let mut warnings = source.warnings();
         warnings.extend(runtime_config.as_deref().and_then(ignored_paths));
         let mut secrets = read_secrets(&args.secret)?;
@@ -157,7 +159,7 @@ impl Inputs {
             unset,
             secrets,
             declared,
-            bindings: project.map(|project| project.declared_bindings()).unwrap_or_default(),
+            bindings,
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),
@@ -224,15 +226,34 @@ fn ignored_paths(runtime_config: &str) -> Option<String> {
     ))
 }
 
+/// Whether a runtime configuration, in TOML, names a bucket or a Redis server.
+pub fn names_outside_stores(runtime_config: &str) -> bool {
+    let config: toml::Table = toml::from_str(runtime_config).unwrap_or_default();
+    config.contains_key("blob_store") || !redis_labels(runtime_config).is_empty()
+}
+
+fn redis_labels(runtime_config: &str) -> Vec<String> {
+    let config: toml::Table = toml::from_str(runtime_config).unwrap_or_default();
+    let stores = config.get("key_value_store").and_then(toml::Value::as_table).into_iter().flatten();
+    stores.filter(|(_, store)| store.get("url").is_some()).map(|(label, _)| label.clone()).collect()
+}
+
+/// Refuses a Redis server that no binding of a Worker would use. `bound` is empty for other projects.
+fn check_redis_labels(runtime_config: &str, bound: &[String]) -> anyhow::Result<()> {
+    for label in redis_labels(runtime_config) {
+        ensure!(
+            bound.is_empty() || bound.contains(&label),
+            "key_value_store.{label} of the runtime configuration would have no effect: use the label of one of the \
+             Worker's KV namespaces, which are {}",
+            bound.join(", ")
+        );
+    }
+    Ok(())
+}
+
 /// A warning if the configuration names a bucket or a Redis server, which a session shares with a deployed application.
 fn outside_stores(runtime_config: &str) -> Option<String> {
-    let config: toml::Table = toml::from_str(runtime_config).ok()?;
-    let mut stores = config
-        .get("key_value_store")
-        .and_then(toml::Value::as_table)
-        .into_iter()
-        .flat_map(toml::Table::values);
-    (config.contains_key("blob_store") || stores.any(|store| store.get("url").is_some())).then(|| {
+    names_outside_stores(runtime_config).then(|| {
         "the bucket or the Redis server of the runtime configuration is used here, too: if it has live data, give another \
          file with --runtime-config"
             .into()

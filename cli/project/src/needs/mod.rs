@@ -34,7 +34,7 @@ use crate::{
     flags::ProgramArgs,
     program::{DataUse, Program, Trigger},
 };
-pub use inputs::Inputs;
+pub use inputs::{Inputs, names_outside_stores};
 use merge::Merged;
 pub use source::Source;
 pub use workload::claim_secrets;

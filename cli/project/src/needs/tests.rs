@@ -390,6 +390,19 @@ fn a_hyperdrive_binding_needs_its_secret() {
 }
 
 #[test]
+fn a_redis_server_that_no_kv_namespace_would_use_is_refused() {
+    let mut web = service();
+    web.write("package.json", "{}");
+    web.write("index.js", "export default { fetch() {} }");
+    web.write("wrangler.toml", "main = 'index.js'\nkv_namespaces = [{ binding = 'NOTES', id = '1' }]");
+    let file = Some("runtime-config = 'stores.toml'");
+    web.write("stores.toml", "key_value_store.default = { type = 'redis', url = 'redis://db' }");
+    web.check_refused(file, "", "which are NOTES");
+    web.write("stores.toml", "key_value_store.NOTES = { type = 'redis', url = 'redis://db' }");
+    web.check(file, "", json!({}));
+}
+
+#[test]
 fn a_server_on_localhost_stops_a_deployment() {
     let mut web = Fixture::new(wasm(Trigger::Http, false, false));
     let mut deploy = |hosts: &str, url: &str, flags: &str| {

@@ -179,6 +179,8 @@ pub struct DeclaredBindings {
     pub missing_globals: Vec<&'static str>,
     /// The bindings to other applications, each with the application's name.
     pub services: BTreeMap<String, String>,
+    /// The labels of the key-value stores behind its KV namespaces.
+    pub key_value_labels: Vec<String>,
     /// The names of the required secrets.
     pub secrets: BTreeSet<String>,
     /// An error message, if bindings are only in an environment that was not selected.

@@ -176,7 +176,9 @@ impl Kind for JavaScript {
     }
 
     fn declared_bindings(&self) -> DeclaredBindings {
-        self.wrangler.bindings.clone()
+        let labels =
+            self.wrangler.kv_namespaces.iter().map(|store| bindings::store_label(&store.binding).into());
+        DeclaredBindings { key_value_labels: labels.collect(), ..self.wrangler.bindings.clone() }
     }
 
     fn databases(&self) -> BTreeSet<String> {

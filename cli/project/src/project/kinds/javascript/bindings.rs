@@ -135,8 +135,7 @@ impl AdapterConfig {
             .extend(wrangler.assets_binding.iter().map(|name| Binding::new(name, BindingKind::Assets, "")));
         // The names of a project without a wrangler file keep their data when it gets one.
         for store in &wrangler.kv_namespaces {
-            let label = if store.binding == "KV" { DEFAULT_LABEL } else { &store.binding };
-            self.bindings.push(Binding::new(&store.binding, BindingKind::Kv, label));
+            self.bindings.push(Binding::new(&store.binding, BindingKind::Kv, store_label(&store.binding)));
         }
         for bucket in &wrangler.r2_buckets {
             let unnamed = if bucket.binding == "BUCKET" { DEFAULT_LABEL } else { &bucket.binding };
@@ -177,6 +176,11 @@ impl Binding {
     fn new(name: &str, kind: BindingKind, target: &str) -> Self {
         Self { name: name.into(), kind, target: target.into(), delay: None }
     }
+}
+
+/// The label of the key-value store behind a KV namespace.
+pub fn store_label(binding: &str) -> &str {
+    if binding == "KV" { DEFAULT_LABEL } else { binding }
 }
 
 #[cfg(test)]

@@ -80,7 +80,8 @@ export class AsyncLocalStorage {
 
   getStore() {
     const entry = context.stores?.get(this);
-    return entry && entry.lastRequest >= oldestRequest() ? entry.store : this.#defaultValue;
+    if (entry && entry.lastRequest >= oldestRequest()) return entry.store;
+    return this.#defaultValue;
   }
 
   run(store, callback, ...args) {

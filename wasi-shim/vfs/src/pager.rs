@@ -88,7 +88,7 @@ impl Pager {
             Some(large) => large.set_paused(false),
             None => {
                 open.large =
-                    LargeTransaction::begin(&self.database, open.reader.snapshot.position.head.version)
+                    LargeTransaction::begin(&self.database, open.reader.snapshot.position.head.version);
             }
         }
     }

@@ -143,6 +143,12 @@ impl Fault {
             }
             Self::Ill(illness) => {
                 let hosts = &deployment.hosts;
+                if illness == Illness::LargePacketLoss {
+                    // A real link sees single packets. With segmentation offload, the bridge would see a burst as one.
+                    for host in hosts {
+                        shell(host, "ip link set eth0 gso_max_segs 1");
+                    }
+                }
                 injected.illness = Some(illness.inject(&hosts[victim], &hosts[others(victim)[0]]));
             }
             Self::Kill(process) if process.is_service() => host.kill(process.subcommand()),
@@ -216,7 +222,7 @@ impl InjectedFault {
                 }
             }
             Fault::DamageWhileStopped | Fault::DamageWhileRunning => {
-                damage::wait_until_healed(host, &damage::STORES).await
+                damage::wait_until_healed(host, &damage::STORES).await;
             }
             Fault::Drain => drop(kubectl.run(&["uncordon", &host.name]).ok()),
             Fault::QuickReboot | Fault::Rollout | Fault::Restore => {}

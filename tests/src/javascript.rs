@@ -108,6 +108,8 @@ impl Site {
     pub fn at(url: &str) -> Self {
         let url: reqwest::Url = url.trim().parse().expect("a URL");
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(2 * DEADLINE);
+        // A gateway closes an idle connection after 30 s. A test that blocks its thread for that long would not notice.
+        let client = client.pool_idle_timeout(std::time::Duration::from_secs(20));
         let client = client.resolve(url.host_str().expect("a host"), ([127, 0, 0, 1], 0).into());
         Self { client: client.build().expect("an HTTP client"), url }
     }

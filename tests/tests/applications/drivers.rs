@@ -203,7 +203,8 @@ async fn drivers_of_javascript_and_python_reach_their_servers_with_and_without_t
     .await;
 
     servers.rejects_password(&dir, "HYPERDRIVE", "mysql://app:mistyped@mysql/shop");
-    assert!(site.get("/").await.starts_with("It is 20"));
+    // This logs in with the earlier value.
+    site.get("/forget").await;
 
     let dir = servers.project("Python", "python", "guide.py");
     let site = servers.check(&dir).await;

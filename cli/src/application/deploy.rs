@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::api::PostParams;
 use naru_application::{
-    Application, Canary, Exposure, ProgramKind, Version, VersionState,
+    Application, Canary, Exposure, HOST_VARIABLE, ProgramKind, Version, VersionState,
     names::{ApplicationName, RUNTIME_CONFIG_KEY},
 };
 use naru_model::{
@@ -295,8 +295,12 @@ impl Plan {
         if commit.is_some() || spec.version.image != application.spec.version.image {
             spec.version.commit = commit;
         }
+        // Only a new version is tried, and can fail. A program that checks its host must be tried at a new one.
+        let checks_new_host = application.spec.version.env.contains_key(HOST_VARIABLE)
+            && (&spec.hosts, spec.expose) != (&application.spec.hosts, application.spec.expose);
         // A tag may mean another image now, and the cause of a failure may be gone.
         if !spec.version.image.contains("@sha256:")
+            || checks_new_host
             || has_failed(&application, &spec.version)
             || looks_like_rollback(&application, &spec.version)
         {

@@ -3,7 +3,7 @@
 # usage: previous-build.sh TOOLS
 set -euo pipefail
 # To be replaced by the tag of the last release, once there is one.
-revision=461040b1
+revision=21c8da54
 root=$(cd "$(dirname "$0")/.." && pwd -P)
 out=${1:?directory}/naru-previous
 [ -z "${NARU_PREVIOUS_BIN:-}" ] || exit 0

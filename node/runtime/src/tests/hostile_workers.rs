@@ -96,7 +96,14 @@ async fn a_worker_cannot_act_for_the_containers_of_another() {
         let path = fixture.node.dir.path().join(format!("logs/{pod}/main/0.log"));
         fs::read_to_string(path).is_ok_and(|log| log.contains("forged"))
     };
-    assert_eq!(["hostile", "neighbour"].map(is_forged), [true, false]);
+    // One thread writes all logs in order, so the earlier lines would be there by then.
+    in_time(async {
+        while !is_forged("hostile") {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+    assert!(!is_forged("neighbour"));
     drop(worker);
     fixture.stop().await;
 }

@@ -49,7 +49,7 @@ pub fn changed_pages(database: &Database, since: Version) -> Result<Option<Vec<u
     Ok(Some(pages))
 }
 
-/// As many of these pages of the head as fit into the response to a `Begin`.
+/// Reads these pages of the head for the response to a `Begin`, up to [`MAX_ATTACHED_BYTES`].
 pub fn attached_pages(database: &Database, numbers: Vec<u32>) -> Result<Vec<Page>, Error> {
     let (reader, mut pages, mut bytes) = (database.reader(database.state.current)?, Vec::new(), 0);
     for number in numbers {

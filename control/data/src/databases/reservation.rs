@@ -36,6 +36,7 @@ pub async fn admit_writer(rows: &Rows, namespace: &Arc<str>, space: &Arc<str>) -
     if !matches!(result, Err(Error::Conflict(_))) {
         return result;
     }
+    // The client repeats its request after a conflict, so this delay keeps it from spinning.
     tokio::time::sleep(POLL_DELAY).await;
     check()
 }

@@ -10,6 +10,7 @@
 mod test_panics; // Panics on request, for tests.
 
 mod backoff;
+pub mod event_loops;
 mod hang; // Distinguishes a process that hangs from a slow one.
 mod staggered; // Fail-over between servers.
 mod ticks; // Timeouts that outlast a pause of the host.

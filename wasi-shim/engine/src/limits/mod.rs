@@ -5,7 +5,7 @@
 //! - Memory: `memory` is a container's account, and `memory_guard` protects the node. A request waits in `request_queue`
 //!   until the memory that recent ones needed is free. That is an estimate, because a guest cannot be suspended when its
 //!   memory grows: one that still finds none gets 503.
-//! - Slots for instances (`instance_pool`), `descriptors`, and threads (`event_loops`, `file_threads`).
+//! - Slots for instances (`instance_pool`), `descriptors`, and threads (`file_threads`).
 //!
 //! Invariant: whatever is taken is held by a value that returns it when dropped, so a killed guest leaves nothing behind.
 //!
@@ -15,7 +15,6 @@ mod cpu_clock;
 mod cpu_scheduler;
 pub mod descriptors;
 mod epoch_ticker;
-pub mod event_loops;
 mod fair_queue;
 mod file_threads;
 mod instance_pool;
@@ -26,11 +25,11 @@ mod request_queue;
 
 pub use cpu_scheduler::{CpuAccount, CpuScheduler, FREE_TICKS, GuestRun, Metered};
 pub use descriptors::{Descriptors, FileReservation, OpenFiles};
-pub use event_loops::EventLoops;
 pub use file_threads::FileThreads;
 pub use instance_pool::{InstancePermit, InstancePool, NoInstance, PoolShare, PoolShares};
 pub(crate) use memory::Reservation;
 pub use memory::{HeldMemory, MemoryAccount, MemoryMeter, OutOfMemory};
 pub use memory_guard::{MemoryGuard, MemoryShortage};
+pub use naru_tasks::event_loops::{self, EventLoops};
 pub(crate) use request_queue::CallPass;
 pub use request_queue::{Admission, CallDepth, RequestQueue, Turn};

@@ -1,8 +1,9 @@
 //! The threads that serve connections: one per CPU, each with its own event loop.
 //!
-//! A connection stays on its thread, and reused instances preferably serve connections of the same thread. Requests
-//! take microseconds, so waking another thread and filling its caches would cost more than waiting. Guests that
-//! compute for longer leave the event loop (see `cpu_scheduler`).
+//! A connection stays on its thread, and its requests prefer that thread's resources, such as reused instances. Requests
+//! take microseconds, so waking another thread and filling its caches would cost more than waiting.
+//!
+//! **Invariant:** no task blocks or computes for long on an event loop, because no other thread takes over its connections.
 
 use std::{
     cell::Cell,
@@ -43,7 +44,7 @@ impl Drop for Counted {
 
 static COUNT: OnceLock<usize> = OnceLock::new();
 
-/// Sets the number of event loops of this process. Has no effect once it has an engine.
+/// Sets the number of event loops of this process. Has no effect after the first call of [`count`].
 pub fn set_count(count: usize) {
     let _ = COUNT.set(count);
 }
@@ -54,6 +55,7 @@ pub fn count() -> usize {
 }
 
 /// The index of the event loop on this thread; 0 on other threads.
+#[inline]
 pub fn own() -> usize {
     OWN.get()
 }

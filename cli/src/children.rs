@@ -189,7 +189,7 @@ async fn until_exited(spec: &RuntimeSpec) -> anyhow::Result<()> {
 /// Pings the runtime with the process id `pid` until it hangs.
 async fn until_hung(pid: u32, spec: &RuntimeSpec) {
     let socket = spec.socket.as_path();
-    // Any call will do. Each has a new connection, so it also shows that the runtime accepts them.
+    // This call waits for the gateways' event loops. Each has a new connection, so it also shows that the runtime accepts them.
     let ping = move || async move { naru_runtime::linux_unavailable_reason(socket).await.is_ok() };
     let reason = naru_tasks::until_hung(pid, ping).await;
     tracing::error!(pid, %reason, log = %spec.log().display(), "the runtime hangs, and is killed");

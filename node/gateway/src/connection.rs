@@ -98,7 +98,15 @@ impl ServesConnections for Entrance {
             connection,
             permits: Arc::default(),
         };
-        self.gateways.shared.connection_tasks.spawn(serve(self.gateways.clone(), client, stream));
+        // Tracked from here on, so that a drain also waits for a connection that has not reached its event loop yet.
+        let (gateways, tracked) = (self.gateways.clone(), self.gateways.shared.connection_tasks.token());
+        let served = self.gateways.shared.event_loops.serve(stream, move |stream| async move {
+            let _tracked = tracked;
+            serve(gateways, client, stream).await;
+        });
+        if let Err(error) = served {
+            tracing::warn!(client = %address, %error, "the gateways cannot serve a connection");
+        }
         Ok(())
     }
 }

@@ -58,6 +58,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use naru_connections::Connections;
 use naru_network::{Network, Traffic};
 use naru_records::Arrival;
+use naru_tasks::event_loops::EventLoops;
 use naru_telemetry::TrafficSample;
 use parking_lot::Mutex;
 use route_counters::RouteCounters;
@@ -118,6 +119,7 @@ pub struct Gateways {
 
 struct GatewayInner {
     network: Network,
+    event_loops: EventLoops,
     backends: Backends,
     router: ArcSwap<Router>,
     routes: RouteCounters,
@@ -137,6 +139,7 @@ impl Gateways {
         let shared = GatewayInner {
             backends: Backends::new(network.clone(), local),
             network,
+            event_loops: EventLoops::default(),
             router: ArcSwap::default(),
             routes: RouteCounters::default(),
             access_log: Arc::new(AccessLog::new(dir)),
@@ -147,6 +150,11 @@ impl Gateways {
             known: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Completes when each thread that serves connections has shown that it does not hang.
+    pub async fn ping(&self) {
+        self.shared.event_loops.ping().await;
     }
 
     /// Closes HTTP connections after their requests in flight, and waits until all connections are closed. It does not wait

@@ -3,6 +3,9 @@
 //! A connection has no task of its own: the request that uses it drives it, first for the response head, then for the
 //! body. So nothing is passed between tasks, and a response that arrived in one chunk is forwarded to the client in one
 //! chunk.
+//!
+//! Each event loop reuses only the connections that it has opened, because it receives their I/O events. The limit on idle
+//! connections is for all loops together: equal parts would be too small for a loop with a busy HTTP/2 client.
 
 use std::{
     future::poll_fn,
@@ -26,6 +29,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_error_chain::root_cause;
+use naru_tasks::event_loops;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
@@ -49,9 +53,24 @@ pub struct Pool {
 
 #[derive(Default)]
 struct Idle {
-    connections: AHashMap<SocketAddr, Vec<(Box<Connection>, Instant)>>,
+    connections: AHashMap<SocketAddr, Vec<IdleConnection>>,
     /// Whether the task that closes idle connections is running.
     is_swept: bool,
+}
+
+struct IdleConnection {
+    connection: Box<Connection>,
+    since: Instant,
+    event_loop: usize,
+}
+
+impl Idle {
+    /// Removes the connection that this event loop has used last.
+    fn take(&mut self, endpoint: SocketAddr) -> Option<IdleConnection> {
+        let (connections, own) = (self.connections.get_mut(&endpoint)?, event_loops::own());
+        let index = connections.iter().rposition(|idle| idle.event_loop == own)?;
+        Some(connections.remove(index))
+    }
 }
 
 /// A connection that no other request uses.
@@ -71,7 +90,7 @@ impl Pool {
     fn kept(&self, endpoint: SocketAddr, is_repeatable: bool) -> Option<Box<Connection>> {
         let is_at_rest = if is_repeatable { Observer::was_at_rest } else { Observer::is_at_rest };
         loop {
-            let (connection, since) = self.lock().connections.get_mut(&endpoint)?.pop()?;
+            let IdleConnection { connection, since, .. } = self.lock().take(endpoint)?;
             if since.elapsed() < IDLE_TIMEOUT && is_at_rest(&connection.observer) {
                 return Some(connection);
             }
@@ -82,16 +101,21 @@ impl Pool {
         self.idle.lock()
     }
 
-    /// Returns a connection to the pool.
+    /// Returns a connection to the pool. At the limit it replaces the oldest, so that a quiet loop cannot keep the pool full.
     fn keep(self: &Arc<Self>, connection: Box<Connection>) {
         let mut idle = self.lock();
         let connections = idle.connections.entry(connection.endpoint).or_default();
-        if connections.len() < MAX_IDLE {
-            connections.push((connection, Instant::now()));
-        }
+        let evicted = (connections.len() >= MAX_IDLE).then(|| connections.remove(0));
+        connections.push(IdleConnection {
+            connection,
+            since: Instant::now(),
+            event_loop: event_loops::own(),
+        });
         if !mem::replace(&mut idle.is_swept, true) {
             tokio::spawn(sweep(Arc::downgrade(self)));
         }
+        drop(idle);
+        drop(evicted); // Without the lock.
     }
 
     /// Closes connections that exceeded the idle timeout. Returns false if the pool is now empty.
@@ -99,7 +123,7 @@ impl Pool {
         let mut idle = self.lock();
         let mut old = Vec::new();
         idle.connections.retain(|_, connections| {
-            let fresh = connections.partition_point(|(_, since)| since.elapsed() >= IDLE_TIMEOUT);
+            let fresh = connections.partition_point(|idle| idle.since.elapsed() >= IDLE_TIMEOUT);
             old.extend(connections.drain(..fresh));
             !connections.is_empty()
         });
@@ -345,6 +369,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn event_loops_share_the_limit_but_no_connection() {
+        let (listener, address) = listen().await;
+        let (pool, mut accepted) = (Arc::new(Pool::default()), Vec::new());
+        let mut keep_one = async || {
+            pool.keep(Connection::open(address).await.unwrap());
+            accepted.push(listener.accept().await.unwrap());
+        };
+        pool.lock().is_swept = true; // No connection expires, however slow the test is.
+        for _ in 0..MAX_IDLE {
+            keep_one().await;
+        }
+        pool.lock().connections.values_mut().flatten().for_each(|idle| idle.event_loop = 1);
+        assert!(pool.lock().take(address).is_none());
+        keep_one().await;
+        assert_eq!(pool.lock().connections[&address].len(), MAX_IDLE);
+        assert!(pool.lock().take(address).is_some());
+    }
+
+    #[tokio::test]
     async fn a_get_is_repeated_when_a_kept_connection_ends() {
         let (listener, address) = listen().await;
         tokio::spawn(async move {
@@ -382,7 +425,7 @@ mod tests {
         let pool = Arc::new(Pool::default());
         assert_eq!(text(send(&pool, address, get()).await).await, "1");
         sender.send(()).unwrap();
-        let is_at_rest = || pool.lock().connections[&address][0].0.observer.was_at_rest();
+        let is_at_rest = || pool.lock().connections[&address][0].connection.observer.was_at_rest();
         while is_at_rest() {
             tokio::task::yield_now().await;
         }
@@ -515,7 +558,7 @@ mod tests {
         let pool = Arc::new(Pool::default());
         assert_eq!(text(send(&pool, address, get()).await).await, "");
         let old = Instant::now().checked_sub(IDLE_TIMEOUT).unwrap();
-        pool.lock().connections.get_mut(&address).unwrap()[0].1 = old;
+        pool.lock().connections.get_mut(&address).unwrap()[0].since = old;
         assert_eq!(served.await.unwrap(), 0, "the endpoint sees the end");
         assert!(!pool.lock().is_swept);
     }

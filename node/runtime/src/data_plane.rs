@@ -275,6 +275,8 @@ impl DataPlane for DataPlaneService {
     }
 
     async fn info(&self, _: Request<InfoRequest>) -> Result<Response<InfoResponse>, Status> {
+        // The runtime's supervisor detects hangs with this call, and the gateways have threads of their own.
+        self.gateways.ping().await;
         Ok(Response::new(InfoResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             network_mode: self.pods.network_mode().to_owned(),

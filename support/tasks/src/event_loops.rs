@@ -17,8 +17,12 @@ use std::{
 
 use tokio::{net::TcpStream, runtime::Handle, sync::oneshot};
 
+/// A busy loop takes a task from other threads, such as a new connection, once in this many polls. With tokio's default of
+/// 31, its own connections would leave those tasks only 3% of the polls.
+const REMOTE_TASK_INTERVAL: u32 = 4;
+
 thread_local! {
-    static OWN: Cell<usize> = const { Cell::new(0) };
+    static OWN: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
 /// The event loops, started with the first connection. When dropped, the threads exit, and their connections are
@@ -57,6 +61,12 @@ pub fn count() -> usize {
 /// The index of the event loop on this thread; 0 on other threads.
 #[inline]
 pub fn own() -> usize {
+    current().unwrap_or(0)
+}
+
+/// The index of the event loop on this thread, if it has one.
+#[inline]
+pub fn current() -> Option<usize> {
     OWN.get()
 }
 
@@ -94,6 +104,14 @@ impl EventLoops {
         Ok(())
     }
 
+    /// Completes when each event loop has run a task, which shows that none hangs. It starts no thread.
+    pub async fn ping(&self) {
+        let started = self.0.get().into_iter().flatten();
+        let pings: Vec<_> =
+            started.map(|event_loop| event_loop.handle.spawn(std::future::ready(()))).collect();
+        futures::future::join_all(pings).await;
+    }
+
     fn all(&self) -> io::Result<&[EventLoop]> {
         if let Some(started) = self.0.get() {
             return Ok(started);
@@ -117,13 +135,37 @@ impl EventLoop {
     }
 
     fn start(number: usize) -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .global_queue_interval(REMOTE_TASK_INTERVAL)
+            .enable_all()
+            .build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         thread::Builder::new().name("naru-http".into()).spawn(move || {
-            OWN.set(number);
+            OWN.set(Some(number));
             let _ = runtime.block_on(stopped);
         })?;
         Ok(Self { handle, connections: Arc::default(), _stop: stop })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{pin::pin, sync::mpsc, time::Duration};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_ping_starts_no_loop_and_waits_for_a_blocked_one() {
+        let loops = EventLoops::default();
+        loops.ping().await;
+        assert!(loops.0.get().is_none());
+
+        let (release, released) = mpsc::channel();
+        loops.spawn(count() - 1, async move { released.recv().unwrap() }).unwrap();
+        let mut ping = pin!(loops.ping());
+        assert!(tokio::time::timeout(Duration::from_millis(100), &mut ping).await.is_err());
+        release.send(()).unwrap();
+        ping.await;
     }
 }

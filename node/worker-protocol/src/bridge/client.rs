@@ -10,11 +10,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use naru_connections::BodyWith;
 use naru_shares::Permit;
+use naru_tasks::event_loops;
 use naru_wasi_shim::{HttpBody, NetworkError};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -33,7 +34,8 @@ use super::{
 /// A lane without requests is closed after this time, or twice that. A node has thousands of idle containers.
 const IDLE: Duration = Duration::from_secs(15);
 
-/// Sends each request on the lane with the fewest. It opens another lane when all are busy.
+/// Sends a request on a lane that its event loop has opened, so that it stays on its thread. Without such a lane, it takes the
+/// one with the fewest requests, or opens another if all are busy.
 pub struct Client {
     lanes: Arc<Lanes>,
     max_lanes: usize,
@@ -55,6 +57,8 @@ type Lanes = Mutex<Vec<Arc<Lane>>>;
 /// The list of lanes holds a reference, and so does each request.
 struct Lane {
     number: usize,
+    /// The event loop that reads and writes the socket. `None` for the shared runtime.
+    event_loop: Option<usize>,
     channel: Arc<Channel>,
     was_used: AtomicBool,
 }
@@ -83,15 +87,17 @@ impl Client {
         sender: impl Serialize,
         request: Request<HttpBody>,
     ) -> Result<Response<HttpBody>, NetworkError> {
+        // The streams of one HTTP/2 connection are concurrent requests, which need all threads of the server.
+        let event_loop = event_loops::current().filter(|_| request.version() != Version::HTTP_2);
         let (head, body) = (head::encode_request(&sender, &request), request.into_body());
         if head.len() > MAX_HEAD {
             return Err(NetworkError::Other("the request's headers are too large".into()));
         }
         let permit = self.requests.clone().acquire_owned().await.expect("it is never closed");
-        let lane = match self.choose() {
+        let lane = match self.choose(event_loop) {
             (Some(lane), None) => lane,
             // Boxed, so that all other requests stay small.
-            (busy, _) => Box::pin(self.add_lane(busy, connect)).await?,
+            (busy, _) => Box::pin(self.add_lane(event_loop, busy, connect)).await?,
         };
         // The permit outlives the receiver, so the server learns of this request's end before it gets the next.
         let in_flight = Arc::new(InFlight { lane, _permit: permit });
@@ -111,12 +117,19 @@ impl Client {
         self.lanes.lock().clear();
     }
 
-    /// The lane with the fewest requests, and the number for a new one if that would be better.
-    fn choose(&self) -> (Option<Arc<Lane>>, Option<usize>) {
+    /// The best lane for a request that should stay on `event_loop`, and the number for a new one if that would be better.
+    fn choose(&self, event_loop: Option<usize>) -> (Option<Arc<Lane>>, Option<usize>) {
         let mut lanes = self.lanes.lock();
         lanes.retain(|lane| !lane.channel.is_closed());
-        let best = lanes.iter().min_by_key(|lane| Arc::strong_count(lane));
-        let is_short = lanes.len() < self.max_lanes && best.is_none_or(|lane| Arc::strong_count(lane) > 1);
+        // A lane that is left from the container's start would take the place of an event loop's for as long as requests come.
+        let is_left_over = |lane: &Arc<Lane>| lane.event_loop.is_none() && Arc::strong_count(lane) == 1;
+        if event_loop.is_some() && self.max_lanes > 1 && lanes.iter().all(is_left_over) {
+            lanes.clear();
+        }
+        let is_foreign = |lane: &Lane| event_loop.is_none() || lane.event_loop != event_loop;
+        let best = lanes.iter().min_by_key(|lane| (is_foreign(lane), Arc::strong_count(lane)));
+        let is_short = lanes.len() < self.max_lanes
+            && best.is_none_or(|lane| is_foreign(lane) && Arc::strong_count(lane) > 1);
         let is_free = |number: &usize| lanes.iter().all(|lane| lane.number != *number);
         if let Some(lane) = best {
             lane.was_used.store(true, Relaxed);
@@ -127,6 +140,7 @@ impl Client {
     /// Returns a new lane, or else a `busy` one if that is not possible at once.
     async fn add_lane<F: Future<Output = Result<LaneSocket, NetworkError>>>(
         &self,
+        event_loop: Option<usize>,
         busy: Option<Arc<Lane>>,
         connect: impl FnOnce(usize) -> F,
     ) -> Result<Arc<Lane>, NetworkError> {
@@ -135,7 +149,7 @@ impl Client {
             (Err(_), Some(busy)) => return Ok(busy),
             (Err(_), None) => self.connecting.lock().await,
         };
-        let (busy, number) = self.choose();
+        let (busy, number) = self.choose(event_loop);
         let Some(number) = number else { return busy.ok_or_else(closed) };
         let opened = async { self.open(number, connect(number).await?).await };
         opened.await.or_else(|error| busy.ok_or(error))
@@ -146,7 +160,12 @@ impl Client {
         if socket.ready(Interest::READABLE).await.map_err(broken)?.is_read_closed() {
             return Err(closed());
         }
-        let lane = Arc::new(Lane { number, channel: Channel::of_client(), was_used: AtomicBool::new(true) });
+        let lane = Arc::new(Lane {
+            number,
+            event_loop: event_loops::current(),
+            channel: Channel::of_client(),
+            was_used: AtomicBool::new(true),
+        });
         self.lanes.lock().push(lane.clone());
         spawn_tasks(&self.lanes, &lane, socket, permit);
         Ok(lane)

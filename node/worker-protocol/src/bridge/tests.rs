@@ -7,6 +7,7 @@ use futures::{FutureExt as _, StreamExt as _, channel::mpsc as frames, future::t
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, Full, StreamBody};
+use naru_tasks::event_loops::{self, EventLoops};
 use naru_wasi_shim::{HttpBody, NetworkError};
 use parking_lot::Mutex;
 use tokio::{
@@ -238,6 +239,24 @@ async fn a_further_lane_is_opened_only_when_all_are_busy() {
         held.push(fixture.send(get()).await.unwrap().unwrap());
     }
     assert_eq!(*fixture.lanes.lock(), [0, 1]);
+}
+
+#[tokio::test]
+async fn requests_stay_on_the_lane_of_their_event_loop_unless_they_are_http2() {
+    event_loops::set_count(2);
+    let (loops, (fixture, calls)) = (EventLoops::default(), Fixture::new(16, 4));
+    echo(calls);
+    fixture.send(get()).await.unwrap().unwrap(); // The first event loop replaces this lane.
+    let (http1, http2, mut held) = (http::Version::HTTP_11, http::Version::HTTP_2, Vec::new());
+    for (event_loop, version, lanes) in
+        [(0, http1, 2), (0, http1, 2), (1, http1, 3), (1, http1, 3), (1, http2, 4)]
+    {
+        let (sender, (respond, response), mut request) = (fixture.clone(), oneshot::channel(), get());
+        *request.version_mut() = version;
+        loops.spawn(event_loop, async move { drop(respond.send(sender.send(request).await)) }).unwrap();
+        held.push(response.await.unwrap().unwrap().unwrap());
+        assert_eq!(fixture.lanes.lock().len(), lanes, "after {} requests", held.len());
+    }
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ use http_body_util::BodyExt as _;
 use naru_records::REQUEST_ID;
 use serde_json::{Value, json};
 
-use super::{Body, BoxError, connection::Client, router::Rule};
+use super::{Body, BoxError, connection::Client};
 
 const FILE: &str = "access.log";
 /// The file is rotated at this size, in bytes. There are two files at most.
@@ -58,8 +58,13 @@ impl Record {
             "path": request.uri().path_and_query().map(|path| path.as_str()),
             "protocol": format!("{:?}", request.version()),
             "userAgent": header(header::USER_AGENT),
+            "route": null,
         });
         Self { fields, started: Instant::now() }
+    }
+
+    pub fn set_route(&mut self, route: &str) {
+        self.fields["route"] = route.into();
     }
 }
 
@@ -69,10 +74,8 @@ impl AccessLog {
     }
 
     /// Writes the line when the client has the whole response, or has disconnected.
-    pub fn follow(log: &Arc<Self>, mut record: Record, mut response: Response<Body>) -> Response<Body> {
-        let route = response.extensions_mut().remove::<Arc<Rule>>();
+    pub fn follow(log: &Arc<Self>, mut record: Record, response: Response<Body>) -> Response<Body> {
         record.fields["status"] = response.status().as_u16().into();
-        record.fields["route"] = json!(route.map(|rule| rule.route.clone()));
         if let Some(id) = response.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok()) {
             record.fields["requestId"] = id.into();
         }

@@ -239,7 +239,9 @@ impl Backends {
         }
         let mut request = request.copy();
         delivery.follow(&mut request);
-        let mut response = self.send_by_client(real_address(endpoint), service, is_http2, request).await?;
+        // Boxed, so that all other requests stay small.
+        let mut response =
+            Box::pin(self.send_by_client(real_address(endpoint), service, is_http2, request)).await?;
         active.record_response(Some(response.status().as_u16()), route);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             // The request lasts until the connection closes.

@@ -108,8 +108,10 @@ pub async fn handle(gateways: &Gateways, client: &Client, request: Request<Incom
     let shared = &gateways.shared;
     let is_logged =
         shared.router.load().port(client.node_port).is_some_and(|port| port.options.logs_requests);
-    let record = is_logged.then(|| Record::new(client, &request));
-    let response = handle_unlogged(gateways, client, request).await;
+    let mut record = is_logged.then(|| Record::new(client, &request));
+    let response = route(gateways, client, request, record.as_mut())
+        .await
+        .unwrap_or_else(|error| error.response(TraceId::random()).map(|body| BodyWith::new(body, None)));
     match record {
         Some(record) => {
             let response = response.map(|body| body.boxed_unsync());
@@ -120,22 +122,12 @@ pub async fn handle(gateways: &Gateways, client: &Client, request: Request<Incom
     }
 }
 
-async fn handle_unlogged(
-    gateways: &Gateways,
-    client: &Client,
-    request: Request<Incoming>,
-) -> Response<Counted> {
-    match route(gateways, client, request).await {
-        Ok(response) => response,
-        Err(error) => error.response(TraceId::random()).map(|body| BodyWith::new(body, None)),
-    }
-}
-
 /// Finds the request's route, and counts the request for it.
 async fn route(
     gateways: &Gateways,
     client: &Client,
     mut request: Request<Incoming>,
+    record: Option<&mut Record>,
 ) -> Result<Response<Counted>, RouteError> {
     if is_reserved_path(request.uri().path()) {
         return Err(RESERVED);
@@ -200,9 +192,10 @@ async fn route(
         trace.report_failure(gateways.shared.network.telemetry(), &rule, &method, uri.path(), error.1);
         if is_grpc_call { grpc_unavailable(error.1, trace.id()) } else { error.response(trace.id()) }
     });
-    let mut response = response.map(|body| BodyWith::new(body, Some(active)));
-    response.extensions_mut().insert(rule); // For the access log.
-    Ok(response)
+    if let Some(record) = record {
+        record.set_route(&rule.route);
+    }
+    Ok(response.map(|body| BodyWith::new(body, Some(active))))
 }
 
 /// `None` if the route's namespace has its share.
@@ -279,7 +272,8 @@ impl Exchange<'_> {
         let (body, fault) = watched(body, rule.max_body_bytes);
         let body = self.change(&rule.changes, &mut parts, body)?;
         let outcome = match &rule.retry {
-            Some(retry) => self.attempts(retry, parts, body).await,
+            // Boxed, so that all other requests stay small.
+            Some(retry) => Box::pin(self.attempts(retry, parts, body)).await,
             None => self.attempt(parts, body).await,
         };
         let fault = fault.and_then(|fault| fault.get().copied());
@@ -474,7 +468,7 @@ fn host_of(request: &Request<Incoming>) -> Result<String, RouteError> {
         return Err(DOTS);
     }
     if request.uri().authority().is_none()
-        && let Some(host) = header.and_then(|host| host.to_str().ok()).filter(|host| is_plain_name(host))
+        && let Some(host) = header.and_then(|host| host.to_str().ok()).and_then(plain_name)
     {
         return Ok(host.trim_end_matches('.').to_owned());
     }
@@ -489,18 +483,20 @@ fn host_of(request: &Request<Incoming>) -> Result<String, RouteError> {
     Ok(authority.host().trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// Whether a host needs no parsing, as most do.
-fn is_plain_name(host: &str) -> bool {
+/// The name in a `Host` header that needs no full parsing, as most do.
+fn plain_name(host: &str) -> Option<&str> {
+    let (name, port) = host.split_once(':').unwrap_or((host, ""));
     let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
-    !host.is_empty() && host.bytes().all(is_plain)
+    (!name.is_empty() && name.bytes().all(is_plain) && port.bytes().all(|byte| byte.is_ascii_digit()))
+        .then_some(name)
 }
 
 /// The protocol to which an HTTP/1.1 client wants to upgrade its connection.
 fn upgrade_of(request: &Parts) -> Option<HeaderValue> {
+    let protocol = request.headers.get(header::UPGRADE)?;
     let names = request.headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
     let is_requested =
         names.flat_map(|names| names.split(',')).any(|name| name.trim().eq_ignore_ascii_case("upgrade"));
-    let protocol = request.headers.get(header::UPGRADE)?;
     // A client that offers HTTP/2 this way can go on with HTTP/1.1.
     let is_http2 = protocol.to_str().ok()?.split(',').any(|name| name.trim().eq_ignore_ascii_case("h2c"));
     (is_requested && !is_http2 && request.version == Version::HTTP_11).then(|| protocol.clone())
@@ -527,7 +523,9 @@ fn prepare(parts: &mut Parts, client: &Client, seen: Seen<'_>, upgrade: Option<H
         headers.insert(header::HOST, host);
     }
     // From here on, the header alone names the host: filters may change it.
-    if let Some(path) = parts.uri.path_and_query().cloned() {
+    if parts.uri.authority().is_some()
+        && let Some(path) = parts.uri.path_and_query().cloned()
+    {
         parts.uri = path.into();
     }
     // Clients could forge these headers.
@@ -567,7 +565,10 @@ fn remove_connection_headers(headers: &mut HeaderMap) {
     let mut hop_by_hop: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
     if hop_by_hop.contains(&header::CONNECTION) {
         let lists = headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
-        let listed = lists.flat_map(|names| names.split(',').filter_map(|name| name.trim().parse().ok()));
+        // The usual `keep-alive` is covered above, and parsing it would allocate.
+        let listed = lists
+            .filter(|names| *names != "keep-alive")
+            .flat_map(|names| names.split(',').filter_map(|name| name.trim().parse().ok()));
         // These two headers are never hop-by-hop, and removing them would change the message's meaning.
         hop_by_hop.extend(listed.filter(|name| ![header::HOST, header::CONTENT_LENGTH].contains(name)));
     }
@@ -589,7 +590,11 @@ fn correct_length(response: &mut Response<Body>, is_head: bool) {
     let is_sent = !is_head && response.status() != StatusCode::NOT_MODIFIED;
     let known = response.body().size_hint().exact().filter(|_| is_sent);
     if let header::Entry::Occupied(mut lengths) = response.headers_mut().entry(header::CONTENT_LENGTH) {
-        let length = known.map_or_else(|| lengths.get().clone(), HeaderValue::from);
+        let digits = lengths.get().to_str().ok().filter(|text| !text.starts_with(['+', '0']));
+        let named = digits.and_then(|digits| digits.parse::<u64>().ok());
+        let length = known
+            .filter(|known| named != Some(*known))
+            .map_or_else(|| lengths.get().clone(), HeaderValue::from);
         lengths.insert(length);
     }
 }
@@ -604,6 +609,7 @@ mod tests {
             (false, 200, &["0"][..], &["4"][..]),
             (false, 200, &["100"], &["4"]),
             (false, 200, &["4", "+9"], &["4"]),
+            (false, 200, &["+4"], &["4"]),
             (false, 200, &[], &[]),
             (true, 200, &["100", "100"], &["100"]),
             (false, 304, &["100"], &["100"]),

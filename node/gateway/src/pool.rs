@@ -169,7 +169,7 @@ impl Pool {
             let was_used = kept.is_some();
             let mut connection = match kept {
                 Some(kept) => kept,
-                None => Connection::open(endpoint).await.map_err(not_accepted)?,
+                None => Box::pin(Connection::open(endpoint)).await.map_err(not_accepted)?,
             };
             let mut request = original.copy();
             *request.version_mut() = Version::HTTP_11;

@@ -439,6 +439,10 @@ impl Rule {
     /// evenly, so the split approaches the weights after only a few.
     pub fn choose(&self) -> Option<(&Target, usize)> {
         const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
+        // All threads write to the counter, which a single backend does not need.
+        if let [only] = &self.backends[..] {
+            return (only.weight > 0).then_some((only, 0));
+        }
         let total: u64 = self.backends.iter().map(|target| u64::from(target.weight)).sum();
         let place = self.requests.fetch_add(1, Relaxed).wrapping_mul(GOLDEN_RATIO) >> 32;
         let mut place = (place * total) >> 32;

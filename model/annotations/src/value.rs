@@ -8,6 +8,7 @@ use naru_model::{
     sleep,
     validation::names::{is_dns1123_label, is_dns1123_subdomain},
 };
+use naru_routing::{Options, client_limits, source_range};
 use naru_wasm_options::{PREFIX, WasmOptions};
 
 /// The values that a setting may have.
@@ -94,6 +95,21 @@ pub(crate) const HTTPS_URL: ValueType = ValueType::Text("a URL that begins with 
 pub(crate) const CERTIFICATE: ValueType = ValueType::Text("acme, or secret/NAME", |text| {
     text == "acme" || text.strip_prefix("secret/").is_some_and(is_dns1123_subdomain)
 });
+
+pub(crate) const BODY_SIZE: ValueType =
+    ValueType::Text(client_limits::BODY_SIZE_FORMAT, |text| client_limits::parse_body_size(text).is_some());
+
+pub(crate) const REQUEST_RATE: ValueType =
+    ValueType::Text(client_limits::REQUESTS_FORMAT, |text| client_limits::parse_rate(text).is_some());
+
+pub(crate) const CONNECTIONS: ValueType =
+    ValueType::Text(client_limits::CONNECTIONS_FORMAT, |text| client_limits::parse_count(text).is_some());
+
+pub(crate) const PROXIES: ValueType =
+    ValueType::Text("up to 64 addresses or CIDR ranges, with commas", |text| {
+        text.split(',').count() <= Options::MAX_TRUSTED_PROXIES
+            && text.split(',').all(|item| source_range(item.trim()).is_some())
+    });
 
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())

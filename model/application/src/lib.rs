@@ -38,7 +38,9 @@ pub use failure::{failure_log, is_failure, last_service_exit};
 pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
 pub use objects::{deployment, internal_address, service};
 pub use scaling::{keep_awake, scales_to_zero};
-pub use spec::{Application, ApplicationSpec, Canary, Exposure, Limits, ProgramKind, Storage, Tls, Version};
+pub use spec::{
+    Application, ApplicationSpec, Canary, ClientLimits, Exposure, Limits, ProgramKind, Storage, Tls, Version,
+};
 pub use status::{ApplicationStatus, ReleaseState, VersionRecord, VersionState, conditions};
 pub use task_state::{TaskFailure, TaskState};
 pub use template::{DATA_STORE_ANNOTATIONS, TemplateContext, TemplatePatchError, pod_template};

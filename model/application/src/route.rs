@@ -1,10 +1,10 @@
 //! An application's HTTPRoute. It is untyped, so that an update keeps all fields that users have added.
 
-use naru_routing::{GATEWAY_GROUP, default_gateway, entrance};
+use naru_routing::{GATEWAY_GROUP, client_limits, default_gateway, entrance};
 use serde_json::{Value, json};
 
 use crate::{
-    ApplicationSpec,
+    ApplicationSpec, ClientLimits,
     manifest::items,
     names::{ApplicationName, Track},
     objects::SERVICE_PORT,
@@ -33,6 +33,7 @@ pub fn manifest(
     let tls =
         spec.tls.as_ref().map_or_else(|| "acme".to_owned(), |tls| format!("secret/{}", tls.secret_name));
     route["metadata"]["annotations"][entrance::TLS] = json!(tls);
+    set_limits(&mut route["metadata"]["annotations"], &spec.client_limits);
     route["spec"]["hostnames"] = json!(hosts);
 
     let mut rules: Vec<_> = items(&route["spec"]["rules"]).cloned().collect();
@@ -56,6 +57,19 @@ pub fn manifest(
     }
     route["spec"]["rules"] = Value::Array(rules);
     route
+}
+
+/// The annotation of a removed limit becomes `null`, so that a merge patch deletes it.
+fn set_limits(annotations: &mut Value, limits: &ClientLimits) {
+    for (name, limit) in [
+        (client_limits::BODY_SIZE, limits.body_size.as_ref().map(|size| size.0.clone())),
+        (client_limits::REQUESTS, limits.requests.clone()),
+        (client_limits::CONNECTIONS, limits.connections.map(|count| count.to_string())),
+    ] {
+        if limit.is_some() || annotations.get(name).is_some() {
+            annotations[name] = json!(limit);
+        }
+    }
 }
 
 /// The route's host names.

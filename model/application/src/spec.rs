@@ -58,6 +58,9 @@ pub struct ApplicationSpec {
     /// A certificate of your own. Without one, a cluster that has an ACME account orders certificates for the hosts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
+    /// The limits that gateways apply to the clients of a public application.
+    #[serde(skip_serializing_if = "ClientLimits::is_empty")]
+    pub client_limits: ClientLimits,
     /// The number of pods. They never idle unless `idleTimeout` or `scaleToZero` is set, too. The default is 1, or 2 for a
     /// stateless WebAssembly service on several nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -187,6 +190,23 @@ pub struct Limits {
     pub request_timeout: Option<String>,
 }
 
+/// The limits for each client, which is an IPv4 address or an IPv6 /64 network. Each node counts on its own.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "dev.naru.v1alpha1.ClientLimits", transform = schema::object)]
+pub struct ClientLimits {
+    /// The largest body of a request, such as `10Mi`. A larger one gets 413.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schemas::Quantity>")]
+    pub body_size: Option<Quantity>,
+    /// The requests per second, minute or hour, such as `20/s`, `600/m` or `1000/h`. Further ones get 429.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests: Option<String>,
+    /// The requests in flight and open WebSockets. Further ones get 429.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connections: Option<i32>,
+}
+
 /// The share of a version that runs beside the stable one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -268,6 +288,13 @@ impl Storage {
     /// A list for a message, such as `files in /a and files in /b`. Empty if nothing is kept.
     pub fn describe(&self) -> String {
         self.paths.iter().map(|path| format!("files in {path}")).collect::<Vec<_>>().join(" and ")
+    }
+}
+
+impl ClientLimits {
+    /// Whether no limit is set.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
     }
 }
 

@@ -14,11 +14,12 @@ use naru_model::{
     quantity::Quantity,
     validation::{FieldErrors, Path, names},
 };
+use naru_routing::client_limits::{BODY_SIZE_FORMAT, REQUESTS_FORMAT, parse_body_size, parse_rate};
 use naru_wasm_options::{WasmOptions, check_store_name};
 use serde_json::Value;
 
 use crate::{
-    Application, ApplicationSpec, Exposure, Limits, ProgramKind, Storage, Version, handlers,
+    Application, ApplicationSpec, ClientLimits, Exposure, Limits, ProgramKind, Storage, Version, handlers,
     names::ApplicationName,
 };
 
@@ -41,6 +42,7 @@ pub fn validate(application: &Application, errors: &mut FieldErrors) {
     version(&spec.version, &path, errors);
     exposure(spec, &path, errors);
     hosts(&spec.hosts, &path.child("hosts"), errors);
+    client_limits(&spec.client_limits, &path.child("clientLimits"), errors);
     scaling(spec, &path, errors);
     handlers::validate(spec, &path, errors);
     if let Some(kept) = &spec.storage {
@@ -118,6 +120,18 @@ fn limits(limits: &Limits, path: &Path, errors: &mut FieldErrors) {
     duration(limits.request_timeout.as_deref(), "request-timeout", &path.child("requestTimeout"), errors);
 }
 
+fn client_limits(limits: &ClientLimits, path: &Path, errors: &mut FieldErrors) {
+    if let Some(size) = limits.body_size.as_ref().filter(|size| parse_body_size(&size.0).is_none()) {
+        errors.invalid(&path.child("bodySize"), size.0.as_str(), &format!("must be {BODY_SIZE_FORMAT}"));
+    }
+    if let Some(rate) = limits.requests.as_deref().filter(|rate| parse_rate(rate).is_none()) {
+        errors.invalid(&path.child("requests"), rate, &format!("must be {REQUESTS_FORMAT}"));
+    }
+    if let Some(count) = limits.connections.filter(|count| *count < 1) {
+        errors.invalid(&path.child("connections"), count, "must be greater than 0");
+    }
+}
+
 fn size(size: Option<&ApiQuantity>, path: &Path, errors: &mut FieldErrors) {
     if let Some(size) = size
         && !Quantity::try_from(size).is_ok_and(|size| size.value() >= MIN_SIZE)
@@ -143,6 +157,7 @@ fn exposure(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
         let fields = [
             ("hosts", !spec.hosts.is_empty()),
             ("tls", spec.tls.is_some()),
+            ("clientLimits", !spec.client_limits.is_empty()),
             ("canary", spec.canary.is_some()),
         ];
         forbid(
@@ -293,6 +308,11 @@ mod tests {
                 "podTemplatePatch.spec.nodeSelectr",
             ),
             (json!({ "hosts": many_hosts }), "hosts"),
+            (
+                json!({ "clientLimits": { "bodySize": "8m", "requests": "1/d", "connections": 0 } }),
+                "clientLimits.bodySize clientLimits.requests clientLimits.connections",
+            ),
+            (json!({ "expose": "Private", "clientLimits": { "connections": 1 } }), "clientLimits"),
             (
                 json!({ "expose": "Private", "hosts": ["a.test"], "tls": { "secretName": "a" }, "canary": {} }),
                 "hosts tls canary",

@@ -6,6 +6,7 @@ use super::{
     Cluster, GATEWAY_CONTROLLER, Objects, Routing,
     backends::{Backends, TlsTarget, UsedTargets, targets},
     budget::{self, Budgets},
+    client_limits::RouteLimits,
     default_gateway,
     entrance::CertificateSource,
     expressions, filters,
@@ -175,6 +176,7 @@ fn attach_one(
             attachments,
             is_wildcard_narrow: false,
             rules: route.rules,
+            limits: RouteLimits::from_annotations(&route.metadata.annotations),
             certificates: Vec::new(),
             version: route_check::version(route.metadata),
         };

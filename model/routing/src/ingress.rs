@@ -14,6 +14,7 @@ use super::{
     Cluster, GatewayPort, GatewayService, Objects, Routing,
     backends::check_type,
     budget::{self, BYTES_PER_MATCH, Budgets},
+    client_limits::RouteLimits,
     entrance::CertificateSource,
     expressions,
     host_owners::HostOwners,
@@ -136,7 +137,7 @@ pub(super) fn route(
                     entrance: None,
                     client_validation: None,
                     backend_certificate: None,
-                    options,
+                    options: options.clone(),
                 };
                 routing.table.parts.insert(part.to_owned(), Part::Listener(listener));
             }
@@ -402,6 +403,13 @@ impl Annotated<'_> {
             created: created.map(|time| time.0.to_string()).unwrap_or_default(),
             attachments: listeners.iter().map(attachment).collect(),
             is_wildcard_narrow: true,
+            limits: self
+                .ingress
+                .metadata
+                .annotations
+                .as_ref()
+                .map(RouteLimits::from_annotations)
+                .unwrap_or_default(),
             rules,
             ..Route::default()
         })

@@ -139,7 +139,8 @@ impl<'a> Listeners<'a> {
             for listener in gateway_listeners().filter(|listener| listener.is_usable()) {
                 let node_port = service.and_then(|service| node_port(service, listener.port()?));
                 if let Some(node_port) = node_port {
-                    let part = listener.to_part(node_port, options, certificate.clone().ok().flatten());
+                    let part =
+                        listener.to_part(node_port, options.clone(), certificate.clone().ok().flatten());
                     routing.table.parts.insert(listener.part.clone(), part);
                 }
             }

@@ -5,7 +5,7 @@
 use naru_model::telemetry::{GROUP, VERSION};
 use serde::{Deserialize, Serialize};
 
-use crate::{Meta, ObjectKey, entrance::CertificateSource};
+use crate::{Meta, ObjectKey, client_limits, entrance::CertificateSource};
 
 /// The route that a node's gateways should follow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,11 +31,14 @@ pub fn path(route: &ObjectKey) -> String {
     format!("/apis/{GROUP}/{VERSION}/namespaces/{}/routes/{}", route.namespace, route.name)
 }
 
-/// Identifies a route's spec and its certificate, whose annotation does not change the generation.
+/// Identifies a route's spec, and its certificate and limits, whose annotations do not change the generation.
 pub fn version(route: &Meta) -> String {
     let secret = match CertificateSource::new(&route.annotations) {
         Some(CertificateSource::Secret(name)) => name,
         Some(CertificateSource::Acme) | None => "",
     };
-    format!("{}/{}/{secret}", route.uid, route.generation)
+    let limits = client_limits::ANNOTATIONS
+        .map(|name| route.annotations.get(name).map_or("", String::as_str))
+        .join(" ");
+    format!("{}/{}/{secret} {limits:.128}", route.uid, route.generation).trim_end().to_owned()
 }

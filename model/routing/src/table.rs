@@ -11,7 +11,7 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{host_owners::Domains, objects::ObjectKey};
+use super::{client_limits::RouteLimits, host_owners::Domains, objects::ObjectKey};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Table {
@@ -180,19 +180,29 @@ pub struct ClientValidation {
 }
 
 /// Options of a gateway, from its annotations.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
     pub logs_requests: bool,
     /// Whether connections come through a balancer that speaks the PROXY protocol.
     pub has_balancer: bool,
+    /// The address ranges of the proxies that may name a client. An invalid range is empty, and matches nobody.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<String>,
 }
 
 impl Options {
+    /// Each request is compared with all trusted ranges.
+    pub const MAX_TRUSTED_PROXIES: usize = 64;
+
     pub(super) fn from_annotations(annotations: &BTreeMap<String, String>) -> Self {
         let is_set = |name| annotations.get(name).is_some_and(|value| value == "true");
+        let proxies =
+            annotations.get("gateway.naru.dev/trusted-proxies").into_iter().flat_map(|list| list.split(','));
+        let range = |text: &str| source_range(text.trim()).map(|range| range.to_string()).unwrap_or_default();
         Self {
             logs_requests: is_set("gateway.naru.dev/access-log"),
             has_balancer: is_set("gateway.naru.dev/proxy-protocol"),
+            trusted_proxies: proxies.take(Self::MAX_TRUSTED_PROXIES).map(range).collect(),
         }
     }
 }
@@ -215,6 +225,8 @@ pub struct Route {
     /// Whether `*` in hostnames matches exactly one DNS label, as in Ingresses, rather than several.
     pub is_wildcard_narrow: bool,
     pub rules: Vec<Rule>,
+    #[serde(default, skip_serializing_if = "RouteLimits::is_empty")]
+    pub limits: RouteLimits,
     /// The certificates with which the entrance serves the route's hosts. Plain HTTP is redirected while they are valid.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<Certificate>,

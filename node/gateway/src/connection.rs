@@ -75,6 +75,15 @@ pub struct Handshake {
     pub chain: ClientChain,
 }
 
+impl Client {
+    /// The client at `address`, for which this one is a proxy.
+    pub fn proxied_for(&self, address: SocketAddr, gateways: &Gateways) -> Self {
+        // A proxy on this host may have remote clients. A remote one cannot make a client local.
+        let is_local = self.is_local && gateways.shared.network.is_local_client(address.ip());
+        Self { address, address_header: address_header(address), is_local, ..self.clone() }
+    }
+}
+
 impl ServesConnections for Entrance {
     fn serve(&self, stream: TcpStream) -> Result<(), TcpStream> {
         let Ok(address) = stream.peer_addr() else { return Ok(()) }; // The client is gone.
@@ -117,15 +126,16 @@ fn address_header(client: SocketAddr) -> HeaderValue {
 }
 
 async fn serve(gateways: Gateways, mut client: Client, mut stream: TcpStream) {
-    let port = gateways.shared.router.load().port(client.node_port).map(|port| (port.is_tls, port.options));
-    let Some((is_tls, options)) = port else { return };
-    if options.has_balancer {
+    let port = gateways.shared.router.load().port(client.node_port).map(|port| {
+        (port.is_tls, port.options.has_balancer, port.proxies.admits_balancer(client.address.ip()))
+    });
+    let Some((is_tls, has_balancer, is_trusted)) = port else { return };
+    if has_balancer {
+        if !is_trusted {
+            return tracing::debug!(client = %client.address, "a connection is not from a trusted proxy");
+        }
         match tokio::time::timeout(TIMEOUT, proxy_protocol::read(&mut stream)).await {
-            Ok(Ok(Some(address))) => {
-                (client.address, client.address_header) = (address, address_header(address));
-                // A balancer on this host may have remote clients. A remote one cannot make a client local.
-                client.is_local &= gateways.shared.network.is_local_client(address.ip());
-            }
+            Ok(Ok(Some(address))) => client = client.proxied_for(address, &gateways),
             Ok(Ok(None)) => {}
             Ok(Err(error)) => {
                 return tracing::debug!(client = %client.address, %error, "a connection is refused");

@@ -28,6 +28,7 @@ use super::{
     backend::{BackendError, BackendSession, is_grpc},
     backend_tls::GatewayCertificate,
     changes::{Changes, Origin, Seen, empty, full, is_preflight},
+    client_limits::ClientPermit,
     connection::{Client, MAX_HEADERS},
     paths::{MatchBudget, MatchedPath},
     plain_path::{has_dot_elements, plain},
@@ -37,12 +38,12 @@ use super::{
     shares::RequestPermit,
     time_limits::TimeLimits,
     trace::RequestTrace,
+    trusted_proxies::FORWARDED_FOR,
 };
 
 /// The maximum number of attempts at a request, whatever its route says.
 const MAX_ATTEMPTS: u32 = 10;
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -84,6 +85,7 @@ const OVER_SHARE: RouteError = RouteError(
 /// Counts a request for its route and its namespace.
 pub struct InFlight {
     request: ActiveRequest,
+    _client_permit: Option<ClientPermit>,
     /// `None` if the namespace has its share.
     permit: Option<RequestPermit>,
 }
@@ -106,8 +108,11 @@ type Counted = BodyWith<Body, Option<Arc<InFlight>>>;
 /// Handles a request: returns the response of its route's backend, or an error response.
 pub async fn handle(gateways: &Gateways, client: &Client, request: Request<Incoming>) -> Response<Counted> {
     let shared = &gateways.shared;
-    let is_logged =
-        shared.router.load().port(client.node_port).is_some_and(|port| port.options.logs_requests);
+    let (is_logged, named) = shared.router.load().port(client.node_port).map_or((false, None), |port| {
+        let named = port.proxies.named_client(client.address.ip(), request.headers());
+        (port.options.logs_requests, named.map(|address| Box::new(client.proxied_for(address, gateways))))
+    });
+    let client = named.as_deref().unwrap_or(client);
     let mut record = is_logged.then(|| Record::new(client, &request));
     let response = route(gateways, client, request, record.as_mut())
         .await
@@ -167,8 +172,13 @@ async fn route(
     let counters = gateways.shared.routes.of(&rule.route);
     let (tracer, name) = (gateways.shared.network.telemetry().gateway_tracer(), counters.name().cloned());
     let trace = RequestTrace::begin(tracer, name.unwrap_or_default(), request.headers_mut());
-    let active =
-        Arc::new(InFlight { request: ActiveRequest::begin([counters]), permit: admit(&rule, client) });
+    let admitted = rule.limiter.admit(client.address.ip());
+    let exceeded = admitted.as_ref().err().copied();
+    let active = Arc::new(InFlight {
+        request: ActiveRequest::begin([counters]),
+        _client_permit: admitted.unwrap_or_default(),
+        permit: admit(&rule, client),
+    });
     let exchange = Exchange {
         gateways,
         client,
@@ -181,17 +191,34 @@ async fn route(
     };
     let method = request.method().clone();
     let is_grpc_call = rule.is_grpc && is_grpc(request.headers());
-    let response = if active.permit.is_some() { exchange.follow(request).await } else { Err(OVER_SHARE) };
+    let response = if let Some(limit) = exceeded {
+        Err(RouteError(StatusCode::TOO_MANY_REQUESTS, limit.text()))
+    } else if active.permit.is_some() {
+        exchange.follow(request).await
+    } else {
+        Err(OVER_SHARE)
+    };
     let status = response.as_ref().map_or_else(|rejection| rejection.0, Response::status);
     active.request.record_response(Some(status.as_u16()), None);
     trace.status.get_or_init(|| status.as_u16());
-    let response = response.unwrap_or_else(|error| {
+    let mut response = response.unwrap_or_else(|error| {
+        if (exceeded.is_some() || status == TOO_LARGE.0) && rule.limiter.may_report() {
+            trace.set_reason(format!(
+                "{} exceeds a limit of {}",
+                client.address.ip().to_canonical(),
+                rule.route
+            ));
+            trace.report_failure(gateways.shared.network.telemetry(), &rule, &method, uri.path(), error.1);
+        }
         if !status.is_server_error() {
             return error.response(trace.id());
         }
         trace.report_failure(gateways.shared.network.telemetry(), &rule, &method, uri.path(), error.1);
         if is_grpc_call { grpc_unavailable(error.1, trace.id()) } else { error.response(trace.id()) }
     });
+    if let Some(limit) = exceeded {
+        response.headers_mut().insert(header::RETRY_AFTER, limit.retry_after_seconds().into());
+    }
     if let Some(record) = record {
         record.set_route(&rule.route);
     }
@@ -276,8 +303,8 @@ impl Exchange<'_> {
             Some(retry) => Box::pin(self.attempts(retry, parts, body)).await,
             None => self.attempt(parts, body).await,
         };
-        let fault = fault.and_then(|fault| fault.get().copied());
-        let (mut response, target) = outcome.map_err(|rejection| fault.unwrap_or(rejection))?;
+        // A backend may respond to a body that was cut off, but it does not know why that happened.
+        let (mut response, target) = fault.and_then(|fault| fault.get().copied()).map_or(outcome, Err)?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let unsolicited = RouteError(
                 StatusCode::BAD_GATEWAY,

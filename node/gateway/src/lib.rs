@@ -19,6 +19,7 @@ mod backend_stream; // One connection to an endpoint.
 mod backend_tls; // TLS with backends.
 mod changes; // Applies route filters.
 mod client_certificates;
+mod client_limits; // The requests and connections of each client.
 mod connection; // Serves client connections.
 mod datagrams; // UDP listeners.
 mod entries; // The table, indexed by host.
@@ -44,6 +45,7 @@ mod tests;
 mod time_limits; // Backend timeouts.
 mod tls;
 mod trace; // A request's span.
+mod trusted_proxies; // Client addresses from HTTP proxies in front.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 

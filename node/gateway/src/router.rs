@@ -23,12 +23,14 @@ use super::{
     backend_tls::GatewayCertificate,
     changes::Changes,
     client_certificates::Validator,
+    client_limits::ClientLimiter,
     connection::Client,
     hosts::Hosts,
     https::{self, CHALLENGE_PATH, HttpsHosts},
     paths::{MatchBudget, MatchedPath, Paths},
     shares::{GatewayPools, NamespaceShares},
     tls::Identity,
+    trusted_proxies::TrustedProxies,
 };
 
 #[derive(Debug, Default)]
@@ -51,6 +53,7 @@ pub struct Port {
     pub is_tls: bool,
     pub has_https_listener: bool,
     pub options: Options,
+    pub proxies: TrustedProxies,
     pub backend_certificate: Option<GatewayCertificate>,
     listeners: Hosts<Option<Arc<Listener>>>,
 }
@@ -97,6 +100,8 @@ pub struct Rule {
     /// The allowed client address ranges. `None` allows all clients.
     pub source_ranges: Option<Vec<IpNet>>,
     pub max_body_bytes: Option<u64>,
+    /// Shared by the rules of the route.
+    pub limiter: Arc<ClientLimiter>,
     pub is_grpc: bool,
     /// The number of requests until now.
     requests: AtomicU64,
@@ -123,7 +128,8 @@ impl ReadyPart {
         let rules = match &part {
             Part::Route(route) => {
                 let shares = pools.shares(&route.namespace);
-                route.rules.iter().map(|rule| Arc::new(Rule::new(route, rule, &shares))).collect()
+                let limiter = Arc::new(ClientLimiter::new(&pools.clients, &route.name, route.limits));
+                route.rules.iter().map(|rule| Arc::new(Rule::new(route, rule, &shares, &limiter))).collect()
             }
             Part::Listener(_) => Vec::new(),
         };
@@ -237,7 +243,8 @@ impl Router {
                 number: spec.port,
                 is_tls: spec.protocol.has_tls(),
                 has_https_listener: false,
-                options: spec.options,
+                options: spec.options.clone(),
+                proxies: TrustedProxies::new(&spec.options.trusted_proxies),
                 backend_certificate: own.map(|own| GatewayCertificate(Arc::clone(&own.certificate))),
                 listeners: Hosts::default(),
             });
@@ -410,7 +417,12 @@ impl Listener {
 }
 
 impl Rule {
-    fn new(route: &Route, spec: &naru_routing::Rule, shares: &Arc<NamespaceShares>) -> Self {
+    fn new(
+        route: &Route,
+        spec: &naru_routing::Rule,
+        shares: &Arc<NamespaceShares>,
+        limiter: &Arc<ClientLimiter>,
+    ) -> Self {
         let compile = |pattern: &str| {
             let compiled = Expression::new(pattern)
                 .inspect_err(|error| tracing::warn!(pattern, %error, "a route's expression matches nothing"));
@@ -429,7 +441,8 @@ impl Rule {
             retry: spec.retry.clone(),
             source_ranges: (!spec.source_ranges.is_empty())
                 .then(|| spec.source_ranges.iter().filter_map(|range| source_range(range)).collect()),
-            max_body_bytes: spec.max_body_bytes,
+            max_body_bytes: spec.max_body_bytes.into_iter().chain(route.limits.body_bytes).min(),
+            limiter: Arc::clone(limiter),
             is_grpc: spec.is_grpc,
             requests: AtomicU64::new(0),
         }
@@ -494,11 +507,11 @@ mod tests {
         ReadyPart::new(Part::Listener(listener), &GatewayPools::default())
     }
 
-    fn rule(weights: &[u32]) -> Rule {
+    fn rule(weights: &[u32]) -> Arc<Rule> {
         let backends =
             weights.iter().map(|weight| Backend { weight: *weight, service: None, filters: vec![] });
         let route = route(naru_routing::Rule { backends: backends.collect(), ..Default::default() });
-        Rule::new(&route, &route.rules[0], &GatewayPools::default().shares(""))
+        ReadyPart::new(Part::Route(route), &GatewayPools::default()).rules.remove(0)
     }
 
     #[test]

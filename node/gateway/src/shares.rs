@@ -11,7 +11,7 @@ use std::{
 use naru_shares::{Exhausted, Permit, Pool, Share};
 use parking_lot::Mutex;
 
-use super::{connection::MAX_CONNECTIONS, mirror::MAX_COPIES};
+use super::{client_limits::ClientCounts, connection::MAX_CONNECTIONS, mirror::MAX_COPIES};
 
 /// The maximum number of requests and streams in flight on a node. With HTTP/2, a connection carries many.
 const MAX_REQUESTS: u64 = 32_768;
@@ -24,6 +24,7 @@ pub struct GatewayPools {
     requests: Pool,
     copies: Pool,
     recorded_bytes: Pool,
+    pub clients: Arc<ClientCounts>,
 }
 
 /// A namespace's accounts in the [`GatewayPools`].
@@ -52,6 +53,7 @@ impl Default for GatewayPools {
             requests: Pool::new("gateway requests", MAX_REQUESTS),
             copies: Pool::new("mirrored requests", MAX_COPIES),
             recorded_bytes: Pool::new("bytes for retries", MAX_RECORDED_BYTES),
+            clients: Arc::default(),
         }
     }
 }

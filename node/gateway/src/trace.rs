@@ -1,6 +1,6 @@
 //! The gateway's span of a request. It lasts until the response begins.
 //!
-//! If the gateway itself responds with a server error, it leaves the record and the log line that no container has.
+//! If the gateway itself responds with a server error or enforces a limit, it leaves the record and the log line that no container has.
 
 use std::sync::{Arc, OnceLock};
 
@@ -74,14 +74,15 @@ impl<'a> RequestTrace<'a> {
         let Some(service) = rule.backends.get(backend).and_then(|backend| backend.service.as_ref()) else {
             return tracing::info!(route = rule.route, "{line}");
         };
+        let status = self.status.get().copied().unwrap_or_default();
         let record = RequestRecord {
             context: self.hop.context,
             parent: self.hop.parent,
             trigger: Trigger::Http(method_name(method)),
             path: truncated(path, MAX_PATH).to_owned(),
-            status: self.status.get().copied().unwrap_or_default(),
+            status,
             period: Period::until_now(self.hop.started_at),
-            failure: Some(Box::new(RequestFailure::new("gateway", &reason, ""))),
+            failure: (status >= 500).then(|| Box::new(RequestFailure::new("gateway", &reason, ""))),
             wake_up: self.wake_up.get().copied(),
             ..RequestRecord::default()
         };

@@ -107,10 +107,13 @@ impl Records {
         if is_error { self.failures.push(entry, drop) } else { self.successes.push(entry, drop) }
     }
 
-    /// Adds a request that no container has recorded, with its log line.
+    /// Adds a request that no container has recorded, with its log line. One that exceeded a limit is no error.
     pub fn add_gateway_failure(&mut self, record: RequestRecord, line: &str) {
         let (now, request) = (record.period.end, Some(record.context.span_id));
-        self.intervals.count_request(now, record.period.duration(), true);
+        let is_error = record.is_error();
+        if is_error {
+            self.intervals.count_request(now, record.period.duration(), true);
+        }
         let origin = Arc::new(Origin { pod: String::new(), container: "gateway".into() });
         let text = format!("naru: {line}").into();
         self.add_line(LogEntry {
@@ -121,7 +124,7 @@ impl Records {
             request,
         });
         let entry = RequestEntry { sequence: self.next_sequence(now), origin, record };
-        self.failures.push(entry, drop);
+        if is_error { self.failures.push(entry, drop) } else { self.successes.push(entry, drop) }
     }
 
     /// Counts a request, also one of which there is no record.

@@ -29,7 +29,14 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         "{name} has queues or schedules, which call an HTTP handler: set `expose` to private or public, or remove them"
     );
     if exposure != Exposure::Public {
-        merged.exclude(&["hosts", "tls-secret"], &format!("{name} is not public"))?;
+        let keys = [
+            "hosts",
+            "tls-secret",
+            "limits.body-size",
+            "limits.connections-per-client",
+            "limits.requests-per-client",
+        ];
+        merged.exclude(&keys, &format!("{name} is not public"))?;
     }
     if kind == ProgramKind::Subscriber {
         merged.exclude(&IDLING_KEYS, &format!("{name} subscribes to messages, so it is never idle"))?;

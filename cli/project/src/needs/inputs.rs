@@ -124,6 +124,7 @@ impl Inputs {
                 memory: args.memory.clone(),
                 cpu: args.cpu.clone(),
                 request_timeout: args.request_timeout.clone(),
+                ..Limits::default()
             },
             ..flags
         };

@@ -18,15 +18,18 @@ use super::{
 };
 
 /// Each key of `naru.toml` with its flag, and its path in the spec. The values of those without a path are not merged here.
-const KEYS: [(&str, &str, &[&str]); 22] = [
+const KEYS: [(&str, &str, &[&str]); 25] = [
     ("allow-missing", "--allow-missing", &[]),
     ("args", "-- ARGS", &["args"]),
     ("expose", "--expose", &["expose"]),
     ("health-path", "--health-path", &["healthPath"]),
     ("hosts", "--host", &["hosts"]),
+    ("limits.body-size", "", &["clientLimits", "bodySize"]),
+    ("limits.connections-per-client", "", &["clientLimits", "connections"]),
     ("limits.cpu", "--cpu", &["limits", "cpu"]),
     ("limits.memory", "--memory", &["limits", "memory"]),
     ("limits.request-timeout", "--request-timeout", &["limits", "requestTimeout"]),
+    ("limits.requests-per-client", "", &["clientLimits", "requests"]),
     ("migrations", "--migrations", &["migrations"]),
     ("pod-template-patch", "", &["podTemplatePatch"]),
     ("port", "--port", &["port"]),

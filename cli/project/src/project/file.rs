@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow};
 use naru_annotations::edit_distance;
 use naru_application::{names::ApplicationName, queue::check_schedule};
 use naru_model::validation::names::is_dns1123_label;
+use naru_routing::client_limits::{BODY_SIZE_FORMAT, REQUESTS_FORMAT, parse_body_size, parse_rate};
 use schemars::JsonSchema;
 use serde::{
     Deserialize, Deserializer, Serialize,
@@ -175,6 +176,14 @@ pub struct Limits {
     /// The time in which a WebAssembly guest must begin a response, such as `30s`. Flag: `--request-timeout`.
     #[serde(deserialize_with = "timeout")]
     pub request_timeout: Option<String>,
+    /// The largest body of a request to a public application, such as `10Mi`. A larger one gets 413.
+    #[serde(deserialize_with = "body_size")]
+    pub body_size: Option<String>,
+    /// The rate of [each client](client-limits.md), such as `20/s`, `600/m` or `1000/h`. Further requests get 429.
+    #[serde(deserialize_with = "rate")]
+    pub requests_per_client: Option<String>,
+    /// The requests in flight and WebSockets of [each client](client-limits.md). Further ones get 429.
+    pub connections_per_client: Option<NonZeroU16>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -318,6 +327,8 @@ checked! {
     object_name: one(checks::object_name) -> String;
     url_path: one(checks::url_path) -> String;
     size: one(checks::size) -> String;
+    body_size: one(|text| parse_body_size(text).map(|_| text.to_owned()).ok_or_else(|| format!("must be {BODY_SIZE_FORMAT}"))) -> String;
+    rate: one(|text| parse_rate(text).map(|_| text.to_owned()).ok_or_else(|| format!("must be {REQUESTS_FORMAT}"))) -> String;
     cores: one(checks::cores) -> String;
     timeout: one(checks::timeout) -> String;
     idle_timeout: one(checks::idle_timeout) -> String;
@@ -401,6 +412,7 @@ mod tests {
                 "[[queues]]\nname = 'a'\nmaxAttempts = 3",
                 "line 3: unknown key `maxAttempts`: did you mean `max-attempts`?",
             ),
+            ("[limits]\nrequests-per-client = 5", "line 2: \"5\": must be a number above zero per second"),
             ("[limits]\nmemory = 128", "line 2: \"128\": must be a size of at least 1M"),
             ("hosts = ['https://a.example']", "line 1: \"https://a.example\": must be a DNS name"),
             ("[env]\nA = 1\nB = 1.10", "line 3: the value must be a string"),

@@ -69,11 +69,12 @@ function toRequest(incoming, path) {
   const fields = incoming.getHeaders();
   const [forwarded] = fields.get("x-forwarded-proto");
   const scheme = forwarded && decodeLatin1(forwarded) === "https" ? "https" : "http";
-  const host = incoming.getAuthority() ?? "localhost";
+  const host = requestedHost(incoming.getAuthority() ?? "localhost", fields);
   const url = `${scheme}://${host}${path}`;
   const readHeaders = () => {
     const headers = fromFields(fields);
     headers.set("host", host);
+    headers.delete("naru-service-binding");
     // Workers and Hono read this header. A gateway replaces a client's `x-real-ip`, but passes this one on.
     const client = headers.get("x-real-ip");
     if (client === null) headers.delete("cf-connecting-ip");
@@ -82,6 +83,18 @@ function toRequest(incoming, path) {
   };
   const body = method === "GET" || method === "HEAD" ? null : new IncomingBody(types.Request, incoming, fields);
   return incomingRequest(method, url, readHeaders, body);
+}
+
+/**
+ * The host of the request's URL. A service binding addresses the Service by its bare name, and forwards the host that
+ * its caller has used. A visitor gains nothing by imitating that, because gateways replace `x-forwarded-host`.
+ */
+function requestedHost(authority, fields) {
+  const read = (name) => fields.get(name).map((value) => decodeLatin1(value))[0] ?? "";
+  if (authority.includes(".") || read("naru-service-binding") !== authority) return authority;
+  const host = read("x-forwarded-host");
+  // It must not add a path, since some paths are only for deliveries.
+  return /^[^\s/\\?#@]+$/.test(host) ? host : authority;
 }
 
 const declaredLength = ({ headers }) => /^\d+$/.exec(headers.get("content-length"))?.[0];

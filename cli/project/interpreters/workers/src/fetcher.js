@@ -24,14 +24,27 @@ export function withOrigin(origin, url) {
 
 /** A binding to the application `target` of the same namespace, or to this one if `target` is empty. */
 export function createService({ name, target }) {
-  const send = (request) => {
-    if (!target) return callSelf(request);
-    return fetch(withOrigin(`http://${target}`, request.url), request);
-  };
+  const send = (request) => (target ? callApplication(name, target, request) : callSelf(request));
   return withFailingMembers(
     { fetch: async (input, init) => follow(new Request(input, init), send) },
     (member) => unsupported(`env.${name}.${member}: a service binding has only fetch`),
   );
+}
+
+/** The request is addressed to the Service. From its headers, the callee's interpreter restores the caller's URL. */
+async function callApplication(name, target, request) {
+  const address = withOrigin(`http://${target}`, request.url);
+  const { protocol, host } = new URL(request.url);
+  if (request.headers.has("upgrade")) throw unsupported(`env.${name}.fetch with the header Upgrade`);
+  request.headers.set("naru-service-binding", target);
+  request.headers.set("x-forwarded-host", host);
+  request.headers.set("x-forwarded-proto", protocol.slice(0, -1));
+  try {
+    return await fetch(address, request);
+  } catch (cause) {
+    if (request.signal.aborted) throw cause;
+    throw new TypeError(`env.${name}.fetch cannot reach the application ${target}: ${cause.message}`, { cause });
+  }
 }
 
 /** Adds all other names to `members`, as functions that throw the result of `createError`. */
@@ -51,7 +64,11 @@ export async function follow(request, send) {
   for (let count = 0; count <= MAX_REDIRECTS; count++) {
     const response = await send(new Request(request, { redirect: "manual" }));
     const location = REDIRECT_STATUSES.includes(response.status) && response.headers.get("location");
-    if (!location || request.redirect === "manual") return response;
+    if (!location || request.redirect === "manual") {
+      const fixed = (value) => ({ value, configurable: true });
+      const [url] = request.url.split("#");
+      return Object.defineProperties(response, { url: fixed(url), redirected: fixed(count > 0) });
+    }
     await response.body?.cancel();
     const isGet = request.method === "POST" ? response.status <= 303 : response.status === 303;
     if (request.redirect === "error" || (request.bodyUsed && !isGet))

@@ -25,8 +25,8 @@ pub struct DeploymentArgs {
     /// A Secret of the type kubernetes.io/tls with your own certificate for the hosts.
     #[arg(long, value_name = "NAME", value_parser = checks::object_name)]
     pub tls_secret: Option<String>,
-    /// Run this many pods, which idle only with --idle-timeout [default: 1, or 2 for a stateless WebAssembly service on
-    /// several nodes].
+    /// Run this many pods. A Linux container then sleeps only with --idle-timeout [default: 1, or 2 for a stateless
+    /// WebAssembly service on several nodes].
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
     pub replicas: Option<u16>,
     /// After this time without requests, unload a WebAssembly service, and scale any other server to zero [default: 1m].

@@ -313,8 +313,8 @@ impl Plan {
                 name.name
             );
             ensure!(
-                spec.expose.unwrap_or_default() == Exposure::Public,
-                "{} is not public, so it has no requests to share with a canary: leave out --canary",
+                matches!(spec.expose.unwrap_or_default(), Exposure::Public | Exposure::Private),
+                "{} gets no HTTP requests to share with a canary: leave out --canary",
                 name.name
             );
             ensure!(

@@ -28,6 +28,7 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     if record.version.program == Some(ProgramKind::WithService) {
         let spec = &mut wanted.spec;
         (spec.replicas, spec.idle_timeout, spec.scale_to_zero) = (spec.replicas.min(Some(1)), None, false);
+        (spec.max_replicas, spec.target_requests) = (None, None);
         eprintln!("naru: version {} has a service, so it has one replica and never idles", record.number);
     }
     let secrets = api.secret_names().await?;

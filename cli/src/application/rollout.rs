@@ -65,6 +65,13 @@ pub async fn finish_within(
         drain(api, goal, timeout).await?;
         let live = with_certificate(api, live).await;
         eprintln!("naru: {}", outcome(api, &live));
+        if live.spec.canary.is_some() {
+            eprintln!(
+                "naru: calls to http://{} have that share if they come from WebAssembly; those of Linux containers reach \
+                 only the stable version",
+                api.application.name
+            );
+        }
         let Some(url) = live.status.and_then(|status| status.url) else { return Ok(()) };
         if !is_public {
             eprintln!("naru: its address in the cluster is {}", output::printable(&url, &[]));

@@ -20,7 +20,7 @@ pub struct DeployArgs {
     pub no_build: bool,
     #[command(flatten)]
     pub settings: DeploymentArgs,
-    /// Run the new version beside the current one, with this share of the URL's requests.
+    /// Run the new version beside the current one, with this share of the requests.
     #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u8).range(0..=100))]
     #[arg(conflicts_with_all = ["expose", "host", "tls_secret", "replicas", "idle_timeout", "scale_to_zero"])]
     pub canary: Option<u8>,

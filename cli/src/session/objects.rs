@@ -126,8 +126,8 @@ impl Objects {
             migrations: parts.migrations.clone(),
             ..spec.version.clone()
         };
-        // One pod with a port, which never idles.
-        let single = ApplicationSpec { replicas: Some(1), ..ApplicationSpec::default() };
+        // One pod with a port, which never idles: only a Deployment could be scaled to zero.
+        let single = ApplicationSpec { scale_to_zero: true, ..ApplicationSpec::default() };
         let name = ApplicationName { namespace: String::new(), name: self.name.clone() };
         let template = pod_template(&name, &single, &version, Track::Stable, &parts.context)
             .map_err(|error| anyhow!("cannot apply pod-template-patch of naru.toml: {error}"))?;

@@ -181,7 +181,7 @@ impl Scaling<Application> for Applications {
     }
 
     fn set_scale(&self, application: &mut Application, replicas: i32) {
-        application.spec.replicas = Some(replicas);
+        naru_application::set_scale(&mut application.spec, replicas);
     }
 }
 

@@ -7,6 +7,8 @@
 
 mod address; // `PORT`, and the `Host` of the health check.
 mod adoption;
+pub mod autoscaler;
+pub mod canary_share; // The canary's share of calls to the Service.
 pub mod claim; // The claim with the application's data.
 mod cron_times; // The times of schedules.
 mod defaults; // Comparison of pod templates.
@@ -37,7 +39,7 @@ pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
 pub use failure::{failure_log, is_failure, last_service_exit};
 pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
 pub use objects::{deployment, internal_address, service};
-pub use scaling::{keep_awake, scales_to_zero};
+pub use scaling::{keep_awake, scales_to_zero, set_scale};
 pub use spec::{
     Application, ApplicationSpec, Canary, ClientLimits, Exposure, Limits, ProgramKind, Storage, Tls, Version,
 };

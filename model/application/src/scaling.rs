@@ -37,19 +37,32 @@ impl<'a> Idling<'a> {
     pub fn of(spec: &'a ApplicationSpec, program: ProgramKind) -> Self {
         let exposure = spec.expose.unwrap_or_default();
         let is_chosen = spec.idle_timeout.is_some() || spec.scale_to_zero;
-        let runs_by_default = spec.replicas.is_some() || exposure == Exposure::Tcp;
+        let runs_by_default =
+            exposure == Exposure::Tcp || (program == ProgramKind::Process && spec.replicas.is_some());
         let cannot_idle = matches!(program, ProgramKind::Subscriber | ProgramKind::WithService)
-            || exposure == Exposure::None
-            || spec.replicas == Some(0);
+            || exposure == Exposure::None;
         let timeout = spec.idle_timeout.as_deref().unwrap_or(DEFAULT_IDLE_TIMEOUT);
         if cannot_idle || (runs_by_default && !is_chosen) {
             Self::Never
-        } else if spec.scale_to_zero || program == ProgramKind::Process {
-            Self::ToZero(timeout)
-        } else {
+        } else if !spec.scale_to_zero && program != ProgramKind::Process {
+            // This is in the pod template, so it must not depend on the number of pods.
             Self::InPlace(timeout)
+        } else if spec.replicas == Some(0) {
+            Self::Never
+        } else {
+            Self::ToZero(timeout)
         }
     }
+}
+
+/// Changes only the number of pods, for the subresource `scale`. A `Process` that sleeps by default would stop doing so
+/// once it has `replicas`, so its idle timeout becomes explicit.
+pub fn set_scale(spec: &mut ApplicationSpec, replicas: i32) {
+    let sleeps = matches!(Idling::of(spec, spec.version.program.unwrap_or_default()), Idling::ToZero(_));
+    if sleeps && !spec.scale_to_zero {
+        spec.idle_timeout.get_or_insert_with(|| DEFAULT_IDLE_TIMEOUT.into());
+    }
+    spec.replicas = Some(replicas);
 }
 
 /// Whether the Deployment has no pods while it is idle.
@@ -84,7 +97,8 @@ pub(crate) fn apply(spec: &ApplicationSpec, program: ProgramKind, deployment: &m
     let is_spread = match (spec.replicas, Idling::of(spec, program)) {
         (fixed, Idling::ToZero(timeout)) => {
             annotations.insert(IDLE_TIMEOUT.into(), timeout.into());
-            if *replicas != Some(0) {
+            let is_resumed = fixed.is_some() && !did_scale_to_zero;
+            if *replicas != Some(0) || is_resumed {
                 *replicas = fixed.or((*replicas).filter(|_| !has_default)).or(Some(1));
             }
             false
@@ -195,12 +209,24 @@ mod tests {
             (json!({ "expose": "TCP", "idleTimeout": "5s" }), "1, zero after 5s"),
             (json!({ "expose": "None" }), "1"),
             (json!({ "program": "Stateless", "scaleToZero": true }), "1, zero after 1m"),
-            (json!({ "program": "Stateless", "replicas": 3 }), "3, spread"),
+            (json!({ "program": "Stateless", "replicas": 3 }), "3, spread, in place"),
+            (json!({ "program": "Stateless", "replicas": 0 }), "0, spread, in place"),
+            (json!({ "replicas": 3 }), "3, spread"),
             (json!({ "program": "Stateless", "replicas": 3, "idleTimeout": "5s" }), "3, spread, in place"),
             (json!({ "replicas": 3, "scaleToZero": true }), "3, zero after 1m"),
             (json!({ "replicas": 0, "scaleToZero": true }), "0, spread"),
         ] {
             assert_eq!(applied(live(2, json!({ DEFAULT_REPLICAS: "2" })), spec.clone()), expected, "{spec}");
+        }
+    }
+
+    #[test]
+    fn a_scale_neither_ends_nor_begins_the_sleep_of_a_process() {
+        for (spec, expected) in [(json!({}), "3, zero after 1m"), (json!({ "replicas": 1 }), "3, spread")] {
+            let mut spec: ApplicationSpec = typed(spec);
+            set_scale(&mut spec, 0);
+            set_scale(&mut spec, 3);
+            assert_eq!(applied(live(0, json!({})), json!(spec)), expected);
         }
     }
 

@@ -61,10 +61,16 @@ pub struct ApplicationSpec {
     /// The limits that gateways apply to the clients of a public application.
     #[serde(skip_serializing_if = "ClientLimits::is_empty")]
     pub client_limits: ClientLimits,
-    /// The number of pods. They never idle unless `idleTimeout` or `scaleToZero` is set, too. The default is 1, or 2 for a
-    /// stateless WebAssembly service on several nodes.
+    /// The number of pods, or their minimum with `maxReplicas`. The default is 1, or 2 for a stateless WebAssembly service
+    /// on several nodes. A `Process` with this field keeps running unless `idleTimeout` or `scaleToZero` is set, too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i32>,
+    /// The maximum number of pods. With it, the HorizontalPodAutoscaler `NAME` scales on the requests in flight.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_replicas: Option<i32>,
+    /// The average number of requests in flight per pod that the autoscaler aims for. The default is 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target_requests: Option<i32>,
     /// The time without requests after which a WebAssembly service is unloaded, and any other HTTP server is scaled to
     /// zero, such as `10m`. The default is `1m`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -212,7 +218,8 @@ pub struct ClientLimits {
 #[serde(default)]
 #[schemars(rename = "dev.naru.v1alpha1.Canary", transform = schema::object)]
 pub struct Canary {
-    /// The canary's share of the requests to the application's hosts, from 0 to 100.
+    /// The canary's share of the requests to the application's hosts, and of WebAssembly's calls to `http://NAME`, from 0
+    /// to 100.
     pub percent: i32,
 }
 

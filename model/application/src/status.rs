@@ -60,7 +60,7 @@ pub struct ApplicationStatus {
     /// The number of the version that serves as the canary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary_version: Option<i64>,
-    /// The share of the requests that the route gives the canary now.
+    /// The share of the requests that the canary gets now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary_percent: Option<i32>,
     /// The number of stable pods.

@@ -238,7 +238,7 @@ pub(crate) fn literal(text: &str) -> String {
 }
 
 /// The quantity as the API stores it.
-fn canonical(quantity: &Quantity) -> Quantity {
+pub(crate) fn canonical(quantity: &Quantity) -> Quantity {
     naru_model::quantity::Quantity::try_from(quantity).map_or_else(|_| quantity.clone(), Into::into)
 }
 

@@ -44,6 +44,7 @@ pub fn validate(application: &Application, errors: &mut FieldErrors) {
     hosts(&spec.hosts, &path.child("hosts"), errors);
     client_limits(&spec.client_limits, &path.child("clientLimits"), errors);
     scaling(spec, &path, errors);
+    autoscaling(spec, &path, errors);
     handlers::validate(spec, &path, errors);
     if let Some(kept) = &spec.storage {
         storage(kept, &path.child("storage"), errors);
@@ -158,11 +159,19 @@ fn exposure(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
             ("hosts", !spec.hosts.is_empty()),
             ("tls", spec.tls.is_some()),
             ("clientLimits", !spec.client_limits.is_empty()),
-            ("canary", spec.canary.is_some()),
         ];
         forbid(
             &fields,
             "only a public application has a route: remove this, or make it public",
+            path,
+            errors,
+        );
+    }
+    if matches!(expose, Exposure::Tcp | Exposure::None) {
+        let fields = [("canary", spec.canary.is_some()), ("maxReplicas", spec.max_replicas.is_some())];
+        forbid(
+            &fields,
+            "the application gets no HTTP requests: remove this, or make it private",
             path,
             errors,
         );
@@ -209,10 +218,27 @@ fn scaling(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
         forbid(&idling, "the program subscribes to messages, so it is never idle", path, errors);
     } else if spec.version.program == Some(ProgramKind::WithService) {
         forbid(&idling, "the program has a service, so it is never idle", path, errors);
-        let copies = [("replicas", spec.replicas > Some(1)), ("canary", spec.canary.is_some())];
+        let copies = [
+            ("replicas", spec.replicas > Some(1)),
+            ("maxReplicas", spec.max_replicas.is_some()),
+            ("canary", spec.canary.is_some()),
+        ];
         forbid(&copies, "the program has a service, so it runs as one pod: remove this", path, errors);
     } else if spec.expose == Some(Exposure::None) {
         forbid(&idling, "the application has no port, so nothing could wake it", path, errors);
+    }
+}
+
+fn autoscaling(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
+    let Some(max) = spec.max_replicas else {
+        let fields = [("targetRequests", spec.target_requests.is_some())];
+        return forbid(&fields, "there is no autoscaler: also set maxReplicas", path, errors);
+    };
+    if max < spec.replicas.unwrap_or(1).max(1) {
+        errors.invalid(&path.child("maxReplicas"), max, "must be greater than 0, and no less than replicas");
+    }
+    if let Some(target) = spec.target_requests.filter(|target| *target < 1) {
+        errors.invalid(&path.child("targetRequests"), target, "must be greater than 0");
     }
 }
 
@@ -250,6 +276,12 @@ fn single_writer(spec: &ApplicationSpec, storage: &Storage, path: &Path, errors:
             &path.child("replicas"),
             replicas,
             "two pods must not write the files in its claim, so it can have one replica only",
+        );
+    }
+    if has_files && spec.max_replicas.is_some() {
+        errors.forbidden(
+            &path.child("maxReplicas"),
+            "two pods must not write the files in its claim, so it can have no autoscaler",
         );
     }
     if has_files && spec.canary.is_some() {
@@ -315,8 +347,13 @@ mod tests {
             (json!({ "expose": "Private", "clientLimits": { "connections": 1 } }), "clientLimits"),
             (
                 json!({ "expose": "Private", "hosts": ["a.test"], "tls": { "secretName": "a" }, "canary": {} }),
-                "hosts tls canary",
+                "hosts tls",
             ),
+            (json!({ "expose": "TCP", "canary": {}, "maxReplicas": 2 }), "canary maxReplicas"),
+            (json!({ "replicas": 3, "maxReplicas": 2, "targetRequests": 0 }), "maxReplicas targetRequests"),
+            (json!({ "targetRequests": 5 }), "targetRequests"),
+            (json!({ "maxReplicas": 2, "storage": { "paths": ["/db"] } }), "maxReplicas"),
+            (json!({ "maxReplicas": 2, "program": "WithService" }), "maxReplicas"),
             (json!({ "canary": { "percent": 101 }, "tls": {} }), "canary.percent tls.secretName"),
             (json!({ "expose": "None", "port": 80, "scaleToZero": true }), "port scaleToZero"),
             (json!({ "program": "WithService", "replicas": 2 }), "replicas"),

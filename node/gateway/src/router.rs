@@ -2,17 +2,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::Duration,
 };
 
 use ahash::AHashMap;
 use http::{Request, Response, Uri};
 use ipnet::IpNet;
-use naru_network::Network;
+use naru_network::{Network, SplitSequence};
 use naru_routing::{
     Backend, BackendService, EntranceRules, Expression, HostOwner, HostRules, Match, ObjectKey, Options,
     Part, Protocol, Retry, Route, default_gateway, is_wildcard, source_range,
@@ -103,8 +100,7 @@ pub struct Rule {
     /// Shared by the rules of the route.
     pub limiter: Arc<ClientLimiter>,
     pub is_grpc: bool,
-    /// The number of requests until now.
-    requests: AtomicU64,
+    split: SplitSequence,
 }
 
 #[derive(Debug)]
@@ -444,21 +440,18 @@ impl Rule {
             max_body_bytes: spec.max_body_bytes.into_iter().chain(route.limits.body_bytes).min(),
             limiter: Arc::clone(limiter),
             is_grpc: spec.is_grpc,
-            requests: AtomicU64::new(0),
+            split: SplitSequence::default(),
         }
     }
 
-    /// Picks the backend for the next request, and returns it with its index. A golden-ratio sequence spreads requests
-    /// evenly, so the split approaches the weights after only a few.
+    /// Picks the backend for the next request, and returns it with its index.
     pub fn choose(&self) -> Option<(&Target, usize)> {
-        const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
         // All threads write to the counter, which a single backend does not need.
         if let [only] = &self.backends[..] {
             return (only.weight > 0).then_some((only, 0));
         }
         let total: u64 = self.backends.iter().map(|target| u64::from(target.weight)).sum();
-        let place = self.requests.fetch_add(1, Relaxed).wrapping_mul(GOLDEN_RATIO) >> 32;
-        let mut place = (place * total) >> 32;
+        let mut place = self.split.next_below(total);
         let index = self.backends.iter().position(|target| {
             let weight = u64::from(target.weight);
             let is_hit = place < weight;

@@ -20,6 +20,7 @@ use super::{
     gateway_tokens::GatewayTokens,
     health::LocalEndpoints,
     locality::{Load, PendingRequest},
+    split::SplitSequence,
     traffic::Traffic,
 };
 
@@ -34,6 +35,7 @@ pub struct Frontend {
     /// As `next`, for [`Frontend::choose_nearby`]: among the remote endpoints, and among the local ones.
     next_by_side: [AtomicUsize; 2],
     load: Load,
+    canary_split: SplitSequence,
     /// The last endpoint of each client, for session affinity. Locked for a look-up, never over `.await`.
     clients: Mutex<HashMap<IpAddr, (SocketAddr, Instant)>>,
     /// Notified when the endpoints change.
@@ -65,6 +67,15 @@ pub(super) struct Targets {
     /// The response to health checks, if this is a health check port. Its endpoint is then the port itself, for pods of
     /// this node.
     pub health: Option<Arc<LocalEndpoints>>,
+    pub canary: Option<Arc<CanaryShare>>,
+}
+
+/// Another Service that gets a share of guests' calls.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct CanaryShare {
+    pub namespace: String,
+    pub name: String,
+    pub percent: u32,
 }
 
 /// The endpoints for clients in the cluster, to whom `externalTrafficPolicy` does not apply, as with kube-proxy.
@@ -201,6 +212,17 @@ impl Frontend {
     /// The response to health checks, if this is a health check port.
     pub(super) fn health(&self) -> Option<Arc<LocalEndpoints>> {
         self.targets.read().health.clone()
+    }
+
+    /// Whether a canary gets a share of guests' calls.
+    pub fn has_canary(&self) -> bool {
+        self.targets.read().canary.is_some()
+    }
+
+    /// Counts a guest's call, and returns the canary if the call belongs to its share.
+    pub(super) fn next_canary(&self) -> Option<Arc<CanaryShare>> {
+        let canary = self.targets.read().canary.clone()?;
+        (self.canary_split.next_below(100) < u64::from(canary.percent)).then_some(canary)
     }
 
     pub fn has_endpoint(&self, endpoint: SocketAddr) -> bool {

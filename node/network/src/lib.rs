@@ -15,6 +15,7 @@
 //! by sockets, not by nftables rules, so that no program of the host loses a port.
 
 mod addresses; // Pod addresses.
+mod canary; // A canary's share of guests' calls.
 pub mod dns; // DNS on a socket, for Linux containers.
 mod endpoint_checks; // Ejects dead and frozen endpoints.
 mod feed; // Updates from the agent.
@@ -32,6 +33,7 @@ mod resolver; // Cluster names.
 mod rules; // nftables rules for Services.
 mod shares; // Which namespace pays.
 mod sleepers; // Services that get endpoints when somebody connects.
+mod split; // Divides requests by weight.
 mod stale_tables; // Updates that could not be applied.
 mod table; // Services, endpoints and frontends.
 mod tcp; // Connections.
@@ -83,6 +85,7 @@ pub use reserved_ports::PortScanner;
 pub use resolver::DnsView;
 pub use rules::Family;
 pub use sleepers::Choice;
+pub use split::SplitSequence;
 pub use table::{HostPort, Listen, Protocol};
 pub use traffic::{ActiveRequest, Traffic};
 

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{
     Target,
-    merge::{IDLING_KEYS, Merged},
+    merge::{AUTOSCALING_KEYS, IDLING_KEYS, Merged},
 };
 use crate::program::{DataUse, Trigger};
 
@@ -38,6 +38,9 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         ];
         merged.exclude(&keys, &format!("{name} is not public"))?;
     }
+    if target.existing.is_some() {
+        fit_autoscaling(merged, name)?;
+    }
     if kind == ProgramKind::Subscriber {
         merged.exclude(&IDLING_KEYS, &format!("{name} subscribes to messages, so it is never idle"))?;
         if target.existing.is_some() && previous != Some(kind) && merged.spec.replicas.is_none() {
@@ -47,6 +50,7 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     if kind == ProgramKind::WithService && target.existing.is_some() {
         let reason = format!("{name} has a service");
         merged.exclude(&IDLING_KEYS, &reason)?;
+        merged.exclude(&AUTOSCALING_KEYS, &reason)?;
         if merged.spec.replicas > Some(1) {
             merged.exclude(&["scaling.replicas"], &reason)?;
         }
@@ -81,6 +85,21 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+fn fit_autoscaling(merged: &mut Merged, name: &str) -> anyhow::Result<()> {
+    if matches!(merged.spec.expose, Some(Exposure::Tcp | Exposure::None)) {
+        return merged.exclude(&AUTOSCALING_KEYS, &format!("{name} gets no HTTP requests to scale on"));
+    }
+    let Some(max) = merged.spec.max_replicas else {
+        return merged.exclude(&["scaling.target-requests"], &format!("{name} has no `max-replicas`"));
+    };
+    let replicas = merged.spec.replicas.unwrap_or(1);
+    ensure!(
+        replicas <= max,
+        "{name} cannot have {replicas} replicas with `max-replicas = {max}`: raise that, or give --replicas {max}"
+    );
+    Ok(())
 }
 
 /// Excludes the settings that only a handler could use.

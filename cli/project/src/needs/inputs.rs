@@ -69,6 +69,7 @@ impl Inputs {
                 replicas: args.replicas.and_then(NonZeroU16::new),
                 idle_timeout: args.idle_timeout.clone(),
                 scale_to_zero: args.scale_to_zero,
+                ..Scaling::default()
             },
             storage: Storage {
                 size: args.storage.clone(),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
 use naru_application::{
-    ApplicationSpec,
+    ApplicationSpec, ProgramKind,
     names::{FILE_KEYS, RUNTIME_CONFIG_KEY},
 };
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Each key of `naru.toml` with its flag, and its path in the spec. The values of those without a path are not merged here.
-const KEYS: [(&str, &str, &[&str]); 25] = [
+const KEYS: [(&str, &str, &[&str]); 27] = [
     ("allow-missing", "--allow-missing", &[]),
     ("args", "-- ARGS", &["args"]),
     ("expose", "--expose", &["expose"]),
@@ -37,8 +37,10 @@ const KEYS: [(&str, &str, &[&str]); 25] = [
     ("release", "", &["release"]),
     ("runtime-config", "--runtime-config", &[]),
     ("scaling.idle-timeout", "--idle-timeout", &["idleTimeout"]),
+    ("scaling.max-replicas", "", &["maxReplicas"]),
     ("scaling.replicas", "--replicas", &["replicas"]),
     ("scaling.scale-to-zero", "--scale-to-zero", &["scaleToZero"]),
+    ("scaling.target-requests", "", &["targetRequests"]),
     ("schedules", "", &["schedules"]),
     ("storage.enabled", "--no-storage", &[]),
     ("storage.paths", "--storage-path", &[]),
@@ -46,6 +48,7 @@ const KEYS: [(&str, &str, &[&str]); 25] = [
     ("tls-secret", "--tls-secret", &["tls", "secretName"]),
 ];
 pub const IDLING_KEYS: [&str; 2] = ["scaling.idle-timeout", "scaling.scale-to-zero"];
+pub const AUTOSCALING_KEYS: [&str; 2] = ["scaling.max-replicas", "scaling.target-requests"];
 const REPLICAS: &str = "scaling.replicas";
 
 /// A spec with the user's settings, and their origins.
@@ -158,8 +161,12 @@ pub fn recorded_keys(target: &Target<'_>) -> BTreeSet<String> {
     target.recorded(FILE_KEYS)
 }
 
-/// The keys that `flags` replace: `--replicas` alone stops the idling, and a flag for idling alone ends a fixed number of pods.
+/// The keys that `flags` replace for a `Process`: `--replicas` alone keeps it running, and a flag for idling alone ends a
+/// fixed number of pods.
 fn replaced_scaling(spec: &ApplicationSpec, flags: &Settings) -> &'static [&'static str] {
+    if spec.version.program.unwrap_or_default() != ProgramKind::Process {
+        return &[];
+    }
     let is_fixed = spec.idle_timeout.is_none() && !spec.scale_to_zero;
     match (flags.contains_key(REPLICAS), IDLING_KEYS.iter().any(|key| flags.contains_key(*key))) {
         (true, false) => &IDLING_KEYS,

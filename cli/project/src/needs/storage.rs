@@ -170,6 +170,11 @@ fn checked_size(
 fn check_replicas(spec: &ApplicationSpec, target: &Target<'_>) -> anyhow::Result<()> {
     let name = &target.name.name;
     ensure!(
+        spec.max_replicas.is_none(),
+        "two pods must not write the files in the claim of {name}, so it can have no autoscaler: remove `max-replicas` \
+         from naru.toml"
+    );
+    ensure!(
         spec.replicas <= Some(1),
         "two pods must not write the files in the claim of {name}, so it can have one replica only: give --replicas 1, or \
          --no-storage if its VOLUME need not last"

@@ -267,8 +267,21 @@ fn a_flag_wins_once_over_the_file_and_otherwise_stays_until_it_is_unset() {
 }
 
 #[test]
-fn replicas_and_idling_replace_each_other_unless_both_are_given() {
-    let mut web = service();
+fn autoscaling_takes_effect_or_is_refused() {
+    let (mut web, file) = (service(), Some("scaling = { max-replicas = 4, target-requests = 5 }"));
+    web.check(file, "", json!({ "maxReplicas": 4, "targetRequests": 5 }));
+    web.check_refused(file, "--replicas 5", "cannot have 5 replicas");
+    web.check_refused(file, "--expose tcp", "no HTTP requests to scale on");
+    web.check_refused(Some("scaling.target-requests = 5"), "", "has no `max-replicas`");
+    web.check(Some(""), "--idle-timeout 5s", json!({ "idleTimeout": "5s" }));
+    web.check(None, "--replicas 3", json!({ "replicas": 3, "idleTimeout": "5s" }));
+    linux(&["/data"]).check_refused(file, "", "can have no autoscaler");
+    web.check_refused(Some("max-replicas = 4"), "", "belongs in the table [scaling]");
+}
+
+#[test]
+fn replicas_and_idling_of_a_process_replace_each_other_unless_both_are_given() {
+    let mut web = linux(&[]);
     web.check(None, "--idle-timeout 5s --scale-to-zero", json!({ "idleTimeout": "5s", "scaleToZero": true }));
     web.check(None, "--replicas 3", json!({ "replicas": 3 }));
     web.check(None, "--idle-timeout 5s", json!({ "idleTimeout": "5s" }));

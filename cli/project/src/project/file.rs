@@ -189,9 +189,14 @@ pub struct Limits {
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", default, deny_unknown_fields)]
 pub struct Scaling {
-    /// The number of pods. They never idle unless `idle-timeout` or `scale-to-zero` is set, too. The default is 1, or 2 for a
-    /// stateless WebAssembly service on several nodes. Flag: `--replicas`.
+    /// The number of pods, or their minimum with `max-replicas`. The default is 1, or 2 for a stateless WebAssembly service on
+    /// several nodes. With this key, a Linux container or a WebAssembly command sleeps only if `idle-timeout` is set, too.
+    /// Flag: `--replicas`.
     pub replicas: Option<NonZeroU16>,
+    /// The maximum number of pods. With it, [an autoscaler](deploying.md#autoscaling) follows the requests in flight.
+    pub max_replicas: Option<NonZeroU16>,
+    /// The average number of requests in flight per pod that the autoscaler aims for. The default is 10.
+    pub target_requests: Option<NonZeroU16>,
     /// The time without requests after which a WebAssembly service is unloaded, and any other HTTP server is scaled to zero.
     /// The default is `1m`. Flag: `--idle-timeout`.
     #[serde(deserialize_with = "idle_timeout")]
@@ -273,6 +278,9 @@ fn unknown_key(message: &str) -> Option<String> {
     if let Some((_, remedy)) = UNSUPPORTED.iter().find(|(name, _)| *name == key) {
         return Some(format!("this version of Naru does not support `{key}`: {remedy}"));
     }
+    if let Some(table) = table_of(key) {
+        return Some(format!("the key `{key}` belongs in the table [{table}]"));
+    }
     let known: Vec<_> = names.collect();
     let nearest = known.iter().min_by_key(|name| edit_distance(key, name))?;
     Some(if edit_distance(key, nearest) <= key.len().div_ceil(2) {
@@ -280,6 +288,12 @@ fn unknown_key(message: &str) -> Option<String> {
     } else {
         format!("unknown key `{key}`: this table has {}", known.join(", "))
     })
+}
+
+/// The table of settings that has this key.
+fn table_of(key: &str) -> Option<String> {
+    let file = serde_json::to_value(ProjectFile::default()).ok()?;
+    file.as_object()?.iter().find(|(_, table)| table.get(key).is_some()).map(|(name, _)| name.clone())
 }
 
 /// A string, or an integer or a boolean as its text. A float is none, since `1.10` would become `1.1`.

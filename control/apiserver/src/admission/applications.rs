@@ -26,6 +26,7 @@ type Resource = (&'static str, &'static str);
 
 const DEPLOYMENTS: Resource = ("apps", "deployments");
 const SERVICES: Resource = ("", "services");
+const AUTOSCALERS: Resource = ("autoscaling", "horizontalpodautoscalers");
 const ROUTES: Resource = (GATEWAY_GROUP, "httproutes");
 const CLAIMS: Resource = ("", "persistentvolumeclaims");
 const JOBS: Resource = ("batch", "jobs");
@@ -73,7 +74,7 @@ pub(super) fn admit_delete(
 ) -> Result<(), ApiError> {
     let Some(application) = object.get::<Application>().filter(|_| !call.user.is_own) else { return Ok(()) };
     let rights = Rights::new(authorizer, call, view, application);
-    [DEPLOYMENTS, SERVICES, ROUTES, QUEUES, CONFIG_MAPS]
+    [DEPLOYMENTS, SERVICES, AUTOSCALERS, ROUTES, QUEUES, CONFIG_MAPS]
         .into_iter()
         .try_for_each(|resource| rights.require_for_existing(resource, &["delete"]))
 }
@@ -149,6 +150,9 @@ impl<'a> Rights<'a> {
         if application.spec.expose.unwrap_or_default() == Exposure::Public {
             self.require(ROUTES, ALL_WRITES)?;
         }
+        if application.spec.max_replicas.is_some() {
+            self.require(AUTOSCALERS, ALL_WRITES)?;
+        }
         if application.spec.storage.is_some() {
             self.require(CLAIMS, &["create", "update"])?;
         }
@@ -159,7 +163,7 @@ impl<'a> Rights<'a> {
         if !application.spec.queues.is_empty() || !application.spec.schedules.is_empty() {
             self.require(QUEUES, ALL_WRITES)?;
         }
-        [ROUTES, QUEUES, SECRETS, CONFIG_MAPS]
+        [AUTOSCALERS, ROUTES, QUEUES, SECRETS, CONFIG_MAPS]
             .into_iter()
             .try_for_each(|resource| self.require_for_existing(resource, ALL_WRITES))
     }

@@ -6,20 +6,25 @@ use k8s_openapi::{
     api::{apps::v1::Deployment, core::v1::Service},
     jiff::Timestamp,
 };
-use naru_application::{ApplicationStatus, names::Track, scales_to_zero};
+use naru_application::{ApplicationStatus, canary_share, names::Track, scales_to_zero};
 use naru_model::Object as _;
 use serde_json::json;
 
-use super::{inputs::Inputs, workload::RETIRED_AT};
+use super::{autoscaling, inputs::Inputs, workload::RETIRED_AT};
 use crate::{
     common::{later, until},
     framework::{Plan, Write},
 };
 
-/// The time in which all gateways follow a changed route.
+/// The time in which all nodes follow a changed share.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 
-/// The share that the route must give the canary, which has `live_percent` now. `None` leaves it out.
+/// The canary's share in the live Service of the stable version.
+pub fn service_percent(inputs: &Inputs<'_>) -> Option<i32> {
+    canary_share::percent(&*inputs.get::<Service>(&inputs.name.name_of(Track::Stable))?)
+}
+
+/// The share that the route and the Service must give the canary, which has `live_percent` now. `None` leaves it out.
 pub fn percent(inputs: &Inputs<'_>, status: &ApplicationStatus, live_percent: Option<i32>) -> Option<i32> {
     let serving = status.canary_version?;
     let can_serve =
@@ -37,7 +42,8 @@ pub fn percent(inputs: &Inputs<'_>, status: &ApplicationStatus, live_percent: Op
 pub fn removal(inputs: &Inputs<'_>, is_routed: bool, plan: &mut Plan) -> Option<Vec<Write>> {
     let deployment = inputs.deployment(Track::Canary);
     let service = inputs.get::<Service>(&inputs.name.name_of(Track::Canary));
-    if deployment.is_none() && service.is_none() {
+    let autoscaler = autoscaling::live(inputs, Track::Canary);
+    if deployment.is_none() && service.is_none() && autoscaler.is_none() {
         return None;
     }
     if is_routed {
@@ -64,6 +70,7 @@ pub fn removal(inputs: &Inputs<'_>, is_routed: bool, plan: &mut Plan) -> Option<
             .as_deref()
             .map(Write::delete)
             .into_iter()
+            .chain(autoscaler.as_deref().map(Write::delete))
             .chain(deployment.as_deref().map(Write::delete))
             .collect(),
     )

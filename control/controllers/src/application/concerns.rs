@@ -52,14 +52,7 @@ pub fn enqueue_affected(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn Fn
         shortened.chain([key.name()]).for_each(|name| enqueue_one(key.namespace(), name));
     }
     if change.is::<Queue>() {
-        // Its status changes every few seconds.
-        let is_same = |previous: &Arc<Entry>| {
-            let (old, new) = (&previous.meta, &change.entry.meta);
-            old.generation == new.generation
-                && old.labels == new.labels
-                && old.owner_references == new.owner_references
-        };
-        if change.is_deleted || !change.previous.is_some_and(is_same) {
+        if is_more_than_status(change) {
             enqueue_one(key.namespace(), key.name().split('.').next().unwrap_or_default());
         }
     } else if change.is::<Secret>() {
@@ -78,8 +71,9 @@ pub fn enqueue_affected(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn Fn
                 enqueue_one(key.namespace(), &name);
             }
         }
-    } else if change.is_deleted && change.is::<HorizontalPodAutoscaler>() {
-        if let Some(autoscaler) = decoded::<HorizontalPodAutoscaler>(change.entry) {
+    } else if change.is::<HorizontalPodAutoscaler>() && is_more_than_status(change) {
+        enqueue_one(key.namespace(), key.name().trim_end_matches("-canary"));
+        for autoscaler in change.states().filter_map(decoded::<HorizontalPodAutoscaler>) {
             enqueue_one(key.namespace(), autoscaler.spec.scale_target_ref.name.trim_end_matches("-canary"));
         }
     } else if let Some(namespace) = affected_namespace(change) {
@@ -87,6 +81,17 @@ pub fn enqueue_affected(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn Fn
             cache.entries(&resource_of::<Application>(), Some(namespace).filter(|name| !name.is_empty()));
         applications.for_each(|application| enqueue(application.key.clone()));
     }
+}
+
+/// Filters the changes of objects whose status changes every few seconds.
+fn is_more_than_status(change: &Change<'_>) -> bool {
+    let is_same = |previous: &Arc<Entry>| {
+        let (old, new) = (&previous.meta, &change.entry.meta);
+        old.generation == new.generation
+            && old.labels == new.labels
+            && old.owner_references == new.owner_references
+    };
+    change.is_deleted || !change.previous.is_some_and(is_same)
 }
 
 /// The namespace whose Applications the change affects without exception. Empty for all namespaces.

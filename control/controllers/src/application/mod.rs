@@ -1,4 +1,4 @@
-//! Gives each Application its Deployments, Services, route, Queues and claim, and carries out its rollouts.
+//! Gives each Application its Deployments, Services, autoscalers, route, Queues and claim, and carries out its rollouts.
 //!
 //! **Invariant:** the status is the only memory, and is written before the objects that follow from it. So a plan may
 //! stop after any write. A version becomes the stable one only when all of its pods are ready, and the last such version
@@ -7,6 +7,7 @@
 //! Not here: the content of the objects (`naru-application`), and the replacement of pods (`deployment`).
 
 mod adoption; // Objects that are older than the history.
+mod autoscaling;
 mod canary; // The canary's share, and its removal.
 mod cleanup; // Secrets and ConfigMaps.
 mod concerns;

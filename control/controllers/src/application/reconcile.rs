@@ -23,7 +23,7 @@ use naru_model::condition;
 use naru_store::Key;
 
 use super::{
-    adoption, canary, cleanup, concerns,
+    adoption, autoscaling, canary, cleanup, concerns,
     history::{self, Target},
     inputs::{Inputs, NotReady},
     queues,
@@ -132,20 +132,22 @@ impl Decisions<'_> {
         if targets[0].is_none() {
             self.writes.extend(workload::writes_without_version(inputs));
         }
-        let tracks: Vec<_> = targets.iter().flatten().filter_map(|target| self.run(target)).collect();
+        let route = Route::new(inputs);
+        let live_percent = route.canary_percent().or_else(|| canary::service_percent(inputs));
+        self.status.canary_percent = live_percent;
+        let percent = canary::percent(inputs, &self.status, live_percent);
+        let tracks: Vec<_> =
+            targets.iter().flatten().filter_map(|target| self.run(target, percent)).collect();
         match readiness::of_failed_version(inputs, &self.status, &tracks) {
             Some(failure) => self.problems.push(failure),
             // The stable version's problems must not end the wait for a version that may fix them.
             None if self.is_releasing() => {}
             None => self.problems.extend(tracks.into_iter().map(|track| track.not_ready)),
         }
-        let route = Route::new(inputs);
-        self.expose(&route);
-        if !has_canary
-            && let Some(writes) = canary::removal(inputs, route.canary_percent().is_some(), &mut self.plan)
-        {
+        self.expose(&route, percent);
+        if !has_canary && let Some(writes) = canary::removal(inputs, live_percent.is_some(), &mut self.plan) {
             self.writes.extend(writes);
-            self.problems.push(NotReady::progressing("waiting for gateways to stop using the canary"));
+            self.problems.push(NotReady::progressing("waiting for nodes to stop using the canary"));
         }
         self.housekeeping.extend(cleanup::writes(inputs, &mut self.plan));
     }
@@ -243,15 +245,18 @@ impl Decisions<'_> {
         }
     }
 
-    /// Plans the track's Deployment and Service, and returns the reason for which the track is not ready.
-    fn run(&mut self, target: &Target) -> Option<TrackProblem> {
+    /// Plans the track's Deployment, Service and autoscaler, and returns the reason for which the track is not ready.
+    fn run(&mut self, target: &Target, canary_percent: Option<i32>) -> Option<TrackProblem> {
         let (inputs, record) = (self.inputs, &target.record);
         let serving = self.serving_version(target.track).unwrap_or(&record.version);
-        let service = workload::service_write(inputs, target.track, serving);
+        let service = workload::service_write(inputs, target.track, serving, canary_percent);
         self.writes.extend(service);
         match inputs.target_template(target) {
             Ok(template) => {
-                self.writes.extend(workload::deployment_write(inputs, target, &template));
+                match workload::deployment_write(inputs, target, &template) {
+                    Some(write) => self.writes.push(write),
+                    None => self.autoscale(target),
+                }
                 let rollout = workload::rollout_of(inputs, target.track, &template);
                 readiness::of_track(inputs, target, rollout.as_ref(), &mut self.plan)
             }
@@ -259,6 +264,13 @@ impl Decisions<'_> {
                 let message = shortened(&format!("version {} cannot run: {error}", record.number));
                 Some(TrackProblem { not_ready: NotReady::refused(message), is_replacing: false })
             }
+        }
+    }
+
+    fn autoscale(&mut self, target: &Target) {
+        match autoscaling::write(self.inputs, target) {
+            Ok(write) => self.writes.extend(write),
+            Err(problem) => self.problems.push(problem),
         }
     }
 
@@ -273,10 +285,9 @@ impl Decisions<'_> {
     }
 
     /// Plans the route, and reports the URL and the certificates.
-    fn expose(&mut self, route: &Route<'_>) {
+    fn expose(&mut self, route: &Route<'_>, canary_percent: Option<i32>) {
         let inputs = self.inputs;
-        self.status.canary_percent = route.canary_percent();
-        let (write, problem) = route.reconcile(canary::percent(inputs, &self.status, route.canary_percent()));
+        let (write, problem) = route.reconcile(canary_percent);
         self.writes.extend(write);
         self.problems.extend(problem);
 

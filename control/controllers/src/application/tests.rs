@@ -1,6 +1,7 @@
 //! Stories of one application `web`, with the controllers of Deployments and ReplicaSets, a gateway and a node.
 
 mod adoption;
+mod autoscaling;
 mod canaries;
 mod errors;
 mod images;

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{
     apps::v1::Deployment,
-    autoscaling::v2::HorizontalPodAutoscaler,
     core::v1::{PersistentVolumeClaim, PodTemplateSpec, Service},
 };
-use naru_application::{KUBECTL_RESTARTED_AT, Version, claim, is_equivalent, keep_awake, names::Track};
+use naru_application::{
+    KUBECTL_RESTARTED_AT, Version, canary_share, claim, is_equivalent, keep_awake, names::Track,
+};
 use naru_model::Object as _;
 use serde_json::json;
 
 use super::{
+    autoscaling,
     history::Target,
     inputs::Inputs,
     rollout::{Rollout, is_observed},
@@ -21,7 +23,7 @@ use crate::{
     framework::{Event, Report, Write},
 };
 
-/// The Deployment annotation with the time since which the route has left the canary out.
+/// The Deployment annotation with the time since which the canary has had no share.
 pub const RETIRED_AT: &str = "deploy.naru.dev/retired-at";
 /// The Deployment annotation `GENERATION/HASH`: the generation that the last write of the template made, and the hash of
 /// the template as it was sent. Webhooks may have changed that, and writing it again would not undo their changes.
@@ -57,12 +59,8 @@ pub fn deployment_write(inputs: &Inputs<'_>, target: &Target, template: &PodTemp
             wanted
         }
     };
-    if let Some(live) = live
-        && wanted.spec.replicas != live.spec.replicas
-        && live.spec.replicas.min(wanted.spec.replicas) > Some(0)
-        && is_autoscaled(inputs, live)
-    {
-        wanted.spec.replicas = live.spec.replicas;
+    if let Some(live) = live {
+        wanted.spec.replicas = autoscaling::replicas(inputs, target, live.spec.replicas, &wanted);
     }
     if must_run {
         keep_awake(&mut wanted);
@@ -80,12 +78,18 @@ pub fn deployment_write(inputs: &Inputs<'_>, target: &Target, template: &PodTemp
 }
 
 /// The write that gives the track the Service for `version`, or deletes one that has no port to lead to.
-pub fn service_write(inputs: &Inputs<'_>, track: Track, version: &Version) -> Option<Write> {
+pub fn service_write(
+    inputs: &Inputs<'_>,
+    track: Track,
+    version: &Version,
+    canary_percent: Option<i32>,
+) -> Option<Write> {
     let live = inputs.get::<Service>(&inputs.name.name_of(track));
     let live = live.as_deref();
     let Some(mut wanted) = naru_application::service(&inputs.name, inputs.spec, version, track, live) else {
         return live.map(Write::delete);
     };
+    canary_share::set_percent(&mut wanted, canary_percent.filter(|_| track == Track::Stable));
     inputs.own(&mut wanted.metadata);
     match live {
         Some(live) => (wanted != *live).then(|| Write::update(wanted)),
@@ -98,7 +102,7 @@ pub fn writes_without_version(inputs: &Inputs<'_>) -> Vec<Write> {
     let is_unready =
         |live: &Arc<Deployment>| live.status.as_ref().and_then(|status| status.ready_replicas) < Some(1);
     let deletion = inputs.deployment(Track::Stable).filter(is_unready).as_deref().map(Write::delete);
-    service_write(inputs, Track::Stable, &inputs.spec.version).into_iter().chain(deletion).collect()
+    service_write(inputs, Track::Stable, &inputs.spec.version, None).into_iter().chain(deletion).collect()
 }
 
 /// The claim that the spec needs, if any.
@@ -143,14 +147,6 @@ fn with_restart_of(live: Option<&Deployment>, template: &PodTemplateSpec) -> Pod
         annotations.entry(KUBECTL_RESTARTED_AT.into()).or_insert_with(|| time.clone());
     }
     template
-}
-
-fn is_autoscaled(inputs: &Inputs<'_>, deployment: &Deployment) -> bool {
-    let scales_it = |autoscaler: Arc<HorizontalPodAutoscaler>| {
-        let target = &autoscaler.spec.scale_target_ref;
-        target.kind == "Deployment" && target.name == deployment.name()
-    };
-    inputs.cache.list::<HorizontalPodAutoscaler>(Some(deployment.namespace())).any(scales_it)
 }
 
 /// A warning if the new pods lack a directory of the claim that the old ones have.

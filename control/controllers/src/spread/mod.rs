@@ -23,6 +23,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use naru_application::names::ApplicationName;
 use naru_model::{
     Object as _, Patch, node_affinity,
     pod::is_node_ready,
@@ -73,11 +74,11 @@ impl Reconciler for Spread {
         } else if change.is::<Node>() {
             change.is_deleted
                 || change.previous.is_none_or(|previous| affects_scheduling(previous, change.entry))
-        } else if is_budget {
+        } else if is_budget || change.is::<HorizontalPodAutoscaler>() {
             let generation = |entry: &Entry| entry.meta.generation;
             change.is_deleted || change.previous.is_none_or(|old| generation(old) != generation(change.entry))
         } else {
-            change.is_deleted && change.is::<HorizontalPodAutoscaler>()
+            false
         };
         if affects_all {
             let namespace = Some(change.entry.key.namespace()).filter(|namespace| !namespace.is_empty());
@@ -144,7 +145,10 @@ fn second_replica(deployment: &Deployment, nodes: &SuitableNodes, cache: &Cache)
     let default = deployment.metadata.annotations.as_ref()?.get(DEFAULT_REPLICAS)?;
     let scales_it = |autoscaler: Arc<HorizontalPodAutoscaler>| {
         let target = &autoscaler.spec.scale_target_ref;
-        target.kind == "Deployment" && target.name == deployment.name()
+        // An application's own autoscaler takes the default as its minimum.
+        let follows_default =
+            ApplicationName::of(&autoscaler.metadata).is_some() && autoscaler.spec.max_replicas > 1;
+        target.kind == "Deployment" && target.name == deployment.name() && !follows_default
     };
     if default != "1"
         || deployment.spec.replicas != Some(1)

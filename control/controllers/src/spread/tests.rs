@@ -97,12 +97,15 @@ fn a_second_node_brings_a_second_replica_once() {
 }
 
 #[test]
-fn replicas_of_an_autoscaler_stay() {
+fn replicas_of_an_autoscaler_stay_unless_it_is_the_applications() {
     let mut cluster = cluster_with_web(1);
     let spec = json!({ "maxReplicas": 5, "scaleTargetRef": { "kind": "Deployment", "name": "web" } });
     add::<HorizontalPodAutoscaler>(&mut cluster, json!({ "metadata": named("web"), "spec": spec }));
     add_node(&mut cluster, "birch", json!({}));
     assert_eq!(settle(&mut cluster), "amber");
+    let labels = naru_application::names::ApplicationName::new("default", "web").unwrap().labels();
+    cluster.edit::<HorizontalPodAutoscaler>("default", "web", |own| own.metadata.labels = Some(labels));
+    assert_eq!(settle(&mut cluster), "- amber");
 }
 
 #[test]

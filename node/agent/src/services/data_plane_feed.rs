@@ -16,6 +16,10 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 use kube::{Resource as _, runtime::watcher};
+use naru_application::{
+    canary_share,
+    names::{ApplicationName, Track},
+};
 use naru_model::{
     load_balancer::{is_of_tenant, is_on_all_nodes},
     sleep::{COUNTS_REQUESTS, WAKES_UP},
@@ -506,6 +510,7 @@ fn service_to_wire(service: &Service) -> wire::Service {
         app_protocol: port.app_protocol.unwrap_or_default(),
     };
     let client_ip = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
+    let (canary, canary_percent) = canary_of(service).unwrap_or_default();
     wire::Service {
         key: Some(service_key(&key_of(service))),
         r#type: text(spec.type_, "ClusterIP"),
@@ -522,7 +527,15 @@ fn service_to_wire(service: &Service) -> wire::Service {
         health_check_node_port: spec.health_check_node_port.unwrap_or(0) as u32,
         ports: spec.ports.into_iter().flatten().map(port).collect(),
         is_published: false,
+        canary,
+        canary_percent,
     }
+}
+
+/// The name and the share of the canary, for the Service of an application that has one.
+fn canary_of(service: &Service) -> Option<(String, u32)> {
+    let percent = canary_share::percent(service)?.unsigned_abs();
+    Some((ApplicationName::of(&service.metadata)?.name_of(Track::Canary), percent))
 }
 
 /// `None` for a slice that belongs to no Service.

@@ -13,7 +13,7 @@ use naru_protocol::dataplane::{Endpoint, EndpointSlice, Service, SliceKey};
 
 use super::{FrontendKey, Listen, Protocol, Settings, is_counted, key_of, parsed, published};
 use crate::{
-    frontend::{Frontend, Inside, Targets},
+    frontend::{CanaryShare, Frontend, Inside, Targets},
     health::LocalEndpoints,
     traffic::{Traffic, counted_address},
 };
@@ -51,6 +51,10 @@ impl Entry {
         let wakes_up = self.slices.values().any(|slice| slice.wakes_up);
         let sleeper = wakes_up.then(|| Arc::new(key_of(service)));
         let is_counted = self.slices.values().any(is_counted);
+        let canary = (service.canary_percent > 0).then(|| {
+            let (namespace, name) = (key_of(service).namespace, service.canary.clone());
+            Arc::new(CanaryShare { namespace, name, percent: service.canary_percent })
+        });
         let affinity = (service.session_affinity == "ClientIP").then(|| {
             let seconds = u64::try_from(service.session_affinity_seconds).ok().filter(|seconds| *seconds > 0);
             Duration::from_secs(seconds.unwrap_or(10_800))
@@ -85,6 +89,7 @@ impl Entry {
                 self.headless.insert(key, frontend);
             }
             let mut internal = targets(&service.internal_traffic_policy);
+            internal.canary = canary.clone().filter(|_| protocol == Protocol::Tcp);
             let local = backends.usable(&port.name, protocol, true).into_iter();
             // A terminating pod is no endpoint while another node has a ready one.
             internal.local =

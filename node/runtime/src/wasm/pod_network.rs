@@ -64,6 +64,8 @@ pub struct RoutedRequest {
     pub service: Option<Arc<Traffic>>,
     /// Set if this process has chosen the endpoint among those of a Service.
     pub watch: Option<EndpointWatch>,
+    /// Whether requests to the same address are divided between two Services.
+    pub has_canary: bool,
 }
 
 /// The use that an endpoint is chosen for.
@@ -120,20 +122,37 @@ impl PodNet {
         match self.network.route(self.address, Protocol::Tcp, address) {
             Route::To(endpoint) => {
                 let choice = Choice { endpoint: self.check(Protocol::Tcp, endpoint)?, wake_up: None };
-                Ok(RoutedRequest { choice, service: None, watch: None })
-            }
-            Route::ToService(frontend) if !self.has_shortcuts() => {
-                let endpoint = SocketAddr::new(address.ip().to_canonical(), address.port());
-                let choice = Choice { endpoint, wake_up: None };
-                Ok(RoutedRequest { choice, service: Some(Arc::clone(frontend.traffic())), watch: None })
+                Ok(RoutedRequest { choice, service: None, watch: None, has_canary: false })
             }
             Route::ToService(frontend) => {
-                let choice = self.choose(Purpose::Request, &frontend, address, failed).await?;
-                let watch = Some(self.network.watch(&frontend, choice.endpoint));
-                Ok(RoutedRequest { choice, service: Some(Arc::clone(frontend.traffic())), watch })
+                // A request that the canary cannot take, or that is sent again, goes to the stable version.
+                if failed.is_empty()
+                    && let Some((address, canary)) = self.network.choose_canary(&frontend, address)
+                    && let Ok(routed) = self.route_to_service(&canary, address, failed).await
+                {
+                    return Ok(RoutedRequest { has_canary: true, ..routed });
+                }
+                self.route_to_service(&frontend, address, failed).await
             }
             Route::Denied => Err(NetworkError::Denied(address)),
         }
+    }
+
+    async fn route_to_service(
+        &self,
+        frontend: &Arc<Frontend>,
+        address: SocketAddr,
+        failed: &[SocketAddr],
+    ) -> Result<RoutedRequest, NetworkError> {
+        let (choice, watch) = if self.has_shortcuts() {
+            let choice = self.choose(Purpose::Request, frontend, address, failed).await?;
+            (choice, Some(self.network.watch(frontend, choice.endpoint)))
+        } else {
+            let endpoint = SocketAddr::new(address.ip().to_canonical(), address.port());
+            (Choice { endpoint, wake_up: None }, None)
+        };
+        let service = Some(Arc::clone(frontend.traffic()));
+        Ok(RoutedRequest { choice, service, watch, has_canary: frontend.has_canary() })
     }
 
     /// The counters for a request to a Service, which [`Self::route`] has sent to `endpoint`.
@@ -215,6 +234,21 @@ impl PodNet {
     ) -> Result<SocketAddr, NetworkError> {
         let protocol = network_protocol(protocol);
         let route = self.network.route(self.address, protocol, address);
+        if let Route::ToService(frontend) = &route
+            && let Some((address, canary)) = self.network.choose_canary(frontend, address)
+            && let Ok(endpoint) = self.connect_by(Route::ToService(canary), protocol, address).await
+        {
+            return Ok(endpoint);
+        }
+        self.connect_by(route, protocol, address).await
+    }
+
+    async fn connect_by(
+        &self,
+        route: Route,
+        protocol: Protocol,
+        address: SocketAddr,
+    ) -> Result<SocketAddr, NetworkError> {
         let (endpoint, service) = match &route {
             Route::To(endpoint) => (self.check(protocol, *endpoint), None),
             // The proxy counts the connection, too.

@@ -93,3 +93,24 @@ fn a_first_version_is_stable_even_with_a_canary_in_its_spec() {
     assert_eq!(fixture.ready(), "Available: version 1 serves");
     assert!(!has_canary(&fixture));
 }
+
+#[test]
+fn the_service_has_the_share_and_loses_it_before_the_canary_is_deleted() {
+    for exposure in ["Public", "Private"] {
+        let exposed = |mut spec: Value| {
+            spec["expose"] = exposure.into();
+            spec
+        };
+        let share = |fixture: &Fixture| {
+            naru_application::canary_share::percent(&fixture.cluster.get::<Service>("default", "web"))
+        };
+        let mut fixture = Fixture::with(exposed(plain("v1")));
+        fixture.deploy(exposed(canary("v2", 30)));
+        assert_eq!((share(&fixture), fixture.status().canary_percent), (Some(30), Some(30)));
+        fixture.deploy(exposed(plain("v1")));
+        assert!(share(&fixture).is_none() && has_canary(&fixture));
+        fixture.wait(2);
+        assert!(!has_canary(&fixture));
+        fixture.assert_at_rest();
+    }
+}

@@ -58,6 +58,8 @@ struct Destination {
     endpoint: SocketAddr,
     /// The counter of the Service that the request is for.
     service: Option<Arc<Traffic>>,
+    /// See [`RoutedRequest::has_canary`].
+    has_canary: bool,
     watch: Option<EndpointWatch>,
     wake_up: Option<Period>,
     source: Source,
@@ -96,7 +98,8 @@ impl Outgoing {
     }
 
     /// Routes `count` imagined requests for a plain `http` URL. Returns their containers, and the Service that they count
-    /// for, unless any of them would leave this node's wasi:http containers, or fail.
+    /// for, unless any of them would leave this node's wasi:http containers, or fail. A Service with a canary has none:
+    /// so few requests cannot stand for its shares.
     pub(super) async fn local_destinations(
         &self,
         uri: &Uri,
@@ -107,7 +110,7 @@ impl Outgoing {
         let (mut containers, mut service) = (Vec::new(), None);
         for _ in 0..count {
             let to = destination(&self.pod, authority.host(), port(authority, false), &[]).await.ok()?;
-            containers.push(self.local_containers.get(to.endpoint)?);
+            containers.push(self.local_containers.get(to.endpoint).filter(|_| !to.has_canary)?);
             service = to.service;
         }
         Some((containers, service))
@@ -209,7 +212,7 @@ impl Outgoing {
         mut request: Request<HttpBody>,
         delivery: &Delivery,
     ) -> Result<Response<HttpBody>, NetworkError> {
-        let Destination { endpoint, service, watch, wake_up, source, api_ca_certs } = to;
+        let Destination { endpoint, service, watch, wake_up, source, api_ca_certs, .. } = to;
         let is_tls = is_tls(request.uri());
         let has_shortcuts = self.pod.has_shortcuts();
         if let Some(container) = self.local_containers.get(endpoint).filter(|_| has_shortcuts && !is_tls) {
@@ -284,6 +287,7 @@ async fn destination(
         return Ok(Destination {
             endpoint,
             service: None,
+            has_canary: false,
             watch: None,
             wake_up: None,
             source,
@@ -299,10 +303,11 @@ async fn destination(
     for address in addresses {
         match pod.route(SocketAddr::new(address, port), failed).await {
             Ok(RoutedRequest { choice, .. }) if failed.contains(&choice.endpoint) => {}
-            Ok(RoutedRequest { choice: Choice { endpoint, wake_up }, service, watch }) => {
+            Ok(RoutedRequest { choice: Choice { endpoint, wake_up }, service, watch, has_canary }) => {
                 return Ok(Destination {
                     endpoint,
                     service,
+                    has_canary,
                     watch,
                     wake_up,
                     source: Source::of(pod, endpoint),

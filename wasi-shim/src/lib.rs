@@ -23,7 +23,7 @@
 //! Not here: pulling images, pods, restarts, probes, Service addresses.
 
 use naru_wasm_capabilities::{
-    Arguments, Config, Files, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
+    Arguments, Config, Files, IncomingHttp, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
 };
 use naru_wasm_crypto::Crypto;
 use naru_wasm_databases::{LoginCheck, Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite, Tcp, Tls};
@@ -52,6 +52,7 @@ fn extensions() -> Extensions {
         .with::<Files>()
         .with::<Sockets>()
         .with::<OutgoingHttp>()
+        .with::<IncomingHttp>()
         .with::<Config>()
         .with::<LinkNames>()
         .with::<Logging>()

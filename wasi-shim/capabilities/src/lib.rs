@@ -1,4 +1,4 @@
-//! The capabilities that need no backend: arguments, files, sockets, outgoing HTTP, configuration, logging, traces, and
+//! The capabilities that need no backend: arguments, files, sockets, HTTP, configuration, logging, traces, and
 //! wasmCloud's link names.
 //!
 //! Not here: key-value stores and blobs (`storage`), SQL and Redis (`databases`), older ABIs (`legacy`).
@@ -7,6 +7,7 @@ mod arguments;
 mod config;
 mod files;
 mod http;
+mod incoming;
 mod link_names;
 mod logging;
 mod otel;
@@ -16,6 +17,7 @@ pub use arguments::Arguments;
 pub use config::Config;
 pub use files::{Files, directories, open_at, replace_file_functions};
 pub use http::{OutgoingHttp, send_request};
+pub use incoming::IncomingHttp;
 pub use link_names::LinkNames;
 pub use logging::Logging;
 pub use otel::OpenTelemetry;

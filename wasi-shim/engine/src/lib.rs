@@ -33,12 +33,12 @@ pub use demand::FileDemand;
 pub use engine::{Engine, EngineSettings};
 pub use instance::{
     Application, AssetSource, BackendCall, Backpressure, CapabilityStates, Connection, ConnectionAccount,
-    ContainerContext, CountedConnection, Egress, Environment, FileOwner, Guest, HostDir, HttpBody,
+    ContainerContext, CountedConnection, Egress, Environment, FileOwner, GRACE, Guest, HostDir, HttpBody,
     InputObserver, InstanceRequests, Limits, LogStream, LogWriter, Message, Messages, Mount, MountError,
     NetworkError, NetworkNamespace, OpenDir, OpenMount, OutOfCpuTime, PipeReader, PipeWriter, PodHost,
-    PodNetwork, Program, Protocol, RequestEvent, RequestObserver, RequestScope, Stdin, Streams,
-    SubscriptionError, Termination, WeighHandle, create_socket, create_socket_and_wait, data_service,
-    failure_of, source_address, store_access,
+    PodNetwork, Program, Protocol, RequestEnd, RequestEvent, RequestLife, RequestLives, RequestObserver,
+    RequestScope, Stdin, Streams, SubscriptionError, Termination, WeighHandle, create_socket,
+    create_socket_and_wait, data_service, failure_of, source_address, store_access,
 };
 pub use instance_source::InstanceSource;
 pub use lease::Lease;

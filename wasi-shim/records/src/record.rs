@@ -11,6 +11,9 @@ use crate::{Period, Sampler, Span, SpanEvent, SpanId, SpanKind, Timestamp, Trace
 const MAX_MESSAGE: usize = 1 << 10;
 const MAX_BACKTRACE: usize = 8 << 10;
 
+/// The status of a request whose client has left before the response, as in nginx.
+pub(crate) const CLIENT_CLOSED_REQUEST: u16 = 499;
+
 /// The causes of failures. They are values of a metric's label. The first stands for those that are unknown.
 pub const CAUSES: [&str; 15] = [
     "host_error",
@@ -178,7 +181,7 @@ impl RequestFailure {
 }
 
 impl RequestRecord {
-    /// Also true if the client gave up before the response began.
+    /// Also true if the client gave up after a long wait for the response.
     pub fn is_error(&self) -> bool {
         let is_abandoned = self.status == 0 && matches!(self.trigger, Trigger::Http(_));
         self.status >= 500 || self.failure.is_some() || is_abandoned
@@ -186,7 +189,8 @@ impl RequestRecord {
 
     /// Zero for a request that no guest was to serve, and the whole time for one that gave up waiting.
     pub fn queue_time(&self) -> Duration {
-        let gave_up = (self.status == 0 || self.failure.is_some()).then_some(self.period.end);
+        let gave_up = (matches!(self.status, 0 | CLIENT_CLOSED_REQUEST) || self.failure.is_some())
+            .then_some(self.period.end);
         self.admitted_at.or(gave_up).map_or(Duration::ZERO, |end| end.since(self.period.start))
     }
 

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::{
     GatewayHop, MessagingSystem, Period, RecordSink, RequestFailure, RequestRecord, Span, SpanId, SpanKind,
-    Timestamp, TraceContext, Trigger, method_name, truncated,
+    Timestamp, TraceContext, Trigger, method_name, record::CLIENT_CLOSED_REQUEST, truncated,
 };
 
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -18,6 +18,10 @@ const MAX_TEXT: usize = 256;
 /// The most spans of a request's calls, and their most bytes together.
 const MAX_SPANS: usize = 128;
 const MAX_SPAN_BYTES: usize = 64 << 10;
+/// A client that gives up after waiting this long for a response has met a service that hangs, which is an error.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
+/// The causes with which guests fail when they cannot read from their client, or write to it.
+const DISCONNECT_CAUSES: [&str; 3] = ["unreachable", "exit", "guest_error"];
 
 /// What happened to a request on this node before it reached its container.
 #[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -38,9 +42,12 @@ pub struct Recording {
     state: Mutex<RecordingState>,
 }
 
+#[derive(Default)]
 struct RecordingState {
     record: RequestRecord,
     has_ended: bool,
+    responded_at: Option<Timestamp>,
+    has_lost_client: bool,
     span_bytes: usize,
     /// The guest's own spans that have begun and not ended. The last is the parent of its calls.
     guest_spans: Vec<SpanId>,
@@ -79,8 +86,7 @@ impl Recording {
         trace_state: Option<HeaderValue>,
     ) -> Arc<Self> {
         let context = record.context;
-        let state =
-            Mutex::new(RecordingState { record, has_ended: false, span_bytes: 0, guest_spans: Vec::new() });
+        let state = Mutex::new(RecordingState { record, ..RecordingState::default() });
         Arc::new(Self { sink, context, incoming, trace_state, state })
     }
 
@@ -108,7 +114,26 @@ impl Recording {
     }
 
     pub fn set_status(&self, status: u16) {
-        self.state.lock().record.status = status;
+        let mut state = self.state.lock();
+        state.responded_at = Some(Timestamp::now());
+        state.record.status =
+            if state.has_lost_client && status == 500 { CLIENT_CLOSED_REQUEST } else { status };
+    }
+
+    /// Records that the request's body has broken off. The guest is not to blame if it fails now.
+    pub fn lose_upload(&self) {
+        self.state.lock().has_lost_client = true;
+    }
+
+    /// Ends the span of a request whose client has left. The time for which it has read the response is no latency.
+    pub fn lose_client(&self) {
+        let state = &mut *self.state.lock();
+        let record = &mut state.record;
+        record.period.end = state.responded_at.unwrap_or_else(Timestamp::now);
+        if record.status == 0 && (state.has_lost_client || record.period.duration() < HUNG_AFTER) {
+            record.status = CLIENT_CLOSED_REQUEST;
+        }
+        (state.has_ended, state.has_lost_client) = (true, true);
     }
 
     pub fn add_usage(&self, cpu_time: Duration, memory_bytes: u64) {
@@ -117,9 +142,12 @@ impl Recording {
         record.peak_memory_bytes = record.peak_memory_bytes.max(memory_bytes);
     }
 
-    /// Only the first failure counts.
+    /// Only the first failure counts, and none that the loss of the client explains.
     pub fn fail(&self, failure: RequestFailure) {
-        self.state.lock().record.failure.get_or_insert_with(|| Box::new(failure));
+        let mut state = self.state.lock();
+        if !(state.has_lost_client && DISCONNECT_CAUSES.contains(&failure.cause)) {
+            state.record.failure.get_or_insert_with(|| Box::new(failure));
+        }
     }
 
     /// Ends the request's own span. Calls that are still in flight delay the record, but do not prolong the span. Only the
@@ -321,6 +349,31 @@ mod tests {
         drop(recording);
         let record = sink.1.lock().pop().unwrap();
         assert!(record.is_error() && record.period.end <= responded_at);
+    }
+
+    #[test]
+    fn a_client_that_leaves_is_an_error_only_if_the_service_hangs_or_exceeds_a_limit() {
+        for (status, waited, cause, expected) in [
+            (Some(200), HUNG_AFTER, "unreachable", (200, false)),
+            (Some(200), Duration::ZERO, "memory_limit", (200, true)),
+            (None, Duration::ZERO, "guest_error", (499, false)),
+            (None, HUNG_AFTER, "guest_error", (0, true)),
+        ] {
+            let sink = Arc::new(Sink(None, Mutex::default()));
+            let recording = Recording::of_request(sink.clone(), &request(None), Arrival::default());
+            recording.state.lock().record.period.start.0 -= waited.as_nanos() as u64;
+            if let Some(status) = status {
+                recording.set_status(status);
+            }
+            let responded_at = Timestamp::now();
+            while Timestamp::now() == responded_at {}
+            recording.lose_client();
+            recording.fail(RequestFailure::new(cause, "", ""));
+            drop(recording);
+            let record = sink.1.lock().pop().unwrap();
+            assert_eq!((record.status, record.is_error()), expected);
+            assert_eq!(record.period.end <= responded_at, status.is_some());
+        }
     }
 
     #[test]

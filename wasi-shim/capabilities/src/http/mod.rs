@@ -3,11 +3,13 @@
 //!
 //! Specification: <https://github.com/WebAssembly/WASI/tree/main/proposals/http>
 
+mod cancellation;
 mod host_memory;
 mod queues; // `queue.naru.internal`.
 
 use std::{
     fmt::Display,
+    mem,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -18,7 +20,7 @@ use naru_connections::BodyWith;
 use naru_records::{OpenSpan, Recording, method_name, truncated};
 use naru_wasm_engine::{
     Capability, ContainerContext, Environment, Guest, HttpBody, InputObserver, Linkers, NetworkError,
-    RequestScope, SettingsError, WASI_02, WASI_03, WeighHandle,
+    RequestLives, RequestScope, SettingsError, WASI_02, WASI_03, WeighHandle,
 };
 use wasmtime::component::{Accessor, Resource};
 use wasmtime_wasi_http::{
@@ -32,6 +34,7 @@ use wasmtime_wasi_http::{
 };
 
 use self::{
+    cancellation::cancellable,
     host_memory::{CHUNK, CHUNKS_AHEAD},
     queues::Queues,
 };
@@ -83,7 +86,7 @@ impl Capability for OutgoingHttp {
     fn instantiate(_: &Arc<Queues>, environment: &Arc<Environment>) -> HttpState {
         HttpState {
             context: WasiHttpCtx::new(),
-            sender: Sender { environment: environment.clone(), inputs: None },
+            sender: Sender { environment: environment.clone(), inputs: None, lives: RequestLives::default() },
         }
     }
 }
@@ -97,6 +100,8 @@ struct Sender {
     environment: Arc<Environment>,
     /// Set for WASI 0.3, whose guests read a body without calling the host.
     inputs: Option<InputObserver>,
+    /// The requests for which the guest makes its next call.
+    lives: RequestLives,
 }
 
 type Completion = Box<dyn Future<Output = Result<(), Error>> + Send>;
@@ -117,6 +122,7 @@ impl OutgoingHttp {
         if guest.environment().application.get().is_some() {
             guest.table().get_mut(&request)?.authority.get_or_insert_with(|| SELF.into());
         }
+        guest.state::<Self>().sender.lives = guest.lives.clone();
         let sent = Self::view(guest)
             .handle(request, options.as_ref().map(|options| Resource::new_borrow(options.rep())));
         // wasmtime leaves the options in the table, although the guest has given them away.
@@ -136,6 +142,7 @@ async fn send_03(
         let guest = store.get();
         let inputs = guest.input_observer();
         guest.state::<OutgoingHttp>().sender.inputs = Some(inputs);
+        guest.state::<OutgoingHttp>().sender.lives = guest.lives.clone();
         if guest.environment().application.get().is_some() {
             guest.table().get_mut(&request)?.authority.get_or_insert(Authority::from_static(SELF));
         }
@@ -265,7 +272,8 @@ impl WasiHttpHooks for Sender {
     ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Completion), Error>> + Send> {
         let (environment, inputs, scope) =
             (self.environment.clone(), self.inputs.clone(), RequestScope::current());
-        Box::new(async move {
+        let cancellation = Box::pin(mem::take(&mut self.lives).cancellation(request.method()));
+        Box::new(cancellable(cancellation, async move {
             let limit = options.and_then(|options| options.first_byte_timeout).unwrap_or(FIRST_BYTE);
             let uri = request.uri().clone();
             let sent = send_request(&environment, scope, request.map(from_guest));
@@ -279,7 +287,7 @@ impl WasiHttpHooks for Sender {
             }
             let response = response.map(|body| into_guest(body, environment, uri));
             Ok((response, Box::new(async { Ok(()) }) as Completion))
-        })
+        }))
     }
 }
 

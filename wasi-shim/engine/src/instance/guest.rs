@@ -27,6 +27,7 @@ use super::{
     inputs::{InputObserver, Inputs},
     instance_requests::InstanceRequests,
     output::{LogStream, Output},
+    request_life::RequestLives,
 };
 use crate::limits::{FREE_TICKS, FileReservation, GuestRun, MemoryMeter, Reservation};
 
@@ -48,6 +49,7 @@ pub struct Guest {
     /// The number of this instance's sockets.
     sockets: Arc<AtomicU32>,
     requests: Arc<InstanceRequests>,
+    pub lives: RequestLives,
     inputs: Inputs,
     /// Set when a component is instantiated.
     pub(crate) component: Option<Component>,
@@ -121,6 +123,7 @@ impl Guest {
             environment: environment.clone(),
             sockets,
             requests,
+            lives: RequestLives::default(),
             inputs: Inputs::default(),
             component: None,
             states: Vec::new(),
@@ -263,6 +266,7 @@ impl Guest {
 
     pub(crate) fn end_requests(&mut self) {
         self.request_states.clear();
+        self.lives.clear();
     }
 
     /// Adds the instance's memory to a record, and the CPU time that is in none yet. To be called inside

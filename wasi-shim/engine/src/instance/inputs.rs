@@ -65,7 +65,7 @@ impl InputObserver {
         ObservedBody { body, observer: self }.boxed_unsync()
     }
 
-    fn record(&self) {
+    pub fn record(&self) {
         self.0.fetch_add(1, SeqCst);
     }
 }

@@ -24,6 +24,7 @@ mod network;
 mod network_error;
 mod output;
 mod pipe;
+mod request_life;
 mod request_scope;
 
 pub use cluster_stores::{data_service, store_access};
@@ -44,4 +45,5 @@ pub use network::{
 pub use network_error::NetworkError;
 pub use output::{Backpressure, LogStream, LogWriter};
 pub use pipe::{PipeReader, PipeWriter, Stdin};
+pub use request_life::{GRACE, RequestEnd, RequestLife, RequestLives};
 pub use request_scope::{BackendCall, RequestScope};

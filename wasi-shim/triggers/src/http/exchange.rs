@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, header, uri::Authority};
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
-use naru_wasm_engine::{Guest, HttpBody};
+use naru_wasm_engine::Guest;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks};
 
 /// The authority of a request. HTTP/1.1 has it in a header that guests cannot see.
@@ -25,10 +25,6 @@ pub fn has_authority<B>(request: &Request<B>) -> bool {
     request.uri().authority().is_some()
         || request.headers().get(header::HOST).is_some_and(is_plain)
         || authority(request).is_some()
-}
-
-pub fn into_guest(body: HttpBody) -> WasiBody {
-    body.map_err(|error| Error::InternalError(Some(error.to_string()))).boxed_unsync()
 }
 
 pub fn full<E: 'static>(bytes: impl Into<Bytes>) -> UnsyncBoxBody<Bytes, E> {

@@ -6,7 +6,7 @@ use std::{future::poll_fn, mem, sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
 use http::{Request, Response};
-use naru_wasm_engine::{HttpBody, Lease, Metered, ModuleKind, NoInstance, OutOfMemory};
+use naru_wasm_engine::{HttpBody, Lease, Metered, ModuleKind, NoInstance, OutOfMemory, RequestEnd};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use wasmtime_wasi_http::{
@@ -37,11 +37,12 @@ pub async fn serve(
     request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NoInstance> {
     let instances = &in_flight.client.container.sources[source];
-    let lease = match instances.lease_warm(in_flight.admission()).await {
+    let mut lease = match instances.lease_warm(in_flight.admission()).await {
         Some(lease) => lease,
         None => instances.lease(in_flight.admission()).await?,
     };
     lease.admit(in_flight.record.as_ref());
+    lease.store.data_mut().lives.add(None, report.life.clone());
     let (respond, mut response) = oneshot::channel();
     let run = lease.run();
     let guest =
@@ -53,7 +54,7 @@ pub async fn serve(
     });
     Ok(response.await.map_or_else(
         |_| report.fail(&RequestError::Killed),
-        |response| ResponseBody::response(response, task),
+        |response| ResponseBody::response(response, task, report),
     ))
 }
 
@@ -78,8 +79,9 @@ async fn run_guest(
     match result {
         Ok(()) => source.release(lease),
         Err(error) => {
-            // Load causes these, too, so they say nothing about reuse.
-            if !error.is::<TimedOut>() && !error.is::<OutOfMemory>() {
+            // Load and clients cause these, too, so they say nothing about reuse.
+            let has_lost_client = report.life.end().is_some_and(RequestEnd::is_disconnect);
+            if !has_lost_client && !error.is::<TimedOut>() && !error.is::<OutOfMemory>() {
                 source.record_failure(&lease);
             }
             let response = report.fail(&RequestError::Terminated(&error));
@@ -120,7 +122,7 @@ async fn call(
         return Ok(());
     }
     let mut http = exchange::view(lease.store.data_mut());
-    let request = http.new_incoming_request(Scheme::Http, request.map(exchange::into_guest))?;
+    let request = http.new_incoming_request(Scheme::Http, request.map(|body| report.upload(body)))?;
     let (guest_respond, report) = (respond.clone(), report.clone());
     let out = http.new_response_outparam_from_callback(move |response| {
         send(&guest_respond, response.unwrap_or_else(|code| report.fail(&RequestError::ErrorCode(&code))));

@@ -12,26 +12,30 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header::RETRY_AFTER};
-use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
 use naru_records::{
     Arrival, Recording, RequestFailure, TraceContext, TraceId, failure_line, failure_response,
 };
-use naru_wasm_engine::{MemoryShortage, NoInstance, OutOfMemory, failure_of};
+use naru_wasm_engine::{
+    GRACE, HttpBody, MemoryShortage, NetworkError, NoInstance, OutOfMemory, RequestEnd, RequestLife,
+    failure_of,
+};
+use wasmtime_wasi_http::{Error, WasiBody};
 
 use super::{client::Client, exchange::full};
-
-/// How long a guest may keep running after its client has received the whole response, or is gone. Longer work belongs in a
-/// queue.
-pub const GRACE: Duration = Duration::from_secs(30);
 
 /// A request, as far as a report needs it. It does not keep the record from being finished.
 pub struct RequestReport {
     pub client: Arc<Client>,
-    method: Method,
+    pub life: Arc<RequestLife>,
+    pub method: Method,
     uri: Uri,
     context: Option<TraceContext>,
     record: Weak<Recording>,
 }
+
+/// Reports that the client has left if it is dropped before [`Self::finish`].
+pub struct AwaitedResponse<'a>(Option<&'a RequestReport>);
 
 pub enum RequestError<'a> {
     /// The request is the client's mistake, so its record has only the status.
@@ -61,6 +65,7 @@ impl RequestReport {
     pub fn new<B>(client: Arc<Client>, request: &Request<B>, record: Option<&Arc<Recording>>) -> Arc<Self> {
         Arc::new(Self {
             client,
+            life: RequestLife::new(request.method()),
             method: request.method().clone(),
             uri: request.uri().clone(),
             context: record.map(|record| record.context()),
@@ -80,8 +85,44 @@ impl RequestReport {
         }
     }
 
+    pub fn await_response(&self) -> AwaitedResponse<'_> {
+        AwaitedResponse(Some(self))
+    }
+
+    /// Tells the record and the guest that the client has left.
+    pub fn lose_client(&self, end: RequestEnd) {
+        // The runtime reads only the status of a delivery, and a delivery without one has failed.
+        if self.client.caller.is_delivery() {
+            return self.life.set_end(RequestEnd::Completed);
+        }
+        if let Some(record) = self.record.upgrade() {
+            record.lose_client();
+        }
+        self.life.set_end(end);
+    }
+
+    /// Converts the request's body for the guest. The record learns if it breaks off.
+    pub fn upload(&self, body: HttpBody) -> WasiBody {
+        let record = if self.client.caller.is_delivery() { Weak::new() } else { self.record.clone() };
+        let fail = move |error: NetworkError| {
+            if let Some(record) = record.upgrade() {
+                record.lose_upload();
+            }
+            Error::InternalError(Some(error.to_string()))
+        };
+        body.map_err(fail).boxed_unsync()
+    }
+
     /// Logs and records [`OutOfTime`]. If the request's record is finished, the failure gets another in the same trace.
+    ///
+    /// A guest whose client has left its stream may just be waiting for the next event, so that is only logged.
     pub fn fail_out_of_time(&self) {
+        if self.life.end() == Some(RequestEnd::LeftDuringResponse) {
+            let (method, path) = (&self.method, self.uri.path());
+            let reason = format!("the guest was stopped {} s after its client had left", GRACE.as_secs());
+            let id = self.context.map_or_else(TraceId::random, |context| context.trace_id);
+            return self.client.container.context.log_line(&failure_line(method.as_str(), path, &reason, id));
+        }
         let mut request = Request::new(());
         (*request.method_mut(), *request.uri_mut()) = (self.method.clone(), self.uri.clone());
         let record = self.record.upgrade().or_else(|| {
@@ -116,6 +157,20 @@ impl RequestReport {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
         response
+    }
+}
+
+impl AwaitedResponse<'_> {
+    pub fn finish(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for AwaitedResponse<'_> {
+    fn drop(&mut self) {
+        if let Some(report) = self.0 {
+            report.lose_client(RequestEnd::LeftBeforeResponse);
+        }
     }
 }
 

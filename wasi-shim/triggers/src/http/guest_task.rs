@@ -6,11 +6,11 @@
 
 use std::{convert::Infallible, mem, pin::Pin, sync::Arc, task::Context, time::Duration};
 
-use naru_wasm_engine::Metered;
+use naru_wasm_engine::{GRACE, Metered};
 use tokio::sync::oneshot;
 
 use super::{
-    failure::{GRACE, OutOfTime, RequestReport},
+    failure::{OutOfTime, RequestReport},
     response_body::BodyWriter,
 };
 

@@ -132,7 +132,9 @@ impl HttpServer {
             }
             Target::Component(source) => {
                 self.container.sources[source].record_request(count);
+                let awaited = report.await_response();
                 let served = self.call_component(in_flight, &report, source, request).await;
+                awaited.finish();
                 served.unwrap_or_else(|error| report.fail(&RequestError::NoInstance(error)))
             }
         };

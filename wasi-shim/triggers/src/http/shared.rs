@@ -21,20 +21,25 @@ use futures::{StreamExt as _, stream::FuturesUnordered, task::AtomicWaker};
 use http::{Method, Request, Response, StatusCode, uri::Scheme};
 use http_body::Body as _;
 use naru_records::Recording;
-use naru_wasm_engine::{Guest, HttpBody, Lease, Metered, ModuleKind, NoInstance, event_loops};
+use naru_wasm_engine::{
+    GRACE, Guest, HttpBody, Lease, Metered, ModuleKind, NoInstance, RequestEnd, event_loops,
+};
 use naru_wasm_settings::RequestLimits;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use wasmtime::component::{Accessor, Resource, TypedFunc};
+use wasmtime::{
+    AsContextMut as _,
+    component::{Accessor, Resource, TypedFunc},
+};
 use wasmtime_wasi_http::{
-    FieldMap, WasiBody,
+    Error, FieldMap, WasiBody,
     p3::{self, bindings::http::types::ErrorCode},
 };
 
 use super::{
     client::{Client, InFlight},
     exchange,
-    failure::{GRACE, OutOfTime, RequestError, RequestReport, TimedOut},
+    failure::{OutOfTime, RequestError, RequestReport, TimedOut},
     response_body::{BodyWriter, ResponseBody},
 };
 use crate::lifecycle::Lifecycle;
@@ -102,6 +107,7 @@ impl Reader {
         let mut state = self.0.state.lock();
         (state.has_timed_out, state.calls_left) = (true, 0);
         drop(state);
+        report.life.set_end(RequestEnd::LeftBeforeResponse);
         report.fail(&RequestError::Terminated(&TimedOut(timeout).into()))
     }
 }
@@ -172,7 +178,7 @@ impl SharedInstances {
             };
             match reply {
                 Ok(Reply::Response(response)) => {
-                    return Ok(ResponseBody::response(response, (reader, in_flight)));
+                    return Ok(ResponseBody::response(response, (reader, in_flight), report));
                 }
                 Ok(Reply::Returned(returned)) => request = *returned,
                 Err(_) => return Ok(report.fail(&RequestError::Killed)),
@@ -295,12 +301,11 @@ fn report_failure(
     mut calls: Vec<Call>,
     error: &wasmtime::Error,
 ) -> Vec<(oneshot::Sender<Reply>, Response<WasiBody>)> {
-    // An instance does not say which request its remaining tasks belong to. It mostly has had only one.
-    if error.is::<OutOfTime>()
-        && calls.iter().all(Call::is_over)
-        && let Some(call) = calls.last()
-    {
-        call.report.fail_out_of_time();
+    if error.is::<OutOfTime>() {
+        // An instance does not say which request its remaining tasks belong to. It mostly has had only one.
+        if let Some(call) = calls.iter().find(|call| call.reply.is_some()).or(calls.last()) {
+            call.report.fail_out_of_time();
+        }
         return Vec::new();
     }
     calls.retain(|call| !call.is_over());
@@ -372,9 +377,15 @@ impl Inbox {
 
     /// Lets no more requests join, and returns the calls that the instance has left. Pending if one has just joined; it
     /// wakes the task.
-    fn close_if_empty(&self) -> Poll<u32> {
+    ///
+    /// A guest without tasks may have kept the writer of a body, so one that `has_streams` also waits for its last reader.
+    fn close_if_empty(&self, has_streams: bool) -> Poll<u32> {
         let mut state = self.state.lock();
-        if state.waiting.is_empty() { Poll::Ready(mem::take(&mut state.calls_left)) } else { Poll::Pending }
+        if state.waiting.is_empty() && (state.readers == 0 || !has_streams) {
+            Poll::Ready(mem::take(&mut state.calls_left))
+        } else {
+            Poll::Pending
+        }
     }
 }
 
@@ -393,7 +404,7 @@ fn give_back(jobs: Vec<Job>) {
     }
 }
 
-/// Calls the handler for `first` and for the requests that join. Returns when all tasks of the guest have finished.
+/// Calls the handler for `first` and for the requests that join. Returns when the guest has no tasks and no open responses.
 async fn call_all(
     lease: &mut Lease,
     first: &mut Option<Job>,
@@ -410,12 +421,14 @@ async fn call_all(
             {
                 for Job { request, record, report, reply } in first.take().into_iter().chain(inbox.take()) {
                     let index = calls.iter().position(Call::is_over).unwrap_or(calls.len());
-                    let taken = Call { report, reply: Some(reply) };
+                    let taken = Call { report: report.clone(), reply: Some(reply) };
                     match calls.get_mut(index) {
                         Some(over) => *over = taken,
                         None => calls.push(taken),
                     }
-                    running.push(async move { (index, call(accessor, handler, request, record).await) });
+                    running.push(
+                        async move { (index, call(accessor, handler, request, record, &report).await) },
+                    );
                     run.renew();
                 }
             }
@@ -426,7 +439,10 @@ async fn call_all(
                 let _ = reply.send(Reply::Response(response)); // The client may be gone.
             }
             std::task::ready!(accessor.poll_no_interesting_tasks(context));
-            inbox.close_if_empty().map(wasmtime::error::Ok)
+            let has_streams = accessor.with(|mut store| {
+                store.as_context_mut().concurrent_resource_table().is_some_and(|table| !table.is_empty())
+            });
+            inbox.close_if_empty(has_streams).map(wasmtime::error::Ok)
         })
         .await
     });
@@ -439,23 +455,25 @@ async fn call(
     handler: Handler,
     request: Request<HttpBody>,
     record: Option<Arc<Recording>>,
+    report: &RequestReport,
 ) -> wasmtime::Result<Result<Response<WasiBody>, ErrorCode>> {
     let authority = exchange::authority(&request);
     let (head, body) = request.into_parts();
     let is_head = head.method == Method::HEAD;
     let uri = head.uri.into_parts();
-    let (call, received) = accessor.with(|mut store| {
+    let call = accessor.with(|mut store| {
         let body = if body.is_end_stream() { body } else { store.get().input_observer().observe(body) };
         let http = exchange::view(store.get());
         let (scheme, headers) =
             (uri.scheme.or(Some(Scheme::HTTP)), FieldMap::new_immutable(http.hooks, head.headers));
-        let body = exchange::into_guest(body);
-        let (request, received) =
+        let body = report.upload(body);
+        let (request, _) =
             p3::Request::new(head.method, scheme, authority, uri.path_and_query, headers, None, body);
         let request = http.table.push(request)?;
         let call = handler.start_call_concurrent(&mut store, (request,))?;
         store.get().add_request(call.task(), record.as_ref());
-        wasmtime::error::Ok((call, received))
+        store.get().lives.add(Some(call.task()), report.life.clone());
+        wasmtime::error::Ok(call)
     })?;
     // The record of a request whose client is gone must not wait for the guest.
     let record = record.map(|record| {
@@ -467,7 +485,13 @@ async fn call(
     match returned {
         (Ok(response),) => accessor.with(|mut store| {
             let response = store.get().table().delete(response)?;
-            let mut response = response.into_http_with_getter(&mut store, received, exchange::view)?;
+            let (life, inputs) = (report.life.clone(), store.get().input_observer());
+            let transmission = async move {
+                let end = life.ended().await;
+                inputs.record();
+                if end.is_disconnect() { Err(Error::ConnectionTerminated) } else { Ok(()) }
+            };
+            let mut response = response.into_http_with_getter(&mut store, transmission, exchange::view)?;
             // Their `content-length` is that of a body which is not sent. wasmtime would fail the body as too short.
             if is_head || response.status() == StatusCode::NOT_MODIFIED {
                 *response.body_mut() = WasiBody::default();

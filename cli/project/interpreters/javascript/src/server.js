@@ -4,14 +4,14 @@ import types from "wasi:http/types@0.3.0";
 import { loadApplication } from "./application.js";
 import { decodeLatin1 } from "./bytes.js";
 import { IncomingBody, OutgoingBody, fromFields, toFields } from "./http.js";
+import { Lifetime } from "./lifetime.js";
 import { findRejectedLogin } from "./net/logins.js";
-import { catchUp, hasIdleConnections, settleConnections } from "./net/poller.js";
-import { beginTask, keepTask } from "./tasks.js";
-import { beginRequest, endRequest } from "./timers.js";
+import { catchUp, hasIdleConnections } from "./net/poller.js";
+import { beginTask } from "./tasks.js";
 import { takeBody } from "./web/body.js";
-import { console, reportError } from "./web/console.js";
+import { console } from "./web/console.js";
 import { encodeContent } from "./web/content-encoding.js";
-import { abortRequest, incomingRequest } from "./web/request.js";
+import { incomingRequest } from "./web/request.js";
 import { Response, isEncoded } from "./web/response.js";
 
 /** The host requests this path before the container becomes ready, and refuses it to clients. */
@@ -22,32 +22,27 @@ let application;
 
 export async function handle(incoming) {
   beginTask();
-  const wake = keepTask();
-  const number = beginRequest();
-  /** The work that goes on after the response has begun. */
-  const pending = [];
-  const waitUntil = (promise) => void pending.push(Promise.resolve(promise).catch(reportError));
+  const lifetime = new Lifetime();
   let request;
   try {
     loading ??= loadApplication();
     application ??= await loading;
     if (hasIdleConnections()) await catchUp();
     const path = incoming.getPathWithQuery() ?? "/";
-    if (path === INITIALIZE_PATH) return toOutgoing(checkSettings(), request, waitUntil);
+    if (path === INITIALIZE_PATH) return toOutgoing(checkSettings(), request, lifetime);
     request = toRequest(incoming, path);
-    return toOutgoing(await application(request, { waitUntil }), request, waitUntil);
+    return toOutgoing(await lifetime.call(application, request), request, lifetime);
   } catch (error) {
-    reportError(error);
+    lifetime.report(error);
     if (!application) {
       // A failed rollout quotes the last line of the log.
       console.error("the application did not load:", error instanceof Error ? `${error}`.split("\n")[0] : error);
       // A failure may be temporary, as when a module fetches something while it loads.
       loading = undefined;
     }
-    return toOutgoing(new Response("Internal Server Error\n", { status: 500 }), request, waitUntil);
+    return toOutgoing(new Response("Internal Server Error\n", { status: 500 }), request, lifetime);
   } finally {
-    wake();
-    finish(pending, number);
+    lifetime.finish();
   }
 }
 
@@ -55,12 +50,6 @@ function checkSettings() {
   const rejection = findRejectedLogin();
   if (rejection) console.error(rejection);
   return new Response(null, { status: rejection ? 500 : 204 });
-}
-
-async function finish(pending, number) {
-  while (pending.length > 0) await pending.pop();
-  endRequest(number);
-  settleConnections();
 }
 
 function toRequest(incoming, path) {
@@ -100,7 +89,7 @@ function requestedHost(authority, fields) {
 const declaredLength = ({ headers }) => /^\d+$/.exec(headers.get("content-length"))?.[0];
 const sentLength = ({ status }, source) => (source === null && status !== 204 ? 0 : source?.length);
 
-function toOutgoing(response, request, waitUntil) {
+function toOutgoing(response, request, lifetime) {
   if (!(response instanceof Response) || response.type === "error") {
     throw new TypeError("the handler must return a Response");
   }
@@ -111,13 +100,13 @@ function toOutgoing(response, request, waitUntil) {
   const isDescription = isHead || response.status === 304;
   const fields = toFields(response.headers, isDescription ? declaredLength(response) : sentLength(response, source));
   if (isHead) {
-    waitUntil(source?.cancel?.());
+    lifetime.extend(source?.cancel?.());
     source = null;
   }
   const body = new OutgoingBody(source);
   const [outgoing, transmission] = types.Response.new(fields, body.contents, body.trailers);
   transmission.drop();
   if (response.status !== 200) outgoing.setStatusCode(response.status);
-  waitUntil(body.send().then((isComplete) => isComplete || !request || abortRequest(request)));
+  lifetime.send(body, source);
   return outgoing;
 }

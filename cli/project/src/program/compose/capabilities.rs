@@ -21,7 +21,7 @@ const KEYS: [(&str, &str); 7] = [
 
 /// The other interfaces of these packages lead to nothing of the component's.
 const FREE: &str = "wasi:cli/ wasi:clocks/ wasi:filesystem/types wasi:http/types wasi:io/ wasi:logging/ wasi:otel/ wasi:random/ \
-                    naru:crypto/";
+                    naru:crypto/ naru:http/";
 
 /// Whether a dependency that inherits only `keys` must not have `import`. An interface of the host that has no key, such as
 /// `wasi:blobstore`, is denied.

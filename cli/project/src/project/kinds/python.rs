@@ -74,6 +74,7 @@ const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "host/target_pip.py",
     "requirements.txt",
     "wit/deps/crypto.wit",
+    "wit/deps/incoming.wit",
     "wit/deps/net.wit",
     "wit/deps/sqlite.wit",
     "world.wit",

@@ -9,7 +9,7 @@ import { currentTask, hostCall } from "../tasks.js";
 import { partialModule } from "../unsupported.js";
 import { takeBody } from "./body.js";
 import { decodeContent } from "./content-encoding.js";
-import { Request } from "./request.js";
+import { Request, fetchSignal } from "./request.js";
 import { BODILESS_STATUSES, REDIRECT_STATUSES, Response, fetchedResponse } from "./response.js";
 import { URL } from "./url.js";
 
@@ -55,7 +55,8 @@ export async function fetchInternal(input, init) {
 
 /** Sends `request` to `url`, and follows its redirects. With `encoded`, the response keeps its `content-encoding`. */
 async function follow(request, url, encoded = false) {
-  const { headers, signal } = request;
+  const { headers } = request;
+  const signal = fetchSignal(request);
   let { method } = request;
   let source = takeBody(request);
   if (!headers.has("accept")) headers.set("accept", "*/*");

@@ -15,6 +15,18 @@ export let incomingRequest;
 /** Aborts the signal of a request whose client has left. */
 export let abortRequest;
 
+/** For the signal of each client's request, the controller of the fetches that have inherited it. It is made on first use. */
+const subrequests = new WeakMap();
+
+function subrequestController(signal) {
+  if (subrequests.get(signal) === null) subrequests.set(signal, new AbortController());
+  return subrequests.get(signal);
+}
+
+/** The signal that ends the fetch of a request. */
+export const fetchSignal = ({ signal }) => subrequestController(signal)?.signal ?? signal;
+export const abortSubrequests = ({ signal }) => subrequestController(signal)?.abort(signal.reason);
+
 export class Request extends Body {
   #method;
   #url;
@@ -37,7 +49,7 @@ export class Request extends Body {
       setSource(request, source);
       return request;
     };
-    abortRequest = (request) => (request.#controller ??= new AbortController()).abort();
+    abortRequest = (request) => request.#ownController().abort();
   }
 
   constructor(input, init) {
@@ -97,7 +109,15 @@ export class Request extends Body {
   }
 
   get signal() {
-    return this.#signal ?? (this.#controller ??= new AbortController()).signal;
+    return this.#signal ?? this.#ownController().signal;
+  }
+
+  #ownController() {
+    if (!this.#controller) {
+      this.#controller = new AbortController();
+      if (this.#readHeaders) subrequests.set(this.#controller.signal, null);
+    }
+    return this.#controller;
   }
 
   clone() {

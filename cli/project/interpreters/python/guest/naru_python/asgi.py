@@ -7,6 +7,8 @@ from .event_loop import EventLoop
 
 # From 2.4 on, `send` raises an OSError if the client is gone.
 HTTP_VERSIONS = {"version": "3.0", "spec_version": "2.4"}
+# The seconds that a streaming application has to notice that its client has left, before it is cancelled.
+CANCEL_DELAY = 0.5
 
 
 class AsgiServer:
@@ -48,9 +50,10 @@ class AsgiServer:
     def handle(self, request, response):
         connection = _Connection(self._loop, request, response)
         task = self._loop.create_task(self._application(self._scope(request), connection.receive, connection.send))
+        connection.task = task
         try:
             self._loop.run_until_complete(task)
-        except Exception:
+        except (Exception, asyncio.CancelledError):
             if not connection.has_lost_client:
                 raise
         finally:
@@ -87,6 +90,10 @@ class _Connection:
         self._has_more_body = True
         self._ended = asyncio.Event()
         self._pollables = set()
+        self._is_watching = False
+        # Whether the application has learnt from `receive` or `send` that the client has left.
+        self._is_told = False
+        self.task = None
         self.is_complete = False
         self.has_lost_client = False
 
@@ -100,20 +107,33 @@ class _Connection:
                 await self._wait(self._request.body.pollable)
         except ConnectionResetError:
             self._lose_client()
+        self._watch_client()
         await self._ended.wait()
+        self._is_told = True
         return {"type": "http.disconnect"}
 
     async def send(self, message):
         if self.has_lost_client:
-            raise BrokenPipeError("the client has closed the connection")
+            # Only a stream must be stopped. After any other response, the application's background tasks still run.
+            self._is_told = True
+            if message.get("more_body"):
+                raise BrokenPipeError("the client has closed the connection")
+            return
         expected = "http.response.body" if self._response.has_started else "http.response.start"
         if message["type"] != expected or self._ended.is_set():
             raise RuntimeError(f"the message {message['type']} is out of order, or not supported")
         if expected == "http.response.start":
             headers = [(bytes(name).decode("latin-1"), bytes(value)) for name, value in message.get("headers", ())]
             self._response.start(message["status"], headers)
+            # Most responses are complete before this runs.
+            self._loop.call_soon(self._watch_client)
             return
-        await self._write(message.get("body", b""))
+        try:
+            await self._write(message.get("body", b""))
+        except BrokenPipeError:
+            self._lose_client()
+            await self.send(message)
+            return
         if not message.get("more_body"):
             self._response.finish()
             self.is_complete = True
@@ -127,16 +147,31 @@ class _Connection:
 
     async def _write(self, data):
         body, offset = self._response.body, 0
-        try:
-            while body and data and (offset := body.write_available(data, offset)) < len(data):
-                await self._wait(body.pollable)
-        except BrokenPipeError:
-            self._lose_client()
-            raise
+        while body and data and (offset := body.write_available(data, offset)) < len(data):
+            await self._wait(body.pollable)
 
     async def _wait(self, pollable):
         self._pollables.add(pollable)
         await self._loop.wait_until_ready(pollable)
+
+    def _watch_client(self):
+        if self._ended.is_set():
+            return
+        disconnect = self._request.disconnect
+        if disconnect.ready():
+            self._on_disconnect()
+        elif not self._is_watching:
+            self._is_watching = True
+            self._pollables.add(disconnect)
+            self._loop.watch(disconnect).add_done_callback(lambda _: self._on_disconnect())
+
+    def _on_disconnect(self):
+        if self._ended.is_set():
+            return
+        self._lose_client()
+        if self._response.has_started:
+            # With ASGI 2.4, Starlette relies on an error of `send`, which a quiet stream does not call.
+            self._loop.call_later(CANCEL_DELAY, lambda: self._is_told or self.task.cancel())
 
     def _lose_client(self):
         self.has_lost_client = True

@@ -9,6 +9,8 @@ from wit_world.imports import wasi_io_poll_0_2_6 as poll
 # The C library hides the pollables of its sockets. While tasks wait for both kinds, sockets are checked at intervals,
 # which grow from the first of these to the second, in seconds.
 MIN_INTERVAL, MAX_INTERVAL = 0.001, 0.02
+# The interval in seconds at which pollables that are not urgent are checked, while other tasks wait only for sockets.
+LAZY_INTERVAL = 0.25
 
 
 class _Selector(selectors.PollSelector):
@@ -16,6 +18,8 @@ class _Selector(selectors.PollSelector):
         super().__init__()
         # The pollable that each future waits for.
         self.waiters = {}
+        # The waiters that are not urgent.
+        self.lazy = set()
         self._interval = MIN_INTERVAL
 
     def select(self, timeout=None):
@@ -24,6 +28,10 @@ class _Selector(selectors.PollSelector):
             return []
         if not self.waiters:
             return super().select(timeout)
+        if self.lazy.issuperset(self.waiters):
+            events = super().select(LAZY_INTERVAL if timeout is None else min(timeout, LAZY_INTERVAL))
+            self.wake(self._poll(0))
+            return events
         events = super().select(0)
         longest = 0 if events else self._interval
         self.wake(self._poll(longest if timeout is None else min(timeout, longest)))
@@ -33,6 +41,7 @@ class _Selector(selectors.PollSelector):
     def wake(self, futures):
         for future in futures:
             del self.waiters[future]
+            self.lazy.discard(future)
             if not future.done():
                 future.set_result(None)
 
@@ -61,6 +70,13 @@ class EventLoop(asyncio.selector_events.BaseSelectorEventLoop):
             await future
         finally:
             waiters.pop(future, None)
+
+    def watch(self, pollable):
+        """Returns a future that completes soon after `pollable` is ready or released. It does not slow sockets down."""
+        future = self.create_future()
+        self._selector.waiters[future] = pollable
+        self._selector.lazy.add(future)
+        return future
 
     def release(self, pollable):
         """Wakes the tasks that wait for `pollable`, so that it can be dropped."""

@@ -4,9 +4,10 @@ from functools import cached_property
 from urllib.parse import urlsplit
 
 from componentize_py_types import Ok
+from wit_world.imports import naru_http_incoming_0_1_0 as host
 from wit_world.imports import wasi_http_types_0_2_6 as http_types
 
-from .streams import BodyReader, BodyWriter, fields, read_fields
+from .streams import BodyReader, BodyWriter, drop, fields, read_fields
 
 
 class Request:
@@ -31,7 +32,13 @@ class Request:
     def body(self):
         return BodyReader(self._incoming)
 
+    @cached_property
+    def disconnect(self):
+        """A pollable that becomes ready if the client leaves."""
+        return host.subscribe_disconnect()
+
     def close(self):
+        drop(vars(self).get("disconnect"))
         if "body" in vars(self):
             self.body.close()
 

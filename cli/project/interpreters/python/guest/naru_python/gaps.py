@@ -5,8 +5,9 @@ import contextvars
 import importlib.machinery
 import sys
 import threading
+import time
 
-from . import hashes, outgoing, volumes
+from . import hashes, outgoing, volumes, wsgi
 from .event_loop import EventLoop
 from .sqlite import dbapi
 
@@ -28,6 +29,7 @@ def install():
     asyncio.set_event_loop(None)
     asyncio.new_event_loop = asyncio.events.new_event_loop = EventLoop
     threading.Thread.start = _refuse_thread
+    time.sleep = wsgi.sleep
     hashes.install()
     outgoing.install()
     dbapi.install()

@@ -2,7 +2,36 @@
 
 import io
 import sys
+import time
 from urllib.parse import unquote
+
+from wit_world.imports import wasi_clocks_monotonic_clock_0_2_6 as clock
+from wit_world.imports import wasi_io_poll_0_2_6 as poll
+
+
+class _ClientLeft(GeneratorExit):
+    """Closes the generator of a response from within, as `close` does at a `yield`."""
+
+
+class _Sleep:
+    """Replaces `time.sleep`. Between the chunks of a response, it ends when the client leaves."""
+
+    def __init__(self):
+        self._sleep = time.sleep
+        # The request whose response is being streamed.
+        self.request = None
+
+    def __call__(self, seconds):
+        if self.request is None or seconds <= 0:
+            self._sleep(seconds)
+            return
+        with clock.subscribe_duration(int(seconds * 1e9)) as timer:
+            if 0 in poll.poll([self.request.disconnect, timer]):
+                self.request = None
+                raise _ClientLeft
+
+
+sleep = _Sleep()
 
 
 class WsgiServer:
@@ -16,14 +45,18 @@ class WsgiServer:
             for chunk in chunks:
                 if chunk:
                     responder.write(chunk)
+                    sleep.request = request
                 if response.has_started and response.body is None:
                     break
             responder.send_head()
             response.finish()
+        except _ClientLeft:
+            pass
         except BrokenPipeError:
             if not responder.has_lost_client:
                 raise
         finally:
+            sleep.request = None
             if hasattr(chunks, "close"):
                 chunks.close()
 

@@ -14,11 +14,17 @@ const routes = {
   },
   "/rules": async () => `${terms} ${bytes instanceof ArrayBuffer && new Uint8Array(bytes)}`,
   "/service": async (env) => (await env.LIVE.fetch("https://notes/")).text(),
+  "/url": async (_env, request) => request.url,
+  async "/service-url"(env) {
+    const response = await env.LIVE.fetch("https://shop.example:8443/url?a");
+    return `${await response.text()} ${response.url}`;
+  },
   // oxlint-disable-next-line no-undef -- Only workerd has it, so it needs a waiver.
   "/unused": async () => new HTMLRewriter(),
   "/waived": async (env) => env.ROOMS.idFromName("lobby"),
 };
 
 export default {
-  fetch: async (request, env) => new Response(await routes[new URL(request.url).pathname](env).catch(String)),
+  fetch: async (request, env) =>
+    new Response(await routes[new URL(request.url).pathname](env, request).catch(String)),
 };

@@ -1,6 +1,7 @@
 //! `naru deploy` and the commands around it, as a user with the role `edit` in one namespace.
 
 mod db; // `naru db`.
+mod inner_services; // Canaries of private services, and autoscalers.
 mod large; // Long migrations.
 mod replicas; // Their shared SQLite database.
 mod rollouts; // Overlapping and killed commands, rollbacks and the history.

@@ -101,6 +101,7 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
     project.naru(&["secret", "set", "KEY=test", "--environment", "staging"]).ok();
     assert_eq!(staging.get("/").await, "staging, built, visit 1, test");
     assert_eq!(staging.get("/service").await, "live, built, visit 2, undefined");
+    assert_eq!(staging.get("/service-url").await, ["https://shop.example:8443/url?a"; 2].join(" "));
     assert!(project.naru(&["deploy", "--no-build"]).refused().contains("built for `env.staging`"));
 }
 

@@ -43,8 +43,10 @@ async fn the_canary_of_a_private_service_gets_its_share_and_no_call_fails() {
 
     for (ending, expected) in [("rollback price", 0), ("promote price", 100)] {
         run_with_calls(&shop, "deploy @hello --name price --canary 30", &url).await;
-        eventually("the node knows the canary", async || reaches_hello(&url).await.then_some(()).ok_or("stable"))
-            .await;
+        eventually("the node knows the canary", async || {
+            reaches_hello(&url).await.then_some(()).ok_or("stable")
+        })
+        .await;
         let percent = percent_of_hello(&url).await;
         assert!((25..=35).contains(&percent), "{percent}");
         assert_eq!(shop.status("price")[1]["trafficPercent"], 30);
@@ -81,7 +83,8 @@ async fn requests_in_flight_add_pods_which_idle_and_leave_with_the_key() {
 
     let mut requests = Vec::new();
     for _ in 0..8 {
-        let mut stream = TcpStream::connect(("127.0.0.1", url.port_or_known_default().unwrap())).await.unwrap();
+        let mut stream =
+            TcpStream::connect(("127.0.0.1", url.port_or_known_default().unwrap())).await.unwrap();
         let head = format!("POST /echo HTTP/1.1\r\nhost: {}\r\ntransfer-encoding: chunked", url.authority());
         stream.write_all(format!("{head}\r\n\r\n1\r\na\r\n").as_bytes()).await.unwrap();
         stream.readable().await.unwrap();

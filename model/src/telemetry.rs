@@ -51,6 +51,8 @@ pub struct Workload {
     pub last_active_at: Timestamp,
     /// The number of its pods that idle in place now.
     pub idle_pods: u32,
+    /// The number of its handlers' open WebSockets.
+    pub websockets: u64,
     /// The reason for which one of its pods gets no messages from its broker now.
     pub subscription_failure: Option<String>,
 }
@@ -58,7 +60,7 @@ pub struct Workload {
 impl Workload {
     /// Whether it says something about its present pods, so that it is listed even without records.
     pub fn has_pod_state(&self) -> bool {
-        self.idle_pods > 0 || self.subscription_failure.is_some()
+        self.idle_pods > 0 || self.websockets > 0 || self.subscription_failure.is_some()
     }
 }
 

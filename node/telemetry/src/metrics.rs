@@ -2,7 +2,7 @@
 //!
 //! No label comes from a request, and a scrape has histograms of a limited number of objects.
 
-use std::{cmp::Reverse, fmt};
+use std::{cmp::Reverse, fmt, sync::atomic::Ordering::Relaxed};
 
 use naru_records::Timestamp;
 use prometheus_client::{
@@ -16,7 +16,7 @@ use crate::{
     drops::{Dropped, Drops},
     histogram::{BYTES, Histogram, SECONDS, STATUS_CLASSES, Scale},
     store::Store,
-    workload::{PHASES, WorkloadMetrics},
+    workload::{PHASES, Workload, WorkloadMetrics},
 };
 
 /// The most workloads, Services and routes that have histograms in a scrape, each: those with the most requests.
@@ -94,9 +94,11 @@ pub fn encode(store: &Store, traffic: TrafficSamples, now: Timestamp) -> String 
             (format!("naru_{kind}_request_duration_seconds"), "Time until the response began.");
         scrape.add_histograms(&name, help, &SECONDS, series);
     }
-    let workloads = store.all(now).into_iter().filter_map(|workload| {
+    let workloads = store.all(now);
+    scrape.add_websockets(workloads.iter().map(|workload| &**workload));
+    let workloads = workloads.into_iter().filter_map(|workload| {
         let metrics = workload.records.lock().as_ref()?.metrics.clone();
-        let labels = vec![("namespace", workload.namespace.clone()), ("workload", workload.name.clone())];
+        let labels = labels_of(&workload);
         (metrics.requests() > 0 || metrics.cold_starts.is_some()).then_some((labels, metrics))
     });
     let mut workloads: Vec<_> = workloads.collect();
@@ -128,6 +130,10 @@ fn keep_busiest<T>(objects: &mut Vec<T>, drops: &Drops, requests: fn(&T) -> u64)
         objects.sort_by_cached_key(|object| Reverse(requests(object)));
         drops.count(Dropped::Series, objects.drain(MAX_OBJECTS..).len());
     }
+}
+
+fn labels_of(workload: &Workload) -> Labels {
+    vec![("namespace", workload.namespace.clone()), ("workload", workload.name.clone())]
 }
 
 fn with(labels: &[(&'static str, String)], name: &'static str, value: &str) -> Labels {
@@ -181,6 +187,31 @@ impl Scrape {
         add("requests_active", "Requests in flight", MetricType::Gauge, |counts| {
             Sample::Gauge(counts.active)
         });
+    }
+
+    fn add_websockets<'a>(&mut self, workloads: impl Iterator<Item = &'a Workload>) {
+        let (mut open, mut closed) = (Vec::new(), Vec::new());
+        for workload in workloads {
+            let causes =
+                workload.records.lock().as_ref().map(|records| records.metrics.closed_websockets.clone());
+            let (causes, count) = (causes.unwrap_or_default(), workload.websockets.load(Relaxed));
+            if count > 0 || !causes.is_empty() {
+                let labels = labels_of(workload);
+                closed.extend(
+                    causes
+                        .iter()
+                        .map(|(cause, count)| (with(&labels, "cause", cause), Sample::Count(*count))),
+                );
+                open.push((labels, Sample::Gauge(count)));
+            }
+        }
+        self.add("naru_workload_websockets_open", "Open WebSockets of handlers.", MetricType::Gauge, open);
+        self.add(
+            "naru_workload_websockets_closed",
+            "Closed WebSockets of handlers.",
+            MetricType::Counter,
+            closed,
+        );
     }
 
     fn add_workloads(&mut self, workloads: &[(Labels, WorkloadMetrics)]) {

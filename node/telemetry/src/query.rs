@@ -77,6 +77,7 @@ fn workload(workload: &Arc<Workload>, now: Timestamp, seconds: i64) -> Option<ap
         namespace: workload.namespace.clone(),
         name: workload.name.clone(),
         idle_pods: workload.idle_pods.load(Relaxed),
+        websockets: workload.websockets.load(Relaxed),
         subscription_failure: subscription_failure.as_deref().map(str::to_owned),
         ..api::Workload::default()
     };

@@ -11,7 +11,8 @@ use std::{
 
 use naru_model::telemetry::{ComponentImports, PeerKind};
 use naru_records::{
-    Backend, Period, RecordSink, RequestRecord, Sampler, SpanId, SubscriptionState, Timestamp, truncated,
+    Backend, CloseCause, Period, RecordSink, RequestRecord, Sampler, SpanId, SubscriptionState, Timestamp,
+    WebSocketEvent, truncated,
 };
 use parking_lot::Mutex;
 
@@ -40,6 +41,8 @@ pub struct ContainerRecorder {
     tracer: Option<Tracer>,
     /// The workload lists it for as long as it is here.
     subscription_failure: Mutex<Option<Arc<str>>>,
+    /// Its part of the workload's open WebSockets. Locked while both are changed.
+    websockets: Mutex<u64>,
     /// The start of the incomplete last line of stdout and of stderr.
     unfinished: Mutex<[Vec<u8>; 2]>,
 }
@@ -63,6 +66,7 @@ impl PodRecorder {
             origin,
             tracer,
             subscription_failure: Mutex::default(),
+            websockets: Mutex::default(),
             unfinished: Mutex::default(),
         }
     }
@@ -202,6 +206,26 @@ impl RecordSink for ContainerRecorder {
         }
         let origin = self.origin.clone();
         self.pod.update(record.period.end, |records| records.add_request(origin, record));
+    }
+
+    fn record_websocket(&self, event: WebSocketEvent) {
+        let (mut open, all_open) = (self.websockets.lock(), &self.pod.workload.websockets);
+        let (cause, closed) = match event {
+            WebSocketEvent::Opened => {
+                *open += 1;
+                all_open.fetch_add(1, Relaxed);
+                return;
+            }
+            // A worker may report sockets that were never open.
+            WebSocketEvent::Closed(cause) => (cause, u64::from(*open > 0)),
+            WebSocketEvent::ContainerExited => (CloseCause::Stopped, *open),
+        };
+        *open -= closed;
+        all_open.fetch_sub(closed, Relaxed);
+        drop(open);
+        if closed > 0 {
+            self.pod.update(Timestamp::now(), |records| records.metrics.count_closed(cause, closed));
+        }
     }
 
     fn record_subscriptions(&self, state: SubscriptionState) {

@@ -63,12 +63,13 @@ impl Store {
             self.sweep(&mut workloads, Timestamp::now());
         }
         let new = |(namespace, name): &(String, String)| {
-            let (records, idle_pods, subscription_failures) = Default::default();
+            let (records, idle_pods, websockets, subscription_failures) = Default::default();
             Arc::new(Workload {
                 namespace: namespace.clone(),
                 name: name.clone(),
                 records,
                 idle_pods,
+                websockets,
                 subscription_failures,
             })
         };

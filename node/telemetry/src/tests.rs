@@ -66,6 +66,39 @@ fn abandoned_requests_and_failures_at_a_gateway_count_as_errors() {
 }
 
 #[test]
+fn a_websocket_counts_at_its_handshake_and_is_an_error_only_if_its_guest_fails() {
+    use naru_records::{CloseCause, WebSocketEvent};
+
+    let telemetry = Telemetry::default();
+    let web = container(&telemetry, "shop", WEB);
+    let sink: &dyn naru_records::RecordSink = &*web;
+    let counts = || {
+        let workloads: Vec<api::Workload> =
+            query(&telemetry, TelemetryQuery::Workloads { namespace: None, name: None, seconds: 120 });
+        let sum = |count: fn(&api::Interval) -> u64| workloads[0].intervals.iter().map(count).sum::<u64>();
+        (workloads[0].websockets, sum(|interval| interval.requests), sum(|interval| interval.errors))
+    };
+    let [closing, failing] = ["/closing", "/failing"].map(|path| {
+        let record = serve(&web, path, 101);
+        record.end_handshake();
+        sink.record_websocket(WebSocketEvent::Opened);
+        record
+    });
+    assert_eq!(counts(), (2, 2, 0));
+    sink.record_websocket(WebSocketEvent::Closed(CloseCause::Lost));
+    drop(closing);
+    assert_eq!(counts(), (1, 2, 0));
+    failing.fail(RequestFailure::new("unreachable", "boom", ""));
+    drop(failing);
+    sink.record_websocket(WebSocketEvent::ContainerExited);
+    sink.record_websocket(WebSocketEvent::Closed(CloseCause::Lost));
+    assert_eq!(counts(), (0, 3, 1));
+    let lost =
+        r#"naru_workload_websockets_closed_total{namespace="shop",workload="deployment.web",cause="lost"}"#;
+    assert_eq!(metric(&telemetry, lost) as u64, 1);
+}
+
+#[test]
 fn a_call_between_components_counts_neither_as_a_request_nor_as_an_error() {
     let telemetry = Telemetry::default();
     let web = container(&telemetry, "shop", WEB);

@@ -1,12 +1,15 @@
 //! All that a node has recorded of one workload.
 
 use std::{
-    sync::{Arc, atomic::AtomicU32},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64},
+    },
     time::Duration,
 };
 
 use naru_model::telemetry::{ComponentImports, PeerKind};
-use naru_records::{Period, RequestRecord, SpanId, Timestamp, Trigger};
+use naru_records::{CloseCause, Period, RequestRecord, SpanId, Timestamp, Trigger};
 use parking_lot::Mutex;
 
 use crate::{
@@ -31,6 +34,8 @@ pub struct Workload {
     pub records: Mutex<Option<Box<Records>>>,
     /// The number of its pods on this node that idle in place.
     pub idle_pods: AtomicU32,
+    /// The number of its handlers' open WebSockets on this node.
+    pub websockets: AtomicU64,
     /// The reason for each of its containers that gets no messages now. Locked only briefly.
     pub subscription_failures: Mutex<Vec<std::sync::Weak<str>>>,
 }
@@ -65,6 +70,8 @@ pub struct WorkloadMetrics {
     pub cold_starts: Option<Box<[Histogram; PHASES.len()]>>,
     /// By cause.
     pub traps: Vec<(&'static str, u64)>,
+    /// By cause.
+    pub closed_websockets: Vec<(&'static str, u64)>,
 }
 
 /// The container that an entry comes from.
@@ -223,11 +230,13 @@ impl WorkloadMetrics {
             self.cpu.observe_duration(record.cpu_time);
             self.peak_memory.observe(&BYTES, record.peak_memory_bytes.div_ceil(1024));
         }
-        let Some(failure) = &record.failure else { return };
-        match self.traps.iter_mut().find(|(cause, _)| *cause == failure.cause) {
-            Some((_, count)) => *count += 1,
-            None => self.traps.push((failure.cause, 1)),
+        if let Some(failure) = &record.failure {
+            count_cause(&mut self.traps, failure.cause, 1);
         }
+    }
+
+    pub fn count_closed(&mut self, cause: CloseCause, sockets: u64) {
+        count_cause(&mut self.closed_websockets, cause.label(), sockets);
     }
 
     pub fn requests(&self) -> u64 {
@@ -237,7 +246,16 @@ impl WorkloadMetrics {
     fn heap_size(&self) -> usize {
         let histograms =
             self.durations.iter().flatten().count() + self.cold_starts.as_ref().map_or(0, |all| all.len());
-        histograms * size_of::<Histogram>() + size_of_val(self.traps.as_slice())
+        histograms * size_of::<Histogram>()
+            + size_of_val(self.traps.as_slice())
+            + size_of_val(self.closed_websockets.as_slice())
+    }
+}
+
+fn count_cause(counts: &mut Vec<(&'static str, u64)>, cause: &'static str, number: u64) {
+    match counts.iter_mut().find(|(known, _)| *known == cause) {
+        Some((_, count)) => *count += number,
+        None => counts.push((cause, number)),
     }
 }
 

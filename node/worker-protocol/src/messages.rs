@@ -6,7 +6,9 @@ use std::{
     time::Duration,
 };
 
-use naru_records::{Arrival, Backend, Period, RequestRecord, Sampler, SpanId, SubscriptionState};
+use naru_records::{
+    Arrival, Backend, Period, RequestRecord, Sampler, SpanId, SubscriptionState, WebSocketEvent,
+};
 use naru_wasi_shim::{
     Descriptors, EngineKind, ExitStatus, FileOwner, Limits, LogStream, NetworkError, NextTier, Protocol,
     RequestEvent, Reuse, Stats,
@@ -289,6 +291,7 @@ pub enum Report {
     Subscriptions(SubscriptionState),
     DatagramFrom(SocketAddr),
     Exited(ExitStatus, Stats),
+    WebSocket(WebSocketEvent),
 }
 
 impl Report {

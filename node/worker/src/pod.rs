@@ -14,7 +14,9 @@ use std::{
 use async_trait::async_trait;
 use http::{Request, Response, Uri, uri::Scheme};
 use naru_files::deleted_files::HeldDir;
-use naru_records::{Backend, RecordSink, RequestRecord, Sampler, SpanId, SubscriptionState, truncated};
+use naru_records::{
+    Backend, RecordSink, RequestRecord, Sampler, SpanId, SubscriptionState, WebSocketEvent, truncated,
+};
 use naru_wasi_shim::{
     AccessError, Backpressure, Caller, CodeSource, Container, HttpBody, LoadError, LogStream, LogWriter,
     MachineCode, Module, NetworkError, NetworkNamespace, NextTier, PodHost, PodNetwork, Protocol,
@@ -287,6 +289,10 @@ impl RecordSink for Reporter {
 
     fn record_request(&self, record: RequestRecord) {
         self.report(Report::Request(Box::new(record)));
+    }
+
+    fn record_websocket(&self, event: WebSocketEvent) {
+        self.report(Report::WebSocket(event));
     }
 
     fn record_subscriptions(&self, state: SubscriptionState) {

@@ -13,6 +13,7 @@ mod recording;
 mod span;
 mod time;
 mod trace_context; // W3C Trace Context, and sampling.
+mod websocket;
 
 pub use client_header::{CLIENT_HEADER, set_client_header, take_client_header};
 pub use delivery::{DELIVERY_TOKEN, is_reserved_path};
@@ -25,3 +26,4 @@ pub use recording::{Arrival, OpenSpan, Recording};
 pub use span::{Attribute, Span, SpanEvent, SpanKind, Value, truncated};
 pub use time::{Period, Timestamp};
 pub use trace_context::{Sampler, SpanId, TraceContext, TraceId};
+pub use websocket::{CloseCause, WebSocketEvent};

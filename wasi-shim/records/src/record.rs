@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 use http::Method;
 use serde::{Deserialize as _, Deserializer};
 
-use crate::{Period, Sampler, Span, SpanEvent, SpanId, SpanKind, Timestamp, TraceContext, truncated};
+use crate::{
+    Period, Sampler, Span, SpanEvent, SpanId, SpanKind, Timestamp, TraceContext, WebSocketEvent, truncated,
+};
 
 /// The most bytes of a failure's message, and of its backtrace.
 const MAX_MESSAGE: usize = 1 << 10;
@@ -57,6 +59,8 @@ pub trait RecordSink: Send + Sync + 'static {
 
     /// Records the worst state among the container's subscriptions to servers. Never called if it has none.
     fn record_subscriptions(&self, _state: SubscriptionState) {}
+
+    fn record_websocket(&self, _event: WebSocketEvent) {}
 }
 
 /// The state of a subscription to a broker. A worse one compares as greater.

@@ -48,6 +48,8 @@ struct RecordingState {
     has_ended: bool,
     responded_at: Option<Timestamp>,
     has_lost_client: bool,
+    /// See [`Recording::end_handshake`].
+    is_websocket: bool,
     span_bytes: usize,
     /// The guest's own spans that have begun and not ended. The last is the parent of its calls.
     guest_spans: Vec<SpanId>,
@@ -159,6 +161,20 @@ impl Recording {
         }
     }
 
+    /// Hands the record of a WebSocket's handshake to the sink now, since the socket may last for days. The socket leaves a
+    /// second record only if its guest fails.
+    pub fn end_handshake(&self) {
+        self.end();
+        let mut state = self.state.lock();
+        let RequestRecord { trigger, path, status, .. } = &state.record;
+        let socket =
+            RequestRecord { status: *status, ..begin(&*self.sink, Some(self.context()), *trigger, path) };
+        let handshake = mem::replace(&mut state.record, socket);
+        state.is_websocket = true;
+        drop(state);
+        self.sink.record_request(handshake);
+    }
+
     pub fn begin_call(self: Arc<Self>, name: impl Into<Cow<'static, str>>) -> OpenSpan {
         let parent = self.state.lock().guest_spans.last().copied().unwrap_or(self.context.span_id);
         let span = Span {
@@ -202,12 +218,22 @@ fn begin(sink: &dyn RecordSink, parent: Option<TraceContext>, trigger: Trigger, 
 
 impl Drop for Recording {
     fn drop(&mut self) {
-        self.sink.record_request(mem::take(&mut self.state.get_mut().record));
+        let RecordingState { record, is_websocket, .. } = self.state.get_mut();
+        if *is_websocket {
+            if record.failure.is_none() {
+                return;
+            }
+            record.period = Period::until_now(Timestamp::now());
+        }
+        self.sink.record_request(mem::take(record));
     }
 }
 
 impl RecordingState {
     fn add(&mut self, span: Span) {
+        if self.is_websocket {
+            return;
+        }
         let bytes = self.span_bytes + span.size();
         if self.record.calls.len() < MAX_SPANS && bytes <= MAX_SPAN_BYTES {
             self.span_bytes = bytes;

@@ -112,6 +112,8 @@ fn cells(row: &TrackStatus) -> [String; 9] {
 /// The lines below the table.
 fn notes(row: &TrackStatus) -> Vec<String> {
     let problems = row.problem.iter().chain(&row.rollout_problem).chain(&row.certificate_problem);
-    let notes = problems.chain(&row.warnings).chain(&row.data_notes);
+    let plural = if row.websockets == 1 { "" } else { "s" };
+    let websockets = (row.websockets > 0).then(|| format!("{} open WebSocket{plural}", row.websockets));
+    let notes = problems.chain(&row.warnings).chain(&row.data_notes).chain(&websockets);
     notes.map(|note| format!("{}: {note}", title(row))).collect()
 }

@@ -56,6 +56,8 @@ pub struct TrackStatus {
     pub errors: u64,
     /// The upper bound of the 95th percentile's bucket.
     pub p95_seconds: Option<f64>,
+    /// The WebSockets that its handlers have open now.
+    pub websockets: u64,
     pub image: String,
     pub url: Option<String>,
 }
@@ -181,6 +183,7 @@ fn observe(
         requests: intervals.iter().map(|interval| interval.requests).sum(),
         errors: intervals.iter().map(|interval| interval.errors).sum(),
         p95_seconds: p95_seconds(intervals),
+        websockets: traffic.map_or(0, |traffic| traffic.websockets),
         image: image.unwrap_or_default(),
         ..TrackStatus::new(name, track, state)
     }

@@ -20,6 +20,7 @@ pub struct WorkloadTraffic {
     pub metadata: ObjectMeta,
     pub intervals: Vec<Interval>,
     pub idle_pods: usize,
+    pub websockets: u64,
     pub subscription_failure: Option<String>,
 }
 

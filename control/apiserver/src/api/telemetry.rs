@@ -97,6 +97,7 @@ fn object(workload: Workload) -> Value {
         routes,
         last_active_at,
         idle_pods,
+        websockets,
         subscription_failure,
     } = workload;
     json!({
@@ -108,6 +109,7 @@ fn object(workload: Workload) -> Value {
         "routes": routes,
         "lastActiveAt": last_active_at,
         "idlePods": idle_pods,
+        "websockets": websockets,
         "subscriptionFailure": subscription_failure,
     })
 }

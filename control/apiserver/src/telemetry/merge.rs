@@ -18,6 +18,7 @@ impl Workloads {
         }
         let sum = self.0.entry((share.namespace, share.name)).or_default();
         sum.idle_pods = sum.idle_pods.saturating_add(share.idle_pods);
+        sum.websockets = sum.websockets.saturating_add(share.websockets);
         sum.subscription_failure = sum.subscription_failure.take().or(share.subscription_failure);
         if !has_records {
             return;
@@ -157,6 +158,7 @@ mod tests {
             routes: Vec::new(),
             last_active_at: at(last_active),
             idle_pods: 0,
+            websockets: 0,
             subscription_failure: None,
         }
     }

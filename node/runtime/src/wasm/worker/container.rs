@@ -18,7 +18,9 @@ use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
 use http::{Request, Response};
 use naru_network::Traffic;
-use naru_records::{Arrival, Period, RecordSink, RequestRecord, SubscriptionState, Timestamp, truncated};
+use naru_records::{
+    Arrival, Period, RecordSink, RequestRecord, SubscriptionState, Timestamp, WebSocketEvent, truncated,
+};
 use naru_shares::{Permit, Pool};
 use naru_wasi_shim::{
     Engine, EngineKind, ExitReason, ExitStatus, HttpBody, Limits, LogStream, LogWriter, Module, ModuleCode,
@@ -514,6 +516,7 @@ impl RemoteContainer {
         self.requests.close();
         let mut counters = self.counters.lock();
         counters.is_closed = true;
+        self.records.record_websocket(WebSocketEvent::ContainerExited);
         for (counter, open) in &counters.open {
             if let Some(traffic) = self.traffic(&counters.services, *counter) {
                 add_requests(traffic, *counter, 0, *open);
@@ -669,6 +672,13 @@ impl HostedContainer for RemoteContainer {
                 }
                 self.records.record_subscriptions(state.clone());
                 self.subscriptions.send_replace(state);
+            }
+            Report::WebSocket(event) => {
+                // The lock keeps a socket from being counted after the container's exit.
+                let counters = self.counters.lock();
+                if !counters.is_closed {
+                    self.records.record_websocket(event);
+                }
             }
             Report::DatagramFrom(sender) => self.network().record_sender(sender),
             Report::Exited(status, stats) => {

@@ -29,12 +29,12 @@ use naru_wasm_crypto::Crypto;
 use naru_wasm_databases::{LoginCheck, Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite, Tcp, Tls};
 pub use naru_wasm_databases::{MigrationError, read_migrations};
 pub use naru_wasm_engine::{
-    AccessError, Backpressure, CodeSource, ConnectionAccount, CountedConnection, Descriptors, Engine,
-    EngineKind, EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody, Inspection, Limits,
-    LoadError, LogStream, LogWriter, MachineCode, ManifestReader, MemoryGuard, MissingImports, Module,
-    ModuleCode, ModuleKind, Mount, NetworkError, NetworkNamespace, NextTier, Origin, PipeReader, PodHost,
-    PodNetwork, Program, Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest, WasmFiles,
-    confine_process, event_loops,
+    AccessError, Backpressure, CodeSource, ConnectDeadline, ConnectionAccount, CountedConnection,
+    Descriptors, Engine, EngineKind, EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody,
+    Inspection, Limits, LoadError, LogStream, LogWriter, MachineCode, ManifestReader, MemoryGuard,
+    MissingImports, Module, ModuleCode, ModuleKind, Mount, NetworkError, NetworkNamespace, NextTier, Origin,
+    PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest,
+    WasmFiles, confine_process, event_loops,
 };
 use naru_wasm_engine::{Capability as _, ConvertError, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};

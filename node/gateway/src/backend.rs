@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, uri::Scheme};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header, uri::Scheme};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -23,7 +23,7 @@ use hyper_util::{
 use naru_connections::{BodyWith, real_address};
 use naru_error_chain::root_cause;
 use naru_network::{ActiveRequest, Choice, EndpointWatch, Frontend, Network, Progress, Protocol, Traffic};
-use naru_records::{CLIENT_HEADER, set_client_header};
+use naru_records::{CLIENT_HEADER, is_grpc, set_client_header};
 use naru_routing::{BackendService, BackendTls};
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
@@ -361,13 +361,6 @@ pub fn name_encoding(request: &mut Request<Body>) {
     } else if request.body().size_hint().exact().is_none() {
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
-}
-
-/// Whether the request is gRPC, which requires HTTP/2. gRPC-Web, `application/grpc-web`, works with any HTTP version.
-pub fn is_grpc(headers: &HeaderMap) -> bool {
-    let kind = headers.get(header::CONTENT_TYPE).map(|kind| kind.as_bytes());
-    let rest = kind.and_then(|kind| kind.strip_prefix(b"application/grpc"));
-    matches!(rest, Some([] | [b'+' | b';' | b' ', ..]))
 }
 
 fn rebase(uri: &Uri, scheme: Scheme, authority: &str) -> Result<Uri, String> {

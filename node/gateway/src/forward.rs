@@ -18,14 +18,16 @@ use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_network::ActiveRequest;
-use naru_records::{CLIENT_HEADER, DELIVERY_TOKEN, REQUEST_ID, TraceId, failure_response, is_reserved_path};
+use naru_records::{
+    CLIENT_HEADER, DELIVERY_TOKEN, REQUEST_ID, TraceId, failure_response, is_grpc, is_reserved_path,
+};
 use naru_routing::{Retry, entrance};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
     Body, BoxError, Gateways,
     access_log::{AccessLog, Record},
-    backend::{BackendError, BackendSession, is_grpc},
+    backend::{BackendError, BackendSession},
     backend_tls::GatewayCertificate,
     changes::{Changes, Origin, Seen, empty, full, is_preflight},
     client_limits::ClientPermit,

@@ -392,6 +392,7 @@ impl From<NetworkError> for WireError {
             NetworkError::Tls(text) => Self::Tls(text),
             NetworkError::LimitReached(text) => Self::LimitReached(text.to_owned()),
             NetworkError::Other(text) => Self::Other(text),
+            NetworkError::TooManyRequests { .. } | NetworkError::Loop(_) => Self::Other(error.to_string()),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The form of a guest's outgoing request. It is the same whether the runtime sends it, or the worker takes a shortcut.
 
 use http::{HeaderValue, Request, Version, header, uri::Authority};
+use naru_records::is_grpc;
 use naru_wasi_shim::{HttpBody, NetworkError};
 
 /// Gives a guest's request its `Host` and its version. Returns its authority.
@@ -28,12 +29,8 @@ pub fn authority(request: &Request<HttpBody>) -> Result<Authority, NetworkError>
 /// Whether the request needs HTTP/2: gRPC has no other version, and guests need it for trailers. A guest has no other
 /// way to choose.
 fn needs_http2(request: &Request<HttpBody>) -> bool {
-    let starts_with = |name, start: &[u8]| {
-        let value = request.headers().get(name).map(HeaderValue::as_bytes);
-        let value = value.and_then(|value| value.get(..start.len()));
-        value.is_some_and(|value| value.eq_ignore_ascii_case(start))
-    };
-    starts_with(header::CONTENT_TYPE, b"application/grpc") || starts_with(header::TE, b"trailers")
+    let te = request.headers().get(header::TE).and_then(|value| value.as_bytes().get(..b"trailers".len()));
+    is_grpc(request.headers()) || te.is_some_and(|te| te.eq_ignore_ascii_case(b"trailers"))
 }
 
 #[cfg(test)]
@@ -56,6 +53,10 @@ mod tests {
     fn grpc_and_trailers_need_http_2() {
         check(&[("content-type", "application/grpc")], true);
         check(&[("content-type", "application/grpc+proto")], true);
+        check(&[("content-type", "Application/GRPC; charset=utf-8")], true);
+        for other in ["application/grpc-web", "application/grpc-web-text+proto", "application/grpcx"] {
+            check(&[("content-type", other)], false);
+        }
         check(&[("te", "trailers")], true);
         check(&[("te", "gzip"), ("content-type", "application/json")], false);
         check(&[], false);

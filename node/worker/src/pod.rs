@@ -9,6 +9,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
@@ -39,6 +40,8 @@ use crate::{
 
 /// The most bytes of a text that a guest can influence. The runtime kills a worker whose message is too long.
 const MAX_TEXT: usize = 16 << 10;
+/// The shortest time between two log lines about outgoing requests that have to wait.
+const WAIT_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The containers of a worker. `None` for one that is starting. Locked only briefly.
 pub type Containers = Mutex<HashMap<ContainerId, Option<Arc<Running>>>>;
@@ -62,6 +65,8 @@ pub struct RemotePod {
     namespace: String,
     log: Arc<LogQueue>,
     outgoing: bridge::Client,
+    /// Locked only briefly.
+    wait_logged_at: Mutex<Option<Instant>>,
     shortcuts: Shortcuts,
     address: IpAddr,
     ipv6: Option<Ipv6Addr>,
@@ -104,6 +109,7 @@ impl RemotePod {
             is_unconfined,
             namespace: start.namespace.clone(),
             outgoing: bridge::Client::new(bridge::MAX_OUTGOING, 1),
+            wait_logged_at: Mutex::default(),
             shortcuts: Shortcuts::default(),
             address: start.address,
             ipv6: start.ipv6,
@@ -139,6 +145,19 @@ impl RemotePod {
             self.reporter.outbox.call(self.reporter.container, &self.namespace, query).await;
         let value = protocol::decode::<Result<T, WireError>>(&value).map_err(bridge::broken)??;
         Ok((value, descriptor))
+    }
+
+    /// A guest with a short timeout gives up before its request fails, so the wait itself is logged.
+    fn log_wait(&self) {
+        let mut logged_at = self.wait_logged_at.lock();
+        if logged_at.is_none_or(|time| time.elapsed() >= WAIT_LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            drop(logged_at);
+            let limit = bridge::MAX_OUTGOING;
+            let line =
+                format!("naru: {limit} outgoing requests and streams are open, so further ones wait\n");
+            self.write(LogStream::Stderr, line.as_bytes());
+        }
     }
 
     /// The container of this worker that gets a request by a function call, with the Service as it counts there and here.
@@ -214,6 +233,9 @@ impl PodNetwork for RemotePod {
                 let socket = protocol::stream(socket.expect("it comes with the reply"));
                 Ok((socket.map_err(bridge::broken)?, None))
             };
+            if self.outgoing.is_full() {
+                self.log_wait();
+            }
             return self.outgoing.send(connect, (), request).await;
         };
         let authority = protocol::complete_request(&mut request)?;

@@ -128,7 +128,7 @@ impl From<NetworkError> for HttpError {
     fn from(error: NetworkError) -> Self {
         match error {
             NetworkError::Denied(_) | NetworkError::NotAllowed(_) => Self::DestinationNotAllowed,
-            NetworkError::LimitReached(_) => Self::TooManyRequests,
+            NetworkError::LimitReached(_) | NetworkError::TooManyRequests { .. } => Self::TooManyRequests,
             _ => Self::RequestError,
         }
     }

@@ -5,9 +5,12 @@
 //!
 //! Not here: wasmtime, Kubernetes, and what becomes of records (`naru-telemetry`).
 
+mod call_chain; // Finds loops of calls.
+mod call_context;
 mod client_header; // A request's client, behind a gateway.
 mod delivery; // Keeps clients from forging deliveries.
 mod failure_response;
+mod grpc;
 mod record;
 mod recording;
 mod span;
@@ -15,9 +18,12 @@ mod time;
 mod trace_context; // W3C Trace Context, and sampling.
 mod websocket;
 
+pub use call_chain::{CALL_CHAIN, CallChain};
+pub use call_context::CallContext;
 pub use client_header::{CLIENT_HEADER, set_client_header, take_client_header};
 pub use delivery::{DELIVERY_TOKEN, is_reserved_path};
 pub use failure_response::{REQUEST_ID, failure_line, failure_response};
+pub use grpc::is_grpc;
 pub use record::{
     Backend, CAUSES, GatewayHop, MessagingSystem, RecordSink, RequestFailure, RequestRecord,
     SubscriptionState, Trigger, method_name,

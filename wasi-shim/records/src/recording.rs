@@ -2,17 +2,15 @@
 
 use std::{borrow::Cow, fmt::Display, mem, sync::Arc, time::Duration};
 
-use http::{HeaderName, HeaderValue, Request};
+use http::{HeaderMap, Request};
 use parking_lot::Mutex;
 
 use crate::{
-    GatewayHop, MessagingSystem, Period, RecordSink, RequestFailure, RequestRecord, Span, SpanId, SpanKind,
-    Timestamp, TraceContext, Trigger, method_name, record::CLIENT_CLOSED_REQUEST, truncated,
+    CallContext, GatewayHop, MessagingSystem, Period, RecordSink, RequestFailure, RequestRecord, Span,
+    SpanId, SpanKind, Timestamp, TraceContext, Trigger, method_name, record::CLIENT_CLOSED_REQUEST,
+    truncated,
 };
 
-const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
-/// The longest `tracestate` that is forwarded, in bytes. The standard requires this much.
-const MAX_TRACE_STATE: usize = 512;
 /// The most bytes of a path, and of a span's error.
 const MAX_TEXT: usize = 256;
 /// The most spans of a request's calls, and their most bytes together.
@@ -35,10 +33,7 @@ pub struct Arrival {
 /// Hands its record to the sink when dropped.
 pub struct Recording {
     sink: Arc<dyn RecordSink>,
-    context: TraceContext,
-    /// The request's `traceparent`.
-    incoming: Option<TraceContext>,
-    trace_state: Option<HeaderValue>,
+    call_context: Arc<CallContext>,
     state: Mutex<RecordingState>,
 }
 
@@ -65,36 +60,33 @@ pub struct OpenSpan {
 impl Recording {
     pub fn of_request<B>(sink: Arc<dyn RecordSink>, request: &Request<B>, arrival: Arrival) -> Arc<Self> {
         let Arrival { gateway, wake_up, .. } = arrival;
-        let incoming = TraceContext::from_headers(request.headers());
-        let trace_state = incoming.and_then(|_| request.headers().get(TRACESTATE));
-        let trace_state = trace_state.filter(|state| state.len() <= MAX_TRACE_STATE).cloned();
-        let parent = gateway.as_ref().map(|hop| hop.context).or(incoming);
+        let parent =
+            gateway.as_ref().map(|hop| hop.context).or_else(|| TraceContext::from_headers(request.headers()));
         let parent = parent.or_else(|| request.extensions().get().copied());
         let trigger = Trigger::Http(method_name(request.method()));
         let record =
             RequestRecord { gateway, wake_up, ..begin(&*sink, parent, trigger, request.uri().path()) };
-        Self::new(sink, record, incoming, trace_state)
+        Self::new(sink, record, request.headers())
     }
 
     pub fn of_message(sink: Arc<dyn RecordSink>, system: MessagingSystem, channel: &str) -> Arc<Self> {
         let record = begin(&*sink, None, Trigger::Message(system), channel);
-        Self::new(sink, record, None, None)
+        Self::new(sink, record, &HeaderMap::new())
     }
 
-    fn new(
-        sink: Arc<dyn RecordSink>,
-        record: RequestRecord,
-        incoming: Option<TraceContext>,
-        trace_state: Option<HeaderValue>,
-    ) -> Arc<Self> {
-        let context = record.context;
+    fn new(sink: Arc<dyn RecordSink>, record: RequestRecord, headers: &HeaderMap) -> Arc<Self> {
+        let call_context = Arc::new(CallContext::new(record.context, headers, sink.sampler().is_some()));
         let state = Mutex::new(RecordingState { record, ..RecordingState::default() });
-        Arc::new(Self { sink, context, incoming, trace_state, state })
+        Arc::new(Self { sink, call_context, state })
     }
 
     /// The request's own span.
     pub fn context(&self) -> TraceContext {
-        self.context
+        self.call_context.trace
+    }
+
+    pub fn call_context(&self) -> &Arc<CallContext> {
+        &self.call_context
     }
 
     /// See [`RequestRecord::depth`].
@@ -176,7 +168,7 @@ impl Recording {
     }
 
     pub fn begin_call(self: Arc<Self>, name: impl Into<Cow<'static, str>>) -> OpenSpan {
-        let parent = self.state.lock().guest_spans.last().copied().unwrap_or(self.context.span_id);
+        let parent = self.state.lock().guest_spans.last().copied().unwrap_or(self.context().span_id);
         let span = Span {
             id: SpanId::random(),
             parent: Some(parent),
@@ -199,7 +191,7 @@ impl Recording {
     pub fn end_guest_span(&self, mut span: Span) {
         let mut state = self.state.lock();
         state.guest_spans.retain(|open| *open != span.id);
-        span.parent.get_or_insert(self.context.span_id);
+        span.parent.get_or_insert(self.context().span_id);
         state.add(span);
     }
 }
@@ -245,25 +237,6 @@ impl RecordingState {
 }
 
 impl OpenSpan {
-    /// Continues the trace in an outgoing request, unless the guest has set a `traceparent` of its own. A copy of the
-    /// incoming one is not its own.
-    pub fn propagate<B>(&self, request: &mut Request<B>) {
-        let Recording { sink, context, incoming, trace_state, .. } = &*self.request;
-        if TraceContext::from_headers(request.headers()).is_some_and(|set| Some(set) != *incoming) {
-            return;
-        }
-        // A span that is not exported would be a gap in the caller's trace.
-        let skipped = incoming.filter(|_| sink.sampler().is_none());
-        let onward = skipped.unwrap_or(TraceContext { span_id: self.span.id, ..*context });
-        onward.write_to(request.headers_mut());
-        if onward.is_sampled.is_none() {
-            request.extensions_mut().insert(onward); // It reaches containers of this process only.
-        }
-        if let Some(state) = trace_state.as_ref().filter(|_| !request.headers().contains_key(TRACESTATE)) {
-            let _ = request.headers_mut().try_insert(TRACESTATE, state.clone()); // A full map stays as it is.
-        }
-    }
-
     pub fn end(mut self, error: Option<impl Display>) {
         self.span.error = error.map(|error| truncated(&error.to_string(), MAX_TEXT).to_owned());
         self.has_ended = true;
@@ -283,6 +256,8 @@ impl Drop for OpenSpan {
 
 #[cfg(test)]
 mod tests {
+    use http::{HeaderName, HeaderValue};
+
     use super::*;
     use crate::{Backend, Sampler};
 
@@ -322,7 +297,7 @@ mod tests {
         let sink = Arc::new(Sink(sampler, Mutex::default()));
         let call = Recording::of_request(sink, &request(incoming), Arrival::default()).begin_call("GET");
         let mut outgoing = request(guest_header);
-        call.propagate(&mut outgoing);
+        call.request.call_context().propagate_trace(Some(call.span.id), &mut outgoing);
         Some(
             outgoing
                 .headers()

@@ -2,6 +2,7 @@
 
 use std::{
     future::poll_fn,
+    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -16,7 +17,7 @@ use http_body_util::BodyExt as _;
 use naru_connections::BodyWith;
 use naru_shares::Permit;
 use naru_tasks::event_loops;
-use naru_wasi_shim::{HttpBody, NetworkError};
+use naru_wasi_shim::{ConnectDeadline, HttpBody, NetworkError};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{
@@ -33,12 +34,15 @@ use super::{
 
 /// A lane without requests is closed after this time, or twice that. A node has thousands of idle containers.
 const IDLE: Duration = Duration::from_secs(15);
+/// How long a request waits while the maximum number is in flight.
+const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// Sends a request on a lane that its event loop has opened, so that it stays on its thread. Without such a lane, it takes the
 /// one with the fewest requests, or opens another if all are busy.
 pub struct Client {
     lanes: Arc<Lanes>,
     max_lanes: usize,
+    max_requests: usize,
     requests: Arc<Semaphore>,
     /// Held while a lane is opened.
     connecting: tokio::sync::Mutex<()>,
@@ -70,10 +74,16 @@ struct InFlight {
 }
 
 impl Client {
-    /// Requests beyond `max_requests` wait. The server must allow as many.
+    /// Requests beyond `max_requests` wait for up to ten seconds. The server must allow as many.
     pub fn new(max_requests: usize, max_lanes: usize) -> Self {
         let requests = Arc::new(Semaphore::new(max_requests));
-        Self { lanes: Arc::default(), max_lanes, requests, connecting: tokio::sync::Mutex::default() }
+        Self {
+            lanes: Arc::default(),
+            max_lanes,
+            max_requests,
+            requests,
+            connecting: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Sends a request. The handler of [`serve`](super::serve) gets `sender` with it. If a socket is needed, `connect` gets the
@@ -89,11 +99,15 @@ impl Client {
     ) -> Result<Response<HttpBody>, NetworkError> {
         // The streams of one HTTP/2 connection are concurrent requests, which need all threads of the server.
         let event_loop = event_loops::current().filter(|_| request.version() != Version::HTTP_2);
+        let deadline = request.extensions().get().copied();
+        let permit = match self.requests.clone().try_acquire_owned() {
+            Ok(permit) => permit,
+            Err(_) => Box::pin(self.wait_for_permit(deadline)).await?,
+        };
         let (head, body) = (head::encode_request(&sender, &request), request.into_body());
         if head.len() > MAX_HEAD {
             return Err(NetworkError::Other("the request's headers are too large".into()));
         }
-        let permit = self.requests.clone().acquire_owned().await.expect("it is never closed");
         let lane = match self.choose(event_loop) {
             (Some(lane), None) => lane,
             // Boxed, so that all other requests stay small.
@@ -105,6 +119,20 @@ impl Client {
         let mut response = in_flight.begin(space, head, body)?;
         let head = poll_fn(|context| response.poll_head(context)).await?;
         in_flight.response(&head, response)
+    }
+
+    async fn wait_for_permit(
+        &self,
+        deadline: Option<ConnectDeadline>,
+    ) -> Result<OwnedSemaphorePermit, NetworkError> {
+        let waiting = pin!(tokio::time::timeout(MAX_WAIT, self.requests.clone().acquire_owned()));
+        let permit = ConnectDeadline::limit(deadline, || false, waiting).await?.ok().and_then(Result::ok);
+        permit.ok_or(NetworkError::TooManyRequests { limit: self.max_requests, waited: MAX_WAIT })
+    }
+
+    /// Whether another request would have to wait.
+    pub fn is_full(&self) -> bool {
+        self.requests.available_permits() == 0
     }
 
     /// Whether a request is in flight.

@@ -3,11 +3,13 @@
 //! A head begins with its numbers, in postcard's encoding. Then come strings, each after its length (32 bits, little endian): a
 //! request's method and URI, and the names and values of all fields. The decoded values share the head's memory.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::Body as _;
 use naru_records::TraceContext;
-use naru_wasi_shim::{HttpBody, NetworkError};
+use naru_wasi_shim::{ConnectDeadline, HttpBody, NetworkError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::broken;
@@ -23,6 +25,7 @@ struct RequestStart {
     is_http2: bool,
     trace: Option<TraceContext>,
     length: Option<u64>,
+    connect_timeout_nanos: Option<u64>,
 }
 
 /// The status, and the length of the body.
@@ -36,10 +39,12 @@ pub fn encode_request(sender: &impl Serialize, request: &Request<HttpBody>) -> V
 }
 
 fn append_request(buffer: Vec<u8>, request: &Request<HttpBody>) -> Vec<u8> {
+    let connect_timeout = request.extensions().get().copied().map(ConnectDeadline::remaining);
     let start = RequestStart {
         is_http2: request.version() == Version::HTTP_2,
         trace: request.extensions().get().copied(),
         length: request.body().size_hint().exact(),
+        connect_timeout_nanos: connect_timeout.map(|timeout| timeout.as_nanos() as u64),
     };
     let mut buffer = append(buffer, &start);
     put(&mut buffer, request.method().as_str().as_bytes());
@@ -62,6 +67,9 @@ fn request_from(head: &Bytes, rest: &[u8]) -> Decoded<Request<()>> {
     *request.headers_mut() = decode_fields(&head.slice_ref(rest))?;
     if let Some(trace) = start.trace {
         request.extensions_mut().insert(trace);
+    }
+    if let Some(nanos) = start.connect_timeout_nanos {
+        request.extensions_mut().insert(ConnectDeadline::after(Duration::from_nanos(nanos)));
     }
     Ok((request, start.length))
 }

@@ -1,6 +1,6 @@
 //! Both ends of a bridge on a socket pair, and each of them against a hostile other.
 
-use std::{future::pending, sync::Arc};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, channel::mpsc as frames, future::try_join_all};
@@ -8,7 +8,7 @@ use http::{HeaderMap, Request, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use naru_tasks::event_loops::{self, EventLoops};
-use naru_wasi_shim::{HttpBody, NetworkError};
+use naru_wasi_shim::{ConnectDeadline, HttpBody, NetworkError};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -186,6 +186,29 @@ async fn a_caller_that_gives_up_cancels_its_request_and_frees_its_place() {
         tokio::task::yield_now().await;
     }
     assert!(!fixture.client.is_in_use());
+}
+
+#[tokio::test]
+async fn a_request_behind_open_streams_gives_up_and_connect_timeouts_reach_the_server() {
+    let (fixture, mut calls) = Fixture::new(1, 1);
+    let send = |connect_seconds| {
+        let mut request = get();
+        request.extensions_mut().insert(ConnectDeadline::after(Duration::from_secs(connect_seconds)));
+        fixture.send(request)
+    };
+    let (stream, (_writer, body)) = (send(3600), streamed());
+    let (request, respond) = calls.recv().await.unwrap();
+    let remaining = request.extensions().get::<ConnectDeadline>().unwrap().remaining();
+    assert!((1800..=3600).contains(&remaining.as_secs()));
+    let _ = respond.send(Ok(Response::new(body)));
+    let stream = stream.await.unwrap().unwrap();
+
+    tokio::time::pause();
+    assert!(fixture.client.is_full());
+    assert!(matches!(send(9).await.unwrap(), Err(NetworkError::TimedOut(_))));
+    assert!(matches!(send(11).await.unwrap(), Err(NetworkError::TooManyRequests { limit: 1, .. })));
+    drop(stream);
+    assert!(!fixture.client.is_full());
 }
 
 #[tokio::test]

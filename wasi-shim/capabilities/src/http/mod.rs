@@ -4,8 +4,11 @@
 //! Specification: <https://github.com/WebAssembly/WASI/tree/main/proposals/http>
 
 mod cancellation;
+mod error_code;
 mod host_memory;
+mod propagation; // Traces, and chains of calls.
 mod queues; // `queue.naru.internal`.
+mod response_body;
 
 use std::{
     fmt::Display,
@@ -19,8 +22,8 @@ use http_body_util::BodyExt;
 use naru_connections::BodyWith;
 use naru_records::{OpenSpan, Recording, method_name, truncated};
 use naru_wasm_engine::{
-    Capability, ContainerContext, Environment, Guest, HttpBody, InputObserver, Linkers, NetworkError,
-    RequestLives, RequestScope, SettingsError, WASI_02, WASI_03, WeighHandle,
+    Capability, ConnectDeadline, ContainerContext, Environment, Guest, HttpBody, InputObserver, Linkers,
+    NetworkError, RequestLives, RequestScope, SettingsError, WASI_02, WASI_03, WeighHandle,
 };
 use wasmtime::component::{Accessor, Resource};
 use wasmtime_wasi_http::{
@@ -35,8 +38,11 @@ use wasmtime_wasi_http::{
 
 use self::{
     cancellation::cancellable,
+    error_code::to_guest,
     host_memory::{CHUNK, CHUNKS_AHEAD},
+    propagation::propagate,
     queues::Queues,
+    response_body::ResponseBody,
 };
 
 /// How long a guest waits for a response, if it sets no timeout.
@@ -76,7 +82,7 @@ impl Capability for OutgoingHttp {
                 .instance(&format!("wasi:http/client@{WASI_03}"))?
                 .func_wrap_concurrent("send", |accessor, (request,)| Box::pin(send_03(accessor, request)))?;
         }
-        Ok(())
+        propagation::link(linker)
     }
 
     fn configure(_: &Arc<ContainerContext>) -> Result<Queues, SettingsError> {
@@ -165,8 +171,13 @@ pub async fn send_request(
 ) -> Result<Response<HttpBody>, NetworkError> {
     let uri = request.uri().clone();
     let depth = scope.0.as_ref().map_or(0, |record| record.depth()).saturating_add(1);
-    let call = scope.0.map(|record| begin_span(record, &mut request));
-    let response = route_counted(environment, depth, request).await.inspect_err(|error| match error {
+    let call = scope.0.clone().map(|record| begin_span(record, &request));
+    let span = call.as_ref().map(|call| call.span.id);
+    let response = match propagate(scope.call_context(), span, uri.host().unwrap_or(SELF), &mut request) {
+        Ok(()) => route_counted(environment, depth, request).await,
+        Err(error) => Err(error),
+    };
+    let response = response.inspect_err(|error| match error {
         NetworkError::LimitReached(text) => environment.log_once(text),
         _ => log_failure(environment, &uri, error),
     });
@@ -182,7 +193,7 @@ pub async fn send_request(
 }
 
 /// The span lasts until the response begins. It leaves out the URL's user and query, which may be secret.
-fn begin_span(record: Arc<Recording>, request: &mut Request<HttpBody>) -> OpenSpan {
+fn begin_span(record: Arc<Recording>, request: &Request<HttpBody>) -> OpenSpan {
     let (method, uri) = (method_name(request.method()), request.uri());
     let host = truncated(uri.host().unwrap_or(SELF), MAX_URL_PART);
     let mut call = record.begin_call([method, host].join(" "));
@@ -192,7 +203,6 @@ fn begin_span(record: Arc<Recording>, request: &mut Request<HttpBody>) -> OpenSp
     if let Some(port) = uri.port_u16() {
         call.span.set("server.port", port);
     }
-    call.propagate(request);
     call
 }
 
@@ -266,7 +276,7 @@ impl WasiHttpHooks for Sender {
 
     fn send_request(
         &mut self,
-        request: Request<WasiBody>,
+        mut request: Request<WasiBody>,
         options: Option<RequestOptions>,
         _written: Completion,
     ) -> Box<dyn Future<Output = Result<(Response<WasiBody>, Completion), Error>> + Send> {
@@ -274,7 +284,12 @@ impl WasiHttpHooks for Sender {
             (self.environment.clone(), self.inputs.clone(), RequestScope::current());
         let cancellation = Box::pin(mem::take(&mut self.lives).cancellation(request.method()));
         Box::new(cancellable(cancellation, async move {
-            let limit = options.and_then(|options| options.first_byte_timeout).unwrap_or(FIRST_BYTE);
+            let RequestOptions { connect_timeout, first_byte_timeout, between_bytes_timeout } =
+                options.unwrap_or_default();
+            if let Some(timeout) = connect_timeout {
+                request.extensions_mut().insert(ConnectDeadline::after(timeout));
+            }
+            let limit = first_byte_timeout.unwrap_or(FIRST_BYTE);
             let uri = request.uri().clone();
             let sent = send_request(&environment, scope, request.map(from_guest));
             let Ok(response) = tokio::time::timeout(limit, sent).await else {
@@ -285,7 +300,9 @@ impl WasiHttpHooks for Sender {
             if let Some(inputs) = inputs {
                 response = response.map(|body| inputs.observe(body));
             }
-            let response = response.map(|body| into_guest(body, environment, uri));
+            let log = Box::new(move |reason: &dyn Display| log_failure(&environment, &uri, reason));
+            let response =
+                response.map(|body| ResponseBody::new(body, between_bytes_timeout, log).boxed_unsync());
             Ok((response, Box::new(async { Ok(()) }) as Completion))
         }))
     }
@@ -294,29 +311,4 @@ impl WasiHttpHooks for Sender {
 /// Converts a body that a guest writes.
 fn from_guest(body: WasiBody) -> HttpBody {
     body.map_err(|error| NetworkError::Other(error.to_string())).boxed_unsync()
-}
-
-/// Converts the body of the response from `uri`.
-fn into_guest(body: HttpBody, environment: Arc<Environment>, uri: Uri) -> WasiBody {
-    let failed = move |error: NetworkError| {
-        log_failure(&environment, &uri, &error);
-        to_guest(&error)
-    };
-    body.map_err(failed).boxed_unsync()
-}
-
-fn to_guest(error: &NetworkError) -> Error {
-    match error {
-        NetworkError::NoSuchName(name) => {
-            Error::DnsError { rcode: Some(format!("no such name: {name}")), info_code: None }
-        }
-        NetworkError::NotAllowed(_) => Error::HttpRequestDenied,
-        NetworkError::Denied(_) => Error::DestinationIpProhibited,
-        NetworkError::Refused(_) => Error::ConnectionRefused,
-        NetworkError::TimedOut(_) => Error::ConnectionTimeout,
-        NetworkError::Certificate(_) => Error::TlsCertificateError,
-        NetworkError::Tls(_) => Error::TlsProtocolError,
-        NetworkError::LimitReached(_) => Error::ConnectionLimitReached,
-        NetworkError::Other(text) => Error::InternalError(Some(text.clone())),
-    }
 }

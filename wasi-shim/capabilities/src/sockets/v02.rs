@@ -119,8 +119,13 @@ fn code_of(error: &NetworkError) -> ErrorCode {
         NetworkError::Refused(_) => ErrorCode::ConnectionRefused,
         NetworkError::TimedOut(_) => ErrorCode::Timeout,
         // Only look-ups fail like this.
-        NetworkError::LimitReached(_) => ErrorCode::TemporaryResolverFailure,
-        NetworkError::Certificate(_) | NetworkError::Tls(_) | NetworkError::Other(_) => ErrorCode::Unknown,
+        NetworkError::LimitReached(_) | NetworkError::TooManyRequests { .. } => {
+            ErrorCode::TemporaryResolverFailure
+        }
+        NetworkError::Certificate(_)
+        | NetworkError::Tls(_)
+        | NetworkError::Loop(_)
+        | NetworkError::Other(_) => ErrorCode::Unknown,
     }
 }
 

@@ -36,8 +36,11 @@ impl From<NetworkError> for NetError {
             NetworkError::Denied(_) | NetworkError::NotAllowed(_) => "EACCES",
             NetworkError::Refused(_) => "ECONNREFUSED",
             NetworkError::TimedOut(_) => "ETIMEDOUT",
-            NetworkError::LimitReached(_) => "EAI_AGAIN",
-            NetworkError::Certificate(_) | NetworkError::Tls(_) | NetworkError::Other(_) => "EIO",
+            NetworkError::LimitReached(_) | NetworkError::TooManyRequests { .. } => "EAI_AGAIN",
+            NetworkError::Certificate(_)
+            | NetworkError::Tls(_)
+            | NetworkError::Loop(_)
+            | NetworkError::Other(_) => "EIO",
         };
         Self::new(code, error.to_string())
     }

@@ -22,6 +22,7 @@ use wasmtime::{
 use wasmtime_wasi::{WasiCtx, WasiCtxBuilder, WasiCtxView, WasiView, p1::WasiP1Ctx, sockets::SocketAddrUse};
 
 use super::{
+    call_contexts::CallContexts,
     environment::Environment,
     failure::{Killed, OutOfCpuTime},
     inputs::{InputObserver, Inputs},
@@ -59,6 +60,7 @@ pub struct Guest {
     request_states: Vec<(Option<GuestTaskId>, Box<dyn Any + Send>)>,
     /// The task for which the last `RequestScope` was looked up.
     pub(super) calling_task: Option<GuestTaskId>,
+    pub(super) call_contexts: CallContexts,
 }
 
 #[allow(
@@ -129,6 +131,7 @@ impl Guest {
             states: Vec::new(),
             request_states: Vec::new(),
             calling_task: None,
+            call_contexts: CallContexts::default(),
         };
         let mut store = Store::new(engine, guest);
         store.limiter(|guest| &mut guest.memory);
@@ -237,6 +240,7 @@ impl Guest {
     pub(crate) fn begin_requests(&self, request: Option<&Arc<Recording>>) {
         self.inputs.has_requests.set(true);
         self.record_input();
+        self.call_contexts.reset(request);
         self.requests.reset(request);
     }
 
@@ -248,6 +252,7 @@ impl Guest {
     pub fn add_request(&mut self, task: GuestTaskId, request: Option<&Arc<Recording>>) {
         self.record_input();
         self.request_states.retain(|(known, _)| *known != Some(task));
+        self.call_contexts.add(task, request);
         self.requests.add(task, request);
     }
 

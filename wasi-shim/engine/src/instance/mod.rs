@@ -9,6 +9,7 @@
 //!
 //! Not here: code (`compile`), and when instances are made or reused (`instance_source`). This directory depends only on `limits`.
 
+mod call_contexts;
 mod cluster_stores;
 mod connection_account;
 mod context;
@@ -39,10 +40,10 @@ pub use instance_requests::InstanceRequests;
 pub use message::{Message, Messages, SubscriptionError};
 pub use mounts::{HostDir, Mount, MountError, OpenDir, OpenMount};
 pub use network::{
-    HttpBody, NetworkNamespace, PodHost, PodNetwork, Protocol, RequestEvent, RequestObserver, create_socket,
-    create_socket_and_wait, source_address,
+    ConnectDeadline, HttpBody, NetworkNamespace, PodHost, PodNetwork, Protocol, RequestEvent,
+    RequestObserver, create_socket, create_socket_and_wait, source_address,
 };
-pub use network_error::NetworkError;
+pub use network_error::{CallLoop, NetworkError};
 pub use output::{Backpressure, LogStream, LogWriter};
 pub use pipe::{PipeReader, PipeWriter, Stdin};
 pub use request_life::{GRACE, RequestEnd, RequestLife, RequestLives};

@@ -3,7 +3,7 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    pin::pin,
+    pin::{Pin, pin},
     sync::Arc,
     time::Duration,
 };
@@ -20,6 +20,44 @@ use super::network_error::NetworkError;
 
 /// A streamed body. Its errors are shown in the guest's log.
 pub type HttpBody = UnsyncBoxBody<Bytes, NetworkError>;
+
+/// An extension of an outgoing request: the end of the guest's `connect-timeout`. It covers every step until the request has
+/// a connection, or has been passed to a container of this node.
+#[derive(Debug, Clone, Copy)]
+pub struct ConnectDeadline(tokio::time::Instant);
+
+impl ConnectDeadline {
+    pub fn after(timeout: Duration) -> Self {
+        Self(tokio::time::Instant::now() + timeout)
+    }
+
+    pub fn remaining(self) -> Duration {
+        self.0.saturating_duration_since(tokio::time::Instant::now())
+    }
+
+    /// Runs one step of a request.
+    ///
+    /// # Errors
+    /// [`NetworkError::TimedOut`] at the deadline, unless the request `is_connected` by then.
+    pub async fn limit<F: Future>(
+        deadline: Option<Self>,
+        is_connected: impl FnOnce() -> bool,
+        mut step: Pin<&mut F>,
+    ) -> Result<F::Output, NetworkError> {
+        if let Some(Self(deadline)) = deadline {
+            // Boxed, so that all other requests stay small.
+            if let Ok(output) = Box::pin(tokio::time::timeout_at(deadline, step.as_mut())).await {
+                return Ok(output);
+            }
+            if !is_connected() {
+                return Err(NetworkError::TimedOut(
+                    "no connection within the request's connect timeout".into(),
+                ));
+            }
+        }
+        Ok(step.await)
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Protocol {

@@ -1,6 +1,8 @@
 //! Why a guest's connection or request failed.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
+
+use naru_records::CallChain;
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NetworkError {
@@ -23,8 +25,23 @@ pub enum NetworkError {
     /// The container or its namespace has no more sockets or memory for this. The text says which.
     #[error("{0}")]
     LimitReached(&'static str),
+    #[error(
+        "the container has {limit} requests and open streams in flight, and it waited {waited:?} for one to end"
+    )]
+    TooManyRequests { limit: usize, waited: Duration },
+    #[error(transparent)]
+    Loop(#[from] CallLoop),
     #[error("{0}")]
     Other(String),
+}
+
+/// Why a chain of calls was stopped.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum CallLoop {
+    #[error("a loop of calls ({0}) was stopped at a depth of {depth}", depth = CallChain::MAX_DEPTH)]
+    TooDeep(CallChain),
+    #[error("a loop of calls ({chain}) was stopped after {limit} recursive requests to this container")]
+    TooWide { chain: CallChain, limit: u32 },
 }
 
 impl NetworkError {

@@ -5,8 +5,8 @@
 
 use std::{borrow::Cow, fmt::Display, sync::Arc};
 
-use naru_records::{Backend, OpenSpan, Recording, Value, truncated};
-use wasmtime::AsContextMut;
+use naru_records::{Backend, CallContext, OpenSpan, Recording, Value, truncated};
+use wasmtime::{AsContextMut, component::GuestTaskId};
 
 use super::{context::ContainerContext, guest::Guest};
 
@@ -14,11 +14,12 @@ use super::{context::ContainerContext, guest::Guest};
 const MAX_PEER: usize = 256;
 
 tokio::task_local! {
-    static CURRENT: Option<Arc<Recording>>;
+    static CURRENT: RequestScope;
 }
 
 /// The request on whose behalf a host function runs, if there is one.
-pub struct RequestScope(pub Option<Arc<Recording>>);
+#[derive(Clone, Default)]
+pub struct RequestScope(pub Option<Arc<Recording>>, Option<Arc<CallContext>>);
 
 /// A guest's call to a store, database or broker.
 pub struct BackendCall<'a> {
@@ -37,24 +38,34 @@ impl RequestScope {
     pub fn of(mut store: impl AsContextMut<Data = Guest>) -> Self {
         let mut store = store.as_context_mut();
         if !store.data().requests().has_tasks() {
-            return Self(store.data().requests().only());
+            return Self::with_context(store.data().requests().only(), store.data(), None);
         }
         let task = store.async_call_stack().ok().and_then(Iterator::last);
         store.data_mut().calling_task = task;
-        Self(task.and_then(|task| store.data().requests().of_task(task)))
+        Self::with_context(task.and_then(|task| store.data().requests().of_task(task)), store.data(), task)
+    }
+
+    fn with_context(record: Option<Arc<Recording>>, guest: &Guest, task: Option<GuestTaskId>) -> Self {
+        let finished = if record.is_none() { guest.call_contexts.of_task(task) } else { None };
+        Self(record, finished)
+    }
+
+    /// The request's trace and chain of calls, also after its record is finished.
+    pub fn call_context(&self) -> Option<&CallContext> {
+        self.0.as_ref().map(|record| &**record.call_context()).or(self.1.as_deref())
     }
 
     /// The scope that the caller runs in.
     pub fn current() -> Self {
-        Self(CURRENT.try_with(Clone::clone).ok().flatten())
+        CURRENT.try_with(Clone::clone).unwrap_or_default()
     }
 
     pub fn run<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(self.0, work)
+        CURRENT.scope(self, work)
     }
 
     pub fn call<T>(self, work: impl FnOnce() -> T) -> T {
-        CURRENT.sync_scope(self.0, work)
+        CURRENT.sync_scope(self, work)
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 
 use http::{Request, header};
 use hyper::body::Body as _;
-use naru_records::{Arrival, Recording};
+use naru_records::{Arrival, CALL_CHAIN, Recording};
 use naru_wasm_engine::{Admission, HttpBody, RequestEvent, RequestObserver, Turn};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -240,10 +240,12 @@ impl InFlight {
     }
 }
 
-/// A request with a body is no probe: its sender could keep it open.
+/// A request with a body is no probe: its sender could keep it open. Nor is a guest's call, which would lose its chain.
 fn is_probe(request: &Request<HttpBody>) -> bool {
     let agent = request.headers().get(header::USER_AGENT);
-    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"kube-probe/")) && request.body().is_end_stream()
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"kube-probe/"))
+        && !request.headers().contains_key(CALL_CHAIN)
+        && request.body().is_end_stream()
 }
 
 impl Drop for InFlight {

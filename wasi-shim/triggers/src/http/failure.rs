@@ -17,8 +17,8 @@ use naru_records::{
     Arrival, Recording, RequestFailure, TraceContext, TraceId, failure_line, failure_response,
 };
 use naru_wasm_engine::{
-    GRACE, HttpBody, MemoryShortage, NetworkError, NoInstance, OutOfMemory, RequestEnd, RequestLife,
-    failure_of,
+    CallLoop, GRACE, HttpBody, MemoryShortage, NetworkError, NoInstance, OutOfMemory, RequestEnd,
+    RequestLife, failure_of,
 };
 use wasmtime_wasi_http::{Error, WasiBody};
 
@@ -41,6 +41,7 @@ pub enum RequestError<'a> {
     /// The request is the client's mistake, so its record has only the status.
     Refused(StatusCode, &'static str),
     NoInstance(NoInstance),
+    Loop(&'a CallLoop),
     /// The handler returned this `error-code` of wasi:http.
     ErrorCode(&'a dyn Debug),
     /// The request's instance was terminated.
@@ -147,6 +148,7 @@ impl RequestReport {
         let ((status, text), failure) = (error.for_client(), error.for_record());
         match error {
             RequestError::Terminated(error) => container.report(error, log),
+            RequestError::Loop(error) => log(&error.to_string()),
             _ => log(failure.as_ref().map_or(text, |failure| &failure.message)),
         }
         if let Some((record, failure)) = record.zip(failure) {
@@ -181,6 +183,7 @@ impl RequestError<'_> {
         match *self {
             Self::Refused(status, text) => (status, text),
             Self::NoInstance(_) => OVERLOADED,
+            Self::Loop(_) => (StatusCode::LOOP_DETECTED, "the request is part of a loop of calls"),
             Self::Terminated(error) if error.is::<TimedOut>() => {
                 (StatusCode::GATEWAY_TIMEOUT, "the service did not respond in time")
             }
@@ -195,7 +198,7 @@ impl RequestError<'_> {
 
     fn for_record(&self) -> Option<RequestFailure> {
         Some(match *self {
-            Self::Refused(..) => return None,
+            Self::Refused(..) | Self::Loop(_) => return None,
             Self::NoInstance(error) => RequestFailure::new("overloaded", &error.to_string(), ""),
             Self::ErrorCode(code) => {
                 RequestFailure::new("guest_error", &format!("the guest failed: {code:?}"), "")

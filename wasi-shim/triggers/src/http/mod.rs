@@ -4,6 +4,7 @@
 //! its own.
 
 mod assets; // Static files.
+mod call_loops;
 mod client; // Sources of requests.
 mod connections; // Closes connections in good order.
 mod cron; // Spin's cron trigger, as a handler of deliveries.

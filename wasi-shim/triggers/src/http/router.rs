@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
-use naru_wasm_engine::ModuleKind;
+use naru_wasm_engine::{CallLoop, ModuleKind};
 use naru_wasm_settings::{HttpTarget, StaticResponse, Triggers};
 use routefinder::{RouteSpec, Segment};
 
@@ -34,6 +34,7 @@ pub enum Target {
     Asset(Resolution),
     Response(Box<Response<Bytes>>),
     Refused(StatusCode, &'static str),
+    Loop(CallLoop),
 }
 
 /// The client of a request, and how it has connected.

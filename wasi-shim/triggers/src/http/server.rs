@@ -11,7 +11,7 @@ use std::{
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use naru_connections::BodyWith;
-use naru_records::{DELIVERY_TOKEN, is_reserved_path, take_client_header};
+use naru_records::{CALL_CHAIN, DELIVERY_TOKEN, is_reserved_path, take_client_header};
 use naru_wasm_engine::{
     Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEvent,
 };
@@ -19,6 +19,7 @@ use naru_wasm_settings::Triggers;
 
 use super::{
     assets::Assets,
+    call_loops::CallLoops,
     client::{Caller, Client, Clients, InFlight},
     connections::Connections,
     exchange::{full, has_authority},
@@ -37,6 +38,7 @@ pub struct HttpServer {
     /// `None` for a plain component, which gets every request as it is.
     router: Option<Router>,
     assets: Option<Arc<Assets>>,
+    loops: CallLoops,
     /// One entry for each of the container's sources; `Some` for those of WASI 0.3.
     shared: Vec<Option<SharedInstances>>,
 }
@@ -63,6 +65,7 @@ impl HttpServer {
             connections: Connections::new(&container.stopping),
             router: triggers.map(|triggers| Router::new(triggers, source_of)).transpose()?,
             assets,
+            loops: CallLoops::default(),
             shared: shared.collect(),
         });
         if triggers.is_some() {
@@ -115,7 +118,16 @@ impl HttpServer {
         let (began, in_flight) = (Instant::now(), InFlight::new(client.clone(), &request));
         let (counter, record) = (in_flight.counter, in_flight.record.clone());
         let report = RequestReport::new(client.clone(), &request, record.as_ref());
+        request.headers_mut().remove(CALL_CHAIN);
+        let chain = record.as_ref().map(|record| &record.call_context().chain);
+        if let Some(Err(error)) = chain.map(|chain| self.loops.admit(chain, began)) {
+            target = Target::Loop(error);
+        }
         let response = match target {
+            Target::Loop(error) => {
+                drop(in_flight);
+                report.fail(&RequestError::Loop(&error))
+            }
             Target::Asset(resolution) => {
                 let assets = self.assets.as_ref().expect("they have resolved the request");
                 let (head, _) = request.into_parts();

@@ -79,6 +79,8 @@ struct InboxState {
     /// How often the instance has looked for requests. It stands still while the guest computes or blocks.
     turns: u64,
     is_blocked: bool,
+    /// See [`Job::is_near_call_limit`].
+    is_near_call_limit: bool,
     /// Whether a request has timed out. The instance is terminated as soon as the others have their responses.
     has_timed_out: bool,
 }
@@ -88,6 +90,14 @@ struct Job {
     record: Option<Arc<Recording>>,
     report: Arc<RequestReport>,
     reply: oneshot::Sender<Reply>,
+}
+
+impl Job {
+    /// Such requests share instances only with each other. A guest may send one request's call from the task of another, and
+    /// a forged chain would then fail it. They prefer to share, so that they cannot cheaply take all instances.
+    fn is_near_call_limit(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.call_context().chain.is_near_limit())
+    }
 }
 
 enum Reply {
@@ -188,7 +198,7 @@ impl SharedInstances {
 
     /// Gives the job to an instance, if that is possible without waiting for memory or for a slot.
     async fn assign(&self, in_flight: &InFlight, source: usize, job: &mut Option<Job>) -> Option<Reader> {
-        if self.prefers_sharing
+        if (self.prefers_sharing || job.as_ref()?.is_near_call_limit())
             && let Some(reader) = self.join(event_loops::own(), job)
         {
             return Some(reader);
@@ -218,6 +228,7 @@ impl SharedInstances {
 
     /// Gives the job to a busy instance that has capacity. They take turns, so that a trap fails few requests.
     fn join(&self, event_loop: usize, job: &mut Option<Job>) -> Option<Reader> {
+        let is_near_call_limit = job.as_ref()?.is_near_call_limit();
         let mut inboxes = self.busy[event_loop].lock();
         for _ in 0..inboxes.len() {
             let inbox = inboxes.pop_front()?;
@@ -226,7 +237,10 @@ impl SharedInstances {
                 continue;
             }
             inboxes.push_back(inbox.clone());
-            if state.readers < self.max_concurrent && !state.is_blocked {
+            if state.readers < self.max_concurrent
+                && !state.is_blocked
+                && state.is_near_call_limit == is_near_call_limit
+            {
                 state.calls_left -= 1;
                 state.readers += 1;
                 state.waiting.extend(job.take());
@@ -252,7 +266,12 @@ impl SharedInstances {
     }
 
     fn start(&self, client: &Arc<Client>, source: usize, lease: Lease, job: Job) -> Reader {
-        let state = InboxState { calls_left: lease.calls_left - 1, readers: 1, ..InboxState::default() };
+        let state = InboxState {
+            calls_left: lease.calls_left - 1,
+            readers: 1,
+            is_near_call_limit: job.is_near_call_limit(),
+            ..InboxState::default()
+        };
         let inbox = Arc::new(Inbox { state: Mutex::new(state), ..Inbox::default() });
         if self.max_concurrent > 1 {
             self.offer(inbox.clone());

@@ -56,6 +56,7 @@ const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "guest/naru_python/logins.py",
     "guest/naru_python/outgoing.py",
     "guest/naru_python/preload.py",
+    "guest/naru_python/propagation.py",
     "guest/naru_python/spin_sdk_alias.py",
     "guest/naru_python/sqlite/__init__.py",
     "guest/naru_python/sqlite/dbapi.py",

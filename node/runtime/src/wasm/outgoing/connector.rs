@@ -25,8 +25,8 @@ use tower::Service;
 use super::{errors::ConnectError, proxy::Proxy, url::is_tls};
 use crate::{localhost_tunnel::TunnelPort, wasm::source::Source};
 
-/// The timeout for a TCP connection, including a proxy's tunnel.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for one attempt at a TCP connection, including a proxy's tunnel.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects to one endpoint, regardless of the request's host name.
 #[derive(Clone)]

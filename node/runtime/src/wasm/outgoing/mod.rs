@@ -23,8 +23,9 @@ use naru_connections::{BodyWith, real_address};
 use naru_gateway::{Delivery, Resendable};
 use naru_network::{ActiveRequest, Choice, EndpointWatch, Progress, Traffic};
 use naru_records::{Arrival, Period};
-use naru_wasi_shim::{ConnectionAccount, HttpBody, NetworkError};
+use naru_wasi_shim::{ConnectDeadline, ConnectionAccount, HttpBody, NetworkError};
 use naru_worker_protocol::{authority, complete_request};
+use tokio::time::Instant;
 
 use super::{
     local_containers::{LocalContainer, LocalContainers},
@@ -32,7 +33,7 @@ use super::{
     resolver,
     source::{Source, SourceKind},
 };
-use connector::Connector;
+use connector::{CONNECT_TIMEOUT, Connector};
 use pool::{Pool, PoolKey};
 use proxy::Proxy;
 use url::{is_tls, port, with_authority};
@@ -155,9 +156,38 @@ impl Outgoing {
             None => (authority.host(), port(authority, is_tls(request.uri()))),
         };
         let request = Resendable::with_errors(request, |text| NetworkError::Other(text.into()));
+        loop {
+            let (began, mut is_unsent) = (Instant::now(), true);
+            let sent =
+                self.try_endpoints((host, port), authority, proxy, &request, service, &mut is_unsent).await;
+            // Each attempt has a fixed timeout, so that the next address gets its turn. A guest may allow more time.
+            let deadline = request.parts.extensions.get::<ConnectDeadline>();
+            let has_time = deadline.is_some_and(|deadline| !deadline.remaining().is_zero());
+            let is_timeout =
+                matches!(sent, Err(NetworkError::TimedOut(_))) && began.elapsed() >= CONNECT_TIMEOUT;
+            if !(is_timeout && is_unsent && has_time) {
+                return sent;
+            }
+        }
+    }
+
+    /// Tries each endpoint of the host once at most. Clears `is_unsent` if a failed attempt had a connection.
+    async fn try_endpoints(
+        &self,
+        (host, port): (&str, u16),
+        authority: &Authority,
+        proxy: Option<&Proxy>,
+        request: &Resendable<NetworkError>,
+        service: &mut Option<Arc<Traffic>>,
+        is_unsent: &mut bool,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let deadline = request.parts.extensions.get().copied();
         let (mut failed, mut last_error) = (Vec::new(), None);
         loop {
-            let destination = match destination(&self.pod, host, port, &failed).await {
+            let found =
+                ConnectDeadline::limit(deadline, || false, pin!(destination(&self.pod, host, port, &failed)))
+                    .await?;
+            let destination = match found {
                 Ok(destination) => destination,
                 Err(error) => return Err(last_error.unwrap_or(error)),
             };
@@ -165,13 +195,17 @@ impl Outgoing {
                 (destination.endpoint, destination.watch.clone(), Delivery::default());
             service.clone_from(&destination.service);
             let progress = || request.progress(&delivery);
-            let outcome = {
+            let is_connected = || !matches!(progress(), Progress::Unsent);
+            let attempt = async {
                 let sending = pin!(self.send_to(destination, authority, proxy, request.copy(), &delivery));
                 match &watch {
                     Some(watch) => watch.wait(self.pod.address, &failed, progress, sending).await,
                     None => Some(sending.await),
                 }
             };
+            // The guest chooses this deadline, so missing it must not count against the endpoint.
+            let outcome = ConnectDeadline::limit(deadline, is_connected, pin!(attempt)).await?;
+            *is_unsent &= !is_connected();
             let (may_resend, error) = match outcome {
                 Some(Err(error @ (NetworkError::Refused(_) | NetworkError::TimedOut(_)))) => {
                     if let Some(watch) = watch {

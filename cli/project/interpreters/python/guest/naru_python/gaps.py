@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 
-from . import hashes, outgoing, volumes, wsgi
+from . import hashes, outgoing, propagation, volumes, wsgi
 from .event_loop import EventLoop
 from .sqlite import dbapi
 
@@ -32,6 +32,7 @@ def install():
     time.sleep = wsgi.sleep
     hashes.install()
     outgoing.install()
+    propagation.install()
     dbapi.install()
     sys.meta_path.insert(0, _Finder())
 
@@ -54,6 +55,7 @@ def _run_inline(to_thread):
 PATCHES = {
     "anyio.to_thread": _run_inline,
     "django.core.files.storage.filesystem": volumes.refuse_django_uploads,
+    "httpcore": propagation.patch_httpcore,
     "werkzeug.datastructures": volumes.refuse_werkzeug_uploads,
 }
 

@@ -24,6 +24,7 @@ mod password_hashes;
 mod python_projects;
 mod remedies;
 mod replicated_sqlite;
+mod request_life;
 mod requests;
 mod round_trips;
 mod sample;

@@ -338,6 +338,18 @@ async fn a_drain_waits_for_guests_whose_clients_are_gone() {
 }
 
 #[tokio::test]
+async fn an_instance_without_tasks_stays_while_its_response_is_open() {
+    let node = Node::new();
+    let (container, _) = node.start(node.guest("service03").await, |_| {}).await;
+    let request = Request::get("http://shop/parked").body(body("")).unwrap();
+    let mut stream = within(container.handle(request)).await.unwrap().into_body();
+    assert_eq!(get(&container, "/late").await.0, 200);
+    assert!(futures::FutureExt::now_or_never(stream.frame()).is_none(), "the stream has ended");
+    drop(stream);
+    eventually("the instance is released", || container.stats().instances == 0).await;
+}
+
+#[tokio::test]
 async fn a_reused_instance_that_fails_returns_500_and_is_discarded() {
     let node = Node::new();
     let reuse = Reuse::Instances { max_requests: 1000 };

@@ -1,5 +1,7 @@
 //! A wasi:http 0.2 service for the tests. The path of a request selects what it does, including malicious things.
 
+mod life;
+
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use wasip2::{
@@ -53,6 +55,9 @@ impl wasip2::exports::http::incoming_handler::Guest for Service {
             // Returns without dropping the response handle, as the runtimes of some languages do.
             ("forget", _) => std::mem::forget(out),
             ("outlive", _) => outlive(out),
+            ("forward", _) => life::forward(out, &path, None),
+            ("impatient", _) => life::forward(out, &path, Some(2_000_000_000)),
+            ("quiet", _) => life::quiet(out, &path),
             ("late", _) => late(out),
             ("broken", _) => broken(out),
             ("compute", rounds) => respond(out, &compute(rounds.parse().unwrap()).to_string()),

@@ -1,5 +1,7 @@
 //! A wasi:http 0.3 service for the tests. The path of a request selects what it does.
 
+mod life;
+
 use wasip3::{
     filesystem::{
         preopens::get_directories,
@@ -41,6 +43,10 @@ impl wasip3::exports::http::handler::Guest for Service {
             ("echo", _) => echo(request),
             ("origin", _) => text(format!("{:?} {:?}", request.get_scheme(), request.get_authority())),
             ("outlive", _) => outlive(),
+            ("forward", _) => life::forward(&path, None).await,
+            ("impatient", _) => life::forward(&path, Some(2_000_000_000)).await,
+            ("quiet", _) => Ok(life::quiet(path.clone())),
+            ("parked", _) => Ok(life::parked()),
             ("late", _) => {
                 println!("started");
                 wasip3::clocks::monotonic_clock::wait_for(100_000_000).await;

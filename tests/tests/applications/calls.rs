@@ -3,7 +3,7 @@
 use naru_tests::{
     Options,
     applications::{Fixture, Pod, SpinApp, assert_matches},
-    eventually, linux, prepared,
+    eventually, external_service, linux, prepared,
 };
 use serde_json::json;
 
@@ -72,12 +72,43 @@ async fn check_calls_of_gateway(fixture: &Fixture) {
     }
 }
 
+/// The front ends of two nodes call each other.
+async fn check_loop_across_nodes(fixture: &Fixture) {
+    for (name, other, node) in [("ping", "pong:8080", "naru-1"), ("pong", "ping:8080", "naru-2")] {
+        fixture.create(Pod::new(name, "front:v1").env("BACK_URL", other).on_node(node)).await;
+    }
+    let ping = fixture.ready("ping").await;
+    eventually("the loop is stopped", async || {
+        let _ = ping.send("").await;
+        let log = fixture.cluster.kubectl().run(&["logs", "ping"]).ok();
+        if log.contains("(pong -> ping -> pong) was stopped at a depth of 32") { Ok(()) } else { Err(log) }
+    })
+    .await;
+}
+
+/// The kernel accepts the connection, but nobody completes the TLS handshake.
+async fn check_connect_timeout(fixture: &Fixture) {
+    let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    fixture.apply(&external_service("mute", 8443, mute.local_addr().unwrap()));
+    let call = fixture.ready("service02").await.path("/get-tls-impatiently/mute:8443");
+    mute.set_nonblocking(true).unwrap();
+    // The lookup of a Service that the node does not know yet can time out, too.
+    eventually("the server has had a connection", async || {
+        call.eventually("", "ErrorCode::ConnectionTimeout").await;
+        mute.accept().map(drop).map_err(|error| error.to_string())
+    })
+    .await;
+    fixture.logged("service02", "no connection within the request's connect timeout").await;
+}
+
 #[tokio::test]
 async fn services_and_commands_call_each_other() {
-    let guests = [&GUESTS[..], &["spin5", "wasmcloud"]].concat();
+    let guests = [&GUESTS[..], &["front", "spin5", "wasmcloud"]].concat();
     let fixture = Fixture::start_with(Options { nodes: 2, ..Options::default() }, &guests).await;
     check_all_pairs(&fixture, &GUESTS).await;
     check_calls_of_gateway(&fixture).await;
+    check_loop_across_nodes(&fixture).await;
+    check_connect_timeout(&fixture).await;
 }
 
 #[tokio::test]

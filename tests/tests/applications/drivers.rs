@@ -20,7 +20,7 @@ use naru_tests::{
 };
 use serde_json::json;
 
-use crate::databases::write_certificate;
+use crate::{call_chains::check_client, databases::write_certificate};
 
 const PACKAGES: &str = "drivers/node_modules";
 const POSTGRES: &str = "postgres://app:PASSWORD@postgres/postgres";
@@ -208,6 +208,9 @@ async fn drivers_of_javascript_and_python_reach_their_servers_with_and_without_t
 
     let dir = servers.project("Python", "python", "guide.py");
     let site = servers.check(&dir).await;
+    for client in ["urllib", "requests", "httpx", "httpx-async"] {
+        check_client(&site, &format!("/chain/{client}")).await;
+    }
     servers.rejects_password(&dir, "REDIS_URL", "redis://:mistyped@redis");
     servers.rejects_password(
         &dir,

@@ -3,6 +3,7 @@
 mod assets;
 mod blobs;
 mod brokers;
+mod call_chains;
 mod calls;
 mod cluster_store;
 mod components;

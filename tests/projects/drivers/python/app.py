@@ -11,7 +11,7 @@ import guide
 import httpx
 import pg8000.native
 import requests
-from flask import Flask
+from flask import Flask, request
 from spin_sdk.wit.imports import spin_postgres_postgres_4_2_0 as spin_postgres
 
 app = Flask(__name__)
@@ -99,6 +99,22 @@ def check_client_certificate():
         connection.settimeout(0.01)
         with fails(TimeoutError, "timed out"):
             connection.recv(1)
+
+
+CLIENTS = {
+    "urllib": lambda url: urllib.request.urlopen(url).read(),
+    "requests": lambda url: requests.get(url).text,
+    "httpx": lambda url: httpx.get(url, timeout=60).text,
+    "httpx-async": lambda url: asyncio.run(httpx.AsyncClient(timeout=60).get(url)).text,
+}
+
+
+@app.get("/chain/<client>/<int:left>")
+def chain(client, left):
+    try:
+        return CLIENTS[client](f"http://python/chain/{client}/{left - 1}") if left else request.headers["traceparent"]
+    except OSError as error:
+        return str(error)
 
 
 @app.get("/checks")

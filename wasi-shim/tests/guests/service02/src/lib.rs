@@ -13,7 +13,7 @@ use wasip2::{
         outgoing_handler,
         types::{
             Fields, FutureIncomingResponse, IncomingBody, IncomingRequest, OutgoingBody, OutgoingRequest,
-            OutgoingResponse, ResponseOutparam, Scheme,
+            OutgoingResponse, RequestOptions, ResponseOutparam, Scheme,
         },
     },
     io::streams::{InputStream, OutputStream, StreamError},
@@ -90,6 +90,11 @@ impl wasip2::exports::http::incoming_handler::Guest for Service {
             ("env", name) => respond(out, &std::env::var(name).unwrap_or_default()),
             ("get", authority) => respond(out, &get(Scheme::Http, authority, &[])),
             ("get-tls", authority) => respond(out, &get(Scheme::Https, authority, &[])),
+            ("get-tls-impatiently", authority) => {
+                let options = RequestOptions::new();
+                options.set_connect_timeout(Some(100_000_000)).unwrap();
+                respond(out, &get_with(Some(options), Scheme::Https, authority, &[]));
+            }
             ("get-grpc", authority) => {
                 respond(out, &get(Scheme::Http, authority, &[("content-type", "application/grpc")]));
             }
@@ -291,6 +296,15 @@ fn echo(request: IncomingRequest, out: ResponseOutparam) {
 }
 
 fn get(scheme: Scheme, authority: &str, headers: &[(&str, &str)]) -> String {
+    get_with(None, scheme, authority, headers)
+}
+
+fn get_with(
+    options: Option<RequestOptions>,
+    scheme: Scheme,
+    authority: &str,
+    headers: &[(&str, &str)],
+) -> String {
     let fields = Fields::new();
     for (name, value) in headers {
         fields.append(name, value.as_bytes()).unwrap();
@@ -299,7 +313,7 @@ fn get(scheme: Scheme, authority: &str, headers: &[(&str, &str)]) -> String {
     request.set_scheme(Some(&scheme)).unwrap();
     request.set_authority(Some(authority)).unwrap();
     request.set_path_with_query(Some("/from-a-guest")).unwrap();
-    let pending = match outgoing_handler::handle(request, None) {
+    let pending = match outgoing_handler::handle(request, options) {
         Ok(pending) => pending,
         Err(error) => return format!("{error:?}"),
     };

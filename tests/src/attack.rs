@@ -83,14 +83,14 @@ impl Attack {
         attack.send(&busy, "/flood", 4);
         attack.send(&hoarders, "/hoard/lookups", 1);
         // These take their instances now, and their sockets when the tenant needs no more connections.
-        let send_head = |address| send(address, "POST /hoard/sockets", "content-length: 1\r\n");
+        let send_head = |address| send(address, "POST /hoard/sockets", "transfer-encoding: chunked\r\n");
         let mut unfinished: Vec<_> = hoarders.iter().map(String::as_str).map(send_head).collect();
         tenant.logged("hoarders", "waits", PODS).await;
         attack.send(&hoarders, "/hoard/instance", 50);
         tenant.logged("hoarders", "its share of this node's instances", 1).await;
         tenant.logged("hoarders", "its share of the node's name look-ups", 1).await;
         for connection in &mut unfinished {
-            connection.write_all(b"x").expect("the guest waits for it");
+            connection.write_all(b"1\r\nx\r\n0\r\n\r\n").expect("the guest waits for it");
         }
         attack.connections.extend(unfinished);
         let log = tenant.logged("hoarders", "sockets: ", PODS).await;

@@ -180,7 +180,8 @@ fn rest(mut stream: TcpStream) -> Result<String, ErrorKind> {
 
 #[tokio::test]
 async fn a_debugger_waits_for_requests_in_flight_and_resets_those_that_outlast_the_grace_period() {
-    const UPLOAD: &str = "POST /echo HTTP/1.1\r\nhost: test\r\ncontent-length: 9\r\n\r\nfirst";
+    const UPLOAD: &str =
+        "POST /echo HTTP/1.1\r\nhost: test\r\ntransfer-encoding: chunked\r\n\r\n5\r\nfirst\r\n";
     let namespace = Namespace::create_with_linux();
     namespace.import(&guest("service02"), "service:v1");
     let kubectl = namespace.kubectl();
@@ -202,7 +203,7 @@ async fn a_debugger_waits_for_requests_in_flight_and_resets_those_that_outlast_t
 
     assert_eq!(rest(idle).map(drop), Ok(()));
     assert!(get(&format!("http://{patient}/")).contains("hello"), "the pod serves while the debugger waits");
-    in_flight.write_all(b"last").expect("the rest of the request");
+    in_flight.write_all(b"4\r\nlast\r\n0\r\n\r\n").expect("the rest of the request");
     let response = rest(in_flight);
     assert!(response.as_ref().is_ok_and(|text| text.ends_with("last\r\n0\r\n\r\n")), "{response:?}");
     assert_eq!(endless.map(rest), [const { Err(ErrorKind::ConnectionReset) }; 2]);

@@ -1,5 +1,6 @@
 //! The Gateway API: routing of external requests.
 
+mod client_limits;
 mod definitions;
 mod ports;
 mod requests;

@@ -55,7 +55,7 @@ fn start(kubectl: &Kubectl, name: &str, spec: &Value, container: &Value) {
     kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=120s"]).ok();
 }
 
-/// A request whose body lacks its last byte, so that the guest keeps its memory.
+/// A request whose body lacks its last chunk, so that the guest keeps its memory.
 struct Request {
     stream: BufReader<TcpStream>,
     status_line: String,
@@ -63,10 +63,16 @@ struct Request {
 
 impl Request {
     async fn begin(kubectl: &Kubectl, pod: &str, path: &str, mebibytes: u64) -> Self {
+        Self::send(kubectl, pod, path, mebibytes, "1\r\nx\r\n").await
+    }
+
+    async fn send(kubectl: &Kubectl, pod: &str, path: &str, mebibytes: u64, chunks: &str) -> Self {
         let address = format!("{}:8080", kubectl.pod_field(pod, ".status.podIP"));
         let mut stream = BufReader::new(TcpStream::connect(address).await.expect("a connection"));
-        let head =
-            format!("POST /{path}/{} HTTP/1.1\r\nhost: web\r\ncontent-length: 2\r\n\r\nx", mebibytes << 20);
+        let head = format!(
+            "POST /{path}/{} HTTP/1.1\r\nhost: web\r\ntransfer-encoding: chunked\r\n\r\n{chunks}",
+            mebibytes << 20
+        );
         stream.write_all(head.as_bytes()).await.expect("the request is sent");
         let mut status_line = String::new();
         let _ = tokio::time::timeout(DEADLINE, stream.read_line(&mut status_line)).await.expect("in time");
@@ -80,12 +86,13 @@ impl Request {
     }
 
     async fn end(&mut self) {
-        self.stream.write_all(b"y").await.expect("the request is sent");
+        self.stream.write_all(b"0\r\n\r\n").await.expect("the request is sent");
     }
 }
 
 async fn check_unharmed(kubectl: &Kubectl, pod: &str) {
-    Request::accepted(kubectl, pod, "hold", 1).await;
+    let complete = Request::send(kubectl, pod, "hold", 1, "0\r\n\r\n").await;
+    assert!(complete.status_line.contains("200"), "{pod}: {}", complete.status_line);
     assert_eq!(kubectl.pod_field(pod, ".status.containerStatuses[0].restartCount"), "0", "{pod}");
 }
 

@@ -21,10 +21,10 @@ fn start(clients: &Clients, name: &str, annotations: &Value) -> String {
     format!("{}:8080", kubectl.pod_field(name, ".status.podIP"))
 }
 
-/// Sends one byte of a body of ten. The guest keeps its instance until the connection is closed.
+/// Sends the first chunk of a body. The guest keeps its instance until the connection is closed.
 async fn begin_upload(address: &str) -> BufReader<TcpStream> {
     let mut stream = TcpStream::connect(address).await.expect("a connection");
-    let request = b"POST /echo HTTP/1.1\r\nhost: web\r\ncontent-length: 10\r\n\r\nx";
+    let request = b"POST /echo HTTP/1.1\r\nhost: web\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n";
     stream.write_all(request).await.expect("the request is sent");
     BufReader::new(stream)
 }
@@ -41,7 +41,7 @@ async fn get(clients: &Clients, url: String, user_agent: &str) -> reqwest::Respo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_uploads_beyond_the_memory_get_503_and_the_container_keeps_running() {
+async fn slow_uploads_leave_memory_for_other_requests() {
     let namespace = Namespace::create();
     let address = start(&namespace, "service02", &json!({}));
     let mut uploads = Vec::new();
@@ -51,10 +51,7 @@ async fn slow_uploads_beyond_the_memory_get_503_and_the_container_keeps_running(
     let mut statuses = futures::future::join_all(uploads.iter_mut().map(status_of)).await;
     statuses.sort();
     statuses.dedup();
-    assert_eq!(statuses, ["200", "503"]);
-    assert_eq!(get(&namespace, format!("http://{address}/"), "kube-probe/1.37").await.status(), 200);
-
-    drop(uploads);
+    assert_eq!(statuses, ["200", "429"]);
     assert_eq!(get(&namespace, format!("http://{address}/"), "client").await.status(), 200);
     assert_eq!(namespace.kubectl().pod_field("service02", ".status.containerStatuses[0].restartCount"), "0");
 }
@@ -74,6 +71,7 @@ async fn annotations_limit_the_concurrency_and_the_memory_of_requests() {
     assert_eq!(status_of(&mut upload).await, "200");
     let refused = get("/").await;
     assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].as_bytes()), (503, &b"1"[..]));
+    assert_eq!(self::get(&namespace, format!("http://{address}/"), "kube-probe/1.37").await.status(), 200);
     drop(upload);
     assert_eq!(get("/").await.status(), 200);
     // The guest responds without reading the body.

@@ -114,6 +114,7 @@ impl InstanceSource {
         let permit = match tier.share.try_permit(tier.module.linked.slots) {
             Some(permit) => permit,
             None => loop {
+                let _waiting = self.environment.context.queue.count_waiting_for_slots();
                 self.tiers.move_to_standard();
                 // After a move to another engine, the request waits there.
                 let moved = self.tiers.moved();
@@ -206,6 +207,25 @@ impl InstanceSource {
 
     pub fn module(&self) -> &Arc<Module> {
         self.tiers.module()
+    }
+
+    /// The number of busy instances for which the container has memory, places in the pool, and turns.
+    pub fn capacity(&self) -> u64 {
+        let turns = self.environment.context.settings.requests.concurrency;
+        let instances = self.pool_capacity().min(self.environment.memory.instance_capacity());
+        turns.map_or(instances, |turns| instances.min(turns.get().into()))
+    }
+
+    /// Begins to move to an engine with a larger pool, if the pool limits the capacity.
+    pub fn raise_capacity(&self) {
+        if self.capacity() == self.pool_capacity() {
+            self.tiers.move_to_standard();
+        }
+    }
+
+    fn pool_capacity(&self) -> u64 {
+        let tier = self.tiers.current();
+        (tier.share.size / tier.module.linked.slots.max(1)).into()
     }
 
     /// The number of live instances.

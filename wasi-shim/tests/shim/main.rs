@@ -14,4 +14,5 @@ mod hostile;
 mod loading;
 mod network;
 mod services;
+mod slow_clients;
 mod toolchain;

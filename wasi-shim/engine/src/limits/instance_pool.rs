@@ -51,6 +51,8 @@ pub struct PoolShare {
     container_slots: Arc<Semaphore>,
     namespace_slots: Share,
     pool: Pool,
+    /// The number of slots in the share.
+    pub size: u32,
 }
 
 /// Permission to create one instance. Returned when dropped.
@@ -86,6 +88,7 @@ impl PoolShares {
             container_slots: Arc::new(Semaphore::new(pool.share() as usize)),
             namespace_slots: pool.shared.share(namespace),
             pool: pool.shared.clone(),
+            size: pool.share(),
         };
         shares.push(share.clone());
         share

@@ -89,16 +89,33 @@ impl MemoryAccount {
 
     /// Reserves the memory for a new instance, if it is free or if there is no other instance.
     pub(crate) fn try_reserve(self: &Arc<Self>) -> Option<Reservation> {
-        let (bytes, limit) = (self.estimate(), self.limit.load(Relaxed));
-        // The headroom is for instances that need more than the estimate, for one that skips the queue, and for one chain of calls.
-        let for_calls = bytes.saturating_mul(self.call_depth.load(Relaxed));
-        let capacity = (limit - bytes.clamp(limit / 8, limit / 3)).saturating_sub(for_calls);
+        let bytes = self.estimate();
+        let capacity = self.capacity(bytes);
         let fits = |state: u64| {
             let reserved = state & RESERVED_MASK;
             let is_first = reserved == 0 && self.instances.load(Relaxed) == 0;
             (is_first || self.used() + reserved + bytes <= capacity).then_some(state + bytes)
         };
         Some(self.reservation(self.reserved.fetch_update(Relaxed, Relaxed, fits).ok()?, bytes))
+    }
+
+    /// The limit without its headroom, if an instance needs `bytes`.
+    fn capacity(&self, bytes: u64) -> u64 {
+        let limit = self.limit();
+        // The headroom is for instances that need more than the estimate, for one that skips the queue, and for one chain of calls.
+        let for_calls = bytes.saturating_mul(self.call_depth.load(Relaxed));
+        (limit - bytes.clamp(limit / 8, limit / 3)).saturating_sub(for_calls)
+    }
+
+    /// The number of instances that fit, by the size of the live ones and of those that have finished.
+    pub(crate) fn instance_capacity(&self) -> u64 {
+        let bytes = self.estimate().max(self.mean_size().unwrap_or_default());
+        self.capacity(bytes).saturating_sub(self.fixed) / bytes
+    }
+
+    /// The bytes in use for each live instance.
+    fn mean_size(&self) -> Option<u64> {
+        self.used().saturating_sub(self.fixed).checked_div(self.instances.load(Relaxed))
     }
 
     /// Reserves the memory for a new instance, whether it is free or not.
@@ -118,7 +135,7 @@ impl MemoryAccount {
         let _ = self
             .reserved
             .fetch_update(Relaxed, Relaxed, |state| Some((state | RESERVED_MASK).wrapping_add(1)));
-        if let Some(mean) = self.used().saturating_sub(self.fixed).checked_div(self.instances.load(Relaxed)) {
+        if let Some(mean) = self.mean_size() {
             self.estimate.fetch_min(self.estimate().midpoint(mean), Relaxed);
         }
     }

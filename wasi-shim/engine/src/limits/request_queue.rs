@@ -46,6 +46,7 @@ pub struct RequestQueue {
     /// Held by the first request that waits for memory. The others get it in order.
     first: Mutex<Option<Shortage>>,
     waiting_for_memory: AtomicUsize,
+    waiting_for_slots: AtomicUsize,
     /// As `first`, for calls.
     first_call: Mutex<Option<Shortage>>,
     waiting_calls: AtomicUsize,
@@ -87,7 +88,7 @@ struct Shortage {
 }
 
 /// Counts a waiting request until it is dropped.
-struct Waiting<'a>(&'a AtomicUsize);
+pub(crate) struct Waiting<'a>(&'a AtomicUsize);
 
 impl Admission {
     /// The admission of a request for which `depth` components of the same container wait.
@@ -107,6 +108,7 @@ impl RequestQueue {
             waiting_for_turn: AtomicUsize::new(0),
             first: Mutex::default(),
             waiting_for_memory: AtomicUsize::new(0),
+            waiting_for_slots: AtomicUsize::new(0),
             first_call: Mutex::default(),
             waiting_calls: AtomicUsize::new(0),
             passes: OnceLock::new(),
@@ -208,6 +210,18 @@ impl RequestQueue {
             since = now;
         }
         *shortage = Some(Shortage { since, last_seen: now });
+    }
+
+    /// Counts a request that waits for a place in the instance pool.
+    pub(crate) fn count_waiting_for_slots(&self) -> Waiting<'_> {
+        self.waiting_for_slots.fetch_add(1, SeqCst);
+        Waiting(&self.waiting_for_slots)
+    }
+
+    /// Whether requests wait for memory, for the instance pool or for their turn.
+    pub fn has_waiting(&self) -> bool {
+        self.is_short_of_memory()
+            || self.waiting_for_slots.load(SeqCst) + self.waiting_for_turn.load(SeqCst) > 0
     }
 
     /// Whether requests or calls wait for memory.

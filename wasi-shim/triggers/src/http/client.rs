@@ -19,6 +19,7 @@ use naru_wasm_engine::{Admission, HttpBody, RequestEvent, RequestObserver, Turn}
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use super::slow_clients::{SlowClients, Upload};
 use crate::lifecycle::Lifecycle;
 
 const CLOSED: usize = 1 << (usize::BITS - 1);
@@ -91,6 +92,8 @@ pub struct InFlight {
     pub client: Arc<Client>,
     pub counter: RequestCounter,
     pub turn: Option<Turn>,
+    /// Set if the request has a body that is admitted only when a shared instance is chosen.
+    pub upload: Option<(Arc<Upload>, Arc<SlowClients>)>,
     /// Probes leave no record.
     pub record: Option<Arc<Recording>>,
     /// Held by a probe that skips the queue.
@@ -226,7 +229,7 @@ impl InFlight {
             RequestCounter::Probe => (client.all.probes.clone().try_acquire_owned().ok(), None),
             _ => (None, client.begin_record(request)),
         };
-        Self { client, counter, turn: None, record, probe }
+        Self { client, counter, turn: None, upload: None, record, probe }
     }
 
     /// Only a queued request waits for its turn under the limit of concurrency. A liveness probe that waited would get a

@@ -155,7 +155,7 @@ impl RequestReport {
             record.fail(failure);
         }
         let mut response = failure_response(status, text, id).map(full);
-        if status == StatusCode::SERVICE_UNAVAILABLE {
+        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
         response

@@ -18,6 +18,7 @@ mod response_body;
 mod router; // Spin's routes and headers.
 mod server;
 mod shared; // WASI 0.3 instances, which can serve several requests at once.
+mod slow_clients; // Uploads and downloads that hold instances.
 
 pub use assets::Assets;
 pub use client::{Caller, Client};

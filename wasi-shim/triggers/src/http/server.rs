@@ -9,11 +9,12 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode};
+use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use naru_connections::BodyWith;
 use naru_records::{CALL_CHAIN, DELIVERY_TOKEN, is_reserved_path, take_client_header};
 use naru_wasm_engine::{
-    Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEvent,
+    Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEnd, RequestEvent,
 };
 use naru_wasm_settings::Triggers;
 
@@ -27,6 +28,7 @@ use super::{
     failure::{RequestError, RequestReport},
     router::{self, Origin, Router, Target},
     shared::SharedInstances,
+    slow_clients::{SlowClients, Upload},
 };
 use crate::lifecycle::Lifecycle;
 
@@ -39,6 +41,7 @@ pub struct HttpServer {
     router: Option<Router>,
     assets: Option<Arc<Assets>>,
     loops: CallLoops,
+    slow_clients: Arc<SlowClients>,
     /// One entry for each of the container's sources; `Some` for those of WASI 0.3.
     shared: Vec<Option<SharedInstances>>,
 }
@@ -66,6 +69,7 @@ impl HttpServer {
             router: triggers.map(|triggers| Router::new(triggers, source_of)).transpose()?,
             assets,
             loops: CallLoops::default(),
+            slow_clients: SlowClients::new(container.clone()),
             shared: shared.collect(),
         });
         if triggers.is_some() {
@@ -145,9 +149,17 @@ impl HttpServer {
             Target::Component(source) => {
                 self.container.sources[source].record_request(count);
                 let awaited = report.await_response();
-                let served = self.call_component(in_flight, &report, source, request).await;
+                // A call between components is part of a request that has been admitted, and a delivery has no client.
+                let is_external = in_flight.admission() == Admission::Queued && !client.caller.is_delivery();
+                let served = if is_external && !request.body().is_end_stream() {
+                    // Boxed, so that the future of a request without a body stays small.
+                    Box::pin(self.receive_upload(in_flight, &report, source, request)).await
+                } else {
+                    self.call_component(in_flight, &report, source, request).await
+                };
                 awaited.finish();
-                served.unwrap_or_else(|error| report.fail(&RequestError::NoInstance(error)))
+                let response = served.unwrap_or_else(|error| report.fail(&RequestError::NoInstance(error)));
+                if is_external { self.slow_clients.watch(response) } else { response }
             }
         };
         let status = response.status().as_u16();
@@ -161,6 +173,32 @@ impl HttpServer {
             tokio::task::yield_now().await;
         }
         response
+    }
+
+    /// Calls the component once the request's body has arrived, or may hold an instance.
+    async fn receive_upload(
+        &self,
+        mut in_flight: InFlight,
+        report: &Arc<RequestReport>,
+        source: usize,
+        mut request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NoInstance> {
+        let (upload, record) = (Upload::begin(&mut request), in_flight.record.clone());
+        let response = async {
+            // Under a limit of concurrency, each upload needs a slot of its own, and must not wait for it with a turn.
+            if self.shared[source].is_some() && self.container.context.settings.requests.concurrency.is_none()
+            {
+                in_flight.upload = Some((upload.clone(), self.slow_clients.clone()));
+            } else {
+                self.slow_clients.admit(&upload, || None::<()>).await;
+            }
+            self.call_component(in_flight, report, source, request).await
+        };
+        upload.supervise(record.as_deref(), response).await.unwrap_or_else(|error| {
+            report.life.set_end(RequestEnd::LeftBeforeResponse);
+            let (status, text) = error.for_client();
+            Ok(report.fail(&RequestError::Refused(status, text)))
+        })
     }
 
     async fn call_component(

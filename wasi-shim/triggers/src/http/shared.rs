@@ -12,7 +12,7 @@ use std::{
     mem,
     num::NonZeroU32,
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll},
     time::Duration,
 };
@@ -41,6 +41,7 @@ use super::{
     exchange,
     failure::{OutOfTime, RequestError, RequestReport, TimedOut},
     response_body::{BodyWriter, ResponseBody},
+    slow_clients::{Upload, UploadSlot},
 };
 use crate::lifecycle::Lifecycle;
 
@@ -83,6 +84,8 @@ struct InboxState {
     is_near_call_limit: bool,
     /// Whether a request has timed out. The instance is terminated as soon as the others have their responses.
     has_timed_out: bool,
+    /// The slot that the instance's unfinished uploads share.
+    upload_slot: Weak<UploadSlot>,
 }
 
 struct Job {
@@ -90,6 +93,8 @@ struct Job {
     record: Option<Arc<Recording>>,
     report: Arc<RequestReport>,
     reply: oneshot::Sender<Reply>,
+    /// Whether it may join only an instance that has an upload slot.
+    lacks_slot: bool,
 }
 
 impl Job {
@@ -112,6 +117,16 @@ struct Reader(Arc<Inbox>);
 impl BodyWriter for (Reader, InFlight) {}
 
 impl Reader {
+    /// Makes an unfinished upload use the instance's slot, or gives the instance that of the upload.
+    fn share_slot(&self, upload: &Upload) {
+        let Some(own) = upload.slot() else { return };
+        let mut state = self.0.state.lock();
+        let slot = state.upload_slot.upgrade().unwrap_or(own);
+        state.upload_slot = Arc::downgrade(&slot);
+        drop(state);
+        upload.set_slot(slot);
+    }
+
     /// Gives up on a request. One task of an instance cannot be terminated, so the instance takes no more requests.
     fn time_out(self, report: &RequestReport, timeout: Duration) -> Response<HttpBody> {
         let mut state = self.0.state.lock();
@@ -167,8 +182,13 @@ impl SharedInstances {
         context.cpu.wait_for_quota().await;
         loop {
             let (reply, replied) = oneshot::channel();
-            let mut job =
-                Some(Job { request, record: in_flight.record.clone(), report: report.clone(), reply });
+            let mut job = Some(Job {
+                request,
+                record: in_flight.record.clone(),
+                report: report.clone(),
+                reply,
+                lacks_slot: false,
+            });
             let reader = match self.assign(&in_flight, source, &mut job).await {
                 Some(reader) => reader,
                 None => tokio::select! {
@@ -179,6 +199,9 @@ impl SharedInstances {
                     reader = self.wait_to_join(&mut job) => reader,
                 },
             };
+            if let Some((upload, _)) = &in_flight.upload {
+                reader.share_slot(upload);
+            }
             let reply = match in_flight.client.timeout() {
                 None => replied.await,
                 Some(timeout) => match Box::pin(tokio::time::timeout(timeout, replied)).await {
@@ -196,8 +219,16 @@ impl SharedInstances {
         }
     }
 
-    /// Gives the job to an instance, if that is possible without waiting for memory or for a slot.
+    /// Gives the job to an instance, if that is possible without waiting for memory or for a slot. An upload is admitted first.
     async fn assign(&self, in_flight: &InFlight, source: usize, job: &mut Option<Job>) -> Option<Reader> {
+        if let Some((upload, slow_clients)) = &in_flight.upload {
+            upload.release_slot();
+            job.as_mut()?.lacks_slot = true;
+            if let Some(reader) = Box::pin(slow_clients.admit(upload, || self.join_any(job))).await {
+                return Some(reader);
+            }
+            job.as_mut()?.lacks_slot = false;
+        }
         if (self.prefers_sharing || job.as_ref()?.is_near_call_limit())
             && let Some(reader) = self.join(event_loops::own(), job)
         {
@@ -239,6 +270,7 @@ impl SharedInstances {
             inboxes.push_back(inbox.clone());
             if state.readers < self.max_concurrent
                 && !state.is_blocked
+                && (!job.as_ref()?.lacks_slot || state.upload_slot.strong_count() > 0)
                 && state.is_near_call_limit == is_near_call_limit
             {
                 state.calls_left -= 1;
@@ -408,12 +440,15 @@ impl Inbox {
     }
 }
 
-/// Keeps requests from waiting for a task that has panicked.
+/// Keeps requests from waiting for a task that has panicked, and frees the instance's upload slot.
 struct CloseOnDrop<'a>(&'a Inbox);
 
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.close();
+        if let Some(slot) = self.0.state.lock().upload_slot.upgrade() {
+            slot.vacate();
+        }
     }
 }
 
@@ -438,7 +473,8 @@ async fn call_all(
             // A guest that signals backpressure counts as blocked.
             if first.is_some() || accessor.poll_ready_for_concurrent_call(*handler.func(), context).is_ready()
             {
-                for Job { request, record, report, reply } in first.take().into_iter().chain(inbox.take()) {
+                for Job { request, record, report, reply, .. } in first.take().into_iter().chain(inbox.take())
+                {
                     let index = calls.iter().position(Call::is_over).unwrap_or(calls.len());
                     let taken = Call { report: report.clone(), reply: Some(reply) };
                     match calls.get_mut(index) {

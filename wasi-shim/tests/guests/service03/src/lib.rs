@@ -40,6 +40,7 @@ impl wasip3::exports::http::handler::Guest for Service {
                 std::hint::black_box(0);
             },
             ("error", _) => Err(ErrorCode::InternalError(Some("as asked".into()))),
+            ("echo", "copy") => Ok(copy(request)),
             ("echo", _) => echo(request),
             ("origin", _) => text(format!("{:?} {:?}", request.get_scheme(), request.get_authority())),
             ("outlive", _) => outlive(),
@@ -112,6 +113,22 @@ fn echo(request: Request) -> Result<Response, ErrorCode> {
     let (_, result) = wit_future::new(|| Ok(()));
     let (body, trailers) = Request::consume_body(request, result);
     Ok(Response::new(Fields::new(), Some(body), trailers).0)
+}
+
+/// Unlike [`echo`], this keeps the instance busy until the body ends.
+fn copy(request: Request) -> Response {
+    let (mut input, _) = Request::consume_body(request, wit_future::new(|| Ok(())).1);
+    let (mut output, body) = wit_stream::new();
+    wit_bindgen::spawn_local(async move {
+        loop {
+            let (result, bytes) = input.read(Vec::with_capacity(4096)).await;
+            output.write_all(bytes).await;
+            if !matches!(result, wit_bindgen::StreamResult::Complete(_)) {
+                break;
+            }
+        }
+    });
+    Response::new(Fields::new(), Some(body), wit_future::new(|| Ok(None)).1).0
 }
 
 fn data() -> Descriptor {

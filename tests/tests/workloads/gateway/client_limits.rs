@@ -58,7 +58,10 @@ async fn a_route_limits_the_client_that_a_trusted_proxy_names() {
     let limits = "gateway.naru.dev/max-body-size: 1Ki, gateway.naru.dev/max-requests-per-client: 3/h, \
                   gateway.naru.dev/max-connections-per-client: '2'";
     let entrance = start(&namespace, limits).await;
-    let untrusted = reqwest::Client::builder().no_proxy().tls_certs_only([]).local_address("127.0.0.2".parse::<IpAddr>().ok());
+    let untrusted = reqwest::Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .local_address("127.0.0.2".parse::<IpAddr>().ok());
     let untrusted = Entrance { address: entrance.address.clone(), client: untrusted.build().unwrap() };
     for (entrance, appended) in [(&entrance, ", 192.0.2.1"), (&untrusted, "")] {
         for (number, expected) in [200, 200, 200, 429].into_iter().enumerate() {

@@ -22,6 +22,8 @@ use naru_records::{
     CLIENT_HEADER, DELIVERY_TOKEN, REQUEST_ID, TraceId, failure_response, is_grpc, is_reserved_path,
 };
 use naru_routing::{Retry, entrance};
+use naru_shares::Permit;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
@@ -35,6 +37,7 @@ use super::{
     paths::{MatchBudget, MatchedPath},
     plain_path::{has_dot_elements, plain},
     recording::Recording,
+    relay::relay,
     resend::Resendable,
     router::Rule,
     shares::RequestPermit,
@@ -79,6 +82,10 @@ const TOO_COSTLY: RouteError = RouteError(
     StatusCode::BAD_REQUEST,
     "the path, query or a header is too long for the matches of the routes",
 );
+const TOO_MANY_SOCKETS: RouteError = RouteError(
+    StatusCode::SERVICE_UNAVAILABLE,
+    "the route's namespace has its share of this node's WebSockets",
+);
 const OVER_SHARE: RouteError = RouteError(
     StatusCode::SERVICE_UNAVAILABLE,
     "the route's namespace has its share of this node's gateway connections or requests",
@@ -88,8 +95,8 @@ const OVER_SHARE: RouteError = RouteError(
 pub struct InFlight {
     request: ActiveRequest,
     _client_permit: Option<ClientPermit>,
-    /// `None` if the namespace has its share.
-    permit: Option<RequestPermit>,
+    /// `None` if the namespace has its share, and after an upgrade. Locked for single statements.
+    permit: Mutex<Option<RequestPermit>>,
 }
 
 /// A request that has matched a rule.
@@ -176,10 +183,12 @@ async fn route(
     let trace = RequestTrace::begin(tracer, name.unwrap_or_default(), request.headers_mut());
     let admitted = rule.limiter.admit(client.address.ip());
     let exceeded = admitted.as_ref().err().copied();
+    let permit = admit(&rule, client);
+    let has_share = permit.is_some();
     let active = Arc::new(InFlight {
         request: ActiveRequest::begin([counters]),
         _client_permit: admitted.unwrap_or_default(),
-        permit: admit(&rule, client),
+        permit: Mutex::new(permit),
     });
     let exchange = Exchange {
         gateways,
@@ -195,7 +204,7 @@ async fn route(
     let is_grpc_call = rule.is_grpc && is_grpc(request.headers());
     let response = if let Some(limit) = exceeded {
         Err(RouteError(StatusCode::TOO_MANY_REQUESTS, limit.text()))
-    } else if active.permit.is_some() {
+    } else if has_share {
         exchange.follow(request).await
     } else {
         Err(OVER_SHARE)
@@ -293,6 +302,8 @@ impl Exchange<'_> {
         }
         let upgrade = upgrade_of(&parts);
         let client_upgrade = upgrade.as_ref().and_then(|_| parts.extensions.remove::<OnUpgrade>());
+        let socket_permit = upgrade.as_ref().map(|_| rule.shares.sockets.try_take(1));
+        let client_upgrade = client_upgrade.zip(socket_permit.transpose().map_err(|_| TOO_MANY_SOCKETS)?);
         parts.extensions.clear();
         if let Some(certificate) = &self.certificate {
             parts.extensions.insert(certificate.clone());
@@ -402,15 +413,22 @@ impl Exchange<'_> {
     }
 
     /// Joins the connections of client and backend as soon as both are upgraded.
-    fn join_upgraded(&self, client_upgrade: OnUpgrade, response: &mut Response<Body>) {
+    fn join_upgraded(&self, (client_upgrade, permit): (OnUpgrade, Permit), response: &mut Response<Body>) {
         let backend_upgrade = hyper::upgrade::on(&mut *response);
         let Some(session) = response.extensions_mut().remove::<Arc<BackendSession>>() else { return };
-        let (connection, route_request) = (Arc::clone(&self.client.connection), Arc::clone(self.active));
+        let protocol = response.headers().get(header::UPGRADE);
+        let is_websocket = protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
+        let (connection, route_request) = (self.client.connection.request(), Arc::clone(self.active));
         tokio::spawn(async move {
-            // The request lasts as long as the connection, which is not idle.
-            let _active = (connection.request(), route_request);
-            match tokio::try_join!(client_upgrade, backend_upgrade) {
-                Ok((client, backend)) => join(TokioIo::new(client), TokioIo::new(backend), &session).await,
+            let upgraded = tokio::try_join!(client_upgrade, backend_upgrade);
+            // From here on, the connection counts as a socket, and leaves its place to HTTP.
+            let _permit = permit;
+            drop(connection);
+            *route_request.permit.lock() = None;
+            match upgraded {
+                Ok((client, backend)) => {
+                    relay(TokioIo::new(client), TokioIo::new(backend), &session, is_websocket).await;
+                }
                 Err(error) => tracing::debug!(%error, "a connection did not change its protocol"),
             }
         });
@@ -450,23 +468,7 @@ pub async fn stream(
     let _active =
         (client.connection.request(), ActiveRequest::begin([gateways.shared.routes.of(&rule.route)]));
     if let Some((backend, session)) = gateways.shared.backends.connect(service, client.address.ip()).await {
-        join(stream, backend, &session).await;
-    }
-}
-
-async fn join(
-    mut client: impl AsyncRead + AsyncWrite + Unpin,
-    mut backend: impl AsyncRead + AsyncWrite + Unpin,
-    session: &BackendSession,
-) {
-    tokio::select! {
-        biased;
-        copied = tokio::io::copy_bidirectional(&mut client, &mut backend) => {
-            if let Err(error) = copied {
-                tracing::trace!(%error, "a connection was cut");
-            }
-        }
-        () = session.watch.lost() => tracing::debug!("a connection has lost its backend's host"),
+        relay(stream, backend, &session, false).await;
     }
 }
 

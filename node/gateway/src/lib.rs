@@ -35,6 +35,7 @@ mod plain_path; // Ambiguous paths.
 mod pool; // Pooled connections to endpoints.
 mod proxy_protocol; // Client addresses from load balancers in front.
 mod recording; // Bodies that are kept for retries.
+mod relay; // Upgraded connections and streams.
 mod resend; // Requests that can be sent again.
 mod route_check; // Reports whether a route is in effect.
 mod route_counters; // Request counts by route.

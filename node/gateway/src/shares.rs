@@ -5,7 +5,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Weak},
+    sync::{Arc, LazyLock, Weak},
 };
 
 use naru_shares::{Exhausted, Permit, Pool, Share};
@@ -15,6 +15,8 @@ use super::{client_limits::ClientCounts, connection::MAX_CONNECTIONS, mirror::MA
 
 /// The maximum number of requests and streams in flight on a node. With HTTP/2, a connection carries many.
 const MAX_REQUESTS: u64 = 32_768;
+/// The maximum number of upgraded connections on a node. A namespace's share fits into Linux's default range of local ports.
+const MAX_SOCKETS: u64 = 24_576;
 /// The maximum number of bytes of request bodies that a node keeps for retries.
 const MAX_RECORDED_BYTES: u64 = 256 << 20;
 
@@ -22,6 +24,8 @@ const MAX_RECORDED_BYTES: u64 = 256 << 20;
 pub struct GatewayPools {
     connections: Pool,
     requests: Pool,
+    /// Created on first use, when the process has raised its limit of open files.
+    sockets: LazyLock<Pool>,
     copies: Pool,
     recorded_bytes: Pool,
     pub clients: Arc<ClientCounts>,
@@ -32,6 +36,8 @@ pub struct NamespaceShares {
     namespace: Arc<str>,
     connections: Share,
     requests: Share,
+    /// Upgraded connections, such as WebSockets. They count neither as connections nor as requests.
+    pub sockets: Share,
     pub copies: Share,
     pub recorded_bytes: Share,
 }
@@ -51,11 +57,17 @@ impl Default for GatewayPools {
         Self {
             connections: Pool::new("gateway connections", MAX_CONNECTIONS as u64),
             requests: Pool::new("gateway requests", MAX_REQUESTS),
+sockets: LazyLock::new(socket_pool),
             copies: Pool::new("mirrored requests", MAX_COPIES),
             recorded_bytes: Pool::new("bytes for retries", MAX_RECORDED_BYTES),
             clients: Arc::default(),
         }
     }
+}
+
+/// A socket takes two descriptors, so a third of them stays for all else.
+fn socket_pool() -> Pool {
+    Pool::new("gateway WebSockets", MAX_SOCKETS.min(naru_connections::max_open_files() / 3))
 }
 
 impl GatewayPools {
@@ -64,6 +76,7 @@ impl GatewayPools {
             namespace: namespace.into(),
             connections: self.connections.share(namespace),
             requests: self.requests.share(namespace),
+sockets: self.sockets.share(namespace),
             copies: self.copies.share(namespace),
             recorded_bytes: self.recorded_bytes.share(namespace),
         })

@@ -18,7 +18,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Health, PROBE_INTERVAL, probe::TICK, witness::Witness};
-use crate::{Frontend, Network};
+use crate::{Frontend, Network, traffic::START};
 
 /// An endpoint is checked when a client has waited this long for it.
 const SLOW: Duration = Duration::from_millis(500);
@@ -121,8 +121,9 @@ impl EndpointWatch {
     /// Completes when the endpoint's host is lost. For open connections, which may be silent for any time. Endpoints without
     /// a known node are not watched, because some servers block a client that connects and says nothing.
     pub async fn lost(&self) {
+        let mut is_first = true;
         loop {
-            sleep(MAX_CHECK_DELAY).await;
+            sleep(if std::mem::take(&mut is_first) { MAX_CHECK_DELAY } else { until_next_round() }).await;
             if !matches!(self.network.witness(self.endpoint), Witness::Node(_)) {
                 return pending().await;
             }
@@ -194,6 +195,12 @@ impl EndpointWatch {
         }
         false
     }
+}
+
+/// All streams check their endpoints at the same moments, so that thousands of WebSockets share one probe.
+fn until_next_round() -> Duration {
+    let period = MAX_CHECK_DELAY.as_millis();
+    Duration::from_millis((period - START.elapsed().as_millis() % period) as u64)
 }
 
 /// Whether a request that has been slow `since` then has no chance left. One that was sent needs a probe that began later:

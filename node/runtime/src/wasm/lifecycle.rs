@@ -79,6 +79,8 @@ impl CreatedContainer for CreatedWasm {
         let (has_stdin, has_shortcuts) = (self.spec.stdin, network.has_shortcuts());
         let program_name = self.spec.components.first().and_then(|first| first.program.args.first()).cloned();
         let (container, task) = OnDemandContainer::start(self.placement, self.spec, self.modules).await?;
+        // Even with shortcuts, a gateway forwards WebSockets over TCP.
+        container.record_counted_ports(&ports);
         let on = |address| ports.iter().map(move |port| SocketAddr::new(address, *port));
         let addresses: Vec<_> = own.into_iter().flatten().flat_map(on).collect();
         for address in addresses.iter().filter(|_| has_shortcuts) {
@@ -209,7 +211,6 @@ impl RunningContainer for RunningWasm {
     }
 
     fn end_shortcuts(&self) {
-        self.container.record_counted_ports(&self.http_ports());
         if self.has_shortcuts.swap(false, Relaxed) {
             self.leave();
             self.container.close_connections();

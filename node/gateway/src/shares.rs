@@ -57,7 +57,7 @@ impl Default for GatewayPools {
         Self {
             connections: Pool::new("gateway connections", MAX_CONNECTIONS as u64),
             requests: Pool::new("gateway requests", MAX_REQUESTS),
-sockets: LazyLock::new(socket_pool),
+            sockets: LazyLock::new(socket_pool),
             copies: Pool::new("mirrored requests", MAX_COPIES),
             recorded_bytes: Pool::new("bytes for retries", MAX_RECORDED_BYTES),
             clients: Arc::default(),
@@ -76,7 +76,7 @@ impl GatewayPools {
             namespace: namespace.into(),
             connections: self.connections.share(namespace),
             requests: self.requests.share(namespace),
-sockets: self.sockets.share(namespace),
+            sockets: self.sockets.share(namespace),
             copies: self.copies.share(namespace),
             recorded_bytes: self.recorded_bytes.share(namespace),
         })

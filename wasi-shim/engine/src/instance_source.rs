@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
 use crate::{
     compile::{Module, ModuleKind, Reuse},
     engine::Engine,
@@ -31,6 +33,11 @@ pub struct InstanceSource {
     /// `None` unless instances serve until they fail, as those of interpreters do.
     warm: Option<Box<WarmQueue>>,
     trial: ReuseTrial,
+}
+
+/// Counts an instance that serves WebSockets, until it is dropped.
+pub struct SocketInstance {
+    _token: TaskTrackerToken,
 }
 
 impl InstanceSource {
@@ -209,18 +216,40 @@ impl InstanceSource {
         self.tiers.module()
     }
 
-    /// The number of busy instances for which the container has memory, places in the pool, and turns.
+    /// The number of busy instances for which the container has memory, places in the pool, and turns. Those that serve
+    /// WebSockets are left out.
     pub fn capacity(&self) -> u64 {
         let turns = self.environment.context.settings.requests.concurrency;
-        let instances = self.pool_capacity().min(self.environment.memory.instance_capacity());
+        let for_sockets = self.environment.context.socket_instances.len() as u64;
+        let instances = self.instance_capacity().saturating_sub(for_sockets);
         turns.map_or(instances, |turns| instances.min(turns.get().into()))
     }
 
     /// Begins to move to an engine with a larger pool, if the pool limits the capacity.
     pub fn raise_capacity(&self) {
-        if self.capacity() == self.pool_capacity() {
+        let for_sockets = self.environment.context.socket_instances.len() as u64;
+        if self.capacity() + for_sockets >= self.pool_capacity() {
             self.tiers.move_to_standard();
         }
+    }
+
+    /// Admits another instance for WebSockets. They may have half of all, and at least one. A handshake does not wait,
+    /// since sockets may stay open for days.
+    pub fn admit_socket_instance(&self) -> Result<SocketInstance, NoInstance> {
+        let all = &self.environment.context.socket_instances;
+        let (instance, count) = (SocketInstance { _token: all.token() }, all.len() as u64);
+        if count > self.pool_capacity() / 4 {
+            self.tiers.move_to_standard();
+        }
+        if count <= (self.instance_capacity() / 2).max(1) {
+            Ok(instance)
+        } else {
+            Err(NoInstance::TooManySockets)
+        }
+    }
+
+    fn instance_capacity(&self) -> u64 {
+        self.pool_capacity().min(self.environment.memory.instance_capacity())
     }
 
     fn pool_capacity(&self) -> u64 {

@@ -40,7 +40,7 @@ pub use instance::{
     RequestLives, RequestObserver, RequestScope, Stdin, Streams, SubscriptionError, Termination, WeighHandle,
     create_socket, create_socket_and_wait, data_service, failure_of, source_address, store_access,
 };
-pub use instance_source::InstanceSource;
+pub use instance_source::{InstanceSource, SocketInstance};
 pub use lease::Lease;
 pub use limits::{
     Admission, CallDepth, CpuAccount, Descriptors, FileThreads, GuestRun, HeldMemory, MemoryAccount,

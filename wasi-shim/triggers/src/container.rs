@@ -35,6 +35,9 @@ use crate::{
     message::{self, Subscribe},
 };
 
+/// The grace period of [`Container::close_connections`].
+const CLOSE_GRACE: Duration = Duration::from_secs(10);
+
 const NO_SUBSCRIPTIONS: &str = "the component's handler of wasmcloud:messaging gets no messages: deploy its project, whose \
                                 .wash/config.yaml names the subscriptions";
 
@@ -233,7 +236,7 @@ impl Container {
     /// Closes the present connections after their requests in flight.
     pub fn close_connections(&self) {
         if let Some(server) = &self.0.server {
-            server.connections.close_all(listen::DRAIN_IDLE_TIME);
+            server.connections.close_all(CLOSE_GRACE);
             server.connections.keep_new();
         }
     }
@@ -242,7 +245,7 @@ impl Container {
     /// `timeout` for the present connections and requests.
     pub async fn drain(&self, timeout: Duration) {
         let Some(server) = &self.0.server else { return };
-        server.connections.close_all(listen::DRAIN_IDLE_TIME.min(timeout / 10));
+        server.connections.close_all(timeout);
         let _ = tokio::time::timeout(timeout, server.clients.wait_for_present()).await;
     }
 
@@ -325,7 +328,7 @@ impl Container {
     pub async fn stop(&self, grace: Duration) -> ExitStatus {
         let container = self.lifecycle();
         if let Some(server) = &self.0.server {
-            server.connections.close_all(listen::DRAIN_IDLE_TIME.min(grace / 10));
+            server.connections.close_all(grace);
         }
         container.stopping.cancel();
         let exited = async {

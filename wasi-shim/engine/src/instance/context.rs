@@ -59,6 +59,8 @@ pub struct ContainerContext {
     /// container exits if it fails, with this message.
     pub preparation: OnceLock<Shared<BoxFuture<'static, Result<(), String>>>>,
     pub(crate) pool_shares: PoolShares,
+    /// Has a token for each instance that serves WebSockets.
+    pub(crate) socket_instances: TaskTracker,
     /// Set by the first file operation, which most containers never have.
     file_threads: OnceLock<Arc<FileThreads>>,
     /// The texts of [`ContainerContext::log_once`]. Locked only briefly.
@@ -118,6 +120,7 @@ impl ContainerContext {
             assets: OnceLock::new(),
             preparation: OnceLock::new(),
             pool_shares: PoolShares::default(),
+            socket_instances: TaskTracker::new(),
             file_threads: OnceLock::new(),
             logged: Mutex::default(),
         })

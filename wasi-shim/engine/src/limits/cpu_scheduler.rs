@@ -394,6 +394,12 @@ impl GuestRun {
     /// Gives a new free slice to an instance that takes another request while it is in use, unless it has become long.
     pub fn renew(&self) {
         self.first_check.store(NEVER, Relaxed);
+        self.restart_cpu_limit();
+    }
+
+    /// Restarts the limit on a request's CPU time, for a WebSocket's message. It gives no free slice: a guest with many short
+    /// messages would never be throttled.
+    pub fn restart_cpu_limit(&self) {
         self.last_request.store(self.computed.load(Relaxed), Relaxed);
     }
 

@@ -76,6 +76,8 @@ pub enum NoInstance {
     ConcurrencyLimit,
     #[error("too many requests wait for the container")]
     QueueFull,
+    #[error("WebSockets have half of the container's instances; raise its memory limit, or add replicas")]
+    TooManySockets,
 }
 
 impl PoolShares {

@@ -245,6 +245,24 @@ pub struct HeldMemory {
     bytes: u64,
 }
 
+impl HeldMemory {
+    pub fn empty(account: Arc<MemoryAccount>) -> Self {
+        Self { account, bytes: 0 }
+    }
+
+    pub fn grow(&mut self, bytes: u64) -> Result<(), OutOfMemory> {
+        self.account.take(bytes)?;
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    pub fn shrink(&mut self, bytes: u64) {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        self.account.give_back(bytes);
+    }
+}
+
 impl Drop for HeldMemory {
     fn drop(&mut self) {
         self.account.give_back(self.bytes);

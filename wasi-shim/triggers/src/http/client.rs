@@ -15,11 +15,14 @@ use std::{
 use http::{Request, header};
 use hyper::body::Body as _;
 use naru_records::{Arrival, CALL_CHAIN, Recording};
-use naru_wasm_engine::{Admission, HttpBody, RequestEvent, RequestObserver, Turn};
+use naru_wasm_engine::{Admission, HttpBody, RequestEvent, RequestObserver, SocketInstance, Turn};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::slow_clients::{SlowClients, Upload};
+use super::{
+    slow_clients::{SlowClients, Upload},
+    websocket::GuestLink,
+};
 use crate::lifecycle::Lifecycle;
 
 const CLOSED: usize = 1 << (usize::BITS - 1);
@@ -92,6 +95,8 @@ pub struct InFlight {
     pub client: Arc<Client>,
     pub counter: RequestCounter,
     pub turn: Option<Turn>,
+    /// Set for a WebSocket that has an instance to itself.
+    pub socket_instance: Option<SocketInstance>,
     /// Set if the request has a body that is admitted only when a shared instance is chosen.
     pub upload: Option<(Arc<Upload>, Arc<SlowClients>)>,
     /// Probes leave no record.
@@ -229,7 +234,7 @@ impl InFlight {
             RequestCounter::Probe => (client.all.probes.clone().try_acquire_owned().ok(), None),
             _ => (None, client.begin_record(request)),
         };
-        Self { client, counter, turn: None, upload: None, record, probe }
+        Self { client, counter, turn: None, socket_instance: None, upload: None, record, probe }
     }
 
     /// Only a queued request waits for its turn under the limit of concurrency. A liveness probe that waited would get a
@@ -243,12 +248,14 @@ impl InFlight {
     }
 }
 
-/// A request with a body is no probe: its sender could keep it open. Nor is a guest's call, which would lose its chain.
+/// A request with a body or for a WebSocket is no probe: its sender could keep it open. Nor is a guest's call, which
+/// would lose its chain.
 fn is_probe(request: &Request<HttpBody>) -> bool {
     let agent = request.headers().get(header::USER_AGENT);
     agent.is_some_and(|agent| agent.as_bytes().starts_with(b"kube-probe/"))
         && !request.headers().contains_key(CALL_CHAIN)
         && request.body().is_end_stream()
+        && GuestLink::of(request).is_none()
 }
 
 impl Drop for InFlight {

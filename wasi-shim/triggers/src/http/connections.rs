@@ -22,6 +22,10 @@ const DROP_SYN: [SockFilter; 4] = [
     SockFilter::new(0x06, 0, 0, u32::MAX), // Keeps it.
 ];
 
+/// How long a stopping container waits for further connections, and on idle connections for further requests. It is a
+/// tenth of the grace period if that is less.
+const DRAIN_IDLE_TIME: Duration = Duration::from_secs(1);
+
 pub struct Connections {
     stopping: CancellationToken,
     /// Locked only briefly.
@@ -33,7 +37,7 @@ pub struct Connections {
 struct ConnectionsState {
     /// A child of `stopping`.
     closing: CancellationToken,
-    idle_time: Duration,
+    grace: Duration,
     listeners: Vec<Weak<TcpListener>>,
 }
 
@@ -41,7 +45,7 @@ impl Connections {
     pub fn new(stopping: &CancellationToken) -> Self {
         let state = ConnectionsState {
             closing: stopping.child_token(),
-            idle_time: Duration::ZERO,
+            grace: Duration::ZERO,
             listeners: Vec::new(),
         };
         let accepted = TaskTracker::new();
@@ -65,13 +69,18 @@ impl Connections {
 
     /// How long a closing connection waits for further requests.
     pub fn idle_time(&self) -> Duration {
-        self.state.lock().idle_time
+        DRAIN_IDLE_TIME.min(self.grace() / 10)
+    }
+
+    /// The time in which closing connections must be gone.
+    pub fn grace(&self) -> Duration {
+        self.state.lock().grace
     }
 
     /// Signals all connections to close, and new ones until [`Self::keep_new`].
-    pub fn close_all(&self, idle_time: Duration) {
+    pub fn close_all(&self, grace: Duration) {
         let mut state = self.state.lock();
-        state.idle_time = idle_time;
+        state.grace = grace;
         state.closing.cancel();
     }
 

@@ -24,6 +24,7 @@ use super::{
     first_abi,
     guest_task::GuestTask,
     response_body::{BodyWriter as _, ResponseBody},
+    websocket::GuestLink,
 };
 
 /// The way to the client, for the first response: that of the guest, or the one for its failure.
@@ -34,7 +35,7 @@ pub async fn serve(
     in_flight: InFlight,
     report: &Arc<RequestReport>,
     source: usize,
-    request: Request<HttpBody>,
+    mut request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NoInstance> {
     let instances = &in_flight.client.container.sources[source];
     let mut lease = match instances.lease_warm(in_flight.admission()).await {
@@ -45,6 +46,7 @@ pub async fn serve(
     lease.store.data_mut().lives.add(None, report.life.clone());
     let (respond, mut response) = oneshot::channel();
     let run = lease.run();
+    GuestLink::attach(&mut request, &run);
     let guest =
         run_guest(in_flight, report.clone(), source, lease, request, Arc::new(Mutex::new(Some(respond))));
     let mut task = GuestTask::new(Metered::new(run, Box::pin(guest)), report.clone());

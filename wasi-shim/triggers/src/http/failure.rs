@@ -11,7 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header::RETRY_AFTER};
+use http::{
+    HeaderValue, Method, Request, Response, StatusCode, Uri,
+    header::{RETRY_AFTER, SEC_WEBSOCKET_VERSION},
+};
 use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
 use naru_records::{
     Arrival, Recording, RequestFailure, TraceContext, TraceId, failure_line, failure_response,
@@ -41,6 +44,8 @@ pub enum RequestError<'a> {
     /// The request is the client's mistake, so its record has only the status.
     Refused(StatusCode, &'static str),
     NoInstance(NoInstance),
+    /// The handler returned 101 for a request that cannot become a WebSocket.
+    UnexpectedUpgrade,
     Loop(&'a CallLoop),
     /// The handler returned this `error-code` of wasi:http.
     ErrorCode(&'a dyn Debug),
@@ -157,6 +162,8 @@ impl RequestReport {
         let mut response = failure_response(status, text, id).map(full);
         if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        } else if status == StatusCode::UPGRADE_REQUIRED {
+            response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         }
         response
     }
@@ -183,6 +190,7 @@ impl RequestError<'_> {
         match *self {
             Self::Refused(status, text) => (status, text),
             Self::NoInstance(_) => OVERLOADED,
+            Self::UnexpectedUpgrade => (StatusCode::BAD_GATEWAY, "the service failed"),
             Self::Loop(_) => (StatusCode::LOOP_DETECTED, "the request is part of a loop of calls"),
             Self::Terminated(error) if error.is::<TimedOut>() => {
                 (StatusCode::GATEWAY_TIMEOUT, "the service did not respond in time")
@@ -200,6 +208,11 @@ impl RequestError<'_> {
         Some(match *self {
             Self::Refused(..) | Self::Loop(_) => return None,
             Self::NoInstance(error) => RequestFailure::new("overloaded", &error.to_string(), ""),
+            Self::UnexpectedUpgrade => {
+                let message = "the status is 101, but the request is no WebSocket handshake, or the handler has read \
+                               its body before it responded";
+                RequestFailure::new("guest_error", message, "")
+            }
             Self::ErrorCode(code) => {
                 RequestFailure::new("guest_error", &format!("the guest failed: {code:?}"), "")
             }

@@ -28,6 +28,7 @@ use hyper::{
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use naru_connections::{Linger, LingeringStream};
 use naru_wasm_engine::{HttpBody, NetworkError};
+use parking_lot::Mutex;
 use socket2::{SockFilter, SockRef};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -42,14 +43,11 @@ use tokio_util::{
 use super::{
     client::{Caller, Client},
     server::HttpServer,
+    websocket::{Handshake, Socket},
 };
 
 /// The back-off after `accept` failed, for example because there are no free file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-
-/// How long a stopping container waits for further connections, and on idle connections for further requests. It is a
-/// tenth of the grace period if that is less.
-pub const DRAIN_IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// The maximum number of drain delays that a listener waits while connections keep arriving. Some probes never stop.
 const MAX_DRAIN_ROUNDS: u32 = 5;
@@ -188,18 +186,23 @@ struct Connection {
     /// The number of reads and writes.
     moves: AtomicU64,
     linger: Linger,
+    /// The WebSocket that the connection becomes after a 101. Locked for single statements.
+    socket: Mutex<Option<Box<Socket>>>,
 }
 
 impl Connection {
-    async fn handle(&self, request: Request<Incoming>) -> http::Response<HttpBody> {
+    async fn handle(&self, mut request: Request<Incoming>) -> http::Response<HttpBody> {
         let is_http2 = request.version() == Version::HTTP_2;
         if is_http2 {
             self.is_http2.store(true, Relaxed);
         } else {
             self.linger.set(!request.body().is_end_stream());
         }
+        let handshake = Handshake::begin(&mut request, &self.server.sockets);
         let mut response = self.server.serve(&self.client, request.map(received)).await;
-        if !is_http2 && self.closing.is_cancelled() {
+        if let Some(socket) = handshake.and_then(|handshake| handshake.finish(&mut response)) {
+            *self.socket.lock() = Some(socket);
+        } else if !is_http2 && self.closing.is_cancelled() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response
@@ -230,7 +233,6 @@ async fn serve_connection(
     streams: Streams,
     stream: TcpStream,
 ) {
-    let killed = client.container.killed.child_token();
     let known = Arc::new(Connection {
         server,
         client,
@@ -238,7 +240,18 @@ async fn serve_connection(
         is_http2: AtomicBool::new(false),
         moves: AtomicU64::new(0),
         linger: Linger::default(),
+        socket: Mutex::default(),
     });
+    // Both are boxed, so that neither protocol pays for the state of the other.
+    Box::pin(serve_http(known.clone(), streams, stream)).await;
+    let socket = known.socket.lock().take();
+    if let Some(socket) = socket {
+        Box::pin(known.server.sockets.serve(*socket, &known.server.connections, &known.closing)).await;
+    }
+}
+
+async fn serve_http(known: Arc<Connection>, streams: Streams, stream: TcpStream) {
+    let killed = known.client.container.killed.child_token();
     let service = service_fn(|request: Request<Incoming>| {
         let known = known.clone();
         async move { Ok::<_, Infallible>(known.handle(request).await) }
@@ -248,7 +261,7 @@ async fn serve_connection(
     let stream = InspectReader::new(stream, move |_: &[u8]| on_read.record_move());
     let stream = LingeringStream::new(stream, known.linger.clone());
     let builder = auto::Builder::new(streams);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     tokio::select! {
         biased;
         result = connection.as_mut() => return report(&known.server, result),

@@ -19,6 +19,7 @@ mod router; // Spin's routes and headers.
 mod server;
 mod shared; // WASI 0.3 instances, which can serve several requests at once.
 mod slow_clients; // Uploads and downloads that hold instances.
+mod websocket;
 
 pub use assets::Assets;
 pub use client::{Caller, Client};

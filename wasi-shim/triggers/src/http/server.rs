@@ -16,7 +16,7 @@ use naru_records::{CALL_CHAIN, DELIVERY_TOKEN, is_reserved_path, take_client_hea
 use naru_wasm_engine::{
     Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEnd, RequestEvent,
 };
-use naru_wasm_settings::Triggers;
+use naru_wasm_settings::{RequestLimits, Triggers};
 
 use super::{
     assets::Assets,
@@ -29,6 +29,7 @@ use super::{
     router::{self, Origin, Router, Target},
     shared::SharedInstances,
     slow_clients::{SlowClients, Upload},
+    websocket::{GuestLink, InvalidHandshake, Sockets, mark_handshake},
 };
 use crate::lifecycle::Lifecycle;
 
@@ -37,6 +38,7 @@ pub struct HttpServer {
     pub clients: Arc<Clients>,
     pub requests: AtomicU64,
     pub connections: Connections,
+    pub sockets: Sockets,
     /// `None` for a plain component, which gets every request as it is.
     router: Option<Router>,
     assets: Option<Arc<Assets>>,
@@ -44,6 +46,8 @@ pub struct HttpServer {
     slow_clients: Arc<SlowClients>,
     /// One entry for each of the container's sources; `Some` for those of WASI 0.3.
     shared: Vec<Option<SharedInstances>>,
+    /// The same for WebSockets. They share no instance with HTTP, so that a request's trap closes none of them.
+    shared_by_sockets: Vec<Option<SharedInstances>>,
 }
 
 impl HttpServer {
@@ -57,20 +61,24 @@ impl HttpServer {
         let source_of = |id: &str, has_kind: fn(ModuleKind) -> bool| {
             container.source_of(id, has_kind).expect("each trigger has a source")
         };
-        let shared = container.sources.iter().map(|source| {
-            (source.kind == ModuleKind::Http03)
-                .then(|| SharedInstances::new(container.context.settings.requests))
-        });
+        let shared = |new: fn(RequestLimits) -> SharedInstances| -> Vec<_> {
+            let kinds = container.sources.iter().map(|source| source.kind);
+            kinds
+                .map(|kind| (kind == ModuleKind::Http03).then(|| new(container.context.settings.requests)))
+                .collect()
+        };
         let server = Arc::new(Self {
             container: container.clone(),
             clients: Arc::default(),
             requests: AtomicU64::new(0),
             connections: Connections::new(&container.stopping),
+            sockets: Sockets::new(&container.context),
             router: triggers.map(|triggers| Router::new(triggers, source_of)).transpose()?,
             assets,
             loops: CallLoops::default(),
             slow_clients: SlowClients::new(container.clone()),
-            shared: shared.collect(),
+            shared: shared(SharedInstances::new),
+            shared_by_sockets: shared(SharedInstances::for_sockets),
         });
         if triggers.is_some() {
             container.context.application.get_or_init(|| Arc::<Self>::downgrade(&server));
@@ -92,9 +100,14 @@ impl HttpServer {
         let has_host = has_authority(&request);
         let tokens = &self.container.context.settings.gateway_tokens;
         let named = take_client_header(request.headers_mut(), tokens);
-        let asset = self.assets.as_ref().and_then(|assets| assets.resolve(&request));
+        let is_handshake = GuestLink::of(&request).is_some();
+        let asset =
+            self.assets.as_ref().filter(|_| !is_handshake).and_then(|assets| assets.resolve(&request));
         let target = match (asset, &self.router) {
             _ if !has_host => Target::Refused(StatusCode::BAD_REQUEST, "the request names no host"),
+            _ if is_handshake && self.container.sources.is_empty() => {
+                Target::Refused(StatusCode::NOT_FOUND, "a static site has no WebSockets")
+            }
             (Some(resolution), _) => Target::Asset(resolution),
             (None, Some(router)) => {
                 let origin = Origin::new(&client.caller, named, request.headers());
@@ -112,6 +125,11 @@ impl HttpServer {
         mut target: Target,
         mut request: Request<HttpBody>,
     ) -> Response<HttpBody> {
+        let link = mark_handshake(&mut request);
+        if let Some(invalid) = request.extensions().get::<InvalidHandshake>() {
+            let (status, text) = invalid.for_client();
+            target = Target::Refused(status, text);
+        }
         if !client.caller.is_delivery() {
             request.headers_mut().remove(DELIVERY_TOKEN);
             if is_reserved_path(request.uri().path()) {
@@ -127,7 +145,7 @@ impl HttpServer {
         if let Some(Err(error)) = chain.map(|chain| self.loops.admit(chain, began)) {
             target = Target::Loop(error);
         }
-        let response = match target {
+        let mut response = match target {
             Target::Loop(error) => {
                 drop(in_flight);
                 report.fail(&RequestError::Loop(&error))
@@ -151,7 +169,9 @@ impl HttpServer {
                 let awaited = report.await_response();
                 // A call between components is part of a request that has been admitted, and a delivery has no client.
                 let is_external = in_flight.admission() == Admission::Queued && !client.caller.is_delivery();
-                let served = if is_external && !request.body().is_end_stream() {
+                let served = if link.is_some() {
+                    Box::pin(self.call_for_socket(in_flight, &report, source, request)).await
+                } else if is_external && !request.body().is_end_stream() {
                     // Boxed, so that the future of a request without a body stays small.
                     Box::pin(self.receive_upload(in_flight, &report, source, request)).await
                 } else {
@@ -159,12 +179,25 @@ impl HttpServer {
                 };
                 awaited.finish();
                 let response = served.unwrap_or_else(|error| report.fail(&RequestError::NoInstance(error)));
-                if is_external { self.slow_clients.watch(response) } else { response }
+                // A socket has its own limits for slow readers.
+                if is_external && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                    self.slow_clients.watch(response)
+                } else {
+                    response
+                }
             }
         };
+        let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let is_socket = link.is_some_and(|link| link.decide(is_upgrade));
+        if is_upgrade && !is_socket {
+            response = report.fail(&RequestError::UnexpectedUpgrade);
+        }
         let status = response.status().as_u16();
         if let Some(record) = record {
             record.set_status(status);
+            if is_socket {
+                record.end_handshake();
+            }
         }
         client.observe(counter, RequestEvent::Responded { after: began.elapsed(), status });
         if self.clients.are_several() {
@@ -199,6 +232,28 @@ impl HttpServer {
             let (status, text) = error.for_client();
             Ok(report.fail(&RequestError::Refused(status, text)))
         })
+    }
+
+    /// Calls the component with a handshake, which gives up its turn at the 101.
+    async fn call_for_socket(
+        &self,
+        mut in_flight: InFlight,
+        report: &Arc<RequestReport>,
+        source: usize,
+        request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NoInstance> {
+        let turn = self.container.context.queue.turn().await?;
+        let response = match &self.shared_by_sockets[source] {
+            Some(shared) => shared.serve(in_flight, report, source, request).await?,
+            None => {
+                in_flight.socket_instance = Some(self.container.sources[source].admit_socket_instance()?);
+                exclusive::serve(in_flight, report, source, request).await?
+            }
+        };
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response);
+        }
+        Ok(response.map(|body| BodyWith::new(body, turn).boxed_unsync()))
     }
 
     async fn call_component(

@@ -5,6 +5,8 @@
 //!
 //! An instance with work has a task of its own, and an [`Inbox`] through which further requests join it. Without work, it
 //! returns to its source. If the guest computes or blocks and so cannot take a request, that request goes to another instance.
+//!
+//! WebSockets are mostly idle, and stay for long. So they get a new instance only when all of theirs are full or stalled.
 
 use std::{
     collections::VecDeque,
@@ -22,7 +24,8 @@ use http::{Method, Request, Response, StatusCode, uri::Scheme};
 use http_body::Body as _;
 use naru_records::Recording;
 use naru_wasm_engine::{
-    GRACE, Guest, HttpBody, Lease, Metered, ModuleKind, NoInstance, RequestEnd, event_loops,
+    Admission, GRACE, Guest, HttpBody, Lease, Metered, ModuleKind, NoInstance, RequestEnd, SocketInstance,
+    event_loops,
 };
 use naru_wasm_settings::RequestLimits;
 use parking_lot::Mutex;
@@ -42,11 +45,18 @@ use super::{
     failure::{OutOfTime, RequestError, RequestReport, TimedOut},
     response_body::{BodyWriter, ResponseBody},
     slow_clients::{Upload, UploadSlot},
+    websocket::GuestLink,
 };
 use crate::lifecycle::Lifecycle;
 
 /// The most requests that an instance serves at once by default, as in Spin and `wasmtime serve`.
 const MAX_CONCURRENT: u32 = 16;
+/// The most WebSockets of an instance by default.
+const MAX_SOCKETS: u32 = 256;
+/// How long a handshake waits for an instance that computes or blocks. Without that, a burst would get an instance each.
+const MAX_STALL: Duration = Duration::from_secs(1);
+/// How long a handshake waits while others get new instances.
+const MAX_PLACEMENT: Duration = Duration::from_secs(10);
 /// How often a request that waits for a new instance looks for a busy one with capacity.
 const REJOIN_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -60,6 +70,8 @@ pub struct SharedInstances {
     max_concurrent: u32,
     /// Whether a request joins a busy instance even if it could have one of its own.
     prefers_sharing: bool,
+    /// Set if the instances are for WebSockets. Held by the handshake that is choosing one.
+    placing_socket: Option<tokio::sync::Mutex<()>>,
 }
 
 /// The requests of one busy instance.
@@ -167,7 +179,13 @@ impl SharedInstances {
             busy: std::iter::repeat_with(Mutex::default).take(event_loops::count()).collect(),
             max_concurrent: limits.concurrency_per_instance.map_or(MAX_CONCURRENT, NonZeroU32::get),
             prefers_sharing: limits.concurrency_per_instance.is_some(),
+            placing_socket: None,
         }
+    }
+
+    pub fn for_sockets(limits: RequestLimits) -> Self {
+        let max_concurrent = limits.concurrency_per_instance.map_or(MAX_SOCKETS, NonZeroU32::get);
+        Self { max_concurrent, placing_socket: Some(tokio::sync::Mutex::default()), ..Self::new(limits) }
     }
 
     /// `source` is the component's index in the container's sources.
@@ -189,12 +207,18 @@ impl SharedInstances {
                 reply,
                 lacks_slot: false,
             });
-            let reader = match self.assign(&in_flight, source, &mut job).await {
+            let assigned = match &self.placing_socket {
+                Some(placing) => {
+                    Box::pin(self.assign_socket(placing, &in_flight.client, source, &mut job)).await?
+                }
+                None => self.assign(&in_flight, source, &mut job).await,
+            };
+            let reader = match assigned {
                 Some(reader) => reader,
                 None => tokio::select! {
                     biased;
                     lease = in_flight.client.container.sources[source].lease(in_flight.admission()) => {
-                        self.start(&in_flight.client, source, lease?, job.expect("no instance took it"))
+                        self.start(&in_flight.client, source, lease?, job.expect("no instance took it"), None)
                     }
                     reader = self.wait_to_join(&mut job) => reader,
                 },
@@ -236,9 +260,28 @@ impl SharedInstances {
         }
         let (instances, admission) = (&in_flight.client.container.sources[source], in_flight.admission());
         match instances.lease_warm(admission).await.or_else(|| instances.try_lease(admission)) {
-            Some(lease) => Some(self.start(&in_flight.client, source, lease, job.take()?)),
+            Some(lease) => Some(self.start(&in_flight.client, source, lease, job.take()?, None)),
             None => self.join_any(job),
         }
+    }
+
+    /// Gives a handshake to an instance that has capacity, or else to a new one.
+    async fn assign_socket(
+        &self,
+        placing: &tokio::sync::Mutex<()>,
+        client: &Arc<Client>,
+        source: usize,
+        job: &mut Option<Job>,
+    ) -> Result<Option<Reader>, NoInstance> {
+        let _first =
+            tokio::time::timeout(MAX_PLACEMENT, placing.lock()).await.map_err(|_| NoInstance::QueueFull)?;
+        if let Some(reader) = self.join_any(job) {
+            return Ok(Some(reader));
+        }
+        let instances = &client.container.sources[source];
+        let counted = instances.admit_socket_instance()?;
+        let lease = instances.lease(Admission::Queued).await?;
+        Ok(job.take().map(|job| self.start(client, source, lease, job, Some(counted))))
     }
 
     /// Waits until a busy instance takes the job. There may be no memory for another instance.
@@ -297,7 +340,14 @@ impl SharedInstances {
         inboxes.push_back(inbox);
     }
 
-    fn start(&self, client: &Arc<Client>, source: usize, lease: Lease, job: Job) -> Reader {
+    fn start(
+        &self,
+        client: &Arc<Client>,
+        source: usize,
+        lease: Lease,
+        job: Job,
+        for_sockets: Option<SocketInstance>,
+    ) -> Reader {
         let state = InboxState {
             calls_left: lease.calls_left - 1,
             readers: 1,
@@ -310,21 +360,28 @@ impl SharedInstances {
         }
         lease.admit(job.record.as_ref());
         let run = lease.run();
-        let guest = run_instance(client.clone(), source, lease, job, inbox.clone());
+        let guest = run_instance(client.clone(), source, lease, job, inbox.clone(), for_sockets);
         run.clone().spawn(Metered::new(run, Box::pin(guest)));
         Reader(inbox)
     }
 }
 
 /// Runs an instance until it has no work. `client` keeps a stopping container waiting for that.
-async fn run_instance(client: Arc<Client>, source: usize, mut lease: Lease, first: Job, inbox: Arc<Inbox>) {
+async fn run_instance(
+    client: Arc<Client>,
+    source: usize,
+    mut lease: Lease,
+    first: Job,
+    inbox: Arc<Inbox>,
+    for_sockets: Option<SocketInstance>,
+) {
     let container = &client.container;
     let _closed = CloseOnDrop(&inbox);
     // These outlive the calls, so that the log has the error before any client has its response.
     let (mut first, mut calls) = (Some(first), Vec::new());
     let result = tokio::select! {
         biased;
-        result = inbox.supervise(call_all(&mut lease, &mut first, &inbox, &mut calls)) => result,
+        result = inbox.supervise(for_sockets.is_some(), call_all(&mut lease, &mut first, &inbox, &mut calls)) => result,
         () = container.killed.cancelled() => None,
     };
     let waiting = inbox.close();
@@ -384,9 +441,10 @@ impl Inbox {
     /// for the grace period. `None` if it is terminated after a timeout, which is logged already.
     async fn supervise(
         &self,
+        has_sockets: bool,
         instance: impl Future<Output = wasmtime::Result<()>>,
     ) -> Option<wasmtime::Result<()>> {
-        let (mut instance, mut deadline) = (pin!(instance), None);
+        let (mut instance, mut deadline, mut stall) = (pin!(instance), None, None);
         poll_fn(|context| {
             self.waker.register(context.waker());
             let turns = self.state.lock().turns;
@@ -397,6 +455,12 @@ impl Inbox {
             let (has_readers, has_timed_out) = (state.readers > 0, state.has_timed_out);
             // Requests do wait for an instance that is being made: another one would take no less time.
             state.is_blocked = turns > 0 && state.turns == turns;
+            if state.is_blocked && has_sockets {
+                let stall = stall.get_or_insert_with(|| Box::pin(tokio::time::sleep(MAX_STALL)));
+                state.is_blocked = stall.as_mut().poll(context).is_ready();
+            } else {
+                stall = None;
+            }
             let returned = if state.is_blocked { mem::take(&mut state.waiting) } else { Vec::new() };
             drop(state);
             give_back(returned);
@@ -473,8 +537,10 @@ async fn call_all(
             // A guest that signals backpressure counts as blocked.
             if first.is_some() || accessor.poll_ready_for_concurrent_call(*handler.func(), context).is_ready()
             {
-                for Job { request, record, report, reply, .. } in first.take().into_iter().chain(inbox.take())
+                for Job { mut request, record, report, reply, .. } in
+                    first.take().into_iter().chain(inbox.take())
                 {
+                    GuestLink::attach(&mut request, &run);
                     let index = calls.iter().position(Call::is_over).unwrap_or(calls.len());
                     let taken = Call { report: report.clone(), reply: Some(reply) };
                     match calls.get_mut(index) {

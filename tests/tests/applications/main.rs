@@ -34,4 +34,5 @@ mod standby;
 mod team;
 mod tenants;
 mod wasmcloud_workloads;
+mod websockets;
 mod workers;

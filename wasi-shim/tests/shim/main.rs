@@ -16,3 +16,4 @@ mod network;
 mod services;
 mod slow_clients;
 mod toolchain;
+mod websockets;

@@ -173,7 +173,7 @@ fn bind() -> std::net::TcpListener {
     listener
 }
 
-fn listen(container: &Container) -> SocketAddr {
+pub fn listen(container: &Container) -> SocketAddr {
     let listener = bind();
     let address = listener.local_addr().unwrap();
     container.listen(listener).unwrap();

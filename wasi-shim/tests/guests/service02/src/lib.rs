@@ -2,6 +2,9 @@
 
 mod life;
 
+#[path = "../../websocket.rs"]
+mod websocket;
+
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use wasip2::{
@@ -45,6 +48,9 @@ impl wasip2::exports::http::incoming_handler::Guest for Service {
         let mut parts = path.trim_start_matches('/').split('/');
         match (parts.next().unwrap_or_default(), parts.next().unwrap_or_default()) {
             ("echo", _) => echo(request, out),
+            ("websocket", mode) if mode == "unasked" || request.headers().has("naru-upgrade") => {
+                serve_websocket(&request, out)
+            }
             ("trap", _) => panic!("as asked"),
             ("spin", _) => loop {
                 std::hint::black_box(0);
@@ -293,6 +299,19 @@ fn echo(request: IncomingRequest, out: ResponseOutparam) {
     drop((input, output));
     IncomingBody::finish(incoming);
     OutgoingBody::finish(body, None).unwrap();
+}
+
+fn serve_websocket(request: &IncomingRequest, out: ResponseOutparam) {
+    let response = OutgoingResponse::new(Fields::from_list(&websocket::headers()).unwrap());
+    response.set_status_code(101).unwrap();
+    let (incoming, body) = (request.consume().unwrap(), response.body().unwrap());
+    ResponseOutparam::set(out, Ok(response));
+    let (input, output) = (incoming.stream().unwrap(), body.write().unwrap());
+    while let Ok(frames) = input.blocking_read(4096) {
+        let _ = websocket::reply(frames).try_for_each(|bytes| output.blocking_write_and_flush(&bytes));
+    }
+    drop((input, output));
+    let _ = OutgoingBody::finish(body, None);
 }
 
 fn get(scheme: Scheme, authority: &str, headers: &[(&str, &str)]) -> String {

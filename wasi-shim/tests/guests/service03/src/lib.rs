@@ -2,6 +2,9 @@
 
 mod life;
 
+#[path = "../../websocket.rs"]
+mod websocket;
+
 use wasip3::{
     filesystem::{
         preopens::get_directories,
@@ -42,6 +45,9 @@ impl wasip3::exports::http::handler::Guest for Service {
             ("error", _) => Err(ErrorCode::InternalError(Some("as asked".into()))),
             ("echo", "copy") => Ok(copy(request)),
             ("echo", _) => echo(request),
+            ("websocket", mode) if mode == "unasked" || request.get_headers().has("naru-upgrade") => {
+                Ok(serve_websocket(request))
+            }
             ("origin", _) => text(format!("{:?} {:?}", request.get_scheme(), request.get_authority())),
             ("outlive", _) => outlive(),
             ("forward", _) => life::forward(&path, None).await,
@@ -107,6 +113,24 @@ fn outlive() -> Result<Response, ErrorCode> {
         eprintln!("done");
     });
     Ok(response)
+}
+
+fn serve_websocket(request: Request) -> Response {
+    let (mut input, _) = Request::consume_body(request, wit_future::new(|| Ok(())).1);
+    let (mut output, body) = wit_stream::new();
+    let headers = Fields::from_list(&websocket::headers()).unwrap();
+    let (response, _) = Response::new(headers, Some(body), wit_future::new(|| Ok(None)).1);
+    response.set_status_code(101).unwrap();
+    wit_bindgen::spawn_local(async move {
+        while let (wit_bindgen::StreamResult::Complete(_), frames) =
+            input.read(Vec::with_capacity(4096)).await
+        {
+            for bytes in websocket::reply(frames) {
+                output.write_all(bytes).await;
+            }
+        }
+    });
+    response
 }
 
 fn echo(request: Request) -> Result<Response, ErrorCode> {

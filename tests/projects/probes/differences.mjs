@@ -26,11 +26,6 @@ export const sections = {
       api: "`WebAssembly`",
       text: "Its classes throw, and `validate` is false. `compile` rejects on both.",
     },
-    "web/WebSocketPair": {
-      naru: /WebSocketPair is not supported/,
-      api: "`WebSocket`, `WebSocketPair`",
-      text: "Their constructors throw.",
-    },
     "web/caches.hit": {
       naru: ["a", false],
       api: "`caches`",

@@ -18,6 +18,7 @@ import { keepTimers, startClock } from "./timers.js";
 import { decodeUtf8 } from "./web/encoding.js";
 import { fetchInternal } from "./web/fetch.js";
 import { defineIntl } from "./web/intl.js";
+import { webSocketDefaults } from "./web/websocket.js";
 
 const BUNDLE = "/app/bundle.js";
 
@@ -58,6 +59,7 @@ export async function loadApplication() {
     fetchInternal,
     serve,
     sockets: { connect, requireLogin, requireTls },
+    webSocketDefaults,
   };
   // The wrapper allows `await` at the top level. It has no line of its own, so stack traces have the bundle's numbers.
   const source = decodeUtf8(readFile(BUNDLE)).replace(/^#!/, "//");

@@ -51,6 +51,14 @@ function complete(writable, result) {
   return hostCall(writable.write(result)).then(drop, drop);
 }
 
+/** Returns the stream and the trailers of a request or response of the host. */
+export function consumeBody(type, message) {
+  const outcome = Future(Future.RESULT_VOID_ERROR_CODE);
+  const ends = type.consumeBody(message, outcome.readable);
+  complete(outcome.writable, OK);
+  return ends;
+}
+
 /** The number of abandoned bodies that may hold their connections until a garbage collection. */
 const MAX_ABANDONED = 16;
 
@@ -123,11 +131,9 @@ export class IncomingBody {
   }
 
   #open() {
-    const outcome = Future(Future.RESULT_VOID_ERROR_CODE);
-    this.#ends = this.#type.consumeBody(this.#message, outcome.readable);
+    this.#ends = consumeBody(this.#type, this.#message);
     [this.#stream, this.#trailers] = this.#ends;
     releaseWhenAbandoned(this, this.#ends);
-    complete(outcome.writable, OK);
   }
 
   async #await(call, source = this.#stream) {
@@ -156,7 +162,7 @@ export class OutgoingBody {
   #stream;
   #trailers = Future(Future.RESULT_OPTION_OTHER_ERROR_CODE);
 
-  /** `source` is `null`, bytes or a reader. */
+  /** `source` is `null`, bytes or a reader. Without one, call `write` and `end` in place of `send`. */
   constructor(source) {
     this.#source = source;
     this.#stream = source === null ? null : Stream(Stream.U8);
@@ -164,31 +170,43 @@ export class OutgoingBody {
     this.trailers = this.#trailers.readable;
   }
 
+  /** A response of the host with this body. */
+  toResponse(fields, status) {
+    const [response, transmission] = types.Response.new(fields, this.contents, this.trailers);
+    transmission.drop();
+    if (status !== 200) response.setStatusCode(status);
+    return response;
+  }
+
   /** Returns `false` if the receiver has left. If the source fails, this throws, and the receiver sees a broken body. */
   async send() {
     let result = OK;
     try {
       if (this.#source === null) return true;
-      return await (this.#source instanceof Uint8Array ? this.#write(this.#source) : this.#copy(this.#source));
+      return await (this.#source instanceof Uint8Array ? this.write(this.#source) : this.#copy(this.#source));
     } catch (error) {
       result = { tag: "err", val: { tag: "internal-error", val: "the stream of the body failed" } };
       throw error;
     } finally {
-      this.#stream?.writable.drop();
-      complete(this.#trailers.writable, result);
+      this.end(result);
     }
+  }
+
+  end(result = OK) {
+    this.#stream?.writable.drop();
+    complete(this.#trailers.writable, result);
   }
 
   async #copy(reader) {
     for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
-      if (await this.#write(chunk.value)) continue;
+      if (await this.write(chunk.value)) continue;
       await reader.cancel();
       return false;
     }
     return true;
   }
 
-  async #write(bytes) {
+  async write(bytes) {
     for (let offset = 0; offset < bytes.length;) {
       let count;
       try {

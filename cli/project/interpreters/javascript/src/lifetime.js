@@ -16,7 +16,8 @@ export class Lifetime {
   #request;
   /** The reader of the response's body, while that is being sent. */
   #source;
-  #pending = [];
+  /** The promises that keep the request in flight. They leave as they settle, since a WebSocket may add them for days. */
+  #pending = new Set();
   /** The number of the application's `waitUntil` promises that have not settled. */
   #background = 0;
   #hasResponse = false;
@@ -48,7 +49,7 @@ export class Lifetime {
 
   /** Keeps the request in flight until `promise` has settled. */
   extend(promise) {
-    this.#pending.push(Promise.resolve(promise).catch((error) => this.report(error)));
+    this.#hold(Promise.resolve(promise).catch((error) => this.report(error)));
   }
 
   /** Sends the response's `OutgoingBody`, which was made of `source`. */
@@ -59,7 +60,7 @@ export class Lifetime {
       (isComplete) => (isComplete ? (this.#isSent = true) : this.#leave()),
       (error) => this.#hasLeft || reportError(error),
     );
-    this.#pending.push(sent);
+    this.#hold(sent);
   }
 
   /** Logs an error, unless it only says that the client has left. */
@@ -71,14 +72,19 @@ export class Lifetime {
   async finish() {
     this.#hasResponse = true;
     this.#wake?.();
-    while (this.#pending.length > 0) await this.#pending.pop();
+    for (const promise of this.#pending) await promise;
     this.#end();
+  }
+
+  #hold(promise) {
+    this.#pending.add(promise);
+    promise.then(() => this.#pending.delete(promise));
   }
 
   #waitUntil(promise) {
     if (this.#background++ === 0) incoming.keepCalls();
     const settle = () => --this.#background === 0 && this.#hasLeft && this.#abort();
-    this.#pending.push(Promise.resolve(promise).catch(reportError).then(settle));
+    this.#hold(Promise.resolve(promise).catch(reportError).then(settle));
   }
 
   #leave() {

@@ -8,6 +8,7 @@ import { Lifetime } from "./lifetime.js";
 import { findRejectedLogin } from "./net/logins.js";
 import { catchUp, hasIdleConnections } from "./net/poller.js";
 import { beginTask } from "./tasks.js";
+import { restoreHandshake, upgrade } from "./upgrade.js";
 import { takeBody } from "./web/body.js";
 import { console } from "./web/console.js";
 import { encodeContent } from "./web/content-encoding.js";
@@ -31,7 +32,8 @@ export async function handle(incoming) {
     const path = incoming.getPathWithQuery() ?? "/";
     if (path === INITIALIZE_PATH) return toOutgoing(checkSettings(), request, lifetime);
     request = toRequest(incoming, path);
-    return toOutgoing(await lifetime.call(application, request), request, lifetime);
+    const response = await lifetime.call(application, request);
+    return response?.webSocket ? upgrade(incoming, request, response, lifetime) : toOutgoing(response, request, lifetime);
   } catch (error) {
     lifetime.report(error);
     if (!application) {
@@ -63,6 +65,7 @@ function toRequest(incoming, path) {
   const readHeaders = () => {
     const headers = fromFields(fields);
     headers.set("host", host);
+    restoreHandshake(headers);
     headers.delete("naru-service-binding");
     // Workers and Hono read this header. A gateway replaces a client's `x-real-ip`, but passes this one on.
     const client = headers.get("x-real-ip");
@@ -104,9 +107,7 @@ function toOutgoing(response, request, lifetime) {
     source = null;
   }
   const body = new OutgoingBody(source);
-  const [outgoing, transmission] = types.Response.new(fields, body.contents, body.trailers);
-  transmission.drop();
-  if (response.status !== 200) outgoing.setStatusCode(response.status);
+  const outgoing = body.toResponse(fields, response.status);
   lifetime.send(body, source);
   return outgoing;
 }

@@ -54,9 +54,8 @@ export function routeAssets(patterns, handle) {
     const path = normalize(new URL(request.url).pathname);
     const matches = (expression) => expression.test(path);
     if (path !== undefined && excluded.some(matches)) return fetchAsset(request);
-    if (path === undefined || isIncluded(path) || !["GET", "HEAD"].includes(request.method)) {
-      return handle(request, context);
-    }
+    const isDownload = ["GET", "HEAD"].includes(request.method) && !request.headers.has("upgrade");
+    if (path === undefined || isIncluded(path) || !isDownload) return handle(request, context);
     const response = await fetchAsset(request);
     if (response.status !== 404) return response;
     await response.body?.cancel();

@@ -67,6 +67,7 @@ const INTERPRETER_SOURCES: &[(&str, &str)] = interpreter::embed![
     "guest/naru_python/streams.py",
     "guest/naru_python/tls.py",
     "guest/naru_python/volumes.py",
+    "guest/naru_python/websocket.py",
     "guest/naru_python/wsgi.py",
     "host/interpreter.py",
     "host/packages.py",

@@ -75,10 +75,11 @@ export function settleConnections() {
  */
 function closeAbandoned() {
   for (const toServer of Map.groupBy(connections, ([connection]) => connection.server).values()) {
-    const openers = [...new Set(toServer.map(([, { opened }]) => opened))];
+    // A request in flight, such as a WebSocket with a subscription, may still close its connection.
+    const openers = [...new Set(toServer.map(([, { opened }]) => opened))].filter((opened) => opened < oldestRequest());
     for (const [connection, { used, isReused }] of toServer) {
       const successor = openers.at(-(isReused ? MAX_SUCCESSORS_IF_REUSED : MAX_SUCCESSORS)) ?? 0;
-      if (used < Math.min(successor, oldestRequest())) connection.abandon();
+      if (used < successor) connection.abandon();
     }
   }
 }

@@ -15,8 +15,22 @@ import { reportError } from "./console.js";
 
 export { Event, EventTarget };
 
-setErrorHandler(reportError);
+let onListenerError = reportError;
+
+setErrorHandler((error) => onListenerError(error));
 setWarningHandler(() => {});
+
+/** Unlike `dispatchEvent`, this throws the first exception of a listener. */
+export function dispatchOrThrow(target, event) {
+  const errors = [];
+  onListenerError = (error) => void errors.push(error);
+  try {
+    target.dispatchEvent(event);
+  } finally {
+    onListenerError = reportError;
+  }
+  if (errors.length > 0) throw errors[0];
+}
 
 export class CustomEvent extends Event {
   constructor(type, init) {
@@ -29,6 +43,30 @@ export class MessageEvent extends Event {
   constructor(type, init) {
     super(type, init);
     this.data = init?.data ?? null;
+    this.origin = init?.origin === undefined ? "" : init.origin;
+    this.lastEventId = init?.lastEventId ?? "";
+    this.source = init?.source ?? null;
+    this.ports = init?.ports ?? [];
+  }
+}
+
+export class CloseEvent extends Event {
+  constructor(type, init) {
+    super(type, init);
+    this.code = init?.code ?? 0;
+    this.reason = init?.reason ?? "";
+    this.wasClean = init?.wasClean ?? false;
+  }
+}
+
+export class ErrorEvent extends Event {
+  constructor(type, init) {
+    super(type, init);
+    this.message = init?.message ?? "";
+    this.filename = init?.filename ?? "";
+    this.lineno = init?.lineno ?? 0;
+    this.colno = init?.colno ?? 0;
+    this.error = init?.error;
   }
 }
 

@@ -12,6 +12,7 @@ import { decodeContent } from "./content-encoding.js";
 import { Request, fetchSignal } from "./request.js";
 import { BODILESS_STATUSES, REDIRECT_STATUSES, Response, fetchedResponse } from "./response.js";
 import { URL } from "./url.js";
+import { outgoingUnsupported } from "./websocket.js";
 
 /** wasi:http does not pass on the server's own text. */
 const { STATUS_CODES } = partialModule("node:http");
@@ -31,6 +32,7 @@ export async function fetch(input, init) {
   const request = new Request(input, init);
   const url = new URL(request.url);
   if (url.protocol === "data:") return dataResponse(url);
+  if (/websocket/i.test(request.headers.get("upgrade"))) throw outgoingUnsupported("fetch with the header Upgrade");
   if (INTERNAL_HOST.test(url.hostname)) {
     const binding = BINDINGS.get(url.hostname.split(".")[0]) ?? "a binding in env";
     throw new TypeError(`fetch cannot reach ${url.hostname}: use ${binding}`);

@@ -25,13 +25,14 @@ import { Request } from "./request.js";
 import { Response } from "./response.js";
 import * as transforms from "./transforms.js";
 import { URL, URLSearchParams } from "./url.js";
+import { WebSocket, WebSocketPair } from "./websocket.js";
 
-const { globalEvents, ...eventClasses } = events;
+const { dispatchOrThrow: _, globalEvents, ...eventClasses } = events;
 
 const classes = {
   ...streams,
   ...eventClasses,
-  ...{ Cache, CacheStorage, TextDecoder, TextEncoder },
+  ...{ Cache, CacheStorage, TextDecoder, TextEncoder, WebSocket, WebSocketPair },
   ...transforms,
   ...{ Blob, CryptoKey, File, FormData, Headers, Request, Response, URL, URLPattern, URLSearchParams },
 };

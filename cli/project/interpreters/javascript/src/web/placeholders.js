@@ -3,11 +3,6 @@
 
 import { missing, unsupported } from "../unsupported.js";
 
-export const WebSocket = Object.assign(missing("WebSocket"), { CONNECTING: 0, OPEN: 1, CLOSING: 2, CLOSED: 3 });
-
-/** Older versions of Hono detect Workers by this name. */
-export const WebSocketPair = missing("WebSocketPair");
-
 // workerd does not compile bytes either, so libraries for Workers expect these errors.
 export const WebAssembly = { validate: () => false };
 

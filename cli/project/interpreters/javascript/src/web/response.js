@@ -3,8 +3,9 @@
 import { Body, cloneBody, initBody, setSource } from "./body.js";
 import { Headers } from "./headers.js";
 import { normalizeUrl } from "./url.js";
+import { WebSocket } from "./websocket.js";
 
-export const BODILESS_STATUSES = [204, 205, 304];
+export const BODILESS_STATUSES = [101, 204, 205, 304];
 export const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
 
 /** The result of `fetch`. */
@@ -19,6 +20,7 @@ export class Response extends Body {
   #url = "";
   #isRedirected = false;
   #isEncoded = false;
+  #webSocket;
 
   static {
     isEncoded = (response) => response.#isEncoded;
@@ -38,7 +40,11 @@ export class Response extends Body {
   constructor(body = null, init) {
     super();
     this.#status = Math.trunc(init?.status ?? 200);
-    if (!(this.#status >= 200 && this.#status <= 599)) throw new RangeError("a status must be from 200 to 599");
+    this.#webSocket = init?.webSocket ?? null;
+    if (this.#webSocket !== null) {
+      if (!(this.#webSocket instanceof WebSocket)) throw new TypeError("the option webSocket must be a WebSocket");
+      if (this.#status !== 101) throw new RangeError("a response with a WebSocket must have status 101");
+    } else if (!(this.#status >= 200 && this.#status <= 599)) throw new RangeError("a status must be from 200 to 599");
     this.#statusText = String(init?.statusText ?? "");
     this.#headers = new Headers(init?.headers ?? undefined);
     this.#isEncoded = init instanceof Response ? init.#isEncoded : init?.encodeBody === "manual";
@@ -89,7 +95,7 @@ export class Response extends Body {
   }
 
   get webSocket() {
-    return null;
+    return this.#webSocket;
   }
 
   get type() {
@@ -97,6 +103,7 @@ export class Response extends Body {
   }
 
   clone() {
+    if (this.#webSocket) throw new TypeError("cannot clone a response with a WebSocket");
     const { status, statusText, url, redirected } = this;
     const headers = new Headers(this.#headers);
     const copy = fetchedResponse({ status, statusText, headers, url, redirected, encoded: this.#isEncoded }, null);

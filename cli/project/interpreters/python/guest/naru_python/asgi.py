@@ -1,9 +1,10 @@
-"""Calls an ASGI 3 application: the protocols HTTP and Lifespan."""
+"""Calls an ASGI 3 application: the protocols HTTP, WebSocket and Lifespan."""
 
 import asyncio
 from urllib.parse import unquote
 
 from .event_loop import EventLoop
+from .websocket import WebSocket, websocket_scope
 
 # From 2.4 on, `send` raises an OSError if the client is gone.
 HTTP_VERSIONS = {"version": "3.0", "spec_version": "2.4"}
@@ -49,8 +50,12 @@ class AsgiServer:
 
     def handle(self, request, response):
         connection = _Connection(self._loop, request, response)
-        task = self._loop.create_task(self._application(self._scope(request), connection.receive, connection.send))
-        connection.task = task
+        scope = self._scope(request)
+        if request.is_handshake:
+            call = WebSocket(connection, request, response).run(self._application, websocket_scope(scope))
+        else:
+            call = self._application(scope, connection.receive, connection.send)
+        task = connection.task = self._loop.create_task(call)
         try:
             self._loop.run_until_complete(task)
         except (Exception, asyncio.CancelledError):
@@ -59,7 +64,7 @@ class AsgiServer:
         finally:
             task.cancel()
             connection.close()
-        if not (connection.is_complete or connection.has_lost_client):
+        if not (request.is_handshake or connection.is_complete or connection.has_lost_client):
             raise RuntimeError("the application has returned without a complete response")
 
     def _scope(self, request):
@@ -104,7 +109,7 @@ class _Connection:
                 if chunk != b"":
                     self._has_more_body = chunk is not None
                     return {"type": "http.request", "body": chunk or b"", "more_body": self._has_more_body}
-                await self._wait(self._request.body.pollable)
+                await self.wait(self._request.body.pollable)
         except ConnectionResetError:
             self._lose_client()
         self._watch_client()
@@ -148,9 +153,9 @@ class _Connection:
     async def _write(self, data):
         body, offset = self._response.body, 0
         while body and data and (offset := body.write_available(data, offset)) < len(data):
-            await self._wait(body.pollable)
+            await self.wait(body.pollable)
 
-    async def _wait(self, pollable):
+    async def wait(self, pollable):
         self._pollables.add(pollable)
         await self._loop.wait_until_ready(pollable)
 

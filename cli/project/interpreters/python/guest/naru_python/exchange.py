@@ -9,6 +9,9 @@ from wit_world.imports import wasi_http_types_0_2_6 as http_types
 
 from .streams import BodyReader, BodyWriter, drop, fields, read_fields
 
+# The host adds this header to a valid WebSocket handshake, in place of `upgrade` and `connection`.
+HANDSHAKE_MARKER = ("naru-upgrade", b"websocket")
+
 
 class Request:
     """A request as the client has sent it to the gateway."""
@@ -22,6 +25,10 @@ class Request:
         authority = incoming.authority() or "localhost"
         # The host removes this header.
         self.headers = [("host", authority.encode()), *read_fields(incoming.headers())]
+        self.is_handshake = HANDSHAKE_MARKER in self.headers
+        if self.is_handshake:
+            self.headers.remove(HANDSHAKE_MARKER)
+            self.headers += [("upgrade", b"websocket"), ("connection", b"Upgrade")]
         by_name = dict(self.headers)
         # Gateways replace the values that their clients give these two.
         self.scheme = "https" if by_name.get("x-forwarded-proto") == b"https" else "http"
@@ -66,6 +73,12 @@ class Response:
     def start(self, status, headers):
         if not 200 <= status <= 599:
             raise ValueError(f"{status} is not the status of a final response")
+        self._send_head(status, headers)
+
+    def accept_websocket(self, headers):
+        self._send_head(101, headers)
+
+    def _send_head(self, status, headers):
         outgoing = http_types.OutgoingResponse(fields(headers))
         outgoing.set_status_code(status)
         if not self._is_head and status not in (204, 304):

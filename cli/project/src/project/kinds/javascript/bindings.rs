@@ -23,6 +23,9 @@ pub struct AdapterConfig {
     schedules: Vec<HandledSchedule>,
     /// The patterns of the paths that the handler gets before the assets.
     worker_first: Vec<String>,
+    /// The date and the flags choose the defaults of WebSockets.
+    compatibility_date: Option<String>,
+    compatibility_flags: Vec<String>,
 }
 
 /// A name in `env`.
@@ -128,6 +131,8 @@ impl AdapterConfig {
 
     fn add_bindings(&mut self, wrangler: &Wrangler) -> anyhow::Result<()> {
         self.has_wrangler_file = true;
+        self.compatibility_date.clone_from(&wrangler.compatibility_date);
+        self.compatibility_flags.clone_from(&wrangler.compatibility_flags);
         self.worker_first.clone_from(&wrangler.worker_first);
         let json_variables = wrangler.vars.iter().filter(|(_, value)| !value.is_string());
         self.json_variables = json_variables.map(|(name, _)| name.clone()).collect();

@@ -31,7 +31,7 @@ const DEFAULT_RETRIES: u16 = 3;
 /// The most attempts of a Queue. Cloudflare permits one more.
 const MAX_ATTEMPTS: i64 = 100;
 /// The keys that only concern Cloudflare's own resources and tools.
-const IDENTIFYING_KEYS: &str = "$schema account_id compatibility_date compatibility_flags id preview_id database_id \
+const IDENTIFYING_KEYS: &str = "$schema account_id id preview_id database_id \
                                 database_name preview_database_id preview_bucket_name remote watch_dir";
 
 /// The settings of a wrangler file. Paths are relative to the project.
@@ -41,6 +41,8 @@ pub struct Wrangler {
     /// The name at the top level, also for an environment.
     pub name: Option<String>,
     pub main: Option<PathBuf>,
+    pub compatibility_date: Option<String>,
+    pub compatibility_flags: Vec<String>,
     pub build: Option<BuildCommand>,
     /// Flags for esbuild.
     pub bundle_arguments: Vec<String>,
@@ -236,6 +238,8 @@ impl Wrangler {
         self.take_services(&mut keys)?;
         self.version_binding = take(&mut take::<Keys>(&mut keys, "version_metadata")?, "binding")?;
         self.bindings.secrets = take(&mut take::<Keys>(&mut keys, "secrets")?, "required")?;
+        self.compatibility_date = take(&mut keys, "compatibility_date")?;
+        self.compatibility_flags = take(&mut keys, "compatibility_flags")?;
         self.vars = take(&mut keys, "vars")?;
         self.take_build(&mut keys)?;
         self.take_stores(dir, &mut keys)?;

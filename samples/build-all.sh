@@ -50,5 +50,6 @@ build counter counter --http
 build expenses expenses --http
 build hello hello --http
 build hello-p3 hello-p3 --http
+build websocket websocket --http
 build worker worker
 build worker-component worker --component

@@ -34,7 +34,7 @@ SYSTEM_STEPS := setup-system stand-ins parts-test lint deny $(E2E_STEPS) doctest
 
 .PHONY: help demo build samples setup tools clients release install uninstall dist dist-test test test-system unit e2e soak vm-test \
   fresh-host torture fuzz bench bench-quick release-check docs lint fmt deny clean guests test-binaries nextest doctests schemathesis packaging \
-  stand-ins parts-test vendored demo-with-kubectl previous-build youki client-packages story-guests
+  stand-ins parts-test vendored demo-with-kubectl previous-build youki autobahn client-packages story-guests
 # A target's set-up is its first prerequisite, and has to finish before the others start.
 .NOTPARALLEL:
 
@@ -112,6 +112,9 @@ previous-build: setup
 
 youki: setup-system
 	@[ "$$(id -u)" != 0 ] || tools/youki.sh $(NARU_TOOLS)
+
+autobahn: setup-system
+	@tools/autobahn.sh $(NARU_TOOLS)
 
 vm-test: $(BUILD_DEV) samples tools ## the .deb on an emulated Debian with systemd, cgroup v2 and firewalls; needs root
 	@tests/vm/run.sh $(abspath $(NARU)) $(SAMPLES)/hello.wasm $(NARU_TOOLS)
@@ -228,7 +231,7 @@ $(SOAK_TESTS) torture-applications: export NARU_SOAK := 1
 $(SOAK_TESTS) $(TORTURE_PARTS): NEXTEST_FLAGS := --ignore-default-filter $(if $(CHOSEN_TESTS),--no-tests=pass)
 torture-members: export NEXTEST_PROFILE := torture
 soak-upgrade: previous-build
-soak-long: youki
+soak-long: youki autobahn
 
 $(SOAK_TESTS): soak-%: setup-system tools clients samples guests
 	@rm -rf $(CARGO_TARGET_DIR)/tmp/prepared

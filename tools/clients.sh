@@ -8,13 +8,17 @@ operators=1.45.2
 javascript=1.4.0 # The last that runs on Node 20.
 playwright=1.66.1
 
-if [ "$(cat "$out/python/.version" 2>/dev/null)" != "$python $operators" ]; then
-  echo "fetching the Python client $python and kopf $operators"
-  rm -rf "$out/python"
-  python3 -m pip install --quiet --disable-pip-version-check --no-warn-conflicts --root-user-action ignore \
-    --target "$out/python" "kubernetes==$python" "kopf==$operators"
-  echo "$python $operators" >"$out/python/.version"
-fi
+pip_packages() { # directory, PACKAGE==VERSION...
+  local dir=$out/$1
+  shift
+  [ "$(cat "$dir/.version" 2>/dev/null)" != "$*" ] || return 0
+  echo "fetching $*"
+  rm -rf "$dir"
+  python3 -m pip install --quiet --disable-pip-version-check --no-warn-conflicts --root-user-action ignore --target "$dir" "$@"
+  echo "$*" >"$dir/.version"
+}
+pip_packages python kubernetes==$python kopf==$operators
+pip_packages uvicorn uvicorn==0.58.0 websockets==17.4 starlette==1.11.2
 
 # Wheels for the Python projects of the tests, and the tools that build their interpreter: the tests install without a network.
 interpreter=$(dirname "$0")/../cli/project/interpreters/python/requirements.txt

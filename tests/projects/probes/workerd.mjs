@@ -19,8 +19,8 @@ const nodeModules = {
   },
 };
 
-/** Returns the `Miniflare`, whose `ready` resolves to its URL. */
-export async function startWorkerd() {
+/** Returns the `Miniflare`, whose `ready` resolves to its URL. `options` are further ones of Miniflare. */
+export async function startWorkerd(options) {
   const config = JSON.parse(readFileSync("wrangler.json", "utf8"));
   const { outputFiles } = await build({
     entryPoints: [config.main],
@@ -35,8 +35,10 @@ export async function startWorkerd() {
     plugins: [nodeModules],
     logLevel: "error",
   });
-  const names = (bindings) => bindings.map(({ binding }) => binding);
+  const names = (bindings = []) => bindings.map(({ binding }) => binding);
+  const { services = [], queues = { producers: [], consumers: [] } } = config;
   return new Miniflare({
+    ...options,
     name: config.name,
     modules: [{ type: "ESModule", path: "bundle.js", contents: outputFiles[0].text }],
     compatibilityDate: config.compatibility_date,
@@ -47,10 +49,10 @@ export async function startWorkerd() {
     kvNamespaces: names(config.kv_namespaces),
     d1Databases: names(config.d1_databases),
     r2Buckets: names(config.r2_buckets),
-    assets: { ...config.assets, routerConfig: { has_user_worker: true } },
-    serviceBindings: Object.fromEntries(config.services.map(({ binding, service }) => [binding, service])),
-    versionMetadata: config.version_metadata.binding,
-    queueProducers: Object.fromEntries(config.queues.producers.map(({ binding, queue }) => [binding, queue])),
-    queueConsumers: Object.fromEntries(config.queues.consumers.map(({ queue }) => [queue, { maxBatchTimeout: 0 }])),
+    assets: config.assets && { ...config.assets, routerConfig: { has_user_worker: true } },
+    serviceBindings: Object.fromEntries(services.map(({ binding, service }) => [binding, service])),
+    versionMetadata: config.version_metadata?.binding,
+    queueProducers: Object.fromEntries(queues.producers.map(({ binding, queue }) => [binding, queue])),
+    queueConsumers: Object.fromEntries(queues.consumers.map(({ queue }) => [queue, { maxBatchTimeout: 0 }])),
   });
 }

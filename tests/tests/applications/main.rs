@@ -34,5 +34,6 @@ mod standby;
 mod team;
 mod tenants;
 mod wasmcloud_workloads;
+mod websocket_guests;
 mod websockets;
 mod workers;

@@ -4,6 +4,7 @@
 mod across_nodes;
 mod bucket;
 mod certificates;
+mod chat;
 mod commands;
 mod floating_address;
 mod from_outside;

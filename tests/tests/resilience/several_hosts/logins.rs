@@ -14,7 +14,7 @@ use naru_tests::{
 use super::nodes_are_ready;
 
 /// The test's own address in the hosts' network.
-const OWN_ADDRESS: &str = "10.0.0.254";
+pub const OWN_ADDRESS: &str = "10.0.0.254";
 
 /// Runs a phase of `logins.mjs` for the projects in `dir`.
 fn run_phase(dir: &Path, kubeconfig: &Path, postgres: Option<&str>, args: &[&str]) {

@@ -23,6 +23,7 @@ use naru_records::{
 };
 use naru_routing::{Retry, entrance};
 use naru_shares::Permit;
+use naru_tasks::event_loops;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -419,7 +420,8 @@ impl Exchange<'_> {
         let protocol = response.headers().get(header::UPGRADE);
         let is_websocket = protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
         let (connection, route_request) = (self.client.connection.request(), Arc::clone(self.active));
-        tokio::spawn(async move {
+        // The socket keeps counting for its event loop, or all would end up on the first. This cannot fail: the loops are running.
+        let _ = self.gateways.shared.event_loops.spawn(event_loops::own(), async move {
             let upgraded = tokio::try_join!(client_upgrade, backend_upgrade);
             // From here on, the connection counts as a socket, and leaves its place to HTTP.
             let _permit = permit;

@@ -127,6 +127,10 @@ impl RequestLives {
     /// - The calls of a command or a message handler are never cancelled.
     pub fn cancellation(self, method: &Method) -> impl Future<Output = ()> + Send + use<> {
         let (began, is_read) = (Instant::now(), method.is_safe());
+        if !is_read {
+            // A later read may stand between this write and another.
+            self.keep_calls();
+        }
         async move {
             let Some((_, latest)) = self.lives.last() else { return std::future::pending().await };
             if is_read && !self.is_shared && latest.cancels_read(began).await {
@@ -177,6 +181,10 @@ mod tests {
         let with_background_work = instance(&[Method::GET]);
         with_background_work.keep_calls();
         assert_eq!(lifetime(&with_background_work, Method::GET, left).await, whole);
+
+        let writing = instance(&[Method::GET]);
+        drop(writing.clone().cancellation(&Method::POST));
+        assert_eq!(lifetime(&writing, Method::GET, left).await, whole);
 
         let retrying = instance(&[Method::GET]);
         lifetime(&retrying, Method::GET, left).await;

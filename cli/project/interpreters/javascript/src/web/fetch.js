@@ -37,7 +37,7 @@ export async function fetch(input, init) {
     const binding = BINDINGS.get(url.hostname.split(".")[0]) ?? "a binding in env";
     throw new TypeError(`fetch cannot reach ${url.hostname}: use ${binding}`);
   }
-  return follow(request, url, init?.encodeResponseBody === "manual");
+  return follow(request, url, fetchSignal(request, init), init?.encodeResponseBody === "manual");
 }
 
 /** https://fetch.spec.whatwg.org/#data-urls */
@@ -52,13 +52,12 @@ function dataResponse({ pathname, search }) {
 /** `fetch` for the bindings in `env`, which also reaches the internal hosts. */
 export async function fetchInternal(input, init) {
   const request = new Request(input, init);
-  return follow(request, new URL(request.url));
+  return follow(request, new URL(request.url), fetchSignal(request));
 }
 
 /** Sends `request` to `url`, and follows its redirects. With `encoded`, the response keeps its `content-encoding`. */
-async function follow(request, url, encoded = false) {
+async function follow(request, url, signal, encoded = false) {
   const { headers } = request;
-  const signal = fetchSignal(request);
   let { method } = request;
   let source = takeBody(request);
   if (!headers.has("accept")) headers.set("accept", "*/*");

@@ -23,8 +23,12 @@ function subrequestController(signal) {
   return subrequests.get(signal);
 }
 
-/** The signal that ends the fetch of a request. */
-export const fetchSignal = ({ signal }) => subrequestController(signal)?.signal ?? signal;
+/** The signal that ends a fetch. A client that leaves ends a forwarded write only if the options name its signal. */
+export function fetchSignal({ method, signal }, options) {
+  if (!subrequests.has(signal) || (options?.signal && !(options instanceof Request))) return signal;
+  return (method === "GET" || method === "HEAD" ? subrequestController(signal) : new AbortController()).signal;
+}
+
 export const abortSubrequests = ({ signal }) => subrequestController(signal)?.abort(signal.reason);
 
 export class Request extends Body {

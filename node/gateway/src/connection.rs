@@ -8,7 +8,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::conn::auto,
 };
 use naru_connections::{BodyWith, Connection, Linger, LingeringStream};
@@ -23,7 +23,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Gateways, client_certificates::ClientChain, forward, proxy_protocol, shares::ConnectionPermits, tls,
+    Gateways, client_certificates::ClientChain, forward, proxy_protocol, shares::ConnectionPermits,
+    stalled_streams::StreamExecutor, tls,
 };
 
 /// The timeout for a TLS handshake, and for a request's headers.
@@ -219,7 +220,7 @@ async fn serve_http(
     client: Client,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) {
-    let mut server = auto::Builder::new(TokioExecutor::new());
+    let mut server = auto::Builder::new(StreamExecutor);
     server.http1().timer(TokioTimer::new()).header_read_timeout(TIMEOUT).max_buf_size(MAX_HEADERS);
     server
         .http2()

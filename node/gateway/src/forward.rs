@@ -42,6 +42,7 @@ use super::{
     resend::Resendable,
     router::Rule,
     shares::RequestPermit,
+    stalled_streams,
     time_limits::TimeLimits,
     trace::RequestTrace,
     trusted_proxies::FORWARDED_FOR,
@@ -201,7 +202,7 @@ async fn route(
         trace: &trace,
         certificate,
     };
-    let method = request.method().clone();
+    let (method, version) = (request.method().clone(), request.version());
     let is_grpc_call = rule.is_grpc && is_grpc(request.headers());
     let response = if let Some(limit) = exceeded {
         Err(RouteError(StatusCode::TOO_MANY_REQUESTS, limit.text()))
@@ -233,6 +234,9 @@ async fn route(
     }
     if let Some(record) = record {
         record.set_route(&rule.route);
+    }
+    if version == Version::HTTP_2 {
+        response = response.map(|body| stalled_streams::watch(body, &rule.shares.stalled_streams));
     }
     Ok(response.map(|body| BodyWith::new(body, Some(active))))
 }

@@ -41,6 +41,7 @@ mod route_check; // Reports whether a route is in effect.
 mod route_counters; // Request counts by route.
 mod router; // The table, ready for look-ups.
 mod shares; // The capacity of each namespace.
+mod stalled_streams; // HTTP/2 clients that do not read.
 #[cfg(test)]
 mod tests;
 mod time_limits; // Backend timeouts.

@@ -11,7 +11,10 @@ use std::{
 use naru_shares::{Exhausted, Permit, Pool, Share};
 use parking_lot::Mutex;
 
-use super::{client_limits::ClientCounts, connection::MAX_CONNECTIONS, mirror::MAX_COPIES};
+use super::{
+    client_limits::ClientCounts, connection::MAX_CONNECTIONS, mirror::MAX_COPIES,
+    stalled_streams::MAX_STALLED,
+};
 
 /// The maximum number of requests and streams in flight on a node. With HTTP/2, a connection carries many.
 const MAX_REQUESTS: u64 = 32_768;
@@ -26,6 +29,7 @@ pub struct GatewayPools {
     requests: Pool,
     /// Created on first use, when the process has raised its limit of open files.
     sockets: LazyLock<Pool>,
+    stalled_streams: Pool,
     copies: Pool,
     recorded_bytes: Pool,
     pub clients: Arc<ClientCounts>,
@@ -38,6 +42,7 @@ pub struct NamespaceShares {
     requests: Share,
     /// Upgraded connections, such as WebSockets. They count neither as connections nor as requests.
     pub sockets: Share,
+    pub stalled_streams: Share,
     pub copies: Share,
     pub recorded_bytes: Share,
 }
@@ -58,6 +63,7 @@ impl Default for GatewayPools {
             connections: Pool::new("gateway connections", MAX_CONNECTIONS as u64),
             requests: Pool::new("gateway requests", MAX_REQUESTS),
             sockets: LazyLock::new(socket_pool),
+            stalled_streams: Pool::new("stalled HTTP/2 streams", MAX_STALLED),
             copies: Pool::new("mirrored requests", MAX_COPIES),
             recorded_bytes: Pool::new("bytes for retries", MAX_RECORDED_BYTES),
             clients: Arc::default(),
@@ -77,6 +83,7 @@ impl GatewayPools {
             connections: self.connections.share(namespace),
             requests: self.requests.share(namespace),
             sockets: self.sockets.share(namespace),
+            stalled_streams: self.stalled_streams.share(namespace),
             copies: self.copies.share(namespace),
             recorded_bytes: self.recorded_bytes.share(namespace),
         })

@@ -30,6 +30,7 @@ const KEYS: [(&str, &str, &[&str]); 27] = [
     ("limits.memory", "--memory", &["limits", "memory"]),
     ("limits.request-timeout", "--request-timeout", &["limits", "requestTimeout"]),
     ("limits.requests-per-client", "", &["clientLimits", "requests"]),
+    ("max-replicas", "", &["maxReplicas"]),
     ("migrations", "--migrations", &["migrations"]),
     ("pod-template-patch", "", &["podTemplatePatch"]),
     ("port", "--port", &["port"]),
@@ -37,7 +38,6 @@ const KEYS: [(&str, &str, &[&str]); 27] = [
     ("release", "", &["release"]),
     ("runtime-config", "--runtime-config", &[]),
     ("scaling.idle-timeout", "--idle-timeout", &["idleTimeout"]),
-    ("scaling.max-replicas", "", &["maxReplicas"]),
     ("scaling.replicas", "--replicas", &["replicas"]),
     ("scaling.scale-to-zero", "--scale-to-zero", &["scaleToZero"]),
     ("scaling.target-requests", "", &["targetRequests"]),
@@ -48,7 +48,7 @@ const KEYS: [(&str, &str, &[&str]); 27] = [
     ("tls-secret", "--tls-secret", &["tls", "secretName"]),
 ];
 pub const IDLING_KEYS: [&str; 2] = ["scaling.idle-timeout", "scaling.scale-to-zero"];
-pub const AUTOSCALING_KEYS: [&str; 2] = ["scaling.max-replicas", "scaling.target-requests"];
+pub const AUTOSCALING_KEYS: [&str; 2] = ["max-replicas", "scaling.target-requests"];
 const REPLICAS: &str = "scaling.replicas";
 
 /// A spec with the user's settings, and their origins.

@@ -268,7 +268,7 @@ fn a_flag_wins_once_over_the_file_and_otherwise_stays_until_it_is_unset() {
 
 #[test]
 fn autoscaling_takes_effect_or_is_refused() {
-    let (mut web, file) = (service(), Some("scaling = { max-replicas = 4, target-requests = 5 }"));
+    let (mut web, file) = (service(), Some("max-replicas = 4\nscaling.target-requests = 5"));
     web.check(file, "", json!({ "maxReplicas": 4, "targetRequests": 5 }));
     web.check_refused(file, "--replicas 5", "cannot have 5 replicas");
     web.check_refused(file, "--expose tcp", "no HTTP requests to scale on");
@@ -276,7 +276,8 @@ fn autoscaling_takes_effect_or_is_refused() {
     web.check(Some(""), "--idle-timeout 5s", json!({ "idleTimeout": "5s" }));
     web.check(None, "--replicas 3", json!({ "replicas": 3, "idleTimeout": "5s" }));
     linux(&["/data"]).check_refused(file, "", "can have no autoscaler");
-    web.check_refused(Some("max-replicas = 4"), "", "belongs in the table [scaling]");
+    web.check_refused(Some("replicas = 4"), "", "belongs in the table [scaling]");
+    web.check_refused(Some("scaling.max-replicas = 4"), "", "belongs at the top of the file");
 }
 
 #[test]

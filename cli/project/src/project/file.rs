@@ -57,6 +57,8 @@ pub struct ProjectFile {
     /// A path that must respond with success before a pod gets requests, such as `/healthz`. Flag: `--health-path`.
     #[serde(deserialize_with = "url_path")]
     pub health_path: Option<String>,
+    /// The maximum number of pods. With it, [an autoscaler](deploying.md#autoscaling) follows the requests in flight.
+    pub max_replicas: Option<NonZeroU16>,
     /// A directory of migrations for the SQLite database, or one .sql file. Each is applied once. Flag: `--migrations`.
     pub migrations: Option<String>,
     /// A command that [runs once before each new version](tasks.md), such as `python manage.py migrate`. If it fails, the old
@@ -193,8 +195,6 @@ pub struct Scaling {
     /// several nodes. With this key, a Linux container or a WebAssembly command sleeps only if `idle-timeout` is set, too.
     /// Flag: `--replicas`.
     pub replicas: Option<NonZeroU16>,
-    /// The maximum number of pods. With it, [an autoscaler](deploying.md#autoscaling) follows the requests in flight.
-    pub max_replicas: Option<NonZeroU16>,
     /// The average number of requests in flight per pod that the autoscaler aims for. The default is 10.
     pub target_requests: Option<NonZeroU16>,
     /// The time without requests after which a WebAssembly service is unloaded, and any other HTTP server is scaled to zero.
@@ -278,8 +278,8 @@ fn unknown_key(message: &str) -> Option<String> {
     if let Some((_, remedy)) = UNSUPPORTED.iter().find(|(name, _)| *name == key) {
         return Some(format!("this version of Naru does not support `{key}`: {remedy}"));
     }
-    if let Some(table) = table_of(key) {
-        return Some(format!("the key `{key}` belongs in the table [{table}]"));
+    if let Some(position) = position_of(key) {
+        return Some(format!("the key `{key}` belongs {position}"));
     }
     let known: Vec<_> = names.collect();
     let nearest = known.iter().min_by_key(|name| edit_distance(key, name))?;
@@ -290,10 +290,14 @@ fn unknown_key(message: &str) -> Option<String> {
     })
 }
 
-/// The table of settings that has this key.
-fn table_of(key: &str) -> Option<String> {
+/// Describes where a setting belongs in the file. `None` if there is no such setting.
+fn position_of(key: &str) -> Option<String> {
     let file = serde_json::to_value(ProjectFile::default()).ok()?;
-    file.as_object()?.iter().find(|(_, table)| table.get(key).is_some()).map(|(name, _)| name.clone())
+    if file.get(key).is_some() {
+        return Some("at the top of the file, before any table".into());
+    }
+    let (name, _) = file.as_object()?.iter().find(|(_, table)| table.get(key).is_some())?;
+    Some(format!("in the table [{name}]"))
 }
 
 /// A string, or an integer or a boolean as its text. A float is none, since `1.10` would become `1.1`.

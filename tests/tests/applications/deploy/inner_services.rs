@@ -74,7 +74,7 @@ async fn requests_in_flight_add_pods_which_idle_and_leave_with_the_key() {
     std::fs::create_dir(&dir).unwrap();
     std::fs::copy(guest("service02"), dir.join("web.wasm")).unwrap();
     let deploy = |keys: &str| {
-        let file = format!("build.output = 'web.wasm'\n[scaling]\nidle-timeout = '1s'\n{keys}");
+        let file = format!("build.output = 'web.wasm'\nscaling.idle-timeout = '1s'\n{keys}");
         std::fs::write(dir.join("naru.toml"), file).unwrap();
         shop.url(&format!("deploy {}", dir.display()))
     };
@@ -90,7 +90,7 @@ async fn requests_in_flight_add_pods_which_idle_and_leave_with_the_key() {
         stream.readable().await.unwrap();
         requests.push(stream);
     }
-    deploy("max-replicas = 3\ntarget-requests = 2");
+    deploy("max-replicas = 3\nscaling.target-requests = 2");
     kubectl.eventually_is("deployment/web", ".status.readyReplicas", "3").await;
     drop(requests);
     shop.eventually_state("web", "idle").await;

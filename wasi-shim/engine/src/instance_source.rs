@@ -182,6 +182,7 @@ impl InstanceSource {
         };
         let tier = self.tiers.current();
         if Arc::ptr_eq(&lease.tier, tier)
+            && !lease.store.data().lives.has_cancelled_call()
             && !self.environment.context.queue.is_short_of_memory()
             && tier.share.has_spare(tier.module.linked.slots)
         {

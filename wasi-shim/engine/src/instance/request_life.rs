@@ -48,6 +48,8 @@ pub struct RequestLives {
     lives: Vec<(Option<GuestTaskId>, Arc<RequestLife>)>,
     /// Whether there has been more than one.
     is_shared: bool,
+    /// Shared with the clones that outgoing calls have.
+    has_cancelled_call: Arc<AtomicBool>,
 }
 
 impl RequestEnd {
@@ -77,6 +79,10 @@ impl RequestLife {
 
     pub async fn ended(&self) -> RequestEnd {
         self.end.wait().await.0
+    }
+
+    pub(super) fn keep_calls(&self) {
+        self.keeps_calls.store(true, Relaxed);
     }
 
     /// Returns whether a read that began at `began` is cancelled, once that is decided.
@@ -113,10 +119,15 @@ impl RequestLives {
         found.map(|(_, life)| life.clone())
     }
 
+    /// If true, the instance must not be reused: the guest may have cached the failure, such as a rejected promise.
+    pub fn has_cancelled_call(&self) -> bool {
+        self.has_cancelled_call.load(Relaxed)
+    }
+
     /// Gives all calls the whole grace period.
     pub fn keep_calls(&self) {
         for (_, life) in &self.lives {
-            life.keeps_calls.store(true, Relaxed);
+            life.keep_calls();
         }
     }
 
@@ -133,13 +144,14 @@ impl RequestLives {
         }
         async move {
             let Some((_, latest)) = self.lives.last() else { return std::future::pending().await };
-            if is_read && !self.is_shared && latest.cancels_read(began).await {
-                return;
+            let ends_early = is_read && !self.is_shared && latest.cancels_read(began).await;
+            if !ends_early {
+                for (_, life) in &self.lives {
+                    // An instance without other requests is terminated first, which the log reports.
+                    sleep_until(life.end.wait().await.1 + GRACE + READ_GRACE).await;
+                }
             }
-            for (_, life) in &self.lives {
-                // An instance without other requests is terminated first, which the log reports.
-                sleep_until(life.end.wait().await.1 + GRACE + READ_GRACE).await;
-            }
+            self.has_cancelled_call.store(true, Relaxed);
         }
     }
 }
@@ -187,7 +199,9 @@ mod tests {
         assert_eq!(lifetime(&writing, Method::GET, left).await, whole);
 
         let retrying = instance(&[Method::GET]);
+        assert!(!retrying.has_cancelled_call());
         lifetime(&retrying, Method::GET, left).await;
+        assert!(retrying.has_cancelled_call());
         assert!(retrying.cancellation(&Method::GET).now_or_never().is_some());
     }
 }

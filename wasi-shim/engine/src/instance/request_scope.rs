@@ -8,7 +8,7 @@ use std::{borrow::Cow, fmt::Display, sync::Arc};
 use naru_records::{Backend, CallContext, OpenSpan, Recording, Value, truncated};
 use wasmtime::{AsContextMut, component::GuestTaskId};
 
-use super::{context::ContainerContext, guest::Guest};
+use super::{context::ContainerContext, guest::Guest, request_life::RequestLife};
 
 /// The most bytes of a peer's name.
 const MAX_PEER: usize = 256;
@@ -19,7 +19,7 @@ tokio::task_local! {
 
 /// The request on whose behalf a host function runs, if there is one.
 #[derive(Clone, Default)]
-pub struct RequestScope(pub Option<Arc<Recording>>, Option<Arc<CallContext>>);
+pub struct RequestScope(pub Option<Arc<Recording>>, Option<Arc<CallContext>>, Option<Arc<RequestLife>>);
 
 /// A guest's call to a store, database or broker.
 pub struct BackendCall<'a> {
@@ -47,7 +47,7 @@ impl RequestScope {
 
     fn with_context(record: Option<Arc<Recording>>, guest: &Guest, task: Option<GuestTaskId>) -> Self {
         let finished = if record.is_none() { guest.call_contexts.of_task(task) } else { None };
-        Self(record, finished)
+        Self(record, finished, guest.lives.of_task(task))
     }
 
     /// The request's trace and chain of calls, also after its record is finished.
@@ -76,8 +76,13 @@ impl ContainerContext {
         call: BackendCall<'_>,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
+        let RequestScope(request, _, life) = RequestScope::current();
+        if let Some(life) = life {
+            // This may be a write, which a cancelled HTTP request would separate from the next.
+            life.keep_calls();
+        }
         let Some(sink) = self.host.records() else { return work.await };
-        let span = RequestScope::current().0.map(|request| call.begin(request));
+        let span = request.map(|request| call.begin(request));
         let result = work.await;
         sink.record_call(call.backend, truncated(call.peer, MAX_PEER), result.is_err());
         if let Some(span) = span {

@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_network::ActiveRequest;
 use naru_records::{
-    CLIENT_HEADER, DELIVERY_TOKEN, REQUEST_ID, TraceId, failure_response, is_grpc, is_reserved_path,
+    CLIENT_HEADER, DELIVERY_TOKEN, MAX_MESSAGE_HEADER, REQUEST_ID, TraceId, failure_response, is_grpc, is_reserved_path,
 };
 use naru_routing::{Retry, entrance};
 use naru_shares::Permit;
@@ -314,6 +314,9 @@ impl Exchange<'_> {
             parts.extensions.insert(certificate.clone());
         }
         prepare(&mut parts, self.client, self.seen, upgrade);
+        if let Some(max) = rule.max_body_bytes.filter(|_| client_upgrade.is_some()) {
+            parts.headers.insert(MAX_MESSAGE_HEADER, max.into());
+        }
         let (body, fault) = watched(body, rule.max_body_bytes);
         let body = self.change(&rule.changes, &mut parts, body)?;
         let outcome = match &rule.retry {

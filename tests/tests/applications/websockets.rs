@@ -69,8 +69,10 @@ async fn wait_for_status(project: &JavaScriptProject, state: &str, websockets: u
 #[tokio::test(flavor = "multi_thread")]
 async fn a_socket_wakes_its_application_is_counted_once_and_ends_with_its_version() {
     let (project, file) = (JavaScriptProject::start("echo"), sample("websocket"));
+    std::fs::copy(file, project.dir.join("echo.wasm")).unwrap();
+    project.write("naru.toml", "build.output = 'echo.wasm'\nlimits.body-size = '1Ki'");
     let deploy = |variable: &str| {
-        project.deploy(&[file.to_str().unwrap(), "--name=echo", "--idle-timeout=1s", "--env", variable])
+        project.deploy(&["--name=echo", "--idle-timeout=1s", "--env", variable])
     };
     let site = deploy("VERSION=1");
     wait_for_status(&project, "idle", 0).await;
@@ -88,7 +90,9 @@ async fn a_socket_wakes_its_application_is_counted_once_and_ends_with_its_versio
 
     deploy("VERSION=2");
     assert_eq!(timeout(DEADLINE, closed).await.unwrap().unwrap(), 1012);
-    drop(connect(&site, gateway(&site)).await);
+    let mut socket = connect(&site, gateway(&site)).await;
+    socket.send(Message::binary(vec![0; 1025])).await.unwrap();
+    assert_eq!(timeout(DEADLINE, close_code(socket)).await.unwrap(), 1009);
     wait_for_status(&project, "idle", 0).await;
 }
 

@@ -203,6 +203,11 @@ impl InstanceSource {
         }
     }
 
+    /// The number of calls that a new instance may take.
+    pub fn max_calls(&self) -> u32 {
+        self.max_calls
+    }
+
     /// Whether the instance has taken more than one call.
     fn is_reused(&self, lease: &Lease) -> bool {
         self.max_calls.saturating_sub(lease.calls_left) > 1

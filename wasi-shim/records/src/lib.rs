@@ -32,4 +32,4 @@ pub use recording::{Arrival, OpenSpan, Recording};
 pub use span::{Attribute, Span, SpanEvent, SpanKind, Value, truncated};
 pub use time::{Period, Timestamp};
 pub use trace_context::{Sampler, SpanId, TraceContext, TraceId};
-pub use websocket::{CloseCause, WebSocketEvent};
+pub use websocket::{CloseCause, MAX_MESSAGE_HEADER, WebSocketEvent};

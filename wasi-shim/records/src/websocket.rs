@@ -1,6 +1,10 @@
-//! The events by which a container's WebSockets are counted.
+//! The events by which a container's WebSockets are counted, and the limit that a gateway sets for them.
 
+use http::HeaderName;
 use serde::{Deserialize, Serialize};
+
+/// In a handshake, the route's limit for the client's messages, in bytes. It can only lower the worker's own limit.
+pub const MAX_MESSAGE_HEADER: HeaderName = HeaderName::from_static("naru-max-message-size");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WebSocketEvent {

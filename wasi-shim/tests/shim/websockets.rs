@@ -135,6 +135,14 @@ async fn sockets_share_instances_where_they_can_and_leave_half_of_them_to_http()
         join_all(sockets.iter_mut().map(|socket| echo(socket, "hello"))).await;
         assert_eq!(get(&container, "/").await.0, 200);
 
+        // A closed socket leaves its place to another, whatever chain of calls that one claims.
+        sockets.pop();
+        let forged = format!("{HANDSHAKE}naru-call-chain: 1 x x\r\n");
+        within(async {
+            while !exchange(address, "/websocket", &forged, b"", "\r\n").await.starts_with("HTTP/1.1 101") {}
+        })
+        .await;
+
         drop(sockets);
         eventually("the container can idle", || container.exit_if_unused()).await;
         eventually("its memory is free", || container.stats().memory_bytes == 0).await;

@@ -303,6 +303,8 @@ impl SharedInstances {
     /// Gives the job to a busy instance that has capacity. They take turns, so that a trap fails few requests.
     fn join(&self, event_loop: usize, job: &mut Option<Job>) -> Option<Reader> {
         let is_near_call_limit = job.as_ref()?.is_near_call_limit();
+        // Only open sockets count as calls. Otherwise one socket that lasts would hold an instance that takes no more.
+        let has_sockets = self.placing_socket.is_some();
         let mut inboxes = self.busy[event_loop].lock();
         for _ in 0..inboxes.len() {
             let inbox = inboxes.pop_front()?;
@@ -312,11 +314,12 @@ impl SharedInstances {
             }
             inboxes.push_back(inbox.clone());
             if state.readers < self.max_concurrent
+                && (!has_sockets || state.readers <= state.calls_left)
                 && !state.is_blocked
                 && (!job.as_ref()?.lacks_slot || state.upload_slot.strong_count() > 0)
                 && state.is_near_call_limit == is_near_call_limit
             {
-                state.calls_left -= 1;
+                state.calls_left -= u32::from(!has_sockets);
                 state.readers += 1;
                 state.waiting.extend(job.take());
                 drop(state);
@@ -348,8 +351,9 @@ impl SharedInstances {
         job: Job,
         for_sockets: Option<SocketInstance>,
     ) -> Reader {
+        let calls = if for_sockets.is_some() { client.container.sources[source].max_calls() } else { lease.calls_left };
         let state = InboxState {
-            calls_left: lease.calls_left - 1,
+            calls_left: calls - 1,
             readers: 1,
             is_near_call_limit: job.is_near_call_limit(),
             ..InboxState::default()
@@ -567,7 +571,8 @@ async fn call_all(
         })
         .await
     });
-    lease.calls_left = served.await??;
+    // Sockets have a count of their own, which must not prolong the instance's life.
+    lease.calls_left = served.await??.min(lease.calls_left - 1);
     Ok(())
 }
 

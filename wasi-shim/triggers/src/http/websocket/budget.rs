@@ -3,12 +3,10 @@
 //! Clients decide how full these are, so together they get only a quarter of the limit. The first bytes of each buffer are
 //! paid for with the socket: small messages still pass when other sockets have used up the quarter.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
-};
+use std::{pin::Pin, sync::{Arc, atomic::{AtomicU64, Ordering::Relaxed}}, task::{Context, Poll, ready}, time::Duration};
 
 use naru_wasm_engine::{HeldMemory, MemoryAccount};
+use tokio::time::{Sleep, sleep};
 
 use super::fault::SocketFault;
 
@@ -16,6 +14,8 @@ use super::fault::SocketFault;
 const PREPAID: u64 = 4 << 10;
 /// The charge for a socket, which has a decoder and a queue for each direction.
 pub const SOCKET_BYTES: u64 = 4 * PREPAID;
+/// How long a client may keep a buffer charged while the budget is nearly used up.
+const MAX_STALL: Duration = Duration::from_secs(10);
 
 pub struct BufferBudget {
     memory: Arc<MemoryAccount>,
@@ -29,9 +29,34 @@ pub struct BufferCharge {
     held: HeldMemory,
 }
 
+/// Measures for how long a buffer has been charged.
+#[derive(Default)]
+pub struct StallTimer(Option<Pin<Box<Sleep>>>);
+
+impl StallTimer {
+    /// Ready if a buffer of `size` bytes must make way for other sockets.
+    pub fn poll(&mut self, context: &mut Context<'_>, size: usize, budget: &BufferBudget) -> Poll<()> {
+        if size as u64 <= PREPAID {
+            self.0 = None;
+            return Poll::Pending;
+        }
+        loop {
+            ready!(self.0.get_or_insert_with(|| Box::pin(sleep(MAX_STALL))).as_mut().poll(context));
+            self.0 = None;
+            if budget.used.load(Relaxed) > budget.limit() / 4 * 3 {
+                return Poll::Ready(());
+            }
+        }
+    }
+}
+
 impl BufferBudget {
     pub fn new(memory: Arc<MemoryAccount>) -> Arc<Self> {
         Arc::new(Self { memory, used: AtomicU64::new(0) })
+    }
+
+    fn limit(&self) -> u64 {
+        self.memory.limit() / 4
     }
 
     pub fn charge(self: &Arc<Self>) -> BufferCharge {
@@ -45,8 +70,8 @@ impl BufferCharge {
         if more == 0 {
             return Ok(());
         }
-        let BufferBudget { memory, used } = &*self.budget;
-        if used.fetch_add(more, Relaxed) + more > memory.limit() / 4 || self.held.grow(more).is_err() {
+        let used = &self.budget.used;
+        if used.fetch_add(more, Relaxed) + more > self.budget.limit() || self.held.grow(more).is_err() {
             used.fetch_sub(more, Relaxed);
             return Err(SocketFault::OutOfMemory);
         }

@@ -17,12 +17,15 @@ use super::{budget::BufferCharge, fault::SocketFault};
 
 /// The maximum size of a message, in bytes. Some clients send a refused message again for ever, so it is generous.
 const MAX_MESSAGE: usize = 16 << 20;
+/// The maximum payload of a ping, a pong or a close frame, in bytes.
+const MAX_CONTROL_FRAME: usize = 125;
 /// The bytes that tungstenite copies at a time.
 const READ_BYTES: usize = 2 << 10;
 
 pub struct Decoder {
     /// The role of the receiver. A server requires masks, and a client forbids them.
     role: Role,
+    max_message: usize,
     buffer: Vec<u8>,
     /// The bytes of `buffer` that are decoded.
     consumed: usize,
@@ -37,8 +40,10 @@ pub struct Decoder {
 struct FrameSource<'a>(&'a [u8]);
 
 impl Decoder {
-    pub fn new(role: Role, charge: BufferCharge) -> Self {
-        Self { role, buffer: Vec::new(), consumed: 0, incomplete: None, incomplete_bytes: 0, charge }
+    /// `max_message` lowers the maximum size of a message, in bytes.
+    pub fn new(role: Role, charge: BufferCharge, max_message: Option<usize>) -> Self {
+        let max_message = max_message.map_or(MAX_MESSAGE, |max| max.min(MAX_MESSAGE));
+        Self { role, max_message, buffer: Vec::new(), consumed: 0, incomplete: None, incomplete_bytes: 0, charge }
     }
 
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SocketFault> {
@@ -52,7 +57,7 @@ impl Decoder {
         let unread = &self.buffer[self.consumed..];
         let mut cursor = Cursor::new(unread);
         let Some((header, payload)) = FrameHeader::parse(&mut cursor)? else { return Ok(None) };
-        if payload > MAX_MESSAGE as u64 {
+        if payload > self.max_message.max(MAX_CONTROL_FRAME) as u64 {
             return Err(SocketFault::TooLarge);
         }
         let length = (cursor.position() + payload) as usize;
@@ -91,13 +96,14 @@ impl Decoder {
         Ok(message)
     }
 
-    fn size(&self) -> usize {
+    /// The memory of input that is no whole message yet, in bytes.
+    pub fn size(&self) -> usize {
         self.buffer.len() + self.incomplete_bytes
     }
 
     fn new_context(&self) -> Box<WebSocketContext> {
         let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
-        let config = config.max_message_size(Some(MAX_MESSAGE)).max_frame_size(Some(MAX_MESSAGE));
+        let config = config.max_message_size(Some(self.max_message)).max_frame_size(Some(MAX_MESSAGE));
         Box::new(WebSocketContext::new(self.role, Some(config)))
     }
 }

@@ -15,10 +15,12 @@ pub enum SocketFault {
     Malformed(String),
     #[error("a text is not UTF-8")]
     NotUtf8,
-    #[error("a message exceeds 16 MiB")]
+    #[error("a message exceeds 16 MiB, or the route's limit for bodies")]
     TooLarge,
     #[error("the client reads too slowly: 4 MiB of messages wait for it")]
     SlowReader,
+    #[error("the client is slow to send or read a large message, and other sockets need the memory")]
+    Stalled,
     #[error("no memory for a message: those in transit may take a quarter of the container's limit")]
     OutOfMemory,
     #[error("the handler has failed, or has ended without a close frame")]
@@ -56,7 +58,7 @@ impl SocketFault {
             Self::NotUtf8 => (CloseCode::Invalid, "invalid UTF-8", CloseCause::InvalidFrame),
             Self::TooLarge => (CloseCode::Size, "message too large", CloseCause::TooLarge),
             Self::SlowReader => (CloseCode::Policy, "too many unread messages", CloseCause::SlowReader),
-            Self::OutOfMemory => (CloseCode::Again, "the service is overloaded", CloseCause::MemoryLimit),
+            Self::OutOfMemory | Self::Stalled => (CloseCode::Again, "the service is overloaded", CloseCause::MemoryLimit),
             Self::HandlerEnded | Self::HandlerOutput(_) => {
                 (CloseCode::Error, "the service failed", CloseCause::HandlerFailed)
             }

@@ -9,7 +9,7 @@ use hyper::{
     body::{Body as _, Incoming},
     upgrade::OnUpgrade,
 };
-use naru_records::truncated;
+use naru_records::{CALL_CHAIN, MAX_MESSAGE_HEADER, truncated};
 use naru_wasm_engine::HttpBody;
 use tokio_tungstenite::tungstenite::{
     Error, error::ProtocolError, handshake::server::create_response_with_body,
@@ -30,6 +30,7 @@ pub struct Handshake {
     upgrade: OnUpgrade,
     link: LinkOwner,
     path: Box<str>,
+    max_message: Option<usize>,
     /// The headers that the host adds to a 101.
     headers: HeaderMap,
 }
@@ -63,6 +64,9 @@ impl Handshake {
             }
         };
         request.headers_mut().remove(header::CONTENT_LENGTH);
+        // A forged chain would get an instance of its own, and there are few for sockets.
+        request.headers_mut().remove(CALL_CHAIN);
+        let max_message = request.headers_mut().remove(MAX_MESSAGE_HEADER).and_then(|max| max.to_str().ok()?.parse().ok());
         copy_head(request);
         let link = LinkOwner::new(sockets.budget.charge());
         request.extensions_mut().insert(Arc::clone(&link.0));
@@ -70,6 +74,7 @@ impl Handshake {
             upgrade,
             link,
             path: truncated(request.uri().path(), MAX_PATH).into(),
+            max_message,
             headers,
         }))
     }
@@ -79,14 +84,14 @@ impl Handshake {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return None;
         }
-        let Self { upgrade, link, path, mut headers } = self;
+        let Self { upgrade, link, path, max_message, mut headers } = self;
         let ignored =
             [header::CONTENT_LENGTH, header::SEC_WEBSOCKET_EXTENSIONS, header::SEC_WEBSOCKET_ACCEPT];
         for (name, value) in response.headers().iter().filter(|(name, _)| !ignored.contains(name)) {
             let _ = headers.try_append(name, value.clone()); // A full map stays as it is.
         }
         *response.headers_mut() = headers;
-        Some(Box::new(Socket { upgrade, link, path, response: mem::take(response.body_mut()) }))
+        Some(Box::new(Socket { upgrade, link, path, max_message, response: mem::take(response.body_mut()) }))
     }
 }
 

@@ -29,7 +29,7 @@ use tokio_tungstenite::tungstenite::{
     },
 };
 
-use super::{budget::BufferBudget, decoder::Decoder, fault::SocketFault, link::GuestLink, queue::FrameQueue};
+use super::{budget::{BufferBudget, StallTimer}, decoder::Decoder, fault::SocketFault, link::GuestLink, queue::FrameQueue};
 
 /// The bytes that may wait for a client behind the current message. JavaScript's `send` cannot wait.
 const MAX_BACKLOG: usize = 4 << 20;
@@ -60,6 +60,9 @@ pub struct Pump<S> {
     from_client: Option<Decoder>,
     from_guest: Option<Decoder>,
     outbound: FrameQueue,
+    budget: Arc<BufferBudget>,
+    read_stall: StallTimer,
+    write_stall: StallTimer,
     /// The client's last sign of life.
     heard_at: Instant,
     is_write_blocked: bool,
@@ -85,14 +88,17 @@ impl Closing {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
-    pub fn new(stream: S, response: HttpBody, link: Arc<GuestLink>, budget: &Arc<BufferBudget>) -> Self {
+    pub fn new(stream: S, response: HttpBody, link: Arc<GuestLink>, budget: &Arc<BufferBudget>, max_message: Option<usize>) -> Self {
         Self {
             stream,
             response: Some(response),
             link,
-            from_client: Some(Decoder::new(Role::Server, budget.charge())),
-            from_guest: Some(Decoder::new(Role::Client, budget.charge())),
+            from_client: Some(Decoder::new(Role::Server, budget.charge(), max_message)),
+            from_guest: Some(Decoder::new(Role::Client, budget.charge(), None)),
             outbound: FrameQueue::new(budget.charge()),
+            budget: budget.clone(),
+            read_stall: StallTimer::default(),
+            write_stall: StallTimer::default(),
             heard_at: Instant::now(),
             is_write_blocked: false,
             has_input_ended: false,
@@ -175,7 +181,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
     fn poll_transfer(&mut self, context: &mut Context<'_>) -> Poll<Closing> {
         for _ in 0..STEPS_PER_POLL {
             let mut has_progress = false;
-            for step in [Self::poll_client, Self::poll_guest, Self::poll_write] {
+            for step in [Self::poll_client, Self::poll_guest, Self::poll_write, Self::poll_stall] {
                 match step(self, context) {
                     Poll::Ready(Ok(())) => has_progress = true,
                     Poll::Ready(Err(closing)) => return Poll::Ready(closing),
@@ -202,6 +208,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
             Some(Message::Ping(payload)) => self.send(Frame::pong(payload))?,
             message => {
                 if let Some(frame) = message.and_then(data_frame) {
+                    self.read_stall = StallTimer::default();
                     self.link.send(|queue| queue.push(frame))?;
                 }
             }
@@ -261,6 +268,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
         }
         self.outbound.advance(written);
         Poll::Ready(Ok(()))
+    }
+
+    /// Fails if the client holds memory that other sockets need.
+    fn poll_stall(&mut self, context: &mut Context<'_>) -> Step {
+        if self.write_stall.poll(context, self.outbound.size(), &self.budget).is_ready() {
+            self.outbound.abandon();
+        } else {
+            // A client that has to wait for the guest is not to blame.
+            let unread = self.from_client.as_ref().filter(|_| !self.link.is_full()).map_or(0, Decoder::size);
+            ready!(self.read_stall.poll(context, unread, &self.budget));
+        }
+        Poll::Ready(Err(SocketFault::Stalled.into()))
     }
 
     fn send(&mut self, frame: Frame) -> Result<(), Closing> {

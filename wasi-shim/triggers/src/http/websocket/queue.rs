@@ -51,6 +51,11 @@ impl FrameQueue {
         self.is_closed
     }
 
+    /// The bytes in memory.
+    pub fn size(&self) -> usize {
+        self.size
+    }
+
     /// The bytes that are not taken.
     pub fn remaining(&self) -> usize {
         self.size - self.taken

@@ -40,6 +40,8 @@ pub struct Socket {
     pub(super) upgrade: OnUpgrade,
     pub(super) link: LinkOwner,
     pub(super) path: Box<str>,
+    /// The route's limit for the client's messages, in bytes.
+    pub(super) max_message: Option<usize>,
     pub(super) response: HttpBody,
 }
 
@@ -51,9 +53,9 @@ impl Sockets {
 
     /// Serves a socket until it has closed. `closing` is the token of its connection.
     pub async fn serve(&self, socket: Socket, connections: &Connections, closing: &CancellationToken) {
-        let Socket { upgrade, link, path, response } = socket;
+        let Socket { upgrade, link, path, max_message, response } = socket;
         let Ok(stream) = upgrade.await else { return };
-        let mut pump = Pump::new(TokioIo::new(stream), response, link.0.clone(), &self.budget);
+        let mut pump = Pump::new(TokioIo::new(stream), response, link.0.clone(), &self.budget, max_message);
         let held = self.context.memory.hold(SOCKET_BYTES);
         self.open.fetch_add(1, Relaxed);
         self.record(WebSocketEvent::Opened);

@@ -41,7 +41,7 @@ impl Fixture {
             (tokio::io::duplex(64 << 10), mpsc::unbounded::<Vec<u8>>());
         let body = StreamBody::new(chunks.map(|chunk| Ok(http_body::Frame::data(Bytes::from(chunk)))));
         let request = link.0.clone().into_body();
-        let mut pump = Pump::new(server, body.boxed_unsync(), link.0.clone(), &budget);
+        let mut pump = Pump::new(server, body.boxed_unsync(), link.0.clone(), &budget, None);
         tokio::spawn(async move {
             let closing = pump.serve().await;
             pump.close(closing).await;
@@ -209,6 +209,26 @@ async fn a_message_takes_memory_as_it_arrives_and_at_most_a_quarter() {
     assert!((MIB / 4..MIB / 2).contains(&(socket.memory.used() as usize)));
     socket.client.write_all(&message[MIB / 2..]).await.unwrap();
     socket.both_expect_close(1013).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_message_keeps_its_memory_only_while_others_have_enough() {
+    for (size, is_closed) in [(MIB / 2, false), (MIB * 7 / 8, true)] {
+        let mut socket = Fixture::with_memory(4 * MIB);
+        socket.client.write_all(&masked(BINARY, &vec![0; MIB])[..size]).await.unwrap();
+        sleep(Duration::from_secs(11)).await;
+        assert_eq!(socket.memory.used() == 0, is_closed);
+        if is_closed {
+            socket.both_expect_close(1013).await;
+        }
+
+        let unread = Fixture::with_memory(4 * MIB);
+        unread.guest_sends(BINARY, &vec![0; size]);
+        sleep(Duration::from_secs(9)).await;
+        assert_ne!(unread.memory.used(), 0);
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(unread.memory.used() == 0, is_closed);
+    }
 }
 
 #[tokio::test(start_paused = true)]

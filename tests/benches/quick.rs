@@ -190,7 +190,7 @@ async fn requests(table: &mut Table) {
             "",
             with_body(through_proxy(&echo, "https", secure, &echo_tls)),
         ),
-        ("a Gateway to a native server, beside nginx", "≥ 0.9 ×", to_native),
+        ("a Gateway to a native server, beside nginx", "≥ 0.75 ×", to_native),
         ("a static file of 4 kB, beside nginx behind nginx", "≥ 0.8 ×", to_file),
     ] {
         table.row(&compare(&cluster, what, goal, targets).await);

@@ -19,7 +19,8 @@ use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_network::ActiveRequest;
 use naru_records::{
-    CLIENT_HEADER, DELIVERY_TOKEN, MAX_MESSAGE_HEADER, REQUEST_ID, TraceId, failure_response, is_grpc, is_reserved_path,
+    CLIENT_HEADER, DELIVERY_TOKEN, MAX_MESSAGE_HEADER, REQUEST_ID, TraceId, failure_response, is_grpc,
+    is_reserved_path,
 };
 use naru_routing::{Retry, entrance};
 use naru_shares::Permit;

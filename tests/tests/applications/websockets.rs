@@ -71,9 +71,7 @@ async fn a_socket_wakes_its_application_is_counted_once_and_ends_with_its_versio
     let (project, file) = (JavaScriptProject::start("echo"), sample("websocket"));
     std::fs::copy(file, project.dir.join("echo.wasm")).unwrap();
     project.write("naru.toml", "build.output = 'echo.wasm'\nlimits.body-size = '1Ki'");
-    let deploy = |variable: &str| {
-        project.deploy(&["--name=echo", "--idle-timeout=1s", "--env", variable])
-    };
+    let deploy = |variable: &str| project.deploy(&["--name=echo", "--idle-timeout=1s", "--env", variable]);
     let site = deploy("VERSION=1");
     wait_for_status(&project, "idle", 0).await;
     let closed = tokio::spawn(close_code(connect(&site, gateway(&site)).await));

@@ -351,7 +351,11 @@ impl SharedInstances {
         job: Job,
         for_sockets: Option<SocketInstance>,
     ) -> Reader {
-        let calls = if for_sockets.is_some() { client.container.sources[source].max_calls() } else { lease.calls_left };
+        let calls = if for_sockets.is_some() {
+            client.container.sources[source].max_calls()
+        } else {
+            lease.calls_left
+        };
         let state = InboxState {
             calls_left: calls - 1,
             readers: 1,

@@ -3,7 +3,15 @@
 //! Clients decide how full these are, so together they get only a quarter of the limit. The first bytes of each buffer are
 //! paid for with the socket: small messages still pass when other sockets have used up the quarter.
 
-use std::{pin::Pin, sync::{Arc, atomic::{AtomicU64, Ordering::Relaxed}}, task::{Context, Poll, ready}, time::Duration};
+use std::{
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
 use naru_wasm_engine::{HeldMemory, MemoryAccount};
 use tokio::time::{Sleep, sleep};

@@ -43,7 +43,15 @@ impl Decoder {
     /// `max_message` lowers the maximum size of a message, in bytes.
     pub fn new(role: Role, charge: BufferCharge, max_message: Option<usize>) -> Self {
         let max_message = max_message.map_or(MAX_MESSAGE, |max| max.min(MAX_MESSAGE));
-        Self { role, max_message, buffer: Vec::new(), consumed: 0, incomplete: None, incomplete_bytes: 0, charge }
+        Self {
+            role,
+            max_message,
+            buffer: Vec::new(),
+            consumed: 0,
+            incomplete: None,
+            incomplete_bytes: 0,
+            charge,
+        }
     }
 
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SocketFault> {

@@ -58,7 +58,9 @@ impl SocketFault {
             Self::NotUtf8 => (CloseCode::Invalid, "invalid UTF-8", CloseCause::InvalidFrame),
             Self::TooLarge => (CloseCode::Size, "message too large", CloseCause::TooLarge),
             Self::SlowReader => (CloseCode::Policy, "too many unread messages", CloseCause::SlowReader),
-            Self::OutOfMemory | Self::Stalled => (CloseCode::Again, "the service is overloaded", CloseCause::MemoryLimit),
+            Self::OutOfMemory | Self::Stalled => {
+                (CloseCode::Again, "the service is overloaded", CloseCause::MemoryLimit)
+            }
             Self::HandlerEnded | Self::HandlerOutput(_) => {
                 (CloseCode::Error, "the service failed", CloseCause::HandlerFailed)
             }

@@ -29,7 +29,13 @@ use tokio_tungstenite::tungstenite::{
     },
 };
 
-use super::{budget::{BufferBudget, StallTimer}, decoder::Decoder, fault::SocketFault, link::GuestLink, queue::FrameQueue};
+use super::{
+    budget::{BufferBudget, StallTimer},
+    decoder::Decoder,
+    fault::SocketFault,
+    link::GuestLink,
+    queue::FrameQueue,
+};
 
 /// The bytes that may wait for a client behind the current message. JavaScript's `send` cannot wait.
 const MAX_BACKLOG: usize = 4 << 20;
@@ -88,7 +94,13 @@ impl Closing {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
-    pub fn new(stream: S, response: HttpBody, link: Arc<GuestLink>, budget: &Arc<BufferBudget>, max_message: Option<usize>) -> Self {
+    pub fn new(
+        stream: S,
+        response: HttpBody,
+        link: Arc<GuestLink>,
+        budget: &Arc<BufferBudget>,
+        max_message: Option<usize>,
+    ) -> Self {
         Self {
             stream,
             response: Some(response),

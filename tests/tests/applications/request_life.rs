@@ -163,6 +163,11 @@ impl Row<'_> {
         let duration = Duration::from_micros(quiet["durationMicros"].as_u64().unwrap());
         assert!(start(&quiet) + duration < start(&meanwhile), "{quiet} {meanwhile}");
 
+        for record in self.telemetry("requests").await {
+            let is_error = record["status"] != 200 || !record["failure"].is_null();
+            assert!(record["path"] != self.path("impatient") || is_error, "a broken response: {record}");
+        }
+
         // After their client has left, the guests trap or return errors.
         for record in self.telemetry("requests").await {
             assert!(

@@ -107,6 +107,13 @@ impl RequestReport {
         self.life.set_end(end);
     }
 
+    /// Records that the guest has broken off its response. An earlier failure, such as a trap, takes precedence.
+    pub fn fail_body(&self, error: &Error) {
+        if let Some(record) = self.record.upgrade() {
+            record.fail(RequestFailure::new("guest_error", &format!("the response's body failed: {error}"), ""));
+        }
+    }
+
     /// Converts the request's body for the guest. The record learns if it breaks off.
     pub fn upload(&self, body: HttpBody) -> WasiBody {
         let record = if self.client.caller.is_delivery() { Weak::new() } else { self.record.clone() };

@@ -43,6 +43,8 @@ pub struct ResponseBody<W: BodyWriter> {
     left: Option<u64>,
     /// The bytes of a declared length that the guest has not written yet. A server reads no further than that.
     unwritten: Option<u64>,
+    /// A WebSocket reports its own end.
+    is_socket: bool,
     report: Arc<RequestReport>,
     writer: W,
 }
@@ -59,9 +61,10 @@ impl<W: BodyWriter> ResponseBody<W> {
             || matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         let declared = || response.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
         let unwritten: Option<u64> = if has_no_body { Some(0) } else { declared() };
+        let is_socket = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         response.map(|body| {
             let mut written =
-                Self { body, ahead: VecDeque::new(), left: None, unwritten, report: report.clone(), writer };
+                Self { body, ahead: VecDeque::new(), left: None, unwritten, is_socket, report: report.clone(), writer };
             if may_measure {
                 written.measure(&mut Context::from_waker(Waker::noop()));
             }
@@ -93,6 +96,9 @@ impl<W: BodyWriter> ResponseBody<W> {
 
     fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<Option<Read>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let Some(Err(error)) = &frame && !self.is_socket && self.unwritten != Some(0) {
+            self.report.fail_body(error);
+        }
         match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
             Some(data) => {
                 self.unwritten = self.unwritten.map(|bytes| bytes.saturating_sub(data.len() as u64));

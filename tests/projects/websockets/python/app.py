@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import multiprocessing.synchronize  # noqa: F401 - Quart imports it, too.
 from urllib.parse import parse_qs
 from urllib.request import ProxyHandler, build_opener
 

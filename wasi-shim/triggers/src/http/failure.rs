@@ -110,7 +110,11 @@ impl RequestReport {
     /// Records that the guest has broken off its response. An earlier failure, such as a trap, takes precedence.
     pub fn fail_body(&self, error: &Error) {
         if let Some(record) = self.record.upgrade() {
-            record.fail(RequestFailure::new("guest_error", &format!("the response's body failed: {error}"), ""));
+            record.fail(RequestFailure::new(
+                "guest_error",
+                &format!("the response's body failed: {error}"),
+                "",
+            ));
         }
     }
 

@@ -63,8 +63,15 @@ impl<W: BodyWriter> ResponseBody<W> {
         let unwritten: Option<u64> = if has_no_body { Some(0) } else { declared() };
         let is_socket = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         response.map(|body| {
-            let mut written =
-                Self { body, ahead: VecDeque::new(), left: None, unwritten, is_socket, report: report.clone(), writer };
+            let mut written = Self {
+                body,
+                ahead: VecDeque::new(),
+                left: None,
+                unwritten,
+                is_socket,
+                report: report.clone(),
+                writer,
+            };
             if may_measure {
                 written.measure(&mut Context::from_waker(Waker::noop()));
             }
@@ -96,7 +103,10 @@ impl<W: BodyWriter> ResponseBody<W> {
 
     fn poll_body(&mut self, context: &mut Context<'_>) -> Poll<Option<Read>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(Err(error)) = &frame && !self.is_socket && self.unwritten != Some(0) {
+        if let Some(Err(error)) = &frame
+            && !self.is_socket
+            && self.unwritten != Some(0)
+        {
             self.report.fail_body(error);
         }
         match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {

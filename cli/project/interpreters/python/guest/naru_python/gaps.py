@@ -6,6 +6,7 @@ import importlib.machinery
 import sys
 import threading
 import time
+import types
 
 from . import hashes, outgoing, propagation, volumes, wsgi
 from .event_loop import EventLoop
@@ -15,7 +16,6 @@ DOCKERFILE = "deploy the project with a Dockerfile"
 
 MISSING_MODULES = {
     "_ctypes": f"Naru's Python has no ctypes: {DOCKERFILE}",
-    "_multiprocessing": f"Naru's Python cannot start processes: {DOCKERFILE}",
 }
 
 
@@ -34,11 +34,25 @@ def install():
     outgoing.install()
     propagation.install()
     dbapi.install()
+    sys.modules["_multiprocessing"] = _multiprocessing()
     sys.meta_path.insert(0, _Finder())
 
 
 def _refuse_thread(thread):
     raise NoThreadsError(f"Naru's Python has no threads: use a queue or a schedule, or {DOCKERFILE}")
+
+
+def _multiprocessing():
+    """Fails on use and not on import, since libraries such as Quart import the types of `multiprocessing` for annotations."""
+
+    def refuse(*arguments):
+        # `multiprocessing.Lock()` raises the same type on any platform without semaphores.
+        raise ImportError(f"Naru's Python cannot start processes: {DOCKERFILE}")
+
+    module = types.ModuleType("_multiprocessing")
+    module.SemLock = type("SemLock", (), {"SEM_VALUE_MAX": 1, "__init__": refuse})
+    module.sem_unlink = refuse
+    return module
 
 
 def _run_inline(to_thread):

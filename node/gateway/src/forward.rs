@@ -437,7 +437,7 @@ impl Exchange<'_> {
             *route_request.permit.lock() = None;
             match upgraded {
                 Ok((client, backend)) => {
-                    relay(TokioIo::new(client), TokioIo::new(backend), &session, is_websocket).await
+                    relay(TokioIo::new(client), TokioIo::new(backend), &session, is_websocket).await;
                 }
                 Err(error) => tracing::debug!(%error, "a connection did not change its protocol"),
             }

@@ -12,6 +12,7 @@
 mod base_image; // Pulls the images on which servers are built.
 mod checks; // Validates the values of settings.
 pub mod dotenv;
+mod environment; // The namespaces of environments.
 mod flags; // The flags that override `naru.toml`.
 mod gitignore;
 mod needs; // From a project and flags to an application's spec.
@@ -25,6 +26,7 @@ mod template; // The projects of `naru new`.
 mod user_cache;
 mod watch; // Notices changed files, for `naru dev`.
 
+pub use environment::{EnvironmentError, environment_namespace};
 pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
 pub use naru_wasm_spin::NATS_URL;
 pub use needs::{Existing, Inputs, Needs, Source, Target, claim_secrets, names_outside_stores};

@@ -12,8 +12,7 @@ use naru_data_client::{
 };
 use naru_error_chain::find_cause;
 
-pub use crate::args::DataTarget;
-use crate::cluster;
+use crate::{args::TargetArgs, cluster};
 
 /// The time in which a request is repeated. It covers leaving a frozen member, and an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -33,24 +32,13 @@ pub struct ApiService {
     path: String,
 }
 
-impl DataTarget {
+impl TargetArgs {
     /// Never turns to another cluster because the intended one is down: these commands can delete data.
     pub async fn connect(&self) -> anyhow::Result<Connected> {
         let cluster = cluster::running(self.cluster.kubeconfig.as_deref()).await?.without_retries()?;
-        let namespace =
-            self.cluster.namespace.clone().unwrap_or_else(|| cluster.config.default_namespace.clone());
+        let namespace = self.cluster.namespace_or(&cluster.config.default_namespace)?;
         let service = Arc::new(ApiService::new(cluster.client.clone(), &namespace));
         Ok(Connected { client: cluster.client, namespace, service })
-    }
-
-    /// The value of `--app`, or the name of the project in the current directory.
-    pub fn application(&self) -> anyhow::Result<String> {
-        self.cluster.application(self.app.as_deref())
-    }
-
-    /// As [`DataTarget::application`], but `None` if no flag names one, and the directory has no project.
-    pub fn optional_application(&self) -> anyhow::Result<Option<String>> {
-        Ok(self.cluster.chosen_application(self.app.as_deref())?.or_else(|| self.application().ok()))
     }
 }
 

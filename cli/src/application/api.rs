@@ -27,7 +27,7 @@ use super::{
     route::HttpRoute,
 };
 use crate::{
-    args::NamespaceArgs,
+    args::{NamespaceArgs, TargetArgs},
     cluster::{self, Cluster},
     output,
 };
@@ -53,7 +53,7 @@ pub struct ApplicationApi {
 /// Connects to the cluster that the flags choose. Also returns the namespace.
 pub async fn connect(args: &NamespaceArgs) -> anyhow::Result<(Cluster, String)> {
     let cluster = cluster::running_or_own(args.kubeconfig.as_deref()).await?.without_retries()?;
-    let namespace = args.namespace.clone().unwrap_or_else(|| cluster.config.default_namespace.clone());
+    let namespace = args.namespace_or(&cluster.config.default_namespace)?;
     Ok((cluster, namespace))
 }
 
@@ -62,10 +62,9 @@ impl ApplicationApi {
         Self { client: cluster.client.clone(), application, server: cluster.config.cluster_url.clone() }
     }
 
-    /// Without `name`, the application is that of the project in the current directory.
-    pub async fn connect(args: &NamespaceArgs, name: Option<&str>) -> anyhow::Result<Self> {
-        let name = args.application(name)?;
-        let (cluster, namespace) = connect(args).await?;
+    pub async fn connect(target: &TargetArgs) -> anyhow::Result<Self> {
+        let name = target.application()?;
+        let (cluster, namespace) = connect(&target.cluster).await?;
         let application = ApplicationName::new(&namespace, &name)
             .map_err(|error| anyhow!("{name:?} is not the name of an application: {error}"))?;
         Ok(Self::new(&cluster, application))

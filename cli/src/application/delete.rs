@@ -36,9 +36,9 @@ const CONCURRENT_DELETES: usize = 32;
 pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     if args.data {
         // Fails where the cluster that the user means may be another one.
-        crate::cluster::running(args.cluster.kubeconfig.as_deref()).await?;
+        crate::cluster::running(args.target.flags().cluster.kubeconfig.as_deref()).await?;
     }
-    let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
+    let api = ApplicationApi::connect(&args.target.flags()).await?;
     let (name, record) = (&api.application.name, data_record(&api.application));
     let application = api.stored().await?;
     let has_record = api.list::<ConfigMap>().await?.iter().any(|map| map.name() == record.name());

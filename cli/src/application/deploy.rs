@@ -50,8 +50,7 @@ struct Written {
     secrets_version: Option<String>,
 }
 
-pub async fn deploy(mut args: DeployArgs) -> anyhow::Result<()> {
-    args.name = args.name.as_deref().map(|name| args.cluster.application(Some(name))).transpose()?;
+pub async fn deploy(args: DeployArgs) -> anyhow::Result<()> {
     let interrupt = signals::shutdown_token()?;
     let written = interrupt.run_until_cancelled(write_any_kind(&args)).await.context("interrupted")??;
     let Some(Written { api, application, secrets_version }) = written else { return Ok(()) };
@@ -77,7 +76,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     let (cluster, namespace) = match api::connect(&args.cluster).await {
         Ok((cluster, namespace)) => (Some(cluster), namespace),
         Err(error) if args.dry_run && error.is::<NotRunning>() => {
-            (None, args.cluster.namespace.clone().unwrap_or_else(|| "default".into()))
+            (None, args.cluster.namespace_or("default")?)
         }
         Err(error) => return Err(error),
     };

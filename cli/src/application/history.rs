@@ -30,7 +30,7 @@ struct VersionSummary<'a> {
 }
 
 pub async fn history(args: HistoryArgs) -> anyhow::Result<()> {
-    let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
+    let api = ApplicationApi::connect(&args.target.flags()).await?;
     let status = api.existing().await?.status.unwrap_or_default();
     let rows = summaries(&status);
     if let OutputFormat::Json = args.output {

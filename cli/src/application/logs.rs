@@ -30,7 +30,7 @@ struct LogReader {
 }
 
 pub async fn logs(args: LogsArgs) -> anyhow::Result<()> {
-    let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
+    let api = ApplicationApi::connect(&args.target.flags()).await?;
     // Nodes may still have the lines of a deleted application of the same name.
     let created_at = created_at(&api).await?;
     let mut readers = [Track::Stable, Track::Canary]

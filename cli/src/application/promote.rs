@@ -11,7 +11,7 @@ use super::{
 use crate::args::PromoteArgs;
 
 pub async fn promote(args: PromoteArgs) -> anyhow::Result<()> {
-    let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
+    let api = ApplicationApi::connect(&args.target.flags()).await?;
     let (name, current) = (&api.application.name, api.existing().await?);
     ensure!(current.spec.canary.is_some(), "{name} has no canary: start one with `naru deploy --canary 10`");
     let mut wanted = rollout::observed(&api, current).await?;

@@ -9,7 +9,7 @@ use super::{api::ApplicationApi, progress::Goal, rollout};
 use crate::{args::RollbackArgs, output};
 
 pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
-    let api = ApplicationApi::connect(&args.cluster, args.name.as_deref()).await?;
+    let api = ApplicationApi::connect(&args.target.flags()).await?;
     let (name, current) = (&api.application.name, rollout::observed(&api, api.existing().await?).await?);
     let record = target(&current, args.to).with_context(|| format!("cannot roll {name} back"))?;
     let canary = replaced_canary(&current).filter(|_| args.to.is_none());

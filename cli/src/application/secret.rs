@@ -13,15 +13,12 @@ use super::{
     progress::{self, Goal},
     rollout, secret_input,
 };
-use crate::{
-    args::{SecretCommand, SecretTargetArgs},
-    output,
-};
+use crate::{args::SecretCommand, output};
 
 pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
     match command {
         SecretCommand::Set { secrets, env_file, wait, target } => {
-            let api = connect(&target).await?;
+            let api = ApplicationApi::connect(&target).await?;
             let mut values = EnvironmentArgs { env: Vec::new(), env_file }.variables()?;
             values
                 .iter()
@@ -32,14 +29,10 @@ pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
             change(&api, &values, &[], wait.timeout).await
         }
         SecretCommand::Rm { names, wait, target } => {
-            change(&connect(&target).await?, &BTreeMap::new(), &names, wait.timeout).await
+            change(&ApplicationApi::connect(&target).await?, &BTreeMap::new(), &names, wait.timeout).await
         }
-        SecretCommand::Ls { target } => list(&connect(&target).await?).await,
+        SecretCommand::Ls { target } => list(&ApplicationApi::connect(&target).await?).await,
     }
-}
-
-async fn connect(target: &SecretTargetArgs) -> anyhow::Result<ApplicationApi> {
-    ApplicationApi::connect(&target.cluster, target.app.as_deref()).await
 }
 
 async fn list(api: &ApplicationApi) -> anyhow::Result<()> {

@@ -6,8 +6,8 @@ use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use naru_access::auth::JoinPurpose;
 
 use super::{
-    application::NamespaceArgs,
-    values::{OutputFormat, duration},
+    target::NamespaceArgs,
+    values::{OutputFormat, duration, non_empty},
 };
 
 #[derive(Debug, Subcommand)]
@@ -41,7 +41,7 @@ pub struct RestoreArgs {
     )]
     pub data_dir: Option<PathBuf>,
     /// Restore only the databases, blobs, messages and key-value stores of this application, in the running cluster.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = non_empty)]
     pub app: Option<String>,
     /// Replace the application's data without a confirmation.
     #[arg(short, long)]

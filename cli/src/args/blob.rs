@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use super::data::DataTarget;
+use super::target::TargetArgs;
 
 #[derive(Debug, Subcommand)]
 pub enum BlobCommand {
@@ -13,6 +13,6 @@ pub enum BlobCommand {
         /// The directory to create.
         dir: PathBuf,
         #[command(flatten)]
-        target: DataTarget,
+        target: TargetArgs,
     },
 }

@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Subcommand};
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
-use super::data::DataTarget;
+use super::target::TargetArgs;
 
 #[derive(Debug, Subcommand)]
 pub enum DbCommand {
@@ -13,7 +13,7 @@ pub enum DbCommand {
     #[command(alias = "list")]
     Ls {
         #[command(flatten)]
-        target: DataTarget,
+        target: TargetArgs,
     },
     /// Run SQL statements. Rows are printed as a table on a terminal, and else as lines with tabs between the values.
     Sql {
@@ -73,7 +73,7 @@ pub struct DatabaseArgs {
     #[arg(long = "database", value_name = "LABEL", default_value = "default")]
     pub label: String,
     #[command(flatten)]
-    pub target: DataTarget,
+    pub target: TargetArgs,
 }
 
 /// The value of `--at`.

@@ -5,7 +5,10 @@ use std::time::Duration;
 use clap::{Args, ValueEnum, value_parser};
 use naru_project::DeploymentArgs;
 
-use super::{application::NamespaceArgs, values::duration};
+use super::{
+    target::NamespaceArgs,
+    values::{duration, non_empty},
+};
 
 #[derive(Debug, Args)]
 pub struct DeployArgs {
@@ -13,7 +16,7 @@ pub struct DeployArgs {
     #[arg(value_name = "DIR|FILE|IMAGE", default_value = ".")]
     pub source: String,
     /// The application's name [default: that of the project, file or image].
-    #[arg(long)]
+    #[arg(long = "app", visible_alias = "name", value_parser = non_empty)]
     pub name: Option<String>,
     /// Deploy the result of an earlier build.
     #[arg(long)]

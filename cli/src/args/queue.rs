@@ -5,7 +5,7 @@ use std::{ffi::OsString, time::Duration};
 use clap::Subcommand;
 use naru_data_client::Id;
 
-use super::data::DataTarget;
+use super::target::TargetArgs;
 use super::values::{OutputFormat, name, period};
 
 #[derive(Debug, Subcommand)]
@@ -14,7 +14,7 @@ pub enum QueueCommand {
     #[command(alias = "list")]
     Ls {
         #[command(flatten)]
-        target: DataTarget,
+        target: TargetArgs,
     },
     /// Send a message, and print its id. For a schedule, this runs it now.
     Send {
@@ -31,7 +31,7 @@ pub enum QueueCommand {
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
         #[command(flatten)]
-        target: DataTarget,
+        target: TargetArgs,
     },
     /// List the messages that have used up their attempts. They are kept for 14 days.
     Failed {
@@ -42,7 +42,7 @@ pub enum QueueCommand {
         #[arg(short, long, value_name = "FORMAT", default_value = "table")]
         output: OutputFormat,
         #[command(flatten)]
-        target: DataTarget,
+        target: TargetArgs,
     },
     /// Give failed messages new attempts.
     Retry {
@@ -52,7 +52,7 @@ pub enum QueueCommand {
         /// The id of one message [default: all that have failed].
         id: Option<Id>,
         #[command(flatten)]
-        target: DataTarget,
+        target: TargetArgs,
     },
     /// Delete the messages of a queue. You cannot undo this.
     Purge {
@@ -66,6 +66,6 @@ pub enum QueueCommand {
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
-        target: DataTarget,
+        target: TargetArgs,
     },
 }

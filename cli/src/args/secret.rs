@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
-use super::application::{NamespaceArgs, WaitArgs};
+use super::{application::WaitArgs, target::TargetArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum SecretCommand {
@@ -19,12 +19,12 @@ pub enum SecretCommand {
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
-        target: SecretTargetArgs,
+        target: TargetArgs,
     },
     /// List the names of the secrets.
     Ls {
         #[command(flatten)]
-        target: SecretTargetArgs,
+        target: TargetArgs,
     },
     /// Remove secrets, and wait until no version that serves has them.
     Rm {
@@ -34,16 +34,6 @@ pub enum SecretCommand {
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
-        target: SecretTargetArgs,
+        target: TargetArgs,
     },
-}
-
-/// Chooses the application whose secrets are meant.
-#[derive(Debug, Args)]
-pub struct SecretTargetArgs {
-    /// The application [default: that of the project in this directory].
-    #[arg(long, value_name = "NAME")]
-    pub app: Option<String>,
-    #[command(flatten)]
-    pub cluster: NamespaceArgs,
 }

@@ -4,19 +4,16 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::{application::NamespaceArgs, values::duration};
+use super::{target::TargetArgs, values::duration};
 
 #[derive(Debug, Args)]
 pub struct TaskArgs {
     /// A program of the image and its arguments, such as `python manage.py migrate`. No shell reads them.
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub command: Vec<String>,
-    /// The application [default: that of the project in this directory].
-    #[arg(long, value_name = "NAME")]
-    pub app: Option<String>,
     /// The time after which the cluster stops the command.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
     pub timeout: Duration,
     #[command(flatten)]
-    pub cluster: NamespaceArgs,
+    pub target: TargetArgs,
 }

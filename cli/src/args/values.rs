@@ -43,6 +43,11 @@ impl fmt::Display for NetworkMode {
     }
 }
 
+/// Refuses the empty text of an unset shell variable, which must not choose a default.
+pub(super) fn non_empty(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() { Err("must not be empty".into()) } else { Ok(text.into()) }
+}
+
 /// Parses the name of a node or member.
 pub(super) fn name(text: &str) -> Result<String, String> {
     let is_valid = naru_model::validation::names::is_dns1123_subdomain(text);

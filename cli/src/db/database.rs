@@ -11,8 +11,8 @@ use naru_data_client::{
 };
 
 use crate::{
-    args::DatabaseArgs,
-    data::{Connected, DataTarget},
+    args::{DatabaseArgs, TargetArgs},
+    data::Connected,
     progress::human_size,
 };
 
@@ -21,7 +21,7 @@ pub struct Database<'a> {
     pub name: DatabaseName,
     /// Whether its owner is an Application that the user can see.
     pub is_deployed: bool,
-    target: &'a DataTarget,
+    target: &'a TargetArgs,
 }
 
 impl<'a> Database<'a> {
@@ -36,7 +36,7 @@ impl<'a> Database<'a> {
         Self::named(self.target, DatabaseName { owner: owner.into(), label: label.into() }).await
     }
 
-    async fn named(target: &'a DataTarget, name: DatabaseName) -> anyhow::Result<Self> {
+    async fn named(target: &'a TargetArgs, name: DatabaseName) -> anyhow::Result<Self> {
         name.check()?;
         let cluster = target.connect().await?;
         let applications = Api::<Application>::namespaced(cluster.client.clone(), &cluster.namespace);

@@ -19,8 +19,7 @@ use naru_data_client::{Error, Request, Response, databases::DatabaseOperation};
 
 use self::database::{Database, size, time};
 use crate::{
-    args::{DatabaseArgs, DbCommand},
-    data::DataTarget,
+    args::{DatabaseArgs, DbCommand, TargetArgs},
     output,
     progress::human_size,
 };
@@ -45,7 +44,7 @@ pub async fn run(command: DbCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn list(target: &DataTarget) -> anyhow::Result<()> {
+async fn list(target: &TargetArgs) -> anyhow::Result<()> {
     let (cluster, owner) = (target.connect().await?, target.optional_application()?);
     let listed = cluster.service.call(Request::ListDatabases(owner.clone())).await;
     let Response::Databases(databases) = listed.context("cannot list the databases")? else {

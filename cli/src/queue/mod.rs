@@ -19,8 +19,8 @@ use naru_data_client::{
 
 use self::name::{Member, member};
 use crate::{
-    args::{OutputFormat, QueueCommand},
-    data::{Connected, DataTarget},
+    args::{OutputFormat, QueueCommand, TargetArgs},
+    data::Connected,
     output,
 };
 
@@ -66,7 +66,7 @@ pub async fn status_lines(
 }
 
 impl Queues {
-    async fn connect(target: &DataTarget) -> anyhow::Result<Self> {
+    async fn connect(target: &TargetArgs) -> anyhow::Result<Self> {
         let application = target.optional_application()?;
         Ok(Self { cluster: target.connect().await?, application })
     }

@@ -24,9 +24,7 @@ pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
             &shutdown,
         ),
         SnapshotCommand::Restore(args) => match &args {
-            RestoreArgs { app: Some(name), .. } => {
-                application::restore(&args, &args.cluster.application(Some(name))?, &shutdown).await
-            }
+            RestoreArgs { app: Some(name), .. } => application::restore(&args, name, &shutdown).await,
             RestoreArgs { data_dir: Some(dir), .. } => {
                 unless_interrupted(restore::restore(&args, dir, &shutdown).await, &shutdown)
             }

@@ -78,6 +78,10 @@ pub struct ApplicationSpec {
     /// Deletes the pods of an idle WebAssembly service, too. Its next request then needs the control plane.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub scale_to_zero: bool,
+    /// Stops all pods, and keeps requests, schedules and messages from starting any. Data, secrets and hosts stay. A new
+    /// version waits until this field is removed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     /// The queues to which the program sends messages, and whose messages it handles. Each becomes the Queue `NAME.QUEUE`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<ApplicationQueue>,

@@ -18,6 +18,8 @@ pub mod conditions {
     pub const AVAILABLE: &str = "Available";
     /// Waiting may be enough. The message says for what.
     pub const PROGRESSING: &str = "Progressing";
+    /// The spec says `stopped`, and all pods have exited. Until they have, the reason is `Progressing`.
+    pub const STOPPED: &str = "Stopped";
     /// The spec's version has failed, and the last good one serves, if there is one. Final until the spec or a secret changes.
     pub const VERSION_FAILED: &str = "VersionFailed";
     /// A good version does not start with the current secrets. Its earlier pods serve as long as they last.

@@ -20,7 +20,8 @@ use crate::{
 };
 
 pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
-    let (cluster, namespace) = api::connect(&args.cluster).await?;
+    let target = args.target.flags();
+    let (cluster, namespace) = api::connect(&target.cluster).await?;
     let mut has_leader = true;
     let objects = match NamespaceObjects::read(&cluster.client, &namespace, ListParams::default()).await {
         Err(error) if has_no_leader(&error) => {
@@ -36,10 +37,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     };
     crate::member::warn_of_problems(&cluster.client).await;
     let mut rows = rows::rows(&objects);
-    let chosen = args
-        .cluster
-        .chosen_application(args.name.as_deref())?
-        .map(|name| ApplicationName { namespace: namespace.clone(), name });
+    let chosen = target.app.map(|name| ApplicationName { namespace: namespace.clone(), name });
     if let Some(chosen) = &chosen {
         rows.retain(|row| row.name == chosen.name);
         if rows.is_empty() {

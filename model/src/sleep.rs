@@ -7,6 +7,9 @@ use crate::duration;
 /// The workload annotation that sets the idle time after which it scales to zero: `30s`.
 pub const IDLE_TIMEOUT: &str = "autoscaling.naru.dev/idle-timeout";
 
+/// The workload annotation with a time in RFC 3339. Until then, the workload is awake even without requests.
+pub const AWAKE_UNTIL: &str = "autoscaling.naru.dev/awake-until";
+
 /// The label on the EndpointSlices of a workload that scales to zero. While they have no endpoints, connections to the
 /// Service wait and trigger a wake-up request to the control plane.
 pub const WAKES_UP: &str = "autoscaling.naru.dev/wakes-up";

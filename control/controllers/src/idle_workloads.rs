@@ -197,11 +197,16 @@ impl Controller for IdleWorkloads {
             let about = reference_to(entry, view.cache);
             Write::from(action).reported(Report { about, success: Some(event), failure: None })
         };
+        let held_for = sleeper.awake_until.map(|time| until(time, view.now)).unwrap_or_default();
         match (scale.spec_replicas, is_wanted) {
             (0, true) => {
                 let message = "A connection to one of its Services waits for a pod";
                 plan.then([scale_to(1, Event::normal("WokenUp", message))]);
             }
+            (0, false) if !held_for.is_zero() => {
+                plan.then([scale_to(1, Event::normal("WokenUp", "A command needs a pod"))]);
+            }
+            (_, false) if !held_for.is_zero() => plan.requeue_after(held_for.min(sleeper.idle_timeout)),
             (0, false) => plan.then(services().flat_map(|service| warn_of_ingresses(&service, view.cache))),
             (_, true) => {
                 plan.requeue_after(sleeper.idle_timeout.min(ACKNOWLEDGE_TIMEOUT));
@@ -499,6 +504,29 @@ mod tests {
         assert!(is_deleted_after(&mut cluster, "stranded", "birch", 2));
         assert!(!is_deleted_after(&mut cluster, "successor", "birch", 10));
         assert!(!is_deleted_after(&mut cluster, "new", "cedar", 1));
+    }
+
+    #[test]
+    fn a_client_wakes_a_workload_and_keeps_it_awake_for_a_time() {
+        let mut cluster = cluster_with_web("30s");
+        let node = Arc::new(Amber(Mutex::new((cluster.now, 1000))));
+        let controller = controller(node.clone());
+        let time = (cluster.now + SignedDuration::from_secs(100)).to_string();
+        cluster.edit::<Deployment>("default", "web", |web| {
+            web.spec.replicas = Some(0);
+            web.metadata
+                .annotations
+                .get_or_insert_default()
+                .insert(naru_model::sleep::AWAKE_UNTIL.into(), time);
+        });
+        for (seconds, replicas) in [(0, 1), (99, 1), (1, 0)] {
+            cluster.advance(seconds);
+            node.0.lock().0 = cluster.now;
+            for _ in 0..3 {
+                cluster.reconcile(&controller, &key_of::<Deployment>("default", "web"));
+            }
+            assert_eq!(cluster.get::<Deployment>("default", "web").spec.replicas, Some(replicas));
+        }
     }
 
     #[test]

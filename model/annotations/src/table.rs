@@ -171,6 +171,8 @@ pub const SETTINGS: &[Setting] = &[
     own("deploy.naru.dev/serves", Field::Other("readiness gate"), POD, "Never true, so the pod of a task gets no traffic."),
     own("deploy.naru.dev/template", Field::Annotation, DEPLOYMENT, "The generation in which an application's controller wrote the pod template, and its hash."),
     own("deploy.naru.dev/canary-percent", Field::Annotation, &["Service"], "The share of WebAssembly's calls to an application that nodes send to its canary."),
+    own("deploy.naru.dev/stopped", Field::Annotation, &["Deployment", "Queue"], "Marks the objects to resume when a stopped application starts. For a Deployment, it is the number of replicas."),
+    own("autoscaling.naru.dev/awake-until", Field::Annotation, DEPLOYMENT, "The time until which `naru exec` keeps an application from sleeping."),
     own("deploy.naru.dev/retired-at", Field::Annotation, DEPLOYMENT, "The time since which a canary has had no share. It is deleted soon after."),
     own("naru.dev/storage-paths", Field::Annotation, &["PersistentVolumeClaim"], "The directories that an application's claim keeps."),
     own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),

@@ -154,6 +154,11 @@ pub fn release_labels(name: &ApplicationName) -> BTreeMap<String, String> {
     labels(name, RELEASE)
 }
 
+/// The labels that the Jobs and pods of all of the application's tasks have, also those of release commands.
+pub fn common_labels(name: &ApplicationName) -> BTreeMap<String, String> {
+    [(MANAGED_BY.into(), MANAGER.into()), (INSTANCE.into(), name.name.clone())].into()
+}
+
 /// Selects the Jobs and pods of all of the application's tasks, also those of release commands.
 pub fn selector(name: &ApplicationName) -> String {
     format!("{MANAGED_BY}={MANAGER},{INSTANCE}={}", name.name)

@@ -20,6 +20,7 @@ mod reconcile;
 mod release; // The command that precedes a version.
 mod rollout; // The pods of a Deployment.
 mod route;
+mod stop;
 #[cfg(test)]
 mod tests;
 mod workload; // Deployments, Services and the claim.

@@ -6,7 +6,10 @@ use naru_application::{
     queue_specs,
 };
 
-use super::inputs::{Inputs, NotReady};
+use super::{
+    inputs::{Inputs, NotReady},
+    stop,
+};
 use crate::framework::{Write, decoded, resource_of};
 
 fn wanted(inputs: &Inputs<'_>) -> Vec<(String, QueueSpec)> {
@@ -24,11 +27,13 @@ pub fn writes(inputs: &Inputs<'_>) -> Vec<Write> {
         let Some(live) = inputs.get::<Queue>(&name) else {
             let mut queue = Queue { metadata: inputs.name.metadata(&name), spec, ..Queue::default() };
             inputs.own(&mut queue.metadata);
+            stop::apply_to_queue(inputs, &mut queue);
             return Some(Write::create(queue));
         };
-        // Only users suspend a Queue.
+        // A user may have suspended the Queue.
         let mut queue = Queue { spec: QueueSpec { suspend: live.spec.suspend, ..spec }, ..(*live).clone() };
         inputs.own(&mut queue.metadata);
+        stop::apply_to_queue(inputs, &mut queue);
         (queue != *live).then(|| Write::update(queue))
     };
     wanted(inputs).into_iter().filter_map(write).collect()
@@ -37,7 +42,7 @@ pub fn writes(inputs: &Inputs<'_>) -> Vec<Write> {
 /// The writes that delete the Queues which have left the spec. A queue stays while an earlier version may send to it.
 pub fn deletions(inputs: &Inputs<'_>, status: &ApplicationStatus) -> Vec<Write> {
     let (wanted, prefix) = (wanted(inputs), format!("{}.", inputs.name.name));
-    let is_rolled_out = status.version == status.desired_version;
+    let is_rolled_out = status.version == status.desired_version || inputs.spec.stopped;
     let entries = inputs.cache.entries_named(&resource_of::<Queue>(), &inputs.name.namespace, &prefix);
     entries
         .filter(|entry| wanted.iter().all(|(name, _)| name != entry.key.name()))

@@ -12,8 +12,8 @@ use k8s_openapi::{
 use naru_application::{
     Application, ApplicationStatus, Exposure, Version, VersionState,
     conditions::{
-        AVAILABLE, CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, REFUSED, VERSION_FAILED,
-        WRITE_FAILED,
+        AVAILABLE, CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, REFUSED, STOPPED,
+        VERSION_FAILED, WRITE_FAILED,
     },
     image, internal_address,
     names::{AUTHOR, TRACK, Track},
@@ -31,7 +31,7 @@ use super::{
     release::Releases,
     rollout::{PodFailure, RolloutState, shortened},
     route::{self, Route},
-    workload,
+    stop, workload,
 };
 use crate::{
     acme,
@@ -101,6 +101,9 @@ impl Reconciler for Applications {
 impl Decisions<'_> {
     fn decide(&mut self) {
         let inputs = self.inputs;
+        if inputs.spec.stopped {
+            return self.stop();
+        }
         self.problems.extend(taken_name(inputs));
         if !self.problems.is_empty() {
             return;
@@ -152,6 +155,36 @@ impl Decisions<'_> {
         self.housekeeping.extend(cleanup::writes(inputs, &mut self.plan));
     }
 
+    /// Keeps the history, the claim and the hosts of a stopped application. Their problems are reported at its start.
+    fn stop(&mut self) {
+        let inputs = self.inputs;
+        if taken_name(inputs).is_none() {
+            if self.status.history.is_empty() {
+                self.adopt();
+            }
+            self.select_version();
+            let route = Route::new(inputs);
+            self.expose(&route, route.canary_percent());
+            let version = self.serving_version(Track::Stable).unwrap_or(&inputs.spec.version);
+            let service =
+                workload::service_write(inputs, Track::Stable, version, canary::service_percent(inputs));
+            self.housekeeping.append(&mut self.writes);
+            self.housekeeping.extend(service.into_iter().chain(workload::claim_write(inputs)));
+            self.housekeeping.extend(cleanup::writes(inputs, &mut self.plan));
+        }
+        self.release();
+        history::prune(&mut self.status);
+        self.writes.extend(queues::writes(inputs));
+        self.writes.extend(queues::deletions(inputs, &self.status));
+        self.writes.extend(stop::writes(inputs));
+        let state = if self.writes.is_empty() {
+            stop::state(inputs)
+        } else {
+            NotReady::progressing("it is stopping")
+        };
+        self.problems = vec![state];
+    }
+
     /// Begins the history with the live objects.
     fn adopt(&mut self) {
         adoption::record_versions(self.inputs, &mut self.status);
@@ -174,7 +207,9 @@ impl Decisions<'_> {
                 inputs.application.metadata.annotations.as_ref().and_then(|all| all.get(AUTHOR)).cloned();
             let number =
                 history::add(&mut self.status, version.clone(), VersionState::Starting, author, inputs.now);
-            self.events.push(Event::normal("VersionStarting", format!("starting version {number}")));
+            if !inputs.spec.stopped {
+                self.events.push(Event::normal("VersionStarting", format!("starting version {number}")));
+            }
             number
         });
         history::desire(&mut self.status, number);
@@ -400,7 +435,7 @@ impl Decisions<'_> {
         let inputs = self.inputs;
         let is_new = self.status.condition(type_).is_none_or(|old| old.reason != reason);
         // Failed versions and failed writes have events of their own.
-        if is_new && ![AVAILABLE, PROGRESSING, VERSION_FAILED, WRITE_FAILED].contains(&reason) {
+        if is_new && ![AVAILABLE, PROGRESSING, STOPPED, VERSION_FAILED, WRITE_FAILED].contains(&reason) {
             self.events.push(Event::warning(reason, message.clone()));
         }
         let new = Condition {

@@ -48,7 +48,8 @@ impl<'a> Releases<'a> {
             releases.judge(record, plan);
         }
         let running = status.history.iter().find(|record| is_running(record)).map(|record| record.number);
-        if let Some(record) = status.history.iter_mut().find(|record| is_due(record)) {
+        if let Some(record) = status.history.iter_mut().find(|record| is_due(record) && !inputs.spec.stopped)
+        {
             let earlier = running.map(|number| format!("of version {number}"));
             match earlier.or_else(|| releases.unfinished_pod(plan)) {
                 Some(earlier) => {
@@ -211,6 +212,6 @@ fn is_due(record: &VersionRecord) -> bool {
     record.release == Some(ReleaseState::Pending) && record.state == VersionState::Starting
 }
 
-fn is_suspended(job: &Job) -> bool {
+pub fn is_suspended(job: &Job) -> bool {
     job.spec.as_ref().and_then(|spec| spec.suspend) == Some(true)
 }

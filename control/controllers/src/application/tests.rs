@@ -9,6 +9,7 @@ mod objects;
 mod queues;
 mod releases;
 mod secrets;
+mod stop;
 mod versions;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -17,6 +17,7 @@ use super::{
     history::Target,
     inputs::Inputs,
     rollout::{Rollout, is_observed},
+    stop,
 };
 use crate::{
     common::{reference, template_hash},
@@ -29,20 +30,24 @@ pub const RETIRED_AT: &str = "deploy.naru.dev/retired-at";
 /// the template as it was sent. Webhooks may have changed that, and writing it again would not undo their changes.
 const WRITTEN: &str = "deploy.naru.dev/template";
 
-/// The rollout of the track's Deployment, if that has `template`.
+/// The rollout of the track's Deployment, if that has `template` and is not stopped.
 pub fn rollout_of<'a>(
     inputs: &'a Inputs<'a>,
     track: Track,
     template: &PodTemplateSpec,
 ) -> Option<Rollout<'a>> {
-    let live = inputs.deployment(track).filter(|live| has_template(live, template))?;
+    let live = inputs
+        .deployment(track)
+        .filter(|live| has_template(live, template) && stop::resumed(live).is_none())?;
     Some(Rollout::new(inputs, live))
 }
 
 /// The write that brings the track's Deployment closer to the target, whose pod template is `template`.
 pub fn deployment_write(inputs: &Inputs<'_>, target: &Target, template: &PodTemplateSpec) -> Option<Write> {
-    let live = inputs.deployment(target.track);
-    let live = live.as_deref();
+    let stored = inputs.deployment(target.track);
+    // One write resumes the Deployment and updates its template, so that no pod of an outdated one starts.
+    let resumed = stored.as_deref().and_then(stop::resumed);
+    let live = resumed.as_ref().or(stored.as_deref());
     let must_run = target.is_trial && inputs.spec.replicas != Some(0);
     let with_template = |template: PodTemplateSpec| {
         let version = &target.record.version;
@@ -50,7 +55,7 @@ pub fn deployment_write(inputs: &Inputs<'_>, target: &Target, template: &PodTemp
     };
     let mut wanted = match live {
         Some(live) if has_template(live, template) => with_template(live.spec.template.clone()),
-        Some(live) if must_run && must_wake_first(inputs, live) => live.clone(),
+        Some(live) if must_run && resumed.is_none() && must_wake_first(inputs, live) => live.clone(),
         _ => {
             let mut wanted = with_template(with_restart_of(live, template));
             let generation = live.and_then(|live| live.metadata.generation).unwrap_or(0) + 1;
@@ -69,7 +74,7 @@ pub fn deployment_write(inputs: &Inputs<'_>, target: &Target, template: &PodTemp
         annotations.remove(RETIRED_AT);
     }
     inputs.own(&mut wanted.metadata);
-    let Some(live) = live else { return Some(Write::create(wanted)) };
+    let Some(live) = stored.as_deref() else { return Some(Write::create(wanted)) };
     if wanted == *live {
         return None;
     }

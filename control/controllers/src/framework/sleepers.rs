@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::{api::core::v1::Service, jiff::Timestamp};
 use naru_apimachinery::Served;
 use naru_model::{
     selector::{Operator, Requirement, Selector},
-    sleep::{IDLE_TIMEOUT, idle_timeout},
+    sleep::{AWAKE_UNTIL, IDLE_TIMEOUT, idle_timeout},
 };
 use naru_store::{Entry, Key};
 use serde::Deserialize;
@@ -19,6 +19,8 @@ pub struct Sleeper {
     pub key: Key,
     /// The time without requests after which the workload is scaled to zero.
     pub idle_timeout: Duration,
+    /// The time until which a client keeps the workload awake.
+    pub awake_until: Option<Timestamp>,
     /// The labels of its pods, known even while it is scaled to zero.
     pub pod_labels: BTreeMap<String, String>,
 }
@@ -61,11 +63,12 @@ impl Sleeper {
         }
         let workload: Workload = serde_json::from_str(text).ok()?;
         let idle_timeout = idle_timeout(&workload.metadata.annotations)?;
+        let awake_until = workload.metadata.annotations.get(AWAKE_UNTIL).and_then(|time| time.parse().ok());
         let mut pod_labels = workload.spec.template.metadata.labels;
         if pod_labels.is_empty() {
             pod_labels = selected_labels(entry, served).unwrap_or_default();
         }
-        Some(Self { key: entry.key.clone(), idle_timeout, pod_labels })
+        Some(Self { key: entry.key.clone(), idle_timeout, awake_until, pod_labels })
     }
 
     /// Whether the Service selects the workload's pods.

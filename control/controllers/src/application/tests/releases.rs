@@ -144,3 +144,17 @@ fn the_next_release_waits_until_a_lost_node_must_have_stopped_the_last() {
     fixture.wait(660);
     assert_eq!(fixture.ready(), "Progressing: the release command of version 2 is starting");
 }
+
+#[test]
+fn a_stop_waits_for_a_release_and_starts_no_other() {
+    let stopped = |image: &str| json!({ "image": image, "release": ["migrate"], "stopped": true });
+    let mut fixture = Fixture::with(spec("v1"));
+    fixture.deploy(stopped("v1"));
+    assert!(fixture.ready().starts_with("Progressing: it is stopping: the Job"), "{}", fixture.ready());
+    fixture.finish_release(0);
+    fixture.deploy(stopped("v2"));
+    assert_eq!((fixture.ready().as_str(), fixture.running_jobs().len()), ("Stopped: it is stopped", 0));
+    fixture.deploy(spec("v2"));
+    fixture.finish_release(0);
+    assert_eq!(fixture.serving(), ["v2"]);
+}

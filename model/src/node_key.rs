@@ -15,3 +15,16 @@ pub const ANNOTATION: &str = "naru.dev/node-key";
 pub fn digest(node: &ObjectMeta) -> Option<&str> {
     node.annotations.as_ref()?.get(ANNOTATION).map(String::as_str)
 }
+
+/// The namespace of [`REMOVED_KEYS`].
+pub const REMOVED_KEYS_NAMESPACE: &str = "kube-system";
+/// The ConfigMap in which `naru host rm` records the keys of removed nodes. An entry's value is the node's name.
+pub const REMOVED_KEYS: &str = "naru-removed-nodes";
+/// The reason of the status cause with which the API server rejects a removed node.
+pub const REMOVED_CAUSE: &str = "NodeRemoved";
+
+/// The name of a key's entry in [`REMOVED_KEYS`]: its digest, with the characters that a ConfigMap allows.
+pub fn removed_entry(digest: &str) -> String {
+    let allowed = |letter: char| if letter.is_ascii_alphanumeric() { letter } else { '_' };
+    std::iter::once('_').chain(digest.chars().take(64).map(allowed)).collect()
+}

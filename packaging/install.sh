@@ -71,6 +71,7 @@ stop_containers() {
     settings=/etc/naru.env default=$data
   fi
   chosen=$($sudo sed -n 's/^NARU_DATA_DIR=//p' "$settings" 2>/dev/null | tail -n 1 | tr -d '"')
+  $sudo test -d "${chosen:-$default}/nodes" || return 0
   $sudo "$root/bin/naru" down --data-dir "${chosen:-$default}/nodes/$(uname -n)" >/dev/null || true
 }
 

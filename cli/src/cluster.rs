@@ -69,6 +69,16 @@ impl Cluster {
         Ok(self)
     }
 
+    /// Switches to these members alone, unless none of them can be reached from here, as behind a load balancer.
+    pub async fn prefer(self, members: &[Uri]) -> anyhow::Result<Self> {
+        let Some(first) = members.first() else { return Ok(self) };
+        let mut config = self.config.clone();
+        config.cluster_url = first.clone();
+        let preferred = connect(config, members).await?;
+        let version = tokio::time::timeout(RESPONSE_DEADLINE, preferred.client.apiserver_version()).await;
+        Ok(if matches!(version, Ok(Ok(_))) { preferred } else { self })
+    }
+
     /// Sends an idempotent request with a streamed body, which `body` makes anew if the request goes to another member. `kube`'s
     /// client would need the whole body in memory.
     pub async fn send<T: DeserializeOwned>(

@@ -66,6 +66,29 @@ pub fn owner(data_dir: &Path) -> anyhow::Result<Option<i32>> {
     })
 }
 
+/// Whether a server or a node agent has ever started in the directory.
+pub fn was_used(data_dir: &Path) -> bool {
+    data_dir.join("lock").exists()
+}
+
+/// The data directories of this host's servers and node agents, as far as this user may inspect their processes.
+pub fn all_in_use() -> Vec<String> {
+    let entries =
+        |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let locked_dir = |process: &Path| {
+        std::fs::read_to_string(process.join("comm")).ok().filter(|name| name == "naru\n")?;
+        let pid = process.file_name()?.to_str()?;
+        let lock =
+            entries(&process.join("fd")).filter_map(|link| std::fs::read_link(link).ok()).find(|file| {
+                file.ends_with("lock")
+                    && file.is_file()
+                    && std::fs::read_to_string(file).is_ok_and(|id| id.trim() == pid)
+            })?;
+        Some(lock.parent()?.display().to_string())
+    };
+    entries(Path::new("/proc")).filter_map(|process| locked_dir(&process)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

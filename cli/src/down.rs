@@ -48,6 +48,18 @@ pub async fn run(args: DownArgs) -> anyhow::Result<()> {
             .with_context(|| format!("cannot remove what is left of the node in {}", dir.display()))?;
     }
     let dir = data_dir.display();
+    if !was_running && !had_leftovers {
+        let elsewhere = data_lock::all_in_use().join(", ");
+        let hint = (!elsewhere.is_empty()).then(|| format!("naru runs in {elsewhere}"));
+        ensure!(
+            !nodes.is_empty() || data_lock::was_used(&data_dir),
+            "nothing was stopped: no cluster or node has ever run in {dir}; name its directory with --data-dir ({})",
+            hint.as_deref().unwrap_or("that of the systemd units is /var/lib/naru")
+        );
+        if let Some(hint) = hint {
+            eprintln!("naru: warning: {hint}; to stop that, name it with --data-dir");
+        }
+    }
     output::say(match (was_running, had_leftovers) {
         (true, _) => format!("naru is stopped; its data stays in {dir}"),
         (false, true) => {

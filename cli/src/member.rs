@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, UdpSocket},
     path::Path,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, bail};
@@ -11,13 +12,14 @@ use http::Request;
 use naru_access::auth::JoinAttempt;
 use naru_files::durable;
 use naru_plane::{Candidate, Welcome};
-use naru_store::{Encryptor, MemberStatus, Role, Store};
+use naru_store::{Encryptor, MemberProblem, MemberStatus, Role, Store};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
     args::{MemberArgs, MemberCommand, OutputFormat},
-    cluster, join, output, state_file, token,
+    cluster::{self, Cluster},
+    join, output, state_file, token,
 };
 
 /// The control plane's subdirectory of the data directory.
@@ -25,6 +27,10 @@ const SERVER_DIR: &str = "server";
 /// The file in the data directory with the [`JoinAttempt`], until the host has joined.
 const ATTEMPT_FILE: &str = "join-attempt";
 const PATH: &str = "/naru/v1/members";
+/// The time for an election and a learner's promotion after a removal.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+const SETTLE_POLL: Duration = Duration::from_millis(200);
+pub const NO_LEADER: &str = "the control plane has no leader: more than half of the voters must reach each other; start those that are away";
 
 pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
     let cluster = cluster::running(args.kubeconfig.as_deref()).await?.without_retries()?;
@@ -35,41 +41,89 @@ pub async fn run(args: MemberArgs) -> anyhow::Result<()> {
                 OutputFormat::Table => output::say(table(&members))?,
                 OutputFormat::Json => output::say(format_args!("{:#}", to_json(&members)))?,
             }
-            leader(&members).map(drop).context(
-                "the control plane has no leader: more than half of the voters must reach each other; start those \
-                 that are away",
-            )
+            leader(&members).map(drop).context(NO_LEADER)
         }
         MemberCommand::Add => token::print_member_command(&cluster).await,
         MemberCommand::Rm { name } => {
-            let request = Request::delete(format!("{PATH}/{name}")).body(Vec::new())?;
-            cluster.client.request::<Value>(request).await?;
+            let (_, rest) = remove(cluster, &name).await?;
+            if spare_voters(&rest).unwrap_or(0) == 0 {
+                eprintln!(
+                    "naru: warning: the control plane now survives no failure of a server; `naru member add` prints the \
+                     command with which another one joins"
+                );
+            }
             output::say(format_args!("removed {name}; its host can join again with another --data-dir"))
         }
     }
 }
 
+/// Removes a member, and waits until the others have a leader. Returns a connection to the others, and their statuses.
+pub async fn remove(cluster: Cluster, name: &str) -> anyhow::Result<(Cluster, Vec<MemberStatus>)> {
+    let members = list(&cluster.client).await?;
+    let others = members.iter().filter(|member| member.name != name && member.is_reachable);
+    let urls: Vec<_> = others.filter_map(|other| format!("https://{}", other.address).parse().ok()).collect();
+    let cluster = cluster.prefer(&urls).await?;
+    cluster.client.request::<Value>(Request::delete(format!("{PATH}/{name}")).body(Vec::new())?).await?;
+    let started = Instant::now();
+    loop {
+        let is_late = started.elapsed() > SETTLE_TIMEOUT;
+        if let Ok(rest) = list(&cluster.client).await
+            && leader(&rest).is_some()
+            && rest.iter().all(|member| member.name != name)
+            && (is_late || is_settled(&rest, &members))
+        {
+            return Ok((cluster, rest));
+        }
+        anyhow::ensure!(
+            !is_late,
+            "{name} has left, but no other member reports a leader; see `naru member ls`"
+        );
+        tokio::time::sleep(SETTLE_POLL).await;
+    }
+}
+
+/// Whether the leader has heard from all members that responded `before`, and a learner has taken a vacant vote.
+fn is_settled(members: &[MemberStatus], before: &[MemberStatus]) -> bool {
+    let responded = |name: &str| before.iter().any(|old| old.name == name && old.is_reachable);
+    let (learners, voters): (Vec<_>, Vec<_>) =
+        members.iter().partition(|member| member.role == Role::Learner);
+    members.iter().all(|member| member.is_reachable || !responded(&member.name))
+        && (voters.len() % 2 == 1 || learners.iter().all(|learner| !learner.is_reachable))
+}
+
+/// The reason for which the member's images keep it from being removed, if they do.
+pub async fn removal_refusal(client: &kube::Client, name: &str) -> anyhow::Result<Option<String>> {
+    match client.request::<Value>(Request::get(format!("{PATH}/{name}/removable")).body(Vec::new())?).await {
+        Err(kube::Error::Api(status)) if status.code == 400 => Ok(Some(status.message)),
+        checked => checked.map(|_| None).with_context(|| format!("cannot check the images of {name}")),
+    }
+}
+
+/// The number of further voters that may fail. `None` if the working ones are no majority.
+pub fn spare_voters<'a>(members: impl IntoIterator<Item = &'a MemberStatus>) -> Option<usize> {
+    use MemberProblem::{Damaged, DiskStalled, Healing};
+    let voters: Vec<_> = members.into_iter().filter(|member| member.role != Role::Learner).collect();
+    let prevents_votes =
+        |problem: &MemberProblem| matches!(problem, Damaged { .. } | Healing { .. } | DiskStalled);
+    let working =
+        voters.iter().filter(|voter| voter.is_reachable && !voter.problems.iter().any(prevents_votes));
+    working.count().checked_sub(voters.len() / 2 + 1)
+}
+
 /// Warns of each server with a fault. Prints nothing for a user who may not list the members.
 pub async fn warn_of_problems(client: &kube::Client) {
-    for warning in list(client).await.iter().flat_map(|members| warnings(members)) {
+    for warning in list(client).await.iter().flatten().flat_map(problems) {
         eprintln!("naru: warning: {}", output::printable(&warning, &[]));
     }
 }
 
-fn warnings(members: &[MemberStatus]) -> Vec<String> {
-    // Only a leader is in contact with all members.
-    let has_leader = leader(members).is_some();
-    let mut warnings = Vec::new();
-    for MemberStatus { name, is_reachable, problems, .. } in members {
-        warnings.extend(problems.iter().map(|problem| format!("the server {name} {problem}")));
-        if has_leader && !is_reachable {
-            warnings.push(format!("the server {name} does not respond to the leader"));
-        }
-    }
-    warnings
+/// A sentence for each fault of a member.
+pub fn problems(MemberStatus { name, is_reachable, problems, .. }: &MemberStatus) -> Vec<String> {
+    let silence = (!is_reachable).then(|| format!("the server {name} does not respond"));
+    problems.iter().map(|problem| format!("the server {name} {problem}")).chain(silence).collect()
 }
 
-async fn list(client: &kube::Client) -> anyhow::Result<Vec<MemberStatus>> {
+pub async fn list(client: &kube::Client) -> anyhow::Result<Vec<MemberStatus>> {
     Ok(client.request::<Members>(Request::get(PATH).body(Vec::new())?).await?.items)
 }
 
@@ -78,11 +132,11 @@ struct Members {
     items: Vec<MemberStatus>,
 }
 
-fn leader(members: &[MemberStatus]) -> Option<&str> {
+pub fn leader(members: &[MemberStatus]) -> Option<&str> {
     members.iter().find(|member| member.role == Role::Leader).map(|member| member.name.as_str())
 }
 
-fn role(member: &MemberStatus) -> &'static str {
+pub fn role(member: &MemberStatus) -> &'static str {
     match member.role {
         Role::Leader => "leader",
         Role::Voter => "voter",

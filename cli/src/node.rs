@@ -24,7 +24,7 @@ use crate::{
     children::{RuntimeSpec, ensure_runtime, keep_runtime},
     data_lock::lock,
     formats, join, kubelet_dir,
-    leftovers::HostRecord,
+    leftovers::{self, HostRecord},
     node_credentials::NodeCredentials,
     node_dir, output,
     own_runtime::OwnRuntime,
@@ -61,7 +61,7 @@ pub async fn run(args: NodeArgs, mut settings: Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the agent until `shutdown`, or until the host has another address. After `down`, the shutdown includes the pods.
+/// Runs the agent until `shutdown`, or until the host is removed or has another address. After `down`, the shutdown includes the pods.
 async fn serve(
     args: NodeArgs,
     name: String,
@@ -103,7 +103,7 @@ async fn serve(
     if addresses.on_host.is_some() {
         report_linux_error(&socket).await?;
     }
-    let mut settings = AgentSettings::new(config, name, data_dir, socket);
+    let mut settings = AgentSettings::new(config, name, data_dir.clone(), socket);
     settings.api_servers = credentials.servers();
     settings.annotations.extend(credentials.key_annotation());
     settings.heartbeat = args.heartbeat_interval.map_or(settings.heartbeat, Duration::from_secs);
@@ -139,20 +139,31 @@ async fn serve(
     let (pods, config) = (settings.pod_shutdown.clone(), settings.api.clone());
     let found_address =
         Some(addresses.all[0]).filter(|_| addresses.has_other_hosts && args.address.is_none());
+    let removed = settings.removed.clone();
     let stop = async {
         tokio::select! {
+            () = removed.cancelled() => stop_pods_with_host(pods, args.shutdown_grace_period, true).await,
             () = shutdown.cancelled() => stop_pods_with_host(pods, args.shutdown_grace_period, down.is_cancelled()).await,
             Some(new) = async { Some(next_address(&config, found_address?).await) } => {
                 tracing::warn!(%new, "the host has another address, with which the agent starts again");
             }
         }
         supervisor.shutdown().cancel();
-        std::future::pending().await
+        std::future::pending::<()>().await;
     };
     tokio::select! {
-        result = naru_agent::run(settings, supervisor.clone()) => result.context("the node agent cannot run"),
+        result = naru_agent::run(settings, supervisor.clone()) => result.context("the node agent cannot run")?,
         never = stop => never,
     }
+    if removed.is_cancelled() {
+        shutdown.cancel();
+        // The runtime would go on serving its last routes and certificates.
+        leftovers::remove(&data_dir).await.context("this host was removed, but its containers are not")?;
+        output::say(
+            "this host was removed from the cluster; it can join again with an empty data directory",
+        )?;
+    }
+    Ok(())
 }
 
 /// Stops the pods within `period` if the host shuts down, or for `naru down`. Otherwise they wait for the next agent.

@@ -77,7 +77,7 @@ pub enum MemberCommand {
     },
     /// Print the command with which one other host becomes a member.
     Add,
-    /// Remove a member, dead or alive.
+    /// Remove a member, dead or alive. `naru host rm` also removes the node on its host.
     Rm { name: String },
 }
 

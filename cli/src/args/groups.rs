@@ -15,7 +15,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     ("Manage its secrets and data", &["secret", "db", "kv", "blob", "queue", "task"]),
     ("Run a cluster", &["up", "down", "doctor", "server", "node", "runtime"]),
-    ("Administer a cluster", &["kubeconfig", "access", "tenant", "token", "member", "snapshot", "image"]),
+    (
+        "Administer a cluster",
+        &["kubeconfig", "access", "tenant", "token", "host", "member", "snapshot", "image"],
+    ),
     ("Other commands", &["version", "completion"]),
 ];
 

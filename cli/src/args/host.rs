@@ -1,10 +1,37 @@
-//! Flags of `naru down` and `naru doctor`.
+//! Flags of `naru host`, `naru down` and `naru doctor`.
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 
 use super::values::OutputFormat;
+
+#[derive(Debug, Args)]
+pub struct HostArgs {
+    /// A kubeconfig for the cluster [default: as kubectl, then ~/.naru/kubeconfig].
+    #[arg(long, value_name = "FILE", global = true)]
+    pub kubeconfig: Option<PathBuf>,
+    #[command(subcommand)]
+    pub command: HostCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum HostCommand {
+    /// List the nodes and servers, and say how many of them may fail.
+    #[command(alias = "list")]
+    Ls {
+        /// The output format.
+        #[arg(short, long, value_name = "FORMAT", default_value = "table")]
+        output: OutputFormat,
+    },
+    /// Move a host's pods to other nodes, and remove its node and its server, dead or alive.
+    ///
+    /// Refuses while the host has the only copy of a volume or other data. Repeat the command to continue an interrupted removal.
+    Rm {
+        /// The host's name in `naru host ls`.
+        name: String,
+    },
+}
 
 #[derive(Debug, Args)]
 pub struct DownArgs {

@@ -109,6 +109,8 @@ pub enum Command {
     ///
     /// Its flags are saved in settings.toml, and count for later starts, too. To unset one, delete its line.
     Node(NodeArgs),
+    /// List the hosts of the cluster, and remove one.
+    Host(HostArgs),
     /// Manage the members of the control plane.
     Member(MemberArgs),
     /// Manage the tokens with which other hosts join the cluster.

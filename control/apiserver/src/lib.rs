@@ -26,6 +26,7 @@ mod node_client; // Requests to node agents.
 mod node_verifier; // Verifies the certificates of agents.
 pub mod pod_traffic;
 pub mod registry;
+mod removed_nodes;
 pub mod resource_metrics;
 mod telemetry; // Merges what nodes have recorded.
 #[cfg(test)]

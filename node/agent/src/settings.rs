@@ -11,6 +11,7 @@ use std::{
 use naru_model::EvictionThresholds;
 use rustls::client::ResolvesClientCert;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::{cluster::ApiServers, runtime_upgrade::UpgradableRuntime, shutdown::PodShutdown};
 
@@ -70,6 +71,8 @@ pub struct AgentSettings {
     pub heartbeat: Duration,
     /// Keep a clone to stop the node's pods. Otherwise they outlive the agent.
     pub pod_shutdown: PodShutdown,
+    /// The agent cancels this when it learns that its host was removed from the cluster.
+    pub removed: CancellationToken,
 }
 
 /// The gateways that a node serves on its host's own addresses.
@@ -134,6 +137,7 @@ impl AgentSettings {
             reserved: Reserved::default(),
             heartbeat: Duration::from_secs(10),
             pod_shutdown: PodShutdown::default(),
+            removed: CancellationToken::new(),
         }
     }
 }

@@ -94,6 +94,8 @@ fn a_detached_cluster_runs_until_it_is_stopped() {
     let finding = home.json(&["doctor"])[0]["details"].to_string();
     let pid: u32 = finding.split("(process ").nth(1).unwrap().trim_end_matches([')', '"']).parse().unwrap();
     let [runtime] = children(pid)[..] else { panic!("one runtime") };
+    let mistaken = home.naru(&["down", "--data-dir", &home.path("other").display().to_string()]).refused();
+    assert!(mistaken.contains(&home.path(".naru").display().to_string()), "{mistaken}");
     assert!(home.naru(&["down"]).ok().starts_with("naru is stopped"));
     assert!(!PathBuf::from(format!("/proc/{runtime}")).exists());
     assert!(home.naru(&["down"]).ok().starts_with("no cluster runs"));

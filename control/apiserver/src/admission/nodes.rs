@@ -12,7 +12,7 @@ use naru_model::{
 use naru_store::{Key, Snapshot, Store};
 
 use super::refused;
-use crate::registry::ApiCall;
+use crate::{registry::ApiCall, removed_nodes};
 
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
@@ -64,6 +64,10 @@ pub(super) fn admit_create(
             refuse(format!("node {node:?} is not allowed to modify node {:?}", object.name()))
         }
         "nodes" => {
+            // A certificate that is bound to a removed key does not get this far.
+            if let Some(key) = node_key::digest(object.meta()) {
+                removed_nodes::check(store, node, key)?;
+            }
             let labels = forbidden_labels(object.meta().labels.as_ref(), None);
             if labels.is_empty() {
                 return Ok(());

@@ -168,6 +168,9 @@ async fn identify(
     if let Some(record) = record {
         record.authenticated(&user).await;
     }
+    if let Some((node, key)) = user.node().zip(user.node_key()) {
+        crate::removed_nodes::check(store, node, key)?;
+    }
     let target = || Target::of(parts, Query::parse(parts.uri.query()).flag("watch"));
     let authorizer = state.registry.authorizer();
     let Some(impersonated) = impersonation::impersonated(&user, &parts.headers, target, authorizer).await?

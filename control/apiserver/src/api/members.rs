@@ -1,7 +1,8 @@
 //! The members of the control plane over HTTP: `/naru/v1/members`.
 //!
 //! `POST` with `{"name": "birch", "address": "10.0.0.2:6443"}` adds a member, and responds with its id and the files
-//! that all members share, including the CA key. `DELETE /naru/v1/members/NAME` removes one.
+//! that all members share, including the CA key. `DELETE /naru/v1/members/NAME` removes one, and
+//! `GET /naru/v1/members/NAME/removable` only checks that the others have its images.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,6 +22,7 @@ use super::{
     form,
     responses::{json_response, success},
 };
+use crate::images::ImageLibrary;
 
 const MAX_NAME: usize = 253;
 /// The file in a cluster's data directory with its network mode.
@@ -76,19 +78,26 @@ pub async fn handle(exchange: Exchange<'_>, name: Option<&str>) -> Result<Respon
             let files = files.into_iter().map(|(path, content)| (path, BASE64.encode(content))).collect();
             Ok(json_response(StatusCode::CREATED, form::to_bytes(&Welcome { id, files })))
         }
+        (&Method::GET, Some(path)) => {
+            let name = path.strip_suffix("/removable").ok_or(ApiError::MethodNotAllowed)?;
+            check_images(&state.images, name).await?;
+            Ok(json_response(StatusCode::OK, success(json!({ "name": name, "kind": "members" }))))
+        }
         (&Method::DELETE, Some(name)) => {
-            if let Some(image) = state.images.only_at(name).await {
-                return Err(ApiError::BadRequest(format!(
-                    "only {name} has the content of the image {image} so far; try again when the others have copied it, \
-                     or remove the image"
-                )));
-            }
+            check_images(&state.images, name).await?;
             store.remove_member(name).await?;
             tracing::info!(name, "a member was removed from the control plane");
             Ok(json_response(StatusCode::OK, success(json!({ "name": name, "kind": "members" }))))
         }
         _ => Err(ApiError::MethodNotAllowed),
     }
+}
+
+async fn check_images(images: &ImageLibrary, leaving: &str) -> Result<(), ApiError> {
+    let Some(image) = images.only_at(leaving).await else { return Ok(()) };
+    Err(ApiError::BadRequest(format!(
+        "only {leaving} has the content of the image {image} so far; try again when the others have copied it, or remove the image"
+    )))
 }
 
 /// Adds a member, and returns its id. A token for one member is used up first, so that only one of two hosts gets the

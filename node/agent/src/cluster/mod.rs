@@ -47,6 +47,9 @@ pub enum ClusterError {
     /// Rejected permanently.
     #[error("{0}")]
     Refused(String),
+    /// This node's host was removed from the cluster.
+    #[error("{0}")]
+    NodeRemoved(String),
     /// No response, or a server error: worth a retry.
     #[error("{0}")]
     Unavailable(String),
@@ -162,7 +165,10 @@ impl From<kube::Error> for ClusterError {
         match error {
             kube::Error::Api(status) => {
                 let message = status.message.clone();
+                let mut causes = status.details.iter().flat_map(|details| &details.causes);
+                let is_removed = causes.any(|cause| cause.reason == naru_model::node_key::REMOVED_CAUSE);
                 match status.code {
+                    403 if is_removed => Self::NodeRemoved(message),
                     404 => Self::NotFound(message),
                     409 => Self::Conflict(message),
                     429 | 500.. => Self::Unavailable(message),

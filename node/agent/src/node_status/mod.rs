@@ -90,6 +90,7 @@ pub struct NodeStatus {
     unready_since: Option<Instant>,
     /// Cancelled when the host shuts down.
     host_shutdown: CancellationToken,
+    removed: CancellationToken,
     servers: Option<ApiServers>,
 }
 
@@ -115,6 +116,7 @@ impl NodeStatus {
             allocatable: capacity.allocatable(settings),
             pods: settings.max_pods,
             host_shutdown: settings.pod_shutdown.announced.clone(),
+            removed: settings.removed.clone(),
             extended: BTreeMap::new(),
             max_pods: settings.max_pods,
             api_port,
@@ -132,12 +134,18 @@ impl NodeStatus {
         let Some(node) = shutdown.run_until_cancelled(self.register_until_it_works()).await else { return };
         let (supervisor, client, lease_owner, heartbeat) =
             (self.context.supervisor.clone(), self.client.clone(), node.clone(), self.heartbeat);
-        let servers = self.servers.clone();
+        let (servers, removed) = (self.servers.clone(), self.removed.clone());
         // The Lease is renewed in its own task, so that no status report delays it.
         let _lease = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
             supervisor
                 .finish("node lease", || {
-                    renew_lease(client.clone(), lease_owner.clone(), heartbeat, servers.clone())
+                    renew_lease(
+                        client.clone(),
+                        lease_owner.clone(),
+                        heartbeat,
+                        servers.clone(),
+                        removed.clone(),
+                    )
                 })
                 .await;
         }));
@@ -174,7 +182,7 @@ impl NodeStatus {
                 () = host_shutdown.cancelled(), if !was_shutting_down => (),
                 Some(event) = watch.next() => match event {
                     Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => self.on_node(&node).await,
-                    Ok(watcher::Event::Delete(_)) => self.register_again().await,
+                    Ok(watcher::Event::Delete(_)) => _ = shutdown.run_until_cancelled(self.register_again()).await,
                     Ok(_) | Err(_) => (), // The watch resumes by itself.
                 },
             }
@@ -194,7 +202,9 @@ impl NodeStatus {
                 Ok(node) => return node,
                 Err(error) => {
                     let reason = error.to_string();
-                    if reason != last_reason {
+                    if matches!(error, ClusterError::NodeRemoved(_)) {
+                        self.removed.cancel();
+                    } else if reason != last_reason {
                         tracing::warn!(node = self.name, reason, "registration failed and will be retried");
                         last_reason = reason;
                     }
@@ -485,7 +495,13 @@ fn now_in_seconds() -> Timestamp {
 }
 
 /// Renews the node's Lease for as long as it is polled; creates it where it is missing.
-async fn renew_lease(client: KubeClient, node: Node, heartbeat: Duration, servers: Option<ApiServers>) {
+async fn renew_lease(
+    client: KubeClient,
+    node: Node,
+    heartbeat: Duration,
+    servers: Option<ApiServers>,
+    removed: CancellationToken,
+) {
     let namespace = Some("kube-node-lease");
     let name = node.metadata.name.clone().unwrap_or_default();
     let owner = OwnerReference {
@@ -526,6 +542,7 @@ async fn renew_lease(client: KubeClient, node: Node, heartbeat: Duration, server
                 renewed_at = Instant::now();
                 tokio::time::sleep(heartbeat).await;
             }
+            Err(ClusterError::NodeRemoved(_)) => return removed.cancel(),
             Err(error) => {
                 tracing::warn!(%error, node = name, "the node's lease could not be renewed");
                 if renewed_at.elapsed() > SERVER_TIMEOUT

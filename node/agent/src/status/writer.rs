@@ -209,7 +209,7 @@ impl StatusWriter {
             Ok(()) => true,
             // The pod is gone, or was replaced by another one of the same name. Its status is obsolete.
             Err(ClusterError::NotFound(_) | ClusterError::Conflict(_)) => false,
-            Err(ClusterError::Refused(message)) => {
+            Err(ClusterError::Refused(message) | ClusterError::NodeRemoved(message)) => {
                 tracing::error!(pod = entry.pod.long_name(), message, "the API refused a pod's status");
                 false
             }

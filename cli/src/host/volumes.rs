@@ -1,0 +1,63 @@
+//! The volumes of which a host has the only copy.
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use kube::{Api, Client};
+use naru_application::names::ApplicationName;
+use naru_model::{Object as _, owner::controller_of, storage};
+
+/// Whether the volume's affinity admits `node`, and no other of `nodes`.
+pub fn is_on(volume: &PersistentVolume, node: &Node, nodes: &[Node]) -> bool {
+    let reaches = |node: &Node| storage::is_reachable(volume, node.name(), node.metadata.labels.as_ref());
+    volume.spec.as_ref().is_some_and(|spec| spec.node_affinity.is_some())
+        && reaches(node)
+        && nodes.iter().filter(|other| reaches(other)).count() == 1
+}
+
+/// `NAMESPACE/CLAIM`, or the volume's own name if it has never had a claim.
+pub fn display_name(volume: &PersistentVolume) -> String {
+    claim_name(volume)
+        .map_or_else(|| volume.name().to_owned(), |(namespace, name)| format!("{namespace}/{name}"))
+}
+
+/// Describes the volume, with the next step, unless its deletion has been requested.
+pub async fn describe_if_needed(
+    client: &Client,
+    volume: &PersistentVolume,
+    is_lost: bool,
+) -> anyhow::Result<Option<String>> {
+    let claim = match claim_name(volume) {
+        Some((namespace, name)) => {
+            Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace).get_opt(name).await?
+        }
+        None => None,
+    };
+    let Some(claim) = claim.filter(|claim| storage::is_for(volume, claim) && outlives_pods(claim)) else {
+        let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+        let is_kept = policy != Some("Delete") && volume.metadata.deletion_timestamp.is_none();
+        return Ok(is_kept.then(|| {
+            format!("the retained volume {0}: save its files, and run `kubectl delete pv {0}`", volume.name())
+        }));
+    };
+    let Some(ApplicationName { namespace, name }) = ApplicationName::of(&claim.metadata) else {
+        return Ok(Some(format!("the claim {}: save its files, and delete it", display_name(volume))));
+    };
+    let advice = if is_lost {
+        format!(
+            "start the host, or replace the volume with `naru volume import {name} -n {namespace} --to HOST`, from a \
+             backup or with --empty"
+        )
+    } else {
+        format!("run `naru volume move --app {name} -n {namespace} --to HOST`")
+    };
+    Ok(Some(format!("the volume of {name}: {advice}")))
+}
+
+fn outlives_pods(claim: &PersistentVolumeClaim) -> bool {
+    claim.metadata.deletion_timestamp.is_none()
+        && controller_of(&claim.metadata).is_none_or(|owner| owner.kind != "Pod")
+}
+
+fn claim_name(volume: &PersistentVolume) -> Option<(&str, &str)> {
+    let claim = storage::claim_ref(volume)?;
+    claim.namespace.as_deref().zip(claim.name.as_deref())
+}

@@ -8,10 +8,10 @@ mod common_kinds;
 mod error;
 mod writer;
 
-use std::{borrow::Cow, fmt::Write};
+use std::{borrow::Cow, fmt::Write, marker::PhantomData};
 
 use serde::{
-    Deserializer,
+    Deserialize, Deserializer,
     de::{
         DeserializeOwned, DeserializeSeed, Error as _, Expected, IgnoredAny, IntoDeserializer, MapAccess,
         SeqAccess, Unexpected, Visitor, value::StrDeserializer,
@@ -35,6 +35,15 @@ const LONG_PATH: usize = 1024;
 /// container or a volume of two kilobytes.
 const MAX_ITEM_BYTES: usize = 32 << 20;
 const TRANSITION_TIME: &str = "lastTransitionTime";
+/// The name by which [`WithSource`] requests its value twice.
+const WITH_SOURCE: &str = "WithSource";
+
+/// A value together with the JSON from which it was read. Its unknown fields and errors are reported as usual.
+#[derive(Debug, Default)]
+pub struct WithSource<T> {
+    pub value: T,
+    pub source: Value,
+}
 
 /// Parses an object. Unknown fields are ignored. `null` stands for the zero value (`""`, `0`, `[]`, `{}`) of
 /// a field that is not optional.
@@ -395,6 +404,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
                 self.take::<()>()?;
                 Cow::Borrowed(rfc3339::ZERO)
             }
+            (WITH_SOURCE, _) => return visitor.visit_seq(Repeated { start: self.at, reader: self }),
             _ => return visitor.visit_newtype_struct(self),
         };
         // Go ignores white space around a quantity.
@@ -451,6 +461,52 @@ impl<'de> Deserializer<'de> for &mut Reader<'de, '_> {
 
     forward_to_deserialize_any! {
         i8 i16 u8 u16 f32 char bytes byte_buf unit unit_struct tuple tuple_struct identifier
+    }
+}
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for WithSource<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_newtype_struct(WITH_SOURCE, SourceVisitor(PhantomData))
+    }
+}
+
+struct SourceVisitor<T>(PhantomData<T>);
+
+impl<'de, T: DeserializeOwned> Visitor<'de> for SourceVisitor<T> {
+    type Value = WithSource<T>;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("JSON")
+    }
+
+    /// Called by [`Reader`].
+    fn visit_seq<A: SeqAccess<'de>>(self, mut copies: A) -> Result<WithSource<T>, A::Error> {
+        let value = copies.next_element()?.ok_or_else(|| A::Error::invalid_length(0, &self))?;
+        Ok(WithSource { value, source: copies.next_element()?.unwrap_or_default() })
+    }
+
+    /// Called by all other deserializers.
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<WithSource<T>, D::Error> {
+        let source = Value::deserialize(deserializer)?;
+        Ok(WithSource { value: from_value(&source).map_err(D::Error::custom)?, source })
+    }
+}
+
+/// An endless list, each item of which is the value at the offset `start`.
+struct Repeated<'a, 'de, 'u> {
+    start: usize,
+    reader: &'a mut Reader<'de, 'u>,
+}
+
+impl<'de> SeqAccess<'de> for Repeated<'_, 'de, '_> {
+    type Error = DecodeError;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(
+        &mut self,
+        seed: T,
+    ) -> Result<Option<T::Value>, DecodeError> {
+        self.reader.at = self.start;
+        seed.deserialize(&mut *self.reader).map(Some)
     }
 }
 

@@ -178,8 +178,24 @@ impl ApplicationApi {
         bail!("cannot write the Secret {name}, because others keep changing it")
     }
 
+    /// Each key of the Secrets in `names`, which others manage, with the name of the Secret whose value counts.
+    pub async fn named_secret_keys(&self, names: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+        let (api, mut secrets) = (self.namespaced::<Secret>(), Vec::new());
+        for name in names {
+            secrets.push(
+                retry(|| api.get(name)).await.with_context(|| format!("cannot read the Secret {name}"))?,
+            );
+        }
+        Ok(naru_application::secrets::sources(&secrets))
+    }
+
+    /// The keys of the application's own Secret. Another manager's Secret of that name does not count.
     pub async fn secret_names(&self) -> anyhow::Result<BTreeSet<String>> {
-        let secret = self.get::<Secret>(&self.application.secrets()).await?;
+        let (api, name) = (self.namespaced::<Secret>(), self.application.secrets());
+        let secret =
+            retry(|| api.get_opt(&name)).await.with_context(|| format!("cannot read the Secret {name}"))?;
+        let secret =
+            secret.filter(|secret| ApplicationName::of(&secret.metadata).as_ref() == Some(&self.application));
         Ok(secret.and_then(|secret| secret.data).unwrap_or_default().into_keys().collect())
     }
 
@@ -273,8 +289,7 @@ fn rebased(wanted: &Application, current: Application) -> Option<Application> {
     if !is_unchanged && current.spec != wanted.spec {
         return None;
     }
-    let mut rebased =
-        Application { metadata: current.metadata, spec: wanted.spec.clone(), ..Application::default() };
+    let mut rebased = Application { metadata: current.metadata, status: None, ..wanted.clone() };
     copy_annotations(wanted.metadata.annotations.as_ref(), &mut rebased);
     Some(rebased)
 }

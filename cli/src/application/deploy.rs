@@ -131,10 +131,12 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     if let Some(migrations) = &plan.migrations {
         create_migrations(&api, migrations).await?;
     }
-    let secrets_version = api.change_secrets(&plan.secrets, &plan.removed_secrets).await?;
     // A deployment that names no secret promises nothing about them.
-    let secrets_version =
-        secrets_version.filter(|_| !plan.secrets.is_empty() || !plan.removed_secrets.is_empty());
+    let secrets_version = if plan.secrets.is_empty() && plan.removed_secrets.is_empty() {
+        None
+    } else {
+        api.change_secrets(&plan.secrets, &plan.removed_secrets).await?
+    };
     let application = api.write(&plan.application).await?;
     eprintln!("naru: starting {}", name.name);
     Ok(Some(Written { api, application, secrets_version }))

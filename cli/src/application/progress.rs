@@ -6,7 +6,7 @@ use k8s_openapi::{
 };
 use naru_application::{
     Application, VersionRecord,
-    conditions::{READY, REFUSED, SECRETS_FAILED, VERSION_FAILED},
+    conditions::{FINAL_REASONS, READY, VERSION_FAILED},
     names::ApplicationName,
     secrets,
 };
@@ -79,8 +79,7 @@ pub fn condition<'a>(application: &'a Application, type_: &str) -> Option<&'a Co
 
 /// The condition `Ready`, if waiting will not make it true.
 pub fn failure(application: &Application) -> Option<&Condition> {
-    let is_final =
-        |ready: &&Condition| [VERSION_FAILED, SECRETS_FAILED, REFUSED].contains(&ready.reason.as_str());
+    let is_final = |ready: &&Condition| FINAL_REASONS.contains(&ready.reason.as_str());
     condition(application, READY).filter(|ready| ready.status != "True").filter(is_final)
 }
 

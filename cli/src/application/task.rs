@@ -100,7 +100,8 @@ async fn manifest(
 ) -> anyhow::Result<Job> {
     let name = &api.application;
     let rules = session::template_context(&api.client, &name.namespace).await;
-    let context = TemplateContext { secret_keys: api.secret_names().await?, ..rules };
+    let named_secret_keys = api.named_secret_keys(&application.spec.secrets).await?;
+    let context = TemplateContext { secret_keys: api.secret_names().await?, named_secret_keys, ..rules };
     let mut template = pod_template(name, &application.spec, &record.version, Track::Stable, &context)
         .with_context(|| format!("the podTemplatePatch of version {} does not apply", record.number))?;
     image::pin(&mut template, record.image_digest.as_deref());

@@ -28,7 +28,7 @@ static RESOURCE: ResourceInfo = ResourceInfo {
     version: "v1alpha1",
     categories: &["all"],
     subresources: &["scale", "status"],
-    ..ResourceInfo::core("Application", "applications", "application", &["app"])
+    ..ResourceInfo::core("Application", "applications", "application", &["napp", "app"])
 };
 
 const COLUMNS: &[Column] = &[
@@ -60,7 +60,9 @@ impl Kind for Applications {
     }
 
     fn prepare_create(&self, application: &mut Application, _context: &Context<'_>) {
-        application.status = Some(ApplicationStatus::default());
+        // Helm and Flux take an object without conditions and without an observed generation to be ready.
+        application.status =
+            Some(ApplicationStatus { observed_generation: Some(0), ..ApplicationStatus::default() });
     }
 
     fn prepare_update(&self, new: &mut Application, old: &Application, _context: &Context<'_>) {
@@ -69,6 +71,7 @@ impl Kind for Applications {
 
     fn prepare_status_update(&self, new: &mut Application, old: &Application, _context: &Context<'_>) {
         new.spec.clone_from(&old.spec);
+        new.notation.clone_from(&old.notation);
         new.metadata.labels.clone_from(&old.metadata.labels);
         new.metadata.annotations.clone_from(&old.metadata.annotations);
         new.metadata.owner_references.clone_from(&old.metadata.owner_references);

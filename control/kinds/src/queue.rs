@@ -54,6 +54,7 @@ impl Kind for Queues {
 
     fn prepare_status_update(&self, new: &mut Queue, old: &Queue, _context: &Context<'_>) {
         new.spec.clone_from(&old.spec);
+        new.notation.clone_from(&old.notation);
         new.metadata.labels.clone_from(&old.metadata.labels);
         new.metadata.annotations.clone_from(&old.metadata.annotations);
         new.metadata.owner_references.clone_from(&old.metadata.owner_references);

@@ -51,7 +51,7 @@ pub fn adopted_version(
     }
     let pod = live.spec.get_or_insert_default();
     service_container::remove(pod);
-    secrets::remove(name, pod);
+    secrets::remove(name, &spec.secrets, pod);
     claim::unmount(name, pod);
     scaling::remove_tolerations(pod);
     if let (Some(container), Some(rendered)) =

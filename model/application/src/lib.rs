@@ -17,6 +17,7 @@ mod handlers; // The queues and schedules of an application.
 pub mod image; // The digest of a version's image.
 mod manifest;
 pub mod names; // Names, labels and annotations.
+mod notation; // Keeps a spec as it was sent.
 mod objects; // Deployments and Services.
 pub mod queue; // The kind `Queue`.
 mod requests; // The requests that limits bring along.
@@ -38,6 +39,7 @@ pub use cron_times::{CronTimes, ScheduleError};
 pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
 pub use failure::{failure_log, is_failure, last_service_exit};
 pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
+pub use notation::Notation;
 pub use objects::{deployment, internal_address, service};
 pub use scaling::{keep_awake, scales_to_zero, set_scale};
 pub use spec::{

@@ -17,6 +17,8 @@ pub const AUTHOR: &str = "deploy.naru.dev/author";
 pub const FILE_KEYS: &str = "deploy.naru.dev/file-keys";
 /// The annotation of an Application with the missing imports that are waived, as a JSON array.
 pub const ALLOW_MISSING: &str = "deploy.naru.dev/allow-missing";
+/// The annotation of an Application that was deployed with `--environment`: a JSON list with the environment's name.
+pub const ENVIRONMENT: &str = "deploy.naru.dev/environment";
 /// The annotation of an Application whose last `Process` was a WebAssembly command: `["wasm"]`.
 pub const PROCESS: &str = "deploy.naru.dev/process";
 /// The key of the [Secret](ApplicationName::secrets) with Spin's runtime configuration. It is a file, and no variable.

@@ -1,8 +1,9 @@
-//! The variables and the file that pods get from an application's Secret.
+//! The variables and the file that pods get from an application's Secrets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{EnvVar, PodSpec, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{EnvVar, PodSpec, PodTemplateSpec, Secret};
+use naru_model::Object as _;
 use serde_json::json;
 
 use crate::{
@@ -21,21 +22,39 @@ pub fn hash_in(template: &PodTemplateSpec) -> Option<&str> {
     annotation(template.metadata.as_ref()?, HASH)
 }
 
-/// Gives the program the Secret's `keys`, in place of variables of the same names.
+/// Each key of `secrets`, with the name of the last one that has it.
+pub fn sources<'a>(secrets: impl IntoIterator<Item = &'a Secret>) -> BTreeMap<String, String> {
+    let mut sources = BTreeMap::new();
+    for secret in secrets {
+        sources.extend(secret.data.iter().flatten().map(|(key, _)| (key.clone(), secret.name().to_owned())));
+    }
+    sources
+}
+
+/// Gives the program the keys of its `own` Secret and of the `named` ones, in place of variables of the same names.
 ///
-/// The references are optional, so that an old pod can still restart after a key was removed.
-pub(crate) fn add(name: &ApplicationName, keys: &BTreeSet<String>, pod: &mut PodSpec) {
+/// References to its own Secret are optional, so that an old pod can still restart after a key was removed. The others are
+/// not, so that no pod starts without its secrets while another manager replaces a Secret.
+pub(crate) fn add(
+    name: &ApplicationName,
+    own: &BTreeSet<String>,
+    named: &BTreeMap<String, String>,
+    pod: &mut PodSpec,
+) {
     let Some(container) = main_container_mut(pod) else { return };
-    let secret = name.secrets();
-    let variable = |key: &String| -> EnvVar {
-        let reference = json!({ "name": secret, "key": key, "optional": true });
+    let mut keys = named.clone();
+    keys.extend(own.iter().map(|key| (key.clone(), name.secrets())));
+    let variable = |(key, secret): (&String, &String)| -> EnvVar {
+        let reference = json!({ "name": secret, "key": key, "optional": own.contains(key) });
         typed(json!({ "name": key, "valueFrom": { "secretKeyRef": reference } }))
     };
     // Secrets come first, because a variable can refer only to earlier ones.
-    let mut variables: Vec<_> = keys.iter().filter(|key| *key != RUNTIME_CONFIG_KEY).map(variable).collect();
-    variables.extend(container.env.take().into_iter().flatten().filter(|other| !keys.contains(&other.name)));
+    let mut variables: Vec<_> =
+        keys.iter().filter(|(key, _)| *key != RUNTIME_CONFIG_KEY).map(variable).collect();
+    variables
+        .extend(container.env.take().into_iter().flatten().filter(|other| !keys.contains_key(&other.name)));
     container.env = Some(variables).filter(|variables| !variables.is_empty());
-    if keys.contains(RUNTIME_CONFIG_KEY) {
+    if let Some(secret) = keys.get(RUNTIME_CONFIG_KEY) {
         let path = format!("/{RUNTIME_CONFIG_FILE}");
         retain(&mut container.volume_mounts, |mount| mount.mount_path != path);
         container.volume_mounts.get_or_insert_default().push(typed(json!({
@@ -43,22 +62,25 @@ pub(crate) fn add(name: &ApplicationName, keys: &BTreeSet<String>, pod: &mut Pod
         })));
         let items = json!([{ "key": RUNTIME_CONFIG_KEY, "path": RUNTIME_CONFIG_FILE }]);
         pod.volumes.get_or_insert_default().push(typed(json!({
-            "name": RUNTIME_CONFIG_VOLUME, "secret": { "secretName": secret, "items": items, "optional": true },
+            "name": RUNTIME_CONFIG_VOLUME,
+            "secret": { "secretName": secret, "items": items, "optional": own.contains(RUNTIME_CONFIG_KEY) },
         })));
     }
 }
 
 /// Undoes [`add`].
-pub(crate) fn remove(name: &ApplicationName, pod: &mut PodSpec) {
+pub(crate) fn remove(name: &ApplicationName, named: &[String], pod: &mut PodSpec) {
     retain(&mut pod.volumes, |volume| volume.name != RUNTIME_CONFIG_VOLUME);
     let Some(container) = main_container_mut(pod) else { return };
     retain(&mut container.volume_mounts, |mount| mount.name != RUNTIME_CONFIG_VOLUME);
     let own = name.secrets();
-    retain(&mut container.env, |variable| source(variable) != Some(own.as_str()));
+    retain(&mut container.env, |variable| {
+        source(variable).is_none_or(|secret| *secret != own && !named.contains(secret))
+    });
 }
 
 /// The name of the Secret that has the variable's value under the variable's name.
-fn source(variable: &EnvVar) -> Option<&str> {
+fn source(variable: &EnvVar) -> Option<&String> {
     let reference = variable.value_from.as_ref()?.secret_key_ref.as_ref()?;
-    (reference.key == variable.name).then_some(reference.name.as_str())
+    (reference.key == variable.name).then_some(&reference.name)
 }

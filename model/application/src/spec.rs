@@ -12,21 +12,21 @@ use naru_model::schemas;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{ApplicationQueue, ApplicationSchedule, ApplicationStatus, schema};
-
-pub(crate) use decode::constant;
+use crate::{
+    ApplicationQueue, ApplicationSchedule, ApplicationStatus,
+    notation::{Notation, serde_with_notation},
+    schema,
+};
 
 /// A program with its versions, its URL and its data. The cluster rolls out each new version, and keeps the last good one
 /// serving if that fails.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "dev.naru.v1alpha1.Application", transform = schema::object)]
 pub struct Application {
     /// `naru.dev/v1alpha1`.
-    #[serde(deserialize_with = "decode::api_version")]
     pub api_version: String,
     /// `Application`.
-    #[serde(deserialize_with = "decode::kind")]
     pub kind: String,
     /// The standard metadata. The name is also that of the Deployment, the Service, the route, and the owner of its data.
     #[schemars(with = "schemas::ObjectMeta")]
@@ -36,7 +36,12 @@ pub struct Application {
     /// The observed state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<ApplicationStatus>,
+    /// The way in which the client wrote the spec.
+    #[serde(skip)]
+    pub notation: Notation,
 }
+
+serde_with_notation!(Application, ApplicationSpec, ApplicationStatus);
 
 /// The desired version, and the settings that all versions share.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, JsonSchema)]
@@ -58,6 +63,10 @@ pub struct ApplicationSpec {
     /// A certificate of your own. Without one, a cluster that has an ACME account orders certificates for the hosts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
+    /// The names of Secrets that others manage, such as Helm or an operator. Their keys are variables of all versions, and new
+    /// values replace the pods. A later Secret takes precedence over an earlier one, and `naru secret set` over all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
     /// The limits that gateways apply to the clients of a public application.
     #[serde(skip_serializing_if = "ClientLimits::is_empty")]
     pub client_limits: ClientLimits,
@@ -111,7 +120,7 @@ pub struct Version {
     /// The program's arguments. They are literal: `$(NAME)` is not expanded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
-    /// Environment variables, with literal values. The keys of the Secret `NAME-secrets` are added, and take precedence.
+    /// Environment variables, with literal values. The application's secrets are added, and take precedence.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     /// The limits of each pod.
@@ -270,6 +279,7 @@ impl Default for Application {
             metadata: ObjectMeta::default(),
             spec: ApplicationSpec::default(),
             status: None,
+            notation: Notation::default(),
         }
     }
 }

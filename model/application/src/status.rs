@@ -1,5 +1,7 @@
 //! The status of an application, with its history. The docstrings of fields are the texts of `kubectl explain`.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use naru_model::schemas;
 use schemars::JsonSchema;
@@ -13,6 +15,13 @@ pub mod conditions {
     pub const READY: &str = "Ready";
     /// True while each host has a valid certificate whose renewal has not failed. Absent without HTTPS.
     pub const CERTIFICATE_READY: &str = "CertificateReady";
+    /// True while `Ready` is false for one of the [`FINAL_REASONS`], and otherwise absent. Helm and Flux read it as a failure.
+    pub const STALLED: &str = "Stalled";
+    /// True while `Ready` is false for any other reason but `Stopped`, and otherwise absent.
+    pub const RECONCILING: &str = "Reconciling";
+
+    /// The reasons for which waiting will not make an application ready.
+    pub const FINAL_REASONS: [&str; 3] = [VERSION_FAILED, SECRETS_FAILED, REFUSED];
 
     /// The reason of a true condition.
     pub const AVAILABLE: &str = "Available";
@@ -22,7 +31,8 @@ pub mod conditions {
     pub const STOPPED: &str = "Stopped";
     /// The spec's version has failed, and the last good one serves, if there is one. Final until the spec or a secret changes.
     pub const VERSION_FAILED: &str = "VersionFailed";
-    /// A good version does not start with the current secrets. Its earlier pods serve as long as they last.
+    /// A good version does not start with the current secrets, or a Secret that the spec names does not exist. Earlier
+    /// pods serve as long as they last.
     pub const SECRETS_FAILED: &str = "SecretsFailed";
     /// The version was ready before, and has no ready pod now.
     pub const UNAVAILABLE: &str = "Unavailable";
@@ -45,7 +55,11 @@ pub struct ApplicationStatus {
     /// The resource version of the Secret `NAME-secrets` that this status is about. Absent without that Secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_secrets: Option<String>,
-    /// `Ready`, and with HTTPS `CertificateReady`.
+    /// The resource versions, by name, of the Secrets of other managers that this status is about. Empty for one that is
+    /// not used.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub observed_other_secrets: BTreeMap<String, String>,
+    /// `Ready`; while that is false, `Reconciling` or `Stalled`; and with HTTPS, `CertificateReady`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     #[schemars(with = "Vec<schemas::Condition>")]

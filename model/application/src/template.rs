@@ -41,7 +41,9 @@ pub const DATA_STORE_ANNOTATIONS: [&str; 3] =
 pub struct TemplateContext {
     /// The keys of the application's Secret.
     pub secret_keys: BTreeSet<String>,
-    /// Changes with the Secret's values, and must not reveal them.
+    /// The keys of the Secrets that the spec names. See [`secrets::sources`].
+    pub named_secret_keys: BTreeMap<String, String>,
+    /// Changes with the Secrets' values, and must not reveal them.
     pub secrets_hash: Option<String>,
     /// The bounds of the namespace's LimitRanges.
     pub limit_ranges: Vec<LimitRangeItem>,
@@ -93,7 +95,7 @@ pub fn pod_template(
     if let Some(resources) = &mut container.resources {
         requests::add(resources, version.program.unwrap_or_default(), &context.limit_ranges);
     }
-    secrets::add(name, &context.secret_keys, pod);
+    secrets::add(name, &context.secret_keys, &context.named_secret_keys, pod);
     if let Some(storage) = &spec.storage {
         claim::mount(name, storage, pod);
     }

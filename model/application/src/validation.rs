@@ -25,6 +25,7 @@ use crate::{
 
 /// As for an HTTPRoute.
 const MAX_HOSTS: usize = 16;
+const MAX_SECRETS: usize = 16;
 const MAX_PATHS: usize = 64;
 /// The largest version, as JSON. The status has about ten of them.
 const MAX_VERSION_BYTES: usize = 64 << 10;
@@ -42,6 +43,7 @@ pub fn validate(application: &Application, errors: &mut FieldErrors) {
     version(&spec.version, &path, errors);
     exposure(spec, &path, errors);
     hosts(&spec.hosts, &path.child("hosts"), errors);
+    secrets(&spec.secrets, &path.child("secrets"), errors);
     client_limits(&spec.client_limits, &path.child("clientLimits"), errors);
     scaling(spec, &path, errors);
     autoscaling(spec, &path, errors);
@@ -205,6 +207,15 @@ fn hosts(hosts: &[String], path: &Path, errors: &mut FieldErrors) {
         } else if hosts[..index].contains(host) {
             errors.duplicate(&path.index(index), host.as_str());
         }
+    }
+}
+
+fn secrets(secrets: &[String], path: &Path, errors: &mut FieldErrors) {
+    if secrets.len() > MAX_SECRETS {
+        return errors.too_many(path, secrets.len(), MAX_SECRETS);
+    }
+    for (index, name) in secrets.iter().enumerate() {
+        errors.problems(&path.index(index), name, names::dns1123_subdomain(name));
     }
 }
 

@@ -60,6 +60,7 @@ pub(super) fn admit(authorizer: &Authorizer, write: &Write<'_>, new: &dyn AnyObj
             rights.require_scale()?;
         } else {
             rights.require_all(new)?;
+            rights.require_readable(&new.spec.secrets)?;
         }
     }
     check_claim_size(write, &rights.application, new, old)
@@ -166,6 +167,17 @@ impl<'a> Rights<'a> {
         [AUTOSCALERS, ROUTES, QUEUES, SECRETS, CONFIG_MAPS]
             .into_iter()
             .try_for_each(|resource| self.require_for_existing(resource, ALL_WRITES))
+    }
+
+    /// The controller reads these Secrets, and gives them to the user's program.
+    fn require_readable(&self, secrets: &[String]) -> Result<(), ApiError> {
+        let namespace = self.application.namespace.as_str();
+        let is_readable = |name: &String| {
+            let attributes =
+                Attributes { verb: "get", resource: SECRETS.1, namespace, name, ..Attributes::default() };
+            self.authorizer.is_allowed(self.call.user, &attributes)
+        };
+        if secrets.iter().all(is_readable) { Ok(()) } else { self.require(SECRETS, &["get"]) }
     }
 
     fn require_scale(&self) -> Result<(), ApiError> {

@@ -47,8 +47,7 @@ pub fn enqueue_affected(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn Fn
     }
     if has_fixed_name && change.is_deleted {
         // The object may have been another's, and in the way.
-        let shortened =
-            ["-canary", "-data", "-secrets"].into_iter().filter_map(|suffix| key.name().strip_suffix(suffix));
+        let shortened = ["-canary", "-data"].into_iter().filter_map(|suffix| key.name().strip_suffix(suffix));
         shortened.chain([key.name()]).for_each(|name| enqueue_one(key.namespace(), name));
     }
     if change.is::<Queue>() {
@@ -56,6 +55,9 @@ pub fn enqueue_affected(change: &Change<'_>, cache: &Cache, enqueue: &mut dyn Fn
             enqueue_one(key.namespace(), key.name().split('.').next().unwrap_or_default());
         }
     } else if change.is::<Secret>() {
+        for name in secret_users(cache, key) {
+            enqueue_one(key.namespace(), &name);
+        }
         for (namespace, host) in acme::affected_hosts(change) {
             let names = routed(cache, &namespace, |route| route.spec.hostnames.contains(&host));
             for name in names {
@@ -118,6 +120,23 @@ fn address_of(gateway: &Entry) -> Option<String> {
     let gateway = gateway.brief::<Gateway>().ok()?;
     let address = gateway.status.addresses.iter().flatten().next().map(|address| address.value.as_str());
     Some(format!("{}:{}", address.unwrap_or_default(), default_gateway::port(&gateway)?))
+}
+
+/// The names of the applications whose spec names the Secret, and of the one after which it is named.
+fn secret_users(cache: &Cache, secret: &Key) -> Vec<String> {
+    // Searching the text is much cheaper than decoding each Application.
+    let may_name = |entry: &&Arc<Entry>| {
+        std::str::from_utf8(&entry.plain_json()).is_ok_and(|json| json.contains(secret.name()))
+    };
+    let resource = resource_of::<Application>();
+    let applications = cache
+        .entries(&resource, Some(secret.namespace()))
+        .filter(may_name)
+        .filter_map(decoded::<Application>);
+    let users =
+        applications.filter(|application| application.spec.secrets.iter().any(|name| name == secret.name()));
+    let namesake = secret.name().strip_suffix("-secrets").map(str::to_owned);
+    users.filter_map(|application| application.metadata.name.clone()).chain(namesake).collect()
 }
 
 fn is_certificate(secret: &Arc<Entry>) -> bool {

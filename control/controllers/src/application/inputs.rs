@@ -23,9 +23,8 @@ use naru_model::{
 };
 use naru_routing::entrance::Entrance;
 use naru_store::{Entry, Key};
-use sha2::{Digest as _, Sha256};
 
-use super::{history::Target, rollout::shortened};
+use super::{history::Target, rollout::shortened, secret_set::SecretSet};
 use crate::framework::{Cache, ClusterView, controller_of, decoded, key_of};
 
 /// The namespace's label with the Pod Security Standard that it enforces.
@@ -49,8 +48,7 @@ pub struct Inputs<'a> {
     pub name: ApplicationName,
     pub cache: &'a Cache,
     pub now: Timestamp,
-    /// The Secret `NAME-secrets`, if it has the application's labels.
-    pub secret: Option<Arc<Secret>>,
+    pub secrets: SecretSet,
     pub context: TemplateContext,
     /// The API's error for the last plan, if that was made for the same spec and secrets.
     pub write_error: Option<&'a ApiError>,
@@ -89,16 +87,17 @@ impl<'a> Inputs<'a> {
         let name = ApplicationName { namespace: namespace.into(), name: application.name().into() };
         let secret = cache.entry(&key_of::<Secret>(namespace, &name.secrets()));
         let secret = secret.filter(|entry| is_labelled(entry, &name) && !is_leaving(entry, application));
-        let secret = secret.and_then(decoded::<Secret>);
+        let secrets = SecretSet::new(cache, &name, secret.and_then(decoded::<Secret>), &spec.secrets);
 
         let standard = cache.entry(&key_of::<Namespace>("", namespace));
         let standard = standard.and_then(|namespace| namespace.meta.labels.get(ENFORCED_STANDARD));
         let ranges = cache.list::<LimitRange>(Some(namespace)).filter_map(|range| range.spec.clone());
-        let values = secret.iter().flat_map(|secret| secret.data.iter().flatten());
+        let values = secrets.own.iter().flat_map(|secret| secret.data.iter().flatten());
         let (_, hosts) = public_hosts(cache, &name, spec);
         let context = TemplateContext {
             secret_keys: values.map(|(key, _)| key.clone()).collect(),
-            secrets_hash: secret.as_deref().and_then(hash),
+            named_secret_keys: naru_application::secrets::sources(secrets.named.iter().map(Arc::as_ref)),
+            secrets_hash: secrets.hash(),
             limit_ranges: ranges.flat_map(|range| range.limits).collect(),
             is_restricted: standard.is_some_and(|standard| standard == "restricted"),
             host: hosts.into_iter().chain([name.name.clone()]).find(|host| !host.starts_with('*')),
@@ -109,7 +108,7 @@ impl<'a> Inputs<'a> {
             name,
             cache,
             now: view.now,
-            secret,
+            secrets,
             context,
             write_error: None,
             lasting_error: view.lasting_failure,
@@ -191,13 +190,15 @@ impl<'a> Inputs<'a> {
     }
 
     pub fn secret_version(&self) -> Option<&str> {
-        self.secret.as_ref()?.metadata.resource_version.as_deref()
+        self.secrets.own.as_ref()?.metadata.resource_version.as_deref()
     }
 
-    /// Whether the Secret has changed in any way since the stored status.
+    /// Whether a Secret has changed in any way since the stored status.
     pub fn is_secret_new(&self) -> bool {
         let observed = self.application.status.as_ref().and_then(|status| status.observed_secrets.as_deref());
+        let others = self.application.status.as_ref().map(|status| &status.observed_other_secrets);
         observed != self.secret_version()
+            || others.is_some_and(|others| *others != self.secrets.other_versions())
     }
 
     /// The [`Self::write_error`] if the API has refused the object, or if the error has lasted.
@@ -223,7 +224,7 @@ impl<'a> Inputs<'a> {
 
     /// A program's output without the values of secrets. They are replaced by line, since the output may be cut.
     pub fn redact(&self, text: &str) -> String {
-        let values = self.secret.iter().flat_map(|secret| secret.data.iter().flatten());
+        let values = self.secrets.used().flat_map(|secret| secret.data.iter().flatten());
         let lines = values.filter_map(|(_, value)| std::str::from_utf8(&value.0).ok()).flat_map(str::lines);
         masked(text, lines.filter(|line| line.len() >= SHORTEST_REDACTED))
     }
@@ -261,17 +262,6 @@ fn is_leaving(entry: &Entry, application: &Application) -> bool {
     entry.meta.deletion_timestamp.is_some()
         || controller_of(&entry.meta)
             .is_some_and(|owner| owner.kind == application.kind && owner.uid != application.uid())
-}
-
-/// A hash of the Secret's values, if it has any. The uid is the salt, so those who can only read pods cannot test guesses.
-fn hash(secret: &Secret) -> Option<String> {
-    let data = secret.data.as_ref().filter(|data| !data.is_empty())?;
-    let mut hasher = Sha256::new_with_prefix(secret.uid());
-    for bytes in data.iter().flat_map(|(key, value)| [key.as_bytes(), value.0.as_slice()]) {
-        hasher.update((bytes.len() as u64).to_be_bytes());
-        hasher.update(bytes);
-    }
-    Some(hex::encode(&hasher.finalize()[..8]))
 }
 
 #[cfg(test)]

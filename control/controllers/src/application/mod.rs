@@ -20,6 +20,7 @@ mod reconcile;
 mod release; // The command that precedes a version.
 mod rollout; // The pods of a Deployment.
 mod route;
+mod secret_set;
 mod stop;
 #[cfg(test)]
 mod tests;

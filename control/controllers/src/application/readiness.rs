@@ -3,7 +3,7 @@
 use k8s_openapi::jiff::Timestamp;
 use naru_application::{
     ApplicationStatus, VersionRecord, VersionState,
-    conditions::{PROGRESSING, REFUSED, SECRETS_FAILED, UNAVAILABLE, VERSION_FAILED},
+    conditions::{PROGRESSING, RECONCILING, REFUSED, SECRETS_FAILED, UNAVAILABLE, VERSION_FAILED},
     scales_to_zero,
 };
 
@@ -12,7 +12,10 @@ use super::{
     inputs::{Inputs, NotReady},
     rollout::{Rollout, RolloutState},
 };
-use crate::framework::Plan;
+use crate::{
+    common::{later, until},
+    framework::Plan,
+};
 
 /// The reason for which a track is not ready.
 pub struct TrackProblem {
@@ -66,6 +69,24 @@ pub fn of_track(
     };
     let is_replacing = not_ready.reason == PROGRESSING && !is_serving;
     Some(TrackProblem { not_ready, is_replacing })
+}
+
+/// The problem if a Secret that the spec names does not exist. Its manager gets as long to create it as a pod gets to start.
+pub fn of_missing_secret(
+    inputs: &Inputs<'_>,
+    status: &ApplicationStatus,
+    plan: &mut Plan,
+) -> Option<NotReady> {
+    let name = inputs.secrets.missing.as_ref()?;
+    let since =
+        status.condition(RECONCILING).map_or(inputs.now, |condition| condition.last_transition_time.0);
+    let remaining = until(later(since, inputs.deadline()), inputs.now);
+    if remaining.is_zero() || inputs.last_ready().is_some_and(|ready| ready.reason == SECRETS_FAILED) {
+        let message = format!("the Secret {name} does not exist: create it, or remove it from spec.secrets");
+        return Some(NotReady { reason: SECRETS_FAILED, message });
+    }
+    plan.requeue_after(remaining);
+    Some(NotReady::progressing(format!("waiting for the Secret {name} to be created")))
 }
 
 /// The start of the target's trial.

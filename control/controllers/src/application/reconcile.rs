@@ -12,8 +12,8 @@ use k8s_openapi::{
 use naru_application::{
     Application, ApplicationStatus, Exposure, Version, VersionState,
     conditions::{
-        AVAILABLE, CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, REFUSED, STOPPED,
-        VERSION_FAILED, WRITE_FAILED,
+        AVAILABLE, CERTIFICATE_FAILED, CERTIFICATE_READY, FINAL_REASONS, PROGRESSING, READY, RECONCILING,
+        REFUSED, STALLED, STOPPED, VERSION_FAILED, WRITE_FAILED,
     },
     image, internal_address,
     names::{AUTHOR, TRACK, Track},
@@ -105,6 +105,7 @@ impl Decisions<'_> {
             return self.stop();
         }
         self.problems.extend(taken_name(inputs));
+        self.problems.extend(readiness::of_missing_secret(inputs, &self.status, &mut self.plan));
         if !self.problems.is_empty() {
             return;
         }
@@ -361,9 +362,10 @@ impl Decisions<'_> {
     fn finish(mut self) -> Plan {
         let (inputs, application) = (self.inputs, self.inputs.application);
         self.report_readiness();
+        self.report_progress();
         self.report_pods();
         self.status.observed_generation = application.metadata.generation;
-        self.status.observed_secrets = inputs.secret_version().map(str::to_owned);
+        self.report_secrets();
 
         let mut plan = self.plan;
         if let Some(error) = inputs.lasting_error {
@@ -421,6 +423,44 @@ impl Decisions<'_> {
         }
     }
 
+    /// Repeats a false `Ready` as one of the two conditions that Helm and Flux read through the library kstatus.
+    fn report_progress(&mut self) {
+        let problem = self
+            .status
+            .condition(READY)
+            .filter(|ready| ![AVAILABLE, STOPPED].contains(&ready.reason.as_str()))
+            .map(|ready| {
+                let type_ =
+                    if FINAL_REASONS.contains(&ready.reason.as_str()) { STALLED } else { RECONCILING };
+                Condition {
+                    type_: type_.into(),
+                    status: "True".into(),
+                    last_transition_time: Time(self.inputs.now),
+                    ..ready.clone()
+                }
+            });
+        self.status.conditions.retain(|old| {
+            ![STALLED, RECONCILING].contains(&old.type_.as_str())
+                || problem.as_ref().is_some_and(|new| new.type_ == old.type_)
+        });
+        if let Some(problem) = problem {
+            self.store_condition(problem);
+        }
+    }
+
+    fn report_secrets(&mut self) {
+        let inputs = self.inputs;
+        if inputs.secrets.ignored.is_some() && (inputs.is_secret_new() || inputs.last_ready().is_none()) {
+            let name = inputs.name.secrets();
+            let message = format!(
+                "the Secret {name} is not used, because Naru does not manage it: add it to spec.secrets"
+            );
+            self.events.push(Event::warning("SecretIgnored", message));
+        }
+        self.status.observed_secrets = inputs.secret_version().map(str::to_owned);
+        self.status.observed_other_secrets = inputs.secrets.other_versions();
+    }
+
     fn report_pods(&mut self) {
         let name = &self.inputs.name;
         let stable = self.inputs.deployment(Track::Stable);
@@ -446,8 +486,12 @@ impl Decisions<'_> {
             observed_generation: inputs.application.metadata.generation,
             last_transition_time: Time(inputs.now),
         };
+        self.store_condition(new);
+    }
+
+    fn store_condition(&mut self, new: Condition) {
         let mut conditions = Some(std::mem::take(&mut self.status.conditions));
-        condition::set(&mut conditions, new, inputs.now);
+        condition::set(&mut conditions, new, self.inputs.now);
         self.status.conditions = conditions.unwrap_or_default();
     }
 }

@@ -12,9 +12,12 @@ use k8s_openapi::{
 use naru_model::duration::parse_go;
 use naru_model::schemas;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
-use crate::{schema, spec::constant};
+use crate::{
+    notation::{Notation, serde_with_notation},
+    schema,
+};
 
 /// The condition of a Queue that is false, with the reason, while it cannot deliver.
 pub const DELIVERING: &str = "Delivering";
@@ -25,15 +28,13 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Durable messages, which the cluster delivers to an HTTP handler at least once, in no promised order. The messages belong
 /// to the name: they outlive the object until they are purged.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "dev.naru.v1alpha1.Queue", transform = schema::object)]
 pub struct Queue {
     /// `naru.dev/v1alpha1`.
-    #[serde(deserialize_with = "api_version")]
     pub api_version: String,
     /// `Queue`.
-    #[serde(deserialize_with = "kind")]
     pub kind: String,
     /// The standard metadata.
     #[schemars(with = "schemas::ObjectMeta")]
@@ -43,7 +44,12 @@ pub struct Queue {
     /// The observed state, which is a few seconds old.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<QueueStatus>,
+    /// The way in which the client wrote the spec.
+    #[serde(skip)]
+    pub notation: Notation,
 }
+
+serde_with_notation!(Queue, QueueSpec, QueueStatus);
 
 /// The handler of a queue, and the rules of delivery.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -176,6 +182,7 @@ impl Default for Queue {
             metadata: ObjectMeta::default(),
             spec: QueueSpec::default(),
             status: None,
+            notation: Notation::default(),
         }
     }
 }
@@ -203,12 +210,4 @@ impl k8s_openapi::Metadata for Queue {
 
 pub(super) fn parse_timeout(text: &str) -> Option<Duration> {
     Duration::try_from(parse_go(text).ok()?).ok()
-}
-
-fn api_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    constant(deserializer, <Queue as k8s_openapi::Resource>::API_VERSION)
-}
-
-fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    constant(deserializer, <Queue as k8s_openapi::Resource>::KIND)
 }

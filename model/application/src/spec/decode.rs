@@ -5,36 +5,15 @@
 
 use std::fmt;
 
-use k8s_openapi::Resource;
 use serde::{
     Deserialize, Deserializer,
     de::{
-        DeserializeSeed, Error, MapAccess, Unexpected, Visitor,
+        DeserializeSeed, MapAccess, Visitor,
         value::{MapAccessDeserializer, StringDeserializer},
     },
 };
 
-use super::{Application, ApplicationSpec, Version};
-
-pub(super) fn api_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    constant(deserializer, <Application as Resource>::API_VERSION)
-}
-
-pub(super) fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    constant(deserializer, <Application as Resource>::KIND)
-}
-
-/// Accepts only `expected`, or the empty string that Go clients send for it.
-pub(crate) fn constant<'de, D: Deserializer<'de>>(
-    deserializer: D,
-    expected: &'static str,
-) -> Result<String, D::Error> {
-    let found = String::deserialize(deserializer)?;
-    if found.is_empty() || found == expected {
-        return Ok(expected.into());
-    }
-    Err(Error::invalid_value(Unexpected::Str(&found), &expected))
-}
+use super::{ApplicationSpec, Version};
 
 impl<'de> Deserialize<'de> for ApplicationSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -76,6 +55,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for VersionFields<'_, A> {
             expose,
             hosts,
             tls,
+            secrets,
             client_limits,
             replicas,
             max_replicas,
@@ -94,6 +74,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for VersionFields<'_, A> {
                 "expose" => *expose = self.map.next_value()?,
                 "hosts" => *hosts = self.map.next_value()?,
                 "tls" => *tls = self.map.next_value()?,
+                "secrets" => *secrets = self.map.next_value()?,
                 "clientLimits" => *client_limits = self.map.next_value()?,
                 "replicas" => *replicas = self.map.next_value()?,
                 "maxReplicas" => *max_replicas = self.map.next_value()?,
@@ -121,7 +102,7 @@ mod tests {
     use naru_model::json::{from_value, from_value_reporting};
     use serde_json::json;
 
-    use super::*;
+    use crate::Application;
 
     #[test]
     fn unknown_fields_are_reported_and_known_ones_kept() {

@@ -76,3 +76,45 @@ fn only_new_values_give_a_failed_version_another_attempt() {
     fixture.run();
     assert_eq!(fixture.history(), "1 v1 Failed, 2 v1 Good");
 }
+
+/// Writes a Secret without the application's labels.
+fn set_foreign_token(fixture: &mut Fixture, name: &str, token: &str) {
+    fixture.cluster.advance(1);
+    let data = Some([("TOKEN".to_owned(), k8s_openapi::ByteString(token.into()))].into());
+    if fixture.cluster.find::<Secret>("default", name).is_some() {
+        fixture.cluster.edit::<Secret>("default", name, |secret| secret.data = data);
+    } else {
+        let metadata = super::from(json!({ "namespace": "default", "name": name }));
+        fixture.cluster.add(Secret { metadata, data, ..Secret::default() });
+    }
+    fixture.run();
+}
+
+fn true_conditions(fixture: &Fixture) -> Vec<String> {
+    fixture.status().conditions.into_iter().filter(|one| one.status == "True").map(|one| one.type_).collect()
+}
+
+#[test]
+fn a_named_secret_is_awaited_and_its_new_values_replace_the_pods() {
+    let mut fixture = Fixture::with(json!({ "image": "v1", "secrets": ["vault"] }));
+    assert_eq!(true_conditions(&fixture), ["Reconciling"]);
+    fixture.wait(181);
+    assert_eq!(true_conditions(&fixture), ["Stalled"]);
+    assert!(fixture.pod_names().is_empty());
+
+    set_foreign_token(&mut fixture, "vault", "one");
+    assert_eq!(true_conditions(&fixture), ["Ready"]);
+    let first = hashes(&fixture);
+    set_foreign_token(&mut fixture, "vault", "two");
+    assert!(hashes(&fixture).is_disjoint(&first));
+    assert_eq!((fixture.history(), fixture.serving().len()), ("1 v1 Good".to_owned(), 1));
+}
+
+#[test]
+fn naming_an_older_secret_gives_a_failed_version_another_attempt() {
+    let mut fixture = Fixture::with(json!({ "image": "crashes" }));
+    set_foreign_token(&mut fixture, "web-secrets", "one");
+    assert_eq!(fixture.history(), "1 crashes Failed");
+    fixture.deploy(json!({ "image": "crashes", "secrets": ["web-secrets"] }));
+    assert_eq!(fixture.history(), "1 crashes Failed, 2 crashes Failed");
+}

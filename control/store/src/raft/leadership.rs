@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use openraft::{ChangeMembers, Raft, ServerState};
+use openraft::{ChangeMembers, Raft, ServerState, metrics::RaftServerMetrics};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Log, Metrics, MetricsReceiver, Types,
+    Log, Metrics, MetricsReceiver, Peer, Types,
     leader::{Leader, leader},
     peers::Peers,
     state_machine::Installed,
@@ -54,6 +54,7 @@ pub async fn follow(
     // A promotion runs in its own task, as it waits for a majority.
     let mut promoting: Option<AbortOnDropHandle<()>> = None;
     loop {
+        let announced = server.borrow_and_update().clone();
         let (current, is_nearly, is_alone, promotion) = {
             let metrics = metrics.borrow();
             let is_stalled = log.health().is_stalled();
@@ -62,7 +63,7 @@ pub async fn follow(
             (
                 current,
                 is_nearly,
-                is_alone(&metrics),
+                is_alone(&metrics, &announced),
                 current.and_then(|_| promotion(&metrics, &peers, primary.as_ref())),
             )
         };
@@ -94,9 +95,12 @@ pub async fn follow(
 
 /// Whether this member needs neither elections nor heartbeats. The last member of a control plane still has to be
 /// elected if the leader was removed, and that leader has to step down.
-fn is_alone(metrics: &Metrics) -> bool {
+///
+/// Raft announces a change in the server metrics before `metrics` has it, and nothing else wakes a member that is alone. So both
+/// must agree.
+fn is_alone(metrics: &Metrics, announced: &RaftServerMetrics<u64, Peer>) -> bool {
     let membership = metrics.membership_config.membership();
-    membership.nodes().all(|(id, _)| *id == metrics.id && metrics.state == ServerState::Leader)
+    announced.membership_config == metrics.membership_config && announced.state == metrics.state && membership.nodes().all(|(id, _)| *id == metrics.id && metrics.state == ServerState::Leader)
 }
 
 /// The learners to promote now. The number of voters stays odd, as an even number raises the quorum without tolerating
@@ -149,4 +153,26 @@ pub fn has_lease(metrics: &Metrics, peers: &Peers) -> bool {
     }
     let follows = |id: &&u64| **id == metrics.id || peers.has_followed(**id, metrics.current_term, LEASE);
     voters.iter().filter(follows).count() * 2 > voters.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use openraft::{Membership, StoredMembership};
+
+    use super::*;
+
+    #[test]
+    fn a_leader_is_not_alone_once_a_learner_is_announced() {
+        let members = |ids: &[u64]| {
+            let nodes: BTreeSet<_> = ids.iter().copied().collect();
+            Arc::new(StoredMembership::new(None, Membership::new(vec![[1].into()], nodes)))
+        };
+        let state = ServerState::Leader;
+        let metrics = Metrics { state, membership_config: members(&[1]), ..Metrics::new_initial(1) };
+        let announced = |ids: &[u64]| RaftServerMetrics { state, membership_config: members(ids), ..Default::default() };
+        assert!(is_alone(&metrics, &announced(&[1])));
+        assert!(!is_alone(&metrics, &announced(&[1, 2])));
+    }
 }

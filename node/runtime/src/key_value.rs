@@ -42,6 +42,8 @@ pub struct KeyValueBroker {
     queue: Arc<tokio::sync::Mutex<mpsc::Receiver<QueuedRequest>>>,
     /// The servers that the agent has named last. Locked for single statements.
     servers: Arc<Mutex<Vec<String>>>,
+    /// Whether another kubelet runs the pods, which then get no servers.
+    has_no_agent: bool,
 }
 
 /// The cached credentials of one pod.
@@ -58,11 +60,15 @@ struct Credentials {
 impl Default for KeyValueBroker {
     fn default() -> Self {
         let (sender, queue) = mpsc::channel(MAX_REQUESTS);
-        Self { sender, queue: Arc::new(queue.into()), servers: Arc::default() }
+        Self { sender, queue: Arc::new(queue.into()), servers: Arc::default(), has_no_agent: false }
     }
 }
 
 impl KeyValueBroker {
+    pub fn new(has_no_agent: bool) -> Self {
+        Self { has_no_agent, ..Self::default() }
+    }
+
     /// Returns the pod's credentials. Waits for the agent only if `cached` has no valid ones.
     pub async fn access(
         &self,
@@ -101,6 +107,13 @@ impl KeyValueBroker {
         pod: PodSandboxMetadata,
         cached: CachedCredentials,
     ) -> Result<KeyValueAccess, String> {
+        if self.has_no_agent {
+            return Ok(KeyValueAccess {
+                servers: Vec::new(),
+                ca_certificates: Vec::new(),
+                token: Secret::new(""),
+            });
+        }
         let PodSandboxMetadata { namespace, name, uid, .. } = pod;
         let (now, (reply, grant)) = (Instant::now(), oneshot::channel());
         let grant = timeout(AGENT_TIMEOUT, async {
@@ -179,6 +192,12 @@ mod tests {
             assert_eq!(tokio::join!(token(), agent(&broker, grant)).0, Ok(Secret::new(text)));
         }
         assert_eq!(token().await, Ok(Secret::new("valid")));
+    }
+
+    #[tokio::test]
+    async fn pods_of_another_kubelet_get_no_servers() {
+        let (pod, cached) = Default::default();
+        assert!(KeyValueBroker::new(true).access(&pod, &cached).await.unwrap().servers.is_empty());
     }
 
     #[tokio::test]

@@ -300,7 +300,8 @@ async fn open(
     }
     telemetry::configure_tracing(network.telemetry());
     let images = images.map_err(RuntimeError::Images)?;
-    let wasm = Arc::new(Wasm::new(engine, workers, images.clone(), network.clone(), containers));
+    let broker = key_value::KeyValueBroker::new(settings.kubelet_address.is_some());
+    let wasm = Arc::new(Wasm::new(engine, workers, images.clone(), network.clone(), broker, containers));
     let gateways = {
         let dir = settings.data_dir.join("gateway");
         Gateways::new(network.clone(), wasm.local_containers.clone(), dir)

@@ -47,6 +47,11 @@ impl Attempts {
         Self { started: Instant::now(), failures: 0, was_denied: false, is_unknown: false }
     }
 
+    /// Whether no attempt has been repeated yet.
+    pub fn is_first(&self) -> bool {
+        self.failures == 0
+    }
+
     /// The delay before the attempt that follows one with this `error`, or the error for the caller. `timeout` is that of
     /// the whole call.
     pub fn delay_after<C: Call>(

@@ -37,11 +37,13 @@ const PING_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETURN_INTERVAL: Duration = Duration::from_secs(10);
 /// The size of all requests in flight, which allows 256 small ones. Further calls wait.
 const IN_FLIGHT_BYTES: usize = 8 << 20;
+const NO_STORE: &str = "Naru's stores need `naru node`, and this pod runs under another kubelet: name a server of your own, such \
+                        as Redis, in runtime-config.toml";
 
 /// The servers, and a pod's credentials for them.
 #[derive(Clone)]
 pub struct Access {
-    /// As `host:port`, the preferred one first.
+    /// As `host:port`, the preferred one first. Empty where the node has no store, so that calls fail at once.
     pub servers: Vec<String>,
     /// In DER.
     pub ca_certificates: Vec<Vec<u8>>,
@@ -61,6 +63,7 @@ pub struct FailoverClient<P: Protocol> {
     /// Locked while connecting, so that concurrent calls share the connection.
     connecting: tokio::sync::Mutex<()>,
     has_several_servers: AtomicBool,
+    has_no_store: AtomicBool,
     in_flight: Window,
 }
 
@@ -93,6 +96,7 @@ impl<P: Protocol> FailoverClient<P> {
             current: Arc::new(Mutex::new(current)),
             connecting: tokio::sync::Mutex::default(),
             has_several_servers: AtomicBool::new(false),
+            has_no_store: AtomicBool::new(false),
             in_flight: Window::new(IN_FLIGHT_BYTES),
         }
     }
@@ -108,6 +112,7 @@ impl<P: Protocol> FailoverClient<P> {
                     }
                     return Ok(response);
                 }
+                Err(error) if self.has_no_store.load(Relaxed) && attempts.is_first() => return Err(error),
                 Err(error) => attempts.delay_after(call, error, self.call_timeout())?,
             };
             sleep(delay).await;
@@ -188,6 +193,7 @@ impl<P: Protocol> FailoverClient<P> {
         let Access { mut servers, ca_certificates, token } =
             (self.access)().await.map_err(|AccessError(reason)| P::Error::unavailable(reason))?;
         self.has_several_servers.store(servers.len() > 1, Relaxed);
+        self.has_no_store.store(servers.is_empty(), Relaxed);
         let (preferred, next) = (servers.first().cloned(), self.current.lock().successor(&servers));
         servers.rotate_left(next);
         let (tls, ping_timeout) = (connector(ca_certificates, P::NAME), ping_timeout(&servers));
@@ -236,7 +242,7 @@ async fn open<P: Protocol>(
 /// The error to report when no server has accepted a connection: a denial, or else the last.
 fn clearest<E: ServiceError>(errors: Vec<E>) -> E {
     let error = errors.into_iter().max_by_key(|error| error.kind() == ErrorKind::Unauthorized);
-    error.unwrap_or_else(|| E::unavailable("no server is known".into()))
+    error.unwrap_or_else(|| E::unavailable(NO_STORE.into()))
 }
 
 fn connector(ca_certificates: Vec<Vec<u8>>, protocol: &[u8]) -> TlsConnector {

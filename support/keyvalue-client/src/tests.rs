@@ -123,6 +123,16 @@ async fn client(script: Vec<Step>) -> Client {
 }
 
 #[tokio::test]
+async fn a_call_without_servers_fails_at_once_and_names_the_cure() {
+    let (client, _) = client_of(Vec::new());
+    tokio::select! {
+        biased;
+        reply = client.get("default", "key") => assert!(reply.unwrap_err().to_string().contains("Redis")),
+        () = std::future::ready(()) => panic!("the call waits"),
+    }
+}
+
+#[tokio::test]
 async fn a_write_is_repeated_only_if_it_was_not_applied() {
     let (done, denied) = (Ok(Response::Counter(1)), Error::Unauthorized("expired".into()));
     for (first, second, expected) in [

@@ -164,7 +164,8 @@ impl Runtime {
         self.start("shell", json!({}), &json!({"command": ["sh"], "stdin": true, "tty": true}));
         let plain = self.kubectl().command(&[]);
         // crun 1.8 and youki ignore `consoleSize` of an exec, so their programs get theirs only after their start.
-        let at_start = (!matches!(self.name, "crun" | "youki")).then_some("exec -it shell -- sh -c 'echo size $(stty size)'");
+        let at_start = (!matches!(self.name, "crun" | "youki"))
+            .then_some("exec -it shell -- sh -c 'echo size $(stty size)'");
         for verb in at_start.into_iter().chain(["exec -it shell -- sh", "attach -it shell"]) {
             // `script` gives kubectl a terminal.
             let line = format!("stty rows 33 cols 77; {} {verb}", plain.get_program().display());

@@ -100,7 +100,9 @@ pub async fn follow(
 /// must agree.
 fn is_alone(metrics: &Metrics, announced: &RaftServerMetrics<u64, Peer>) -> bool {
     let membership = metrics.membership_config.membership();
-    announced.membership_config == metrics.membership_config && announced.state == metrics.state && membership.nodes().all(|(id, _)| *id == metrics.id && metrics.state == ServerState::Leader)
+    announced.membership_config == metrics.membership_config
+        && announced.state == metrics.state
+        && membership.nodes().all(|(id, _)| *id == metrics.id && metrics.state == ServerState::Leader)
 }
 
 /// The learners to promote now. The number of voters stays odd, as an even number raises the quorum without tolerating
@@ -171,7 +173,8 @@ mod tests {
         };
         let state = ServerState::Leader;
         let metrics = Metrics { state, membership_config: members(&[1]), ..Metrics::new_initial(1) };
-        let announced = |ids: &[u64]| RaftServerMetrics { state, membership_config: members(ids), ..Default::default() };
+        let announced =
+            |ids: &[u64]| RaftServerMetrics { state, membership_config: members(ids), ..Default::default() };
         assert!(is_alone(&metrics, &announced(&[1])));
         assert!(!is_alone(&metrics, &announced(&[1, 2])));
     }

@@ -92,7 +92,14 @@ pub async fn runtime(dir: &tempfile::TempDir, cidr: &str) -> Runtime {
     let network = Network::new();
     network.set_pod_cidr(cidr).unwrap();
     let containers = dir.path().join("containers");
-    let wasm = Arc::new(Wasm::new(engine, workers, images.clone(), network.clone(), containers));
+    let wasm = Arc::new(Wasm::new(
+        engine,
+        workers,
+        images.clone(),
+        network.clone(),
+        crate::key_value::KeyValueBroker::default(),
+        containers,
+    ));
     Runtime {
         pods: Arc::new(Pods::new(images, network, wasm.clone(), Err("these are tests".to_owned()), None)),
         wasm,

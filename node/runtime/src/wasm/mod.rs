@@ -107,9 +107,16 @@ pub struct Wasm {
 }
 
 impl Wasm {
-    pub fn new(engine: Engine, workers: Workers, images: ImageStore, network: Network, dir: PathBuf) -> Self {
+    pub fn new(
+        engine: Engine,
+        workers: Workers,
+        images: ImageStore,
+        network: Network,
+        key_value: KeyValueBroker,
+        dir: PathBuf,
+    ) -> Self {
         let local_containers = Arc::new(LocalContainers::new(network.clone()));
-        let (warnings, key_value) = (Warnings::default(), KeyValueBroker::default());
+        let warnings = Warnings::default();
         Self {
             engine,
             workers: Arc::new(workers),

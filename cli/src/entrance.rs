@@ -34,7 +34,7 @@ pub async fn apply(args: &EntranceArgs, plane: &ControlPlane) -> anyhow::Result<
     plane
         .annotate_ingress_class(&args.annotations())
         .await
-        .context("cannot apply --domain, --acme-email or --acme-directory")
+        .context("cannot apply --domain, --acme-email, --acme-directory or --load-balancer")
 }
 
 /// The line about the DNS record of the cluster's domain, if it has one. `floating` are the addresses of `--floating-address`.

@@ -1,8 +1,8 @@
-//! Flags for the cluster's domain and HTTPS, of `naru up` and `naru server`.
+//! Flags for the cluster's domain, HTTPS and load balancer, of `naru up` and `naru server`.
 
 use clap::Args;
 use naru_model::validation::names::is_dns1123_label;
-use naru_routing::entrance::{ACME_DIRECTORY, ACME_EMAIL, DOMAIN};
+use naru_routing::entrance::{ACME_DIRECTORY, ACME_EMAIL, DOMAIN, LOAD_BALANCER};
 
 /// The longest domain below which the longest names of an application and of its namespace fit.
 const MAX_DOMAIN_LENGTH: usize = 253 - 2 * 64;
@@ -22,17 +22,17 @@ pub struct EntranceArgs {
     /// it [default: Let's Encrypt].
     #[arg(long, value_name = "URL", value_parser = directory)]
     pub acme_directory: Option<String>,
+    /// With false, Services of the type LoadBalancer without a class get their addresses from your own controller, such as MetalLB.
+    /// So does the gateway of applications. The cluster keeps it [default: true].
+    #[arg(long, value_name = "BOOL", value_parser = ["true", "false"])]
+    pub load_balancer: Option<String>,
 }
 
 impl EntranceArgs {
     /// The given values by their annotations. An empty one removes it.
     pub fn annotations(&self) -> Vec<(&'static str, String)> {
-        let all = [
-            (DOMAIN, &self.domain),
-            (ACME_EMAIL, &self.acme_email),
-            (ACME_DIRECTORY, &self.acme_directory),
-            (LOAD_BALANCER, &self.load_balancer),
-        ];
+        let all =
+            [(DOMAIN, &self.domain), (ACME_EMAIL, &self.acme_email), (ACME_DIRECTORY, &self.acme_directory), (LOAD_BALANCER, &self.load_balancer)];
         all.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))).collect()
     }
 }

@@ -147,6 +147,8 @@ pub const SETTINGS: &[Setting] = &[
         "Connections come through a load balancer that speaks the PROXY protocol, version 1 or 2."),
     annotation("gateway.naru.dev/exclusive-hosts", CLASS, value::BOOLEAN,
         "All Ingresses, and all routes on the default Gateway, claim their hosts. `--exclusive-hosts` sets it."),
+    annotation("gateway.naru.dev/load-balancer", CLASS, value::BOOLEAN,
+        "With false, Services without a `loadBalancerClass` are left to another controller. `--load-balancer` sets it."),
     annotation("gateway.naru.dev/domain", CLASS, value::DOMAIN, "The domain under which applications get their names. `--domain` sets it."),
     annotation("gateway.naru.dev/acme-email", CLASS, value::EMAIL,
         "The contact of the ACME account, which turns automatic HTTPS on. `--acme-email` sets it."),

@@ -21,6 +21,8 @@ use crate::{
 
 /// The IngressClass annotation with the domain under which applications get their names: `--domain`.
 pub const DOMAIN: &str = "gateway.naru.dev/domain";
+/// The IngressClass annotation that, if "false", leaves load balancers without a class to another controller: `--load-balancer`.
+pub const LOAD_BALANCER: &str = "gateway.naru.dev/load-balancer";
 /// The IngressClass annotation that turns ACME on, with the account's contact: `--acme-email`.
 pub const ACME_EMAIL: &str = "gateway.naru.dev/acme-email";
 /// The IngressClass annotation with the URL of the CA's directory, if that is not Let's Encrypt: `--acme-directory`.

@@ -3,7 +3,7 @@
 //!
 //! The data plane of every node serves these addresses like those of Services, so there is no balancer to set up.
 //! Events are those of Kubernetes' service controller. Services with another controller's `loadBalancerClass` are left
-//! alone. In multi-host clusters, Services get a floating address or the addresses of the nodes instead, if their ports are free there.
+//! alone, and with `--load-balancer false` also those without a class. In multi-host clusters, Services get a floating address or the addresses of the nodes instead, if their ports are free there.
 //!
 //! **Invariant:** no two Services have the same port of an address. They share an address only when none is left, or
 //! when they request it. There is a single key for all Services, so addresses are assigned one after another, and the
@@ -19,7 +19,7 @@ use std::{
 
 use ipnet::Ipv4Net;
 use k8s_openapi::{
-    api::core::v1::Service,
+    api::{core::v1::Service, networking::v1::IngressClass},
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
     jiff::Timestamp,
 };
@@ -28,6 +28,7 @@ use naru_model::{
     load_balancer::{ON_ALL_NODES, is_on_all_nodes},
     loopback::{self, Block},
 };
+use naru_routing::{entrance::LOAD_BALANCER, is_own_class};
 use naru_store::Key;
 use serde_json::json;
 
@@ -56,6 +57,7 @@ impl Controller for LoadBalancers {
         let is_balanced = |service: &Service| wants_balancer(service) || !addresses(service).is_empty();
         if change.is::<Service>()
             && change.states().filter_map(decoded::<Service>).any(|service| is_balanced(&service))
+            || change.is::<IngressClass>()
             || Entrances::are_changed(change)
             || self.cluster().is_some_and(|cluster| hosts::are_changed(change, cluster, cache))
         {
@@ -70,17 +72,14 @@ impl Controller for LoadBalancers {
             taken.add(service, &addresses(service));
         }
         let is_off = is_switched_off(view.cache);
-        let (of_others, services): (Vec<_>, Vec<_>) = services
-            .into_iter()
-            .partition(|service| is_off && wants_balancer(service) && !has_class(service));
+        let (of_others, services): (Vec<_>, Vec<_>) =
+            services.into_iter().partition(|service| is_off && wants_balancer(service) && !has_class(service));
         let entrances = Entrances::new(view.cache);
         let on_hosts = self.cluster().map(|cluster| hosts::share(&services, cluster, &entrances, view.cache));
         let mut on_hosts = on_hosts.unwrap_or_default();
         let mut plan = Plan::nothing();
         let (mut announcements, mut writes) = (Vec::new(), Vec::new());
-        writes.extend(
-            of_others.iter().filter(|service| self.has_assigned(service)).map(|service| release(service)),
-        );
+        writes.extend(of_others.iter().filter(|service| self.has_assigned(service)).map(|service| release(service)));
         for service in services.iter().filter(|service| !is_deleting(&***service)) {
             let has = addresses(service);
             if !wants_balancer(service) {
@@ -144,8 +143,7 @@ const TYPE: &str = "LoadBalancer";
 impl LoadBalancers {
     /// Whether the Service's addresses can only be from this controller. A range that the user has chosen may now be another's.
     fn has_assigned(&self, service: &Service) -> bool {
-        let is_built_in =
-            Block::of(self.range.network()).is_some_and(|block| block.load_balancer_range() == self.range);
+        let is_built_in = Block::of(self.range.network()).is_some_and(|block| block.load_balancer_range() == self.range);
         let mut all = addresses(service).into_iter().filter_map(loopback::ipv4);
         is_on_all_nodes(service) || (is_built_in && all.any(|address| self.range.contains(&address)))
     }
@@ -247,8 +245,7 @@ fn requested_address(service: &Service) -> Option<&str> {
 }
 
 fn is_switched_off(cache: &Cache) -> bool {
-    let is_off =
-        |class: &IngressClass| Some(class.metadata.annotations.as_ref()?.get(LOAD_BALANCER)? == "false");
+    let is_off = |class: &IngressClass| Some(class.metadata.annotations.as_ref()?.get(LOAD_BALANCER)? == "false");
     cache.list::<IngressClass>(None).any(|class| is_own_class(&class) && is_off(&class) == Some(true))
 }
 
@@ -345,6 +342,28 @@ mod tests {
     fn address(cluster: &SimulatedCluster, name: &str) -> String {
         let addresses = addresses(&cluster.get::<Service>("shop", name));
         addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    #[test]
+    fn services_without_a_class_are_left_to_others_when_it_is_switched_off() {
+        let (mut cluster, range) = (SimulatedCluster::default(), "127.4.128.0/18");
+        create(&mut cluster, "any", json!({}));
+        create(&mut cluster, "ours", json!({ "loadBalancerClass": CLASS }));
+        reconcile_with_range(&mut cluster, range);
+        let class = json!({
+            "metadata": { "name": "naru", "annotations": { LOAD_BALANCER: "false" } },
+            "spec": { "controller": naru_routing::INGRESS_CONTROLLER },
+        });
+        cluster.add::<IngressClass>(serde_json::from_value(class).unwrap());
+        reconcile_with_range(&mut cluster, range);
+        assert_eq!(["any", "ours"].map(|name| address(&cluster, name)), ["", "127.4.128.2"]);
+
+        cluster.report::<Service>("shop", "any", |service| {
+            let status = json!({ "loadBalancer": { "ingress": [{ "ip": "192.168.1.200" }] } });
+            service.status = serde_json::from_value(status).unwrap();
+        });
+        reconcile_with_range(&mut cluster, range);
+        assert_eq!(address(&cluster, "any"), "192.168.1.200");
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub const NO_LINK_LOCAL: (&str, &str) = ("naru.dev/link-local", "deny");
 /// The label of a tenant's namespace, and its value. Admission copies it to the namespace's pods as an annotation.
 pub const TENANT_MARK: (&str, &str) = ("naru.dev/tenant", "true");
 
-/// The annotation with the uid of the namespace, which admission gives to pods with [`PROCESS_ISOLATION`].
+/// The annotation with the uid of the namespace, which admission gives to the pods of applications and to those with [`PROCESS_ISOLATION`].
 pub const NAMESPACE_UID: &str = "naru.dev/namespace-uid";
 
 /// RuntimeClass names that work without a RuntimeClass object, so that manifests written for other Wasm

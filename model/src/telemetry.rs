@@ -6,6 +6,7 @@
 //! | `namespaces/NS/workloads/NAME` | a [`Workload`], with [`KEPT_SECONDS`] of intervals |
 //! | `…/NAME/requests?cursor=C&limit=N&failed=true` | a [`Page`] of [`RequestRecord`] |
 //! | `…/NAME/log?cursor=C&limit=N` | a [`Page`] of [`LogLine`] |
+//! | `…/NAME/log?sinceTime=T&tail=true&cursor=C&limit=N` | an [`ArchivePage`]; only applications have one |
 //! | `…/NAME/imports` | a [`Page`] of [`ComponentImports`] |
 //!
 //! `NAME` is [`workload_name`]. A workload without records and idle pods is in no list, and its pages are empty.
@@ -19,6 +20,16 @@ use serde::{Deserialize, Serialize};
 pub const GROUP: &str = "telemetry.naru.dev";
 pub const VERSION: &str = "v1alpha1";
 
+/// The label by which nodes recognize the pods of applications, whose logs they archive.
+pub const APPLICATION_TRACK: &str = "deploy.naru.dev/track";
+/// The annotation with the number of an application's version. It passes from the Deployment through the ReplicaSet to the
+/// pods. It is not in the pod template, where a new number would replace pods that have not changed.
+pub const APPLICATION_VERSION: &str = "deploy.naru.dev/version";
+/// The annotation of a sandbox with the path of its first container's readiness probe.
+pub const HEALTH_PATH: &str = "naru.dev/health-path";
+
+/// The number of days for which nodes keep the logs of applications.
+pub const ARCHIVE_DAYS: u64 = 7;
 /// The length of an [`Interval`].
 pub const INTERVAL_SECONDS: i64 = 5;
 /// The time for which nodes keep intervals and [`Call`]s.
@@ -195,6 +206,52 @@ pub struct LogLine {
     pub span_id: String,
 }
 
+/// A part of the log that nodes keep on disk for an application.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ArchivePage {
+    /// Oldest first.
+    pub items: Vec<ArchivedLine>,
+    /// Whether newer lines did not fit.
+    pub has_more: bool,
+    /// The sequence of the log's newest line. A reader that is slower than the application can stop there.
+    pub last_sequence: u64,
+    /// As [`Page::cursor`].
+    pub cursor: String,
+    pub unreachable_nodes: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ArchivedLine {
+    /// Strictly increasing for a workload on one node. Close to `time`, unless the clock was set back.
+    pub sequence: u64,
+    /// In microseconds since 1970.
+    pub time: u64,
+    pub node: String,
+    /// Empty for a line of a gateway.
+    pub pod: String,
+    /// The pod's [`APPLICATION_VERSION`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<i64>,
+    pub text: String,
+    /// If set, this entry has no text, and stands for missing lines up to its time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gap: Option<LogGap>,
+}
+
+/// The reason for which a node lacks lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum LogGap {
+    /// They came faster than they could be written.
+    Dropped,
+    /// They had expired, or exceeded a budget. The node has no older ones either.
+    Removed,
+    /// They cannot be read, for example after a loss of power.
+    Damaged,
+}
+
 /// What one component of a wasm container imports. Linux containers have none.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -227,8 +284,22 @@ pub enum TelemetryQuery {
     Requests { range: EntryRange, only_failed: bool },
     /// For a JSON array of [`LogLine`].
     Log { range: EntryRange },
+    /// For an [`ArchivePage`] without a cursor and names of nodes.
+    Archive(ArchiveQuery),
     /// For a JSON array of [`ComponentImports`], of the workload's newest pod on the node.
     Imports { namespace: String, name: String },
+}
+
+/// Selects lines of an archived log. Times are in microseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ArchiveQuery {
+    pub range: EntryRange,
+    pub since: u64,
+    /// Lines without the uid of their namespace, such as those of gateways, may be a predecessor's before this time.
+    pub namespace_since: u64,
+    /// Unless set, the limit selects the oldest lines of the range instead of the newest.
+    pub is_tail: bool,
 }
 
 /// The newest `limit` entries of a workload whose sequence is above `after`, oldest first.
@@ -236,6 +307,9 @@ pub enum TelemetryQuery {
 #[serde(rename_all = "camelCase")]
 pub struct EntryRange {
     pub namespace: String,
+    /// Entries of pods that name another uid are left out.
+    #[serde(default)]
+    pub namespace_uid: String,
     pub name: String,
     pub after: u64,
     pub limit: usize,

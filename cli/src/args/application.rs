@@ -76,6 +76,9 @@ pub struct LogsArgs {
     /// Keep printing new lines, until Ctrl-C.
     #[arg(short, long)]
     pub follow: bool,
+    /// Print all lines of this period, such as 30m or 24h [default: the latest 1000 lines].
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub since: Option<Duration>,
     /// Begin with only this many of the latest lines.
     #[arg(long, value_name = "N")]
     pub tail: Option<usize>,

@@ -10,7 +10,7 @@ pub const MANAGED: &str = "app.kubernetes.io/managed-by=naru-deploy";
 /// The name of the container that runs the program.
 pub const CONTAINER: &str = "main";
 /// The label of an application's pods with their [`Track`].
-pub const TRACK: &str = "deploy.naru.dev/track";
+pub const TRACK: &str = naru_model::telemetry::APPLICATION_TRACK;
 /// The Application's annotation with the user who last changed its version. Only the API server sets it.
 pub const AUTHOR: &str = "deploy.naru.dev/author";
 /// The Application's annotation with the settings that came from `naru.toml`, as a JSON list of its keys.

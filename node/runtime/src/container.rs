@@ -60,6 +60,8 @@ pub(super) struct Container {
 pub(super) struct LogPosition {
     pub inode: u64,
     pub offset: u64,
+    /// Stays open while an application's container runs, so that its last lines can be read after a rotation.
+    pub file: Option<std::fs::File>,
 }
 
 pub(super) enum Phase {

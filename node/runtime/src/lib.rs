@@ -40,6 +40,7 @@ mod image_volumes; // Mounts whose source is an image.
 mod key_value; // Pods' credentials for the cluster's key-value store.
 mod linux; // Linux containers.
 mod localhost_tunnel; // Guests' connections to the localhost of a client.
+mod log_archive; // Writes the logs of applications to the disk.
 mod log_tail; // Log lines of Linux containers, for the telemetry API.
 mod messages; // Records as CRI messages.
 mod metrics; // The usage of pods and containers.
@@ -215,6 +216,8 @@ async fn serve_until(
             true
         }
         never = image_cleanup::run(&pods, &wasm, &images_dir, settings.disk_threshold) => match never {},
+        never = log_archive::keep_collecting(&pods) => match never {},
+        never = log_archive::keep_flushing(pods.network.telemetry()) => match never {},
         never = oom_killer::run(&pods) => match never {},
         Some(never) = async { Some(host.as_ref()?.keep_repaired(&pods, &wasm.warnings).await) } => match never {},
         Some(never) = async { Some(scanner?.run().await) } => match never {},
@@ -240,7 +243,7 @@ async fn serve_until(
     {
         tracing::warn!(%error, "the node leaves routes or rules behind");
     }
-    pods.network.telemetry().shut_down().await;
+    tokio::join!(log_archive::close(pods.network.telemetry()), pods.network.telemetry().shut_down());
     let has_linux = pods.sandboxes().iter().any(|sandbox| sandbox.linux.initialized());
     if let Some(agent_dir) = settings.agent_dir.filter(|_| !has_linux) {
         memory_dir::remove(&agent_dir);
@@ -298,6 +301,7 @@ async fn open(
     if settings.allow_link_local {
         network.allow_link_local();
     }
+    log_archive::open(network.telemetry(), &settings.data_dir).await;
     telemetry::configure_tracing(network.telemetry());
     let images = images.map_err(RuntimeError::Images)?;
     let broker = key_value::KeyValueBroker::new(settings.kubelet_address.is_some());

@@ -714,7 +714,7 @@ impl Pods {
                 never = self.report_idleness(&container, &*running) => match never {},
             };
             drop(running);
-            log_tail::copy_lines(vec![Arc::clone(&container)]).await;
+            log_tail::finish(&container).await;
             container.set_exited(status);
             self.record_idleness(&container.sandbox);
             self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStoppedEvent);

@@ -7,13 +7,19 @@ use http::{Request, Response, Version};
 use http_body_util::{BodyExt as _, Full};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
-use naru_model::telemetry::{EntryRange, TelemetryQuery};
+use naru_model::telemetry::{ArchiveQuery, EntryRange, TelemetryQuery};
+use naru_shares::PerNamespace;
 use naru_telemetry::{ResponseBody, Telemetry, TraceSettings, Transport, TransportError};
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 use super::{container::Container, log_tail, pods::Pods};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Bounds the threads and the memory of queries that read the disk, which may have stalled.
+static ARCHIVE_READERS: Semaphore = Semaphore::const_new(4);
+/// A namespace has one of those queries at a time.
+static ARCHIVE_TURNS: PerNamespace<Mutex<()>> = PerNamespace::new();
 
 /// Reaches the collector that the variables of this process name, over the host's network.
 #[derive(Default)]
@@ -31,8 +37,15 @@ pub(super) fn configure_tracing(telemetry: &Telemetry) {
 
 /// The response to a query of the API server, as JSON.
 pub(super) async fn respond(pods: &Pods, query: TelemetryQuery) -> Result<Vec<u8>, tokio::task::JoinError> {
+    let permit = if let TelemetryQuery::Archive(ArchiveQuery { range, .. }) = &query {
+        let turn = ARCHIVE_TURNS.get_or_insert_with(&range.namespace, Mutex::default).lock_owned().await;
+        Some((turn, ARCHIVE_READERS.acquire().await))
+    } else {
+        None
+    };
     match &query {
-        TelemetryQuery::Log { range: EntryRange { namespace, name, .. } } => {
+        TelemetryQuery::Log { range: EntryRange { namespace, name, .. } }
+        | TelemetryQuery::Archive(ArchiveQuery { range: EntryRange { namespace, name, .. }, .. }) => {
             log_tail::copy_lines(running_containers(pods, namespace, name)).await;
         }
         TelemetryQuery::Imports { namespace, name } => {
@@ -47,7 +60,12 @@ pub(super) async fn respond(pods: &Pods, query: TelemetryQuery) -> Result<Vec<u8
         TelemetryQuery::Workloads { .. } | TelemetryQuery::Requests { .. } => {}
     }
     let telemetry = pods.network.telemetry().clone();
-    tokio::task::spawn_blocking(move || telemetry.query(&query)).await
+    tokio::task::spawn_blocking(move || {
+        let response = telemetry.query(&query);
+        drop(permit);
+        response
+    })
+    .await
 }
 
 fn running_containers(pods: &Pods, namespace: &str, workload: &str) -> Vec<Arc<Container>> {

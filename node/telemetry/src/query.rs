@@ -10,6 +10,7 @@ use naru_records::{Span, Timestamp, Trigger};
 use serde::Serialize;
 
 use crate::{
+    archive::Archive,
     store::Store,
     workload::{LogEntry, Records, RequestEntry, Workload},
 };
@@ -17,7 +18,12 @@ use crate::{
 /// A response ends with the item that exceeds this many bytes. Only a list of thousands of workloads can.
 const MAX_RESPONSE: usize = 8 << 20;
 
-pub fn respond(store: &Store, query: &TelemetryQuery, now: Timestamp) -> Vec<u8> {
+pub fn respond(
+    store: &Store,
+    archive: Option<&Arc<Archive>>,
+    query: &TelemetryQuery,
+    now: Timestamp,
+) -> Vec<u8> {
     match query {
         TelemetryQuery::Workloads { namespace, name, seconds } => {
             let is =
@@ -29,18 +35,32 @@ pub fn respond(store: &Store, query: &TelemetryQuery, now: Timestamp) -> Vec<u8>
             });
             array(workloads.iter().filter_map(|entry| workload(entry, now, *seconds)))
         }
-        TelemetryQuery::Requests { range: EntryRange { namespace, name, after, limit }, only_failed } => {
+        TelemetryQuery::Requests {
+            range: EntryRange { namespace, namespace_uid, name, after, limit },
+            only_failed,
+        } => {
             let mut entries = read(store, namespace, name, |records| {
                 let successes = records.successes.newest(*after, if *only_failed { 0 } else { *limit });
                 records.failures.newest(*after, *limit).chain(successes).cloned().collect()
             });
+            entries.retain(|entry| entry.origin.may_belong_to(namespace_uid));
             entries.sort_by_key(|entry| Reverse(entry.sequence));
             array(entries.iter().take(*limit).rev().map(request))
         }
-        TelemetryQuery::Log { range: EntryRange { namespace, name, after, limit } } => {
+        TelemetryQuery::Log { range: EntryRange { namespace, namespace_uid, name, after, limit } } => {
             let entries =
                 read(store, namespace, name, |records| records.log.newest(*after, *limit).cloned().collect());
-            array(entries.into_iter().rev().map(log_line))
+            array(
+                entries
+                    .into_iter()
+                    .rev()
+                    .filter(|entry| entry.origin.may_belong_to(namespace_uid))
+                    .map(log_line),
+            )
+        }
+        TelemetryQuery::Archive(query) => {
+            let page = archive.map(|archive| archive.read(query)).unwrap_or_default();
+            serde_json::to_vec(&page).expect("all keys are strings")
         }
         TelemetryQuery::Imports { namespace, name } => {
             array(read(store, namespace, name, |records| records.imports().to_vec()).into_iter())

@@ -17,7 +17,9 @@ use naru_records::{
 use parking_lot::Mutex;
 
 use crate::{
+    archive::ArchiveWriter,
     drops::Dropped,
+    health_checks::is_passed_check,
     otlp::{ContainerIdentity, Tracer},
     store::Store,
     workload::{LogEntry, MAX_LOG_LINES, Origin, Records, Workload},
@@ -26,10 +28,21 @@ use crate::{
 /// The rest of a longer log line is left out, in bytes. The container's log file has all of it.
 const MAX_LINE: usize = 4 << 10;
 
+/// The properties of an application's pod that matter for its log.
+#[derive(Default)]
+pub struct ApplicationPod {
+    pub namespace_uid: Option<String>,
+    pub version: Option<i64>,
+    /// Without a query. Lines about successful requests for it are left out.
+    pub health_path: Option<String>,
+}
+
 pub struct PodRecorder {
     store: Arc<Store>,
     workload: Arc<Workload>,
     name: String,
+    application: ApplicationPod,
+    archive: Option<ArchiveWriter>,
     /// When the pod reached the runtime, when its last container was created, and when that one had started.
     milestones: Mutex<[Timestamp; 3]>,
     is_idle: AtomicBool,
@@ -56,11 +69,33 @@ impl fmt::Debug for PodRecorder {
 impl PodRecorder {
     pub(crate) fn new(store: Arc<Store>, workload: Arc<Workload>, name: &str) -> Self {
         let milestones = Mutex::new([Timestamp::now(); 3]);
-        Self { store, workload, name: name.to_owned(), milestones, is_idle: AtomicBool::new(false) }
+        Self {
+            store,
+            workload,
+            name: name.to_owned(),
+            application: ApplicationPod::default(),
+            archive: None,
+            milestones,
+            is_idle: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn with_archive(self, application: ApplicationPod, archive: Option<ArchiveWriter>) -> Self {
+        Self { application, archive, ..self }
+    }
+
+    /// Whether the pod's log lines are kept on disk.
+    pub fn is_archived(&self) -> bool {
+        self.archive.is_some()
     }
 
     pub fn container(self: &Arc<Self>, name: &str, tracer: Option<Tracer>) -> ContainerRecorder {
-        let origin = Arc::new(Origin { pod: self.name.clone(), container: name.to_owned() });
+        let origin = Arc::new(Origin {
+            pod: self.name.clone(),
+            container: name.to_owned(),
+            namespace_uid: self.application.namespace_uid.clone(),
+            version: self.application.version,
+        });
         ContainerRecorder {
             pod: self.clone(),
             origin,
@@ -151,27 +186,46 @@ impl ContainerRecorder {
             append(&mut first, lines[0]);
             lines[0] = &first;
         }
-        let (skipped, now) = (lines.len().saturating_sub(MAX_LOG_LINES), Timestamp::now());
-        let add = |records: &mut Records| -> usize {
-            lines[skipped..]
-                .iter()
-                .map(|line| records.add_line(self.line(now, request, is_stderr, line)))
-                .sum()
-        };
-        self.pod.store.drops.count(Dropped::LogLine, skipped + self.pod.update(now, add));
+        self.add_lines(Timestamp::now(), request, is_stderr, &lines);
         append(unfinished, &bytes[end + 1..]);
     }
 
     /// Adds a whole line that was written earlier.
     pub fn record_line(&self, time: Timestamp, is_stderr: bool, line: &[u8]) {
-        let line = self.line(time, None, is_stderr, line);
-        self.pod.store.drops.count(Dropped::LogLine, self.pod.update(time, |records| records.add_line(line)));
+        self.add_lines(time, None, is_stderr, &[line]);
     }
 
-    fn line(&self, time: Timestamp, request: Option<SpanId>, is_stderr: bool, line: &[u8]) -> LogEntry {
-        let text = String::from_utf8_lossy(&line[..line.len().min(MAX_LINE)]);
-        let text = truncated(&text, MAX_LINE).into();
-        LogEntry { sequence: time.micros(), origin: self.origin.clone(), is_stderr, text, request }
+    /// Records that lines before `time` were skipped.
+    pub fn record_gap(&self, time: Timestamp) {
+        if let Some(archive) = &self.pod.archive {
+            archive.add_gap(time);
+        }
+    }
+
+    /// The time up to which the archive has had the container's lines, if that is after `since`. Reads the disk.
+    pub fn archived_until(&self, since: Timestamp) -> Option<Timestamp> {
+        self.pod.archive.as_ref()?.last_time(&self.origin, since)
+    }
+
+    fn add_lines(&self, time: Timestamp, request: Option<SpanId>, is_stderr: bool, lines: &[&[u8]]) {
+        let mut entries = Vec::with_capacity(lines.len());
+        for line in lines {
+            let text = String::from_utf8_lossy(&line[..line.len().min(MAX_LINE)]);
+            let text = truncated(&text, MAX_LINE);
+            if self.pod.application.health_path.as_ref().is_some_and(|path| is_passed_check(text, path)) {
+                continue;
+            }
+            if let Some(archive) = &self.pod.archive {
+                archive.add_line(time, &self.origin, text);
+            }
+            let origin = self.origin.clone();
+            entries.push(LogEntry { sequence: time.micros(), origin, is_stderr, text: text.into(), request });
+        }
+        let skipped = entries.len().saturating_sub(MAX_LOG_LINES);
+        let add = |records: &mut Records| -> usize {
+            entries.into_iter().skip(skipped).map(|entry| records.add_line(entry)).sum()
+        };
+        self.pod.store.drops.count(Dropped::LogLine, skipped + self.pod.update(time, add));
     }
 
     /// To be called when the container has exited. Keeps its `imports` if the workload has records, and gives its last

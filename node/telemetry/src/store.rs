@@ -16,6 +16,7 @@ use naru_records::Timestamp;
 use parking_lot::Mutex;
 
 use crate::{
+    budget::Budget,
     drops::{Dropped, Drops},
     workload::{Records, Workload},
 };
@@ -141,16 +142,11 @@ impl Store {
             Some((workload, size))
         };
         let all: Vec<_> = self.all(now).into_iter().filter_map(sized).collect();
-        let namespaces = || all.chunk_by(|(one, _), (other, _)| one.namespace == other.namespace);
-        let sizes = |workloads: &[(Arc<Workload>, usize)]| {
-            workloads.iter().map(|(_, size)| *size).collect::<Vec<_>>()
-        };
-        let totals = namespaces().map(|workloads| sizes(workloads).iter().sum()).collect();
-        let namespace_share = fair_share(totals, self.budget / 8 * 7);
-        for workloads in namespaces() {
-            let share = fair_share(sizes(workloads), namespace_share);
-            for (workload, _) in workloads.iter().filter(|(_, size)| *size > share) {
-                self.shrink_workload(workload, share / STEP * STEP);
+        let budget = Budget { namespace: usize::MAX, node: self.budget / 8 * 7 };
+        for ((workload, size), limit) in budget.limits(&all, |(workload, size)| (&workload.namespace, *size))
+        {
+            if *size > limit {
+                self.shrink_workload(workload, limit / STEP * STEP);
             }
         }
     }
@@ -169,28 +165,9 @@ impl Store {
     }
 }
 
-/// The largest limit with which `sizes` fit into `budget` together.
-fn fair_share(mut sizes: Vec<usize>, mut budget: usize) -> usize {
-    sizes.sort_unstable();
-    for (index, size) in sizes.iter().enumerate() {
-        let equal = budget / (sizes.len() - index);
-        if *size > equal {
-            return equal;
-        }
-        budget -= size;
-    }
-    usize::MAX
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn what_small_users_leave_goes_to_the_large_ones() {
-        assert_eq!(fair_share(vec![500, 10, 90, 60], 200), 65);
-        assert_eq!(fair_share(vec![100, 100], 200), usize::MAX);
-    }
 
     #[test]
     fn a_workload_without_pods_is_forgotten_after_the_retention() {

@@ -32,7 +32,7 @@ fn query<T: DeserializeOwned>(telemetry: &Telemetry, query: TelemetryQuery) -> V
 }
 
 fn range(namespace: &str, after: u64, limit: usize) -> EntryRange {
-    EntryRange { namespace: namespace.into(), name: WEB.into(), after, limit }
+    EntryRange { namespace: namespace.into(), namespace_uid: String::new(), name: WEB.into(), after, limit }
 }
 
 fn log(telemetry: &Telemetry, namespace: &str) -> Vec<String> {

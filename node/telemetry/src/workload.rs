@@ -11,6 +11,7 @@ use std::{
 use naru_model::telemetry::{ComponentImports, PeerKind};
 use naru_records::{CloseCause, Period, RequestRecord, SpanId, Timestamp, Trigger};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     histogram::{BYTES, Histogram, STATUS_CLASSES, status_class},
@@ -74,10 +75,25 @@ pub struct WorkloadMetrics {
     pub closed_websockets: Vec<(&'static str, u64)>,
 }
 
-/// The container that an entry comes from.
+/// The container that an entry comes from. It is also a part of the archive's files.
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     pub pod: String,
     pub container: String,
+    /// This and the version are known for the pods of applications.
+    pub namespace_uid: Option<String>,
+    pub version: Option<i64>,
+}
+
+impl Origin {
+    pub fn gateway() -> Arc<Self> {
+        Arc::new(Self { container: "gateway".into(), ..Self::default() })
+    }
+
+    /// False if the pod is known to belong to another namespace of the same name.
+    pub fn may_belong_to(&self, namespace_uid: &str) -> bool {
+        self.namespace_uid.as_ref().is_none_or(|uid| uid == namespace_uid)
+    }
 }
 
 #[derive(Clone)]
@@ -121,8 +137,8 @@ impl Records {
         if is_error {
             self.intervals.count_request(now, record.period.duration(), true);
         }
-        let origin = Arc::new(Origin { pod: String::new(), container: "gateway".into() });
-        let text = format!("naru: {line}").into();
+        let origin = Origin::gateway();
+        let text = line.into();
         self.add_line(LogEntry {
             sequence: now.micros(),
             origin: origin.clone(),

@@ -251,7 +251,7 @@ async fn data_and_logs_outlive_the_pods() {
         status.contains("notes: the cluster's stores have its key-value data and SQLite databases"),
         "{status}"
     );
-    assert_eq!(shop.naru("logs notes --tail 1").ok(), "written\n");
+    assert_eq!(shop.naru("logs notes --tail 1").ok(), "[v1] written\n");
 
     assert!(shop.naru("delete notes").ok().contains("kept its key-value store and SQLite databases"));
     assert_eq!(shop.status("notes")[0]["state"], "deleted");

@@ -5,6 +5,7 @@ use naru_apimachinery::AnyObject;
 use naru_model::{
     ApiError,
     pod::{NAMESPACE_UID, NO_LINK_LOCAL, PROCESS_ISOLATION, TENANT_MARK},
+    telemetry::APPLICATION_VERSION,
 };
 use naru_store::Key;
 
@@ -53,7 +54,9 @@ fn missing(write: &Write<'_>, pod: &Pod) -> Vec<(&'static str, String)> {
     };
     let mut wanted: Vec<(&'static str, &str)> =
         MARKS.into_iter().filter(|(label, _)| has_label(*label)).map(|(_, annotation)| annotation).collect();
-    if has_label(PROCESS_ISOLATION) || has_annotation(PROCESS_ISOLATION) {
+    let has_version =
+        pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(APPLICATION_VERSION));
+    if has_version || has_label(PROCESS_ISOLATION) || has_annotation(PROCESS_ISOLATION) {
         wanted.push((NAMESPACE_UID, &namespace.meta.uid));
     }
     wanted.retain(|annotation| !has_annotation(*annotation));

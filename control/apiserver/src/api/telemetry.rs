@@ -79,6 +79,14 @@ async fn get(
             let query = |range| TelemetryQuery::Requests { range, only_failed };
             form::to_bytes(&telemetry.entries::<RequestRecord>((namespace, name), cursor, limit, query).await)
         }
+        ["log"] if !query.text("sinceTime").is_empty() => {
+            let since = query.text("sinceTime").parse::<jiff::Timestamp>();
+            let since =
+                since.map_err(|error| ApiError::BadRequest(format!("sinceTime is invalid: {error}")))?;
+            form::to_bytes(
+                &telemetry.archive((namespace, name), cursor, limit, since, query.flag("tail")).await,
+            )
+        }
         ["log"] => {
             let query = |range| TelemetryQuery::Log { range };
             form::to_bytes(&telemetry.entries::<LogLine>((namespace, name), cursor, limit, query).await)

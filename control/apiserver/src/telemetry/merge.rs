@@ -81,6 +81,10 @@ impl Sequenced for LogLine {
 pub struct Cursor(BTreeMap<String, u64>);
 
 impl Cursor {
+    pub fn set(&mut self, node: &str, sequence: u64) {
+        self.0.insert(node.into(), sequence);
+    }
+
     pub fn of(&self, node: &str) -> u64 {
         self.0.get(node).copied().unwrap_or_default()
     }
@@ -120,7 +124,7 @@ impl<T: Sequenced> NewestEntries<T> {
 
     pub fn add(&mut self, node: &str, share: Vec<T>) {
         let Some(last) = share.iter().map(T::sequence).max() else { return };
-        self.cursor.0.insert(node.into(), last);
+        self.cursor.set(node, last);
         self.entries.extend(share);
         self.entries.sort_by_key(T::sequence);
         self.entries.drain(..self.entries.len().saturating_sub(self.limit));

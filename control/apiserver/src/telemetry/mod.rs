@@ -1,5 +1,6 @@
 //! The records of workloads. Nodes keep them; each request queries all nodes, and merges their shares.
 
+mod archive;
 mod merge;
 mod routes; // Whether the gateways follow a route.
 
@@ -11,7 +12,7 @@ use k8s_openapi::api::core::v1::Node;
 use naru_model::{
     Object as _,
     pod::is_node_ready,
-    telemetry::{ComponentImports, EntryRange, Page, TelemetryQuery, Workload},
+    telemetry::{ArchivePage, ArchiveQuery, ComponentImports, EntryRange, Page, TelemetryQuery, Workload},
 };
 use naru_store::{Key, Scope, Store};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -19,7 +20,10 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 pub use self::merge::{Cursor, Sequenced};
-use self::merge::{NewestEntries, Workloads};
+use self::{
+    archive::MergedArchive,
+    merge::{NewestEntries, Workloads},
+};
 use crate::node_client::NodeClient;
 
 /// Timeout for one node's share.
@@ -67,14 +71,33 @@ impl NodeTelemetry<'_> {
         limit: usize,
         query: impl Fn(EntryRange) -> TelemetryQuery,
     ) -> Page<T> {
-        let since = self.created_at(namespace).map_or(i64::MAX, Timestamp::as_microsecond);
-        let query = |node: &str| {
-            let after = cursor.of(node).max(since.unsigned_abs());
-            query(EntryRange { namespace: namespace.into(), name: name.into(), after, limit })
-        };
+        let range = self.range(namespace, name, limit);
+        let query = |node: &str| query(after_cursor(&range, &cursor, node));
         let mut newest = NewestEntries::new(cursor.clone(), limit);
         let unreachable = self.gather(query, |node, share| newest.add(node, share)).await;
         newest.into_page(unreachable)
+    }
+
+    /// The oldest `limit` lines of an application's archived log after `cursor` and from `since` on, or the newest for a tail.
+    pub async fn archive(
+        &self,
+        (namespace, name): (&str, &str),
+        cursor: Cursor,
+        limit: usize,
+        since: Timestamp,
+        is_tail: bool,
+    ) -> ArchivePage {
+        let range = self.range(namespace, name, limit);
+        let since = u64::try_from(since.as_microsecond()).unwrap_or(0);
+        // The time of creation is rounded down to a second.
+        let namespace_since = range.after.saturating_add(1_000_000);
+        let query = |node: &str| {
+            let range = after_cursor(&range, &cursor, node);
+            TelemetryQuery::Archive(ArchiveQuery { range, since, namespace_since, is_tail })
+        };
+        let mut merged = MergedArchive::new(cursor.clone(), limit, is_tail);
+        let unreachable = self.gather(query, |node, share| merged.add(node, share)).await;
+        merged.into_page(unreachable)
     }
 
     /// The imports of a workload's components. Where nodes differ, as in a rollout, one of them decides.
@@ -95,11 +118,25 @@ impl NodeTelemetry<'_> {
         self.store.snapshot().get(&Key::new("namespaces", "", namespace))?.meta.creation_timestamp
     }
 
+    /// The entries of a workload since its namespace was created. None, if that does not exist.
+    fn range(&self, namespace: &str, name: &str, limit: usize) -> EntryRange {
+        let snapshot = self.store.snapshot();
+        let object = snapshot.get(&Key::new("namespaces", "", namespace));
+        let created_at = object.as_ref().and_then(|object| object.meta.creation_timestamp);
+        EntryRange {
+            namespace: namespace.into(),
+            namespace_uid: object.map(|object| String::from(&*object.meta.uid)).unwrap_or_default(),
+            name: name.into(),
+            after: created_at.map_or(i64::MAX, Timestamp::as_microsecond).unsigned_abs(),
+            limit,
+        }
+    }
+
     /// Passes each node's share to `add` as it arrives. Returns the nodes that are not ready or did not respond.
     async fn gather<T: DeserializeOwned>(
         &self,
         query: impl Fn(&str) -> TelemetryQuery,
-        mut add: impl FnMut(&str, Vec<T>),
+        mut add: impl FnMut(&str, T),
     ) -> Vec<String> {
         let (mut unreachable, mut paths) = (Vec::new(), Vec::new());
         for node in self.store.snapshot().list::<Node>(&Scope::all("nodes")) {
@@ -129,4 +166,8 @@ impl NodeTelemetry<'_> {
         unreachable.sort();
         unreachable
     }
+}
+
+fn after_cursor(range: &EntryRange, cursor: &Cursor, node: &str) -> EntryRange {
+    EntryRange { after: range.after.max(cursor.of(node)), ..range.clone() }
 }

@@ -9,7 +9,7 @@ use k8s_openapi::api::{
 use naru_application::{
     KUBECTL_RESTARTED_AT, Version, canary_share, claim, is_equivalent, keep_awake, names::Track,
 };
-use naru_model::Object as _;
+use naru_model::{Object as _, telemetry::APPLICATION_VERSION};
 use serde_json::json;
 
 use super::{
@@ -51,7 +51,11 @@ pub fn deployment_write(inputs: &Inputs<'_>, target: &Target, template: &PodTemp
     let must_run = target.is_trial && inputs.spec.replicas != Some(0);
     let with_template = |template: PodTemplateSpec| {
         let version = &target.record.version;
-        naru_application::deployment(&inputs.name, inputs.spec, version, target.track, template, live)
+        let mut wanted =
+            naru_application::deployment(&inputs.name, inputs.spec, version, target.track, template, live);
+        let annotations = wanted.metadata.annotations.get_or_insert_default();
+        annotations.insert(APPLICATION_VERSION.into(), target.record.number.to_string());
+        wanted
     };
     let mut wanted = match live {
         Some(live) if has_template(live, template) => with_template(live.spec.template.clone()),

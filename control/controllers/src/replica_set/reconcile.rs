@@ -10,6 +10,7 @@ use naru_model::{
     Object,
     owner::{self, controller_reference},
     selector::matches_api,
+    telemetry::APPLICATION_VERSION,
 };
 use naru_store::{Key, Meta};
 
@@ -122,7 +123,10 @@ fn neighbours<T: Replicated>(set: &T, cache: &Cache) -> Vec<Arc<Pod>> {
 /// A pod from the template of `set`, which controls it.
 pub fn new_pod<T: Object>(set: &T, spec: &ReplicaSetSpec) -> Pod {
     let template = spec.template.clone().unwrap_or_default();
-    let metadata = template.metadata.unwrap_or_default();
+    let mut metadata = template.metadata.unwrap_or_default();
+    if let Some(version) = set.metadata().annotations.as_ref().and_then(|all| all.get(APPLICATION_VERSION)) {
+        metadata.annotations.get_or_insert_default().insert(APPLICATION_VERSION.into(), version.clone());
+    }
     Pod {
         metadata: ObjectMeta {
             generate_name: Some(derived_name(set.name(), "-")),

@@ -103,6 +103,10 @@ pub fn sandbox_config(
     let dns =
         PodDns::new(pod, cluster_domain, &std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
     annotations.insert(WORKLOAD.into(), workload::name_of(&pod.pod().metadata));
+    let probe = pod.spec().containers.first().and_then(|container| container.readiness_probe.as_ref());
+    if let Some(path) = probe.and_then(|probe| probe.http_get.as_ref()?.path.clone()) {
+        annotations.insert(naru_model::telemetry::HEALTH_PATH.into(), path);
+    }
     annotations.insert(USES_NODE_DNS.into(), dns.uses_node_server.to_string());
     cri::PodSandboxConfig {
         metadata: Some(cri::PodSandboxMetadata {

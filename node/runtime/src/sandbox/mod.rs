@@ -15,11 +15,14 @@ use k8s_cri::v1::{
     DnsConfig, NamespaceMode, PodSandboxConfig, PodSandboxMetadata, PodSandboxState, Protocol,
 };
 use naru_host_network::Namespace;
-use naru_model::telemetry::workload_name;
+use naru_model::{
+    pod::NAMESPACE_UID,
+    telemetry::{APPLICATION_TRACK, APPLICATION_VERSION, HEALTH_PATH, workload_name},
+};
 use naru_network::{DnsView, HostPort, HostPortError, Network};
 use naru_protocol::{USES_NODE_DNS, WORKLOAD};
 use naru_streaming::tunnel;
-use naru_telemetry::{PodRecorder, Telemetry};
+use naru_telemetry::{ApplicationPod, PodRecorder, Telemetry};
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 use tokio_util::sync::CancellationToken;
 
@@ -248,11 +251,19 @@ fn recorder(telemetry: &Telemetry, config: &PodSandboxConfig) -> Arc<PodRecorder
         .annotations
         .get(WORKLOAD)
         .filter(|name| name.len() <= MAX_WORKLOAD && name.bytes().all(is_plain));
-    telemetry.pod(
-        &pod.namespace,
-        &named.cloned().unwrap_or_else(|| workload_name("Pod", &pod.name)),
-        &pod.name,
-    )
+    let workload = named.cloned().unwrap_or_else(|| workload_name("Pod", &pod.name));
+    if !config.labels.contains_key(APPLICATION_TRACK)
+        || !workload.starts_with(&workload_name("Deployment", ""))
+    {
+        return telemetry.pod(&pod.namespace, &workload, &pod.name);
+    }
+    let annotation = |key: &str| config.annotations.get(key).filter(|value| value.len() <= MAX_WORKLOAD);
+    let application = ApplicationPod {
+        namespace_uid: annotation(NAMESPACE_UID).cloned(),
+        version: annotation(APPLICATION_VERSION).and_then(|number| number.parse().ok()),
+        health_path: annotation(HEALTH_PATH).and_then(|path| path.split('?').next()).map(str::to_owned),
+    };
+    telemetry.application_pod(&pod.namespace, &workload, &pod.name, application)
 }
 
 /// The name servers that guests query. Empty if the node resolves their names.

@@ -36,7 +36,7 @@ impl TargetArgs {
     /// Never turns to another cluster because the intended one is down: these commands can delete data.
     pub async fn connect(&self) -> anyhow::Result<Connected> {
         let cluster = cluster::running(self.cluster.kubeconfig.as_deref()).await?.without_retries()?;
-        let namespace = self.cluster.namespace_or(&cluster.config.default_namespace)?;
+        let namespace = crate::environment::namespace(&cluster, &self.cluster).await?;
         let service = Arc::new(ApiService::new(cluster.client.clone(), &namespace));
         Ok(Connected { client: cluster.client, namespace, service })
     }

@@ -130,6 +130,14 @@ impl EnvironmentArgs {
             variables.extend(dotenv::read(file).context("--env-file")?);
         }
         for text in &self.env {
+            // For Wrangler, this flag chooses an environment.
+            if crate::environment::label(text).is_ok_and(|label| label == *text)
+                && std::env::var_os(text).is_none()
+            {
+                bail!(
+                    "--env sets a variable: write {text}=VALUE, or choose an environment with --environment {text}"
+                );
+            }
             variables.extend([variable(text).context("--env")?]);
         }
         Ok(variables)

@@ -31,7 +31,7 @@ pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
 pub use naru_wasm_spin::NATS_URL;
 pub use needs::{Existing, Inputs, Needs, Source, Target, claim_secrets, names_outside_stores};
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
-pub use project::{NeedsLinux, Project, UnappliedSchema, default_application_name, name_in_environment};
+pub use project::{NeedsLinux, Project, UnappliedSchema, default_application_name};
 pub use registry_login::stored_auth;
 pub use template::{Language, Template};
 pub use watch::{Sources, Watched};

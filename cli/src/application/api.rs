@@ -29,7 +29,7 @@ use super::{
 use crate::{
     args::{NamespaceArgs, TargetArgs},
     cluster::{self, Cluster},
-    output,
+    environment, output,
 };
 
 /// Attempts at an update. Controllers and other clients write the same objects.
@@ -53,7 +53,7 @@ pub struct ApplicationApi {
 /// Connects to the cluster that the flags choose. Also returns the namespace.
 pub async fn connect(args: &NamespaceArgs) -> anyhow::Result<(Cluster, String)> {
     let cluster = cluster::running_or_own(args.kubeconfig.as_deref()).await?.without_retries()?;
-    let namespace = args.namespace_or(&cluster.config.default_namespace)?;
+    let namespace = environment::namespace(&cluster, args).await?;
     Ok((cluster, namespace))
 }
 

@@ -1,6 +1,7 @@
 //! `naru deploy`: builds and uploads a program, writes its Application, and watches the cluster roll it out.
 //!
-//! All checks come before the first change. The rollout is one conditional write, so a killed command leaves none half done.
+//! All checks come before the first change, apart from the empty namespace of a new environment.
+//! The rollout is one conditional write, so a killed command leaves none half done.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,8 +30,8 @@ use super::{
 };
 use crate::{
     args::{DeployArgs, ManifestFormat},
-    cluster::{Cluster, NotRunning},
-    image, output, signals,
+    cluster::{self, Cluster, NotRunning},
+    environment, image, output, signals,
 };
 
 const CONFLICT: Option<u16> = Some(409);
@@ -73,7 +74,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     if let Some(name) = &args.name {
         application_name("default", name)?;
     }
-    let (cluster, namespace) = match api::connect(&args.cluster).await {
+    let (cluster, namespace) = match connect(args).await {
         Ok((cluster, namespace)) => (Some(cluster), namespace),
         Err(error) if args.dry_run && error.is::<NotRunning>() => {
             (None, args.cluster.namespace_or("default")?)
@@ -140,6 +141,19 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     let application = api.write(&plan.application).await?;
     eprintln!("naru: starting {}", name.name);
     Ok(Some(Written { api, application, secrets_version }))
+}
+
+/// Also returns the namespace. That of a new environment is created now, since the remedies for later refusals, such as
+/// `naru db sql`, need it.
+async fn connect(args: &DeployArgs) -> anyhow::Result<(Cluster, String)> {
+    let cluster = cluster::running_or_own(args.cluster.kubeconfig.as_deref()).await?.without_retries()?;
+    let namespace = if args.dry_run {
+        args.cluster.namespace_or(&cluster.config.default_namespace)?
+    } else {
+        environment::create(&cluster, &args.cluster).await?;
+        environment::namespace(&cluster, &args.cluster).await?
+    };
+    Ok((cluster, namespace))
 }
 
 /// Fits a project to the nodes. If Linux is Naru's choice, says so, and checks that the cluster has it.

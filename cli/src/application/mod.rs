@@ -16,7 +16,6 @@ mod history;
 mod logs;
 mod progress; // Interprets an Application's status. Pure.
 mod promote;
-mod retry; // Repeats requests after transient errors.
 mod rollback;
 mod rollout; // Waits for a write to take effect.
 mod route; // The type of HTTPRoutes.
@@ -26,6 +25,7 @@ mod secret_input; // The arguments, standard input and prompt of `naru secret se
 mod status;
 mod task;
 
+use crate::retry;
 pub use delete::delete;
 pub use deploy::deploy;
 pub use history::history;

@@ -32,7 +32,7 @@ pub struct SessionArgs {
     pub port: Option<PortMapping>,
     #[command(flatten)]
     pub program: ProgramArgs,
-    /// A section of the wrangler file, such as staging.
+    /// An environment of naru.toml or the wrangler file, whose settings are used.
     #[arg(long)]
     pub environment: Option<String>,
     /// Show a directory or file of this host to the program at PATH; with :ro, read-only. May be repeated.

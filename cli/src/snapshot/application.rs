@@ -38,8 +38,9 @@ struct ApiTarget {
 
 pub async fn restore(args: &RestoreArgs, name: &str, shutdown: &CancellationToken) -> anyhow::Result<()> {
     let running = shutdown.run_until_cancelled(cluster::running(args.cluster.kubeconfig.as_deref())).await;
-    let Cluster { client, config, .. } = running.context("interrupted")??.without_retries()?;
-    let namespace = args.cluster.namespace_or(&config.default_namespace)?;
+    let cluster = running.context("interrupted")??.without_retries()?;
+    let namespace = crate::environment::namespace(&cluster, &args.cluster).await?;
+    let Cluster { client, config, .. } = cluster;
     let application = ApplicationName::new(&namespace, name)
         .map_err(|reason| anyhow!("no application can have the name {name:?}: {reason}"))?;
     let target = ApiTarget { data: ApiService::new(client.clone(), &namespace), client, namespace };

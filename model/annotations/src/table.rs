@@ -166,6 +166,7 @@ pub const SETTINGS: &[Setting] = &[
     own("deploy.naru.dev/file-keys", Field::Annotation, APPLICATION, "The settings that came from `naru.toml`."),
     own("deploy.naru.dev/allow-missing", Field::Annotation, APPLICATION, "The missing imports that do not stop `naru deploy`."),
     own("deploy.naru.dev/process", Field::Annotation, APPLICATION, "Says that the last `Process` of `naru deploy` was WebAssembly, not Linux."),
+    own("deploy.naru.dev/environment", Field::Annotation, APPLICATION, "The `--environment` of `naru deploy`, as a JSON list with one name."),
     own("deploy.naru.dev/track", Field::Label, POD, "Whether an application's pod is `stable` or a `canary`."),
     own("deploy.naru.dev/program", Field::Annotation, POD, "The kind of an application's program."),
     own("deploy.naru.dev/restarted-at", Field::Annotation, POD, "The field `restartedAt` of the pod's version."),

@@ -13,10 +13,10 @@ const routes = {
     return `${env.STAGE}, ${env.ADDED}, visit ${visit}, ${env.KEY}`;
   },
   "/rules": async () => `${terms} ${bytes instanceof ArrayBuffer && new Uint8Array(bytes)}`,
-  "/service": async (env) => (await env.LIVE.fetch("https://notes/")).text(),
+  "/service": async (env) => (await env.AUTH.fetch("https://notes/")).text(),
   "/url": async (_env, request) => request.url,
   async "/service-url"(env) {
-    const response = await env.LIVE.fetch("https://shop.example:8443/url?a");
+    const response = await env.AUTH.fetch("https://shop.example:8443/url?a");
     return `${await response.text()} ${response.url}`;
   },
   // oxlint-disable-next-line no-undef -- Only workerd has it, so it needs a waiver.

@@ -1,6 +1,8 @@
 //! `naru deploy` and the commands around it, as a user with the role `edit` in one namespace.
 
 mod db; // `naru db`.
+mod environments;
+mod gitops;
 mod inner_services; // Canaries of private services, and autoscalers.
 mod large; // Long migrations.
 mod replicas; // Their shared SQLite database.

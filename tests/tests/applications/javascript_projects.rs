@@ -88,7 +88,7 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
     assert!(project.naru(&["deploy"]).refused().contains("does not provide the global HTMLRewriter"));
     project.write("naru.toml", "allow-missing = ['ROOMS', 'HTMLRewriter']");
     let refusal = project.naru(&["deploy", "--environment", "staging"]).refused();
-    assert!(refusal.contains("calls the application notes, which this namespace lacks"), "{refusal}");
+    assert!(refusal.contains("calls the application auth, which this namespace lacks"), "{refusal}");
 
     let live = project.deploy(&[]);
     assert_eq!(live.get("/").await, "live, built, visit 1, undefined");
@@ -97,10 +97,12 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
     let thrown = live.get("/waived").await;
     assert!(thrown.contains("ROOMS"), "{thrown}");
 
-    let staging = project.deploy(&["--environment", "staging"]);
+    let waivers = ["--allow-missing=AUTH", "--allow-missing=ROOMS", "--allow-missing=HTMLRewriter"];
+    project.deploy(&[&["--environment=staging", "--name=auth", "--env=STAGE=auth"][..], &waivers].concat());
+    let staging = project.deploy(&["--environment", "staging", "--no-build"]);
     project.naru(&["secret", "set", "KEY=test", "--environment", "staging"]).ok();
     assert_eq!(staging.get("/").await, "staging, built, visit 1, test");
-    assert_eq!(staging.get("/service").await, "live, built, visit 2, undefined");
+    assert_eq!(staging.get("/service").await, "auth, built, visit 1, undefined");
     assert_eq!(staging.get("/service-url").await, ["https://shop.example:8443/url?a"; 2].join(" "));
     assert!(project.naru(&["deploy", "--no-build"]).refused().contains("built for `env.staging`"));
 }

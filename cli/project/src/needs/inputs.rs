@@ -41,6 +41,7 @@ pub struct Inputs {
     pub(super) migrations: BTreeMap<String, String>,
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
+    pub(super) environment: Option<String>,
     /// Whether the project becomes a Linux image without a Dockerfile.
     pub(super) is_server: bool,
     /// Django refuses requests for hosts that its settings lack, so its start compares them with `NARU_HOST`.
@@ -103,6 +104,10 @@ impl Inputs {
     }
 
     pub(super) fn of_session(source: &Source, args: &ProgramArgs) -> anyhow::Result<Self> {
+        ensure!(
+            source.project().is_some() || source.environment.is_none(),
+            "only a project has settings for an environment: leave out --environment"
+        );
         let mut inputs = Self::read(source, args, ProjectFile::default(), Vec::new())?;
         inputs.warnings.extend(inputs.runtime_config.as_deref().and_then(outside_stores));
         Ok(inputs)
@@ -165,6 +170,7 @@ impl Inputs {
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),
+            environment: source.environment.clone(),
             is_server: project.is_some_and(|project| project.linux_reason().is_some()),
             is_django: project.is_some_and(|project| project.dir().join("manage.py").is_file()),
             may_change_kind: false,

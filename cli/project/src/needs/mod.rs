@@ -25,7 +25,7 @@ use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_application::{
     Application, ApplicationSpec, HOST_VARIABLE,
-    names::{ALLOW_MISSING, ApplicationName, FILE_KEYS, PROCESS, RUNTIME_CONFIG_KEY},
+    names::{ALLOW_MISSING, ApplicationName, ENVIRONMENT, FILE_KEYS, PROCESS, RUNTIME_CONFIG_KEY},
 };
 use naru_oci_fallback::content_digest;
 use serde_json::json;
@@ -81,8 +81,8 @@ pub struct Existing {
 
 impl Needs {
     /// The annotations in which a deployment leaves lists for the next one: the keys whose values are from `naru.toml`,
-    /// the waivers of missing imports, and whether a `Process` is WebAssembly.
-    pub const ANNOTATIONS: [&str; 3] = [FILE_KEYS, ALLOW_MISSING, PROCESS];
+    /// the waivers of missing imports, whether a `Process` is WebAssembly, and the environment.
+    pub const ANNOTATIONS: [&str; 4] = [FILE_KEYS, ALLOW_MISSING, PROCESS, ENVIRONMENT];
 
     /// The needs under `naru dev` and `naru run`. Reads the files that the settings name.
     pub fn of_session(
@@ -103,6 +103,7 @@ impl Needs {
     /// # Errors
     /// If a setting would have no effect, data would have no place, or an import is missing.
     pub fn derive(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<Self> {
+        let environment = check_environment(inputs, target)?;
         let process = linux::check_kind(inputs, target)?;
         let mut merged = Merged::new(inputs, target)?;
         merged.spec.version.image.clone_from(&target.image);
@@ -130,7 +131,7 @@ impl Needs {
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
         let lists = Self::ANNOTATIONS
             .into_iter()
-            .zip([file_keys, waivers, process])
+            .zip([file_keys, waivers, process, environment])
             .filter(|(_, list)| !list.is_empty());
         Ok(Self {
             uses_data_store: storage::uses_data_store(target.data_use),
@@ -167,6 +168,21 @@ impl Target<'_> {
     fn has_secret(&self, name: &str) -> bool {
         self.existing.is_some_and(|existing| existing.secret_names.contains(name))
     }
+}
+
+/// The environment to record. An application in one must not get the project's top level, which has production's settings.
+fn check_environment(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<BTreeSet<String>> {
+    if let Some(name) = &inputs.environment {
+        return Ok([name.clone()].into());
+    }
+    let recorded = target.recorded(ENVIRONMENT);
+    if let Some(environment) = recorded.first().filter(|_| inputs.is_project) {
+        let ApplicationName { namespace, name } = target.name;
+        bail!(
+            "{name} in the namespace {namespace} belongs to an environment: give --environment {environment}"
+        );
+    }
+    Ok(recorded)
 }
 
 /// Names the ConfigMap of the migrations by their content. New code must not run on an old schema unnoticed.

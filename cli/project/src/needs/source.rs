@@ -15,10 +15,15 @@ use crate::{
     watch::Watched,
 };
 
+const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+const COMPOSE_REMEDY: &str =
+    "deploy each service as an application with its own naru.toml, as docs/guides/from-compose.md shows";
+
 /// The origin of a program, with its `naru.toml` as it was when it was opened.
 pub struct Source {
     text: String,
     project: Option<Project>,
+    pub(super) environment: Option<String>,
     is_read_only: bool,
 }
 
@@ -29,18 +34,22 @@ impl Source {
         Self::open_for(text, None)
     }
 
-    /// As [`Source::open`], for `environment`, a section of the project's wrangler file.
+    /// As [`Source::open`], for `environment`. A project must declare it.
     pub fn open_for(text: &str, environment: Option<&str>) -> anyhow::Result<Self> {
         let path = Path::new(text);
         let project = Project::detect_for(path, environment)?;
-        anyhow::ensure!(
-            project.is_some() || environment.is_none(),
-            "{text} is not a project with a wrangler file: leave out --environment"
-        );
+        if project.is_none() {
+            refuse_compose_file(path)?;
+        }
         if project.is_none() && path.is_dir() {
             Program::load(text)?; // It says what the directory lacks.
         }
-        Ok(Self { text: text.into(), project, is_read_only: false })
+        Ok(Self {
+            text: text.into(),
+            project,
+            environment: environment.map(String::from),
+            is_read_only: false,
+        })
     }
 
     /// The source with the settings that its last build has written, if it has written any.
@@ -49,6 +58,7 @@ impl Source {
         Ok(project.generated()?.map(|project| Self {
             text: self.text.clone(),
             project: Some(project),
+            environment: self.environment.clone(),
             ..*self
         }))
     }
@@ -164,11 +174,32 @@ impl Source {
     pub(super) fn warnings(&self) -> Vec<String> {
         let path = Path::new(&self.text);
         match &self.project {
-            Some(project) => project.warnings(),
+            Some(project) => {
+                let compose =
+                    compose_file(project.dir()).filter(|_| !project.dir().join(FILE_NAME).is_file());
+                let compose = compose.map(|name| format!("{name} has no effect in Naru: {COMPOSE_REMEDY}"));
+                project.warnings().into_iter().chain(compose).collect()
+            }
             None if path.is_file() && path.with_file_name(FILE_NAME).is_file() => {
                 vec![format!("the {FILE_NAME} beside {} is not used: give its directory instead", self.text)]
             }
             None => Vec::new(),
         }
+    }
+}
+
+fn compose_file(dir: &Path) -> Option<&'static str> {
+    COMPOSE_FILES.into_iter().find(|name| dir.join(name).is_file())
+}
+
+/// Fails for a file such as `compose.prod.yaml`, and for a directory with a compose file.
+fn refuse_compose_file(path: &Path) -> anyhow::Result<()> {
+    let is_yaml =
+        path.is_file() && path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml");
+    let name =
+        path.file_name().and_then(|name| name.to_str()).filter(|name| is_yaml && name.contains("compose"));
+    match name.or(compose_file(path)) {
+        Some(name) => anyhow::bail!("Naru does not read {name}: {COMPOSE_REMEDY}"),
+        None => Ok(()),
     }
 }

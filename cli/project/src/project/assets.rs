@@ -139,6 +139,6 @@ fn check_link(dir: &Path, path: &Path) -> anyhow::Result<()> {
 
 /// The paths that are never assets of the project in `dir`. They need not exist.
 pub fn private_paths(dir: &Path, file: Option<&ProjectFile>) -> Vec<PathBuf> {
-    let named = file.into_iter().flat_map(|file| file.migrations.iter().chain(&file.runtime_config));
+    let named = file.into_iter().flat_map(|file| file.migrations.iter().chain(file.runtime_configs()));
     named.map(|path| dir.join(path)).chain(PROJECT_FILES.split(' ').map(|name| dir.join(name))).collect()
 }

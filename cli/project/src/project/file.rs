@@ -2,6 +2,8 @@
 //!
 //! The docstrings of the fields are the text of `docs/reference/naru-toml.md`.
 
+mod sections;
+
 use std::{collections::BTreeMap, fmt, io::ErrorKind, num::NonZeroU16, path::Path};
 
 use anyhow::{Context as _, anyhow};
@@ -15,9 +17,9 @@ use serde::{
     de::{Error as _, MapAccess, Visitor, value::MapAccessDeserializer},
 };
 
-use super::manifest::read_toml;
+use super::manifest::{read_toml, text_at};
 use crate::{
-    checks,
+    checks, environment,
     flags::Expose,
     program::{Fallback, Program},
     shell,
@@ -81,6 +83,17 @@ pub struct ProjectFile {
     pub stores: BTreeMap<String, String>,
     /// A strategic merge patch of the pod template, for all else. The program's container is called `main`.
     pub pod_template_patch: Option<BTreeMap<String, serde_json::Value>>,
+    /// A table for each [environment](../guides/environments.md), such as `[environments.staging]`, with the keys that differ
+    /// there. It inherits all but `hosts`, `tls-secret` and `runtime-config`. Flag: `--environment`.
+    #[serde(skip_serializing)]
+    #[schemars(with = "BTreeMap<String, serde_json::Value>")]
+    pub environments: BTreeMap<String, ProjectFile>,
+    /// The environment for which the file was read.
+    #[serde(skip)]
+    pub selected: Option<String>,
+    /// The `runtime-config` of the top level, which an environment does not inherit.
+    #[serde(skip)]
+    pub top_level_runtime_config: Option<String>,
     pub queues: Option<Vec<Queue>>,
     pub schedules: Option<Vec<Schedule>>,
     #[serde(skip_serializing)]
@@ -220,29 +233,39 @@ pub struct Storage {
 }
 
 impl ProjectFile {
-    /// The file in `dir`, if there is one.
-    pub fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+    /// The file in `dir`, if there is one, with the settings of `environment`.
+    pub fn read(dir: &Path, environment: Option<&str>) -> anyhow::Result<Option<Self>> {
         let path = dir.join(FILE_NAME);
         let text = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
-        Self::parse(&text).map(Some).map_err(|error| anyhow!("{}, {error}", path.display()))
+        let file = Self::parse(&text).map_err(|error| anyhow!("{}, {error}", path.display()))?;
+        if environment.is_none() {
+            return Ok(Some(file));
+        }
+        Self::read_over(dir, environment, toml::Table::new()).map(Some)
     }
 
     /// The file in `dir`, if any, on top of `defaults`. Tables are merged entry by entry.
-    pub fn read_over(dir: &Path, mut defaults: toml::Table) -> anyhow::Result<Self> {
+    pub fn read_over(
+        dir: &Path,
+        environment: Option<&str>,
+        mut defaults: toml::Table,
+    ) -> anyhow::Result<Self> {
         let path = dir.join(FILE_NAME);
         let own = if path.exists() { read_toml(&path)? } else { toml::Table::new() };
-        for (key, value) in own {
-            match (defaults.get_mut(&key), value) {
-                (Some(toml::Value::Table(table)), toml::Value::Table(entries)) => table.extend(entries),
-                (_, value) => {
-                    defaults.insert(key, value);
-                }
-            }
-        }
-        defaults.try_into().map_err(|error: toml::de::Error| anyhow!("{}", error.message()))
+        let top_level_runtime_config = text_at(&own, &["runtime-config"]);
+        sections::merge(&mut defaults, sections::select(own, environment));
+        let file: Self =
+            defaults.try_into().map_err(|error: toml::de::Error| anyhow!("{}", error.message()))?;
+        Ok(Self { selected: environment.map(String::from), top_level_runtime_config, ..file })
+    }
+
+    /// The runtime configurations of all environments. They have credentials, so no image may contain any of them.
+    pub fn runtime_configs(&self) -> impl Iterator<Item = &String> {
+        let others = self.environments.values().filter_map(|section| section.runtime_config.as_ref());
+        self.runtime_config.iter().chain(&self.top_level_runtime_config).chain(others)
     }
 
     /// Whether `[build]` says where the program is, or has a command that cannot be meant for the assets.
@@ -258,16 +281,35 @@ impl ProjectFile {
             let message = unknown_key(error.message()).unwrap_or_else(|| error.message().to_owned());
             format!("line {}: {message}", before.matches('\n').count() + 1)
         })?;
-        let Build { base, command, output, watch } = &file.build;
-        if file.image.is_some()
+        file.check()?;
+        for (name, section) in &file.environments {
+            section.check_section(name).map_err(|reason| format!("[environments.{name}]: {reason}"))?;
+        }
+        Ok(file)
+    }
+
+    fn check_section(&self, name: &str) -> Result<(), String> {
+        environment::label(name).map_err(|error| error.to_string())?;
+        if self.name.is_some() || !self.environments.is_empty() {
+            return Err(
+                "`name` and `environments` belong at the top level, since all environments share them".into(),
+            );
+        }
+        self.check()
+    }
+
+    /// Refuses keys that exclude each other.
+    fn check(&self) -> Result<(), String> {
+        let Build { base, command, output, watch } = &self.build;
+        if self.image.is_some()
             && (base.is_some() || command.is_some() || output.is_some() || watch.is_some())
         {
             return Err("[build]: a project with an `image` is not built: remove one of the two".into());
         }
-        if file.image.is_some() && file.assets.is_some() {
+        if self.image.is_some() && self.assets.is_some() {
             return Err("`assets`: no files can be added to an `image`: remove one of the two".into());
         }
-        Ok(file)
+        Ok(())
     }
 }
 
@@ -309,6 +351,9 @@ impl<'de> Deserialize<'de> for Text {
             toml::Value::String(text) => Ok(Self(text)),
             toml::Value::Integer(number) => Ok(Self(number.to_string())),
             toml::Value::Boolean(value) => Ok(Self(value.to_string())),
+            toml::Value::Table(_) => Err(D::Error::custom(
+                "the value must be a string, not a table: the settings of an environment belong in [environments.NAME]",
+            )),
             _ => Err(D::Error::custom("the value must be a string, in quotes")),
         }
     }
@@ -413,6 +458,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_environment_inherits_all_but_hosts_and_outside_stores() {
+        let text = "hosts = ['a.example']\nruntime-config = 'live.toml'\nbuild.command = 'make'\nenv = { A = 1, B = 1 }\n\
+                    [environments.qa]\nimage = 'web:v1'\nenv.B = 2";
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(FILE_NAME), text).unwrap();
+        let file = ProjectFile::read(dir.path(), Some("qa")).unwrap().unwrap();
+        assert_eq!(file.runtime_configs().collect::<Vec<_>>(), ["live.toml"]);
+        assert_eq!((file.hosts, file.runtime_config, file.build.command), (None, None, None));
+        assert_eq!(file.env.into_values().collect::<Vec<_>>(), ["1", "2"]);
+    }
+
+    #[test]
     fn a_mistake_is_named_with_its_line_and_a_remedy() {
         for (text, expected) in [
             ("name = 'a'\nhost = ['a.example']", "line 2: unknown key `host`: did you mean `hosts`?"),
@@ -434,6 +491,12 @@ mod tests {
             ("[limits]\nmemory = 128", "line 2: \"128\": must be a size of at least 1M"),
             ("hosts = ['https://a.example']", "line 1: \"https://a.example\": must be a DNS name"),
             ("[env]\nA = 1\nB = 1.10", "line 3: the value must be a string"),
+            (
+                "[env.staging]\nA = 1",
+                "line 1: the value must be a string, not a table: the settings of an environment",
+            ),
+            ("[environments.qa]\nhost = []", "line 2: unknown key `host`: did you mean `hosts`?"),
+            ("[environments.qa]\nname = 'a'", "[environments.qa]: `name` and"),
             ("name = 'My Shop'", "line 1: \"My Shop\": a name begins with a letter"),
             (
                 "expose = 'internal'",

@@ -64,6 +64,7 @@ pub struct Project {
     refusal: Option<String>,
     name: String,
     file: Option<ProjectFile>,
+    environment: Option<String>,
     /// Set once all toolchains have been found.
     has_tools: OnceCell<()>,
     /// Set after the one attempt to fetch WIT packages. Without a network, each save under `naru dev` would wait for another.
@@ -80,7 +81,7 @@ impl Project {
         Self::detect_for(path, None)
     }
 
-    /// As [`Project::detect`], with the settings and the name for `environment`, a section of its wrangler file.
+    /// As [`Project::detect`], with the settings of `environment`, which `naru.toml` or the wrangler file must declare.
     pub(crate) fn detect_for(path: &Path, environment: Option<&str>) -> anyhow::Result<Option<Self>> {
         let Ok(path) = path.canonicalize() else { return Ok(None) };
         let is_manifest = path.is_file() && path.extension().is_some_and(|extension| extension == "toml");
@@ -88,14 +89,21 @@ impl Project {
         if !dir.is_dir() {
             return Ok(None);
         }
-        let file = ProjectFile::read(dir)?;
-        let found = if is_manifest && !DIRECTORY_MANIFESTS.iter().any(|name| path.ends_with(name)) {
-            ensure!(environment.is_none(), "a Spin manifest has no environments: leave out --environment");
+        let file = ProjectFile::read(dir, environment)?;
+        let is_spin = is_manifest && !DIRECTORY_MANIFESTS.iter().any(|name| path.ends_with(name));
+        let mut wrangler_section = None;
+        if let Some(name) = environment {
+            let sections =
+                if is_spin { BTreeSet::new() } else { kinds::javascript::environments(dir, file.as_ref())? };
+            wrangler_section = sections.contains(name).then_some(name);
+            check_declared(name, sections, file.as_ref())?;
+        }
+        let found = if is_spin {
             Some(ChosenKind {
                 kind: kinds::spin::with_manifest(dir, path.clone(), file.as_ref()),
                 refusal: None,
             })
-        } else if let Some(name) = environment {
+        } else if let Some(name) = wrangler_section {
             Some(ChosenKind {
                 kind: kinds::javascript::with_environment(dir, file.as_ref(), name)?,
                 refusal: None,
@@ -104,19 +112,27 @@ impl Project {
             kinds::detect(dir, file.as_ref())?
         };
         let Some(chosen) = found else { return Ok(None) };
-        let project = Self::new(dir, file, chosen)?;
-        Ok(Some(Self { name: name_in_environment(&project.name, environment), ..project }))
+        Self::new(dir, file, environment, chosen).map(Some)
     }
 
     /// See [`Kind::generated`].
     pub(crate) fn generated(&self) -> anyhow::Result<Option<Self>> {
         let Some(kind) = self.kind.generated()? else { return Ok(None) };
-        let project =
-            Self::new(&self.dir, ProjectFile::read(&self.dir)?, ChosenKind { kind, refusal: None })?;
+        let project = Self::new(
+            &self.dir,
+            ProjectFile::read(&self.dir, self.environment.as_deref())?,
+            self.environment.as_deref(),
+            ChosenKind { kind, refusal: None },
+        )?;
         Ok(Some(Self { name: self.name(), ..project }))
     }
 
-    fn new(dir: &Path, mut file: Option<ProjectFile>, chosen: ChosenKind) -> anyhow::Result<Self> {
+    fn new(
+        dir: &Path,
+        mut file: Option<ProjectFile>,
+        environment: Option<&str>,
+        chosen: ChosenKind,
+    ) -> anyhow::Result<Self> {
         let ChosenKind { kind, refusal } = chosen;
         if file.as_ref().is_some_and(|file| file.assets.is_some()) {
             ensure!(
@@ -134,7 +150,7 @@ impl Project {
         }
         let defaults = kind.settings()?;
         if !defaults.is_empty() {
-            let merged = ProjectFile::read_over(dir, defaults);
+            let merged = ProjectFile::read_over(dir, environment, defaults);
             file = Some(
                 merged.with_context(|| format!("cannot use a setting of {}", kind.manifest().display()))?,
             );
@@ -153,6 +169,7 @@ impl Project {
             refusal,
             name,
             file,
+            environment: environment.map(String::from),
             has_tools: OnceCell::new(),
             has_fetched: OnceCell::new(),
         })
@@ -232,7 +249,7 @@ impl Project {
     /// Keeps `files` and the runtime configuration out of an image that has a copy of the project.
     pub(crate) fn withhold<'a>(&self, files: impl Iterator<Item = &'a PathBuf>) -> anyhow::Result<()> {
         let config =
-            self.file().and_then(|file| file.runtime_config.as_ref()).map(|path| self.dir.join(path));
+            self.file().into_iter().flat_map(ProjectFile::runtime_configs).map(|path| self.dir.join(path));
         files.cloned().chain(config).try_for_each(|file| self.kind.withhold(&file))
     }
 
@@ -319,10 +336,10 @@ impl Project {
 
     /// The same project as a Linux server.
     pub(crate) fn on_linux(&self, cause: &NeedsLinux) -> anyhow::Result<Self> {
-        let file = ProjectFile::read(&self.dir)?;
+        let file = ProjectFile::read(&self.dir, self.environment.as_deref())?;
         let kind = kinds::linux::python_server(&self.dir, file.as_ref(), cause.reason.clone());
         let kind = kind.context("the project has changed meanwhile: deploy it again")?;
-        Self::new(&self.dir, file, ChosenKind { kind, refusal: None })
+        Self::new(&self.dir, file, self.environment.as_deref(), ChosenKind { kind, refusal: None })
     }
 
     /// Chooses the processor that a Linux image is built for, such as `arm64`. The default is this host's.
@@ -485,12 +502,21 @@ impl Project {
     }
 }
 
-/// The name of the application `name` in an `environment`. Data and secrets belong to a name, so no environment shares them.
-pub fn name_in_environment(name: &str, environment: Option<&str>) -> String {
-    match environment {
-        Some(environment) => format!("{name}-{}", environment.to_ascii_lowercase().replace('_', "-")),
-        None => name.into(),
-    }
+/// Fails unless the environment `name` is one of the wrangler file's `sections`, or of those in `file`.
+fn check_declared(
+    name: &str,
+    mut sections: BTreeSet<String>,
+    file: Option<&ProjectFile>,
+) -> anyhow::Result<()> {
+    sections.extend(file.into_iter().flat_map(|file| file.environments.keys().cloned()));
+    let remedy = format!("add [environments.{name}] to {FILE_NAME}");
+    ensure!(!sections.is_empty(), "the project has no environments: {remedy}");
+    ensure!(
+        sections.contains(name),
+        "the project has no environment {name}: choose one of {}, or {remedy}",
+        sections.into_iter().collect::<Vec<_>>().join(", ")
+    );
+    Ok(())
 }
 
 /// The name of the application of the project in the current directory.

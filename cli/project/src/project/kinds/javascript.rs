@@ -69,6 +69,8 @@ struct JavaScript {
     has_own_command: bool,
     /// The selected section of the wrangler file.
     environment: Option<String>,
+    /// The environment for which `naru.toml` was read. The wrangler file need not have it.
+    file_environment: Option<String>,
 }
 
 pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
@@ -94,17 +96,20 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     Ok(JavaScript::new(dir, file, wrangler, None)?.map(JavaScript::boxed))
 }
 
-/// The project for a section of its wrangler file. No other kind has environments.
+/// The names of the sections of the wrangler file. None if `naru.toml` names the program, so that the file has no effect.
+pub fn environments(dir: &Path, file: Option<&ProjectFile>) -> anyhow::Result<BTreeSet<String>> {
+    let is_used = file
+        .is_none_or(|file| file.image.is_none() && file.build.output.is_none() && file.build.base.is_none());
+    let Some(path) = Wrangler::find(dir).filter(|_| is_used) else { return Ok(BTreeSet::new()) };
+    let sections: keys::Keys = keys::take(&mut keys::read_keys(&path)?, "env")?;
+    Ok(sections.keys().cloned().collect())
+}
+
+/// The project for one of its [`environments`].
 pub fn with_environment(dir: &Path, file: Option<&ProjectFile>, name: &str) -> anyhow::Result<Box<dyn Kind>> {
-    let wrangler = Wrangler::read(dir, Some(name))?.context(
-        "--environment selects a section of a wrangler file, and the project has none: use --name or --namespace instead",
-    )?;
+    let wrangler = Wrangler::read(dir, Some(name))?.context("the wrangler file is gone")?;
     if let Some(file) = file {
-        ensure!(
-            file.image.is_none() && file.build.output.is_none(),
-            "{FILE_NAME} names the program, so the wrangler file has no effect: leave out --environment"
-        );
-        environment::check_separate(file, &wrangler.vars)?;
+        environment::check_variables(file, name, &wrangler.vars)?;
     }
     let project = JavaScript::new(dir, file, Some(wrangler), Some(name))?;
     Ok(project.context("the wrangler file has no entry: name it as `main`")?.boxed())
@@ -255,6 +260,7 @@ impl JavaScript {
             assets_dir,
             has_own_command: file.is_some_and(|file| file.build.command.is_some()),
             environment: environment.map(String::from),
+            file_environment: file.and_then(|file| file.selected.clone()),
         }))
     }
 
@@ -266,7 +272,12 @@ impl JavaScript {
     fn read_generated(&self) -> anyhow::Result<Option<Self>> {
         let environment = self.environment.as_deref();
         let Some(wrangler) = self.wrangler.read_generated(&self.dir, environment)? else { return Ok(None) };
-        Self::new(&self.dir, ProjectFile::read(&self.dir)?.as_ref(), Some(wrangler), environment)
+        Self::new(
+            &self.dir,
+            ProjectFile::read(&self.dir, self.file_environment.as_deref())?.as_ref(),
+            Some(wrangler),
+            environment,
+        )
     }
 
     async fn bundle(&self) -> anyhow::Result<()> {
@@ -480,28 +491,30 @@ mod tests {
     }
 
     #[test]
-    fn an_environment_is_another_application_with_its_own_bindings() {
+    fn an_environment_keeps_the_name_and_has_its_own_bindings() {
         let wrangler = "name = 'shop'\nmain = 'a.js'\nvars.TOP = '1'\nai.binding = 'AI'\ntriggers.crons = ['0 3 * * *']\n\
-                        [env.staging]\nname = 'shop'\nvars.OWN = '2'\n\
-                        services = [{ binding = 'SELF', service = 'shop' }, { binding = 'AUTH', service = 'my_auth' }]";
+                        [env.staging]\nname = 'other'\nvars.OWN = '2'\n\
+                        services = [{ binding = 'SELF', service = 'shop' }, { binding = 'AUTH', service = 'my_auth-staging' }]";
         let open = |file: &str, environment: &str| {
             let dir = directory(&[("wrangler.toml", wrangler), ("naru.toml", file)]);
             Project::detect_for(dir.path(), Some(environment)).map(Option::unwrap)
         };
         let project = open("", "staging").unwrap();
         let (file, bindings) = (json!(project.file()), project.declared_bindings());
-        assert_eq!(project.name(), "shop-staging");
+        assert_eq!(project.name(), "shop");
         assert_eq!(file["env"], json!({ "OWN": "2" }));
         assert_eq!(file["schedules"][0]["cron"], "0 3 * * *");
         assert_eq!(json!([bindings.missing, bindings.services]), json!([{}, { "AUTH": "my-auth" }]));
         assert!(project.warnings()[0].ends_with("env.staging.name"));
-        assert_eq!(open("name = 'web'", "staging").unwrap().name(), "web-staging");
-        for (file, environment, expected) in [
-            ("", "stage", "choose one of staging"),
-            ("hosts = ['shop.test']", "staging", "would share `hosts`"),
-            ("stores.default = 'all'", "staging", "would share `stores`"),
-            ("env.OWN = '1'", "staging", "OWN in naru.toml"),
-        ] {
+        assert_eq!(open("hosts = ['shop.test']", "staging").unwrap().file().unwrap().hosts, None);
+        assert_eq!(
+            open("environments.staging.env.OWN = 3", "staging").unwrap().file().unwrap().env["OWN"],
+            "3"
+        );
+        assert_eq!(open("[environments.qa]", "qa").unwrap().file().unwrap().env["TOP"], "1");
+        for (file, environment, expected) in
+            [("", "stage", "choose one of staging"), ("env.OWN = '1'", "staging", "OWN in naru.toml")]
+        {
             let error = format!("{:#}", open(file, environment).err().unwrap());
             assert!(error.contains(expected), "{error}");
         }

@@ -17,14 +17,7 @@ const PRODUCTION: [&str; 2] = ["production", "prod"];
 pub fn select(mut keys: Keys, environment: Option<&str>) -> anyhow::Result<Keys> {
     let mut sections: Keys = take(&mut keys, "env")?;
     let Some(environment) = environment else { return Ok(keys) };
-    if !sections.contains_key(environment) {
-        let names: Vec<_> = sections.keys().map(String::as_str).collect();
-        ensure!(
-            !names.is_empty(),
-            "it has no environments: add `env.{environment}`, or leave out --environment"
-        );
-        bail!("it has no environment {environment}: choose one of {}", names.join(", "));
-    }
+    ensure!(sections.contains_key(environment), "it has no `env.{environment}`");
     keys.retain(|key, value| is_inherited(key, value));
     if let Some(Value::String(name)) = keys.get_mut("name") {
         *name = format!("{name}-{environment}");
@@ -67,17 +60,21 @@ pub fn incomplete_top_level(keys: &Keys) -> Option<String> {
     ))
 }
 
-/// Fails if `naru.toml`, which all environments read, would give one of them the requests, data or `vars` of another.
-pub fn check_separate(file: &ProjectFile, vars: &BTreeMap<String, Value>) -> anyhow::Result<()> {
-    let shared = [
-        ("hosts", file.hosts.is_some(), "give --host instead"),
-        ("runtime-config", file.runtime_config.is_some(), "give --runtime-config instead"),
-        ("stores", !file.stores.is_empty(), "remove it, or leave out --environment"),
-    ];
-    for (key, is_set, remedy) in shared {
-        ensure!(!is_set, "all environments would share `{key}` of {FILE_NAME}: {remedy}");
-    }
-    if let Some(name) = file.env.keys().find(|name| vars.contains_key(*name)) {
+/// The name in Naru of the Worker that Cloudflare calls `worker`. There, an environment adds a suffix; here, it is a namespace.
+pub fn without_suffix<'a>(worker: &'a str, environment: Option<&str>) -> &'a str {
+    environment.and_then(|name| worker.strip_suffix(name)?.strip_suffix('-')).unwrap_or(worker)
+}
+
+/// Fails if a variable at the top level of `naru.toml` would replace one of the `vars` of `environment`.
+pub fn check_variables(
+    file: &ProjectFile,
+    environment: &str,
+    vars: &BTreeMap<String, Value>,
+) -> anyhow::Result<()> {
+    let is_own = |name: &String| {
+        file.environments.get(environment).is_some_and(|section| section.env.contains_key(name))
+    };
+    if let Some(name) = file.env.keys().find(|name| vars.contains_key(*name) && !is_own(name)) {
         bail!("{name} in {FILE_NAME} would replace the environment's own value: move it to `vars`");
     }
     Ok(())

@@ -165,7 +165,7 @@ impl Wrangler {
             wrangler.bindings.incomplete = environment::incomplete_top_level(&keys);
         }
         environment::select(keys, environment)
-            .and_then(|keys| wrangler.take_all(dir, keys))
+            .and_then(|keys| wrangler.take_all(dir, keys, environment))
             .with_context(|| format!("cannot use {}", path.display()))?;
         Ok(Some(wrangler))
     }
@@ -192,7 +192,7 @@ impl Wrangler {
         }
         let mut generated = Self { path: self.path.clone(), name: self.name.clone(), ..Self::default() };
         environment::select_generated(keys, environment)
-            .and_then(|keys| generated.take_all(dir, keys))
+            .and_then(|keys| generated.take_all(dir, keys, environment))
             .with_context(|| format!("cannot use {}", path.display()))?;
         let assets_dir = generated.assets.as_mut().map(|assets| &mut assets.dir);
         for relative in generated.main.iter_mut().chain(assets_dir) {
@@ -234,8 +234,8 @@ impl Wrangler {
         vec![format!("these keys of {name} have no effect in Naru: {}", keys.join(", "))]
     }
 
-    fn take_all(&mut self, dir: &Path, mut keys: Keys) -> anyhow::Result<()> {
-        self.take_services(&mut keys)?;
+    fn take_all(&mut self, dir: &Path, mut keys: Keys, environment: Option<&str>) -> anyhow::Result<()> {
+        self.take_services(&mut keys, environment)?;
         self.version_binding = take(&mut take::<Keys>(&mut keys, "version_metadata")?, "binding")?;
         self.bindings.secrets = take(&mut take::<Keys>(&mut keys, "secrets")?, "required")?;
         self.compatibility_date = take(&mut keys, "compatibility_date")?;
@@ -262,17 +262,20 @@ impl Wrangler {
         Ok(())
     }
 
-    fn take_services(&mut self, keys: &mut Keys) -> anyhow::Result<()> {
+    /// All bindings lead to applications of the `selected` environment.
+    fn take_services(&mut self, keys: &mut Keys, selected: Option<&str>) -> anyhow::Result<()> {
         let own_name: String = take(keys, "name")?;
         let services: Vec<ServiceBinding> = take(keys, "services")?;
         for ServiceBinding { binding, service, environment, entrypoint, rest } in services {
-            let service = [service].into_iter().chain(environment).collect::<Vec<_>>().join("-");
+            let application = environment::without_suffix(&service, selected);
             if entrypoint.is_some_and(|name| name != "default") {
                 self.bindings.missing.insert(binding, "services.entrypoint".into());
-            } else if service == own_name {
+            } else if environment.is_some_and(|name| name != selected.unwrap_or("production")) {
+                self.bindings.missing.insert(binding, "services.environment".into());
+            } else if service == own_name || self.name.as_deref() == Some(application) {
                 self.own_services.push(binding);
             } else {
-                self.bindings.services.insert(binding, service_name(&service));
+                self.bindings.services.insert(binding, service_name(application));
             }
             self.ignored_keys.extend(ignored("services.", &rest));
         }

@@ -25,6 +25,35 @@ pub fn default_data_dir() -> anyhow::Result<PathBuf> {
     Ok(PathBuf::from(home).join(".naru"))
 }
 
+/// The data directory of the systemd services.
+const SYSTEM_DATA_DIR: &str = "/var/lib/naru";
+
+/// The data directory of this host's cluster: the default one, unless only the systemd services have a cluster.
+pub fn existing_data_dir() -> anyhow::Result<PathBuf> {
+    let has_cluster = |dir: &Path| dir.join("kubeconfig").exists();
+    match default_data_dir() {
+        Ok(own) if has_cluster(&own) => Ok(own),
+        _ if has_cluster(Path::new(SYSTEM_DATA_DIR)) => Ok(SYSTEM_DATA_DIR.into()),
+        own => own,
+    }
+}
+
+/// The kubeconfig of the systemd services, whose data is in `dir`. A host that has them needs no second cluster.
+fn system_kubeconfig(dir: &Path) -> Result<PathBuf, NotRunning> {
+    let (file, place) = (dir.join("kubeconfig"), dir.display());
+    let problem = match std::fs::File::open(&file) {
+        Ok(_) => return Ok(file),
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            format!("only root can use the cluster in {place}: run this with sudo")
+        }
+        Err(_) if dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) => {
+            format!("{place} has no kubeconfig, because this host is no server: run this on one")
+        }
+        Err(_) => "no cluster found: start one with `naru up`".into(),
+    };
+    Err(NotRunning(format!("{problem}, or set its kubeconfig with --kubeconfig or KUBECONFIG")))
+}
+
 /// The error if no cluster is configured, or if it does not respond. The text says what to do.
 #[derive(Debug)]
 pub struct NotRunning(String);
@@ -200,8 +229,8 @@ pub fn has_ca(config: &kube::Config, name: &str) -> bool {
     config.root_cert.iter().flatten().any(|der| der.windows(name.len()).any(|bytes| bytes == name.as_bytes()))
 }
 
-/// Connects to the cluster of `--kubeconfig`, else to the first Naru cluster of `KUBECONFIG`, `~/.kube/config` and
-/// `~/.naru/kubeconfig`.
+/// Connects to the cluster of `--kubeconfig`, else to the first Naru cluster of `KUBECONFIG`, `~/.kube/config`,
+/// `~/.naru/kubeconfig` and `/var/lib/naru/kubeconfig`.
 ///
 /// # Errors
 /// [`NotRunning`] if there is none, or if it is down. Also fails if `--kubeconfig` names a cluster that is not Naru.
@@ -241,9 +270,13 @@ async fn find(kubeconfig: Option<&Path>, if_unknown: IfUnknown) -> anyhow::Resul
     let (file, kubeconfig) = match named {
         Some(named) => named,
         None if own.exists() => (own.clone(), read(&own)?),
-        None => bail!(NotRunning(
-            "no cluster found: start one with `naru up`, or set its kubeconfig with --kubeconfig or KUBECONFIG".into(),
-        )),
+        None if kubeconfig.is_some() => {
+            bail!(NotRunning(format!("no cluster found at {}: start one with `naru up`", own.display())))
+        }
+        None => {
+            let file = system_kubeconfig(Path::new(SYSTEM_DATA_DIR)).map_err(anyhow::Error::msg)?;
+            (file.clone(), read(&file)?)
+        }
     };
     let in_kubeconfig = current_cluster(&kubeconfig).map(members::of_extensions).unwrap_or_default();
     let config = client_config(kubeconfig).await?;
@@ -384,6 +417,17 @@ mod tests {
         assert_eq!(client_config(kubeconfig("near")).await.unwrap().proxy_url, None);
         let refused = client_config(kubeconfig("far")).await.unwrap_err().to_string();
         assert!(refused.contains("names the proxy http://192.0.2.2:3128"), "{refused}");
+    }
+
+    #[test]
+    fn a_host_with_the_services_is_not_told_to_start_a_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let advises_up = || system_kubeconfig(dir.path()).unwrap_err().0.contains("naru up");
+        assert!(advises_up());
+        std::fs::create_dir(dir.path().join("nodes")).unwrap();
+        assert!(!advises_up());
+        std::fs::write(dir.path().join("kubeconfig"), "").unwrap();
+        assert_eq!(system_kubeconfig(dir.path()).unwrap(), dir.path().join("kubeconfig"));
     }
 
     #[test]

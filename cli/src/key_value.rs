@@ -9,7 +9,11 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use futures::{StreamExt as _, stream};
 use http::Request;
-use k8s_openapi::ByteString;
+use k8s_openapi::{ByteString, api::core::v1::Secret};
+use naru_application::{
+    Application,
+    names::{ApplicationName, RUNTIME_CONFIG_KEY},
+};
 use naru_keyvalue::{API_GROUP, StoreList};
 use naru_keyvalue_client::{Attributes, Entry, MAX_VALUE_BYTES, check_store_name};
 use naru_oci_fallback::Progress;
@@ -27,6 +31,7 @@ use crate::{
     signals,
 };
 
+const DEFAULT_STORE: &str = "default";
 /// The number of keys that an export reads at once.
 const CONCURRENT_READS: usize = 16;
 
@@ -102,15 +107,26 @@ impl KeyValueStore {
 }
 
 pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
-    check_store_name(&args.store)?;
-    let kubeconfig = args.kubeconfig.as_deref();
+    let needs_application =
+        args.store.is_none() && !matches!(args.command, KeyValueCommand::Ls { stores: true, .. });
+    ensure!(
+        needs_application || args.target.app.is_none(),
+        "--store and --stores choose among all stores of the namespace: leave out --app"
+    );
+    let application = if needs_application { args.target.optional_application()? } else { None };
+    let kubeconfig = args.target.cluster.kubeconfig.as_deref();
     let cluster = match args.command {
         KeyValueCommand::Ls { .. } | KeyValueCommand::Get { .. } => cluster::running_or_own(kubeconfig).await,
         _ => cluster::running(kubeconfig).await,
     };
     let Cluster { client, config, .. } = cluster?.without_retries()?;
-    let namespace = args.namespace.unwrap_or(config.default_namespace);
-    let store = KeyValueStore::new(client.clone(), &namespace, &args.store);
+    let namespace = args.target.cluster.namespace_or(&config.default_namespace)?;
+    let name = match application {
+        Some(name) => store_of(&client, &ApplicationName::new(&namespace, &name)?).await?,
+        None => args.store.unwrap_or_else(|| DEFAULT_STORE.into()),
+    };
+    check_store_name(&name)?;
+    let store = KeyValueStore::new(client.clone(), &namespace, &name);
     match args.command {
         KeyValueCommand::Ls { stores: true, output: format } => {
             let list = list_stores(&client, &namespace).await?;
@@ -125,7 +141,7 @@ pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
             let value = value.map_or_else(read_stdin, |value| Ok(value.into_encoded_bytes()))?;
             store.set(&key, value).await
         }
-        KeyValueCommand::Export { file } => export_store(&store, &args.store, &file).await,
+        KeyValueCommand::Export { file } => export_store(&store, &name, &file).await,
         KeyValueCommand::Rm { keys } => {
             for key in keys {
                 store.delete(&key).await?;
@@ -133,6 +149,41 @@ pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
             Ok(())
         }
     }
+}
+
+/// The store that the application's guests open as `default`. Names its other stores, which the user may have meant.
+async fn store_of(client: &kube::Client, application: &ApplicationName) -> anyhow::Result<String> {
+    let ApplicationName { namespace, name } = application;
+    let stored = kube::Api::<Application>::namespaced(client.clone(), namespace).get_opt(name).await?;
+    let stored = stored.with_context(|| {
+        format!("the namespace {namespace} has no application {name}: choose one of `naru kv ls --stores` with --store")
+    })?;
+    let in_redis = naru_project::redis_labels(&runtime_config(client, application).await);
+    ensure!(
+        in_redis.iter().all(|label| label != DEFAULT_STORE),
+        "{name} keeps its store in Redis: use redis-cli, or --store {name} for the cluster's unused copy"
+    );
+    let stable = stored.status.as_ref().and_then(|status| status.record(status.version?));
+    let shared = &stable.map_or(&stored.spec.version, |stable| &stable.version).key_value_stores;
+    let chosen = shared.get(DEFAULT_STORE).unwrap_or(name);
+    let own = list_stores(client, namespace).await?.stores.into_keys();
+    let own = own.filter(|store| store.split_once('.').is_some_and(|(owner, _)| owner == name));
+    let others: Vec<_> = own.chain(shared.values().cloned()).filter(|store| store != chosen).collect();
+    if !others.is_empty() {
+        eprintln!(
+            "naru: this is the store {chosen}; --store chooses another of {name}: {}",
+            others.join(", ")
+        );
+    }
+    Ok(chosen.clone())
+}
+
+/// The application's runtime configuration, which may name stores outside the cluster. Empty if it cannot be read.
+pub async fn runtime_config(client: &kube::Client, application: &ApplicationName) -> String {
+    let secrets = kube::Api::<Secret>::namespaced(client.clone(), &application.namespace);
+    let values = secrets.get(&application.secrets()).await.ok().and_then(|secret| secret.data);
+    let config = values.as_ref().and_then(|values| values.get(RUNTIME_CONFIG_KEY));
+    config.map(|config| String::from_utf8_lossy(&config.0).into_owned()).unwrap_or_default()
 }
 
 /// The stores of the namespace that have keys.

@@ -23,7 +23,7 @@ use crate::{
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 
 pub async fn run(args: &KubeconfigArgs) -> anyhow::Result<()> {
-    let dir = args.data_dir.clone().map_or_else(cluster::default_data_dir, Ok)?;
+    let dir = args.data_dir.clone().map_or_else(cluster::existing_data_dir, Ok)?;
     let file = dir.join("kubeconfig");
     let text = fs::read_to_string(&file).with_context(|| {
         format!(

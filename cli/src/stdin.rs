@@ -54,7 +54,7 @@ fn is_in_foreground(stat: &str) -> bool {
 }
 
 /// The input, until its end or an error. It is read by a thread that nothing joins, as a read cannot be cancelled.
-fn chunks() -> mpsc::Receiver<Vec<u8>> {
+pub fn chunks() -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut buffer = vec![0; CHUNK];

@@ -33,7 +33,7 @@ until [ -e naru/server/store/state.redb ]; do
   "$kubectl" create configmap filler --from-file=filler >/dev/null
   "$kubectl" delete configmap filler >/dev/null
 done
-"$naru" kv put tree cedar
+"$naru" kv put tree cedar --store default
 "$naru" deploy hello.wasm --name hello
 "$naru" down --data-dir naru
 

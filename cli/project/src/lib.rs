@@ -27,9 +27,12 @@ mod user_cache;
 mod watch; // Notices changed files, for `naru dev`.
 
 pub use environment::{EnvironmentError, environment_namespace};
-pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs};
+pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs, variable};
 pub use naru_wasm_spin::NATS_URL;
-pub use needs::{Existing, Inputs, Needs, Source, Target, claim_secrets, names_outside_stores};
+pub use needs::{
+    Existing, Inputs, Needs, Source, Target, claim_secrets, claim_variables, names_outside_stores,
+    redis_labels,
+};
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
 pub use project::{NeedsLinux, Project, UnappliedSchema, default_application_name};
 pub use registry_login::stored_auth;

@@ -16,7 +16,7 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Client,
-    api::{DeleteParams, ListParams, PostParams, Preconditions},
+    api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions},
 };
 use naru_application::{Application, names::ApplicationName, task};
 use naru_model::Object;
@@ -99,6 +99,18 @@ impl ApplicationApi {
     /// Like [`Self::read`], for an application that must exist.
     pub async fn existing(&self) -> anyhow::Result<Application> {
         self.read().await?.ok_or_else(|| not_found(&self.application))
+    }
+
+    /// Like [`Self::existing`], for an application that must not be stopped.
+    pub async fn started(&self) -> anyhow::Result<Application> {
+        let (name, application) = (&self.application, self.existing().await?);
+        ensure!(
+            !application.spec.stopped,
+            "{} is stopped: run `naru start {}` first",
+            name.name,
+            name.arguments()
+        );
+        Ok(application)
     }
 
     /// The Application as the API has it.
@@ -242,6 +254,14 @@ impl ApplicationApi {
         let (api, params) = (self.namespaced::<K>(), PostParams::default());
         let created = retry(|| api.create(&params, object)).await;
         created.with_context(|| format!("cannot create the {} {}", K::KIND, object.name()))
+    }
+
+    /// Applies a merge patch to the object, unless another one has taken its name.
+    pub async fn patch<K: Kind>(&self, object: &K, mut patch: serde_json::Value) -> anyhow::Result<K> {
+        patch["metadata"]["uid"] = object.uid().into();
+        let (api, params, patch) = (self.namespaced::<K>(), PatchParams::default(), Patch::Merge(patch));
+        let patched = retry(|| api.patch(object.name(), &params, &patch)).await;
+        patched.with_context(|| format!("cannot change the {} {}", K::KIND, object.name()))
     }
 
     /// Deletes those of the application's objects of one kind that `is_chosen` accepts.

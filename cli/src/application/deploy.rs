@@ -139,7 +139,9 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         api.change_secrets(&plan.secrets, &plan.removed_secrets).await?
     };
     let application = api.write(&plan.application).await?;
-    eprintln!("naru: starting {}", name.name);
+    if !application.spec.stopped {
+        eprintln!("naru: starting {}", name.name);
+    }
     Ok(Some(Written { api, application, secrets_version }))
 }
 

@@ -31,8 +31,9 @@ struct VersionSummary<'a> {
 
 pub async fn history(args: HistoryArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target.flags()).await?;
-    let status = api.existing().await?.status.unwrap_or_default();
-    let rows = summaries(&status);
+    let application = api.existing().await?;
+    let status = application.status.unwrap_or_default();
+    let rows = summaries(&status, application.spec.stopped);
     if let OutputFormat::Json = args.output {
         return output::say(serde_json::to_string_pretty(&rows)?);
     }
@@ -50,7 +51,7 @@ pub async fn history(args: HistoryArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn summaries(status: &ApplicationStatus) -> Vec<VersionSummary<'_>> {
+fn summaries(status: &ApplicationStatus, is_stopped: bool) -> Vec<VersionSummary<'_>> {
     let before = std::iter::once(None).chain(status.history.iter().map(Some));
     let pairs = status.history.iter().zip(before);
     pairs
@@ -59,7 +60,7 @@ fn summaries(status: &ApplicationStatus) -> Vec<VersionSummary<'_>> {
             time: record.time.as_ref().map(|time| time.0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
             author: record.author.as_deref(),
             commit: record.version.commit.as_deref(),
-            state: state(status, record),
+            state: state(status, record, is_stopped),
             problem: record.message.as_deref().filter(|_| record.state == VersionState::Failed),
             image: pinned_image(record),
             changes: changes(before, record),
@@ -67,8 +68,10 @@ fn summaries(status: &ApplicationStatus) -> Vec<VersionSummary<'_>> {
         .collect()
 }
 
-fn state(status: &ApplicationStatus, record: &VersionRecord) -> &'static str {
+fn state(status: &ApplicationStatus, record: &VersionRecord, is_stopped: bool) -> &'static str {
     match record.state {
+        _ if is_stopped && status.version == Some(record.number) => "stopped",
+        VersionState::Starting if is_stopped => "waiting",
         _ if status.version == Some(record.number) => "serving",
         _ if status.canary_version == Some(record.number) => "canary",
         VersionState::Good => "good",
@@ -113,7 +116,8 @@ fn changes(old: Option<&VersionRecord>, new: &VersionRecord) -> Vec<String> {
     changes
 }
 
-fn pinned_image(record: &VersionRecord) -> String {
+/// The version's image, with the digest that its tag has meant.
+pub fn pinned_image(record: &VersionRecord) -> String {
     let image = &record.version.image;
     record.image_digest.as_ref().map_or_else(|| image.clone(), |digest| format!("{image}@{digest}"))
 }
@@ -168,7 +172,7 @@ mod tests {
             { "number": 2, "state": "Failed", "author": "kim", "time": "2026-01-02T03:04:05Z", "version": second },
         ]);
         let status = serde_json::from_value(json!({ "version": 1, "history": history })).unwrap();
-        let rows = summaries(&status);
+        let rows = summaries(&status, false);
         assert_eq!(rows[0].cells().join("|"), "1|-|-|-|serving|image web@aaaaaaaaaaaa");
         assert_eq!(
             rows[1].cells().join("|"),

@@ -1,4 +1,4 @@
-//! Applications: `naru deploy`, `promote`, `rollback`, `history`, `secret`, `task`, `delete`, `status` and `logs`.
+//! Applications: `naru deploy`, and the commands that operate what it has made.
 //!
 //! A command writes the Application or its Secret once, and then only watches. So it may be killed at any time, and the role
 //! `edit` in one namespace suffices.
@@ -12,7 +12,9 @@ mod data; // An application's data in the data store.
 mod delete;
 mod deploy;
 mod diagnostics; // Warning events and the log of a failed version.
+mod exec;
 mod history;
+mod lifecycle; // `naru restart`, `stop` and `start`.
 mod logs;
 mod progress; // Interprets an Application's status. Pure.
 mod promote;
@@ -24,14 +26,18 @@ mod secret;
 mod secret_input; // The arguments, standard input and prompt of `naru secret set`.
 mod status;
 mod task;
+mod variables; // `naru env`.
 
 use crate::retry;
 pub use delete::delete;
 pub use deploy::deploy;
+pub use exec::exec;
 pub use history::history;
+pub use lifecycle::{restart, start, stop};
 pub use logs::logs;
 pub use promote::promote;
 pub use rollback::rollback;
 pub use secret::secret;
 pub use status::status;
 pub use task::task;
+pub use variables::env;

@@ -6,7 +6,7 @@ use k8s_openapi::{
 };
 use naru_application::{
     Application, VersionRecord,
-    conditions::{FINAL_REASONS, READY, VERSION_FAILED},
+    conditions::{FINAL_REASONS, READY, STOPPED, VERSION_FAILED},
     names::ApplicationName,
     secrets,
 };
@@ -25,7 +25,7 @@ pub struct Goal<'a> {
 pub enum Progress<'a> {
     /// With the controller's message, once it has seen the writes.
     Waiting(Option<&'a str>),
-    /// The application is ready, or has a [`failure`].
+    /// The application is ready, has stopped as its spec says, or has a [`failure`].
     Settled,
     Replaced,
     Deleted,
@@ -46,6 +46,7 @@ impl Goal<'_> {
         }
         match condition(live, READY) {
             Some(ready) if ready.status == "True" || failure(live).is_some() => Progress::Settled,
+            Some(ready) if ready.reason == STOPPED && live.spec.stopped => Progress::Settled,
             ready => Progress::Waiting(ready.map(|ready| ready.message.as_str())),
         }
     }

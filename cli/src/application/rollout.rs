@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{
     Application, Exposure,
@@ -31,7 +31,7 @@ const CERTIFICATE_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long to wait for the pods of the old version to exit, unless they have old secrets.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between reports of progress. A faster rollout shows none.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between polls is the time so far, divided by this, within the bounds of [`BACKOFF`].
 const POLL_DIVISOR: u32 = 25;
 
@@ -58,6 +58,12 @@ pub async fn finish_within(
         let live = settled(api, goal, timeout).await?;
         diagnostics::show_release_log(api, goal.written, &live).await;
         check(api, &live).await?;
+        ensure!(
+            !live.spec.stopped,
+            "{} is stopped, so nothing serves: the change is stored, and is tried at `naru start {}`",
+            name.name,
+            name.arguments()
+        );
         let is_public = live.spec.expose.unwrap_or_default() == Exposure::Public;
         if is_public {
             gateway::confirm_route(&api.client, &name.namespace, &name.name).await?;
@@ -99,7 +105,7 @@ pub async fn watch<T>(
     outcome.unwrap_or_else(|| Err(anyhow!("interrupted; {}", carries_on(api))))
 }
 
-/// Waits until the application is ready or has failed, with progress on stderr.
+/// Waits until the application is ready, stopped or has failed, with progress on stderr.
 pub async fn settled(
     api: &ApplicationApi,
     goal: &Goal<'_>,
@@ -131,7 +137,8 @@ pub async fn settled(
         };
         if started.elapsed() > timeout {
             let reason = reason.as_deref().unwrap_or("its controller has not seen the change");
-            bail!("{name} is not ready after {timeout:?}: {reason}; {}", carries_on(api));
+            let wanted = if goal.written.spec.stopped { "stopped" } else { "ready" };
+            bail!("{name} is not {wanted} after {timeout:?}: {reason}; {}", carries_on(api));
         }
         if reported_at.elapsed() > REPORT_INTERVAL {
             if let Some(reason) = reason {
@@ -279,7 +286,7 @@ fn outcome(api: &ApplicationApi, live: &Application) -> String {
     }
 }
 
-fn carries_on(api: &ApplicationApi) -> String {
+pub fn carries_on(api: &ApplicationApi) -> String {
     format!("the cluster carries on: see `naru status {}`", api.application.arguments())
 }
 

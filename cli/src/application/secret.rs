@@ -85,7 +85,11 @@ async fn change(
     for variable in remove.iter().filter(|secret| live.spec.version.env.contains_key(*secret)) {
         eprintln!("naru: {name} also has a plain variable {variable}, which applies again");
     }
-    eprintln!("naru: all versions of {name} that serve have the changed secrets");
+    if live.spec.stopped {
+        eprintln!("naru: {name} is stopped, and gets the changed secrets at `naru start {arguments}`");
+    } else {
+        eprintln!("naru: all versions of {name} that serve have the changed secrets");
+    }
     Ok(())
 }
 

@@ -50,7 +50,7 @@ struct TaskJob<'a> {
 /// Returns the command's exit code.
 pub async fn task(args: TaskArgs) -> anyhow::Result<ExitCode> {
     let api = ApplicationApi::connect(&args.target).await?;
-    let application = rollout::observed(&api, api.existing().await?).await?;
+    let application = rollout::observed(&api, api.started().await?).await?;
     let status = application.status.as_ref();
     let record = status.and_then(|status| status.record(status.version.or(status.desired_version)?));
     let record = record.with_context(|| format!("{} has no version: deploy one", application.name()))?;

@@ -121,7 +121,7 @@ pub enum TokenCommand {
 
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
-    /// The cluster's data directory [default: ~/.naru].
+    /// The cluster's data directory [default: ~/.naru, or /var/lib/naru if only that has a cluster].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Add the cluster as a context to the file of KUBECONFIG, else to ~/.kube/config. Its current context stays.

@@ -1,4 +1,4 @@
-//! Flags of `naru promote`, `rollback`, `history`, `delete`, `status` and `logs`.
+//! Flags of `naru promote`, `rollback`, `restart`, `stop`, `start`, `history`, `delete`, `status` and `logs`.
 
 use std::time::Duration;
 
@@ -25,6 +25,14 @@ pub struct RollbackArgs {
     /// The number of a good version in `naru history`.
     #[arg(long, value_name = "VERSION", value_parser = value_parser!(i64).range(1..))]
     pub to: Option<i64>,
+    #[command(flatten)]
+    pub wait: WaitArgs,
+    #[command(flatten)]
+    pub target: NamedTargetArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct LifecycleArgs {
     #[command(flatten)]
     pub wait: WaitArgs,
     #[command(flatten)]

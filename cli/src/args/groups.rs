@@ -7,13 +7,14 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _};
 use super::Cli;
 
 /// The heading and the commands of each group, in the order in which a new user needs them.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Develop an application", &["new", "dev", "run", "inspect"]),
     (
         "Deploy and watch it",
         &["deploy", "status", "logs", "console", "history", "promote", "rollback", "delete"],
     ),
-    ("Manage its secrets and data", &["secret", "db", "kv", "blob", "queue", "task"]),
+    ("Operate it", &["exec", "task", "env", "restart", "stop", "start"]),
+    ("Manage its secrets and data", &["secret", "db", "kv", "blob", "queue"]),
     ("Run a cluster", &["up", "down", "doctor", "server", "node", "runtime"]),
     (
         "Administer a cluster",

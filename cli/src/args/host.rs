@@ -42,7 +42,7 @@ pub struct DownArgs {
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// The cluster's data directory [default: ~/.naru].
+    /// The cluster's data directory [default: ~/.naru, or /var/lib/naru if only that has a cluster].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// The output format.

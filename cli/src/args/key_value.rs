@@ -4,19 +4,16 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::values::{OutputFormat, name};
+use super::{target::TargetArgs, values::OutputFormat};
 
 #[derive(Debug, Args)]
+#[command(mut_args = |flag| flag.global(true))]
 pub struct KeyValueArgs {
-    /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
-    #[arg(long, value_name = "FILE", global = true)]
-    pub kubeconfig: Option<PathBuf>,
-    /// The namespace of the store [default: that of the kubeconfig].
-    #[arg(short, long, global = true, value_parser = name)]
-    pub namespace: Option<String>,
-    /// The name of the store. A Spin application's store is named after it; `naru kv ls --stores` lists them.
-    #[arg(short, long, value_name = "NAME", default_value = "default", global = true)]
-    pub store: String,
+    #[command(flatten)]
+    pub target: TargetArgs,
+    /// A store of `naru kv ls --stores`, instead of --app [default: the application's; without one, the store `default`].
+    #[arg(short, long, value_name = "NAME")]
+    pub store: Option<String>,
     #[command(subcommand)]
     pub command: KeyValueCommand,
 }

@@ -25,6 +25,7 @@ mod task;
 mod team;
 mod up;
 mod values;
+mod variables;
 
 use std::{
     collections::BTreeMap,
@@ -57,6 +58,7 @@ pub use task::*;
 pub use team::*;
 pub use up::*;
 pub use values::*;
+pub use variables::*;
 
 /// Naru: the WebAssembly-first Kubernetes, in one binary.
 #[derive(Debug, Parser)]
@@ -157,6 +159,20 @@ pub enum Command {
     ///
     /// Its output and its exit code are the command's. It is never retried, and gets no traffic. Ctrl-C stops it.
     Task(TaskArgs),
+    /// Run a command or a shell in a running Linux container of an application.
+    ///
+    /// Its input, output and exit code are the command's, which gets a terminal if you have one. A sleeping application is woken.
+    Exec(ExecArgs),
+    /// Replace the pods of an application. Its version and image stay the same.
+    Restart(LifecycleArgs),
+    /// Stop an application until `naru start`. Its data, secrets and hosts stay.
+    ///
+    /// No request, schedule or message wakes it. The command returns when its last pod has exited.
+    Stop(LifecycleArgs),
+    /// Start an application that is stopped, and print its URL.
+    Start(LifecycleArgs),
+    /// Show the variables and limits of an application, or change variables without its project.
+    Env(EnvArgs),
     /// Manage the secrets of an application. They are environment variables of all its versions.
     Secret {
         #[command(subcommand)]

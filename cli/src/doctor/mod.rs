@@ -15,7 +15,7 @@ use crate::{
 use finding::{Finding, Severity};
 
 pub async fn run(args: DoctorArgs) -> anyhow::Result<()> {
-    let data_dir = std::path::absolute(args.data_dir.map_or_else(cluster::default_data_dir, Ok)?)?;
+    let data_dir = std::path::absolute(args.data_dir.map_or_else(cluster::existing_data_dir, Ok)?)?;
     let owner = data_lock::owner(&data_dir);
     let is_running = !matches!(owner, Ok(None));
     let problem = linux::mode_problem(&data_dir).await;

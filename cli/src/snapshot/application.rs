@@ -8,8 +8,7 @@ use std::{
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxFuture, stream};
-use k8s_openapi::api::core::v1::Secret;
-use naru_application::names::{ApplicationName, RUNTIME_CONFIG_KEY};
+use naru_application::names::ApplicationName;
 use naru_backup::{ApplicationData, ApplicationTarget, WriteValuesError};
 use naru_data_client::{DataService, Error, Request, Response};
 use naru_store::ValueAttributes;
@@ -20,7 +19,7 @@ use crate::{
     args::RestoreArgs,
     cluster::{self, Cluster},
     data::ApiService,
-    key_value::{KeyValueStore, list_stores},
+    key_value::{KeyValueStore, list_stores, runtime_config},
     output,
 };
 
@@ -65,7 +64,8 @@ pub async fn restore(args: &RestoreArgs, name: &str, shutdown: &CancellationToke
     let mut lines = changes(&data);
     lines.extend(unchanged(&data, databases, stores.into_keys()));
     lines.extend(claim.map(|claim| format!("the claim {claim} stays as it is: snapshots leave out volumes")));
-    let has_outside_stores = has_outside_stores(&target.client, &application).await;
+    let has_outside_stores =
+        naru_project::names_outside_stores(&runtime_config(&target.client, &application).await);
     lines.extend(has_outside_stores.then(|| OUTSIDE_STORES.to_owned()));
     output::say(format_args!(
         "restoring {name} in the namespace {namespace} of {} to {created}:\n  {}",
@@ -88,14 +88,6 @@ pub async fn restore(args: &RestoreArgs, name: &str, shutdown: &CancellationToke
     })?;
     let exception = if has_outside_stores { " in the cluster, but not that in Redis or S3" } else { "" };
     output::say(format_args!("restored the data of {name}{exception}"))
-}
-
-/// Whether the application's runtime configuration names a Redis server or a bucket, as far as the user may read it.
-async fn has_outside_stores(client: &kube::Client, application: &ApplicationName) -> bool {
-    let secrets = kube::Api::<Secret>::namespaced(client.clone(), &application.namespace);
-    let values = secrets.get(&application.secrets()).await.ok().and_then(|secret| secret.data);
-    let config = values.as_ref().and_then(|values| values.get(RUNTIME_CONFIG_KEY));
-    config.is_some_and(|config| naru_project::names_outside_stores(&String::from_utf8_lossy(&config.0)))
 }
 
 /// The application's claim, if it had one at the time of the snapshot.

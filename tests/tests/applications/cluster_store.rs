@@ -137,8 +137,13 @@ async fn values_belong_to_the_pods_and_editors_of_their_namespace() {
     client.set("default", "large", large.clone()).await.expect("the largest value fits");
     let values = join_all((0..40).map(|_| client.get("default", "large"))).await;
     assert!(values.iter().all(|value| *value == Ok(Some(large.clone()))));
-    assert_eq!(cluster.naru(&["kv", "get", "visits", "-n", "shop"]).ok(), "400");
-    assert!(cluster.naru(&["kv", "get", "visits"]).refused().contains(r#"key "visits" not found"#));
+    assert_eq!(cluster.naru(&["kv", "--store=default", "get", "visits", "-n", "shop"]).ok(), "400");
+    assert!(
+        cluster
+            .naru(&["kv", "--store=default", "get", "visits"])
+            .refused()
+            .contains(r#"key "visits" not found"#)
+    );
     check_roles(&api).await;
     check_quota(&api, &client).await;
 
@@ -178,18 +183,18 @@ async fn encrypted_values_survive_a_kill_a_new_key_and_a_lost_disk() {
     let store = cluster.data_dir().join("server/store");
     let is_on_disk =
         |text| Command::new("grep").args(["-rqF", text]).arg(&store).status().expect("grep").success();
-    assert_eq!(cluster.naru(&["kv", "ls"]).ok(), "");
+    assert_eq!(cluster.naru(&["kv", "--store=default", "ls"]).ok(), "");
     assert!(!store.join("keyvalue").exists());
 
     let key = "a/b &c+é";
-    cluster.naru(&["kv", "put", key, "swordfish"]).ok();
-    cluster.naru(&["kv", "put", "deleted", "-1"]).ok();
-    cluster.naru(&["kv", "rm", "deleted"]).ok();
-    let error = cluster.naru(&["kv", "put", "large", &"x".repeat(2048)]).refused();
+    cluster.naru(&["kv", "--store=default", "put", key, "swordfish"]).ok();
+    cluster.naru(&["kv", "--store=default", "put", "deleted", "-1"]).ok();
+    cluster.naru(&["kv", "--store=default", "rm", "deleted"]).ok();
+    let error = cluster.naru(&["kv", "--store=default", "put", "large", &"x".repeat(2048)]).refused();
     assert!(error.contains("--max-key-value-size"), "{error}");
     let check = |cluster: &Cluster| {
-        assert_eq!(cluster.naru(&["kv", "ls"]).ok().trim_end(), key);
-        assert_eq!(cluster.naru(&["kv", "get", key]).ok(), "swordfish");
+        assert_eq!(cluster.naru(&["kv", "--store=default", "ls"]).ok().trim_end(), key);
+        assert_eq!(cluster.naru(&["kv", "--store=default", "get", key]).ok(), "swordfish");
         assert!(is_on_disk(key) && !is_on_disk("swordfish"));
     };
     cluster.kill();
@@ -205,7 +210,7 @@ async fn encrypted_values_survive_a_kill_a_new_key_and_a_lost_disk() {
     assert!(!is_on_disk(":key1:"));
 
     cluster.naru(&["snapshot", "save", &snapshot]).ok();
-    cluster.naru(&["kv", "put", "later", "lost"]).ok();
+    cluster.naru(&["kv", "--store=default", "put", "later", "lost"]).ok();
     cluster.stop();
     fs::remove_dir_all(cluster.data_dir()).expect("it is ours");
     cluster

@@ -1,5 +1,6 @@
 //! `naru deploy` and the commands around it, as a user with the role `edit` in one namespace.
 
+mod daily; // `naru stop`, `start`, `restart` and `env`.
 mod db; // `naru db`.
 mod environments;
 mod gitops;

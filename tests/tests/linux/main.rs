@@ -4,6 +4,7 @@ mod bad_input;
 mod cri;
 mod deliveries;
 mod deploy;
+mod exec;
 mod host_events;
 mod images;
 mod kubelet;

@@ -33,16 +33,16 @@ async fn one_damaged_server_heals_by_itself_and_two_stop_that_store() {
     database.execute_batch("CREATE TABLE orders AS SELECT 'teapot' AS item").unwrap();
     drop(database);
     naru(&hosts[0], &["db", "import", "--app", "shop", &seed.to_string_lossy()]).await;
-    naru(&hosts[0], &["kv", "put", "greeting", "hello"]).await;
+    naru(&hosts[0], &["kv", "--store=default", "put", "greeting", "hello"]).await;
     for host in &hosts {
         naru(host, &QUERY).await;
-        naru(host, &["kv", "get", "greeting"]).await;
+        naru(host, &["kv", "--store=default", "get", "greeting"]).await;
     }
 
     // A leader reads its log from the disk for a member that has missed more than it keeps in memory.
     hosts[2].kill("server");
     for _ in 0..7 {
-        naru(&hosts[0], &["kv", "put", "large", &"x".repeat(100_000)]).await;
+        naru(&hosts[0], &["kv", "--store=default", "put", "large", &"x".repeat(100_000)]).await;
     }
     let victim = key_value_leader(&hosts[..2]).await;
     // It finds the damage of the other stores when it restarts.
@@ -56,7 +56,7 @@ async fn one_damaged_server_heals_by_itself_and_two_stop_that_store() {
     // Each majority needs the healed server now.
     hosts[1 - victim].kill("server");
     assert!(naru(&hosts[victim], &QUERY).await.contains("teapot"));
-    assert_eq!(naru(&hosts[victim], &["kv", "get", "greeting"]).await.trim(), "hello");
+    assert_eq!(naru(&hosts[victim], &["kv", "--store=default", "get", "greeting"]).await.trim(), "hello");
 
     hosts[victim].kill("server");
     for host in &mut hosts[..2] {
@@ -71,5 +71,5 @@ async fn one_damaged_server_heals_by_itself_and_two_stop_that_store() {
         if hosts[..2].iter().all(is_named) { Ok(()) } else { Err(status) }
     })
     .await;
-    naru(&hosts[0], &["kv", "put", "greeting", "the other stores work"]).await;
+    naru(&hosts[0], &["kv", "--store=default", "put", "greeting", "the other stores work"]).await;
 }

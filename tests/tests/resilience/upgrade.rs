@@ -39,7 +39,7 @@ async fn data_directories_of_earlier_builds_are_opened() {
         assert_eq!(kubectl.field("configmap/settings", ".data.colour"), "amber");
         assert_eq!(kubectl.field("secret/password", ".data.password"), "YmlyY2g=");
         assert_eq!(kubectl.field("coupon/spring", ".spec.percent"), "10");
-        assert_eq!(cluster.naru(&["kv", "get", "tree"]).ok(), "cedar");
+        assert_eq!(cluster.naru(&["kv", "--store=default", "get", "tree"]).ok(), "cedar");
         eventually("the application responds", async || get_hello(Ipv4Addr::LOCALHOST)).await;
         // The command must understand the objects that its earlier version has made.
         let hello = sample("hello").display().to_string();

@@ -78,8 +78,8 @@ fn a_detached_cluster_runs_until_it_is_stopped() {
 
     home.naru(&["token", "create", "--description", "birch"]).ok();
     assert_eq!(home.json(&["token", "ls"])[0]["description"], "birch");
-    home.naru(&["kv", "put", "colour", "red"]).ok();
-    assert_eq!(home.json(&["kv", "ls"])[0], "colour");
+    home.naru(&["kv", "--store=default", "put", "colour", "red"]).ok();
+    assert_eq!(home.json(&["kv", "--store=default", "ls"])[0], "colour");
     assert_eq!(home.json(&["kv", "ls", "--stores"])["stores"]["default"]["keys"], 1);
     assert!(home.json(&["image", "ls"]).is_array());
 

@@ -240,7 +240,8 @@ pub fn names_outside_stores(runtime_config: &str) -> bool {
     config.contains_key("blob_store") || !redis_labels(runtime_config).is_empty()
 }
 
-fn redis_labels(runtime_config: &str) -> Vec<String> {
+/// The labels of the key-value stores that a runtime configuration puts into Redis.
+pub fn redis_labels(runtime_config: &str) -> Vec<String> {
     let config: toml::Table = toml::from_str(runtime_config).unwrap_or_default();
     let stores = config.get("key_value_store").and_then(toml::Value::as_table).into_iter().flatten();
     stores.filter(|(_, store)| store.get("url").is_some()).map(|(label, _)| label.clone()).collect()

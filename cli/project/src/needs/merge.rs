@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
 use naru_application::{
-    ApplicationSpec, ProgramKind,
+    Application, ApplicationSpec, ProgramKind,
     names::{FILE_KEYS, RUNTIME_CONFIG_KEY},
 };
 use serde_json::{Value, json};
@@ -155,6 +155,27 @@ impl Merged {
     pub fn warn(&mut self, warning: String) {
         self.notes.push(format!("warning: {warning}"));
     }
+}
+
+/// Records that the user has set or removed these variables. Returns those that came from the project's file.
+pub fn claim_variables(application: &mut Application, names: &[&String]) -> Vec<String> {
+    claim_keys(application, "env.", |name| names.iter().any(|given| *given == name))
+}
+
+/// Removes keys from those that came from the file, and returns their names, which follow `prefix`.
+pub fn claim_keys(
+    application: &mut Application,
+    prefix: &str,
+    is_claimed: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    let Some(text) = application.metadata.annotations.as_mut().and_then(|all| all.get_mut(FILE_KEYS)) else {
+        return Vec::new();
+    };
+    let keys: Vec<String> = serde_json::from_str(text).unwrap_or_default();
+    let (claimed, others): (Vec<_>, Vec<_>) =
+        keys.into_iter().partition(|key| key.strip_prefix(prefix).is_some_and(&is_claimed));
+    *text = json!(others).to_string();
+    claimed.iter().map(|key| key[prefix.len()..].to_owned()).collect()
 }
 
 pub fn recorded_keys(target: &Target<'_>) -> BTreeSet<String> {

@@ -34,8 +34,9 @@ use crate::{
     flags::ProgramArgs,
     program::{DataUse, Program, Trigger},
 };
-pub use inputs::{Inputs, names_outside_stores};
+pub use inputs::{Inputs, names_outside_stores, redis_labels};
 use merge::Merged;
+pub use merge::claim_variables;
 pub use source::Source;
 pub use workload::claim_secrets;
 

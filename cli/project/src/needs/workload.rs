@@ -6,7 +6,10 @@ use anyhow::ensure;
 use naru_application::{Application, names::FILE_KEYS};
 use naru_wasm_spin::NATS_URL;
 
-use super::{Inputs, Target, merge::Merged};
+use super::{
+    Inputs, Target,
+    merge::{Merged, claim_keys},
+};
 use crate::{program::DataUse, project::is_local_url};
 
 /// Among the recorded [`FILE_KEYS`], the prefix of a secret whose value is from the configuration.
@@ -108,13 +111,5 @@ pub fn secrets(
 
 /// Records that the user has set these secrets, so that no configuration replaces them. Returns whether that is a change.
 pub fn claim_secrets(application: &mut Application, secrets: &BTreeMap<String, String>) -> bool {
-    let Some(text) = application.metadata.annotations.as_mut().and_then(|all| all.get_mut(FILE_KEYS)) else {
-        return false;
-    };
-    let keys: Vec<String> = serde_json::from_str(text).unwrap_or_default();
-    let is_claimed =
-        |key: &String| key.strip_prefix(CONFIGURED).is_some_and(|name| secrets.contains_key(name));
-    let (claimed, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_claimed);
-    *text = serde_json::json!(others).to_string();
-    !claimed.is_empty()
+    !claim_keys(application, CONFIGURED, |name| secrets.contains_key(name)).is_empty()
 }

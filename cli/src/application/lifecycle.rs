@@ -1,0 +1,111 @@
+//! `naru restart`, `naru stop` and `naru start`. None of them makes a version.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use anyhow::{bail, ensure};
+use jiff::Timestamp;
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
+use naru_application::{Application, KUBECTL_RESTARTED_AT, is_failure};
+use naru_model::{
+    Object as _,
+    pod::{is_ready, phase},
+};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{
+    api::ApplicationApi,
+    diagnostics::Reporter,
+    progress::{self, Goal},
+    rollout,
+};
+use crate::{args::LifecycleArgs, output};
+
+pub async fn stop(args: LifecycleArgs) -> anyhow::Result<()> {
+    let api = ApplicationApi::connect(&args.target.flags()).await?;
+    let (name, written) = (&api.application.name, write_stopped(&api, true).await?);
+    let live = rollout::watch(&api, rollout::settled(&api, &goal(&written), args.wait.timeout)).await?;
+    ensure!(live.spec.stopped, "somebody else has started {name} meanwhile");
+    rollout::check(&api, &live).await?;
+    output::say(format_args!("stopped {name}"))
+}
+
+pub async fn start(args: LifecycleArgs) -> anyhow::Result<()> {
+    let api = ApplicationApi::connect(&args.target.flags()).await?;
+    let written = write_stopped(&api, false).await?;
+    rollout::finish_within(&api, &goal(&written), args.wait.timeout).await
+}
+
+/// Marks the Deployments as `kubectl rollout restart` does. A new version would pull a tag again, leave out one of two
+/// tracks, and become the target of the next rollback.
+pub async fn restart(args: LifecycleArgs) -> anyhow::Result<()> {
+    let api = ApplicationApi::connect(&args.target.flags()).await?;
+    let (name, application) = (&api.application.name, rollout::observed(&api, api.started().await?).await?);
+    let (deployments, pods) = tokio::try_join!(api.list::<Deployment>(), api.list::<Pod>())?;
+    ensure!(
+        !deployments.is_empty(),
+        "{name} has no version that runs: see `naru status {}`",
+        api.application.arguments()
+    );
+    let annotations = json!({ KUBECTL_RESTARTED_AT: Timestamp::now().to_string() });
+    for deployment in &deployments {
+        api.patch(
+            deployment,
+            json!({ "spec": { "template": { "metadata": { "annotations": annotations } } } }),
+        )
+        .await?;
+    }
+    let old = pods.iter().map(Pod::uid).collect();
+    if rollout::watch(&api, replaced(&api, &application, &old, args.wait.timeout)).await? {
+        output::say(format_args!("restarted {name}"))
+    } else {
+        output::say(format_args!("{name} is scaled to zero, so it has no pods to restart"))
+    }
+}
+
+async fn write_stopped(api: &ApplicationApi, stopped: bool) -> anyhow::Result<Application> {
+    api.patch(&api.existing().await?, json!({ "spec": { "stopped": stopped.then_some(true) } })).await
+}
+
+fn goal(written: &Application) -> Goal<'_> {
+    Goal { written, secrets_version: None, is_version_fixed: false }
+}
+
+/// Waits until the pods with the uids `old` have exited, and their replacements are ready. Returns whether there are any.
+async fn replaced(
+    api: &ApplicationApi,
+    application: &Application,
+    old: &BTreeSet<&str>,
+    timeout: Option<Duration>,
+) -> anyhow::Result<bool> {
+    let (name, started) = (&api.application.name, Instant::now());
+    let timeout = timeout.unwrap_or_else(|| rollout::default_timeout(application));
+    let mut reporter = Reporter::new(api, application);
+    loop {
+        let is_rolled_out = api.list::<Deployment>().await?.iter().all(progress::is_rolled_out);
+        let (mut exiting, new): (Vec<_>, Vec<_>) =
+            api.list::<Pod>().await?.into_iter().partition(|pod| old.contains(pod.uid()));
+        exiting.retain(|pod| !matches!(phase(pod), "Succeeded" | "Failed"));
+        let mut starting =
+            new.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none() && !is_ready(pod));
+        // The cause may quote a secret, so it stays in the log.
+        if let Some(pod) = starting.find(|pod| is_failure(pod).is_some()) {
+            let rest = if exiting.iter().any(is_ready) { ", and old pods go on serving" } else { "" };
+            bail!("the new pod {} does not start{rest}; {}", pod.name(), rollout::carries_on(api));
+        }
+        let reason = match exiting.first() {
+            _ if !is_rolled_out => "its new pods are starting".to_owned(),
+            Some(pod) => format!("the old pod {} has not exited", pod.name()),
+            None => return Ok(!new.is_empty()),
+        };
+        ensure!(
+            started.elapsed() < timeout,
+            "{name} has not restarted after {timeout:?}: {reason}; {}",
+            rollout::carries_on(api)
+        );
+        if started.elapsed() > rollout::REPORT_INTERVAL {
+            reporter.show(format!("waiting for {name}: {reason}"));
+        }
+        rollout::poll_delay(started).await;
+    }
+}

@@ -10,6 +10,9 @@ use k8s_openapi::{
 
 use crate::{condition, quantity::Quantity};
 
+/// The pod annotation with the port whose connections may finish before the pod's Linux containers get their stop signal.
+pub const DRAIN_PORT: &str = "deploy.naru.dev/drain-port";
+
 /// The scheduler of pods that do not name one.
 pub const DEFAULT_SCHEDULER: &str = "default-scheduler";
 

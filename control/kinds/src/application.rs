@@ -184,7 +184,7 @@ impl Scaling<Application> for Applications {
     }
 
     fn set_scale(&self, application: &mut Application, replicas: i32) {
-        naru_application::set_scale(&mut application.spec, replicas);
+        application.spec.replicas = Some(replicas);
     }
 }
 

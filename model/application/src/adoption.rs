@@ -7,6 +7,7 @@ use k8s_openapi::{
     api::core::v1::{Container, PodTemplateSpec},
     apimachinery::pkg::{runtime::RawExtension, util::intstr::IntOrString},
 };
+use naru_model::pod::DRAIN_PORT;
 use serde_json::{Map, Value, json};
 
 use crate::{
@@ -43,7 +44,7 @@ pub fn adopted_version(
     let metadata = live.metadata.get_or_insert_default();
     metadata.labels.get_or_insert_default().retain(|label, _| label != TRACK && label != "pod-template-hash");
     let annotations = metadata.annotations.get_or_insert_default();
-    for derived in [PROGRAM, POD_IDLE_TIMEOUT, KEY_VALUE_STORES, secrets::HASH] {
+    for derived in [PROGRAM, DRAIN_PORT, POD_IDLE_TIMEOUT, KEY_VALUE_STORES, secrets::HASH] {
         match base.metadata.as_ref().and_then(|metadata| annotation(metadata, derived)) {
             Some(value) => annotations.insert(derived.into(), value.into()),
             None => annotations.remove(derived),
@@ -91,6 +92,7 @@ fn fields_of(template: &PodTemplateSpec) -> Version {
     let stores = stores.split([',', ' ', '\n']).filter(|item| !item.is_empty());
     Version {
         image: container.image.clone().unwrap_or_default(),
+        image_pull_secret: pod.image_pull_secrets.iter().flatten().next().map(|secret| secret.name.clone()),
         program: programs.into_iter().find(|kind| program_name(*kind) == program),
         args: args.collect::<Option<_>>().unwrap_or_default(),
         env: env.collect(),
@@ -146,7 +148,7 @@ fn unescaped(text: &str) -> Option<String> {
 fn difference(base: &Value, live: &Value, field: &str) -> Option<Value> {
     // Of the lists that are merged by key, an unpatched template has only these.
     let merge_key = match field {
-        "containers" | "env" | "volumes" => Some("name"),
+        "containers" | "env" | "imagePullSecrets" | "volumes" => Some("name"),
         "ports" => Some("containerPort"),
         "volumeMounts" => Some("mountPath"),
         _ => None,

@@ -4,7 +4,7 @@
 //! that has data.
 
 use k8s_openapi::api::core::v1::{
-    Affinity, PersistentVolumeClaim, PodAffinityTerm, PodAntiAffinity, PodSpec, VolumeMount,
+    Affinity, Container, PersistentVolumeClaim, PodAffinityTerm, PodAntiAffinity, PodSpec, VolumeMount,
 };
 use serde_json::json;
 
@@ -63,6 +63,15 @@ pub fn mounts<'a>(name: &ApplicationName, pod: &'a PodSpec) -> Vec<&'a VolumeMou
     let volume = claim_volume(name, pod);
     let all = main_container(pod).into_iter().flat_map(|container| container.volume_mounts.iter().flatten());
     all.filter(|mount| Some(mount.name.as_str()) == volume).collect()
+}
+
+/// The directories that an application's claim keeps for `container`, if that runs the program or one of its tasks.
+pub fn kept_paths<'a>(pod: &PodSpec, container: &'a Container) -> Vec<&'a str> {
+    let has_claim = container.name == CONTAINER
+        && volumes(pod).any(|volume| volume.name == VOLUME && volume.persistent_volume_claim.is_some());
+    let mounts = container.volume_mounts.iter().flatten();
+    let kept = mounts.filter(|mount| has_claim && **mount == mount_at(&mount.mount_path, VOLUME));
+    kept.map(|mount| mount.mount_path.as_str()).collect()
 }
 
 /// Whether two pods must never run at the same time, because they would write the same files.

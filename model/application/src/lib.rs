@@ -14,6 +14,7 @@ mod cron_times; // The times of schedules.
 mod defaults; // Comparison of pod templates.
 mod failure; // Failed pods.
 mod handlers; // The queues and schedules of an application.
+pub mod http_server; // Counting and draining for programs that listen by themselves.
 pub mod image; // The digest of a version's image.
 mod manifest;
 pub mod names; // Names, labels and annotations.
@@ -40,8 +41,8 @@ pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
 pub use failure::{failure_log, is_failure, last_service_exit};
 pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
 pub use notation::Notation;
-pub use objects::{deployment, internal_address, service};
-pub use scaling::{keep_awake, scales_to_zero, set_scale};
+pub use objects::{deployment, has_two_replicas_by_default, internal_address, service};
+pub use scaling::{keep_awake, scales_to_zero};
 pub use spec::{
     Application, ApplicationSpec, Canary, ClientLimits, Exposure, Limits, ProgramKind, Storage, Tls, Version,
 };

@@ -145,6 +145,11 @@ impl ApplicationName {
         format!("{}-data", self.name)
     }
 
+    /// The name of the Secret in which `naru deploy` keeps logins for registries.
+    pub fn registry_logins(&self) -> String {
+        format!("{}-registry", self.name)
+    }
+
     /// The name of the Secret whose keys are variables of all versions. It counts only with the application's labels.
     pub fn secrets(&self) -> String {
         format!("{}-secrets", self.name)

@@ -7,22 +7,26 @@ use k8s_openapi::{
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use naru_model::spread;
 use serde_json::json;
 
 use crate::{
     ApplicationSpec, Exposure, ProgramKind, Version,
     address::PORT_NAME,
     claim,
+    http_server::{self, is_http_server},
     manifest::typed,
     names::{ApplicationName, Track},
     scaling,
-    template::DEFAULT_PORT,
+    template::{DEFAULT_PORT, TemplateContext, pod_template},
 };
 
 /// The port of the Services of HTTP applications.
 pub(crate) const SERVICE_PORT: i32 = 80;
 
 const TCP_PORT_NAME: &str = "tcp";
+/// The Service's second port, with the number of the container's. Compose files have URLs such as `http://web:3000`.
+const CONTAINER_PORT_NAME: &str = "http-container";
 /// The number of old ReplicaSets that are kept. Rollbacks do not need them.
 const KEPT_SETS: i32 = 5;
 /// The time for which a service or a program without a port must run before it counts as ready. It has no probe.
@@ -74,6 +78,16 @@ pub fn deployment(
     deployment
 }
 
+/// Whether the application gets a second replica on several nodes, although the spec names no number.
+pub fn has_two_replicas_by_default(name: &ApplicationName, spec: &ApplicationSpec) -> bool {
+    let template = pod_template(name, spec, &spec.version, Track::Stable, &TemplateContext::default());
+    let is_spread = |template| {
+        let labels = deployment(name, spec, &spec.version, Track::Stable, template, None).metadata.labels;
+        labels.is_some_and(|labels| labels.contains_key(spread::LABEL))
+    };
+    spec.replicas.is_none() && spec.max_replicas != Some(1) && template.is_ok_and(is_spread)
+}
+
 /// The track's Service while `version` serves. `None` for an application without a port.
 pub fn service(
     name: &ApplicationName,
@@ -90,18 +104,37 @@ pub fn service(
     let mut service = live
         .cloned()
         .unwrap_or_else(|| Service { metadata: name.metadata(&name.name_of(track)), ..Service::default() });
+    let is_server = is_http_server(spec, version.program.unwrap_or_default());
+    let labels = service.metadata.labels.get_or_insert_default();
+    labels.remove(http_server::REQUESTS);
+    if is_server {
+        labels.insert(http_server::REQUESTS.into(), http_server::requests_label(spec).into());
+    }
     let service_spec = service.spec.get_or_insert_default();
     service_spec.selector = Some(name.pod_labels(track));
     let ports = service_spec.ports.get_or_insert_default();
-    let own = ports.iter().position(|port| matches!(port.name.as_deref(), Some(PORT_NAME | TCP_PORT_NAME)));
-    if own.is_none() {
-        ports.insert(0, ServicePort::default());
+    set_port(ports, &[PORT_NAME, TCP_PORT_NAME], port_name, number);
+    let number = version.port.unwrap_or(DEFAULT_PORT);
+    let is_other = |port: &ServicePort| port.name.as_deref() != Some(CONTAINER_PORT_NAME);
+    if is_server && !ports.iter().any(|port| is_other(port) && port.port == number) {
+        set_port(ports, &[CONTAINER_PORT_NAME], CONTAINER_PORT_NAME, number);
+    } else {
+        ports.retain(is_other);
     }
-    let port = &mut ports[own.unwrap_or(0)];
-    port.name = Some(port_name.into());
+    Some(service)
+}
+
+/// Makes the port with one of the `known_names`, or else a new one, lead to the container's port.
+fn set_port(ports: &mut Vec<ServicePort>, known_names: &[&str], name: &str, number: i32) {
+    let known = ports.iter().position(|port| known_names.contains(&port.name.as_deref().unwrap_or_default()));
+    let index = known.unwrap_or_else(|| {
+        ports.push(ServicePort::default());
+        ports.len() - 1
+    });
+    let port = &mut ports[index];
+    port.name = Some(name.into());
     port.port = number;
     port.target_port = Some(IntOrString::String(PORT_NAME.into()));
-    Some(service)
 }
 
 /// The address at which pods reach the application while `version` serves. `None` if it has no port.
@@ -111,5 +144,29 @@ pub fn internal_address(name: &ApplicationName, spec: &ApplicationSpec, version:
         Exposure::Public | Exposure::Private => Some(format!("http://{host}")),
         Exposure::Tcp => Some(format!("{host}:{}", version.port.unwrap_or(DEFAULT_PORT))),
         Exposure::None => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_of_an_http_server_has_its_port_and_counts_its_requests() {
+        let (web, mut live) = (ApplicationName::new("shop", "web").unwrap(), None);
+        for (spec, ports, label) in [
+            (json!({ "port": 3000 }), &[80, 3000][..], Some("count")),
+            (json!({ "port": 3000, "expose": "TCP" }), &[3000], None),
+            (json!({ "storage": { "paths": ["/db"] } }), &[80, 8080], Some("hold")),
+            (json!({ "storage": { "paths": ["/db"] }, "stopped": true }), &[80, 8080], Some("count")),
+            (json!({ "port": 80 }), &[80], Some("count")),
+            (json!({ "program": "Stateless" }), &[80], None),
+        ] {
+            let spec: ApplicationSpec = typed(spec);
+            live = service(&web, &spec, &spec.version, Track::Stable, live.as_ref());
+            let Service { metadata, spec, .. } = live.clone().unwrap();
+            assert_eq!(spec.unwrap().ports.unwrap().iter().map(|port| port.port).collect::<Vec<_>>(), ports);
+            assert_eq!(metadata.labels.unwrap().get(http_server::REQUESTS).map(String::as_str), label);
+        }
     }
 }

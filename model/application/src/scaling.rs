@@ -11,6 +11,7 @@ use naru_model::{
 
 use crate::{
     ApplicationSpec, Exposure, ProgramKind,
+    http_server::is_http_server,
     manifest::{annotation, retain, volumes},
 };
 
@@ -37,8 +38,7 @@ impl<'a> Idling<'a> {
     pub fn of(spec: &'a ApplicationSpec, program: ProgramKind) -> Self {
         let exposure = spec.expose.unwrap_or_default();
         let is_chosen = spec.idle_timeout.is_some() || spec.scale_to_zero;
-        let runs_by_default =
-            exposure == Exposure::Tcp || (program == ProgramKind::Process && spec.replicas.is_some());
+        let runs_by_default = exposure == Exposure::Tcp || program == ProgramKind::Process;
         let cannot_idle = matches!(program, ProgramKind::Subscriber | ProgramKind::WithService)
             || exposure == Exposure::None;
         let timeout = spec.idle_timeout.as_deref().unwrap_or(DEFAULT_IDLE_TIMEOUT);
@@ -53,16 +53,6 @@ impl<'a> Idling<'a> {
             Self::ToZero(timeout)
         }
     }
-}
-
-/// Changes only the number of pods, for the subresource `scale`. A `Process` that sleeps by default would stop doing so
-/// once it has `replicas`, so its idle timeout becomes explicit.
-pub fn set_scale(spec: &mut ApplicationSpec, replicas: i32) {
-    let sleeps = matches!(Idling::of(spec, spec.version.program.unwrap_or_default()), Idling::ToZero(_));
-    if sleeps && !spec.scale_to_zero {
-        spec.idle_timeout.get_or_insert_with(|| DEFAULT_IDLE_TIMEOUT.into());
-    }
-    spec.replicas = Some(replicas);
 }
 
 /// Whether the Deployment has no pods while it is idle.
@@ -87,7 +77,7 @@ pub fn keep_awake(deployment: &mut Deployment) {
 /// kubectl, an autoscaler or the cluster has set stays.
 pub(crate) fn apply(spec: &ApplicationSpec, program: ProgramKind, deployment: &mut Deployment) {
     let is_movable = !deployment.spec.template.spec.iter().flat_map(volumes).any(is_local_data);
-    let is_stateless = is_movable && program == ProgramKind::Stateless;
+    let is_stateless = is_movable && (program == ProgramKind::Stateless || is_http_server(spec, program));
 
     let annotations = deployment.metadata.annotations.get_or_insert_default();
     let default = annotations.remove(DEFAULT_REPLICAS).and_then(|replicas| replicas.parse::<i32>().ok());
@@ -204,7 +194,10 @@ mod tests {
             (json!({ "program": "Stateless" }), "2, spread, in place"),
             (json!({ "program": "Stateful" }), "1, in place"),
             (json!({ "program": "Subscriber" }), "1"),
-            (json!({}), "1, zero after 1m"),
+            (json!({}), "2, spread"),
+(json!({ "replicas": 1 }), "1, spread"),
+(json!({ "scaleToZero": true }), "1, zero after 1m"),
+(json!({ "idleTimeout": "5s" }), "1, zero after 5s"),
             (json!({ "expose": "TCP" }), "1"),
             (json!({ "expose": "TCP", "idleTimeout": "5s" }), "1, zero after 5s"),
             (json!({ "expose": "None" }), "1"),
@@ -221,13 +214,11 @@ mod tests {
     }
 
     #[test]
-    fn a_scale_neither_ends_nor_begins_the_sleep_of_a_process() {
-        for (spec, expected) in [(json!({}), "3, zero after 1m"), (json!({ "replicas": 1 }), "3, spread")] {
-            let mut spec: ApplicationSpec = typed(spec);
-            set_scale(&mut spec, 0);
-            set_scale(&mut spec, 3);
-            assert_eq!(applied(live(0, json!({})), json!(spec)), expected);
-        }
+    fn a_server_with_a_volume_has_one_replica() {
+        let mut deployment = live(2, json!({ DEFAULT_REPLICAS: "2" }));
+        let pod = json!({ "containers": [], "volumes": [{ "name": "cache", "emptyDir": {} }] });
+        deployment.spec.template.spec = Some(typed(pod));
+        assert_eq!(applied(deployment, json!({})), "1");
     }
 
     #[test]

@@ -70,8 +70,8 @@ pub struct ApplicationSpec {
     /// The limits that gateways apply to the clients of a public application.
     #[serde(skip_serializing_if = "ClientLimits::is_empty")]
     pub client_limits: ClientLimits,
-    /// The number of pods, or their minimum with `maxReplicas`. The default is 1, or 2 for a stateless WebAssembly service
-    /// on several nodes. A `Process` with this field keeps running unless `idleTimeout` or `scaleToZero` is set, too.
+    /// The number of pods, or their minimum with `maxReplicas`. The default is 1, or 2 on several nodes for an HTTP service
+    /// that has no volume and does not scale to zero.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i32>,
     /// The maximum number of pods. With it, the HorizontalPodAutoscaler `NAME` scales on the requests in flight.
@@ -80,11 +80,11 @@ pub struct ApplicationSpec {
     /// The average number of requests in flight per pod that the autoscaler aims for. The default is 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target_requests: Option<i32>,
-    /// The time without requests after which a WebAssembly service is unloaded, and any other HTTP server is scaled to
-    /// zero, such as `10m`. The default is `1m`.
+    /// The time without requests after which a WebAssembly service is unloaded, such as `10m`. The default is `1m`.
+    /// With this field, a `Process` is scaled to zero.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<String>,
-    /// Deletes the pods of an idle WebAssembly service, too. Its next request then needs the control plane.
+    /// Deletes the pods of an idle application. Its next request then needs the control plane.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub scale_to_zero: bool,
     /// Stops all pods, and keeps requests, schedules and messages from starting any. Data, secrets and hosts stay. A new
@@ -114,6 +114,9 @@ pub struct ApplicationSpec {
 pub struct Version {
     /// The image of the program: WebAssembly or Linux. Required.
     pub image: String,
+    /// The name of a Secret of the type `kubernetes.io/dockerconfigjson`, with the login for the image's registry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_pull_secret: Option<String>,
     /// The kind of program in the image, which decides about replicas and idling. The default is `Process`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<ProgramKind>,

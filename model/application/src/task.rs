@@ -12,7 +12,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use naru_model::Object as _;
+use naru_model::{Object as _, pod::DRAIN_PORT};
 use serde_json::json;
 
 use crate::{
@@ -97,6 +97,7 @@ impl Task<'_> {
     pub fn adapt(&self, name: &ApplicationName, metadata: &mut ObjectMeta, pod: &mut PodSpec) {
         let annotations = metadata.annotations.get_or_insert_default();
         annotations.remove(POD_IDLE_TIMEOUT);
+        annotations.remove(DRAIN_PORT);
         annotations.insert(format!("{WASM_TASK}.{CONTAINER}"), "true".into());
         if let Purpose::Release(number) = self.purpose {
             let reason = format!("before the release of version {number}");

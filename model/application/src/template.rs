@@ -9,13 +9,14 @@ use k8s_openapi::{
     api::core::v1::{Container, EnvVar, LimitRangeItem, PodSpec, PodTemplateSpec, Probe},
     apimachinery::pkg::api::resource::Quantity,
 };
-use naru_model::patch::{apply_strategic, merge_keys};
+use naru_model::{patch::{apply_strategic, merge_keys}, pod::DRAIN_PORT};
 use serde_json::{Value, json};
 
 use crate::{
     ApplicationSpec, Exposure, ProgramKind, Version,
     address::{self, PORT_NAME},
     claim,
+    http_server::is_http_server,
     manifest::{main_container_mut, typed},
     names::{ApplicationName, CONTAINER, Track},
     requests,
@@ -130,6 +131,7 @@ pub(crate) fn unpatched(
             "enableServiceLinks": false,
             "containers": [container(spec, version)],
             "volumes": volumes,
+            "imagePullSecrets": version.image_pull_secret.as_ref().map(|name| json!([{ "name": name }])),
         },
     }))
 }
@@ -158,6 +160,9 @@ fn annotations(
     annotations.extend(version.limits.request_timeout.clone().map(|timeout| (REQUEST_TIMEOUT, timeout)));
     if let Idling::InPlace(timeout) = Idling::of(spec, program) {
         annotations.insert(POD_IDLE_TIMEOUT, timeout.into());
+    }
+    if is_http_server(spec, program) {
+        annotations.insert(DRAIN_PORT, version.port.unwrap_or(DEFAULT_PORT).to_string());
     }
     if !version.key_value_stores.is_empty() {
         let stores = version.key_value_stores.iter();

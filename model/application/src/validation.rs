@@ -84,6 +84,9 @@ fn version(version: &Version, path: &Path, errors: &mut FieldErrors) {
     if let Some(health_path) = version.health_path.as_deref().filter(|text| !text.starts_with('/')) {
         errors.invalid(&path.child("healthPath"), health_path, "must begin with /");
     }
+    if let Some(name) = &version.image_pull_secret {
+        errors.problems(&path.child("imagePullSecret"), name, names::dns1123_subdomain(name));
+    }
     if let Some(name) = &version.migrations {
         errors.problems(&path.child("migrations"), name, names::dns1123_subdomain(name));
     }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use k8s_openapi::{
     api::{
         apps::v1::{Deployment, ReplicaSet},
-        core::v1::{Node, Pod},
+        core::v1::{Event, Node, Pod},
     },
     jiff::Timestamp,
 };
@@ -20,7 +20,7 @@ use super::{hints, inputs::Inputs};
 use crate::{
     common::{later, until},
     deployment::{REVISION, is_same_template},
-    framework::{Member, Plan},
+    framework::{Member, Plan, decoded, resource_of},
 };
 
 /// The time for which a quota or the scheduler may refuse a pod.
@@ -174,7 +174,7 @@ impl<'a> Rollout<'a> {
             return RolloutState::Waiting(refusal);
         }
         let is_refusal = refusal.is_some();
-        let message = refusal.unwrap_or_else(|| overdue(starting.first().copied(), timeout));
+        let message = refusal.unwrap_or_else(|| overdue(inputs, starting.first().copied(), timeout));
         RolloutState::Failed(PodFailure { message, log: None, is_refusal })
     }
 
@@ -277,12 +277,13 @@ fn created(pod: &Member) -> Timestamp {
 }
 
 /// The message for a pod that has missed its deadline.
-fn overdue(pod: Option<&Member>, timeout: Duration) -> String {
+fn overdue(inputs: &Inputs<'_>, pod: Option<&Member>, timeout: Duration) -> String {
     let running = pod.and_then(Member::pod).filter(|pod| phase(pod) == "Running");
     let probe = running.and_then(|pod| pod.spec.as_ref()?.containers.first()?.readiness_probe.clone());
     let cause = match probe.map(|probe| (probe.http_get, probe.tcp_socket)) {
         Some((Some(request), _)) => {
-            format!(": {} did not respond with success", request.path.unwrap_or_default())
+            let failure = pod.and_then(|pod| probe_failure(inputs, pod)).map(|failure| format!(" ({failure})"));
+            format!(": {} did not respond with success{}", request.path.unwrap_or_default(), failure.unwrap_or_default())
         }
         Some((None, Some(_))) => {
             ": nothing listened on its port (a server must listen on 0.0.0.0, at PORT; --port changes that)"
@@ -291,4 +292,13 @@ fn overdue(pod: Option<&Member>, timeout: Duration) -> String {
         _ => String::new(),
     };
     shortened(&format!("it was not ready within {}s{cause}", timeout.as_secs()))
+}
+
+/// The pod's latest event about a failed probe. Only that has the HTTP status.
+fn probe_failure(inputs: &Inputs<'_>, pod: &Member) -> Option<String> {
+    let prefix = format!("{}.", pod.entry.meta.name);
+    let events = inputs.cache.entries_named(&resource_of::<Event>(), &inputs.name.namespace, &prefix);
+    let failures = events.filter_map(decoded::<Event>).filter(|event| event.reason.as_deref() == Some("Unhealthy"));
+    let latest = failures.max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))?;
+    latest.message.as_deref().map(|message| inputs.redact(message))
 }

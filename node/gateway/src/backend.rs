@@ -83,7 +83,8 @@ struct Kind {
 impl Backends {
     pub fn new(network: Network, local: Arc<dyn LocalServices>) -> Self {
         let plain = naru_http_client::proxy_builder(IDLE_TIMEOUT, MAX_IDLE).build(connector());
-        Self { network, local, pool: Arc::default(), plain, clients: Mutex::default() }
+        let pool = Arc::new(Pool::new(network.clone()));
+        Self { network, local, pool, plain, clients: Mutex::default() }
     }
 
     fn port(&self, service: &BackendService) -> Option<Arc<Frontend>> {

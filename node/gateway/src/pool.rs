@@ -29,6 +29,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_error_chain::root_cause;
+use naru_network::Network;
 use naru_tasks::event_loops;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -49,6 +50,8 @@ pub const MAX_IDLE: usize = 256;
 pub struct Pool {
     /// Idle connections by endpoint, the most recently used last. Locked for a look-up, never over `.await`.
     idle: Mutex<Idle>,
+    /// Knows the terminating endpoints, whose idle connections are closed early.
+    network: Option<Network>,
 }
 
 #[derive(Default)]
@@ -85,6 +88,10 @@ pub struct Connection {
 }
 
 impl Pool {
+    pub fn new(network: Network) -> Self {
+        Self { idle: Mutex::default(), network: Some(network) }
+    }
+
     /// Takes an idle connection from the pool. The endpoint may close it at any moment. For a request that cannot be repeated
     /// then, a system call checks whether it has.
     fn kept(&self, endpoint: SocketAddr, is_repeatable: bool) -> Option<Box<Connection>> {
@@ -118,8 +125,14 @@ impl Pool {
         drop(evicted); // Without the lock.
     }
 
-    /// Closes connections that exceeded the idle timeout. Returns false if the pool is now empty.
+    /// Closes connections that exceeded the idle timeout, and those that keep a pod from stopping. Returns false if the pool is now empty.
     fn close_old(&self) -> bool {
+        let endpoints: Vec<_> = self.lock().connections.keys().copied().collect();
+        for endpoint in endpoints {
+            if self.network.as_ref().is_some_and(|network| network.is_terminating(endpoint.ip())) {
+                self.close(endpoint);
+            }
+        }
         let mut idle = self.lock();
         let mut old = Vec::new();
         idle.connections.retain(|_, connections| {

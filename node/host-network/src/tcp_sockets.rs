@@ -63,6 +63,12 @@ impl TcpSockets {
         self.sockets.iter().filter(|socket| socket.state == LISTEN).map(|socket| socket.port).collect()
     }
 
+    /// Whether a client of `port` may still wait for bytes.
+    pub fn has_clients(&self, port: u16) -> bool {
+        let is_in_use = |state| matches!(state, ESTABLISHED | CLOSE_WAIT | FIN_WAIT1);
+        self.sockets.iter().any(|socket| socket.port == port && is_in_use(socket.state))
+    }
+
     /// Whether a closed connection has bytes that its peer has not acknowledged.
     pub fn are_closing(&self) -> bool {
         self.sockets.iter().any(|socket| matches!(socket.state, FIN_WAIT1 | LAST_ACK | CLOSING))

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use naru_model::loopback;
+use naru_model::{loopback, telemetry::workload_name};
 use naru_protocol::dataplane::PodTraffic;
 use naru_telemetry::{DurationsByStatus, PodRecorder, RequestCounts, TrafficSample};
 use parking_lot::Mutex;
@@ -45,6 +45,10 @@ pub struct Traffic {
     has_other_container: AtomicBool,
     /// Set for a pod whose containers count their own requests, though this process forwards them over TCP.
     counted_ports: OnceLock<Box<CountedPorts>>,
+    /// Whether a Service's pods keep no records. Their own nodes do not see the requests that this one forwards.
+    records_remote_pods: AtomicBool,
+    /// Stands for all pods of such a Service on other nodes, and has the recorder of their workload.
+    remote_pods: OnceLock<Arc<Self>>,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +78,10 @@ impl Traffic {
     /// Makes these the counters of a pod on this node.
     pub fn set_recorder(&self, recorder: &Arc<PodRecorder>) {
         self.recorder.get_or_init(|| recorder.clone());
+    }
+
+    pub(super) fn set_records_remote_pods(&self, is_recorded: bool) {
+        self.records_remote_pods.store(is_recorded, Relaxed);
     }
 
     /// Records whether the pod's running containers count their own requests. To be called when one starts.
@@ -292,10 +300,28 @@ impl Network {
     /// The counters for requests of a Service that are forwarded to this endpoint.
     pub fn counters(&self, service: &Arc<Traffic>, endpoint: SocketAddr) -> Arc<[Arc<Traffic>]> {
         let pod = self.traffic(endpoint.ip());
+        if pod.recorder.get().is_none() && let Some(remote_pods) = self.remote_pods(service) {
+            return Arc::new([pod, Arc::clone(service), remote_pods]);
+        }
         let counted =
             pod.counted_ports.get().filter(|counted| counted.ports.lock().contains(&endpoint.port()));
         let forwarded = counted.map(|counted| Arc::clone(&counted.forwarded));
         Arc::new([forwarded.unwrap_or(pod), Arc::clone(service)])
+    }
+
+    /// The counters that record requests to a Service's pods on other nodes. `None` if these keep their own records.
+    fn remote_pods(&self, service: &Traffic) -> Option<Arc<Traffic>> {
+        let name = service.name().filter(|_| service.records_remote_pods.load(Relaxed))?;
+        let (namespace, name) = name.split_once('/')?;
+        Some(Arc::clone(service.remote_pods.get_or_init(|| {
+            let recorder = self.telemetry().pod(namespace, &workload_name("Deployment", name), "");
+            Arc::new(Traffic { recorder: recorder.into(), ..Traffic::default() })
+        })))
+    }
+
+    /// Whether the pod with this address is being deleted. It may be waiting for its connections to close.
+    pub fn is_terminating(&self, pod: IpAddr) -> bool {
+        self.table().is_terminating(pod)
     }
 
     /// The request counts of all pods for which there is data. `here` maps the addresses of this node's pods to their
@@ -366,6 +392,22 @@ mod tests {
         assert!(pod.last_seen() > 0 && pod.idle_millis() == 0);
         let _to_sidecar = ActiveRequest::begin(network.counters(&service, (address, 9000).into()));
         assert_eq!(pod.counts().requests, 1);
+    }
+
+    #[test]
+    fn a_request_to_a_pod_without_records_is_recorded_once_wherever_the_pod_is() {
+        let (network, service) = (Network::new(), Arc::<Traffic>::default());
+        service.set_name("shop/web".into());
+        let (local, remote) = (IpAddr::from([10, 5, 0, 9]), IpAddr::from([10, 5, 1, 9]));
+        network.traffic(local).set_recorder(&network.telemetry().pod("shop", "deployment.web", "web-0"));
+        let records = |pod: IpAddr| {
+            let counters = network.counters(&service, (pod, 8080).into());
+            let recorders = counters.iter().filter_map(|traffic| traffic.recorder.get());
+            recorders.filter(|recorder| recorder.belongs_to("shop", "deployment.web")).count()
+        };
+        assert_eq!([records(local), records(remote)], [1, 0]);
+        service.set_records_remote_pods(true);
+        assert_eq!([records(local), records(remote)], [1, 1]);
     }
 
     #[test]

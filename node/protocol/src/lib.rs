@@ -50,6 +50,9 @@ pub const WORKLOAD: &str = "naru.dev/workload";
 /// A container annotation: `true` to ignore the user's supplementary groups from the image.
 pub const STRICT_GROUPS: &str = "naru.dev/strict-groups";
 
+/// A container annotation: the paths at which it mounts an application's claim, as a JSON list.
+pub const KEPT_PATHS: &str = "naru.dev/kept-paths";
+
 /// An annotation of a mount's image: the mount's `subPath`. Our version of CRI has no field for it.
 pub const IMAGE_SUB_PATH: &str = "naru.dev/image-sub-path";
 

@@ -32,6 +32,7 @@ mod cri_images; // CRI's ImageService.
 mod cri_pods; // CRI's RuntimeService.
 mod data_plane; // The data plane's gRPC service, for the agent.
 mod deliveries; // The requests for the messages of Queues.
+mod drain; // Delays the stop signal of a Linux server that has clients.
 mod error; // Errors and their gRPC codes.
 mod events; // CRI's GetContainerEvents.
 mod host_state; // Repairs the host's rules and routes.

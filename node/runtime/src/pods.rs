@@ -31,6 +31,7 @@ use super::{
     backend::{Backend, CheckpointRequest, CreateRequest, CreatedContainer, RunningContainer},
     clock::now,
     container::{Container, NewContainer},
+    drain,
     error::PodError,
     events::Events,
     image_volumes,
@@ -805,7 +806,10 @@ fn container_name(sandbox: &Sandbox, metadata: &ContainerMetadata) -> String {
 async fn terminate(container: Arc<Container>, grace: Duration) {
     container.wait_started().await;
     if let Some(running) = container.running() {
-        running.stop(grace).await;
+        tokio::select! {
+            remaining = drain::wait_for_clients(&container.sandbox, grace) => running.stop(remaining).await,
+            () = container.wait_exited() => {}
+        }
         container.wait_exited().await;
     }
 }

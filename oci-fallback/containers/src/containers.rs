@@ -26,7 +26,7 @@ use crate::{
     namespaces,
     oci_runtime::{OciRuntime, PATH, is_readable_within},
     protocol::Reply,
-    rootfs,
+    rootfs, seed,
     spec::Namespace,
     system::unmount,
     user,
@@ -223,6 +223,7 @@ impl ContainersInner {
             return Err(Error::Invalid("the image's /dev is a symbolic link; it must be a directory".into()));
         }
         let identity = user::resolve(&spec.user, &root)?;
+        seed::fill_new_volumes(&spec, &root)?;
         // The volumes must live until the OCI runtime has mounted them.
         let _volumes = ImageVolumes::add(&mut spec, &root, &dir.join(dir::VOLUMES))?;
         let cgroup = self.cgroup_path(&spec);

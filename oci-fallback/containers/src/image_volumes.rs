@@ -90,7 +90,7 @@ impl Drop for ImageVolumes {
 }
 
 /// A path to the file behind `handle`, valid while the handle is open.
-fn path_of(handle: &OwnedFd) -> PathBuf {
+pub(crate) fn path_of(handle: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
 }
 
@@ -101,7 +101,7 @@ fn real_path(root: &Path, handle: &OwnedFd) -> io::Result<PathBuf> {
 }
 
 /// An absolute path without `.` and `..`.
-fn normalized(path: &Path) -> PathBuf {
+pub(crate) fn normalized(path: &Path) -> PathBuf {
     let mut plain = PathBuf::from("/");
     for part in path.components() {
         match part {

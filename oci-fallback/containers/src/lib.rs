@@ -52,6 +52,7 @@ mod oci_runtime; // The command line of OCI runtimes.
 mod protocol; // Messages between a container's clients and its monitor.
 mod rootfs; // Root file systems, and files in them that are not to be trusted.
 mod seccomp; // The default system call filter.
+mod seed; // Copies an image's files into new volumes.
 mod spec; // The description of a container.
 mod streams; // Pipes and terminals for async code.
 mod system; // System calls that no safe crate in our tree has.

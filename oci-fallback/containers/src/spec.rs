@@ -29,6 +29,9 @@ pub struct ContainerSpec {
     /// Directories that start with the image's content, and are writable even if the root is not. They are deleted with
     /// the container.
     pub image_volumes: Vec<PathBuf>,
+    /// The destinations of mounts that get the image's files if they are empty, and are among `image_volumes`.
+    #[serde(default)]
+    pub seeded_mounts: Vec<PathBuf>,
     pub capabilities: Capabilities,
     pub seccomp: Seccomp,
     pub no_new_privileges: bool,
@@ -82,6 +85,7 @@ impl ContainerSpec {
             hostname: None,
             mounts: Vec::new(),
             image_volumes: Vec::new(),
+seeded_mounts: Vec::new(),
             capabilities: Capabilities::default(),
             seccomp: Seccomp::Default,
             no_new_privileges: false,

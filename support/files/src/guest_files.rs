@@ -117,7 +117,7 @@ pub fn remove(dir: &Path) -> io::Result<()> {
 
 /// Removes a directory however deeply a guest nested it. Non-empty directories are moved up to the top, so unlike
 /// [`fs::remove_dir_all`] this needs neither a handle nor a stack frame per level.
-fn remove_tree(dir: &Path) -> io::Result<()> {
+pub fn remove_tree(dir: &Path) -> io::Result<()> {
     let top = openat(CWD, dir, DIR, Mode::empty())?;
     let mut moved = 0_u64;
     loop {

@@ -17,7 +17,7 @@ use std::{collections::HashMap, path::Path};
 use dns::PodDns;
 use k8s_cri::v1::{self as cri, security_profile::ProfileType};
 use k8s_openapi::api::core::v1::{Container, SeccompProfile, SecurityContext};
-use naru_protocol::{STRICT_GROUPS, USES_NODE_DNS, WASM_OPTIONS, WORKLOAD, WasmOptions};
+use naru_protocol::{KEPT_PATHS, STRICT_GROUPS, USES_NODE_DNS, WASM_OPTIONS, WORKLOAD, WasmOptions};
 use serde_json::json;
 
 use crate::{
@@ -280,6 +280,10 @@ fn annotations(pod: &PodView, container: &Container, restart_count: u32) -> Hash
     ]);
     if let Some(ports) = container.ports.as_ref().filter(|ports| !ports.is_empty()) {
         annotations.insert(ANNOTATION_PORTS.into(), json!(ports).to_string());
+    }
+    let kept_paths = naru_application::claim::kept_paths(pod.spec(), container);
+    if !kept_paths.is_empty() {
+        annotations.insert(KEPT_PATHS.into(), json!(kept_paths).to_string());
     }
 
     let context = pod.spec().security_context.as_ref();

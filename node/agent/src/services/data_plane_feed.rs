@@ -17,6 +17,7 @@ use k8s_openapi::api::{
 };
 use kube::{Resource as _, runtime::watcher};
 use naru_application::{
+    http_server,
     canary_share,
     names::{ApplicationName, Track},
 };
@@ -565,13 +566,15 @@ fn slice_to_wire(slice: &EndpointSlice) -> Option<wire::EndpointSlice> {
             pod_uid: target.uid.unwrap_or_default(),
         }
     });
+    let requests = labels.get(http_server::REQUESTS);
     Some(wire::EndpointSlice {
         service: Some(wire::ServiceKey { namespace: key.0.clone(), name: service.clone() }),
         key: Some(wire::SliceKey { namespace: key.0, name: key.1 }),
         ports: ports.collect(),
         endpoints: endpoints.collect(),
-        wakes_up: labels.contains_key(WAKES_UP),
-        counts_requests: labels.contains_key(COUNTS_REQUESTS),
+        wakes_up: labels.contains_key(WAKES_UP) || requests.is_some_and(|value| value == http_server::HOLD),
+        counts_requests: labels.contains_key(COUNTS_REQUESTS) || requests.is_some(),
+records_requests: requests.is_some(),
     })
 }
 

@@ -44,6 +44,7 @@ impl Entry {
         let mut derived = Vec::new();
         let mut headless = std::mem::take(&mut self.headless);
         self.reserved.clear();
+        self.traffic.set_records_remote_pods(self.slices.values().any(|slice| slice.records_requests));
         let Some(service) = &self.service else { return derived };
         if service.r#type == "ExternalName" {
             return derived;

@@ -86,6 +86,8 @@ pub(super) struct Table {
     /// Services that lack a frontend because another one has its address and port. Users choose external addresses freely.
     displaced: BTreeSet<(String, String)>,
     budgets: Budgets,
+    /// The addresses of terminating endpoints, each with the number of times that slices list it.
+    terminating: AHashMap<IpAddr, usize>,
     /// Services with published ports.
     published: BTreeSet<(String, String)>,
     /// Changes not yet applied to nftables.
@@ -250,6 +252,7 @@ impl Table {
                     let (slice_key, key) = (slice_key(&slice), slice.service.clone().unwrap_or_default());
                     self.detach_slice(&slice_key, &mut dirty);
                     self.slices.insert(slice_key.clone(), key.clone());
+for address in terminating_addresses(&slice) { *self.terminating.entry(address).or_default() += 1; }
                     self.services.entry(key.clone()).or_default().slices.insert(slice_key, slice);
                     key
                 }
@@ -472,10 +475,17 @@ impl Table {
         used.map(|(key, entry)| entry.traffic.sample(labels(key))).collect()
     }
 
+    pub(super) fn is_terminating(&self, address: IpAddr) -> bool {
+        self.terminating.contains_key(&address)
+    }
+
     fn detach_slice(&mut self, slice: &SliceKey, dirty: &mut BTreeSet<(String, String)>) {
         let Some(key) = self.slices.remove(slice) else { return };
-        if let Some(entry) = self.services.get_mut(&key) {
-            entry.slices.remove(slice);
+        let removed = self.services.get_mut(&key).and_then(|entry| entry.slices.remove(slice));
+        for address in removed.iter().flat_map(terminating_addresses) {
+            if let Some(count @ 2..) = self.terminating.remove(&address) {
+                self.terminating.insert(address, count - 1);
+            }
         }
         dirty.insert(sort_key(&key));
     }
@@ -565,6 +575,11 @@ fn slice_key(slice: &EndpointSlice) -> SliceKey {
 /// Whether the requests to the slice's Service have to be counted.
 fn is_counted(slice: &EndpointSlice) -> bool {
     slice.wakes_up || slice.counts_requests
+}
+
+fn terminating_addresses(slice: &EndpointSlice) -> impl Iterator<Item = IpAddr> {
+    let terminating = slice.endpoints.iter().filter(|endpoint| endpoint.terminating);
+    terminating.filter_map(|endpoint| endpoint.addresses.first()?.parse::<IpAddr>().ok())
 }
 
 fn sort_key(key: &ServiceKey) -> (String, String) {

@@ -12,7 +12,7 @@ use naru_linux_containers::{
 };
 use naru_model::pod::OCI_RUNTIMES;
 use naru_oci_fallback::{Image, LinuxImage};
-use naru_protocol::STRICT_GROUPS;
+use naru_protocol::{KEPT_PATHS, STRICT_GROUPS};
 use rustix::process::{Resource, getrlimit};
 
 use crate::{
@@ -57,6 +57,8 @@ pub fn container(
     spec.user.ignores_image_groups =
         config.annotations.get(STRICT_GROUPS).is_some_and(|value| value == "true");
     spec.image_volumes = image.volumes.iter().map(PathBuf::from).collect();
+    let kept_paths = config.annotations.get(KEPT_PATHS).and_then(|paths| serde_json::from_str(paths).ok());
+    spec.seeded_mounts = kept_paths.unwrap_or_default();
     spec.rlimits = vec![open_files()];
     spec.is_read_only = security.readonly_rootfs;
     spec.no_new_privileges = security.no_new_privs;

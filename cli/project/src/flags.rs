@@ -25,17 +25,17 @@ pub struct DeploymentArgs {
     /// A Secret of the type kubernetes.io/tls with your own certificate for the hosts.
     #[arg(long, value_name = "NAME", value_parser = checks::object_name)]
     pub tls_secret: Option<String>,
-    /// Run this many pods. A Linux container then sleeps only with --idle-timeout [default: 1, or 2 for a stateless
-    /// WebAssembly service on several nodes].
+    /// Run this many pods [default: 1, or 2 on several nodes for an HTTP service without a volume].
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
     pub replicas: Option<u16>,
-    /// After this time without requests, unload a WebAssembly service, and scale any other server to zero [default: 1m].
+    /// After this time without requests, unload a WebAssembly service, and scale any other server to zero [default: 1m for a
+    /// WebAssembly service; others keep running].
     #[arg(long, value_name = "TIME", value_parser = checks::idle_timeout)]
     pub idle_timeout: Option<String>,
-    /// Delete the pods of an idle WebAssembly service, too. Its next request then needs the control plane.
+    /// Delete the pods of an idle application. Its next request then needs the control plane.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub scale_to_zero: Option<bool>,
-    /// The port on which a Linux container or a WebAssembly command listens [default: a Dockerfile's EXPOSE, or 8080].
+    /// The port on which a Linux container or a WebAssembly command listens [default: the image's EXPOSE, or 8080].
     #[arg(long, value_parser = value_parser!(u16).range(1..))]
     pub port: Option<u16>,
     /// A path that must respond with success before a pod gets requests, such as /healthz.

@@ -35,6 +35,6 @@ pub use needs::{
 };
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};
 pub use project::{NeedsLinux, Project, UnappliedSchema, default_application_name};
-pub use registry_login::stored_auth;
+pub use registry_login::{auth_in, stored_auth};
 pub use template::{Language, Template};
 pub use watch::{Sources, Watched};

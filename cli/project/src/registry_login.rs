@@ -17,13 +17,14 @@ pub fn stored_auth(image: &str) -> anyhow::Result<PullAuth> {
         return Ok(PullAuth::Anonymous);
     };
     match std::fs::read(&file) {
-        Ok(config) => Ok(stored(&config, image)),
+        Ok(config) => Ok(auth_in(&config, image)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(PullAuth::Anonymous),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
     }
 }
 
-fn stored(config: &[u8], image: &str) -> PullAuth {
+/// The credentials for the registry of `image` in the content of a `config.json` or a pull secret.
+pub fn auth_in(config: &[u8], image: &str) -> PullAuth {
     match RegistryCredentials::find(config, image) {
         Some(found) if !found.registry_token.is_empty() => PullAuth::Bearer(found.registry_token),
         Some(found) if !found.identity_token.is_empty() => PullAuth::Identity {
@@ -45,12 +46,12 @@ mod tests {
     #[test]
     fn credentials_are_for_the_registry_of_the_image() {
         let config = br#"{"auths":{"example.com":{"username":"ann","password":"pw"},"example.org":{}}}"#;
-        let PullAuth::Basic { username, password } = stored(config, "example.com/web:v1") else {
+        let PullAuth::Basic { username, password } = auth_in(config, "example.com/web:v1") else {
             panic!("no credentials")
         };
         assert_eq!((username.as_str(), password.as_str()), ("ann", "pw"));
         for image in ["example.org/web", "web"] {
-            assert!(matches!(stored(config, image), PullAuth::Anonymous), "{image}");
+            assert!(matches!(auth_in(config, image), PullAuth::Anonymous), "{image}");
         }
     }
 }

@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 
 use super::{
     api::{self, ApplicationApi},
+    registry_login::{self, NewLogin},
     retry::{retry, status_code},
     rollout, schema,
 };
@@ -100,9 +101,8 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     };
     source.set_read_only(inputs.keeps_sqlite());
     let program = source.load(!args.no_build, &args.settings.program).await?;
-    let inputs = inputs.after_build(&source, |generated| Inputs::of_deployment(generated, &args.settings))?;
+    let mut inputs = inputs.after_build(&source, |generated| Inputs::of_deployment(generated, &args.settings))?;
     check_bindings(&source, &inputs, args, cluster.as_ref(), &namespace).await?;
-    let data_use = image::data_use(&program, cluster.as_ref()).await;
     let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| source.name(&program)))?;
 
     let api = cluster.as_ref().map(|cluster| ApplicationApi::new(cluster, name.clone()));
@@ -111,9 +111,20 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         None => Existing::default(),
     };
     check_canary(&name, existing.application.as_ref(), args.canary.is_some())?;
+    let reference = program.reference(&namespace);
+    let login = NewLogin::read(&args.login, &reference)?;
+    let auth = match (&login, &api) {
+        (None, Some(api)) => registry_login::stored(api, &inputs, &existing, &reference).await?,
+        _ => login.as_ref().map(NewLogin::auth),
+    };
+    let data_use = image::data_use(&program, cluster.as_ref(), auth).await;
+    if let Some(login) = &login {
+        login.check(&data_use)?;
+        inputs.set_image_pull_secret(&name.registry_logins());
+    }
     let target = Target {
         name: &name,
-        image: program.reference(&namespace),
+        image: reference,
         data_use: &data_use,
         existing: Some(&existing),
     };
@@ -129,6 +140,9 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
 
     plan.check_admission(&api).await?;
     image::upload_program(&program, &cluster, &namespace).await?;
+    if let Some(login) = &login {
+ login.store(&api).await?;
+ }
     if let Some(migrations) = &plan.migrations {
         create_migrations(&api, migrations).await?;
     }
@@ -171,8 +185,7 @@ async fn prepare_linux(project: &mut Project, cluster: Option<&Cluster>) -> anyh
         }
         eprintln!("naru: {name} runs as a Linux container, because {reason}");
         eprintln!(
-            "naru: so it shares its node's kernel, has none of Naru's stores, keeps files only in a --storage-path, and \
-             stops when it is idle unless it has --replicas"
+            "naru: so it shares its node's kernel, has none of Naru's stores, and keeps files only in a --storage-path"
         );
     }
     if let Some(cluster) = cluster

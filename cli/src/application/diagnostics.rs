@@ -2,7 +2,7 @@
 //! log of one that has failed.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -27,6 +27,8 @@ const LOG_LINES: usize = 20;
 const LOG_BYTES: i64 = 64 << 10;
 /// The time between two searches of the logs for the progress of migrations, and the timeout of one.
 const MIGRATION_INTERVAL: Duration = Duration::from_secs(4);
+/// The time for which a pod may fail its probes without a warning. Every server does so until it listens.
+const STARTUP_TIME: Duration = Duration::from_secs(15);
 
 /// Prints each message about a rollout once.
 pub struct Reporter<'a> {
@@ -36,6 +38,8 @@ pub struct Reporter<'a> {
     /// Whether the write replaces a version that has failed, whose pods may repeat their error until they are deleted.
     follows_failure: bool,
     shown: BTreeSet<String>,
+    /// When this command first saw a failed probe, by the name of the pod.
+    unhealthy_since: BTreeMap<String, Instant>,
     /// The last search for migrations. `None` if the version has neither those nor a release command.
     searched: Option<Instant>,
 }
@@ -50,6 +54,7 @@ impl<'a> Reporter<'a> {
             follows_failure,
             since: revision(written.metadata.resource_version.as_deref()),
             shown: BTreeSet::new(),
+unhealthy_since: BTreeMap::new(),
             searched: (version.migrations.is_some() || !version.release.is_empty()).then(Instant::now),
         }
     }
@@ -94,7 +99,7 @@ impl<'a> Reporter<'a> {
         None
     }
 
-    async fn warnings(&self) -> Option<Vec<String>> {
+    async fn warnings(&mut self) -> Option<Vec<String>> {
         let params = ListParams::default().fields("type=Warning");
         let mut events = self.api.namespaced::<Event>().list(&params).await.ok()?.items;
         let revision_of = |event: &Event| revision(event.metadata.resource_version.as_deref());
@@ -102,6 +107,11 @@ impl<'a> Reporter<'a> {
         if self.follows_failure {
             events.retain(|event| event.reason.as_deref() != Some("Failed") || event.count <= Some(1));
         }
+        events.retain(|event| {
+            let pod = event.involved_object.name.clone().unwrap_or_default();
+            event.reason.as_deref() != Some("Unhealthy")
+                || self.unhealthy_since.entry(pod).or_insert_with(Instant::now).elapsed() >= STARTUP_TIME
+        });
         if events.is_empty() {
             return None;
         }

@@ -18,6 +18,7 @@ mod lifecycle; // `naru restart`, `stop` and `start`.
 mod logs;
 mod progress; // Interprets an Application's status. Pure.
 mod promote;
+mod registry_login; // The login with which nodes pull a private image.
 mod rollback;
 mod rollout; // Waits for a write to take effect.
 mod route; // The type of HTTPRoutes.

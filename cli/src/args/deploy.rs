@@ -5,12 +5,13 @@ use std::time::Duration;
 use clap::{Args, ValueEnum, value_parser};
 use naru_project::DeploymentArgs;
 
-use super::{
+use super::{image::Login, 
     target::NamespaceArgs,
     values::{duration, non_empty},
 };
 
 #[derive(Debug, Args)]
+#[command(mut_arg("username", |arg| arg.help("The user name for the image's registry. The cluster keeps the login for later deployments")))]
 pub struct DeployArgs {
     /// A project's directory or a Spin manifest, which is built first; a .wasm file; or an image.
     #[arg(value_name = "DIR|FILE|IMAGE", default_value = ".")]
@@ -23,6 +24,8 @@ pub struct DeployArgs {
     pub no_build: bool,
     #[command(flatten)]
     pub settings: DeploymentArgs,
+    #[command(flatten)]
+    pub login: Login,
     /// Run the new version beside the current one, with this share of the requests.
     #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u8).range(0..=100))]
     #[arg(conflicts_with_all = ["expose", "host", "tls_secret", "replicas", "idle_timeout", "scale_to_zero"])]

@@ -2,20 +2,21 @@
 
 use anyhow::bail;
 use naru_model::image_name;
-use naru_oci_fallback::{Image, ImageKind};
+use naru_oci_fallback::{Image, ImageKind, PullAuth};
 use naru_project::{DataUse, Program};
 
 use super::{LocalImages, stored};
-use crate::{args::Login, cluster::Cluster, output};
+use crate::{cluster::Cluster, output};
 
-/// If the program is the name of an image, reads that from the cluster's store, or from its registry.
-pub async fn data_use(program: &Program, cluster: Option<&Cluster>) -> DataUse {
+/// If the program is the name of an image, reads that from the cluster's store, or from its registry. Without a
+/// `login`, it uses that of `docker login`.
+pub async fn data_use(program: &Program, cluster: Option<&Cluster>, login: Option<PullAuth>) -> DataUse {
     let unknown = |error: anyhow::Error| DataUse::Unknown { reason: output::sentence(&error) };
-    program.data_use(async |name: &str| read(cluster, name).await.unwrap_or_else(unknown)).await
+    program.data_use(async |name: &str| read(cluster, name, login).await.unwrap_or_else(unknown)).await
 }
 
 /// Reads the image that a pod would get for `name`. Like a node, it looks in the cluster's store first.
-async fn read(cluster: Option<&Cluster>, name: &str) -> anyhow::Result<DataUse> {
+async fn read(cluster: Option<&Cluster>, name: &str, login: Option<PullAuth>) -> anyhow::Result<DataUse> {
     if image_name::namespace(name).is_some() {
         // A command has uploaded it, and the namespace's users cannot download it. It is usually WebAssembly.
         return Ok(DataUse::WasmImage);
@@ -24,7 +25,7 @@ async fn read(cluster: Option<&Cluster>, name: &str) -> anyhow::Result<DataUse> 
     if let Some(cluster) = cluster {
         let images = match stored(&cluster.client).await {
             // Only administrators may list them. An imported `web` is unrelated to the default registry's.
-            Err(_) if !has_registry(name) => bail!("you may not read the cluster's images"),
+            Err(_) if login.is_none() && !has_registry(name) => bail!("you may not read the cluster's images"),
             images => images.unwrap_or_default(),
         };
         if let Some(image) = images.iter().find(|image| image.is_called(name)) {
@@ -32,11 +33,11 @@ async fn read(cluster: Option<&Cluster>, name: &str) -> anyhow::Result<DataUse> 
             return inspect(local, image).await;
         }
     }
-    let auth = Login::default().auth(name)?;
-    if let Some(volumes) = local.linux_volumes(name, auth.clone()).await? {
-        return Ok(DataUse::of_linux_image(&volumes));
+    let auth = login.map_or_else(|| naru_project::stored_auth(name), Ok)?;
+    let mut image = local.describe(name, auth.clone()).await?;
+    if !matches!(image.kind, ImageKind::Linux(_)) {
+        image = local.pull(name, auth).await?;
     }
-    let image = local.pull(name, auth).await?;
     inspect(local, image).await
 }
 
@@ -45,8 +46,8 @@ fn has_registry(name: &str) -> bool {
 }
 
 async fn inspect(local: LocalImages, image: Image) -> anyhow::Result<DataUse> {
-    if matches!(image.kind, ImageKind::Linux(_)) {
-        return Ok(DataUse::of_linux_image(&image.volumes));
+    if let ImageKind::Linux(linux) = &image.kind {
+        return Ok(DataUse::of_linux_image(&image.volumes, &linux.exposed_ports));
     }
     let inspect = move || {
         DataUse::of_wasm_image(&image, |file, layout| {

@@ -67,10 +67,10 @@ impl LocalImages {
         Ok(shown(&format!("pulling {image}"), &progress, pulling).await?)
     }
 
-    /// See [`ImageStore::linux_volumes`].
-    pub async fn linux_volumes(&self, image: &str, auth: PullAuth) -> anyhow::Result<Option<Vec<String>>> {
-        let volumes = tokio::time::timeout(CONFIG_TIMEOUT, self.images.linux_volumes(image, auth)).await;
-        Ok(volumes.context("its registry does not respond")??)
+    /// See [`ImageStore::describe`].
+    pub async fn describe(&self, image: &str, auth: PullAuth) -> anyhow::Result<Image> {
+        let described = tokio::time::timeout(CONFIG_TIMEOUT, self.images.describe(image, auth)).await;
+        Ok(described.context("its registry does not respond")??)
     }
 
     /// The files of a WebAssembly image. Blocks.

@@ -11,11 +11,15 @@ impl Login {
     /// The credentials for the registry of `image`.
     pub fn auth(&self, image: &str) -> anyhow::Result<PullAuth> {
         if let Some(username) = &self.username {
-            let mut password = String::new();
-            std::io::stdin().read_to_string(&mut password).context("cannot read the password")?;
-            let password = password.trim_end_matches(['\r', '\n']).to_owned();
-            return Ok(PullAuth::Basic { username: username.clone(), password });
+            return Ok(PullAuth::Basic { username: username.clone(), password: Self::read_password()? });
         }
         naru_project::stored_auth(image)
+    }
+
+    /// Reads the password of `--password-stdin`.
+    pub fn read_password() -> anyhow::Result<String> {
+        let mut password = String::new();
+        std::io::stdin().read_to_string(&mut password).context("cannot read the password")?;
+        Ok(password.trim_end_matches(['\r', '\n']).to_owned())
     }
 }

@@ -268,7 +268,7 @@ impl Session {
             || flags.runtime_config.is_some()
             || flags.request_timeout.is_some();
         if program.serves_http().is_some() || source.project().is_some() || is_for_wasm {
-            image::data_use(program, Some(&self.cluster)).await
+            image::data_use(program, Some(&self.cluster), None).await
         } else {
             DataUse::Unknown { reason: "it was not read".into() }
         }

@@ -133,7 +133,8 @@ impl Objects {
             .map_err(|error| anyhow!("cannot apply pod-template-patch of naru.toml: {error}"))?;
         // The patch's labels are left out: a Service could select the pod by them.
         let mut metadata = self.metadata("");
-        let annotations = template.metadata.and_then(|metadata| metadata.annotations).unwrap_or_default();
+        let mut annotations = template.metadata.and_then(|metadata| metadata.annotations).unwrap_or_default();
+        annotations.remove(naru_model::pod::DRAIN_PORT); // A browser's open connection must not delay a restart.
         metadata.annotations = Some(self.annotations(annotations, &version));
 
         let mut pod = template.spec.unwrap_or_default();

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
 
 use crate::{
-    Image, ImageKind, PendingFile, Progress, PullAuth, PullError, Reach, Settings, archive,
+    Image, PendingFile, Progress, PullAuth, PullError, Reach, Settings, archive,
     image_files::extracted_digests,
     manifest::{Descriptor, Layer},
     pending_file::VerifiedFile,
@@ -147,16 +147,9 @@ impl ImageStore {
         pull::pull(self, reference, auth, progress, pull::Extent::Whole, reach).await
     }
 
-    /// The `VOLUME`s of an image in a registry, or `None` if its config suggests WebAssembly. Downloads no layer, and adds no image.
-    pub async fn linux_volumes(
-        &self,
-        reference: &str,
-        auth: PullAuth,
-    ) -> Result<Option<Vec<String>>, PullError> {
-        let image =
-            pull::pull(self, reference, auth, &Progress::default(), pull::Extent::Config, Reach::Anywhere)
-                .await?;
-        Ok(matches!(image.kind, ImageKind::Linux(_)).then_some(image.volumes))
+    /// An image in a registry, as its config describes it. Downloads no layer, and adds no image.
+    pub async fn describe(&self, reference: &str, auth: PullAuth) -> Result<Image, PullError> {
+        pull::pull(self, reference, auth, &Progress::default(), pull::Extent::Config, Reach::Anywhere).await
     }
 
     /// Uploads the image `reference` under the name `to` and returns the digest that it has there.
@@ -633,6 +626,7 @@ impl<Lock: Default> Turns<Lock> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ImageKind;
 
     fn wasm(text: &str) -> Vec<u8> {
         [b"\0asm\x01\0\0\0".as_slice(), text.as_bytes()].concat()

@@ -1,7 +1,7 @@
 //! Fits an application's exposure and scaling to its program, and refuses the settings that the program would ignore.
 
 use anyhow::ensure;
-use naru_application::{Exposure, ProgramKind};
+use naru_application::{ApplicationSpec, Exposure, ProgramKind, has_two_replicas_by_default};
 use serde_json::json;
 
 use super::{
@@ -58,9 +58,9 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     }
     ensure!(
         kind != ProgramKind::Process
-            || matches!(exposure, Exposure::Tcp | Exposure::None)
+            || merged.spec.idle_timeout.is_none()
             || merged.given.get("scaling.scale-to-zero") != Some(&json!(false)),
-        "{name} is not known to be a wasi:http service, so it cannot idle in place: give --replicas to keep it running"
+        "{name} is not known to be a wasi:http service, so it cannot idle in place: give `--unset scaling.idle-timeout` to keep it running"
     );
     match target.data_use {
         DataUse::Linux { ports, .. } => {
@@ -84,6 +84,20 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
             )
         }
         _ => Ok(()),
+    }
+}
+
+/// Announces the second replica of a server, once. Unlike a `wasi:http` service, it may keep state in its memory.
+pub fn announce_replicas(merged: &mut Merged, target: &Target<'_>) {
+    let has_two = |spec: &ApplicationSpec| {
+        spec.version.program.unwrap_or_default() == ProgramKind::Process && has_two_replicas_by_default(target.name, spec)
+    };
+    if target.existing.is_some() && has_two(&merged.spec) && !target.current().is_some_and(has_two) {
+        merged.notes.push(format!(
+            "{} keeps running, with two replicas if the cluster has several nodes: give --replicas 1 if it keeps state in \
+             memory or runs its own scheduler",
+            target.name.name
+        ));
     }
 }
 

@@ -23,6 +23,7 @@ use crate::{
 
 /// The tables of `naru.toml` whose entries are merged one by one.
 const TABLES: [&str; 5] = ["env", "limits", "scaling", "storage", "stores"];
+const PULL_SECRET: &str = "image-pull-secret";
 
 /// Values by their dotted key in `naru.toml`, such as `limits.memory`.
 pub type Settings = BTreeMap<String, Value>;
@@ -81,6 +82,17 @@ impl Inputs {
         };
         let inputs = Self::read(source, &args.program, flags, args.unset.clone())?;
         Ok(Self { may_change_kind: args.change_kind, ..inputs })
+    }
+
+    /// Chooses the Secret with the login for the image's registry, as a flag does.
+    pub fn set_image_pull_secret(&mut self, name: &str) {
+        self.flags.insert(PULL_SECRET.into(), name.into());
+    }
+
+    /// The Secret with the login for the image's registry. `current` is that of the last deployment.
+    pub fn image_pull_secret<'a>(&'a self, current: Option<&'a str>) -> Option<&'a str> {
+        let in_file = self.file.as_ref().and_then(|file| file.get(PULL_SECRET)?.as_str());
+        in_file.or(current).filter(|_| self.unset.iter().all(|key| key != PULL_SECRET))
     }
 
     /// Adds the findings of the build of `source`. If that has written settings, `read` makes the inputs again from those.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
 use naru_application::{
-    Application, ApplicationSpec, ProgramKind,
+    Application, ApplicationSpec,
     names::{FILE_KEYS, RUNTIME_CONFIG_KEY},
 };
 use serde_json::{Value, json};
@@ -18,12 +18,13 @@ use super::{
 };
 
 /// Each key of `naru.toml` with its flag, and its path in the spec. The values of those without a path are not merged here.
-const KEYS: [(&str, &str, &[&str]); 27] = [
+const KEYS: &[(&str, &str, &[&str])] = &[
     ("allow-missing", "--allow-missing", &[]),
     ("args", "-- ARGS", &["args"]),
     ("expose", "--expose", &["expose"]),
     ("health-path", "--health-path", &["healthPath"]),
     ("hosts", "--host", &["hosts"]),
+    ("image-pull-secret", "--username", &["imagePullSecret"]),
     ("limits.body-size", "", &["clientLimits", "bodySize"]),
     ("limits.connections-per-client", "", &["clientLimits", "connections"]),
     ("limits.cpu", "--cpu", &["limits", "cpu"]),
@@ -49,7 +50,6 @@ const KEYS: [(&str, &str, &[&str]); 27] = [
 ];
 pub const IDLING_KEYS: [&str; 2] = ["scaling.idle-timeout", "scaling.scale-to-zero"];
 pub const AUTOSCALING_KEYS: [&str; 2] = ["max-replicas", "scaling.target-requests"];
-const REPLICAS: &str = "scaling.replicas";
 
 /// A spec with the user's settings, and their origins.
 pub struct Merged {
@@ -87,7 +87,6 @@ impl Merged {
             merged.take_file(file, &inputs.flags);
         }
         merged.given.extend(inputs.flags.clone());
-        removed.extend(replaced_scaling(&merged.spec, &inputs.flags).iter().map(ToString::to_string));
         // A flag that repeats the file's value leaves the key to the file.
         let in_file = |key: &String| inputs.file.as_ref().and_then(|file| file.get(key));
         let is_overridden =
@@ -180,20 +179,6 @@ pub fn claim_keys(
 
 pub fn recorded_keys(target: &Target<'_>) -> BTreeSet<String> {
     target.recorded(FILE_KEYS)
-}
-
-/// The keys that `flags` replace for a `Process`: `--replicas` alone keeps it running, and a flag for idling alone ends a
-/// fixed number of pods.
-fn replaced_scaling(spec: &ApplicationSpec, flags: &Settings) -> &'static [&'static str] {
-    if spec.version.program.unwrap_or_default() != ProgramKind::Process {
-        return &[];
-    }
-    let is_fixed = spec.idle_timeout.is_none() && !spec.scale_to_zero;
-    match (flags.contains_key(REPLICAS), IDLING_KEYS.iter().any(|key| flags.contains_key(*key))) {
-        (true, false) => &IDLING_KEYS,
-        (false, true) if is_fixed => &[REPLICAS],
-        _ => &[],
-    }
 }
 
 /// The flag for `key`. Only variables have none in [`KEYS`].

@@ -119,6 +119,7 @@ impl Needs {
         );
         name_migrations(&mut merged, inputs, target)?;
         storage::fit(&mut merged, target)?;
+        behavior::announce_replicas(&mut merged, target);
         linux::check_port(&merged, inputs)?;
         linux::check_sqlite(&mut merged, inputs, target)?;
         let secrets = workload::secrets(&mut merged, inputs, target)?;

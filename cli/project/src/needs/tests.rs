@@ -606,7 +606,7 @@ fn a_directory_is_never_an_image() {
 fn a_project_changes_between_webassembly_and_linux_only_with_the_flag() {
     let mut web = service();
     web.deploy(None, "").unwrap();
-    let container = || DataUse::of_linux_image(&[]);
+    let container = || DataUse::of_linux_image(&[], &[]);
     for (data_use, is_change) in [
         (container(), true),
         (container(), false),

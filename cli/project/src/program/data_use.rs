@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use naru_oci_fallback::{Image, ImageArchive, ImageFiles, ImageKind, WasmLayout};
+use naru_oci_fallback::{Image, ImageFiles, ImageKind, WasmLayout};
 use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_messaging, is_sqlite};
 use naru_wasm_spin::{CronTrigger, LockedApplication};
 
@@ -30,8 +30,7 @@ pub enum DataUse {
     },
     /// A WebAssembly image whose files this process cannot read.
     WasmImage,
-    /// A Linux image, with the absolute paths of its `VOLUME`s. Its exposed TCP ports, the lowest first, are known only
-    /// if it was just built.
+    /// A Linux image, with the absolute paths of its `VOLUME`s, and its exposed TCP ports, the lowest first.
     Linux { volumes: Vec<String>, ports: Vec<u16> },
     /// An image that this process cannot read.
     Unknown { reason: String },
@@ -89,14 +88,10 @@ impl Trigger {
 }
 
 impl DataUse {
-    pub fn of_linux_image(volumes: &[String]) -> Self {
-        Self::Linux { volumes: absolute(volumes), ports: Vec::new() }
-    }
-
-    pub(super) fn of_archive(image: &ImageArchive) -> Self {
-        let ports = image.exposed_ports.iter().filter_map(|port| port.trim_end_matches("/tcp").parse().ok());
+    pub fn of_linux_image(volumes: &[String], exposed_ports: &[String]) -> Self {
+ let ports = exposed_ports.iter().filter_map(|port| port.trim_end_matches("/tcp").parse().ok());
         let ports: BTreeSet<u16> = ports.filter(|port| *port != 0).collect();
-        Self::Linux { volumes: absolute(&image.volumes), ports: ports.into_iter().collect() }
+        Self::Linux { volumes: absolute(volumes), ports: ports.into_iter().collect() }
     }
 
     /// `read_spin` is called for a Spin application, with the image's file and layout. Blocks.

@@ -41,6 +41,10 @@ pub struct ProjectFile {
     /// An image to run, for a project that Naru does not build.
     #[serde(deserialize_with = "image", skip_serializing)]
     pub image: Option<String>,
+    /// The name of a Secret of the type `kubernetes.io/dockerconfigjson`, with the login for the image's registry. `--username`
+    /// creates one.
+    #[serde(deserialize_with = "object_name")]
+    pub image_pull_secret: Option<String>,
     /// The clients that can reach it: `public` (HTTP at its hosts), `private` (HTTP in the cluster), `tcp` (plain TCP in the cluster) or
     /// `none`. The default is `public`, or `none` for a program without HTTP. Flag: `--expose`.
     #[schemars(with = "Option<String>")]
@@ -52,7 +56,8 @@ pub struct ProjectFile {
     /// The name of a Secret of the type `kubernetes.io/tls`, with your own certificate for the hosts. Flag: `--tls-secret`.
     #[serde(deserialize_with = "object_name")]
     pub tls_secret: Option<String>,
-    /// The port on which a Linux container or a WebAssembly command listens. The default is 8080. Flag: `--port`.
+    /// The port on which a Linux container or a WebAssembly command listens. The default is the image's `EXPOSE`, or 8080.
+    /// Flag: `--port`.
     pub port: Option<NonZeroU16>,
     /// The program's arguments. On the command line, they follow `--`.
     pub args: Option<Vec<String>>,
@@ -162,6 +167,22 @@ pub struct Build {
     /// Glob patterns of the files whose change makes `naru dev` build again.
     #[serde(deserialize_with = "patterns")]
     pub watch: Option<Vec<String>>,
+    /// The Dockerfile to build. The default is `Dockerfile` or `Containerfile`.
+    pub dockerfile: Option<String>,
+    /// The directory from which the Dockerfile copies files. The default is the project's.
+    pub context: Option<String>,
+    /// The stage of the Dockerfile to build. The default is the last one.
+    pub target: Option<String>,
+    /// Values for the Dockerfile's `ARG`s. They stay readable in the image, so they are no place for secrets.
+    #[serde(deserialize_with = "variables")]
+    pub args: BTreeMap<String, String>,
+}
+
+impl Build {
+    /// Whether it has a key that only the build of a Dockerfile uses.
+    pub fn is_for_dockerfile(&self) -> bool {
+        self.dockerfile.is_some() || self.context.is_some() || self.target.is_some() || !self.args.is_empty()
+    }
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -204,17 +225,16 @@ pub struct Limits {
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", default, deny_unknown_fields)]
 pub struct Scaling {
-    /// The number of pods, or their minimum with `max-replicas`. The default is 1, or 2 for a stateless WebAssembly service on
-    /// several nodes. With this key, a Linux container or a WebAssembly command sleeps only if `idle-timeout` is set, too.
-    /// Flag: `--replicas`.
+    /// The number of pods, or their minimum with `max-replicas`. The default is 1, or 2 on several nodes for an HTTP service
+    /// without a volume. Flag: `--replicas`.
     pub replicas: Option<NonZeroU16>,
     /// The average number of requests in flight per pod that the autoscaler aims for. The default is 10.
     pub target_requests: Option<NonZeroU16>,
     /// The time without requests after which a WebAssembly service is unloaded, and any other HTTP server is scaled to zero.
-    /// The default is `1m`. Flag: `--idle-timeout`.
+    /// The default is `1m` for a WebAssembly service; others keep running. Flag: `--idle-timeout`.
     #[serde(deserialize_with = "idle_timeout")]
     pub idle_timeout: Option<String>,
-    /// Deletes the pods of an idle WebAssembly service, too. Flag: `--scale-to-zero`.
+    /// Deletes the pods of an idle application. Flag: `--scale-to-zero`.
     pub scale_to_zero: Option<bool>,
 }
 
@@ -300,9 +320,9 @@ impl ProjectFile {
 
     /// Refuses keys that exclude each other.
     fn check(&self) -> Result<(), String> {
-        let Build { base, command, output, watch } = &self.build;
+        let Build { base, command, output, watch, .. } = &self.build;
         if self.image.is_some()
-            && (base.is_some() || command.is_some() || output.is_some() || watch.is_some())
+            && (base.is_some() || command.is_some() || output.is_some() || watch.is_some() || self.build.is_for_dockerfile())
         {
             return Err("[build]: a project with an `image` is not built: remove one of the two".into());
         }

@@ -1,6 +1,7 @@
 //! A project with a Dockerfile or a Containerfile, which the user's docker, podman or buildah builds to a Linux image.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     path::{Path, PathBuf},
     time::Duration,
@@ -16,7 +17,7 @@ use tokio::process::Command;
 use super::Detected;
 use crate::{
     project::{
-        file::ProjectFile,
+        file::{Build, FILE_NAME, ProjectFile},
         kind::{Built, Kind},
         process,
         toolchain::{installation, is_installed, query},
@@ -33,6 +34,9 @@ const TAG_DIGITS: usize = 12;
 struct Dockerfile {
     dir: PathBuf,
     manifest: PathBuf,
+    /// The last arguments of the builder: the stage, the values of `ARG`s and the context.
+    arguments: Vec<String>,
+    warnings: Vec<String>,
     /// As images name it.
     architecture: String,
     /// Has the archive of the last build. It is outside the project, where `COPY . .` would put it into the next image.
@@ -46,12 +50,53 @@ enum Builder {
     Buildah,
 }
 
-pub fn detect(dir: &Path, _: Option<&ProjectFile>) -> Detected {
-    let Some(manifest) = FILE_NAMES.iter().map(|name| dir.join(name)).find(|path| path.is_file()) else {
+/// Finds a project whose `[build]` is for a Dockerfile, although it may look like another kind.
+pub fn detect_chosen(dir: &Path, file: Option<&ProjectFile>) -> Detected {
+    if file.is_some_and(|file| file.build.is_for_dockerfile()) { detect(dir, file) } else { Ok(None) }
+}
+
+pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
+    const KEYS: &str = "`dockerfile`, `context`, `target` and `args` under [build] are for a Dockerfile";
+    let default = ProjectFile::default();
+    let ProjectFile { build, env, .. } = file.unwrap_or(&default);
+    let usual = || FILE_NAMES.iter().map(|name| dir.join(name)).find(|path| path.is_file());
+    let Some(manifest) = build.dockerfile.as_ref().map(|name| dir.join(name)).or_else(usual) else {
+        ensure!(!build.is_for_dockerfile(), "{KEYS}, and this project has none: add one, or remove them from {FILE_NAME}");
         return Ok(None);
     };
-    let (dir, architecture) = (dir.to_owned(), host_architecture());
-    Ok(Some(Box::new(Dockerfile { dir, manifest, architecture, output: Mutex::default() })))
+    ensure!(
+        !build.is_for_dockerfile() || (build.base.is_none() && build.output.is_none()),
+        "{KEYS}, which has no `base` or `output`: remove one or the other from {FILE_NAME}"
+    );
+    let text = fs::read(&manifest).with_context(|| format!("cannot read {}", manifest.display()))?;
+    let declared = declared_args(&String::from_utf8_lossy(&text));
+    let unset = declared.iter().filter(|name| env.contains_key(*name) && !build.args.contains_key(*name));
+    let warning = |name: &String| format!("the Dockerfile's ARG {name} does not get the value under [env]: add it under [build.args] in {FILE_NAME}");
+    Ok(Some(Box::new(Dockerfile {
+        dir: dir.to_owned(),
+        manifest,
+        arguments: arguments(dir, build),
+        warnings: unset.map(warning).collect(),
+        architecture: host_architecture(),
+        output: Mutex::default(),
+    })))
+}
+
+fn arguments(dir: &Path, build: &Build) -> Vec<String> {
+    let target = build.target.iter().map(|stage| format!("--target={stage}"));
+    let values = build.args.iter().map(|(name, value)| format!("--build-arg={name}={value}"));
+    // An absolute path cannot be taken for a flag or a URL.
+    let context = build.context.as_ref().map_or_else(|| ".".to_owned(), |path| dir.join(path).display().to_string());
+    target.chain(values).chain([context]).collect()
+}
+
+/// The names in a Dockerfile's `ARG` instructions.
+fn declared_args(text: &str) -> BTreeSet<String> {
+    let text = text.replace('\r', "").replace("\\\n", " ");
+    let instructions = text.lines().filter_map(|line| line.trim_start().split_once(char::is_whitespace));
+    let lists = instructions.filter(|(instruction, _)| instruction.eq_ignore_ascii_case("ARG"));
+    let words = lists.flat_map(|(_, list)| list.split_whitespace());
+    words.filter_map(|word| word.split('=').next()).map(str::to_owned).collect()
 }
 
 #[async_trait(?Send)]
@@ -88,6 +133,10 @@ impl Kind for Dockerfile {
         true
     }
 
+    fn warnings(&self) -> Vec<String> {
+ self.warnings.clone()
+ }
+
     fn set_architecture(&mut self, architecture: String) {
         self.architecture = architecture;
     }
@@ -109,7 +158,7 @@ impl Dockerfile {
         if is_foreign {
             command.arg(format!("--platform=linux/{}", self.architecture));
         }
-        let built = process::run(&format!("{} build", builder.program()), command.arg(".")).await;
+        let built = process::run(&format!("{} build", builder.program()), command.args(&self.arguments)).await;
         if is_foreign {
             return built.with_context(|| {
                 format!(
@@ -192,6 +241,20 @@ async fn has_load_flag(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn build_settings_reach_the_builder_or_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("web.docker"), "FROM scratch\narg A=1 \\\n  B\nENV C=1").unwrap();
+        let file = |build: &str| ProjectFile::parse(&format!("env = {{ A = 1, B = 1, C = 1 }}\n[build]\n{build}")).unwrap();
+        let whole = file("dockerfile = 'web.docker'\ncontext = '..'\ntarget = 'web'\nargs.A = 2");
+        assert_eq!(arguments(Path::new("/a"), &whole.build), ["--target=web", "--build-arg=A=2", "/a/.."]);
+        let warnings = detect_chosen(dir.path(), Some(&whole)).unwrap().unwrap().warnings();
+        assert!(matches!(&warnings[..], [only] if only.contains("ARG B")), "{warnings:?}");
+        for build in ["target = 'web'", "dockerfile = 'other'", "dockerfile = 'web.docker'\nbase = 'node'"] {
+            assert!(detect_chosen(dir.path(), Some(&file(build))).is_err(), "{build}");
+        }
+    }
 
     #[test]
     fn the_first_usable_builder_is_chosen_or_one_is_recommended() {

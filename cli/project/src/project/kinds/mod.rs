@@ -26,6 +26,7 @@ type Detector = fn(&Path, Option<&ProjectFile>) -> Detected;
 /// The first that finds its kind decides: a Spin project also has the manifest of its language.
 const DETECTORS: &[Detector] = &[
     custom::detect_image,
+    dockerfile::detect_chosen,
     linux::detect_chosen,
     spin::detect,
     wash::detect,

@@ -4,17 +4,71 @@ use std::{fs, os::unix::fs::MetadataExt as _};
 
 use naru_tests::{
     eventually, finish,
-    linux::{LinuxCluster, image, run},
-    naru_command,
+    javascript::Site,
+    linux::{LinuxCluster, PRIVATE_REGISTRY, get, image, run},
+    naru_binary, naru_command,
 };
 
-const DOCKERFILE: &str = r#"FROM scratch
+const DOCKERFILE: &str = r#"FROM scratch AS web
 COPY busybox /bin/busybox
-COPY index.html /www/
+ARG PAGE=missing
+COPY $PAGE /www/
 EXPOSE 8123
 VOLUME /data
 CMD ["/bin/busybox", "sh", "-c", "trap exit TERM; /bin/busybox httpd -f -p 8123 -h /www & wait"]
+FROM scratch
+COPY missing /
 "#;
+
+/// A server that exits at once on SIGTERM. `/cgi-bin/slow` responds when the file `/tmp/go` exists.
+const SERVER: &str = r#"
+RUN mkdir -p /cgi-bin /data/uploads && echo -n seed >/data/uploads/first && chown -R 1000 /data && \
+    printf '#!/bin/sh\ntouch /tmp/begun; until [ -e /tmp/go ]; do sleep 0.1; done; printf "Content-Type: text/plain\\r\\n\\r\\ndone"' >/cgi-bin/slow && \
+    chmod +x /cgi-bin/slow
+USER 1000
+EXPOSE 3000
+VOLUME /data
+CMD ["sh", "-c", "trap exit TERM; httpd -f -p 3000 & wait"]
+"#;
+
+#[tokio::test]
+async fn a_private_image_gets_its_port_and_its_files_and_loses_no_request_when_it_is_replaced() {
+    let mut linux = LinuxCluster::start().await;
+    linux.start_private_registry().await;
+    linux.build("web", &format!("FROM {}{SERVER}", image("busybox")), &[]);
+    linux.push_built("web", &[]);
+    let (kubectl, private) = (linux.kubectl(), format!("{PRIVATE_REGISTRY}/web:v1"));
+    let log_in = |password: &str| {
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", r#"echo "$2" | "$0" deploy "$1" --username ada --password-stdin"#]);
+        shell.arg(naru_binary()).args([&private, password]).env("HOME", linux.temp_dir());
+        finish(shell.env("KUBECONFIG", linux.kubeconfig()))
+    };
+    let site = Site::at(&log_in("secret").ok());
+    assert!(log_in("wrong").refused().contains("cannot read the image as ada"));
+    // Only an image that the stored login can read is known to be Linux.
+    let refusal = linux.naru(&["deploy", &private, "--request-timeout=1s"]).refused();
+    assert!(refusal.contains("is a Linux image"), "{refusal}");
+
+    let pod = kubectl.run(&["get", "pods", "--field-selector=status.phase=Running", "-o", "name"]).ok();
+    let shell = |script: &str| kubectl.run(&["exec", pod.trim(), "--", "sh", "-c", script]);
+    let service = kubectl.field("service/web", ".spec.clusterIP");
+    assert_eq!(get(&format!("http://{service}:3000/data/uploads/first")), "seed");
+    shell("echo -n changed >/data/uploads/first").ok();
+
+    let slow = tokio::spawn(site.request(reqwest::Method::POST, "/cgi-bin/slow").send());
+    eventually("the request has begun", async || {
+        let found = shell("ls /tmp/begun");
+        if found.code == 0 { Ok(()) } else { Err(found.stderr) }
+    })
+    .await;
+    kubectl.run(&["delete", pod.trim(), "--wait=false", "--grace-period=300"]).ok();
+    // The request outlasts the delay that a pod without clients gets. The container may exit before this command does.
+    shell("sleep 2; touch /tmp/go");
+    assert_eq!(slow.await.unwrap().unwrap().text().await.unwrap(), "done");
+    // This one waits for the next pod.
+    assert_eq!(site.get("/data/uploads/first").await, "changed");
+}
 
 #[tokio::test]
 async fn a_dockerfile_is_built_and_its_second_version_shares_the_base_layer() {
@@ -22,6 +76,7 @@ async fn a_dockerfile_is_built_and_its_second_version_shares_the_base_layer() {
     let (cluster, dir) = (&linux.cluster, linux.build_context());
     let (home, kubectl) = (cluster.temp_dir(), cluster.kubectl());
     fs::write(dir.join("Dockerfile"), DOCKERFILE).unwrap();
+    fs::write(dir.join("naru.toml"), "build = { target = 'web', args.PAGE = 'index.html' }").unwrap();
     fs::copy(run("sh", &["-c", "command -v busybox"]).trim(), dir.join("busybox")).unwrap();
     // Unlike overlay, this driver leaves no mount behind.
     let storage = format!(

@@ -281,13 +281,17 @@ fn autoscaling_takes_effect_or_is_refused() {
 }
 
 #[test]
-fn replicas_and_idling_of_a_process_replace_each_other_unless_both_are_given() {
+fn the_second_replica_of_a_server_is_announced_once() {
+    let announces = |web: &mut Fixture, flags: &str| {
+        web.deploy(None, flags).unwrap();
+        web.notes.contains("give --replicas 1")
+    };
     let mut web = linux(&[]);
-    web.check(None, "--idle-timeout 5s --scale-to-zero", json!({ "idleTimeout": "5s", "scaleToZero": true }));
-    web.check(None, "--replicas 3", json!({ "replicas": 3 }));
-    web.check(None, "--idle-timeout 5s", json!({ "idleTimeout": "5s" }));
-    web.check(None, "--replicas 3 --idle-timeout 6s", json!({ "replicas": 3, "idleTimeout": "6s" }));
-    web.check(None, "--idle-timeout 7s", json!({ "replicas": 3, "idleTimeout": "7s" }));
+    assert!(announces(&mut web, "") && !announces(&mut web, ""));
+    for flags in ["--replicas 1", "--scale-to-zero", "--idle-timeout 5s", "--expose tcp", "--storage-path /a"] {
+        assert!(!announces(&mut linux(&[]), flags), "{flags}");
+    }
+    assert!(!announces(&mut linux(&["/data"]), "") && !announces(&mut service(), ""));
 }
 
 #[test]
@@ -374,7 +378,7 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
     linux(&[]).check_refused(None, "--request-timeout 1s", "Linux image: leave out --request-timeout");
     linux(&[]).check_refused(Some("stores.a = 'b'"), "", "leave out `stores.a` in naru.toml");
     linux(&[]).check_refused(Some("migrations = 'sql'"), "", "leave out `migrations` in naru.toml");
-    linux(&[]).check_refused(None, "--scale-to-zero=false", "cannot idle in place");
+    linux(&[]).check_refused(None, "--scale-to-zero=false --idle-timeout 5s", "cannot idle in place");
     let trigger = Trigger::Messages { and_http: true };
     let mut spin = Fixture::new(DataUse::Wasm {
         sqlite: false,

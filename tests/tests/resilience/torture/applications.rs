@@ -26,6 +26,8 @@ const RECOVERY: Duration = Duration::from_secs(30);
 #[tokio::test]
 async fn applications_with_default_settings_stay_up_through_any_single_failure() {
     let mut deployment = Deployment::start().await;
+    deployment.settle().await;
+    deployment.check_request_count().await;
     let mut history = History::default();
     let mut violations = Vec::new();
     for (number, fault) in faults().into_iter().enumerate() {

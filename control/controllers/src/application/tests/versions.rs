@@ -68,6 +68,18 @@ fn a_plan_may_stop_after_any_stage() {
 }
 
 #[test]
+fn a_failed_health_check_is_reported_with_its_status() {
+    let mut fixture = Fixture::with(json!({ "image": "hangs", "healthPath": "/up" }));
+    let event: k8s_openapi::api::core::v1::Event = from(json!({
+        "metadata": { "namespace": "default", "name": format!("{}.1", fixture.pod_with("hangs")) },
+        "involvedObject": {}, "reason": "Unhealthy", "message": "statuscode: 400",
+    }));
+    fixture.cluster.add(event);
+    fixture.wait(180);
+    assert!(fixture.ready().contains("/up did not respond with success (statuscode: 400)"), "{}", fixture.ready());
+}
+
+#[test]
 fn a_sleeping_application_stays_awake_until_a_hanging_version_has_missed_its_deadline() {
     let mut fixture = Fixture::with(json!({ "image": "v1", "idleTimeout": "15s" }));
     fixture.cluster.edit::<Deployment>("default", "web", |stable| stable.spec.replicas = Some(0));

@@ -7,8 +7,9 @@ use naru_tests::{
     api::Api,
     eventually, eventually_within, finish, guest,
     hosts::{Host, Illness, Network},
+    linux::run,
     members::{NAMES, leader},
-    naru_binary, sample,
+    naru_binary, prepared, sample,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -21,7 +22,14 @@ use super::{
 
 const GATEWAY_PORT: u16 = 8800;
 /// The applications that get requests all the time.
-const BUSY_APPLICATIONS: [&str; 5] = ["hello", "counter", "caller", "bank", "album"];
+const BUSY_APPLICATIONS: [&str; 6] = ["hello", "counter", "caller", "bank", "album", "linux"];
+/// A server that exits at once on SIGTERM, as those of Go and Node.js do.
+const LINUX_SERVER: &str = r#"mkdir /tmp/cgi-bin
+cat >/tmp/cgi-bin/slow <<'END'
+#!/bin/sh
+sleep 0.2; printf 'Content-Type: text/plain\r\n\r\ndone'
+END
+chmod +x /tmp/cgi-bin/slow; trap exit TERM; httpd -f -p "$PORT" -h /tmp & wait"#;
 
 pub struct Deployment {
     pub hosts: [Host; 3],
@@ -40,6 +48,7 @@ impl Deployment {
         for name in IDLE_APPLICATIONS {
             deployment.deploy(name, &sample("hello"), &[]);
         }
+        deployment.hosts[0].import(&prepared::linux_image("busybox"), "busybox:v1");
         deployment.deploy_busy_applications(&[]);
         deployment
     }
@@ -51,6 +60,7 @@ impl Deployment {
         for (name, file) in BUSY_APPLICATIONS.iter().zip(files) {
             self.deploy(name, &file, flags);
         }
+        self.deploy("linux", Path::new("busybox:v1"), &[flags, &["--", "sh", "-c", LINUX_SERVER]].concat());
     }
 
     fn deploy(&self, name: &str, file: &Path, flags: &[&str]) {
@@ -93,9 +103,11 @@ impl Deployment {
                 leader = index;
             }
         }
-        let nodes =
-            self.nodes_of_applications().await.unwrap_or_default().remove("hello").unwrap_or_default();
-        let has_replica = |index: &usize| nodes.contains(&self.hosts[*index].name);
+        let nodes = self.nodes_of_applications().await.unwrap_or_default();
+        // With two replicas each on three hosts, one host has both.
+        let has_replica = |index: &usize| {
+            ["hello", "linux"].iter().all(|name| nodes.get(*name).is_some_and(|nodes| nodes.contains(&self.hosts[*index].name)))
+        };
         let harms_store = matches!(
             fault,
             Fault::Kill(Process::Server)
@@ -177,6 +189,20 @@ impl Deployment {
         eventually(&warning, async || {
             let warnings = self.naru(&["status"]).stderr;
             if warnings.contains(&warning) { Ok(()) } else { Err(warnings) }
+        })
+        .await;
+    }
+
+    /// Checks that a request to the Linux application counts once, also at the host without a replica. To be called before
+    /// any other request.
+    pub async fn check_request_count(&self) {
+        for gateway in self.gateways() {
+            run("curl", &["-sS", "-H", "Host: linux.test", &format!("http://{gateway}/cgi-bin/slow")]);
+        }
+        eventually("each request is counted", async || {
+            let status = self.naru(&["status", "linux", "-o", "json"]).stdout;
+            let is_counted = serde_json::from_str::<Value>(&status).is_ok_and(|status| status[0]["requests"] == 3);
+            if is_counted { Ok(()) } else { Err(status) }
         })
         .await;
     }

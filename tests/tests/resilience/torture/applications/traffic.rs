@@ -36,6 +36,8 @@ pub enum Stream {
     Stateless,
     /// A GET of a guest that calls the Service of the stateless application.
     Call,
+    /// A slow POST to a Linux server without state. No gateway may repeat it.
+    Linux,
     /// A POST that increments a counter in the key-value store.
     Counter,
     /// A GET of this idle application.
@@ -50,9 +52,10 @@ impl Stream {
     }
 }
 
-const STREAMS: [Stream; 8] = [
+const STREAMS: [Stream; 9] = [
     Stream::Stateless,
     Stream::Call,
+    Stream::Linux,
     Stream::Counter,
     Stream::Data(Write::Transfer),
     Stream::Data(Write::Blob),
@@ -266,6 +269,7 @@ async fn send(client: reqwest::Client, gateway: SocketAddr, stream: Stream) -> O
         }
         Stream::Stateless => ("hello", client.get(format!("http://{gateway}/"))),
         Stream::Call => ("caller", client.get(format!("http://{gateway}/get/hello"))),
+        Stream::Linux => ("linux", client.post(format!("http://{gateway}/cgi-bin/slow"))),
         Stream::Counter => ("counter", client.post(format!("http://{gateway}/"))),
         Stream::Idle(name) => (name, client.get(format!("http://{gateway}/"))),
     };
@@ -277,6 +281,7 @@ async fn send(client: reqwest::Client, gateway: SocketAddr, stream: Stream) -> O
         // The caller responds with the status that it got.
         Stream::Call => body.starts_with("200 "),
         Stream::Data(write) => write.is_acknowledged(body),
+        Stream::Linux => body == "done",
         _ => true,
     };
     match exchange.await {

@@ -101,7 +101,8 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     };
     source.set_read_only(inputs.keeps_sqlite());
     let program = source.load(!args.no_build, &args.settings.program).await?;
-    let mut inputs = inputs.after_build(&source, |generated| Inputs::of_deployment(generated, &args.settings))?;
+    let mut inputs =
+        inputs.after_build(&source, |generated| Inputs::of_deployment(generated, &args.settings))?;
     check_bindings(&source, &inputs, args, cluster.as_ref(), &namespace).await?;
     let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| source.name(&program)))?;
 
@@ -122,12 +123,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         login.check(&data_use)?;
         inputs.set_image_pull_secret(&name.registry_logins());
     }
-    let target = Target {
-        name: &name,
-        image: reference,
-        data_use: &data_use,
-        existing: Some(&existing),
-    };
+    let target = Target { name: &name, image: reference, data_use: &data_use, existing: Some(&existing) };
     let needs = Needs::derive(&inputs, &target)?;
     let notes = needs.notes.clone();
     let plan = Plan::new(&name, existing.application, needs, args, commit)?;
@@ -141,8 +137,8 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     plan.check_admission(&api).await?;
     image::upload_program(&program, &cluster, &namespace).await?;
     if let Some(login) = &login {
- login.store(&api).await?;
- }
+        login.store(&api).await?;
+    }
     if let Some(migrations) = &plan.migrations {
         create_migrations(&api, migrations).await?;
     }

@@ -54,7 +54,7 @@ impl<'a> Reporter<'a> {
             follows_failure,
             since: revision(written.metadata.resource_version.as_deref()),
             shown: BTreeSet::new(),
-unhealthy_since: BTreeMap::new(),
+            unhealthy_since: BTreeMap::new(),
             searched: (version.migrations.is_some() || !version.release.is_empty()).then(Instant::now),
         }
     }

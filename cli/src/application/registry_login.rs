@@ -75,14 +75,21 @@ pub async fn stored(
     existing: &Existing,
     image: &str,
 ) -> anyhow::Result<Option<PullAuth>> {
-    let current = existing.application.as_ref().and_then(|current| current.spec.version.image_pull_secret.as_deref());
+    let current =
+        existing.application.as_ref().and_then(|current| current.spec.version.image_pull_secret.as_deref());
     let Some(name) = inputs.image_pull_secret(current) else { return Ok(None) };
     let secrets = api.namespaced::<Secret>();
-    let secret = retry(|| secrets.get_opt(name)).await.with_context(|| format!("cannot read the Secret {name}"))?;
+    let secret =
+        retry(|| secrets.get_opt(name)).await.with_context(|| format!("cannot read the Secret {name}"))?;
     let auth = secret.map(|secret| naru_project::auth_in(config(&secret), image));
     Ok(auth.filter(|auth| !matches!(auth, PullAuth::Anonymous)))
 }
 
 fn config(secret: &Secret) -> &[u8] {
-    secret.data.as_ref().and_then(|data| data.get(CONFIG_KEY)).map(|bytes| bytes.0.as_slice()).unwrap_or_default()
+    secret
+        .data
+        .as_ref()
+        .and_then(|data| data.get(CONFIG_KEY))
+        .map(|bytes| bytes.0.as_slice())
+        .unwrap_or_default()
 }

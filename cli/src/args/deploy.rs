@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::{Args, ValueEnum, value_parser};
 use naru_project::DeploymentArgs;
 
-use super::{image::Login, 
+use super::{
+    image::Login,
     target::NamespaceArgs,
     values::{duration, non_empty},
 };

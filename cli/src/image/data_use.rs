@@ -25,7 +25,9 @@ async fn read(cluster: Option<&Cluster>, name: &str, login: Option<PullAuth>) ->
     if let Some(cluster) = cluster {
         let images = match stored(&cluster.client).await {
             // Only administrators may list them. An imported `web` is unrelated to the default registry's.
-            Err(_) if login.is_none() && !has_registry(name) => bail!("you may not read the cluster's images"),
+            Err(_) if login.is_none() && !has_registry(name) => {
+                bail!("you may not read the cluster's images")
+            }
             images => images.unwrap_or_default(),
         };
         if let Some(image) = images.iter().find(|image| image.is_called(name)) {

@@ -9,7 +9,10 @@ use k8s_openapi::{
     api::core::v1::{Container, EnvVar, LimitRangeItem, PodSpec, PodTemplateSpec, Probe},
     apimachinery::pkg::api::resource::Quantity,
 };
-use naru_model::{patch::{apply_strategic, merge_keys}, pod::DRAIN_PORT};
+use naru_model::{
+    patch::{apply_strategic, merge_keys},
+    pod::DRAIN_PORT,
+};
 use serde_json::{Value, json};
 
 use crate::{

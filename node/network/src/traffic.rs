@@ -300,7 +300,9 @@ impl Network {
     /// The counters for requests of a Service that are forwarded to this endpoint.
     pub fn counters(&self, service: &Arc<Traffic>, endpoint: SocketAddr) -> Arc<[Arc<Traffic>]> {
         let pod = self.traffic(endpoint.ip());
-        if pod.recorder.get().is_none() && let Some(remote_pods) = self.remote_pods(service) {
+        if pod.recorder.get().is_none()
+            && let Some(remote_pods) = self.remote_pods(service)
+        {
             return Arc::new([pod, Arc::clone(service), remote_pods]);
         }
         let counted =

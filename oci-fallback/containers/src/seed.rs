@@ -87,7 +87,8 @@ impl Copier {
         let dir = open_dir(target)?;
         for entry in fs::read_dir(source)? {
             let entry = entry?;
-            let (from, to, metadata) = (entry.path(), path_of(&dir).join(entry.file_name()), entry.metadata()?);
+            let (from, to, metadata) =
+                (entry.path(), path_of(&dir).join(entry.file_name()), entry.metadata()?);
             (self.files, self.bytes) = (self.files + 1, self.bytes.saturating_add(metadata.len()));
             if self.files > MAX_FILES || self.bytes > MAX_BYTES || depth >= MAX_DEPTH {
                 let limits = format!("{} GiB, {MAX_FILES} files or {MAX_DEPTH} levels", MAX_BYTES >> 30);
@@ -116,7 +117,9 @@ fn is_new(dir: &Path, inside: &Path, mount_points: &[&Path]) -> io::Result<bool>
         let path = inside.join(entry.file_name());
         let is_expected = path == Path::new(COPYING)
             || mount_points.contains(&path.as_path())
-            || (is_above(&path, mount_points) && entry.file_type()?.is_dir() && is_new(&entry.path(), &path, mount_points)?);
+            || (is_above(&path, mount_points)
+                && entry.file_type()?.is_dir()
+                && is_new(&entry.path(), &path, mount_points)?);
         if !is_expected {
             return Ok(false);
         }

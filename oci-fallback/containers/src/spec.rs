@@ -85,7 +85,7 @@ impl ContainerSpec {
             hostname: None,
             mounts: Vec::new(),
             image_volumes: Vec::new(),
-seeded_mounts: Vec::new(),
+            seeded_mounts: Vec::new(),
             capabilities: Capabilities::default(),
             seccomp: Seccomp::Default,
             no_new_privileges: false,

@@ -90,7 +90,8 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
 /// Announces the second replica of a server, once. Unlike a `wasi:http` service, it may keep state in its memory.
 pub fn announce_replicas(merged: &mut Merged, target: &Target<'_>) {
     let has_two = |spec: &ApplicationSpec| {
-        spec.version.program.unwrap_or_default() == ProgramKind::Process && has_two_replicas_by_default(target.name, spec)
+        spec.version.program.unwrap_or_default() == ProgramKind::Process
+            && has_two_replicas_by_default(target.name, spec)
     };
     if target.existing.is_some() && has_two(&merged.spec) && !target.current().is_some_and(has_two) {
         merged.notes.push(format!(

@@ -288,7 +288,8 @@ fn the_second_replica_of_a_server_is_announced_once() {
     };
     let mut web = linux(&[]);
     assert!(announces(&mut web, "") && !announces(&mut web, ""));
-    for flags in ["--replicas 1", "--scale-to-zero", "--idle-timeout 5s", "--expose tcp", "--storage-path /a"] {
+    for flags in ["--replicas 1", "--scale-to-zero", "--idle-timeout 5s", "--expose tcp", "--storage-path /a"]
+    {
         assert!(!announces(&mut linux(&[]), flags), "{flags}");
     }
     assert!(!announces(&mut linux(&["/data"]), "") && !announces(&mut service(), ""));

@@ -89,7 +89,7 @@ impl Trigger {
 
 impl DataUse {
     pub fn of_linux_image(volumes: &[String], exposed_ports: &[String]) -> Self {
- let ports = exposed_ports.iter().filter_map(|port| port.trim_end_matches("/tcp").parse().ok());
+        let ports = exposed_ports.iter().filter_map(|port| port.trim_end_matches("/tcp").parse().ok());
         let ports: BTreeSet<u16> = ports.filter(|port| *port != 0).collect();
         Self::Linux { volumes: absolute(volumes), ports: ports.into_iter().collect() }
     }

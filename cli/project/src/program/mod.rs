@@ -176,7 +176,9 @@ impl Program {
     pub async fn data_use(&self, read_image: impl AsyncFnOnce(&str) -> DataUse) -> DataUse {
         match &self.content {
             Content::Image(name) => read_image(name.as_str()).await,
-            Content::Linux(archive) => DataUse::of_linux_image(&archive.image.volumes, &archive.image.exposed_ports),
+            Content::Linux(archive) => {
+                DataUse::of_linux_image(&archive.image.volumes, &archive.image.exposed_ports)
+            }
             Content::Local { is_spin, .. } => DataUse::Wasm {
                 sqlite: self.uses_sqlite,
                 blobs: self.uses_blobs,

@@ -322,7 +322,11 @@ impl ProjectFile {
     fn check(&self) -> Result<(), String> {
         let Build { base, command, output, watch, .. } = &self.build;
         if self.image.is_some()
-            && (base.is_some() || command.is_some() || output.is_some() || watch.is_some() || self.build.is_for_dockerfile())
+            && (base.is_some()
+                || command.is_some()
+                || output.is_some()
+                || watch.is_some()
+                || self.build.is_for_dockerfile())
         {
             return Err("[build]: a project with an `image` is not built: remove one of the two".into());
         }

@@ -282,8 +282,13 @@ fn overdue(inputs: &Inputs<'_>, pod: Option<&Member>, timeout: Duration) -> Stri
     let probe = running.and_then(|pod| pod.spec.as_ref()?.containers.first()?.readiness_probe.clone());
     let cause = match probe.map(|probe| (probe.http_get, probe.tcp_socket)) {
         Some((Some(request), _)) => {
-            let failure = pod.and_then(|pod| probe_failure(inputs, pod)).map(|failure| format!(" ({failure})"));
-            format!(": {} did not respond with success{}", request.path.unwrap_or_default(), failure.unwrap_or_default())
+            let failure =
+                pod.and_then(|pod| probe_failure(inputs, pod)).map(|failure| format!(" ({failure})"));
+            format!(
+                ": {} did not respond with success{}",
+                request.path.unwrap_or_default(),
+                failure.unwrap_or_default()
+            )
         }
         Some((None, Some(_))) => {
             ": nothing listened on its port (a server must listen on 0.0.0.0, at PORT; --port changes that)"
@@ -298,7 +303,8 @@ fn overdue(inputs: &Inputs<'_>, pod: Option<&Member>, timeout: Duration) -> Stri
 fn probe_failure(inputs: &Inputs<'_>, pod: &Member) -> Option<String> {
     let prefix = format!("{}.", pod.entry.meta.name);
     let events = inputs.cache.entries_named(&resource_of::<Event>(), &inputs.name.namespace, &prefix);
-    let failures = events.filter_map(decoded::<Event>).filter(|event| event.reason.as_deref() == Some("Unhealthy"));
+    let failures =
+        events.filter_map(decoded::<Event>).filter(|event| event.reason.as_deref() == Some("Unhealthy"));
     let latest = failures.max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0))?;
     latest.message.as_deref().map(|message| inputs.redact(message))
 }

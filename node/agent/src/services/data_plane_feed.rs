@@ -17,8 +17,7 @@ use k8s_openapi::api::{
 };
 use kube::{Resource as _, runtime::watcher};
 use naru_application::{
-    http_server,
-    canary_share,
+    canary_share, http_server,
     names::{ApplicationName, Track},
 };
 use naru_model::{
@@ -574,7 +573,7 @@ fn slice_to_wire(slice: &EndpointSlice) -> Option<wire::EndpointSlice> {
         endpoints: endpoints.collect(),
         wakes_up: labels.contains_key(WAKES_UP) || requests.is_some_and(|value| value == http_server::HOLD),
         counts_requests: labels.contains_key(COUNTS_REQUESTS) || requests.is_some(),
-records_requests: requests.is_some(),
+        records_requests: requests.is_some(),
     })
 }
 

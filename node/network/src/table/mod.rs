@@ -252,7 +252,9 @@ impl Table {
                     let (slice_key, key) = (slice_key(&slice), slice.service.clone().unwrap_or_default());
                     self.detach_slice(&slice_key, &mut dirty);
                     self.slices.insert(slice_key.clone(), key.clone());
-for address in terminating_addresses(&slice) { *self.terminating.entry(address).or_default() += 1; }
+                    for address in terminating_addresses(&slice) {
+                        *self.terminating.entry(address).or_default() += 1;
+                    }
                     self.services.entry(key.clone()).or_default().slices.insert(slice_key, slice);
                     key
                 }

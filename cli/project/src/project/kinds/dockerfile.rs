@@ -61,7 +61,10 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     let ProjectFile { build, env, .. } = file.unwrap_or(&default);
     let usual = || FILE_NAMES.iter().map(|name| dir.join(name)).find(|path| path.is_file());
     let Some(manifest) = build.dockerfile.as_ref().map(|name| dir.join(name)).or_else(usual) else {
-        ensure!(!build.is_for_dockerfile(), "{KEYS}, and this project has none: add one, or remove them from {FILE_NAME}");
+        ensure!(
+            !build.is_for_dockerfile(),
+            "{KEYS}, and this project has none: add one, or remove them from {FILE_NAME}"
+        );
         return Ok(None);
     };
     ensure!(
@@ -71,7 +74,11 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     let text = fs::read(&manifest).with_context(|| format!("cannot read {}", manifest.display()))?;
     let declared = declared_args(&String::from_utf8_lossy(&text));
     let unset = declared.iter().filter(|name| env.contains_key(*name) && !build.args.contains_key(*name));
-    let warning = |name: &String| format!("the Dockerfile's ARG {name} does not get the value under [env]: add it under [build.args] in {FILE_NAME}");
+    let warning = |name: &String| {
+        format!(
+            "the Dockerfile's ARG {name} does not get the value under [env]: add it under [build.args] in {FILE_NAME}"
+        )
+    };
     Ok(Some(Box::new(Dockerfile {
         dir: dir.to_owned(),
         manifest,
@@ -86,7 +93,8 @@ fn arguments(dir: &Path, build: &Build) -> Vec<String> {
     let target = build.target.iter().map(|stage| format!("--target={stage}"));
     let values = build.args.iter().map(|(name, value)| format!("--build-arg={name}={value}"));
     // An absolute path cannot be taken for a flag or a URL.
-    let context = build.context.as_ref().map_or_else(|| ".".to_owned(), |path| dir.join(path).display().to_string());
+    let context =
+        build.context.as_ref().map_or_else(|| ".".to_owned(), |path| dir.join(path).display().to_string());
     target.chain(values).chain([context]).collect()
 }
 
@@ -134,8 +142,8 @@ impl Kind for Dockerfile {
     }
 
     fn warnings(&self) -> Vec<String> {
- self.warnings.clone()
- }
+        self.warnings.clone()
+    }
 
     fn set_architecture(&mut self, architecture: String) {
         self.architecture = architecture;
@@ -158,7 +166,8 @@ impl Dockerfile {
         if is_foreign {
             command.arg(format!("--platform=linux/{}", self.architecture));
         }
-        let built = process::run(&format!("{} build", builder.program()), command.args(&self.arguments)).await;
+        let built =
+            process::run(&format!("{} build", builder.program()), command.args(&self.arguments)).await;
         if is_foreign {
             return built.with_context(|| {
                 format!(
@@ -246,7 +255,9 @@ mod tests {
     fn build_settings_reach_the_builder_or_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("web.docker"), "FROM scratch\narg A=1 \\\n  B\nENV C=1").unwrap();
-        let file = |build: &str| ProjectFile::parse(&format!("env = {{ A = 1, B = 1, C = 1 }}\n[build]\n{build}")).unwrap();
+        let file = |build: &str| {
+            ProjectFile::parse(&format!("env = {{ A = 1, B = 1, C = 1 }}\n[build]\n{build}")).unwrap()
+        };
         let whole = file("dockerfile = 'web.docker'\ncontext = '..'\ntarget = 'web'\nargs.A = 2");
         assert_eq!(arguments(Path::new("/a"), &whole.build), ["--target=web", "--build-arg=A=2", "/a/.."]);
         let warnings = detect_chosen(dir.path(), Some(&whole)).unwrap().unwrap().warnings();

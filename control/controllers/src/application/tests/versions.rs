@@ -76,7 +76,11 @@ fn a_failed_health_check_is_reported_with_its_status() {
     }));
     fixture.cluster.add(event);
     fixture.wait(180);
-    assert!(fixture.ready().contains("/up did not respond with success (statuscode: 400)"), "{}", fixture.ready());
+    assert!(
+        fixture.ready().contains("/up did not respond with success (statuscode: 400)"),
+        "{}",
+        fixture.ready()
+    );
 }
 
 #[test]

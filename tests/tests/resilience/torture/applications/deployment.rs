@@ -106,7 +106,9 @@ impl Deployment {
         let nodes = self.nodes_of_applications().await.unwrap_or_default();
         // With two replicas each on three hosts, one host has both.
         let has_replica = |index: &usize| {
-            ["hello", "linux"].iter().all(|name| nodes.get(*name).is_some_and(|nodes| nodes.contains(&self.hosts[*index].name)))
+            ["hello", "linux"]
+                .iter()
+                .all(|name| nodes.get(*name).is_some_and(|nodes| nodes.contains(&self.hosts[*index].name)))
         };
         let harms_store = matches!(
             fault,
@@ -201,7 +203,8 @@ impl Deployment {
         }
         eventually("each request is counted", async || {
             let status = self.naru(&["status", "linux", "-o", "json"]).stdout;
-            let is_counted = serde_json::from_str::<Value>(&status).is_ok_and(|status| status[0]["requests"] == 3);
+            let is_counted =
+                serde_json::from_str::<Value>(&status).is_ok_and(|status| status[0]["requests"] == 3);
             if is_counted { Ok(()) } else { Err(status) }
         })
         .await;

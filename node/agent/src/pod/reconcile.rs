@@ -93,6 +93,14 @@ impl Termination {
     /// The grace period of an evicted pod, and of a tenant's pod that has left the API, whatever their specs say.
     pub const FORCED_GRACE_SECONDS: i64 = 1;
 
+    /// Whether the node stops a server that waits for its clients. Such a pod is not being deleted, so only a status
+    /// that is not ready takes it out of its Services.
+    pub fn drains(&self, pod: &PodView) -> bool {
+        let annotations = pod.pod().metadata.annotations.as_ref();
+        matches!(self.cause, Cause::Evicted | Cause::NodeShutdown)
+            && annotations.is_some_and(|all| all.contains_key(naru_model::pod::DRAIN_PORT))
+    }
+
     /// Applies a shorter grace period from `now` on. The deadline never moves to a later time.
     pub fn shorten(&mut self, grace_seconds: i64, now: Timestamp) {
         if grace_seconds < self.grace_seconds {

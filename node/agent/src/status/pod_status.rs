@@ -574,6 +574,9 @@ impl Draft<'_> {
         if !containers_ready.holds {
             return containers_ready.clone();
         }
+        if self.memory.termination.as_ref().is_some_and(|termination| termination.drains(self.pod)) {
+            return ConditionValue::no("Draining", "the node is stopping the pod".to_owned());
+        }
         let gates = self.pod.spec().readiness_gates.iter().flatten();
         // Readiness gates are other writers' conditions, so read them from the API's status, not from our last report.
         let said = self.pod.status().and_then(|status| status.conditions.as_deref()).unwrap_or_default();

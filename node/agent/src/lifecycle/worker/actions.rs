@@ -167,7 +167,9 @@ impl Worker {
                 }
             }
         }
-        if is_first && self.pod.is_being_deleted() {
+        let drains =
+            self.memory.termination.as_ref().is_some_and(|termination| termination.drains(&self.pod));
+        if is_first && (self.pod.is_being_deleted() || drains) {
             // The containers have at least half of the grace period.
             let limit = DRAIN_LIMIT.min(grace / 2);
             let _ = tokio::time::timeout(limit, self.context.network.draining.wait(&self.pod.identity)).await;

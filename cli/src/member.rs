@@ -110,19 +110,6 @@ pub fn spare_voters<'a>(members: impl IntoIterator<Item = &'a MemberStatus>) -> 
     working.count().checked_sub(voters.len() / 2 + 1)
 }
 
-/// Warns of each server with a fault. Prints nothing for a user who may not list the members.
-pub async fn warn_of_problems(client: &kube::Client) {
-    for warning in list(client).await.iter().flatten().flat_map(problems) {
-        eprintln!("naru: warning: {}", output::printable(&warning, &[]));
-    }
-}
-
-/// A sentence for each fault of a member.
-pub fn problems(MemberStatus { name, is_reachable, problems, .. }: &MemberStatus) -> Vec<String> {
-    let silence = (!is_reachable).then(|| format!("the server {name} does not respond"));
-    problems.iter().map(|problem| format!("the server {name} {problem}")).chain(silence).collect()
-}
-
 pub async fn list(client: &kube::Client) -> anyhow::Result<Vec<MemberStatus>> {
     Ok(client.request::<Members>(Request::get(PATH).body(Vec::new())?).await?.items)
 }

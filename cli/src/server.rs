@@ -300,12 +300,19 @@ impl Member {
             node_monitor_grace_period: nodes.grace,
         };
         let plane = ControlPlane::start(plane_settings).await?;
-        if let Err(error) = entrance::apply(&api.entrance, &plane).await {
+        if let Err(error) = apply_shared_settings(&api, &plane).await {
             plane.shutdown().await;
             return Err(error);
         }
         Ok(Self { plane, kubeconfig, claim })
     }
+}
+
+/// Stores the flags that the cluster keeps for all members.
+async fn apply_shared_settings(api: &ApiArgs, plane: &ControlPlane) -> anyhow::Result<()> {
+    entrance::apply(&api.entrance, plane).await?;
+    let Some(url) = &api.alert_webhook else { return Ok(()) };
+    plane.set_alert_webhook(url).await.context("cannot apply --alert-webhook")
 }
 
 fn cluster_settings(block: Block) -> anyhow::Result<ClusterSettings> {

@@ -38,6 +38,7 @@ mod set_up;
 mod shared_cluster;
 mod wait;
 pub mod walkthrough;
+pub mod webhook;
 
 pub use clients::Clients;
 pub use cluster::{ANY_DISK, Cluster, Options, signal};

@@ -1,15 +1,12 @@
-//! Reads from an Application how far the cluster is with a command's write, and puts a failure into words.
+//! Reads from an Application how far the cluster is with a command's write.
 
-use k8s_openapi::{
-    api::{apps::v1::Deployment, core::v1::Pod},
-    apimachinery::pkg::apis::meta::v1::Condition,
-};
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{
-    Application, VersionRecord,
-    conditions::{FINAL_REASONS, READY, STOPPED, VERSION_FAILED},
-    names::ApplicationName,
+    Application,
+    conditions::{READY, STOPPED},
     secrets,
 };
+pub use naru_health::rollout::{condition, describe_failure, failed_version, failure, is_rolled_out};
 use naru_model::Object as _;
 
 /// The writes whose outcome a command waits for.
@@ -58,50 +55,11 @@ pub fn is_observed(application: &Application) -> bool {
     observed.is_some() && observed >= application.metadata.generation
 }
 
-/// Whether all of the Deployment's pods are of its current template, and available.
-pub fn is_rolled_out(deployment: &Deployment) -> bool {
-    deployment.status.as_ref().is_some_and(|status| {
-        let counts = [status.replicas, status.updated_replicas, status.available_replicas];
-        status.observed_generation >= deployment.metadata.generation
-            && counts.iter().all(|count| count.unwrap_or(0) == deployment.spec.replicas.unwrap_or(1))
-    })
-}
-
 /// Whether the pod runs, and was made for other secrets than the application's Deployments have now.
 pub fn runs_with_old_secrets(pod: &Pod, deployments: &[Deployment]) -> bool {
     let hash = pod.metadata.annotations.as_ref().and_then(|all| all.get(secrets::HASH)).map(String::as_str);
     naru_model::pod::phase(pod) == "Running"
         && deployments.iter().any(|deployment| secrets::hash_in(&deployment.spec.template) != hash)
-}
-
-pub fn condition<'a>(application: &'a Application, type_: &str) -> Option<&'a Condition> {
-    application.status.as_ref()?.condition(type_)
-}
-
-/// The condition `Ready`, if waiting will not make it true.
-pub fn failure(application: &Application) -> Option<&Condition> {
-    let is_final = |ready: &&Condition| FINAL_REASONS.contains(&ready.reason.as_str());
-    condition(application, READY).filter(|ready| ready.status != "True").filter(is_final)
-}
-
-/// The record of the spec's version, if that has failed.
-pub fn failed_version(application: &Application) -> Option<&VersionRecord> {
-    failure(application).filter(|ready| ready.reason == VERSION_FAILED)?;
-    let status = application.status.as_ref()?;
-    status.record(status.desired_version?)
-}
-
-/// The [`failure`] as one sentence. For a failed version, that has the reason, the version that serves, and the next step.
-pub fn describe_failure(name: &ApplicationName, application: &Application) -> Option<String> {
-    let message = failure(application)?.message.trim_end_matches('.').to_owned();
-    let Some(status) = application.status.as_ref().filter(|_| failed_version(application).is_some()) else {
-        return Some(message);
-    };
-    let other_way = match status.version {
-        Some(_) => "withdraw the failed one with `naru rollback",
-        None => "run `naru delete",
-    };
-    Some(format!("{message}: deploy a fix, or {other_way} {}`", name.arguments()))
 }
 
 /// A resource version as a number. In Naru, they are the store's revisions.
@@ -111,6 +69,7 @@ pub fn revision(resource_version: Option<&str>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use naru_application::names::ApplicationName;
     use serde_json::{Value, json};
 
     use super::*;

@@ -163,6 +163,16 @@ pub struct ApiArgs {
     pub snapshots: SnapshotArgs,
     #[command(flatten, next_help_heading = "Domain and HTTPS")]
     pub entrance: EntranceArgs,
+    /// A URL that is told, in Alertmanager's webhook format, when something fails and when it is well again. The cluster keeps
+    /// it for all members and later starts; an empty value removes it.
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "NARU_ALERT_WEBHOOK",
+        hide_env_values = true,
+        help_heading = "Alerts"
+    )]
+    pub alert_webhook: Option<naru_plane::WebhookUrl>,
 }
 
 /// Scheduled snapshots.

@@ -72,6 +72,12 @@ pub struct DeleteArgs {
 #[derive(Debug, Args)]
 #[command(mut_arg("app", |app| app.help("The application [default: all of the namespace]")))]
 pub struct StatusArgs {
+    /// Show the applications of all namespaces, and the hosts.
+    #[arg(short = 'A', long, conflicts_with_all = ["name", "app", "namespace", "environment"])]
+    pub all_namespaces: bool,
+    /// Exit with 1 if one of these applications has a problem; with -A, also a host, a backup or the alert webhook.
+    #[arg(long)]
+    pub check: bool,
     /// The output format.
     #[arg(short, long, value_name = "FORMAT", value_enum, default_value = "table")]
     pub output: OutputFormat,

@@ -82,8 +82,8 @@ pub fn flags_of(line: impl IntoIterator<Item = OsString>) -> BTreeMap<String, St
         let values: Vec<_> = values.map(OsStr::to_string_lossy).collect();
         Some((argument.get_long()?.to_owned(), values.join(",")))
     };
-    // Permission to read flags must not reveal the join token.
-    arguments.filter(|argument| argument.get_id() != "token").filter_map(value).collect()
+    // Permission to read flags must not reveal secrets, such as the join token.
+    arguments.filter(|argument| !argument.is_hide_env_values_set()).filter_map(value).collect()
 }
 
 /// The version that `naru --version` prints.

@@ -1,5 +1,6 @@
 //! `naru doctor`: checks whether this host suits a cluster, and says what to do where it does not. Changes nothing.
 
+mod alerts; // The webhook of a running cluster.
 mod finding; // The result of one check.
 mod host; // The data directory, limits, seccomp and the clock.
 mod linux; // What Linux containers need.
@@ -26,6 +27,9 @@ pub async fn run(args: DoctorArgs) -> anyhow::Result<()> {
     findings.extend(host::limits());
     findings.push(host::seccomp());
     findings.push(host::clock().await);
+    if is_running {
+        findings.push(alerts::check(&data_dir).await);
+    }
     match args.output {
         OutputFormat::Table => output::say(table(&findings))?,
         OutputFormat::Json => output::say(format_args!("{:#}", json!(findings)))?,

@@ -56,7 +56,11 @@ fn quorum_reason(staying: &[MemberStatus]) -> Option<String> {
         return Some("it is the only server with a vote: let a third server join first".into());
     }
     member::spare_voters(staying).is_none().then(|| {
-        let problems: Vec<_> = staying.iter().flat_map(member::problems).collect();
+        let problems: Vec<_> = staying
+            .iter()
+            .flat_map(|server| naru_health::member_findings(server).problems)
+            .map(|problem| problem.reason)
+            .collect();
         format!(
             "the other servers would have no majority with intact data, because {}",
             problems.join(", and ")

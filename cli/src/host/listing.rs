@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, PersistentVolume};
 use kube::{Api, Client, api::ListParams};
+use naru_health::{member_findings, node_findings};
 use naru_model::{Object as _, pod::is_node_ready};
 use naru_store::MemberStatus;
 use serde_json::{Value, json};
@@ -26,23 +27,11 @@ pub struct Host {
 impl Host {
     /// A sentence for each fault.
     pub fn problems(&self) -> Vec<String> {
-        let name = &self.name;
-        let describe = |condition: &NodeCondition| {
-            let fault = match (condition.type_.as_str(), condition.status.as_str()) {
-                ("Ready", "Unknown") => return Some(format!("the node {name} does not respond")),
-                ("Ready", "False") => {
-                    format!("is not ready: {}", condition.message.as_deref().unwrap_or("-"))
-                }
-                ("DiskPressure", "True") => "is short of disk space".into(),
-                ("MemoryPressure", "True") => "is short of memory".into(),
-                ("PIDPressure", "True") => "is short of process ids".into(),
-                _ => return None,
-            };
-            Some(format!("the node {name} {fault}"))
-        };
-        let problems =
-            self.conditions().filter_map(describe).chain(self.member.iter().flat_map(member::problems));
-        problems.map(|problem| output::printable(&problem, &[])).collect()
+        let findings = self.node.iter().map(node_findings).chain(self.member.iter().map(member_findings));
+        findings
+            .flat_map(|found| found.problems)
+            .map(|problem| output::printable(&problem.reason, &[]))
+            .collect()
     }
 
     pub fn to_json(&self) -> Value {
@@ -58,10 +47,6 @@ impl Host {
 
     pub(super) fn takes_pods(&self) -> bool {
         self.node.as_ref().is_some_and(|node| is_node_ready(node) && !is_cordoned(node))
-    }
-
-    fn conditions(&self) -> impl Iterator<Item = &NodeCondition> {
-        self.node.iter().flat_map(conditions)
     }
 
     fn address(&self) -> Option<String> {

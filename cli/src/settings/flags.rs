@@ -14,8 +14,15 @@ pub const COMMANDS: [&str; 3] = ["up", "server", "node"];
 /// Flags that count for one start.
 const ONE_TIME: [&str; 6] = ["data-dir", "detach", "filename", "force-new-cluster", "in-background", "token"];
 /// Flags whose values the cluster keeps for all members. In their files, they could disagree.
-const OF_CLUSTER: [&str; 6] =
-    ["acme-directory", "acme-email", "domain", "exclusive-hosts", "floating-address", "load-balancer"];
+const OF_CLUSTER: [&str; 7] = [
+    "acme-directory",
+    "acme-email",
+    "alert-webhook",
+    "domain",
+    "exclusive-hosts",
+    "floating-address",
+    "load-balancer",
+];
 /// Flags that a command needs only at its first start. Their keys are left to the other command that shares the file.
 const FIRST_START: [(&str, &str); 2] = [("server", "join"), ("node", "name")];
 

@@ -1,16 +1,11 @@
-//! Scheduled snapshots: a server's flags for them, and the warnings of `naru status`.
+//! A server's flags for scheduled snapshots.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, api::GetParams};
-use naru_plane::{BucketStatus, SnapshotDestination, SnapshotSchedule};
+use naru_plane::{SnapshotDestination, SnapshotSchedule};
 
 use super::source;
-use crate::{args::SnapshotArgs, output};
-
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::args::SnapshotArgs;
 
 /// The schedule of the flags; `None` without one. Reads the key and the credentials, but sends no request: a bucket that is
 /// down must not keep a server from starting.
@@ -25,17 +20,4 @@ pub fn schedule(args: &SnapshotArgs, data_dir: &Path) -> anyhow::Result<Option<S
         }
     };
     Ok(Some(SnapshotSchedule { interval, retention: args.retention.get(), destination }))
-}
-
-/// Warns if snapshots do not reach their bucket, or soon may not. Says nothing to users who may not read their status.
-pub async fn warn_of_problems(client: &kube::Client) {
-    let (maps, any) =
-        (Api::<ConfigMap>::namespaced(client.clone(), BucketStatus::NAMESPACE), GetParams::any());
-    let Ok(Ok(map)) = tokio::time::timeout(STATUS_TIMEOUT, maps.get_with(BucketStatus::NAME, &any)).await
-    else {
-        return;
-    };
-    for problem in BucketStatus::of(&map).problems(Timestamp::now()) {
-        eprintln!("naru: warning: {}", output::printable(&problem, &[]));
-    }
 }

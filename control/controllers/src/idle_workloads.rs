@@ -29,6 +29,7 @@ use naru_apimachinery::{
     other_servers::{TrafficReports, WantedServices},
     pod_traffic::TrafficCounts,
 };
+use naru_application::names::ApplicationName;
 use naru_model::{
     Object as _, duration,
     pod::{is_node_ready, node_name},
@@ -365,6 +366,12 @@ impl IdleWorkloads {
         if !rest.is_zero() {
             return Rest::Lasts(rest);
         }
+        // An application that cannot start would look healthy once it is asleep, and nothing would show its recovery.
+        if ApplicationName::in_labels(&sleeper.pod_labels).is_some()
+            && !pods.iter().any(|pod| pod.brief.is_ready)
+        {
+            return Rest::Lasts(timeout.min(RETRY));
+        }
         let uses_host_network =
             |pod: &Member| pod.pod().and_then(|pod| pod.spec.as_ref()?.host_network) == Some(true);
         if pods.iter().any(uses_host_network) {
@@ -476,6 +483,26 @@ mod tests {
         assert_eq!(reconcile(&mut cluster), (Some(1), Some(Duration::from_secs(30))));
         cluster.advance(30);
         assert_eq!(reconcile(&mut cluster), (Some(0), None));
+    }
+
+    #[test]
+    fn an_application_sleeps_only_once_it_has_started() {
+        let mut cluster = cluster_with_web("30s");
+        let mut labels = ApplicationName::new("default", "web").unwrap().labels();
+        labels.insert("app".into(), "web".into());
+        cluster.edit::<Pod>("default", "web-1", |pod| pod.metadata.labels = Some(labels.clone()));
+        cluster.edit::<Deployment>("default", "web", |web| {
+            web.spec.template.metadata.get_or_insert_default().labels = Some(labels);
+        });
+        cluster.advance(60);
+        let controller = controller(Arc::new(Amber(Mutex::new((cluster.now, 60)))));
+        for (is_ready, replicas) in [(false, 1), (true, 0)] {
+            cluster.set_ready("default", "web-1", is_ready);
+            for _ in 0..3 {
+                cluster.reconcile(&controller, &key_of::<Deployment>("default", "web"));
+            }
+            assert_eq!(cluster.get::<Deployment>("default", "web").spec.replicas, Some(replicas));
+        }
     }
 
     #[test]

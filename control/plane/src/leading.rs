@@ -15,6 +15,7 @@ use naru_tasks::Supervisor;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    alerts::LeaderAlerts,
     bootstrap::{self, CaCerts},
     member_events,
     metrics::LeaderMetrics,
@@ -23,6 +24,7 @@ use super::{
 /// The tasks that run only on the leader. Their writes fail once another member leads, so they are never active on two
 /// members at once.
 pub(super) struct Duties {
+    pub alerts: Arc<LeaderAlerts>,
     pub registry: Registry,
     pub key_value: KeyValue,
     pub data: Data,
@@ -64,6 +66,8 @@ impl Duties {
         let (store, recorder) =
             (client.store().clone(), Recorder::new(client.clone(), "control-plane", section));
         section.keep_endless("lost members", move || member_events::report(store.clone(), recorder.clone()));
+        let (alerts, reporter) = (self.alerts.clone(), client.clone());
+        section.keep_endless("alerts", move || alerts.clone().run(reporter.clone()));
         let (key_value, reporter) = (self.key_value.clone(), client.clone());
         section.keep_endless("key-value usage", move || key_value.clone().report_usage(reporter.clone()));
         let (data, reporter) = (self.data.clone(), client.clone());

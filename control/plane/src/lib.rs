@@ -2,6 +2,7 @@
 //!
 //! The first start and a restart take the same path: open what exists, create what is missing, serve.
 
+mod alerts; // The webhook for failures.
 mod bootstrap;
 mod built_in_images; // The programs of controllers.
 mod certificates; // Renews the control plane's certificates.
@@ -59,6 +60,7 @@ use naru_store::{EncryptionConfigError, Encryptor, MemberSettings, Store, StoreE
 use naru_tasks::Supervisor;
 use tokio::net::TcpListener;
 
+pub use alerts::{ClusterObjects, InvalidWebhookUrl, WebhookUrl};
 use image_copies::OtherMembers;
 use members::{
     DATA_FORWARDING_PROTOCOL, DATA_MEMBER_PROTOCOL, KEY_VALUE_MEMBER_PROTOCOL, MemberTransport,
@@ -67,7 +69,7 @@ use members::{
 use metrics::MemberCollector;
 pub use naru_controllers::DefaultGatewayPort;
 use snapshots::ScheduledSnapshots;
-pub use snapshots::{BucketStatus, SnapshotDestination, SnapshotSchedule};
+pub use snapshots::{SnapshotDestination, SnapshotSchedule};
 
 /// The marker file in the data directory that records that there has been another member.
 const HAS_OTHERS: &str = "has-others";
@@ -268,6 +270,11 @@ impl ControlPlane {
         supervisor.keep_endless("record of other members", move || {
             record_others(marker_store.clone(), marker.clone())
         });
+        // Started before the wait for a majority, whose absence it reports.
+        let (member, name, dir) = (store.clone(), settings.name.clone(), settings.data_dir.clone());
+        supervisor.keep_endless("alert without a leader", move || {
+            alerts::report_missing_leader(member.clone(), name.clone(), dir.clone(), url(own))
+        });
         tokio::try_join!(announce(&store, own), catch_up_unless_dismissed(&store))?;
         key_value.start(&supervisor).await?;
         data.start(&supervisor).await?;
@@ -367,9 +374,15 @@ impl ControlPlane {
         data.start_dispatcher(&supervisor, Arc::new(state.consumers()), client.clone(), queue_metrics);
         let state = Arc::new(state);
         server.open(state.clone());
-        if let Some(snapshots) = snapshots {
-            snapshots.start(state, client.clone(), &supervisor);
-        }
+        let checks = Arc::new(alerts::MemberChecks {
+            name: settings.name.clone(),
+            dirs: std::iter::once(&settings.data_dir).chain(&settings.data_store_dir).cloned().collect(),
+            pki: pki.clone(),
+            snapshots: snapshots.map(|snapshots| snapshots.start(state.clone(), client.clone(), &supervisor)),
+        });
+        let alerts = Arc::new(alerts::LeaderAlerts { state, member: checks.clone(), own_url: url(own) });
+        let reporter = client.clone();
+        supervisor.keep_endless("problems of this member", move || checks.clone().publish(reporter.clone()));
         let figures = usages.clone();
         supervisor.keep("resource metrics", move |shutdown| figures.clone().run(shutdown));
         let upkeep = client.clone();
@@ -420,6 +433,7 @@ impl ControlPlane {
             queue_metrics: leader_metrics.queues.clone(),
         };
         let duties = Arc::new(leading::Duties {
+            alerts,
             registry,
             key_value,
             data,
@@ -471,6 +485,11 @@ impl ControlPlane {
     /// Sets annotations of Naru's IngressClass, and keeps the others. An empty value removes one.
     pub async fn annotate_ingress_class(&self, values: &[(&str, String)]) -> Result<(), ApiError> {
         bootstrap::annotate_ingress_class(&self.client, values).await
+    }
+
+    /// Sets or removes the webhook that gets the cluster's alerts.
+    pub async fn set_alert_webhook(&self, url: &WebhookUrl) -> Result<(), ApiError> {
+        alerts::set_webhook(&self.client, url).await
     }
 
     /// The cluster's domain and its settings for HTTPS.

@@ -1,5 +1,6 @@
 //! Applications that were built with the SDKs of Spin and wasmCloud, and the capabilities that they use.
 
+mod alerts;
 mod assets;
 mod blobs;
 mod brokers;

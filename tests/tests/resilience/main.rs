@@ -1,5 +1,6 @@
 //! Clusters of several processes and hosts, under crashes and partitions.
 
+mod alerts;
 mod churn;
 mod damage;
 mod failing_tasks;

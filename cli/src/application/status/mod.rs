@@ -1,77 +1,87 @@
-//! `naru status`: the applications of a namespace, with their state and recent traffic.
+//! `naru status`: the applications of a namespace or of the cluster, with their state and recent traffic.
+//!
+//! Not here: the judgement, which the alerts share (`naru-health`).
 
-mod claim; // Data that is not replicated. Pure.
 mod data; // One application's data and queues.
-mod objects; // Reads the namespace.
-mod rows; // The state of each version. Pure.
+mod objects; // Reads namespaces.
+mod report;
 mod tasks;
-mod traffic; // Requests, errors and latency. Pure.
-mod warnings; // Failed calls to databases and brokers. Pure.
 
-use kube::api::ListParams;
 use naru_application::names::ApplicationName;
-use naru_model::{Object as _, StoreOutage, telemetry::LIST_SECONDS};
+use naru_health::{Problem, TrackStatus};
+use naru_model::{Object as _, telemetry::LIST_SECONDS};
+use serde_json::json;
 
-use self::{objects::NamespaceObjects, rows::TrackStatus};
+use self::report::StatusReport;
 use super::api::{self, not_found};
 use crate::{
     args::{OutputFormat, StatusArgs},
+    cluster::Cluster,
+    host::{self, Host},
     output,
 };
 
 pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     let target = args.target.flags();
     let (cluster, namespace) = api::connect(&target.cluster).await?;
-    let mut has_leader = true;
-    let objects = match NamespaceObjects::read(&cluster.client, &namespace, ListParams::default()).await {
-        Err(error) if has_no_leader(&error) => {
-            eprintln!(
-                "naru: warning: the control plane has no leader, because a majority of its members is missing, or this \
-                 server cannot follow it (see `naru member ls`); running and idle applications go on serving, but nothing \
-                 can change here, and this is the last known state"
-            );
-            has_leader = false;
-            NamespaceObjects::read(&cluster.client, &namespace, ListParams::default().match_any()).await?
-        }
-        objects => objects?,
-    };
-    crate::member::warn_of_problems(&cluster.client).await;
-    let mut rows = rows::rows(&objects);
+    let scope = (!args.all_namespaces).then_some(namespace.as_str());
+    let report = StatusReport::read(&cluster.client, scope, target.app.as_deref()).await?;
+    for warning in &report.warnings {
+        eprintln!("naru: warning: {}", output::printable(warning, &[]));
+    }
     let chosen = target.app.map(|name| ApplicationName { namespace: namespace.clone(), name });
-    if let Some(chosen) = &chosen {
-        rows.retain(|row| row.name == chosen.name);
-        if rows.is_empty() {
-            return Err(not_found(chosen));
+    if let Some(chosen) = chosen.as_ref().filter(|_| report.rows.is_empty()) {
+        return Err(not_found(chosen));
+    }
+    let hosts = if args.all_namespaces { Some(host::list(&cluster.client).await?) } else { None };
+    match (args.output, hosts) {
+        (OutputFormat::Json, None) => output::say(serde_json::to_string_pretty(&report.rows)?)?,
+        (OutputFormat::Json, Some(hosts)) => {
+            let hosts: Vec<_> = hosts.iter().map(Host::to_json).collect();
+            let status =
+                json!({ "applications": report.rows, "hosts": hosts, "problems": report.failures() });
+            output::say(format_args!("{status:#}"))?;
+        }
+        (OutputFormat::Table, hosts) => {
+            print_applications(&cluster, &report, scope, chosen).await?;
+            if let Some(hosts) = hosts {
+                output::say(format_args!("\n{}\n{}", host::table(&hosts), host::tolerance(&hosts)))?;
+            }
         }
     }
-    for node in &objects.telemetry.unreachable_nodes {
-        eprintln!(
-            "naru: warning: the node {node} does not respond, so its pods and requests are not counted"
-        );
-    }
-    crate::snapshot::warn_of_problems(&cluster.client).await;
-    if let OutputFormat::Json = args.output {
-        return output::say(serde_json::to_string_pretty(&rows)?);
-    }
-    let server = &cluster.config.cluster_url;
+    if args.check { report.check() } else { Ok(()) }
+}
+
+async fn print_applications(
+    cluster: &Cluster,
+    report: &StatusReport,
+    namespace: Option<&str>,
+    chosen: Option<ApplicationName>,
+) -> anyhow::Result<()> {
+    let (rows, server) = (&report.rows, &cluster.config.cluster_url);
     if rows.is_empty() {
-        return output::say(format_args!(
-            "the cluster at {} runs, and its namespace {namespace} has no applications: add one with `naru deploy`",
+        let subject = namespace.map(|namespace| format!("its namespace {namespace} ")).unwrap_or_default();
+        output::say(format_args!(
+            "the cluster at {} runs, and {subject}has no applications: add one with `naru deploy`",
             server.to_string().trim_end_matches('/')
-        ));
+        ))?;
+    } else {
+        let requests = format!("REQUESTS/{}M", LIST_SECONDS / 60);
+        let header =
+            ["NAME", "STATE", "PODS", "TRAFFIC", "VERSION", "RESTARTS", &requests, "ERRORS", "P95", "URL"];
+        output::say(output::table(header, rows.iter().map(|row| cells(report, row))))?;
     }
-    let requests = format!("REQUESTS/{}M", LIST_SECONDS / 60);
-    let header = ["NAME", "STATE", "PODS", "TRAFFIC", "VERSION", &requests, "ERRORS", "P95", "URL"];
-    output::say(output::table(header, rows.iter().map(cells)))?;
-    rows.iter().flat_map(notes).try_for_each(|note| output::say(output::printable(&note, &[])))?;
-    if let Some(chosen) = chosen.filter(|_| has_leader) {
-        let application = objects.applications.iter().find(|application| application.name() == chosen.name);
-        let mut lines = tasks::lines(&api::ApplicationApi::new(&cluster, chosen.clone())).await;
-        lines.extend(data::lines(&cluster.client, &chosen, application).await);
-        for line in lines {
-            output::say(output::printable(&format!("{}: {line}", chosen.name), &[]))?;
-        }
+    let mut lines: Vec<_> = rows.iter().flat_map(|row| notes(report, row)).collect();
+    let is_unlisted = |name: Option<&String>| rows.iter().all(|row| name != Some(&row.name));
+    let others = report.problems.iter().filter(|problem| is_unlisted(problem.id.application.as_ref()));
+    lines.extend(others.map(ToString::to_string));
+    if let Some(chosen) = chosen.filter(|_| report.has_leader) {
+        let application = report.applications.iter().find(|application| application.name() == chosen.name);
+        let mut details = tasks::lines(&api::ApplicationApi::new(cluster, chosen.clone())).await;
+        details.extend(data::lines(&cluster.client, &chosen, application).await);
+        lines.extend(details.iter().map(|line| format!("{}: {line}", chosen.name)));
     }
+    lines.iter().try_for_each(|line| output::say(output::printable(line, &[])))?;
     let local_url = rows.iter().filter_map(|row| row.url.as_deref()).find(|url| url.contains(".localhost"));
     if let Some(url) = local_url
         && api::is_out_of_reach(url, server).await
@@ -81,25 +91,21 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn has_no_leader(error: &anyhow::Error) -> bool {
-    let Some(kube::Error::Api(status)) = error.downcast_ref::<kube::Error>() else { return false };
-    let mut causes = status.details.iter().flat_map(|details| &details.causes);
-    causes.any(|cause| cause.reason == StoreOutage::NoLeader.reason())
+fn title(report: &StatusReport, row: &TrackStatus) -> String {
+    let prefix = if report.is_cluster_wide { format!("{}/", row.namespace) } else { String::new() };
+    format!("{prefix}{}{}", row.name, if row.is_canary() { " (canary)" } else { "" })
 }
 
-fn title(row: &TrackStatus) -> String {
-    if row.is_canary() { format!("{} (canary)", row.name) } else { row.name.clone() }
-}
-
-fn cells(row: &TrackStatus) -> [String; 9] {
+fn cells(report: &StatusReport, row: &TrackStatus) -> [String; 10] {
     let latency =
         |seconds: f64| if seconds < 1.0 { format!("{}ms", seconds * 1000.0) } else { format!("{seconds}s") };
     [
-        title(row),
+        title(report, row),
         row.state.into(),
         format!("{}/{}", row.ready_replicas, row.replicas),
         format!("{}%", row.traffic_percent),
         row.version.map_or("-".into(), |version| version.to_string()),
+        row.restarts.to_string(),
         row.requests.to_string(),
         row.errors.to_string(),
         row.p95_seconds.map_or("-".into(), latency),
@@ -108,10 +114,23 @@ fn cells(row: &TrackStatus) -> [String; 9] {
 }
 
 /// The lines below the table.
-fn notes(row: &TrackStatus) -> Vec<String> {
-    let problems = row.problem.iter().chain(&row.rollout_problem).chain(&row.certificate_problem);
+fn notes(report: &StatusReport, row: &TrackStatus) -> Vec<String> {
+    // A canary's problem is one of its application's.
+    let problems = row
+        .problem
+        .iter()
+        .filter(|_| !row.is_canary())
+        .chain(&row.rollout_problem)
+        .chain(&row.certificate_problem);
     let plural = if row.websockets == 1 { "" } else { "s" };
     let websockets = (row.websockets > 0).then(|| format!("{} open WebSocket{plural}", row.websockets));
     let notes = problems.chain(&row.warnings).chain(&row.data_notes).chain(&websockets);
-    notes.map(|note| format!("{}: {note}", title(row))).collect()
+    // The problems of queues, for example, are in no row.
+    let further = report.problems.iter().filter(|Problem { id, reason }| {
+        (id.namespace.as_ref(), id.application.as_ref()) == (Some(&row.namespace), Some(&row.name))
+            && !row.is_canary()
+            && notes.clone().all(|note| note != reason)
+    });
+    let notes = notes.clone().chain(further.map(|problem| &problem.reason));
+    notes.map(|note| format!("{}: {note}", title(report, row))).collect()
 }

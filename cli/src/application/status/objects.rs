@@ -1,63 +1,79 @@
-//! Reads the applications of a namespace, with their objects and traffic.
+//! Reads the applications of one namespace or of all, with their objects and traffic.
+
+use std::collections::BTreeMap;
 
 use anyhow::Context as _;
 use http::Request;
-use k8s_openapi::{
-    api::{
-        apps::v1::Deployment,
-        core::v1::{ConfigMap, Event, PersistentVolumeClaim, Pod},
-    },
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, api::ListParams};
-use naru_application::{Application, names::MANAGED};
+use naru_application::names::MANAGED;
+use naru_health::{NamespaceObjects, WorkloadList};
 use naru_model::telemetry::{GROUP, VERSION};
 
-use super::traffic::WorkloadList;
 use crate::application::api::Kind;
 
-/// The objects of all applications in a namespace.
-#[derive(Default)]
-pub struct NamespaceObjects {
-    pub applications: Vec<Application>,
-    pub deployments: Vec<Deployment>,
-    pub pods: Vec<Pod>,
-    pub claims: Vec<PersistentVolumeClaim>,
-    pub config_maps: Vec<ObjectMeta>,
-    pub telemetry: WorkloadList,
-    /// The warning events of all pods, and the time at which they were read.
-    pub warnings: Vec<Event>,
-    pub read_at: jiff::Timestamp,
+/// Sorts listed objects into their namespaces.
+struct NamespaceReader<'a> {
+    client: &'a Client,
+    namespace: Option<&'a str>,
+    found: BTreeMap<String, NamespaceObjects>,
 }
 
-impl NamespaceObjects {
-    /// Repeats no request, so that the caller can fall back on stale reads at once.
-    pub async fn read(client: &Client, namespace: &str, params: ListParams) -> anyhow::Result<Self> {
-        let applications = list(client, namespace, &params).await?;
-        // The state does not depend on events, which a user may lack the right to read.
-        let warnings =
-            list(client, namespace, &params.clone().fields("type=Warning")).await.unwrap_or_default();
-        let params = &params.labels(MANAGED);
-        let claims = list::<PersistentVolumeClaim>(client, namespace, params).await?;
-        let config_maps = list::<ConfigMap>(client, namespace, params).await?;
-        let url = format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/workloads");
-        let telemetry = client.request(Request::get(url).body(Vec::new())?).await;
-        Ok(Self {
-            applications,
-            warnings,
-            read_at: jiff::Timestamp::now(),
-            deployments: list(client, namespace, params).await?,
-            pods: list(client, namespace, params).await?,
-            claims,
-            config_maps: config_maps.into_iter().map(|map| map.metadata).collect(),
-            telemetry: telemetry.context("cannot read the traffic of the applications")?,
-        })
+/// The objects of each namespace, and the nodes that did not report their traffic. Repeats no request, so that the caller can
+/// fall back on stale reads at once.
+pub async fn read(
+    client: &Client,
+    namespace: Option<&str>,
+    params: ListParams,
+) -> anyhow::Result<(Vec<NamespaceObjects>, Vec<String>)> {
+    let mut reader = NamespaceReader { client, namespace, found: BTreeMap::new() };
+    reader.list(&params, |objects, one| objects.applications.push(one)).await?;
+    reader.list(&params, |objects, one| objects.queues.push(one)).await?;
+    // The state does not depend on events, which a user may lack the right to read.
+    let _ =
+        reader.list(&params.clone().fields("type=Warning"), |objects, one| objects.warnings.push(one)).await;
+    let params = &params.labels(MANAGED);
+    reader.list(params, |objects, one| objects.claims.push(one)).await?;
+    reader.list(params, |objects, one: ConfigMap| objects.config_maps.push(one.metadata)).await?;
+    let scope = namespace.map(|namespace| format!("namespaces/{namespace}/")).unwrap_or_default();
+    let request = Request::get(format!("/apis/{GROUP}/{VERSION}/{scope}workloads")).body(Vec::new())?;
+    let telemetry: WorkloadList =
+        client.request(request).await.context("cannot read the traffic of the applications")?;
+    reader.list(params, |objects, one| objects.deployments.push(one)).await?;
+    reader.list(params, |objects, one| objects.pods.push(one)).await?;
+    for traffic in telemetry.items {
+        reader
+            .found
+            .entry(traffic.metadata.namespace.clone().unwrap_or_default())
+            .or_default()
+            .telemetry
+            .items
+            .push(traffic);
     }
+    for objects in reader.found.values_mut() {
+        objects.telemetry.unreachable_nodes.clone_from(&telemetry.unreachable_nodes);
+        objects.read_at = jiff::Timestamp::now();
+    }
+    Ok((reader.found.into_values().collect(), telemetry.unreachable_nodes))
 }
 
-async fn list<K: Kind>(client: &Client, namespace: &str, params: &ListParams) -> anyhow::Result<Vec<K>> {
-    let list = Api::<K>::namespaced(client.clone(), namespace).list(params).await;
-    Ok(list
-        .with_context(|| format!("cannot list the {} of the namespace {namespace}", K::URL_PATH_SEGMENT))?
-        .items)
+impl NamespaceReader<'_> {
+    async fn list<K: Kind>(
+        &mut self,
+        params: &ListParams,
+        add: fn(&mut NamespaceObjects, K),
+    ) -> anyhow::Result<()> {
+        let (api, scope) = match self.namespace {
+            Some(name) => (Api::<K>::namespaced(self.client.clone(), name), format!("the namespace {name}")),
+            None => (Api::all(self.client.clone()), "all namespaces".into()),
+        };
+        let list = api
+            .list(params)
+            .await
+            .with_context(|| format!("cannot list the {} of {scope}", K::URL_PATH_SEGMENT))?;
+        for object in list {
+            add(self.found.entry(object.namespace().into()).or_default(), object);
+        }
+        Ok(())
+    }
 }

@@ -2,11 +2,15 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use naru_access::auth::{Authenticator, pki::Pki};
 use naru_backup::BackupSources;
 use naru_data::Data;
 use naru_keyvalue::KeyValue;
-use naru_model::version::Build;
+use naru_model::{
+    telemetry::{LIST_SECONDS, Workload},
+    version::Build,
+};
 use naru_tasks::Supervisor;
 use prometheus_client::registry::Registry as MetricsRegistry;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +22,7 @@ use super::{
 use crate::{
     deliveries::NodeConsumers, fairness::Fairness, images::ImageLibrary, node_client::NodeClient,
     pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
+    telemetry::NodeTelemetry,
 };
 
 /// Everything that the handlers of all requests share.
@@ -148,6 +153,13 @@ impl ServerState {
     pub fn consumers(&self) -> NodeConsumers {
         let (store, issuer) = (self.registry.store().clone(), self.authenticator.issuer().clone());
         NodeConsumers::new(store, self.nodes.clone(), issuer, self.supervisor.clone())
+    }
+
+    /// The recent traffic of all workloads, and the nodes that did not report theirs.
+    pub fn workloads(&self) -> BoxFuture<'_, (Vec<Workload>, Vec<String>)> {
+        let telemetry =
+            NodeTelemetry { store: self.registry.store(), nodes: &self.nodes, shutdown: &self.shutdown };
+        Box::pin(async move { telemetry.workloads(None, None, LIST_SECONDS).await })
     }
 
     /// The request counts of pods and Services, as reported by nodes.

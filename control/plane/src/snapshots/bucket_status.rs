@@ -7,6 +7,10 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use naru_health::{
+    AlertName::{BackupAtRisk, BackupFailing},
+    Problem,
+};
 use naru_store::Revision;
 use serde::{Deserialize, Serialize};
 
@@ -65,42 +69,42 @@ impl BucketStatus {
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
-    /// A sentence for each reason for which snapshots do not reach their bucket, or soon may not.
-    pub fn problems(&self, now: Timestamp) -> Vec<String> {
+    /// The reasons for which snapshots do not reach their bucket, or soon may not.
+    pub fn problems(&self, now: Timestamp) -> Vec<Problem> {
         let mut problems = Vec::new();
         for (name, MemberSchedule { bucket, error, .. }) in self.schedules() {
-            problems.extend(
-                error.iter().map(|error| format!("{name} cannot save snapshots in {bucket}: {error}")),
-            );
+            problems.extend(error.iter().map(|error| {
+                BackupFailing
+                    .of_host(name)
+                    .because(format!("{name} cannot save snapshots in {bucket}: {error}"))
+            }));
         }
         if let Some((newest, schedule)) = self
             .schedules()
             .filter_map(|(_, schedule)| Some((schedule.newest?, schedule)))
             .max_by_key(|(newest, _)| *newest)
-            && distance(newest, now).saturating_sub(OVERDUE_GRACE) / 2
-                > Duration::from_secs(schedule.interval_seconds)
+            && is_overdue(newest, Duration::from_secs(schedule.interval_seconds), now)
         {
-            problems.push(format!(
+            problems.push(BackupFailing.of_cluster().because(format!(
                 "the newest snapshot in {} is of {newest}; give the servers --snapshot-bucket again, or end this warning with \
                  `kubectl delete configmap {} -n {}`",
                 schedule.bucket,
                 Self::NAME,
                 Self::NAMESPACE
-            ));
+            )));
         }
         if let [(name, schedule)] = self.schedules().collect::<Vec<_>>()[..]
             && self.members.len() > 1
         {
-            problems.push(format!(
+            problems.push(BackupAtRisk.of_host(name).because(format!(
                 "only {name} saves snapshots in {}, so they stop if it is lost; give the other servers the same flags",
                 schedule.bucket
-            ));
+            )));
         }
         if self.schedules().map(|(_, schedule)| &schedule.key_id).collect::<BTreeSet<_>>().len() > 1 {
-            problems.push(
-                "the servers encrypt snapshots with different keys; give all the same --snapshot-key-file"
-                    .into(),
-            );
+            problems.push(BackupAtRisk.of_cluster().because(
+                "the servers encrypt snapshots with different keys; give all the same --snapshot-key-file",
+            ));
         }
         problems
     }
@@ -202,6 +206,10 @@ impl BucketStatus {
     }
 }
 
+pub(super) fn is_overdue(newest: Timestamp, interval: Duration, now: Timestamp) -> bool {
+    distance(newest, now).saturating_sub(OVERDUE_GRACE) / 2 > interval
+}
+
 /// Also counts backwards, so that a time from a clock that is far ahead holds up nothing.
 fn distance(time: Timestamp, now: Timestamp) -> Duration {
     now.duration_since(time).unsigned_abs()
@@ -267,7 +275,7 @@ mod tests {
     fn failures_gaps_and_differing_settings_are_reported() {
         let check = |status: &BucketStatus, minute, expected: &str| {
             let problems = status.problems(at(minute));
-            assert!(problems.len() == 1 && problems[0].starts_with(expected), "{problems:?}");
+            assert!(problems.len() == 1 && problems[0].reason.starts_with(expected), "{problems:?}");
         };
         let status = &mut BucketStatus::default();
         enroll(status, "amber", "key");

@@ -6,12 +6,15 @@ mod directory;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use naru_apimachinery::ApiClient;
 use naru_apiserver::api::ServerState;
 use naru_backup::Bucket;
 use naru_controllers::{Event, Recorder};
+use naru_health::{AlertName, Problem};
 use naru_tasks::{BackoffSchedule, Supervisor};
+use parking_lot::Mutex;
 use prometheus_client::{
     metrics::{
         counter::Counter,
@@ -53,6 +56,8 @@ pub(super) struct ScheduledSnapshots {
     /// The Unix time of the newest snapshot; 0 without one.
     newest: Gauge,
     failures: Counter,
+    /// The time at which the last attempt ended, and its error. Locked briefly.
+    last_attempt: Mutex<(Timestamp, Option<String>)>,
 }
 
 enum Saver {
@@ -71,21 +76,42 @@ impl ScheduledSnapshots {
         let interval = ConstGauge::new(schedule.interval.as_secs_f64());
         registry.register("interval_seconds", "Time between scheduled snapshots", interval);
         registry.register("failures", "Scheduled snapshots that were not saved", failures.clone());
-        Self { schedule, member: member.into(), cluster, newest, failures }
+        Self {
+            schedule,
+            member: member.into(),
+            cluster,
+            newest,
+            failures,
+            last_attempt: Mutex::new((Timestamp::now(), None)),
+        }
     }
 
     /// Starts the task that saves each snapshot when it is due.
-    pub fn start(self, state: Arc<ServerState>, client: ApiClient, supervisor: &Supervisor) {
+    pub fn start(self, state: Arc<ServerState>, client: ApiClient, supervisor: &Supervisor) -> Arc<Self> {
         let (snapshots, recorder) = (Arc::new(self), Recorder::new(client.clone(), "snapshots", supervisor));
+        let started = snapshots.clone();
         supervisor.keep_endless("scheduled snapshots", move || {
             snapshots.clone().run(state.clone(), client.clone(), recorder.clone())
         });
+        started
+    }
+
+    /// The reason for which snapshots do not reach this member's directory. Those for a bucket are in [`BucketStatus`].
+    pub fn directory_problem(&self, now: Timestamp) -> Option<Problem> {
+        let SnapshotDestination::Directory(dir) = &self.schedule.destination else { return None };
+        let (ended, error) = self.last_attempt.lock().clone();
+        let hangs = bucket_status::is_overdue(ended, self.schedule.interval, now);
+        let error = error.or_else(|| hangs.then(|| format!("no attempt has finished since {ended:.0}")))?;
+        let reason = format!("{} cannot save snapshots in {}: {error}", self.member, dir.display());
+        Some(AlertName::BackupFailing.of_host(&self.member).because(reason))
     }
 
     async fn run(self: Arc<Self>, state: Arc<ServerState>, client: ApiClient, recorder: Recorder) {
         let (mut saver, mut failures) = (self.saver(client), 0_u32);
         loop {
-            let delay = match saver.save_if_due(&state).await {
+            let outcome = saver.save_if_due(&state).await;
+            *self.last_attempt.lock() = (Timestamp::now(), outcome.clone().err());
+            let delay = match outcome {
                 Ok(delay) => {
                     failures = 0;
                     delay.min(CHECK_EVERY)

@@ -1,7 +1,7 @@
 //! The recent requests of workloads, as their nodes report them.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use naru_model::telemetry::{DURATION_BOUNDS, Interval};
+use naru_model::telemetry::{DURATION_BOUNDS, Interval, Workload};
 use serde::Deserialize;
 
 /// The fewest of the latest requests by which health is judged, if there are that many.
@@ -22,6 +22,15 @@ pub struct WorkloadTraffic {
     pub idle_pods: usize,
     pub websockets: u64,
     pub subscription_failure: Option<String>,
+}
+
+impl From<Workload> for WorkloadTraffic {
+    fn from(workload: Workload) -> Self {
+        let Workload { namespace, name, intervals, idle_pods, websockets, subscription_failure, .. } =
+            workload;
+        let metadata = ObjectMeta { namespace: Some(namespace), name: Some(name), ..ObjectMeta::default() };
+        Self { metadata, intervals, idle_pods: idle_pods as usize, websockets, subscription_failure }
+    }
 }
 
 /// The numbers of the latest errors and requests, if most of these requests have failed. Older intervals are left out, so

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{
     Application,
-    conditions::{CERTIFICATE_READY, READY, VERSION_FAILED, WRITE_FAILED},
-    is_failure, last_service_exit,
+    conditions::{CERTIFICATE_READY, READY, STOPPED, UNAVAILABLE, VERSION_FAILED, WRITE_FAILED},
+    is_failure,
     names::{ApplicationName, CONTAINER, Track},
     scales_to_zero,
 };
@@ -21,15 +21,16 @@ use serde::Serialize;
 use super::{
     claim,
     objects::NamespaceObjects,
+    restarts, rollout,
     traffic::{mostly_failed, p95_seconds},
     warnings,
 };
-use crate::application::progress;
 
 /// One row of the table, and one item of `-o json`.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TrackStatus {
+    pub namespace: String,
     pub name: String,
     pub track: &'static str,
     pub state: &'static str,
@@ -37,6 +38,9 @@ pub struct TrackStatus {
     pub version: Option<i64>,
     /// The reason for the state, if that is a bad one.
     pub problem: Option<String>,
+    /// Whether that reason is the share of failed requests.
+    #[serde(skip)]
+    pub(crate) fails_requests: bool,
     /// The reason for which the spec is not in place, such as a version that has failed.
     pub rollout_problem: Option<String>,
     pub certificate_problem: Option<String>,
@@ -50,6 +54,10 @@ pub struct TrackStatus {
     /// The ready pods on nodes that respond, including idle ones.
     pub ready_replicas: usize,
     pub replicas: i32,
+    /// The restarts of the containers of its present pods.
+    pub restarts: i64,
+    #[serde(skip)]
+    pub(crate) may_exit_again: bool,
     pub traffic_percent: i32,
     /// Within the two minutes of the telemetry's list, as are the next two.
     pub requests: u64,
@@ -64,7 +72,13 @@ pub struct TrackStatus {
 
 impl TrackStatus {
     fn new(name: &ApplicationName, track: Track, state: &'static str) -> Self {
-        Self { name: name.name.clone(), track: track.as_str(), state, ..Self::default() }
+        Self {
+            namespace: name.namespace.clone(),
+            name: name.name.clone(),
+            track: track.as_str(),
+            state,
+            ..Self::default()
+        }
     }
 
     pub fn is_canary(&self) -> bool {
@@ -99,7 +113,7 @@ fn deployment<'a>(
     objects.deployments.iter().find(|deployment| deployment.name() == name)
 }
 
-fn rows_of(objects: &NamespaceObjects, application: &Application) -> Vec<TrackStatus> {
+pub(crate) fn rows_of(objects: &NamespaceObjects, application: &Application) -> Vec<TrackStatus> {
     let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
     let status = application.status.clone().unwrap_or_default();
     let canary_percent = status.canary_percent.unwrap_or(0);
@@ -114,25 +128,38 @@ fn rows_of(objects: &NamespaceObjects, application: &Application) -> Vec<TrackSt
             ..pods.unwrap_or_else(|| TrackStatus::new(&name, track, "starting"))
         }
     };
-    let mut stable = row(Track::Stable, status.version, 100 - canary_percent);
+    let mut stable = row(Track::Stable, status.version, 100_i32.saturating_sub(canary_percent));
     stable.data_notes = claim::notes(objects, &name, application);
     let failed_write = status.condition(READY).filter(|ready| ready.reason == WRITE_FAILED);
     let desired = status.desired_version.and_then(|number| status.record(number));
     let release = status.condition(READY).filter(|_| desired.is_some_and(|record| !record.is_released()));
-    stable.rollout_problem = progress::describe_failure(&name, application)
+    stable.rollout_problem = rollout::describe_failure(&name, application)
         .or_else(|| failed_write.or(release).map(|ready| ready.message.clone()));
-    match progress::failure(application).or(failed_write) {
+    match rollout::failure(application).or(failed_write) {
         Some(_) if status.version.is_none() => (stable.state, stable.problem) = ("failing", None),
         Some(failure) if failure.reason != VERSION_FAILED && stable.problem.is_none() => {
             stable.state = "degraded";
         }
         _ => {}
     }
+    // Only the controller knows that a pod which runs has missed its deadline.
+    let unavailable = status.condition(READY).filter(|ready| ready.reason == UNAVAILABLE);
+    if let Some(unavailable) = unavailable.filter(|_| stable.problem.is_none()) {
+        stable.state = if stable.ready_replicas > 0 { "degraded" } else { "failing" };
+        stable.problem = Some(unavailable.message.clone());
+    }
     let certificate = status.condition(CERTIFICATE_READY).filter(|ready| ready.status != "True");
     stable.certificate_problem = certificate.map(|ready| ready.message.clone());
     let has_canary = deployment(objects, &name, Track::Canary).is_some();
     let canary = has_canary.then(|| row(Track::Canary, status.canary_version, canary_percent));
-    std::iter::once(stable).chain(canary).collect()
+    let mut rows: Vec<_> = std::iter::once(stable).chain(canary).collect();
+    if application.spec.stopped {
+        let is_stopped = status.condition(READY).is_some_and(|ready| ready.reason == STOPPED);
+        for row in &mut rows {
+            (row.state, row.problem) = (if is_stopped { "stopped" } else { "stopping" }, None);
+        }
+    }
+    rows
 }
 
 /// The fields of a row that come from the Deployment, its pods and their requests.
@@ -154,19 +181,23 @@ fn observe(
         format!("{errors} of its last {requests} requests have failed: see `naru logs {}`", name.arguments())
     });
     let subscription_failure = traffic.and_then(|traffic| traffic.subscription_failure.clone());
+    let pod_problem = subscription_failure
+        .or_else(|| waiting_reason(deployment, &pods))
+        .or_else(|| pods.iter().find_map(|pod| restarts::crash_loop(pod, objects.read_at)));
+    let fails_requests = silent_nodes.is_empty() && pod_problem.is_none() && failed_requests.is_some();
     let (state, problem) = if !silent_nodes.is_empty() {
         let problem =
             format!("it has pods on nodes that do not respond: {}", Vec::from_iter(silent_nodes).join(", "));
         (if ready_replicas > 0 { "degraded" } else { "failing" }, Some(problem))
-    } else if let Some(problem) =
-        subscription_failure.or_else(|| waiting_reason(deployment, &pods)).or(failed_requests)
-    {
+    } else if let Some(problem) = pod_problem.or(failed_requests) {
         ("failing", Some(problem))
-    } else if let Some(problem) = pods.iter().find_map(|pod| recent_service_exit(pod)) {
+    } else if let Some(problem) =
+        pods.iter().find_map(|pod| restarts::recent_service_exit(pod, objects.read_at))
+    {
         ("degraded", Some(problem))
     } else if replicas == 0 {
         (if scales_to_zero(deployment) { "asleep" } else { "stopped" }, None)
-    } else if !progress::is_rolled_out(deployment) {
+    } else if !rollout::is_rolled_out(deployment) {
         ("starting", None)
     } else if traffic.is_some_and(|traffic| traffic.idle_pods >= ready_replicas.max(1)) {
         ("idle", None)
@@ -177,6 +208,9 @@ fn observe(
     let image = containers.find(|container| container.name == CONTAINER).and_then(|main| main.image.clone());
     TrackStatus {
         problem,
+        fails_requests,
+        may_exit_again: pods.iter().any(|pod| restarts::may_exit_again(pod, objects.read_at)),
+        restarts: pods.iter().copied().map(restarts::count).sum(),
         warnings: warnings::recent(&objects.warnings, &pods, objects.read_at),
         ready_replicas,
         replicas,
@@ -202,13 +236,6 @@ fn count_pods<'a>(pods: &[&'a Pod], unreachable_nodes: &[String]) -> (usize, BTr
     (ready, silent_nodes)
 }
 
-/// The exit of a service that runs again, if that was in the last ten minutes.
-fn recent_service_exit(pod: &Pod) -> Option<String> {
-    let exited_at = last_service_exit(pod)?.finished_at.as_ref()?.0;
-    let is_recent = jiff::Timestamp::now().duration_since(exited_at).as_mins() < 10;
-    is_failure(pod).filter(|_| is_recent).map(|cause| format!("{cause}; it was started again"))
-}
-
 /// The reason for which a pod of the Deployment crashes, is refused, or has no node.
 fn waiting_reason(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
     let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -225,7 +252,7 @@ fn waiting_reason(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use serde::de::DeserializeOwned;
     use serde_json::{Value, json};
 
@@ -235,8 +262,8 @@ mod tests {
         serde_json::from_value(value).unwrap()
     }
 
-    /// The row of an application with a ready pod on each of the nodes amber and birch.
-    fn row(status: Value, mut traffic: Value, silent: &[&str]) -> TrackStatus {
+    /// An application with a ready pod on each of the nodes amber and birch.
+    pub fn objects(status: Value, mut traffic: Value, silent: &[&str]) -> NamespaceObjects {
         let web = ApplicationName::new("shop", "web").unwrap();
         let labels = web.pod_labels(Track::Stable);
         let deployment = json!({
@@ -252,14 +279,17 @@ mod tests {
             }))
         });
         traffic["metadata"] = json!({ "name": "deployment.web" });
-        let objects = NamespaceObjects {
+        NamespaceObjects {
             applications: vec![typed(json!({ "metadata": web.metadata("web"), "status": status }))],
             deployments: vec![typed(deployment)],
             pods: pods.into(),
             telemetry: typed(json!({ "items": [traffic], "unreachableNodes": silent })),
             ..NamespaceObjects::default()
-        };
-        rows(&objects).pop().unwrap()
+        }
+    }
+
+    fn row(status: Value, traffic: Value, silent: &[&str]) -> TrackStatus {
+        rows(&objects(status, traffic, silent)).pop().unwrap()
     }
 
     fn summary(row: TrackStatus) -> String {

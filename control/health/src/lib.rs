@@ -1,0 +1,29 @@
+//! Judges the health of applications and hosts, and decides which alerts are due.
+//!
+//! `naru status` and the leader call the same functions, so the command and the webhook cannot disagree. Problems are derived
+//! from the state of objects, never from events, which tenants can write.
+//!
+//! **Invariant:** no I/O and no clock.
+//! Not here: reading the objects and calling the webhook (`control/plane`, `cli`).
+
+mod claim; // Data that is not replicated.
+mod hosts; // Problems of nodes and members.
+mod ledger; // The alerts that fire, and their delivery.
+mod namespace; // Problems of applications and queues.
+mod notification; // Alertmanager's format.
+mod objects;
+mod problem;
+mod restarts;
+pub mod rollout;
+mod rows; // The state of each version.
+mod traffic; // Requests, errors and latency.
+mod warnings; // Failed calls to databases and brokers.
+
+pub use hosts::{member_findings, node_findings};
+pub use ledger::AlertLedger;
+pub use namespace::namespace_findings;
+pub use notification::Notification;
+pub use objects::NamespaceObjects;
+pub use problem::{AlertName, Findings, Problem, ProblemId};
+pub use rows::{TrackStatus, rows};
+pub use traffic::{WorkloadList, WorkloadTraffic};

@@ -1,0 +1,77 @@
+//! Judges all applications and queues in the store, one at a time, so that the memory does not grow with their number.
+
+use std::collections::HashMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use naru_application::{
+    Application,
+    names::{ApplicationName, Track},
+};
+use naru_health::{Findings, NamespaceObjects, WorkloadList, WorkloadTraffic, namespace_findings};
+use naru_model::{
+    Object,
+    telemetry::{Workload, workload_name},
+};
+use naru_store::{Entry, IndexBucket, Scope, Snapshot};
+
+pub fn findings(
+    snapshot: &Snapshot,
+    workloads: Vec<Workload>,
+    unreachable_nodes: &[String],
+    now: Timestamp,
+) -> Findings {
+    let mut workloads: HashMap<_, _> = workloads
+        .into_iter()
+        .map(|workload| ((workload.namespace.clone(), workload.name.clone()), workload))
+        .collect();
+    let mut findings = Findings::default();
+    for entry in snapshot.range(&Scope::all("applications.naru.dev"), None) {
+        let name = ApplicationName { namespace: entry.meta.namespace.clone(), name: entry.meta.name.clone() };
+        let traffic = [Track::Stable, Track::Canary].into_iter().filter_map(|track| {
+            workloads.remove(&(name.namespace.clone(), workload_name("Deployment", &name.name_of(track))))
+        });
+        let items = traffic.map(WorkloadTraffic::from).collect();
+        findings.append(namespace_findings(&NamespaceObjects {
+            applications: Vec::from_iter(decode::<Application>(&entry)),
+            deployments: objects_of(snapshot, "deployments.apps", &name),
+            pods: objects_of(snapshot, "pods", &name).into_iter().map(without_output).collect(),
+            claims: objects_of(snapshot, "persistentvolumeclaims", &name),
+            telemetry: WorkloadList { items, unreachable_nodes: unreachable_nodes.to_vec() },
+            read_at: now,
+            ..NamespaceObjects::default()
+        }));
+    }
+    for entry in snapshot.range(&Scope::all("queues.naru.dev"), None) {
+        let queues = Vec::from_iter(decode(&entry));
+        findings.append(namespace_findings(&NamespaceObjects { queues, ..NamespaceObjects::default() }));
+    }
+    findings
+}
+
+fn objects_of<T: Object>(snapshot: &Snapshot, resource: &str, name: &ApplicationName) -> Vec<T> {
+    snapshot
+        .range_in(&Scope::namespace(resource, &name.namespace), None, IndexBucket::for_labels(&name.labels()))
+        .filter(|entry| ApplicationName::in_labels(&entry.meta.labels) == Some(name.name.as_str()))
+        .filter_map(|entry| decode(&entry))
+        .collect()
+}
+
+/// Bypasses the store's cache, which would otherwise keep all idle objects decoded.
+fn decode<T: Object>(entry: &Entry) -> Option<T> {
+    serde_json::from_slice(&entry.plain_json()).ok()
+}
+
+/// Removes the last lines of failed containers. They may have secrets, and the webhook is often another company's.
+fn without_output(mut pod: Pod) -> Pod {
+    let lists = pod
+        .status
+        .iter_mut()
+        .flat_map(|status| [&mut status.container_statuses, &mut status.init_container_statuses]);
+    let states =
+        lists.flatten().flatten().flat_map(|container| [&mut container.state, &mut container.last_state]);
+    for exit in states.flatten().filter_map(|state| state.terminated.as_mut()) {
+        exit.message = None;
+    }
+    pod
+}

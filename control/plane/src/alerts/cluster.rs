@@ -1,0 +1,51 @@
+//! The problems of the cluster itself: hosts, members, disks and snapshots.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use naru_health::{AlertLedger, Findings, Problem, member_findings, node_findings};
+use naru_model::Object as _;
+use naru_store::MemberStatus;
+
+use super::config_maps::{LEDGER, LEDGER_KEY, MEMBER_PROBLEMS, NAMESPACE};
+use crate::snapshots::BucketStatus;
+
+/// The objects by which the leader and `naru status` judge the cluster.
+#[derive(Default)]
+pub struct ClusterObjects {
+    pub nodes: Vec<Node>,
+    pub members: Vec<MemberStatus>,
+    /// Those of [`Self::CONFIG_MAPS`] that exist.
+    pub config_maps: Vec<ConfigMap>,
+}
+
+impl ClusterObjects {
+    pub const NAMESPACE: &str = NAMESPACE;
+    pub const CONFIG_MAPS: [&str; 3] = [BucketStatus::NAME, MEMBER_PROBLEMS, LEDGER];
+
+    pub fn findings(&self, now: Timestamp) -> Findings {
+        let mut findings = Findings::default();
+        for found in self.members.iter().map(member_findings).chain(self.nodes.iter().map(node_findings)) {
+            findings.append(found);
+        }
+        for report in self.members.iter().filter_map(|member| self.value(MEMBER_PROBLEMS, &member.name)) {
+            findings.problems.extend(serde_json::from_str::<Vec<Problem>>(report).unwrap_or_default());
+        }
+        if let Some(map) = self.config_map(BucketStatus::NAME) {
+            findings.problems.extend(BucketStatus::of(map).problems(now));
+        }
+        findings
+    }
+
+    /// The leader's alerts. `None` without a webhook.
+    pub fn ledger(&self) -> Option<AlertLedger> {
+        self.value(LEDGER, LEDGER_KEY).map(AlertLedger::parse)
+    }
+
+    fn config_map(&self, name: &str) -> Option<&ConfigMap> {
+        self.config_maps.iter().find(|map| map.name() == name)
+    }
+
+    fn value(&self, name: &str, key: &str) -> Option<&str> {
+        self.config_map(name)?.data.as_ref()?.get(key).map(String::as_str)
+    }
+}

@@ -1,0 +1,122 @@
+//! The webhook's setting, and requests to it. Its URL often has a token, so it is in a Secret, and in no log or error.
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use futures::future::join_all;
+use jiff::Timestamp;
+use k8s_openapi::{ByteString, api::core::v1::Secret};
+use naru_apimachinery::ApiClient;
+use naru_error_chain::root_cause;
+use naru_health::AlertLedger;
+use naru_model::{ApiError, Delete};
+use naru_store::{Key, Store};
+use reqwest::{StatusCode, Url, redirect::Policy};
+use serde_json::{Value, json};
+
+use super::config_maps::{self, NAMESPACE};
+
+/// The time between two rounds of checks and notifications.
+pub const CHECK_EVERY: Duration = Duration::from_secs(5);
+const SECRET: &str = "naru-alert-webhook";
+const URL_KEY: &str = "url";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The setting of the webhook: a URL, or the empty text for none.
+#[derive(Clone)]
+pub struct WebhookUrl(Option<Url>);
+
+#[derive(Debug, thiserror::Error)]
+#[error("must be a URL with https:// or http://")]
+pub struct InvalidWebhookUrl;
+
+/// The stored setting.
+pub struct Webhook {
+    /// `None` if the Secret has been edited, and has no valid URL.
+    url: Option<Url>,
+    pub revision: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum DeliveryError {
+    #[error("the Secret {NAMESPACE}/{SECRET} has no valid {URL_KEY}")]
+    Setting,
+    #[error("TLS cannot be set up: {0}")]
+    Tls(#[from] naru_trust::TrustError),
+    #[error("{}", root_cause(.0))]
+    Request(reqwest::Error),
+    #[error("it responded with {0}")]
+    Status(StatusCode),
+}
+
+impl FromStr for WebhookUrl {
+    type Err = InvalidWebhookUrl;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        if url.is_some() || text.is_empty() { Ok(Self(url)) } else { Err(InvalidWebhookUrl) }
+    }
+}
+
+impl fmt::Debug for WebhookUrl {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("WebhookUrl")
+    }
+}
+
+impl From<reqwest::Error> for DeliveryError {
+    fn from(error: reqwest::Error) -> Self {
+        Self::Request(error.without_url())
+    }
+}
+
+impl Webhook {
+    /// The setting as this member last knew it, also without a majority.
+    pub fn stored(store: &Store) -> Option<Self> {
+        let entry = store.snapshot().get(&Key::new("secrets", NAMESPACE, SECRET))?;
+        let url = entry.typed::<Secret>().ok().and_then(|secret| {
+            str::from_utf8(&secret.data.as_ref()?.get(URL_KEY)?.0).ok()?.parse::<WebhookUrl>().ok()?.0
+        });
+        Some(Self { url, revision: entry.revision.0 })
+    }
+
+    /// Sends the notifications that are due, and records their outcomes. `own_url` is that of this member's API.
+    pub async fn notify(&self, ledger: &mut AlertLedger, own_url: &str) {
+        let due = ledger.due(Timestamp::now());
+        let requests: Vec<_> =
+            due.iter().map(|notification| self.post(notification.payload(own_url))).collect();
+        let outcomes = join_all(requests).await;
+        let was_failing = ledger.delivery_problem().is_some();
+        for (notification, outcome) in due.iter().zip(outcomes) {
+            let error = outcome.err().map(|error| error.to_string());
+            ledger.record_delivery(notification, error.as_deref(), Timestamp::now());
+        }
+        if !was_failing && let Some(problem) = ledger.delivery_problem() {
+            tracing::warn!("{problem}; will retry");
+        }
+    }
+
+    async fn post(&self, payload: Value) -> Result<(), DeliveryError> {
+        let url = self.url.clone().ok_or(DeliveryError::Setting)?;
+        let client = naru_http_client::reqwest_builder(naru_trust::client_tls(&[])?.with_no_client_auth())
+            // A redirect to a login page would count as a delivery.
+            .redirect(Policy::none())
+            .user_agent(concat!("naru/", env!("CARGO_PKG_VERSION")))
+            .timeout(REQUEST_TIMEOUT)
+            .build()?;
+        let status = client.post(url).json(&payload).send().await?.status();
+        if status.is_success() { Ok(()) } else { Err(DeliveryError::Status(status)) }
+    }
+}
+
+/// Stores the setting for all members.
+pub async fn set_webhook(client: &ApiClient, setting: &WebhookUrl) -> Result<(), ApiError> {
+    match (&setting.0, Webhook::stored(client.store())) {
+        (None, None) => Ok(()),
+        (None, Some(_)) => client.delete::<Secret>(NAMESPACE, SECRET, Delete::default()).await,
+        (Some(_), Some(stored)) if stored.url == setting.0 => Ok(()),
+        (Some(url), _) => {
+            let fields = json!({ "data": { URL_KEY: ByteString(url.as_str().into()) } });
+            config_maps::merge(client, "secrets", SECRET, fields).await
+        }
+    }
+}

@@ -115,7 +115,7 @@ if [[ $wanted = *" postgres "* ]] && [ -n "$postgres" ]; then
   bin=$(dirname "$postgres")
   version=$(basename "$(dirname "$bin")")
   base "$work/postgres"
-  for program in postgres initdb psql pg_isready; do
+  for program in postgres initdb psql pg_dump pg_isready; do
     add "$work/postgres" "$bin/$program"
     ln -s "$bin/$program" "$work/postgres/bin/$program"
   done

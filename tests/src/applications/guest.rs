@@ -93,7 +93,8 @@ pub fn assert_matches(text: &str, pattern: &str) {
     assert!(is_match(text, pattern), "{text:?} does not match {pattern:?}");
 }
 
-fn is_match(text: &str, pattern: &str) -> bool {
+/// Whether the text matches the pattern, in which `*` stands for any text.
+pub fn is_match(text: &str, pattern: &str) -> bool {
     let Some((prefix, rest)) = pattern.split_once('*') else { return text == pattern };
     let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
     let Some(text) = text.strip_prefix(prefix).and_then(|text| text.strip_suffix(suffix)) else {

@@ -12,7 +12,7 @@ mod servers;
 mod spin_app;
 
 pub use fixture::Fixture;
-pub use guest::{Guest, assert_matches};
+pub use guest::{Guest, assert_matches, is_match};
 pub use image::{Image, guest_bytes};
 pub use pod::Pod;
 pub use seaweedfs::SeaweedFs;

@@ -63,6 +63,19 @@ impl SeaweedFs {
         Self { server, ports }
     }
 
+    /// Creates the bucket `data`.
+    pub async fn create_bucket(&self) {
+        let filer = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().expect("an HTTP client");
+        let response = filer.post(format!("{}/", self.bucket_url())).send().await;
+        response.and_then(reqwest::Response::error_for_status).expect("the bucket is created");
+    }
+
+    /// The content of a `--snapshot-s3-env-file` with this secret key.
+    pub fn env_file(&self, secret: &str) -> String {
+        let (address, id) = (self.server.address, Self::ACCESS_KEY);
+        format!("AWS_ENDPOINT_URL=http://{address}\nAWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}\n")
+    }
+
     /// The bucket `data` in the filer's API, which needs no signatures.
     pub fn bucket_url(&self) -> String {
         format!("http://127.0.0.1:{}/buckets/data", port(&self.ports[0].1))

@@ -1,29 +1,19 @@
 //! A small team's first week, on three servers. The test's own host is their laptop, and has `naru` and curl alone.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    net::Ipv4Addr,
-    path::PathBuf,
-    process::Command,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-    time::Duration,
-};
+use std::{collections::BTreeSet, fs, net::Ipv4Addr, process::Command, time::Duration};
 
 use naru_tests::{
-    CommandOutput,
     applications::assert_matches,
     eventually, finish, guest,
     hosts::{Host, Network},
     members::{NAMES, leader},
-    naru_binary,
     pebble::Pebble,
     prepared,
 };
-use tempfile::TempDir;
+
+use super::team::{DATABASE, OPEN, User, stays_up, switch_on};
 
 const HOST: &str = "web.shop.apps.test";
-const OPEN: &str = "pg | open | postgres://postgres@db/postgres?sslmode=disable";
 
 const WEB: &str = r#"
 name = "web"
@@ -34,59 +24,11 @@ output = "web.wasm"
 CURRENCY = "EUR"
 "#;
 
-const DATABASE: &str = r#"
-name = "db"
-image = "postgres:v1"
-expose = "tcp"
-port = 5432
-[env]
-PGDATA = "/data/pgdata"
-POSTGRES_HOST_AUTH_METHOD = "trust"
-[storage]
-paths = ["/data"]
-[pod-template-patch.spec.securityContext]
-runAsUser = 999
-fsGroup = 999
-"#;
-
 /// A command that exits with the code 3.
 const BROKEN: &str = r#"(module
     (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
     (memory (export "memory") 1)
     (func (export "_start") (call $exit (i32.const 3))))"#;
-
-/// A person with a home directory, which has a kubeconfig and the project `web`.
-struct User {
-    home: TempDir,
-}
-
-impl User {
-    fn new(kubeconfig: &str) -> Self {
-        let user = Self { home: tempfile::tempdir().unwrap() };
-        user.write("../.kube/config", kubeconfig);
-        user.write("naru.toml", WEB);
-        user
-    }
-
-    fn project(&self) -> PathBuf {
-        self.home.path().join("web")
-    }
-
-    /// Writes a file, by its path from the project.
-    fn write(&self, path: &str, content: impl AsRef<[u8]>) {
-        let file = self.project().join(path);
-        fs::create_dir_all(self.project()).unwrap();
-        fs::create_dir_all(file.parent().unwrap()).unwrap();
-        fs::write(file, content).unwrap();
-    }
-
-    /// Runs `naru` in the project. `line` has its arguments, separated by spaces.
-    fn naru(&self, line: &str) -> CommandOutput {
-        let mut command = Command::new(naru_binary());
-        command.args(line.split(' ')).current_dir(self.project());
-        finish(command.env("HOME", self.home.path()).env_remove("KUBECONFIG"))
-    }
-}
 
 /// The application, as its visitors reach it.
 struct Site<'a> {
@@ -108,17 +50,7 @@ impl Site<'_> {
 
     /// Sends requests to all gateways during `change`, and checks that none fails.
     fn stays_up(&self, change: impl FnOnce() + Send) {
-        let is_done = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let visitor = scope.spawn(|| {
-                let gateways = self.gateways.iter().cycle().take_while(|_| !is_done.load(Relaxed));
-                gateways.filter_map(|gateway| self.run(*gateway, "path").err()).collect::<Vec<_>>()
-            });
-            let changed = scope.spawn(change).join();
-            is_done.store(true, Relaxed);
-            changed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            assert_eq!(visitor.join().unwrap(), [""; 0]);
-        });
+        stays_up(&self.gateways, |gateway| self.run(gateway, "path"), change);
     }
 }
 
@@ -166,11 +98,11 @@ async fn set_up(hosts: &mut [Host; 3], ca: &Pebble) -> User {
         host.join_as_node(&host.url(), &node_token);
     }
     super::several_hosts::nodes_are_ready(&hosts[0].kubectl(), 3).await;
-    let data_dir = hosts[0].dir().join("server").display().to_string();
-    User::new(&hosts[0].naru(&["kubeconfig", "--data-dir", &data_dir]).ok())
+    User::admin(&hosts[0])
 }
 
 fn deploy_with_https(alice: &User, site: &Site<'_>) {
+    alice.write("naru.toml", WEB);
     alice.write("source.wasm", fs::read(guest("spin7")).unwrap());
     assert_eq!(alice.naru("deploy --env VERSION=1 --secret TOKEN=leaked").ok(), format!("https://{HOST}\n"));
     assert_eq!(site.responses("env | CURRENCY\nenv | TOKEN"), ["EUR leaked"]);
@@ -227,21 +159,14 @@ async fn find_failed_request(alice: &User, site: &Site<'_>) {
 
 /// All hosts lose power. They start again without the flags of their set-up, and at first without the server of the kubeconfig.
 async fn reboot(hosts: &mut [Host; 3], alice: &User, site: &Site<'_>) {
-    let start = |host: &mut Host| {
-        host.boot();
-        for role in ["server", "node"] {
-            let data_dir = host.dir().join(role).display().to_string();
-            host.start(&[role, "--data-dir", &data_dir].map(str::to_owned));
-        }
-    };
     hosts.iter_mut().for_each(Host::crash);
-    hosts[1..].iter_mut().for_each(start);
+    hosts[1..].iter_mut().for_each(switch_on);
     eventually("the command finds another server", async || {
         let secrets = alice.naru("secret ls");
         if secrets.stdout == "TOKEN\n" { Ok(()) } else { Err(secrets.stderr) }
     })
     .await;
-    start(&mut hosts[0]);
+    switch_on(&mut hosts[0]);
     let script =
         format!("{OPEN}\npg | query | SELECT id FROM orders\nkv | default | get | cart\nenv | TOKEN");
     for gateway in site.gateways {

@@ -553,7 +553,8 @@ async fn a_control_plane_grows_to_five_members_and_shrinks_to_one() {
     let mut left: Vec<_> = hosts.into_iter().skip(2).collect();
     while left.len() > 1 {
         let mut old = left.remove(leader_among(&left).await);
-        left[0].naru(&["member", "rm", &old.name]).ok();
+        let removed = left[0].naru(&["member", "rm", &old.name]);
+        assert!(removed.code == 0 && removed.stderr.contains("survives no failure"), "{removed:?}");
         write_succeeds(&left[0], &format!("without-{}", old.name)).await;
         server_exits(&mut old, REMOVED).await;
         restart_exits_as_removed(&mut old).await;

@@ -23,7 +23,7 @@ use super::{
 };
 
 /// The test's own address in the hosts' network.
-pub const LAPTOP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
+const LAPTOP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
 /// The time for the cluster to notice a lost host, or to recover from a reboot.
 const RECOVERY_DEADLINE: Duration = Duration::from_mins(3);
 const PRODUCTION: &str = "http://shop.test";
@@ -187,13 +187,10 @@ impl Month {
         dead.crash();
         self.succeeds("host ls", "*dogwood * lost * lost *survives no failure*").await;
         assert_eq!(self.webhook.wait_for("HostDown", "firing").await["labels"]["host"], "dogwood");
-        assert_matches(
-            &self.admin.naru("host rm dogwood").refused(),
-            "*only copy*naru volume import --app db*",
-        );
+        assert_matches(&self.admin.naru("host rm dogwood").refused(), "*only copy*naru volume import db*");
 
         self.admin.naru("volume export db.sql --app db --backup latest").ok();
-        self.admin.naru(&format!("volume import --app db --empty --to {} --yes", self.hosts[0].name)).ok();
+        self.admin.naru(&format!("volume import db --empty --to {} --yes", self.hosts[0].name)).ok();
         self.admin.naru("exec --app db -- psql -U postgres -v ON_ERROR_STOP=1 <db.sql").ok();
         assert_eq!(self.read_orders().unwrap(), "ok\nInt32(7002)\nfull");
         assert_matches(&self.without_failed_requests("host rm dogwood"), "removed *survives no failure*");

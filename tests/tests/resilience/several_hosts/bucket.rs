@@ -29,7 +29,7 @@ async fn applications_serve_on_fresh_hosts_from_the_bucket_and_the_key_alone() {
     let mut network = Network::start();
     let s3 = SeaweedFs::start_at(OWN_ADDRESS).await;
     let filer = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-    filer.post(format!("{}/", s3.bucket_url())).send().await.unwrap().error_for_status().unwrap();
+    s3.create_bucket().await;
     let home = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         fs::write(home.path().join(name), text).unwrap();
@@ -38,11 +38,7 @@ async fn applications_serve_on_fresh_hosts_from_the_bucket_and_the_key_alone() {
     let key =
         format!("--snapshot-key-file={}", write("key", &BASE64.encode((200..232).collect::<Vec<u8>>())));
     let [credentials, wrong_credentials] = [SeaweedFs::SECRET_KEY, "hunter3"].map(|secret| {
-        let (address, id) = (s3.server.address, SeaweedFs::ACCESS_KEY);
-        let text = format!(
-            "AWS_ENDPOINT_URL=http://{address}\nAWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}\n"
-        );
-        format!("--snapshot-s3-env-file={}", write(&format!("{}.env", &secret[6..]), &text))
+        format!("--snapshot-s3-env-file={}", write(&format!("{}.env", &secret[6..]), &s3.env_file(secret)))
     });
     let flags =
         ["--snapshot-interval=5s", "--snapshot-retention=1", "--snapshot-bucket", BUCKET, key.as_str()];

@@ -115,6 +115,12 @@ impl Cluster {
         head: Request<()>,
         body: impl Fn() -> Payload,
     ) -> anyhow::Result<T> {
+        let body = self.stream(head, body).await?.collect().await?.to_bytes();
+        serde_json::from_slice(&body).context("the cluster's response cannot be read")
+    }
+
+    /// Like [`Self::send`], but returns the body of a successful response unread.
+    pub async fn stream(&self, head: Request<()>, body: impl Fn() -> Payload) -> anyhow::Result<Payload> {
         // The layers only add headers, so this service returns the request.
         let authorize = tower::ServiceBuilder::new()
             .option_layer(self.config.auth_layer()?)
@@ -125,13 +131,12 @@ impl Cluster {
         let authorized =
             authorize.oneshot(head.map(|()| String::new())).await.map_err(anyhow::Error::from_boxed)?;
         let response = self.servers.clone().upload(authorized.into_body().map(drop), body).await?;
-        let is_success = response.status().is_success();
-        let body = response.into_body().collect().await?.to_bytes();
-        if !is_success {
-            let status = serde_json::from_slice(&body).context("the cluster refused the request")?;
-            return Err(kube::Error::Api(Box::new(status)).into());
+        if response.status().is_success() {
+            return Ok(response.into_body());
         }
-        serde_json::from_slice(&body).context("the cluster's response cannot be read")
+        let body = response.into_body().collect().await?.to_bytes();
+        let status = serde_json::from_slice(&body).context("the cluster refused the request")?;
+        Err(kube::Error::Api(Box::new(status)).into())
     }
 }
 

@@ -27,7 +27,8 @@ mod secret;
 mod secret_input; // The arguments, standard input and prompt of `naru secret set`.
 mod status;
 mod task;
-mod variables; // `naru env`.
+mod variables;
+mod volume; // `naru env`.
 
 use crate::retry;
 pub use delete::delete;
@@ -42,3 +43,4 @@ pub use secret::secret;
 pub use status::status;
 pub use task::task;
 pub use variables::env;
+pub use volume::volume;

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &["deploy", "status", "logs", "console", "history", "promote", "rollback", "delete"],
     ),
     ("Operate it", &["exec", "task", "env", "restart", "stop", "start"]),
-    ("Manage its secrets and data", &["secret", "db", "kv", "blob", "queue"]),
+    ("Manage its secrets and data", &["secret", "db", "kv", "blob", "volume", "queue"]),
     ("Run a cluster", &["up", "down", "doctor", "server", "node", "runtime"]),
     (
         "Administer a cluster",

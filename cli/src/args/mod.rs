@@ -26,6 +26,7 @@ mod team;
 mod up;
 mod values;
 mod variables;
+mod volume;
 
 use std::{
     collections::BTreeMap,
@@ -59,6 +60,7 @@ pub use team::*;
 pub use up::*;
 pub use values::*;
 pub use variables::*;
+pub use volume::*;
 
 /// Naru: the WebAssembly-first Kubernetes, in one binary.
 #[derive(Debug, Parser)]
@@ -187,6 +189,11 @@ pub enum Command {
     Blob {
         #[command(subcommand)]
         command: BlobCommand,
+    },
+    /// Export, import and move the volumes of applications, and restore their backups.
+    Volume {
+        #[command(subcommand)]
+        command: VolumeCommand,
     },
     /// Show queues and schedules, send messages, and handle those that have failed.
     ///

@@ -63,7 +63,7 @@ pub async fn restore(args: &RestoreArgs, name: &str, shutdown: &CancellationToke
     data.check_quota(&target.data).await.context("nothing was changed")?;
     let mut lines = changes(&data);
     lines.extend(unchanged(&data, databases, stores.into_keys()));
-    lines.extend(claim.map(|claim| format!("the claim {claim} stays as it is: snapshots leave out volumes")));
+    lines.extend(claim.map(|claim| format!("the claim {claim} stays as it is: snapshots leave out volumes, and `naru volume import` restores one")));
     let has_outside_stores =
         naru_project::names_outside_stores(&runtime_config(&target.client, &application).await);
     lines.extend(has_outside_stores.then(|| OUTSIDE_STORES.to_owned()));

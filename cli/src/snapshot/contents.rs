@@ -24,7 +24,8 @@ pub fn describe(contents: &Contents) -> String {
         return format!("{included}; the cluster had no claims, whose volumes it would leave out");
     }
     format!(
-        "{included}\nit leaves out the data of volumes, which need a backup of their own: {}{others}",
+        "{included}\nit leaves out the data of volumes, which [backup] in naru.toml or `naru volume export` saves: \
+         {}{others}",
         named.join(", ")
     )
 }

@@ -32,3 +32,4 @@ mod telemetry; // Merges what nodes have recorded.
 #[cfg(test)]
 mod testing;
 mod upstream; // Connections to other servers.
+pub mod volumes; // Exports, imports, moves and backups of applications' volumes.

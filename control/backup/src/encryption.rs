@@ -126,13 +126,19 @@ impl SnapshotKey {
     }
 
     fn id_bytes(&self) -> [u8; KEY_ID_BYTES] {
+        let derived = self.derive("naru-key-id").0;
+        std::array::from_fn(|index| derived[index])
+    }
+
+    /// An independent key for one purpose.
+    pub(crate) fn derive(&self, purpose: &str) -> Self {
         let (secret, mut derived) = (Salt::new(HKDF_SHA256, &[]).extract(&self.0), [0; 32]);
-        let info = [&b"naru-key-id"[..]];
+        let info = [purpose.as_bytes()];
         secret
             .expand(&info, HKDF_SHA256)
             .and_then(|id| id.fill(&mut derived))
             .expect("the length is SHA-256's");
-        std::array::from_fn(|index| derived[index])
+        Self(derived)
     }
 
     fn cipher(&self, salt: &[u8]) -> Cipher {

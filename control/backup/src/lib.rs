@@ -14,7 +14,7 @@
 //! **Invariants:** writing and reading take one pass, and memory that does not grow with the data store. A snapshot is
 //! complete only with its checksum.
 //!
-//! Not here: what nodes have, such as volumes and logs; the schedule (`naru-plane`).
+//! Not here: logs; the content of the backups of volumes, which are files of their own; the schedule (`naru-plane`).
 
 mod application; // The data of one application.
 mod bucket;
@@ -27,6 +27,7 @@ mod save;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod volumes; // Backups of volumes, beside the snapshots.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,7 @@ pub use read::{OnProgress, RestoreError, SnapshotSource, Summary};
 pub use restore::{Restored, finish_restore};
 pub use save::{Backup, BackupSources, ClusterState, CollectError};
 pub use stream::Pieces;
+pub use volumes::{BackupKind, SnapshotDestination, StoredBackup, VolumeBackups};
 
 /// The version of the format. Increase it with every incompatible change: snapshots with any other version are refused.
 const FORMAT: u32 = 5;

@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, Write};
 
 use bytes::Bytes;
+use futures::stream::{self, BoxStream};
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use crate::{Backup, PIECE_BYTES, SnapshotKey};
@@ -20,19 +21,33 @@ pub struct Pieces {
 impl Backup {
     /// Starts to write the snapshot, which is encrypted if there is a key.
     pub fn into_pieces(self, key: Option<SnapshotKey>) -> Pieces {
-        let (sender, receiver) = mpsc::channel(QUEUE);
-        let writer = tokio::task::spawn_blocking(move || {
-            let to = BufWriter::with_capacity(PIECE_BYTES, PieceSender(sender));
-            let Some(key) = key else { return self.write(to) };
-            let mut encrypted = key.encrypt(to)?;
-            self.write(&mut encrypted)?;
-            encrypted.finish()
-        });
-        Pieces { receiver, writer: Some(writer) }
+        Pieces::spawn(key, move |to| self.write(to))
     }
 }
 
 impl Pieces {
+    /// Runs `write` on a blocking thread. Its output is encrypted if there is a key.
+    pub(crate) fn spawn(
+        key: Option<SnapshotKey>,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> Self {
+        let (sender, receiver) = mpsc::channel(QUEUE);
+        let writer = tokio::task::spawn_blocking(move || {
+            let mut to = BufWriter::with_capacity(PIECE_BYTES, PieceSender(sender));
+            let Some(key) = key else { return write(&mut to).and_then(|()| to.flush()) };
+            let mut encrypted = key.encrypt(to)?;
+            write(&mut encrypted)?;
+            encrypted.finish()
+        });
+        Self { receiver, writer: Some(writer) }
+    }
+
+    pub fn into_stream(self) -> BoxStream<'static, io::Result<Bytes>> {
+        let next =
+            |mut pieces: Self| async move { Ok(pieces.next_piece().await?.map(|piece| (piece, pieces))) };
+        Box::pin(stream::try_unfold(self, next))
+    }
+
     /// The next piece. `None` means that the snapshot is complete, unless an error came before.
     pub async fn next_piece(&mut self) -> io::Result<Option<Bytes>> {
         let piece = self.receiver.recv().await;

@@ -1,7 +1,11 @@
 //! The notes of `naru status` about data that is not replicated.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use naru_application::{Application, names::ApplicationName};
+use naru_application::{
+    Application,
+    names::ApplicationName,
+    volume::{BackupStatus, VolumeLock},
+};
 use naru_model::{
     Object as _,
     pod::{is_unreachable, node_name},
@@ -32,13 +36,24 @@ pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &A
         );
         return claim.map(|_| unused).into_iter().collect();
     };
+    let backup = match (&storage.backup, claim.and_then(|claim| BackupStatus::of(claim).newest)) {
+        (None, _) => "not in snapshots; add [backup] to naru.toml, or use `naru volume export`".into(),
+        (Some(_), None) => "not backed up yet".into(),
+        (Some(_), Some(newest)) => format!("last backed up at {}", newest.0),
+    };
     let mut notes = vec![format!(
-        "its {} are in the claim {claim_name}: not replicated, and not in snapshots",
+        "its {} are in the claim {claim_name}: not replicated, and {backup}",
         storage.describe()
     )];
+    notes.extend(
+        stopped_for(objects, name).map(|operation| format!("it is stopped during {operation} of its volume")),
+    );
     notes.extend(local_volume_node(objects, name, application).map(|node| {
         if is_lost(objects, name, &node) {
-            format!("the node {node} has the only copy of that claim, and is lost or takes no pods: the application needs it back")
+            format!(
+                "the node {node} has the only copy of that claim, and is lost or takes no pods: use `naru volume move` while \
+                 it runs, or restore a backup with `naru volume import`"
+            )
         } else {
             format!("its data is in a local volume of the node {node}, so it does not stay up if that host fails")
         }
@@ -46,7 +61,12 @@ pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &A
     notes
 }
 
-fn find<'a>(objects: &'a NamespaceObjects, name: &ApplicationName) -> Option<&'a PersistentVolumeClaim> {
+/// The operation on its volume for which the application is stopped, such as `a move`.
+pub fn stopped_for(objects: &NamespaceObjects, name: &ApplicationName) -> Option<String> {
+    VolumeLock::of(find(objects, name)?).filter(|lock| lock.stops_application).map(|lock| lock.operation)
+}
+
+pub fn find<'a>(objects: &'a NamespaceObjects, name: &ApplicationName) -> Option<&'a PersistentVolumeClaim> {
     let claim_name = name.data_name();
     objects.claims.iter().find(|claim| claim.name() == claim_name)
 }

@@ -2,13 +2,15 @@
 
 use naru_application::{
     Application,
-    conditions::{CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, VERSION_FAILED},
+    conditions::{CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, STOPPED, VERSION_FAILED},
     names::ApplicationName,
     queue::{Queue, schedule_object_name},
+    volume::backup_problem,
 };
 use naru_model::Object as _;
 
 use super::{
+    claim,
     objects::NamespaceObjects,
     problem::{AlertName, AlertName::*, Findings, ProblemId},
     rollout::condition,
@@ -34,11 +36,15 @@ fn judge_application(objects: &NamespaceObjects, application: &Application, find
     let certificate = with_reason(CERTIFICATE_READY, CERTIFICATE_FAILED);
     problems.extend(certificate.map(|failed| id(CertificateFailing).because(&failed.message)));
     undecided.extend(with_reason(CERTIFICATE_READY, PROGRESSING).map(|_| id(CertificateFailing)));
+    let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
+    let backup =
+        claim::find(objects, &name).and_then(|claim| backup_problem(application, claim, objects.read_at));
+    problems.extend(backup.map(|reason| id(BackupFailing).because(reason)));
     if application.spec.stopped {
         return;
     }
     if with_reason(READY, PROGRESSING).or(with_reason(READY, STOPPED)).is_some() {
-        undecided.extend([VersionFailed, ApplicationFailing, RequestsFailing, ApplicationDegraded].map(id));
+        undecided.extend([VersionFailed, ApplicationFailing, ApplicationDegraded].map(id));
     }
     let has_failed_version = with_reason(READY, VERSION_FAILED).is_some();
     for row in rows_of(objects, application) {

@@ -153,7 +153,7 @@ pub(crate) fn rows_of(objects: &NamespaceObjects, application: &Application) -> 
     let has_canary = deployment(objects, &name, Track::Canary).is_some();
     let canary = has_canary.then(|| row(Track::Canary, status.canary_version, canary_percent));
     let mut rows: Vec<_> = std::iter::once(stable).chain(canary).collect();
-    if application.spec.stopped {
+    if application.spec.stopped || super::claim::stopped_for(objects, &name).is_some() {
         let is_stopped = status.condition(READY).is_some_and(|ready| ready.reason == STOPPED);
         for row in &mut rows {
             (row.state, row.problem) = (if is_stopped { "stopped" } else { "stopping" }, None);

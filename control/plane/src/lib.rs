@@ -362,6 +362,7 @@ impl ControlPlane {
         )
         .map_err(|error| StartError::Tls(error.to_string()))?
         .with_backup(settings.backup.clone())
+        .with_snapshots_in(settings.snapshots.as_ref().map(|schedule| schedule.destination.clone()))
         .with_key_value(key_value.clone())
         .with_data(data.clone())
         .with_request_timeout(settings.request_timeout)

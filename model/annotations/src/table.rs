@@ -181,6 +181,8 @@ pub const SETTINGS: &[Setting] = &[
     own("autoscaling.naru.dev/awake-until", Field::Annotation, DEPLOYMENT, "The time until which `naru exec` keeps an application from sleeping."),
     own("deploy.naru.dev/retired-at", Field::Annotation, DEPLOYMENT, "The time since which a canary has had no share. It is deleted soon after."),
     own("naru.dev/storage-paths", Field::Annotation, &["PersistentVolumeClaim"], "The directories that an application's claim keeps."),
+    own("naru.dev/volume-lock", Field::Annotation, &["PersistentVolumeClaim"], "The export, import, move or backup that is in progress. It may keep the application stopped, and expires unless a server renews it."),
+    own("naru.dev/backup", Field::Annotation, &["PersistentVolumeClaim"], "The time of the newest scheduled backup of an application's volume, and the error of the last attempt."),
     own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),
     own("access.naru.dev/who", Field::Annotation, GRANTS, "The person or pipeline for whom `naru access grant` made the object."),
     own("naru.dev/isolation", Field::Annotation, POD, "A copy of the namespace's label."),

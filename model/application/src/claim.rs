@@ -43,6 +43,11 @@ pub fn recorded_paths(claim: &PersistentVolumeClaim) -> Vec<String> {
     annotation(&claim.metadata, PATHS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
+/// The directories of the volume in which the paths of `storage` are kept.
+pub fn kept_dirs(storage: &Storage) -> Vec<String> {
+    storage.paths.iter().filter_map(|path| mount_at(path, VOLUME).sub_path).collect()
+}
+
 /// The paths at which the version's patch mounts volumes in the program's container.
 pub fn patched_mounts(version: &Version) -> Vec<&str> {
     let Some(patch) = &version.pod_template_patch else { return Vec::new() };

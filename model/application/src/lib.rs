@@ -32,7 +32,9 @@ mod status;
 pub mod task; // The Jobs of commands that run once.
 mod task_state;
 mod template;
+pub mod transfer; // The frames in which volumes are sent.
 mod validation;
+pub mod volume; // Locks and backups of the claim.
 
 pub use address::HOST_VARIABLE;
 pub use adoption::adopted_version;
@@ -45,6 +47,7 @@ pub use objects::{deployment, has_two_replicas_by_default, internal_address, ser
 pub use scaling::{keep_awake, scales_to_zero};
 pub use spec::{
     Application, ApplicationSpec, Canary, ClientLimits, Exposure, Limits, ProgramKind, Storage, Tls, Version,
+    VolumeBackup,
 };
 pub use status::{ApplicationStatus, ReleaseState, VersionRecord, VersionState, conditions};
 pub use task_state::{TaskFailure, TaskState};

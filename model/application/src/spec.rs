@@ -260,6 +260,23 @@ pub struct Storage {
     /// Directories of the container to keep. The application can then have one replica only, and no canary.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
+    /// Saves the data as often as the servers save snapshots, and beside those. By default, it has no backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<VolumeBackup>,
+}
+
+/// The way in which a consistent backup of the claim is made. Exactly one field is required.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "dev.naru.v1alpha1.VolumeBackup", transform = schema::object)]
+pub struct VolumeBackup {
+    /// A program of the image with its literal arguments, such as `[pg_dumpall, -U, postgres]`. It runs in the
+    /// application's container, and its output is the backup. An application that is stopped or asleep is copied instead.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dump: Vec<String>,
+    /// Stops the application, copies its files, and starts it again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub copy: bool,
 }
 
 impl Application {

@@ -261,6 +261,16 @@ fn storage(storage: &Storage, path: &Path, errors: &mut FieldErrors) {
     if storage.size.is_some() && storage.paths.is_empty() {
         errors.forbidden(&path.child("size"), "the claim would keep nothing: also set paths");
     }
+    if let Some(backup) = &storage.backup {
+        let path = path.child("backup");
+        if storage.paths.is_empty() {
+            errors.forbidden(&path, "there is no claim to back up: also set paths");
+        } else if backup.copy != backup.dump.is_empty() {
+            errors.required(&path, "exactly one of dump and copy");
+        } else if backup.dump.first().is_some_and(String::is_empty) {
+            errors.required(&path.child("dump").index(0), "the name of a program");
+        }
+    }
     let path = path.child("paths");
     if storage.paths.len() > MAX_PATHS {
         return errors.too_many(&path, storage.paths.len(), MAX_PATHS);

@@ -140,7 +140,8 @@ async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_tha
     let (get_entry, entry) = ("naru-kv | carts | get | old", "1 32503680000 note");
     fixture.cluster.naru(&["queue", "send", "mail", "hello", "--app", "shop"]).ok();
     let contents = "it has 2 SQLite databases, 1 blob, 1 message and 1 key-value pair\n\
-                    it leaves out the data of volumes, which need a backup of their own: default/uploads\n";
+                    it leaves out the data of volumes, which [backup] in naru.toml or `naru volume export` saves: \
+                    default/uploads\n";
     let printed = fixture.cluster.naru(&["snapshot", "save", &file]).ok();
     assert!(printed.contains(contents), "{printed}");
 

@@ -22,8 +22,8 @@ use crate::{
 };
 
 /// The tables of `naru.toml` whose entries are merged one by one.
-const TABLES: [&str; 5] = ["env", "limits", "scaling", "storage", "stores"];
 const PULL_SECRET: &str = "image-pull-secret";
+const TABLES: [&str; 6] = ["backup", "env", "limits", "scaling", "storage", "stores"];
 
 /// Values by their dotted key in `naru.toml`, such as `limits.memory`.
 pub type Settings = BTreeMap<String, Value>;

@@ -21,6 +21,8 @@ use super::{
 const KEYS: &[(&str, &str, &[&str])] = &[
     ("allow-missing", "--allow-missing", &[]),
     ("args", "-- ARGS", &["args"]),
+    ("backup.copy", "", &["storage", "backup", "copy"]),
+    ("backup.dump", "", &["storage", "backup", "dump"]),
     ("expose", "--expose", &["expose"]),
     ("health-path", "--health-path", &["healthPath"]),
     ("hosts", "--host", &["hosts"]),
@@ -201,6 +203,7 @@ fn remove(spec: &mut Value, key: &str) -> bool {
     let (parent, name) = match spec_path(key)[..] {
         [name] | [name @ "tls", _] => (Some(spec), name),
         [table, name] => (spec.get_mut(table), name),
+        [outer, table, name] => (spec.get_mut(outer).and_then(|outer| outer.get_mut(table)), name),
         _ => return false,
     };
     parent.and_then(Value::as_object_mut).and_then(|parent| parent.remove(name)).is_some()

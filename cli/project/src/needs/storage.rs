@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_application::{
-    ApplicationSpec, Exposure, Storage,
+    ApplicationSpec, Exposure, Storage, VolumeBackup,
     claim::{patched_mounts, recorded_paths},
 };
 use naru_model::quantity::Quantity;
@@ -25,10 +25,15 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let application = target.existing.and_then(|existing| existing.application.as_ref());
     let left_over = claim.filter(|_| application.is_none());
     let mut storage = match left_over {
-        Some(claim) => Storage { paths: recorded_paths(claim), size: None },
+        Some(claim) => Storage { paths: recorded_paths(claim), ..Storage::default() },
         None => application.and_then(|current| current.spec.storage.clone()).unwrap_or_default(),
     };
-    merged.spec.storage = None;
+    let backup = merged.spec.storage.take().and_then(|storage| storage.backup);
+    storage.backup = backup.filter(|backup| *backup != VolumeBackup::default() && target.existing.is_some());
+    ensure!(
+        storage.backup.as_ref().is_none_or(|backup| backup.copy == backup.dump.is_empty()),
+        "a backup is either a dump or a copy: leave `backup.dump` or `backup.copy` out of naru.toml"
+    );
     if merged.unset.contains("storage.paths") {
         storage.paths.clear();
     }
@@ -53,6 +58,10 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let kept = storage.describe();
     let claim_name = target.name.data_name();
     if kept.is_empty() {
+        ensure!(
+            storage.backup.is_none(),
+            "{name} has no volume, and snapshots have its other data: leave [backup] out of naru.toml"
+        );
         if left_over.is_some() {
             merged.warn(format!(
                 "the claim {claim_name} has data of an earlier {name}, which this one does not use"
@@ -66,9 +75,17 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     );
     if target.existing.is_some() {
         check_replicas(&merged.spec, target)?;
-        merged
-            .notes
-            .push(format!("the claim {claim_name} has the only copy of the {kept}: snapshots leave it out"));
+        merged.notes.push(match &storage.backup {
+            Some(backup) => format!(
+                "the claim {claim_name} has the {kept}: servers with --snapshot-interval {}, and `naru status {name}` shows \
+                 the last backup",
+                if backup.copy { "stop the application to copy it" } else { "save its dump" }
+            ),
+            None => format!(
+                "the claim {claim_name} has the only copy of the {kept}: back it up with [backup] in naru.toml, or with \
+                 `naru volume export`"
+            ),
+        });
     }
     merged.spec.storage = Some(storage);
     Ok(())

@@ -108,6 +108,7 @@ pub struct ProjectFile {
     pub limits: Limits,
     pub scaling: Scaling,
     pub storage: Storage,
+    pub backup: Backup,
 }
 
 /// It is read as users write it, and serialized as an Application has it.
@@ -250,6 +251,18 @@ pub struct Storage {
     /// With `false`, nothing is added to the claim: for an image whose `VOLUME` need not last. SQLite databases and blobs
     /// are kept all the same. Flag: `--no-storage`.
     pub enabled: Option<bool>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Backup {
+    /// A command whose output is the backup of the volume, such as `pg_dumpall -U postgres`. It runs in the application's
+    /// container, as often as the servers save snapshots. Quotes work as in a shell, but no shell runs it.
+    #[serde(deserialize_with = "command_line")]
+    #[schemars(with = "Option<String>")]
+    pub dump: Option<Vec<String>>,
+    /// With `true`, the backup is a copy of the volume's files instead. The application is stopped during each one.
+    pub copy: Option<bool>,
 }
 
 impl ProjectFile {

@@ -32,7 +32,7 @@ use super::{
     seats::RequestSeats,
     snapshot,
     state::ServerState,
-    telemetry, traffic_metrics,
+    telemetry, traffic_metrics, volumes,
 };
 
 /// The client at the other end of a connection.
@@ -211,6 +211,9 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
             return key_value::handle(exchange, rest).boxed().await;
         }
         ("apis", Some(naru_data_client::API_GROUP), Some(rest)) => {
+            if let Some(path) = volumes::VolumePath::parse(rest) {
+                return volumes::handle(exchange, path).boxed().await;
+            }
             return data::handle(exchange, rest).boxed().await;
         }
         ("apis", Some(naru_model::telemetry::GROUP), Some(rest)) => {

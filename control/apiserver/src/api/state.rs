@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use naru_access::auth::{Authenticator, pki::Pki};
-use naru_backup::BackupSources;
+use naru_backup::{BackupSources, SnapshotDestination};
 use naru_data::Data;
 use naru_keyvalue::KeyValue;
 use naru_model::{
@@ -22,7 +22,7 @@ use super::{
 use crate::{
     deliveries::NodeConsumers, fairness::Fairness, images::ImageLibrary, node_client::NodeClient,
     pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
-    telemetry::NodeTelemetry,
+    telemetry::NodeTelemetry, volumes::Volumes,
 };
 
 /// Everything that the handlers of all requests share.
@@ -35,6 +35,7 @@ pub struct ServerState {
     pub(super) key_value: Option<KeyValue>,
     pub(super) data: Option<Data>,
     pub(super) nodes: NodeClient,
+    pub(super) volumes: Volumes,
     pub(super) resource_metrics: Arc<ResourceMetrics>,
     pub(super) traffic: NodeTraffic,
     pub(super) aggregator: Arc<Aggregator>,
@@ -78,6 +79,7 @@ impl ServerState {
         let shutdown = supervisor.shutdown().clone();
         let traffic = NodeTraffic::new(registry.store().clone(), nodes.clone(), shutdown.clone());
         Ok(Self {
+            volumes: Volumes::new(registry.client("system:apiserver"), nodes.clone(), supervisor.clone()),
             registry,
             authenticator,
             images,
@@ -111,6 +113,17 @@ impl ServerState {
     #[must_use]
     pub fn with_backup(self, backup: BackupSources) -> Self {
         Self { backup, ..self }
+    }
+
+    /// Sets the place of this member's scheduled snapshots, which has the backups of volumes, too.
+    #[must_use]
+    pub fn with_snapshots_in(mut self, destination: Option<SnapshotDestination>) -> Self {
+        self.volumes.destination = destination;
+        self
+    }
+
+    pub fn volumes(&self) -> &Volumes {
+        &self.volumes
     }
 
     /// Serves the guests' key-value store, and includes it in snapshots.

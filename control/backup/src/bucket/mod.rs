@@ -1,12 +1,12 @@
 //! Snapshots in a bucket of S3. **Invariant:** only encrypted ones are written or accepted.
 
-mod names;
+pub(crate) mod names;
 mod transport;
 
 use std::{
     cmp::Reverse,
     fmt,
-    io::{self, ErrorKind, Read},
+    io::{self, ErrorKind, Read, Write},
     time::Duration,
 };
 
@@ -23,7 +23,7 @@ use object_store::{
 };
 use tokio::runtime::Handle;
 
-use crate::{Backup, Pieces, SnapshotKey, SnapshotSource};
+use crate::{Backup, Pieces, SnapshotKey, SnapshotSource, encryption::MAGIC};
 use names::StoredSnapshot;
 use transport::Transport;
 
@@ -126,25 +126,59 @@ impl Bucket {
 
     /// Encrypts and uploads a snapshot of `series`. It appears in the bucket when it is complete.
     pub async fn upload(&self, backup: Backup, series: &str) -> Result<(), BucketError> {
-        let path = self.path(&names::name(series, backup.created()));
-        // Some servers need parts of one size. Half of the parts are a reserve for a wrong estimate.
-        let part_bytes = (backup.estimated_size() as usize / (MAX_PARTS / 2)).max(MIN_PART_BYTES);
-        let next = |mut pieces: Pieces| async move {
-            let piece = pieces.next_piece().await.map_err(|error| BucketError(error.to_string()))?;
-            Ok::<_, BucketError>(piece.map(|piece| (piece, pieces)))
-        };
-        let content = stream::try_unfold(backup.into_pieces(Some(self.key.clone())), next).boxed();
-        naru_s3::upload(&self.client, path, part_bytes, content).await
+        // Half of the parts are a reserve for a wrong estimate.
+        let (name, max_bytes) = (names::name(series, backup.created()), backup.estimated_size() * 2);
+        self.put(&name, max_bytes, move |to| backup.write(to)).await
+    }
+
+    /// Encrypts and uploads the output of `write`, which runs on a blocking thread.
+    pub(crate) async fn put(
+        &self,
+        name: &str,
+        max_bytes: u64,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), BucketError> {
+        // Some servers need parts of one size.
+        let part_bytes = (max_bytes as usize / MAX_PARTS).max(MIN_PART_BYTES);
+        let content = Pieces::spawn(Some(self.key.clone()), write).into_stream();
+        let content = content.map_err(|error| BucketError(error.to_string())).boxed();
+        naru_s3::upload(&self.client, self.path(name), part_bytes, content).await
+    }
+
+    /// A longer prefix, with another key.
+    pub(crate) fn below(&self, parts: &[&str], key: SnapshotKey) -> Self {
+        let prefix = parts.iter().fold(self.prefix.clone(), |prefix, part| prefix.join(*part));
+        Self { url: format!("{}/{}", self.url, parts.join("/")), client: self.client.clone(), prefix, key }
+    }
+
+    /// The objects directly below the prefix.
+    pub(crate) async fn objects(&self) -> Result<Vec<ObjectMeta>, BucketError> {
+        Ok(self.client.list_with_delimiter(Some(&self.prefix)).await?.objects)
+    }
+
+    /// Downloads and decrypts an object.
+    pub(crate) fn get(&self, name: &str) -> Pieces {
+        let (source, key) = (self.source(name.into(), self.path(name), 0), self.key.clone());
+        Pieces::spawn(None, move |to| {
+            let mut from = (source.open)()?;
+            // An object in another format fails to decrypt, so these bytes need no check.
+            from.read_exact(&mut [0; MAGIC.len()])?;
+            io::copy(&mut key.decrypt(from)?, to).map(drop)
+        })
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), BucketError> {
+        match self.client.delete(&self.path(name)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Deletes older snapshots of `series`, so that `retention` are left with the complete one of `time`.
     pub async fn prune(&self, series: &str, time: Timestamp, retention: usize) -> Result<(), BucketError> {
         let stored = self.list().await?;
         for snapshot in names::expired(&stored, series, time, retention) {
-            match self.client.delete(&self.path(&snapshot.name())).await {
-                Ok(()) | Err(object_store::Error::NotFound { .. }) => (),
-                Err(error) => return Err(error.into()),
-            }
+            self.delete(&snapshot.name()).await?;
         }
         Ok(())
     }
@@ -183,7 +217,7 @@ impl Bucket {
 
     /// The snapshots directly below the prefix, the newest first.
     async fn list(&self) -> Result<Vec<StoredSnapshot>, BucketError> {
-        let objects = self.client.list_with_delimiter(Some(&self.prefix)).await?.objects;
+        let objects = self.objects().await?;
         let parse = |object: &ObjectMeta| StoredSnapshot::parse(object.location.filename()?, object.size);
         let mut stored: Vec<_> = objects.iter().filter_map(parse).collect();
         stored.sort_by_key(|snapshot| Reverse(snapshot.time));

@@ -20,14 +20,24 @@ pub struct StoredSnapshot {
 }
 
 pub fn name(series: &str, time: Timestamp) -> String {
-    format!("{series}-{}{EXTENSION}", time.strftime(TIME_FORMAT))
+    stem(series, time) + EXTENSION
+}
+
+/// A name without its extension.
+pub fn stem(series: &str, time: Timestamp) -> String {
+    format!("{series}-{}", time.strftime(TIME_FORMAT))
+}
+
+/// The inverse of [`stem`].
+pub fn parse_stem(stem: &str) -> Option<(&str, Timestamp)> {
+    let (series, time) = stem.rsplit_once('-')?;
+    Some((series, TimeZone::UTC.to_timestamp(DateTime::strptime(TIME_FORMAT, time).ok()?).ok()?))
 }
 
 impl StoredSnapshot {
     /// `None` if the object is no snapshot.
     pub(super) fn parse(name: &str, size: u64) -> Option<Self> {
-        let (series, time) = name.strip_suffix(EXTENSION)?.rsplit_once('-')?;
-        let time = TimeZone::UTC.to_timestamp(DateTime::strptime(TIME_FORMAT, time).ok()?).ok()?;
+        let (series, time) = parse_stem(name.strip_suffix(EXTENSION)?)?;
         Some(Self { series: series.into(), time, size }).filter(|parsed| parsed.name() == name)
     }
 

@@ -16,6 +16,7 @@ use naru_application::{
     conditions::{PROGRESSING, READY, REFUSED, WRITE_FAILED},
     image,
     names::{ApplicationName, Track},
+    volume::VolumeLock,
 };
 use naru_model::{
     ApiError, Object,
@@ -176,6 +177,15 @@ impl<'a> Inputs<'a> {
 
     pub fn claim(&self) -> Option<Arc<PersistentVolumeClaim>> {
         self.get(&self.name.data_name())
+    }
+
+    /// Whether the spec, or a copy of the volume, keeps the application stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.spec.stopped
+            || self
+                .claim()
+                .and_then(|claim| VolumeLock::of(&claim))
+                .is_some_and(|lock| lock.stops_application)
     }
 
     /// The stored condition `Ready`, if it is about the current spec.

@@ -42,7 +42,7 @@ pub fn writes(inputs: &Inputs<'_>) -> Vec<Write> {
 /// The writes that delete the Queues which have left the spec. A queue stays while an earlier version may send to it.
 pub fn deletions(inputs: &Inputs<'_>, status: &ApplicationStatus) -> Vec<Write> {
     let (wanted, prefix) = (wanted(inputs), format!("{}.", inputs.name.name));
-    let is_rolled_out = status.version == status.desired_version || inputs.spec.stopped;
+    let is_rolled_out = status.version == status.desired_version || inputs.is_stopped();
     let entries = inputs.cache.entries_named(&resource_of::<Queue>(), &inputs.name.namespace, &prefix);
     entries
         .filter(|entry| wanted.iter().all(|(name, _)| name != entry.key.name()))

@@ -101,7 +101,7 @@ impl Reconciler for Applications {
 impl Decisions<'_> {
     fn decide(&mut self) {
         let inputs = self.inputs;
-        if inputs.spec.stopped {
+        if inputs.is_stopped() {
             return self.stop();
         }
         self.problems.extend(taken_name(inputs));
@@ -208,7 +208,7 @@ impl Decisions<'_> {
                 inputs.application.metadata.annotations.as_ref().and_then(|all| all.get(AUTHOR)).cloned();
             let number =
                 history::add(&mut self.status, version.clone(), VersionState::Starting, author, inputs.now);
-            if !inputs.spec.stopped {
+            if !inputs.is_stopped() {
                 self.events.push(Event::normal("VersionStarting", format!("starting version {number}")));
             }
             number

@@ -48,7 +48,7 @@ impl<'a> Releases<'a> {
             releases.judge(record, plan);
         }
         let running = status.history.iter().find(|record| is_running(record)).map(|record| record.number);
-        if let Some(record) = status.history.iter_mut().find(|record| is_due(record) && !inputs.spec.stopped)
+        if let Some(record) = status.history.iter_mut().find(|record| is_due(record) && !inputs.is_stopped())
         {
             let earlier = running.map(|number| format!("of version {number}"));
             match earlier.or_else(|| releases.unfinished_pod(plan)) {

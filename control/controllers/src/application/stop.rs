@@ -53,7 +53,7 @@ pub fn resumed(live: &Deployment) -> Option<Deployment> {
 /// Suspends the Queue while the application is stopped. One that a user has suspended stays so afterwards.
 pub fn apply_to_queue(inputs: &Inputs<'_>, queue: &mut Queue) {
     let annotations = &mut queue.metadata.annotations;
-    if inputs.spec.stopped {
+    if inputs.is_stopped() {
         if !std::mem::replace(&mut queue.spec.suspend, true) {
             annotations.get_or_insert_default().insert(MARK.into(), "true".into());
         }
@@ -72,7 +72,8 @@ pub fn state(inputs: &Inputs<'_>) -> NotReady {
     };
     match running_pod(inputs).or_else(|| unfinished_task(inputs)).or_else(scaling) {
         Some(reason) => NotReady::progressing(format!("it is stopping: {reason}")),
-        None => NotReady { reason: STOPPED, message: "it is stopped".into() },
+        None if inputs.spec.stopped => NotReady { reason: STOPPED, message: "it is stopped".into() },
+        None => NotReady { reason: STOPPED, message: "it is stopped while its volume is copied".into() },
     }
 }
 

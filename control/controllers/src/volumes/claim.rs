@@ -6,6 +6,7 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
+use naru_application::volume::{LOCK, VolumeLock};
 use naru_model::{
     Object,
     storage::{
@@ -21,11 +22,28 @@ use super::{
     class, emit_event, provisioning,
 };
 use crate::{
-    common::is_deleting,
+    common::{is_deleting, until},
     framework::{Cache, ClusterView, Event, Plan},
 };
 
 pub fn reconcile(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
+    let Some(lock) = VolumeLock::of(claim) else { return next_step(claim, view) };
+    let remaining = until(lock.expires.0, view.now);
+    if !remaining.is_zero() {
+        let mut plan = next_step(claim, view);
+        plan.requeue_after(remaining.min(REMIND));
+        return plan;
+    }
+    let metadata =
+        json!({ "resourceVersion": claim.metadata.resource_version, "annotations": { LOCK: null } });
+    let message = "the server that was copying the volume has gone silent; the volume is unchanged";
+    let mut plan = Plan::nothing();
+    plan.then([patch_claim(claim, "", json!({ "metadata": metadata }))]);
+    plan.then([emit_event(claim, Event::warning("VolumeLockExpired", message))]);
+    plan
+}
+
+fn next_step(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
         check_binding(claim, view.cache)
     } else if is_deleting(claim) {

@@ -31,6 +31,7 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
     storage::v1::StorageClass,
 };
+use naru_application::volume::VolumeLock;
 use naru_model::{
     Object,
     storage::{claim_ref, class_of, class_of_volume, is_bound, volume_name},
@@ -64,6 +65,13 @@ impl Controller for VolumeBinder {
     fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         if change.is::<PersistentVolumeClaim>() {
             enqueue(change.entry.key.clone());
+            // The end of an import or a move releases the earlier volume, or else the unfinished one.
+            for claim in change.states().filter_map(decoded::<PersistentVolumeClaim>) {
+                let Some(lock) = VolumeLock::of(&claim) else { continue };
+                for name in volume_name(&claim).into_iter().chain([lock.id.as_str()]) {
+                    enqueue(key_of::<PersistentVolume>("", name));
+                }
+            }
             if let Some(claim) = decoded::<PersistentVolumeClaim>(change.entry) {
                 volumes_of(&claim, change.is_deleted, cache).for_each(enqueue);
             }

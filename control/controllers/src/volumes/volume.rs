@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use naru_application::volume::VolumeLock;
 use naru_model::{
     Object,
     storage::{PROVISIONED_BY, annotation, claim_ref, volume_name},
@@ -31,6 +32,8 @@ pub fn reconcile(
         // The claim's side of the binding is missing. The claim's own reconcile writes it.
         None => Plan::nothing(),
         Some(name) if name == volume.name() => set_phase(volume, "Bound"),
+        // An import or a move is filling the volume.
+        Some(_) if VolumeLock::of(&claim).is_some_and(|lock| lock.id == volume.name()) => Plan::nothing(),
         // The volume was provisioned for the claim, but the claim is bound to another volume.
         Some(_) if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
             release(volume)

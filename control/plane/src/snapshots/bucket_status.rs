@@ -124,10 +124,15 @@ impl BucketStatus {
         }
     }
 
+    /// Whether the series is that of this cluster, whose store is at `revision`.
+    pub(super) fn has_series(&self, revision: Revision) -> bool {
+        !self.series.is_empty() && !Revision(self.revision).is_before_restore(revision)
+    }
+
     /// Begins a series if there is none, or if the cluster has been restored: the original may still run, and its later
     /// snapshots may be needed.
     pub(super) fn continue_series(&mut self, revision: Revision, random: u32) {
-        if self.series.is_empty() || Revision(self.revision).is_before_restore(revision) {
+        if !self.has_series(revision) {
             *self = Self { series: format!("{random:08x}"), revision: revision.0, ..Self::default() };
         }
     }

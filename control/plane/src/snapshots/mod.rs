@@ -3,14 +3,15 @@
 mod bucket;
 mod bucket_status; // The members' shared state. Pure.
 mod directory;
+mod volumes; // The backups of applications' volumes.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use naru_apimachinery::ApiClient;
 use naru_apiserver::api::ServerState;
-use naru_backup::Bucket;
+pub use naru_backup::SnapshotDestination;
 use naru_controllers::{Event, Recorder};
 use naru_health::{AlertName, Problem};
 use naru_tasks::{BackoffSchedule, Supervisor};
@@ -27,6 +28,7 @@ use sha2::{Digest as _, Sha256};
 use bucket::BucketSnapshots;
 pub use bucket_status::BucketStatus;
 use directory::DirectorySnapshots;
+use volumes::VolumeSchedule;
 
 /// The longest sleep, so that a clock that is set or a suspended host delays no snapshot for long.
 const CHECK_EVERY: Duration = Duration::from_mins(1);
@@ -39,12 +41,6 @@ pub struct SnapshotSchedule {
     /// The number of snapshots to keep.
     pub retention: usize,
     pub destination: SnapshotDestination,
-}
-
-#[derive(Debug, Clone)]
-pub enum SnapshotDestination {
-    Directory(PathBuf),
-    Bucket(Bucket),
 }
 
 /// A member's schedule, with its metrics.
@@ -90,6 +86,17 @@ impl ScheduledSnapshots {
     pub fn start(self, state: Arc<ServerState>, client: ApiClient, supervisor: &Supervisor) -> Arc<Self> {
         let (snapshots, recorder) = (Arc::new(self), Recorder::new(client.clone(), "snapshots", supervisor));
         let started = snapshots.clone();
+        let volumes = Arc::new(VolumeSchedule {
+            volumes: state.volumes().clone(),
+            store: client.store().clone(),
+            recorder: recorder.clone(),
+            member: snapshots.member.clone(),
+            cluster: snapshots.cluster.clone(),
+            is_shared: matches!(snapshots.schedule.destination, SnapshotDestination::Bucket(_)),
+            interval: snapshots.schedule.interval.max(Duration::from_secs(1)),
+            retention: snapshots.schedule.retention,
+        });
+        supervisor.keep_endless("volume backups", move || volumes.clone().run());
         supervisor.keep_endless("scheduled snapshots", move || {
             snapshots.clone().run(state.clone(), client.clone(), recorder.clone())
         });

@@ -21,6 +21,7 @@ mod server; // Connections.
 mod stats; // `/metrics/resource` and `/stats/summary`.
 mod streams; // `/exec`, `/attach` and `/portForward`.
 mod traffic; // Requests to pods, and for sleeping Services.
+mod transfers; // Archives of volumes, and dumps.
 
 use std::{convert::Infallible, sync::Arc};
 

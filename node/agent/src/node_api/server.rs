@@ -29,6 +29,7 @@ use super::{
     listener,
     metrics::ClientCertificate,
     node_usage::NodeUsage,
+    transfers,
 };
 use crate::{
     node::NodeContext,
@@ -200,6 +201,7 @@ async fn respond(
     let response = match (drivers::target(&request), parts.as_slice()) {
         (Some(target), _) => drivers::call(&context.storage.drivers, &target, request.into_body()).await,
         (None, ["deliveries", rest @ ..]) => deliveries::serve(&context.node, rest, request).await,
+        (None, ["transfers", rest @ ..]) => transfers::serve(&context.node, &context.storage, rest, request),
         (None, _) => context.handle(&parts, &request).await,
     };
     response.map(|body| BodyWith::new(body, active).boxed_unsync())

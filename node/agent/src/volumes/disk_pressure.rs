@@ -100,6 +100,14 @@ impl NodeDisk {
         Some(format!("only {available} were available, and the threshold is {threshold}"))
     }
 
+    /// The bytes that can be written below `dir` before its disk reaches the threshold. 0 if its inodes run short.
+    pub fn spare_bytes(&self, dir: &std::path::Path) -> std::io::Result<u64> {
+        let disk = rustix::fs::statvfs(dir)?;
+        let spare =
+            (disk.f_bavail * disk.f_frsize).saturating_sub(self.threshold.on(disk.f_blocks * disk.f_frsize));
+        Ok(if disk.f_favail < disk.f_files / 20 { 0 } else { spare })
+    }
+
     fn shortage(&self) -> Option<Shortage> {
         let disk = rustix::fs::statvfs(&self.dir).ok()?;
         let available = disk.f_bavail * disk.f_frsize;

@@ -4,6 +4,7 @@
 //! `persistent`: claims, ephemeral volumes, CSI and NFS. Image volumes are no files of the agent: the runtime mounts them.
 //! Every other kind is refused with a message that names it.
 
+pub mod archive; // Volumes as tar archives.
 pub mod disk_pressure; // Evicts pods when the node's disk is almost full.
 mod node_storage;
 mod persistent; // Claims and their PersistentVolumes.

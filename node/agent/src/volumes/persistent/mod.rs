@@ -17,7 +17,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Instant,
 };
 
@@ -80,6 +80,8 @@ pub struct PersistentVolumes {
     metrics: Arc<AgentMetrics>,
     /// The lock is held only briefly.
     uses: Mutex<Uses>,
+    /// The PersistentVolumes that no pod may begin to use. Locked after `uses`.
+    reserved: Mutex<Vec<Weak<str>>>,
     /// Woken when [`PersistentVolumes::in_use`] may have changed.
     pub changed: Notify,
 }
@@ -98,7 +100,16 @@ impl PersistentVolumes {
         let node = drivers.node.clone();
         let plugins = plugins(&cluster, drivers);
         let uses = Mutex::new(recorded_uses(&directories));
-        Self { cluster, node, directories, plugins, metrics: Arc::default(), uses, changed: Notify::new() }
+        Self {
+            cluster,
+            node,
+            directories,
+            plugins,
+            metrics: Arc::default(),
+            uses,
+            reserved: Mutex::default(),
+            changed: Notify::new(),
+        }
     }
 
     pub fn with_metrics(self, metrics: Arc<AgentMetrics>) -> Self {
@@ -195,6 +206,19 @@ impl PersistentVolumes {
         Some(user.volume_use.pod.clone())
     }
 
+    /// Keeps pods from using the PersistentVolume until the result is dropped.
+    ///
+    /// # Errors
+    /// A pod that uses it now.
+    pub fn reserve(&self, volume: &str) -> Result<Arc<str>, PodIdentity> {
+        let reservation = Arc::from(volume);
+        let mut reserved = self.reserved.lock();
+        reserved.retain(|earlier| earlier.strong_count() > 0);
+        reserved.push(Arc::downgrade(&reservation));
+        drop(reserved);
+        self.user_of(volume).map_or(Ok(reservation), Err)
+    }
+
     /// The space on all volumes whose driver reports it.
     pub async fn space(&self) -> Vec<(Arc<VolumeUse>, Space)> {
         let uses: Vec<_> = self.uses().values().map(|known| known.volume_use.clone()).collect();
@@ -276,6 +300,10 @@ impl PersistentVolumes {
     /// Records a use, in memory and on disk, unless another pod uses the volume exclusively.
     fn begin(&self, volume_use: VolumeUse) -> Result<RecordedUse, NotReady> {
         let mut uses = self.uses();
+        let name = volume_use.source.volume_name();
+        if self.reserved.lock().iter().filter_map(Weak::upgrade).any(|reserved| Some(&*reserved) == name) {
+            return Err(NotReady::SetUp("the volume is being copied".into()));
+        }
         let is_exclusive = volume_use.source.persistent().is_some_and(is_exclusive);
         let is_same = |other: &RecordedUse| {
             other.volume_use.source.volume_name() == volume_use.source.volume_name()

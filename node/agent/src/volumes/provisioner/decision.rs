@@ -1,19 +1,13 @@
 //! Decides what a volume needs next, from its claim, its PersistentVolume and its directory. Pure.
 
-use k8s_openapi::{
-    api::{
-        core::v1::{
-            LocalVolumeSource, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
-            PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
-        },
-        storage::v1::StorageClass,
-    },
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+use k8s_openapi::api::{
+    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    storage::v1::StorageClass,
 };
 use naru_model::{
-    node_volumes::{DELETION_FINALIZER, HOSTNAME, NODE_LABEL, node_label},
+    node_volumes::DELETION_FINALIZER,
     quantity::Quantity,
-    storage::{DIRECTORY_PROVISIONER, PROVISIONED_BY, capacity, class_of, requested, volume_name},
+    storage::{DIRECTORY_PROVISIONER, capacity, claim_ref, requested, volume_name},
 };
 
 /// The next provisioning step for a volume. All steps are idempotent.
@@ -36,6 +30,11 @@ pub enum Step {
 /// The name that a claim's volume gets.
 pub fn name_of(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
+}
+
+/// [`name_of`] for the volume's claim. A volume that was imported or moved has another name itself.
+pub fn first_name(volume: &PersistentVolume) -> Option<String> {
+    Some(format!("pvc-{}", claim_ref(volume)?.uid.as_ref()?))
 }
 
 /// `is_new` says that there is a directory whose PersistentVolume may not exist yet. `None` if there is nothing to do.
@@ -103,60 +102,6 @@ pub fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<(), 
     match class.parameters.iter().flatten().next() {
         Some((name, _)) => Err(format!("{DIRECTORY_PROVISIONER} has no parameter {name:?}")),
         None => Ok(()),
-    }
-}
-
-/// The PersistentVolume for a claim, with its files at `path` of this node.
-pub fn volume_for(
-    claim: &PersistentVolumeClaim,
-    class: &StorageClass,
-    node: &str,
-    path: String,
-) -> PersistentVolume {
-    let spec = claim.spec.clone().unwrap_or_default();
-    let policy = class.reclaim_policy.clone().unwrap_or_else(|| "Delete".into());
-    let requests = spec.resources.and_then(|resources| resources.requests).unwrap_or_default();
-    let is_here = NodeSelectorRequirement {
-        key: HOSTNAME.into(),
-        operator: "In".into(),
-        values: Some(vec![node.into()]),
-    };
-    let term = NodeSelectorTerm { match_expressions: Some(vec![is_here]), match_fields: None };
-    PersistentVolume {
-        metadata: ObjectMeta {
-            name: Some(name_of(claim)),
-            labels: Some([(NODE_LABEL.into(), node_label(node).into())].into()),
-            annotations: Some([(PROVISIONED_BY.into(), DIRECTORY_PROVISIONER.into())].into()),
-            finalizers: (policy == "Delete").then(|| vec![DELETION_FINALIZER.into()]),
-            ..Default::default()
-        },
-        spec: Some(PersistentVolumeSpec {
-            access_modes: spec.access_modes,
-            capacity: Some(requests.into_iter().filter(|(name, _)| name == "storage").collect()),
-            claim_ref: Some(ObjectReference { resource_version: None, ..reference(claim) }),
-            local: Some(LocalVolumeSource { path, fs_type: None }),
-            mount_options: class.mount_options.clone(),
-            node_affinity: Some(VolumeNodeAffinity {
-                required: Some(NodeSelector { node_selector_terms: vec![term] }),
-            }),
-            persistent_volume_reclaim_policy: Some(policy),
-            storage_class_name: class_of(claim).map(str::to_owned),
-            volume_mode: Some("Filesystem".into()),
-            ..Default::default()
-        }),
-        status: None,
-    }
-}
-
-pub fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
-    ObjectReference {
-        api_version: Some("v1".into()),
-        kind: Some("PersistentVolumeClaim".into()),
-        namespace: claim.metadata.namespace.clone(),
-        name: claim.metadata.name.clone(),
-        uid: claim.metadata.uid.clone(),
-        resource_version: claim.metadata.resource_version.clone(),
-        ..Default::default()
     }
 }
 

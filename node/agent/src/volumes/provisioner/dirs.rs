@@ -68,11 +68,17 @@ impl VolumeDirs {
         entries.filter_map(name).collect()
     }
 
-    /// Creates a world-writable directory, because containers may run as any user. It is on disk when this returns.
-    pub fn make(&self, name: &str, bytes: u64) -> io::Result<PathBuf> {
+    /// Creates the parent directory of all volumes.
+    pub fn make_root(&self) -> io::Result<&Path> {
         durable::create_dirs(&self.root, 0o777)?;
         // Other users of the node must not start what containers leave there, such as programs that run as root.
         fs::set_permissions(&self.root, fs::Permissions::from_mode(0o700))?;
+        Ok(&self.root)
+    }
+
+    /// Creates a world-writable directory, because containers may run as any user. It is on disk when this returns.
+    pub fn make(&self, name: &str, bytes: u64) -> io::Result<PathBuf> {
+        self.make_root()?;
         self.check_size(bytes)?;
         File::create(self.mark(name))?.sync_all()?;
         let path = self.path(name);

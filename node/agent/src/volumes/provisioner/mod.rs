@@ -19,15 +19,15 @@ use std::{
     time::Duration,
 };
 
-use decision::{Step, name_of, reference};
+use decision::{Step, name_of};
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use kube::{api::ListParams, runtime::watcher};
 use naru_model::{
-    node_volumes::{self, DELETION_FINALIZER, NODE_LABEL, node_label},
+    node_volumes::{self, DELETION_FINALIZER, NODE_LABEL, node_label, reference},
     quantity::Quantity,
-    storage::{SELECTED_NODE, class_of, requested, waits_for_consumer},
+    storage::{SELECTED_NODE, class_of, requested, volume_name, waits_for_consumer},
 };
 use serde_json::json;
 use tokio::{task::JoinSet, time::Instant};
@@ -79,8 +79,9 @@ async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
         while steps.len() < CONCURRENT_STEPS
             && let Some(name) = queue.take_due(Instant::now())
         {
-            let claim = queue.claims.objects().get(&name).cloned();
             let volume = queue.volumes.objects().get(&name).cloned();
+            let first_name = volume.as_deref().and_then(decision::first_name);
+            let claim = queue.claims.objects().get(first_name.as_ref().unwrap_or(&name)).cloned();
             let provisioner = provisioner.clone();
             steps.spawn(async move {
                 let outcome = provisioner.step(&name, claim.as_deref(), volume.as_deref()).await;
@@ -90,11 +91,16 @@ async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
         let due = queue.next_due().filter(|_| steps.len() < CONCURRENT_STEPS);
         tokio::select! {
             Some(event) = claims.next() => {
+                let mut bound = None;
                 let entry = |claim: PersistentVolumeClaim| {
                     let is_ours = node_volumes::is_wanted_from(&provisioner.node, &claim);
+                    bound = volume_name(&claim).map(str::to_owned);
                     (name_of(&claim), is_ours.then(|| Arc::new(claim)))
                 };
                 apply(&mut queue.claims, event, entry, &mut queue.due);
+                if let Some(name) = bound.filter(|name| queue.volumes.objects().contains_key(name)) {
+                    queue.due.entry(name).or_insert_with(Instant::now);
+                }
             }
             Some(event) = volumes.next() => {
                 let entry = |volume: PersistentVolume| {
@@ -139,7 +145,7 @@ type Due = BTreeMap<String, Instant>;
 
 #[derive(Default)]
 struct WorkQueue {
-    /// The claims whose volumes this node provisions, by volume name.
+    /// The claims whose volumes this node provisions, by the name of their first volume.
     claims: Listed<String, Arc<PersistentVolumeClaim>>,
     volumes: Listed<String, Arc<PersistentVolume>>,
     /// Whether the initial lists of claims and volumes are complete. Until then, a missing object may still exist.
@@ -272,7 +278,7 @@ impl Provisioner {
             self.give_back(claim).await.map_err(|error| failed(error.to_string()))?;
         }
         let path = path.map_err(|error| failed(error.to_string()))?.display().to_string();
-        let volume = decision::volume_for(claim, &class, &self.node, path.clone());
+        let volume = node_volumes::volume_for(name, claim, &class, &self.node, path.clone());
         let created = match self.cluster.create_volume(&volume).await {
             // An earlier attempt made it, or another node was selected before this one.
             Err(ClusterError::Conflict(_)) => self.cluster.persistent_volume(name).await,

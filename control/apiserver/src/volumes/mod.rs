@@ -1,0 +1,19 @@
+//! Exports, imports, moves and backs up the volumes of applications. Node agents read and write the files.
+//!
+//! An operation locks the claim with an annotation, which also makes the Application's controller stop the pods. The lock
+//! expires unless it is renewed, so neither a client nor a server that dies leaves an application stopped.
+//!
+//! **Invariant:** no volume is changed in place. An import or a move fills a new PersistentVolume, and one write of the claim
+//! binds that and removes the lock. The volume controller then releases whichever of the two volumes is not bound.
+//!
+//! Not here: HTTP and authorization (`api`), the schedule (`naru-plane`), the files of backups (`naru-backup`).
+
+mod agents; // Requests to the nodes.
+mod error;
+mod lock;
+mod objects; // Reads the claim, and the objects around it.
+mod operations;
+
+pub use agents::Content;
+pub use error::VolumeError;
+pub use operations::{BackupPolicy, VolumeSource, Volumes};

@@ -1,0 +1,321 @@
+//! The steps of each operation. Each may be cancelled at any point.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::core::v1::{PersistentVolume, PersistentVolumeClaim},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use naru_apimachinery::ApiClient;
+use naru_application::{
+    claim,
+    names::ApplicationName,
+    transfer::TransferFrame,
+    volume::{BACKUP, BackupStatus},
+};
+use naru_backup::{BackupKind, DecryptionError, SnapshotDestination, StoredBackup, VolumeBackups};
+use naru_model::{Object as _, node_volumes, pod};
+use naru_shares::Pool;
+use naru_store::Key;
+use naru_tasks::Supervisor;
+use serde_json::json;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep},
+};
+
+use super::{
+    agents::{Agent, Content},
+    error::VolumeError,
+    lock::{self, ClaimLock, POLL_INTERVAL, update_claim},
+    objects::{self, VolumeObjects},
+};
+use crate::node_client::NodeClient;
+
+/// The requests that one server works on at a time, and the number that a namespace leaves to the others.
+const TRANSFERS: (u64, u64) = (16, 12);
+/// The time for which a request waits for another operation. It outlasts the lock of a server that has died.
+const LOCK_TIMEOUT: Duration = lock::LIFETIME.saturating_mul(2);
+/// The time for which a client that does not read may keep an application stopped.
+const SEND_TIMEOUT: Duration = Duration::from_mins(1);
+/// The time for which a move waits for the old host to delete its files. It goes on doing so afterwards.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// A backup's size limit as a multiple of its claim's, because a dump can be larger than the files.
+const BACKUP_FACTOR: u64 = 4;
+/// The size limit of any backup. A ten-thousandth of its limit is in memory during an upload.
+const MAX_BACKUP_BYTES: u64 = 1 << 40;
+static EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
+
+/// The operations on the volumes of applications. Clones share their limits.
+#[derive(Clone)]
+pub struct Volumes {
+    client: ApiClient,
+    nodes: NodeClient,
+    supervisor: Supervisor,
+    pub(crate) destination: Option<SnapshotDestination>,
+    pub(crate) transfers: Pool,
+}
+
+/// The content of a new volume.
+pub enum VolumeSource {
+    /// That of the present volume: a move.
+    Present,
+    Archive(Content),
+    /// The newest backup that is not later than this.
+    Backup(Timestamp),
+    Empty,
+}
+
+/// When a server saves backups, and which ones it deletes.
+pub struct BackupPolicy {
+    pub series: String,
+    /// Whether other servers save into the same series.
+    pub is_shared: bool,
+    pub interval: Duration,
+    pub retention: usize,
+}
+
+impl Volumes {
+    /// The time limit of an operation.
+    pub const TIMEOUT: Duration = Duration::from_hours(12);
+
+    pub(crate) fn new(client: ApiClient, nodes: NodeClient, supervisor: Supervisor) -> Self {
+        let transfers = Pool::with_reserve("volume transfers", TRANSFERS.0, TRANSFERS.1);
+        Self { client, nodes, supervisor, destination: None, transfers }
+    }
+
+    /// Sends a copy of the stopped application's volume, or else a backup. Returns a description of what it has sent.
+    pub(crate) async fn export(
+        &self,
+        name: &ApplicationName,
+        backup: Option<Timestamp>,
+        to: &mpsc::Sender<TransferFrame>,
+    ) -> Result<String, VolumeError> {
+        if let Some(time) = backup {
+            let (backup, content) = self.open_backup(name, time).await?;
+            forward(content, to).await?;
+            let kind = if backup.kind == BackupKind::Dump { "dump" } else { "copy" };
+            return Ok(format!("the {kind} of {}", backup.time));
+        }
+        let lock = ClaimLock::take(&self.client, &self.supervisor, name, ("an export", LOCK_TIMEOUT)).await?;
+        lock.during(async { forward(self.copy(name, &lock).await?, to).await }).await?;
+        Ok("the volume".into())
+    }
+
+    /// Gives the application a new volume, on `host` if one is named. Returns its host.
+    pub(crate) async fn replace(
+        &self,
+        name: &ApplicationName,
+        source: VolumeSource,
+        host: Option<&str>,
+    ) -> Result<String, VolumeError> {
+        let is_move = matches!(source, VolumeSource::Present);
+        let operation = if is_move { "a move" } else { "an import" };
+        let lock = ClaimLock::take(&self.client, &self.supervisor, name, (operation, LOCK_TIMEOUT)).await?;
+        let objects = self.objects(name).await?;
+        let class = objects.replacement_class()?;
+        let present = if is_move { Some(objects.local_volume()?) } else { objects.local_volume().ok() };
+        let host = match (host, present.as_ref().map(|present| present.host.as_str())) {
+            (Some(host), Some(present)) if is_move && host == present => return Ok(host.into()),
+            (Some(host), _) => objects.check_host(host, &class).map(|()| host.to_owned())?,
+            (None, Some(present)) if !is_move && objects.check_host(present, &class).is_ok() => {
+                present.into()
+            }
+            (None, present) => objects.other_host(present, &class)?,
+        };
+        let filling = async {
+            let agent = self.agent(&host);
+            let path = format!("{}/{}", agent.volumes_dir().await?, lock.id);
+            let kept = objects.application.spec.storage.as_ref().map(claim::kept_dirs).unwrap_or_default();
+            let (archive, expected) = match source {
+                VolumeSource::Present => (self.copy(name, &lock).await?, Vec::new()),
+                VolumeSource::Empty => {
+                    (stream::iter([Ok(Bytes::from_static(&EMPTY_ARCHIVE))]).boxed(), Vec::new())
+                }
+                VolumeSource::Archive(archive) => (archive, kept),
+                VolumeSource::Backup(time) => match self.open_backup(name, time).await? {
+                    (StoredBackup { kind: BackupKind::Copy, .. }, archive) => (archive, kept),
+                    (dump, _) => return Err(VolumeError::IsDump(dump.time)),
+                },
+            };
+            self.client
+                .create(&node_volumes::volume_for(&lock.id, &objects.claim, &class, &host, path))
+                .await?;
+            agent.import(&lock.id, objects.size(), &expected, archive).await?;
+            if is_move { Ok(()) } else { lock.stop_application(true).await }
+        };
+        lock.during(filling).await?;
+        lock.commit(&host).await?;
+        if let Some(old) = objects.volume() {
+            self.wait_for_cleanup(old.name(), present.is_some()).await;
+        }
+        Ok(host)
+    }
+
+    /// Saves a backup if one is due, and deletes the oldest. Returns the time until the next one.
+    pub async fn back_up_if_due(
+        &self,
+        name: &ApplicationName,
+        policy: &BackupPolicy,
+    ) -> Result<Duration, VolumeError> {
+        let backups = self.backups(name)?;
+        let lock =
+            ClaimLock::take(&self.client, &self.supervisor, name, ("a backup", Duration::ZERO)).await?;
+        let saving = async {
+            let (objects, time) = (self.objects(name).await?, Timestamp::now());
+            let delay = due_in(&backups.list().await?, &objects.claim, policy, time);
+            if !delay.is_zero() {
+                return Ok(delay);
+            }
+            let (kind, content) = self.backup_content(name, &objects, &lock).await?;
+            let backup = StoredBackup { series: policy.series.clone(), time, kind };
+            let max_bytes = objects.size().saturating_mul(BACKUP_FACTOR).min(MAX_BACKUP_BYTES);
+            backups.save(&backup, max_bytes, limited(content, max_bytes)).await?;
+            let (newest, interval_seconds) = (Some(Time(Timestamp::now())), policy.interval.as_secs());
+            self.record(name, |_| BackupStatus { newest: newest.clone(), interval_seconds, error: None })
+                .await?;
+            backups.prune(&backup, policy.retention).await?;
+            Ok(policy.interval)
+        };
+        lock.during(saving).await
+    }
+
+    /// Changes the claim's record of its backups.
+    pub async fn record(
+        &self,
+        name: &ApplicationName,
+        change: impl Fn(BackupStatus) -> BackupStatus,
+    ) -> Result<(), VolumeError> {
+        let record = |_: &VolumeObjects, claim: &mut PersistentVolumeClaim| {
+            let status = json!(change(BackupStatus::of(claim))).to_string();
+            claim.metadata.annotations.get_or_insert_default().insert(BACKUP.into(), status);
+            Ok(())
+        };
+        update_claim(self.client.store(), name, record).await
+    }
+
+    async fn backup_content(
+        &self,
+        name: &ApplicationName,
+        objects: &VolumeObjects,
+        lock: &ClaimLock,
+    ) -> Result<(BackupKind, Content), VolumeError> {
+        let settings = objects.application.spec.storage.as_ref().and_then(|storage| storage.backup.as_ref());
+        let settings = settings.filter(|_| !objects.is_changing()).ok_or(VolumeError::NotReady)?;
+        if objects.is_at_rest() {
+            return Ok((BackupKind::Copy, self.copy(name, lock).await?));
+        }
+        // The files of an application that keeps crashing must not displace good backups.
+        let pod = objects
+            .pods()
+            .into_iter()
+            .find(|it| objects.is_own(it) && pod::is_ready(it) && pod::is_active(it));
+        let pod = pod.ok_or(VolumeError::NotReady)?;
+        if settings.copy {
+            return Ok((BackupKind::Copy, self.copy(name, lock).await?));
+        }
+        let agent = self.agent(pod::node_name(&pod).unwrap_or_default());
+        Ok((BackupKind::Dump, agent.dump(&name.namespace, pod.name(), &settings.dump).await?))
+    }
+
+    /// Stops the application, and begins to read its volume.
+    async fn copy(&self, name: &ApplicationName, lock: &ClaimLock) -> Result<Content, VolumeError> {
+        let volume = self.objects(name).await?.local_volume()?;
+        let agent = self.agent(&volume.host);
+        // The application keeps running if its agent cannot make copies.
+        agent.volumes_dir().await?;
+        lock.stop_application(false).await?;
+        agent.export(&volume.name).await
+    }
+
+    async fn open_backup(
+        &self,
+        name: &ApplicationName,
+        time: Timestamp,
+    ) -> Result<(StoredBackup, Content), VolumeError> {
+        let backups = self.backups(name)?;
+        let stored = backups.list().await?;
+        let oldest = stored.last().ok_or(VolumeError::NoBackup)?.time;
+        let backup =
+            stored.into_iter().find(|backup| backup.time <= time).ok_or(VolumeError::NoSuchBackup(oldest))?;
+        let time = backup.time;
+        let content = backups.read(&backup).into_stream().map_err(move |error| {
+            error
+                .downcast::<DecryptionError>()
+                .map_or_else(VolumeError::Backups, |error| VolumeError::Undecryptable(time, error))
+        });
+        Ok((backup, content.boxed()))
+    }
+
+    /// Waits until a replaced volume is deleted or, on a lost host, released.
+    async fn wait_for_cleanup(&self, volume: &str, is_host_up: bool) {
+        let deadline = Instant::now() + CLEANUP_TIMEOUT;
+        let is_pending = || {
+            let found = objects::get::<PersistentVolume>(
+                &self.client.store().snapshot(),
+                "persistentvolumes",
+                "",
+                volume,
+            );
+            found.is_some_and(|it| {
+                is_host_up || it.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Bound")
+            })
+        };
+        while is_pending() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn backups(&self, name: &ApplicationName) -> Result<VolumeBackups, VolumeError> {
+        let destination = self.destination.as_ref().ok_or(VolumeError::NoSchedule)?;
+        let namespace = self.client.store().snapshot().get(&Key::new("namespaces", "", &name.namespace));
+        let namespace = namespace.ok_or(VolumeError::NoApplication)?;
+        Ok(VolumeBackups::new(destination, &name.namespace, &namespace.meta.uid, &name.name))
+    }
+
+    async fn objects(&self, name: &ApplicationName) -> Result<VolumeObjects, VolumeError> {
+        self.client.store().read_index().await?;
+        VolumeObjects::read(self.client.store().snapshot(), name)
+    }
+
+    fn agent<'a>(&'a self, host: &'a str) -> Agent<'a> {
+        Agent { nodes: &self.nodes, store: self.client.store(), host }
+    }
+}
+
+/// The time until the next backup. One that has failed, or that a new claim lacks, is due at once.
+fn due_in(
+    stored: &[StoredBackup],
+    claim: &PersistentVolumeClaim,
+    policy: &BackupPolicy,
+    now: Timestamp,
+) -> Duration {
+    let BackupStatus { newest: Some(Time(completed)), error: None, .. } = BackupStatus::of(claim) else {
+        return Duration::ZERO;
+    };
+    let Some(own) = stored.iter().find(|backup| backup.series == policy.series) else {
+        return Duration::ZERO;
+    };
+    // Counted from the end of another server's backup, so that long copies cannot keep the application stopped.
+    let last = if policy.is_shared { completed } else { own.time };
+    policy.interval.saturating_sub(now.duration_since(last).unsigned_abs())
+}
+
+fn limited(content: Content, max_bytes: u64) -> Content {
+    let mut bytes = 0;
+    Box::pin(content.map(move |piece| {
+        bytes += piece.as_ref().map_or(0, Bytes::len) as u64;
+        if bytes > max_bytes { Err(VolumeError::TooLarge(max_bytes)) } else { piece }
+    }))
+}
+
+async fn forward(mut content: Content, to: &mpsc::Sender<TransferFrame>) -> Result<(), VolumeError> {
+    while let Some(piece) = content.try_next().await? {
+        let sent = to.send_timeout(TransferFrame::Data(piece.into()), SEND_TIMEOUT).await;
+        sent.map_err(|_| VolumeError::TimedOut(SEND_TIMEOUT))?;
+    }
+    Ok(())
+}

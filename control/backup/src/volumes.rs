@@ -1,0 +1,232 @@
+//! The backups of one application's volume: files below `volumes/NAMESPACE/UID/APPLICATION`, beside the snapshots.
+//!
+//! The namespace's uid keeps a later namespace of the same name away from them. In a bucket, each application has a key of its
+//! own, so that no other object can be passed off as one of its backups.
+//!
+//! **Invariant:** a backup gets its name only when its source has reported success, and older ones are deleted after that.
+
+use std::{
+    cmp::Reverse,
+    fs::{self, File},
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use futures::{TryStreamExt as _, stream::BoxStream};
+use jiff::Timestamp;
+use naru_files::durable::{self, Flush};
+use tokio::{sync::mpsc, task::spawn_blocking};
+
+use crate::{Bucket, Pieces, bucket::names};
+
+/// The space that a backup leaves free on its disk, which may be that of the store. It exceeds that of snapshots.
+const RESERVED_BYTES: u64 = 512 << 20;
+
+/// The place of scheduled snapshots.
+#[derive(Debug, Clone)]
+pub enum SnapshotDestination {
+    Directory(PathBuf),
+    Bucket(Bucket),
+}
+
+/// The backups of one application's volume.
+pub struct VolumeBackups(SnapshotDestination);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupKind {
+    /// A tar archive of the volume.
+    Copy,
+    /// The output of a command.
+    Dump,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredBackup {
+    /// As in the names of snapshots. A server deletes only backups of its own series.
+    pub series: String,
+    /// The time at which it began. Names have whole seconds.
+    pub time: Timestamp,
+    pub kind: BackupKind,
+}
+
+impl VolumeBackups {
+    pub fn new(destination: &SnapshotDestination, namespace: &str, uid: &str, application: &str) -> Self {
+        let parts = ["volumes", namespace, uid, application];
+        Self(match destination {
+            SnapshotDestination::Directory(dir) => SnapshotDestination::Directory(dir.join(parts.join("/"))),
+            SnapshotDestination::Bucket(bucket) => {
+                let key = bucket.key().derive(&format!("naru-volume/{namespace}/{application}"));
+                SnapshotDestination::Bucket(bucket.below(&parts, key))
+            }
+        })
+    }
+
+    /// The backups of all series, the newest first.
+    pub async fn list(&self) -> io::Result<Vec<StoredBackup>> {
+        let mut stored = Vec::new();
+        match &self.0 {
+            SnapshotDestination::Bucket(bucket) => {
+                let objects = bucket.objects().await.map_err(io::Error::other)?;
+                stored.extend(objects.iter().filter_map(|object| self.parse(object.location.filename()?)));
+            }
+            SnapshotDestination::Directory(dir) if tokio::fs::try_exists(dir).await? => {
+                let mut entries = tokio::fs::read_dir(dir).await?;
+                while let Some(entry) = entries.next_entry().await? {
+                    stored.extend(self.parse(&entry.file_name().to_string_lossy()));
+                }
+            }
+            SnapshotDestination::Directory(_) => {}
+        }
+        stored.sort_by_key(|backup| Reverse(backup.time));
+        Ok(stored)
+    }
+
+    /// Saves `content`, which the caller limits to `max_bytes`. Nothing is saved if that fails, or the call is cancelled.
+    pub async fn save<E: From<io::Error>>(
+        &self,
+        backup: &StoredBackup,
+        max_bytes: u64,
+        mut content: BoxStream<'_, Result<Bytes, E>>,
+    ) -> Result<(), E> {
+        let (sender, receiver) = mpsc::channel(2);
+        let sending = async move {
+            loop {
+                let piece = content.try_next().await?;
+                let is_last = piece.is_none();
+                // A writer that has stopped reports its own error.
+                if sender.send(piece).await.is_err() || is_last {
+                    return Ok(());
+                }
+            }
+        };
+        let storing = async { self.store(backup, max_bytes, receiver).await.map_err(E::from) };
+        futures::future::try_join(sending, storing).await.map(drop)
+    }
+
+    /// Deletes older backups of the series, so that `retention` are left with `newest`.
+    pub async fn prune(&self, newest: &StoredBackup, retention: usize) -> io::Result<()> {
+        let mut older = self.list().await?;
+        older.retain(|old| old.series == newest.series && old.time.as_second() < newest.time.as_second());
+        for old in older.iter().skip(retention.saturating_sub(1)) {
+            let name = self.name(old);
+            match &self.0 {
+                SnapshotDestination::Bucket(bucket) => {
+                    bucket.delete(&name).await.map_err(io::Error::other)?;
+                }
+                SnapshotDestination::Directory(dir) => tokio::fs::remove_file(dir.join(name)).await?,
+            }
+        }
+        Ok(())
+    }
+
+    pub fn read(&self, backup: &StoredBackup) -> Pieces {
+        match &self.0 {
+            SnapshotDestination::Bucket(bucket) => bucket.get(&self.name(backup)),
+            SnapshotDestination::Directory(dir) => {
+                let path = dir.join(self.name(backup));
+                Pieces::spawn(None, move |to| io::copy(&mut File::open(path)?, to).map(drop))
+            }
+        }
+    }
+
+    /// Writes `pieces`, of which the last must be `None`.
+    async fn store(
+        &self,
+        backup: &StoredBackup,
+        max_bytes: u64,
+        mut pieces: mpsc::Receiver<Option<Bytes>>,
+    ) -> io::Result<()> {
+        let mut write = move |to: &mut dyn io::Write, dir: Option<&Path>| -> io::Result<()> {
+            while let Some(piece) = pieces.blocking_recv().ok_or(ErrorKind::UnexpectedEof)? {
+                dir.map_or(Ok(()), check_space)?;
+                to.write_all(&piece)?;
+            }
+            Ok(())
+        };
+        let name = self.name(backup);
+        match self.0.clone() {
+            SnapshotDestination::Bucket(bucket) => {
+                bucket.put(&name, max_bytes, move |to| write(to, None)).await.map_err(io::Error::other)
+            }
+            SnapshotDestination::Directory(dir) => {
+                let drafts = format!(".{}-", backup.series);
+                spawn_blocking(move || {
+                    durable::create_dirs(&dir, 0o700)?;
+                    // The remains of a crash.
+                    for entry in fs::read_dir(&dir)?.flatten() {
+                        if entry.file_name().to_string_lossy().starts_with(&drafts) {
+                            let _ = fs::remove_file(entry.path());
+                        }
+                    }
+                    let (draft, path) = (dir.join(format!(".{name}.partial")), dir.join(name));
+                    durable::replace_via(&draft, &path, 0o600, Flush::ToDisk, |file| write(file, Some(&dir)))
+                })
+                .await?
+            }
+        }
+    }
+
+    fn name(&self, backup: &StoredBackup) -> String {
+        names::stem(&backup.series, backup.time) + self.extension(backup.kind)
+    }
+
+    fn parse(&self, name: &str) -> Option<StoredBackup> {
+        [BackupKind::Copy, BackupKind::Dump].into_iter().find_map(|kind| {
+            let (series, time) = names::parse_stem(name.strip_suffix(self.extension(kind))?)?;
+            Some(StoredBackup { series: series.into(), time, kind })
+        })
+    }
+
+    fn extension(&self, kind: BackupKind) -> &'static str {
+        match (kind, &self.0) {
+            (BackupKind::Copy, SnapshotDestination::Directory(_)) => ".tar",
+            (BackupKind::Dump, SnapshotDestination::Directory(_)) => ".dump",
+            (BackupKind::Copy, SnapshotDestination::Bucket(_)) => ".tar.enc",
+            (BackupKind::Dump, SnapshotDestination::Bucket(_)) => ".dump.enc",
+        }
+    }
+}
+
+fn check_space(dir: &Path) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(dir)?;
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < RESERVED_BYTES {
+        return Err(io::Error::other(format!(
+            "their disk has less than {} MiB of free space",
+            RESERVED_BYTES >> 20
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{StreamExt as _, stream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_complete_backups_count_and_only_those_of_the_own_series_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let of =
+            |uid| VolumeBackups::new(&SnapshotDestination::Directory(dir.path().into()), "shop", uid, "db");
+        let at = |series: &str, second| StoredBackup {
+            series: series.into(),
+            time: Timestamp::from_second(second).unwrap(),
+            kind: BackupKind::Dump,
+        };
+        let (backups, rows) = (of("1"), || io::Result::Ok(Bytes::from("rows")));
+        for backup in [at("birch", 1), at("amber", 2), at("amber", 3), at("amber", 4)] {
+            backups.save(&backup, 4, stream::iter([rows()]).boxed()).await.unwrap();
+            backups.prune(&backup, 2).await.unwrap();
+        }
+        let failing = stream::iter([rows(), rows(), rows(), Err(io::Error::other("exited with 1"))]).boxed();
+        assert_eq!(
+            backups.save(&at("amber", 5), 12, failing).await.unwrap_err().to_string(),
+            "exited with 1"
+        );
+        assert_eq!(backups.list().await.unwrap(), [at("amber", 4), at("amber", 3), at("birch", 1)]);
+        assert_eq!(backups.read(&at("amber", 4)).next_piece().await.unwrap().unwrap(), "rows");
+        assert_eq!(of("2").list().await.unwrap(), []);
+    }
+}

@@ -1,0 +1,328 @@
+//! Writes a volume as a tar archive, and fills a new volume from one. Owners, modes, times and links are kept.
+//!
+//! **Invariant:** no symbolic link is ever followed, so neither a volume nor an archive reaches other files of the node.
+//! Callers keep containers away from the directory meanwhile.
+
+use std::{
+    cell::Cell,
+    collections::HashMap,
+    fs::{self, File},
+    io::{self, ErrorKind, Read, Seek as _, Write},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink},
+    path::{Component, Path, PathBuf},
+};
+
+use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
+use tar::{Archive, Builder, Entry, EntryType, Header};
+
+/// The deepest nesting of directories. Packing keeps one open for each level.
+const MAX_DEPTH: usize = 128;
+/// The memory for the names of files with several hard links.
+const MAX_LINK_BYTES: usize = 32 << 20;
+/// The size limit of one entry's names and attributes, which are kept in memory.
+const MAX_HEADER_BYTES: u64 = 64 << 10;
+const BUFFER_BYTES: usize = 128 << 10;
+
+/// Writes the archive of the directory `root`. Sockets and devices are left out.
+pub fn pack(root: &Path, to: impl Write) -> io::Result<()> {
+    let mut packer = Packer { root, builder: Builder::new(to), links: HashMap::new(), link_bytes: 0 };
+    packer.add_entries(Path::new(""), 1)?;
+    packer.builder.into_inner()?.flush()
+}
+
+/// Fills the empty directory `root`, and flushes it to disk. `check_space` is called before each write.
+pub fn unpack(from: impl Read, root: &Path, check_space: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+    // Opened first, so that flushing reports all write errors since.
+    let disk = File::open(root)?;
+    let allowed = Cell::new(MAX_HEADER_BYTES);
+    let mut archive = Archive::new(Strict { from, allowed: &allowed });
+    let mut unpacker = Unpacker { root, check_space, open_dirs: Vec::new(), buffer: vec![0; BUFFER_BYTES] };
+    for entry in archive.entries()? {
+        let mut entry = entry.map_err(|error| match error.kind() {
+            // The library's text quotes the archive's bytes.
+            ErrorKind::Other => invalid("the file is damaged, or is not an uncompressed tar archive"),
+            _ => error,
+        })?;
+        allowed.set(u64::MAX);
+        let name = entry.path()?.into_owned();
+        unpacker.add(&name, &mut entry).map_err(|error| about(&name, error))?;
+        allowed.set(MAX_HEADER_BYTES);
+    }
+    // A block of zeros in a damaged archive looks like its end.
+    let mut rest = archive.into_inner().from;
+    while let length @ 1.. = rest.read(&mut unpacker.buffer)? {
+        if unpacker.buffer[..length].iter().any(|byte| *byte != 0) {
+            return Err(invalid("the archive is damaged: it has data after its end"));
+        }
+    }
+    unpacker.close_dirs(Path::new(""))?;
+    Ok(rustix::fs::syncfs(disk)?)
+}
+
+struct Packer<'a, W: Write> {
+    root: &'a Path,
+    builder: Builder<W>,
+    /// By inode, the first name of each file with several.
+    links: HashMap<u64, PathBuf>,
+    link_bytes: usize,
+}
+
+impl<W: Write> Packer<'_, W> {
+    fn add_entries(&mut self, dir: &Path, depth: usize) -> io::Result<()> {
+        let path = self.root.join(dir);
+        for entry in fs::read_dir(&path).map_err(|error| about(&path, error))? {
+            check_depth(depth)?;
+            let entry = entry?;
+            let (name, metadata) = (dir.join(entry.file_name()), entry.metadata()?);
+            self.add(&name, &metadata).map_err(|error| about(&name, error))?;
+            if metadata.is_dir() {
+                self.add_entries(&name, depth + 1)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, name: &Path, metadata: &fs::Metadata) -> io::Result<()> {
+        let (path, mut header) = (self.root.join(name), Header::new_gnu());
+        header.set_metadata(metadata);
+        header.set_mode(metadata.mode() & 0o7777);
+        header.set_size(0);
+        match FileType::from_raw_mode(metadata.mode()) {
+            FileType::Directory | FileType::Fifo => self.builder.append_data(&mut header, name, io::empty()),
+            FileType::Symlink => self.add_link(header, name, &fs::read_link(path)?),
+            FileType::RegularFile => {
+                if let Some(first) = self.first_name(name, metadata)? {
+                    header.set_entry_type(EntryType::Link);
+                    return self.add_link(header, name, &first);
+                }
+                header.set_size(metadata.len());
+                self.builder.append_data(&mut header, name, naru_files::guest_files::open_file(&path)?)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn add_link(&mut self, mut header: Header, name: &Path, target: &Path) -> io::Result<()> {
+        // `append_link` would normalize a short target, and some programs keep data in theirs.
+        match header.set_link_name_literal(target.as_os_str().as_encoded_bytes()) {
+            Ok(()) => self.builder.append_data(&mut header, name, io::empty()),
+            Err(_) => self.builder.append_link(&mut header, name, target),
+        }
+    }
+
+    /// The name under which the archive has this file already.
+    fn first_name(&mut self, name: &Path, metadata: &fs::Metadata) -> io::Result<Option<PathBuf>> {
+        let first = self.links.get(&metadata.ino()).cloned();
+        if first.is_none() && metadata.nlink() > 1 {
+            self.link_bytes += name.as_os_str().len() + size_of::<(u64, PathBuf)>();
+            if self.link_bytes > MAX_LINK_BYTES {
+                return Err(invalid("the volume has too many hard links"));
+            }
+            self.links.insert(metadata.ino(), name.into());
+        }
+        Ok(first)
+    }
+}
+
+/// A reader whose end is an error, because `tar` would take it for that of the archive.
+struct Strict<'a, R> {
+    from: R,
+    allowed: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Strict<'_, R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let length = self.from.read(into)?;
+        if length == 0 && !into.is_empty() {
+            return Err(invalid("the archive is incomplete: its end is missing"));
+        }
+        let left = self.allowed.get().checked_sub(length as u64);
+        self.allowed.set(left.ok_or_else(|| invalid("the archive has a header that is too large"))?);
+        Ok(length)
+    }
+}
+
+struct Unpacker<'a> {
+    root: &'a Path,
+    check_space: &'a dyn Fn() -> io::Result<()>,
+    /// The directories above the last entry. They get their attributes after their content, since they may be read-only.
+    open_dirs: Vec<(PathBuf, Header)>,
+    buffer: Vec<u8>,
+}
+
+impl Unpacker<'_> {
+    fn add(&mut self, name: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+        (self.check_space)()?;
+        let (path, header) = (self.resolve(name)?, entry.header().clone());
+        if path == self.root || header.entry_type().is_pax_global_extensions() {
+            return Ok(());
+        }
+        self.close_dirs(path.parent().unwrap_or(self.root))?;
+        let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
+        let is_sparse = records.any(|record| record.key_bytes().starts_with(b"GNU.sparse."));
+        let target = entry.link_name()?.unwrap_or_default().into_owned();
+        // Each of these calls fails if the name exists, also as a link.
+        match header.entry_type() {
+            EntryType::Directory => {
+                make_dir(&path)?;
+                self.open_dirs.push((path, header));
+                return Ok(());
+            }
+            EntryType::Link => return fs::hard_link(self.resolve(&target)?, &path),
+            EntryType::Regular if !is_sparse => self.write(entry, File::create_new(&path)?)?,
+            EntryType::Symlink => symlink(target, &path)?,
+            EntryType::Fifo => rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RUSR, 0)?,
+            _ => return Err(invalid("devices and the entries of `tar --sparse` cannot be imported")),
+        }
+        set_attributes(&path, &header)
+    }
+
+    /// The path of an entry, all of whose parents are real directories of the volume. Creates the missing ones.
+    fn resolve(&self, name: &Path) -> io::Result<PathBuf> {
+        let mut path = self.root.to_owned();
+        for (depth, part) in name.components().filter(|part| *part != Component::CurDir).enumerate() {
+            let Component::Normal(part) = part else { return Err(invalid("the path leaves the volume")) };
+            check_depth(depth + 1)?;
+            make_dir(&path)?;
+            path.push(part);
+        }
+        Ok(path)
+    }
+
+    /// Copies a file. Zeros become holes, so that a sparse file stays one.
+    fn write(&mut self, from: &mut impl Read, mut file: File) -> io::Result<()> {
+        while let length @ 1.. = from.read(&mut self.buffer)? {
+            let bytes = &self.buffer[..length];
+            if bytes.iter().all(|byte| *byte == 0) {
+                file.seek_relative(length as i64)?;
+            } else {
+                (self.check_space)()?;
+                file.write_all(bytes)?;
+            }
+        }
+        let length = file.stream_position()?;
+        file.set_len(length)
+    }
+
+    /// Completes the open directories that `current` is not in.
+    fn close_dirs(&mut self, current: &Path) -> io::Result<()> {
+        while let Some((dir, header)) = self.open_dirs.pop_if(|(dir, _)| !current.starts_with(dir)) {
+            set_attributes(&dir, &header)?;
+        }
+        Ok(())
+    }
+}
+
+fn make_dir(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => Ok(()),
+        Ok(_) => Err(invalid("the path leads through a link or a file")),
+        Err(_) => fs::create_dir(path),
+    }
+}
+
+fn set_attributes(path: &Path, header: &Header) -> io::Result<()> {
+    // Without root, all files of the node's guests have one owner.
+    if rustix::process::geteuid().is_root() {
+        let id =
+            |id: u64| u32::try_from(id).map(Some).map_err(|_| invalid("the owner's number is too large"));
+        lchown(path, id(header.uid()?)?, id(header.gid()?)?)?;
+    }
+    if header.entry_type() != EntryType::Symlink {
+        fs::set_permissions(path, fs::Permissions::from_mode(header.mode()? & 0o7777))?;
+    }
+    let time = Timespec { tv_sec: header.mtime()? as i64, tv_nsec: 0 };
+    let times = Timestamps { last_access: time, last_modification: time };
+    Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+fn check_depth(depth: usize) -> io::Result<()> {
+    if depth > MAX_DEPTH { Err(invalid("the directories are nested too deeply")) } else { Ok(()) }
+}
+
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, reason)
+}
+
+fn about(name: &Path, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{error}, at {}", name.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unpacked(archive: &[u8]) -> io::Result<tempfile::TempDir> {
+        let dir = tempfile::tempdir().unwrap();
+        unpack(archive, dir.path(), &|| Ok(())).map(|()| dir)
+    }
+
+    #[test]
+    fn a_volume_comes_back_whole_or_not_at_all() {
+        let (volume, long) = (tempfile::tempdir().unwrap(), format!("db/{}", "n".repeat(200)));
+        let at = |name: &str| volume.path().join(name);
+        fs::create_dir(at("db")).unwrap();
+        fs::write(at(&long), "rows").unwrap();
+        fs::write(at("db/zeros"), [0; 700]).unwrap();
+        fs::hard_link(at(&long), at("db/twin")).unwrap();
+        symlink("//etc/.", at("db/out")).unwrap();
+        fs::set_permissions(at("db"), fs::Permissions::from_mode(0o1750)).unwrap();
+        // Only root can give a file away.
+        let _ = lchown(at("db/twin"), Some(999), Some(998));
+        let mut archive = Vec::new();
+        pack(volume.path(), &mut archive).unwrap();
+
+        let copy = unpacked(&archive).unwrap();
+        for name in ["db", &long, "db/zeros", "db/twin", "db/out"] {
+            let [old, new] = [&volume, &copy].map(|dir| {
+                let path = dir.path().join(name);
+                let (it, target) =
+                    (path.symlink_metadata().unwrap(), path.read_link().map(PathBuf::into_os_string));
+                (it.mode(), it.uid(), it.gid(), it.mtime(), it.nlink(), target.ok(), fs::read(path).ok())
+            });
+            assert_eq!(old, new, "{name}");
+        }
+        for length in (0..=archive.len() - 1024).step_by(256) {
+            assert!(unpacked(&archive[..length]).unwrap_err().to_string().contains("incomplete"), "{length}");
+        }
+        let full =
+            unpack(&archive[..], tempfile::tempdir().unwrap().path(), &|| Err(ErrorKind::StorageFull.into()));
+        assert_eq!(full.unwrap_err().kind(), ErrorKind::StorageFull);
+        archive[512..1024].fill(0);
+        assert!(unpacked(&archive).unwrap_err().to_string().contains("damaged"));
+    }
+
+    #[test]
+    fn an_archive_cannot_leave_its_volume() {
+        use EntryType::{Char, Directory, Link, Regular, Symlink};
+        let outside = tempfile::tempdir().unwrap();
+        let [dir, kept, new] =
+            ["", "kept", "new"].map(|name| outside.path().join(name).display().to_string());
+        fs::write(&kept, "secret").unwrap();
+        let check = |entries: &[(EntryType, &str, &str)], expected: &str| {
+            let mut builder = Builder::new(Vec::new());
+            for (kind, name, target) in entries {
+                builder
+                    .append_pax_extensions([("path", name.as_bytes()), ("linkpath", target.as_bytes())])
+                    .unwrap();
+                let mut header = Header::new_ustar();
+                header.set_metadata(&fs::metadata(&dir).unwrap());
+                header.set_entry_type(*kind);
+                builder.append_data(&mut header, "entry", io::empty()).unwrap();
+            }
+            let error = unpacked(&builder.into_inner().unwrap()).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        };
+        check(&[(Regular, &new, "")], "leaves the volume");
+        check(&[(Regular, "a/../../new", "")], "leaves the volume");
+        check(&[(Link, "a", &kept)], "leaves the volume");
+        check(&[(Symlink, "a", &dir), (Regular, "a/new", "")], "through a link");
+        check(&[(Symlink, "a", &dir), (Directory, "a/", "")], "through a link");
+        check(&[(Symlink, "a", &dir), (Link, "b", "a/kept")], "through a link");
+        check(&[(Symlink, "a", &kept), (Regular, "a", "")], "exists");
+        check(&[(Char, "disk", "")], "devices");
+        check(&[(Regular, &"a/".repeat(200), "")], "nested");
+        check(&[(Regular, &"a".repeat(100_000), "")], "too large");
+        assert_eq!((fs::read_dir(&dir).unwrap().count(), fs::read(&kept).unwrap()), (1, b"secret".into()));
+    }
+}

@@ -43,7 +43,7 @@ pub async fn describe_if_needed(
     };
     let advice = if is_lost {
         format!(
-            "start the host, or replace the volume with `naru volume import {name} -n {namespace} --to HOST`, from a \
+            "start the host, or replace the volume with `naru volume import --app {name} -n {namespace} --to HOST`, from a \
              backup or with --empty"
         )
     } else {

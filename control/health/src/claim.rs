@@ -48,6 +48,14 @@ pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &A
     notes.extend(
         stopped_for(objects, name).map(|operation| format!("it is stopped during {operation} of its volume")),
     );
+    if storage.backup.is_some() && claim.is_some_and(|claim| BackupStatus::of(claim).error.is_some()) {
+        // Unlike the problem, which alerts send out, the event has the dump's error output.
+        let own =
+            objects.warnings.iter().filter(|event| event.involved_object.uid == application.metadata.uid);
+        let failures = own.filter(|event| event.reason.as_deref() == Some("BackupFailed"));
+        let latest = failures.max_by_key(|event| event.last_timestamp.as_ref().map(|time| time.0));
+        notes.extend(latest.and_then(|event| event.message.clone()));
+    }
     notes.extend(local_volume_node(objects, name, application).map(|node| {
         if is_lost(objects, name, &node) {
             format!(

@@ -21,7 +21,7 @@ pub struct NamespaceObjects {
     pub queues: Vec<Queue>,
     pub config_maps: Vec<ObjectMeta>,
     pub telemetry: WorkloadList,
-    /// The warning events of all pods.
+    /// The warning events of all objects.
     pub warnings: Vec<Event>,
     pub read_at: jiff::Timestamp,
 }

@@ -19,6 +19,7 @@ mod registries;
 mod resources;
 mod same_meaning;
 mod servers;
+mod volumes;
 
 use std::{
     fs::File,

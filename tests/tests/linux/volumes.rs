@@ -15,7 +15,7 @@ name = "db"
 expose = "none"
 args = ["sh", "-c", "trap 'while [ -e /data/hold ]; do sleep 0.1; done; exit' TERM; sleep 9999 & wait"]
 storage = { paths = ["/data"], size = "8Mi" }
-pod-template-patch.spec.terminationGracePeriodSeconds = 45
+pod-template-patch.spec.terminationGracePeriodSeconds = 600
 "#;
 const DESCRIBE: &str = "cd /data; stat -c '%N %u:%g %a %h' *; cat rows";
 
@@ -25,7 +25,7 @@ struct Fixture {
 }
 
 #[tokio::test]
-async fn a_volume_is_copied_whole_and_every_failure_leaves_the_original() {
+async fn a_volume_is_copied_whole_and_every_failure_leaves_the_original_in_soak() {
     let options = Options { nodes: 2, args: vec!["--snapshot-interval=1h".into()], ..Options::default() };
     let linux = LinuxCluster::start_as(options, |_| ()).await;
     let db = Fixture { project: linux.build_context(), linux };

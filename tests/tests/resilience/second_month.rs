@@ -187,10 +187,13 @@ impl Month {
         dead.crash();
         self.succeeds("host ls", "*dogwood * lost * lost *survives no failure*").await;
         assert_eq!(self.webhook.wait_for("HostDown", "firing").await["labels"]["host"], "dogwood");
-        assert_matches(&self.admin.naru("host rm dogwood").refused(), "*only copy*naru volume import db*");
+        assert_matches(
+            &self.admin.naru("host rm dogwood").refused(),
+            "*only copy*naru volume import --app db*",
+        );
 
         self.admin.naru("volume export db.sql --app db --backup latest").ok();
-        self.admin.naru(&format!("volume import db --empty --to {} --yes", self.hosts[0].name)).ok();
+        self.admin.naru(&format!("volume import --app db --empty --to {} --yes", self.hosts[0].name)).ok();
         self.admin.naru("exec --app db -- psql -U postgres -v ON_ERROR_STOP=1 <db.sql").ok();
         assert_eq!(self.read_orders().unwrap(), "ok\nInt32(7002)\nfull");
         assert_matches(&self.without_failed_requests("host rm dogwood"), "removed *survives no failure*");

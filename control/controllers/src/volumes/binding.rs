@@ -63,7 +63,7 @@ pub fn patch_claim(claim: &PersistentVolumeClaim, subresource: &'static str, pat
     Write::merge_patch(key, subresource, patch)
 }
 
-fn patch_volume(volume: &PersistentVolume, subresource: &'static str, patch: Value) -> Write {
+pub fn patch_volume(volume: &PersistentVolume, subresource: &'static str, patch: Value) -> Write {
     Write::merge_patch(key_of::<PersistentVolume>("", volume.name()), subresource, patch)
 }
 

@@ -18,12 +18,12 @@ use serde_json::json;
 
 use super::{
     REMIND,
-    binding::{bind, patch_claim, set_unbound},
+    binding::{bind, patch_claim, patch_volume, set_unbound},
     class, emit_event, provisioning,
 };
 use crate::{
     common::{is_deleting, until},
-    framework::{Cache, ClusterView, Event, Plan},
+    framework::{Cache, ClusterView, Event, Plan, key_of},
 };
 
 pub fn reconcile(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
@@ -38,6 +38,15 @@ pub fn reconcile(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan 
         json!({ "resourceVersion": claim.metadata.resource_version, "annotations": { LOCK: null } });
     let message = "the server that was copying the volume has gone silent; the volume is unchanged";
     let mut plan = Plan::nothing();
+    // The move may have been completed after the snapshot. Its volume is then the only one.
+    if view
+        .cache
+        .is_unchanged_since_restore(&key_of::<PersistentVolumeClaim>(claim.namespace(), claim.name()))
+    {
+        let filled = view.cache.get::<PersistentVolume>("", &lock.id).filter(|volume| is_for(volume, claim));
+        let retain = json!({ "spec": { "persistentVolumeReclaimPolicy": "Retain" } });
+        plan.then(filled.map(|volume| patch_volume(&volume, "", retain)));
+    }
     plan.then([patch_claim(claim, "", json!({ "metadata": metadata }))]);
     plan.then([emit_event(claim, Event::warning("VolumeLockExpired", message))]);
     plan

@@ -160,7 +160,7 @@ impl VolumeSchedule {
             VolumeError::Agent { output, .. } if !output.is_empty() => format!(": {output}"),
             _ => String::new(),
         };
-        let event = Event::warning("BackupFailed", format!("Cannot back up the volume: {error}{output}"));
+        let event = Event::warning("BackupFailed", format!("cannot back up the volume: {error}{output}"));
         self.recorder.record(&about, &event, &event.message);
         // If this fails, too, the backup becomes overdue.
         let _ = self

@@ -119,8 +119,9 @@ pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
         KeyValueCommand::Ls { .. } | KeyValueCommand::Get { .. } => cluster::running_or_own(kubeconfig).await,
         _ => cluster::running(kubeconfig).await,
     };
-    let Cluster { client, config, .. } = cluster?.without_retries()?;
-    let namespace = args.target.cluster.namespace_or(&config.default_namespace)?;
+    let cluster = cluster?.without_retries()?;
+    let namespace = crate::environment::namespace(&cluster, &args.target.cluster).await?;
+    let Cluster { client, .. } = cluster;
     let name = match application {
         Some(name) => store_of(&client, &ApplicationName::new(&namespace, &name)?).await?,
         None => args.store.unwrap_or_else(|| DEFAULT_STORE.into()),

@@ -18,7 +18,7 @@ use kube::{
     Api, Client,
     api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions},
 };
-use naru_application::{Application, names::ApplicationName, task};
+use naru_application::{Application, names::ApplicationName, task, volume::VolumeLock};
 use naru_model::Object;
 use naru_project::Needs;
 
@@ -110,6 +110,14 @@ impl ApplicationApi {
             name.name,
             name.arguments()
         );
+        let lock = self.claim().await?.as_ref().and_then(VolumeLock::of);
+        if let Some(lock) = lock.filter(|lock| lock.stops_application) {
+            bail!(
+                "{} is stopped during {} of its volume: repeat the command afterwards",
+                name.name,
+                lock.operation
+            );
+        }
         Ok(application)
     }
 

@@ -1,12 +1,14 @@
 //! The API paths that the page reads.
 //!
 //! A session has the user's credentials behind it. So it must not reach Secrets, nor the subresources for which `GET`
-//! does more than read: `exec`, `attach`, `portforward` and `proxy`.
+//! does more than read: `exec`, `attach`, `portforward` and `proxy`. The one exception is a node's statistics.
 
-const CLUSTER_PATHS: [&str; 6] = [
+/// `*` is a name.
+const CLUSTER_PATHS: [&str; 7] = [
     "/version",
     "/api/v1/namespaces",
     "/api/v1/nodes",
+    "/api/v1/nodes/*/proxy/stats/summary",
     "/apis/metrics.k8s.io/v1beta1/nodes",
     "/naru/v1/images",
     "/naru/v1/members",
@@ -28,7 +30,8 @@ const NAMESPACED_PATHS: [(&str, &[&str]); 8] = [
 ];
 
 pub fn is_allowed(path: &str) -> bool {
-    CLUSTER_PATHS.contains(&path)
+    let segments: Vec<_> = path.split('/').collect();
+    CLUSTER_PATHS.iter().any(|pattern| is_match(pattern, &segments))
         || NAMESPACED_PATHS.iter().any(|(group, patterns)| {
             let Some(rest) = path.strip_prefix(group) else { return false };
             let segments: Vec<_> = rest.split('/').collect();
@@ -86,6 +89,7 @@ mod tests {
             "/api/v1/namespaces/../pods",
             "/api/v1/namespaces//pods",
             "/api/v1/nodes/amber/proxy/pods",
+            "/api/v1/nodes/amber:22/proxy/stats/summary",
             "/naru/v1/members/amber",
             "/naru/v1/snapshot",
             "/apis/data.naru.dev/v1alpha1/namespaces/shop/queues",

@@ -124,6 +124,7 @@ async function importsAndNodesAreShown(page) {
   await follow(page, 'Nodes');
   await see(page.locator('.member'), 'Leader');
   await see(page.locator('.node'), 'Ready');
+  await see(page.locator('.meter').filter({ hasText: 'Disk' }), /\d.* of \d/);
 }
 
 async function logsOutlastThePods(page) {

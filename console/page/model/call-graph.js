@@ -1,6 +1,7 @@
 // Who calls whom: a graph of workloads, routes, hosts and stores, from the calls that nodes have recorded.
 
 import { append, keyOf } from './collections.js';
+import { applicationQueues } from './queues.js';
 import { compareText } from './text.js';
 
 const PEER_KINDS = new Map([
@@ -14,6 +15,18 @@ const PEER_KINDS = new Map([
   ['broker', 'Message broker'],
   ['other', 'Further peers'],
 ]);
+
+/** Routes and stores are often named after their application, or `default`, so their titles also have their kind. */
+const TITLE_PREFIXES = new Map([
+  ['service', 'Service'],
+  ['route', 'Route'],
+  ['keyValue', 'Key-value'],
+  ['blob', 'Blobs'],
+  ['sql', 'Database'],
+  ['queue', 'Queue'],
+]);
+
+export const nodeTitle = ({ kind, name }) => (TITLE_PREFIXES.has(kind) ? `${TITLE_PREFIXES.get(kind)} ${name}` : name);
 
 /** Returns `{ key, kind, name, detail }` for the peer of a call by `workload`. */
 export function describePeer({ peerKind, peer }, workload) {
@@ -41,7 +54,7 @@ const workloadNode = (workload) => ({
  * Returns `{ nodes, edges, alone, omitted }` for workloads with their `traffic`. It has at most the `limit` busiest edges
  * and unconnected workloads, among those with a node that `isWanted`. The order is stable, so that the layout is.
  */
-export function buildCallGraph(workloads, isWanted, limit) {
+export function buildCallGraph(workloads, isWanted, limit, queues = []) {
   const backends = new Map();
   for (const workload of workloads) for (const service of workload.services) append(backends, service, workload);
 
@@ -62,6 +75,12 @@ export function buildCallGraph(workloads, isWanted, limit) {
       connect(node, peer, call);
       // Nodes count calls by Service, so the share of each workload behind one is unknown.
       if (targets.length > 1) for (const target of targets.slice(0, limit)) connect(peer, workloadNode(target), {});
+    }
+  }
+  // Nodes do not count deliveries by queue, so these edges have no numbers.
+  for (const workload of active.filter(({ kind }) => kind === 'Application')) {
+    for (const { uid, name, backlog } of applicationQueues(workload, queues).queues) {
+      connect({ key: `queue ${uid}`, kind: 'queue', name, detail: `${workload.name} · ${backlog} waiting` }, workloadNode(workload), {});
     }
   }
 

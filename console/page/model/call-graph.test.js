@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { buildCallGraph } from './call-graph.js';
+import { buildCallGraph, nodeTitle } from './call-graph.js';
 
 const workload = (name, services, ...calls) => ({
   key: `shop/deployment.${name}`,
@@ -32,4 +32,12 @@ test('workloads share a key-value store of one name, but not a SQLite database',
   const calls = [['keyValue', 'shared', 1], ['sql', 'default', 1], ['sql', 'db:5432', 1]];
   const { nodes } = buildCallGraph(['a', 'b'].map((name) => workload(name, [], ...calls)), () => true, 9);
   assert.deepEqual(nodes.map(({ name }) => name).sort(), ['a', 'b', 'db:5432', 'default', 'default', 'shared']);
+});
+
+test('an application has its queues, and each box has a title of its own', () => {
+  const shop = workload('shop', [], ['keyValue', 'shop', 1], ['sql', 'default', 1], ['blob', 'default', 1]);
+  shop.traffic.routes.push({ peerKind: 'route', peer: 'HTTPRoute shop/shop' });
+  const queues = ['shop.mail', 'other.jobs'].map((name) => ({ uid: name, namespace: 'shop', name, schedules: [] }));
+  const { nodes } = buildCallGraph([{ ...shop, kind: 'Application' }], () => true, 9, queues);
+  assert.deepEqual(nodes.map(nodeTitle).sort(), ['Blobs default', 'Database default', 'Key-value shop', 'Queue mail', 'Route shop', 'shop']);
 });

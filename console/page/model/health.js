@@ -42,14 +42,22 @@ export function podProblem({ status = {} }) {
 function containerProblem({ name, image, ready, state = {}, lastState = {} }) {
   const { waiting, terminated } = state;
   if (ready || terminated?.exitCode === 0) return undefined;
-  if (terminated) return failure(`Container ${name} ${exit(terminated)}`, terminated.message);
+  if (terminated) return failure(`Container ${name} ${exit(terminated)}`, exitCause(terminated));
   if (!waiting) return wait(`Container ${name} runs, but is not ready yet`);
   if (STARTING_REASONS.includes(waiting.reason)) return wait(`Container ${name} is starting`);
   if (IMAGE_REASONS.includes(waiting.reason)) return failure(`Image ${image} cannot be pulled`, pullError(waiting, image));
   if (waiting.reason === 'CrashLoopBackOff' && lastState.terminated) {
-    return failure(`Container ${name} keeps restarting; it ${exit(lastState.terminated)}`, lastState.terminated.message);
+    return failure(`Container ${name} keeps restarting; it ${exit(lastState.terminated)}`, exitCause(lastState.terminated));
   }
   return failure(`Container ${name} cannot start`, waiting.message ?? waiting.reason);
+}
+
+/** The line that `naru status` shows, too (`model/application/src/failure.rs`): the last of a log, or the first of a trap. */
+function exitCause({ message = '' }) {
+  const lines = message.trimEnd().split('\n').filter((line) => !line.startsWith('note: run with `RUST_BACKTRACE'));
+  if (!message.endsWith('\n')) return lines[0];
+  const last = lines.at(-1);
+  return (last?.startsWith('Node.js v') && lines.findLast((line) => /^[^: ]*([Ee]rror|Exception)([: ]|$)/.test(line))) || last;
 }
 
 /** The two innermost causes. The outer ones repeat the image's name and the back-off. */

@@ -53,6 +53,10 @@ test('one sentence says why a workload is not ready', () => {
     'degraded',
     'Container app keeps restarting; it exited with code 134: trap',
   );
+  for (const message of ['working\nError: no broker\n', 'working\nError: no broker\n  at main\n\nNode.js v22\n']) {
+    const exited = podWith({ terminated: { exitCode: 1, message } });
+    check({ pods: [exited] }, 'failing', 'Container app exited with code 1: Error: no broker');
+  }
   const unscheduled = pod({ conditions: [{ type: 'PodScheduled', status: 'False', message: 'Insufficient cpu' }] });
   check({ pods: [unscheduled] }, 'failing', 'No node can take the pod: Insufficient cpu');
   const conditions = [{ type: 'ReplicaFailure', status: 'True', message: 'exceeded quota' }];

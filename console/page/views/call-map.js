@@ -3,7 +3,7 @@
 import { Search, Segments } from '../components/controls.js';
 import { Icon } from '../components/icon.js';
 import { Empty, Missing, TelemetryNotice } from '../components/messages.js';
-import { buildCallGraph } from '../model/call-graph.js';
+import { buildCallGraph, nodeTitle } from '../model/call-graph.js';
 import * as format from '../model/format.js';
 import { STATES } from '../model/health.js';
 import { matcher } from '../model/text.js';
@@ -18,15 +18,15 @@ const MAX_EDGES = 60;
 const SIZES = [{ value: true, label: 'Fit' }, { value: false, label: 'Full size' }];
 const NODE_SIZE = { width: 196, height: 52 };
 const LABEL_SIZE = { width: 64, height: 18, labelpos: 'c' };
-const PEER_ICONS = new Map([['route', 'route'], ['host', 'host'], ['service', 'map'], ['other', 'lines']]);
+const PEER_ICONS = new Map([['route', 'route'], ['host', 'host'], ['service', 'map'], ['queue', 'lines'], ['other', 'lines']]);
 
-export function CallMap({ cluster: { workloads, telemetry, telemetryError, error } }) {
+export function CallMap({ cluster: { workloads, queues, telemetry, telemetryError, error } }) {
   const [query, setQuery] = useState('');
   const [isFitted, setFitted] = useState(true);
   const graph = useMemo(() => {
     const isMatch = matcher(query);
-    return buildCallGraph(workloads, ({ name, detail }) => isMatch(`${name} ${detail}`), MAX_EDGES);
-  }, [workloads, query]);
+    return buildCallGraph(workloads, (node) => isMatch(`${nodeTitle(node)} ${node.detail}`), MAX_EDGES, queues);
+  }, [workloads, queues, query]);
   if (!telemetry) return html`<${Missing} subject="traffic" error=${telemetryError} />`;
   const isEmpty = graph.nodes.length + graph.alone.length === 0;
   return html`
@@ -146,7 +146,7 @@ function MapNode({ node: { key, kind, name, detail, workload }, style, isDimmed,
       href=${workload && workloadHref(workload)} tabindex="0"
       onMouseEnter=${enter} onMouseLeave=${leave} onFocus=${enter} onBlur=${leave}>
       <span class="emblem"><${Icon} name=${workload ? 'workload' : (PEER_ICONS.get(kind) ?? 'store')} /></span>
-      <span><b>${name}</b><small>${detail}${activity && ` · ${activity}`}</small></span>
+      <span><b>${nodeTitle({ kind, name })}</b><small>${detail}${activity && ` · ${activity}`}</small></span>
     <//>
   `;
 }

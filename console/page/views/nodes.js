@@ -1,6 +1,6 @@
 // Nodes with their capacity, and the members of the control plane.
 
-import { CORE, MEMBERS, METRICS } from '../api/paths.js';
+import { CORE, MEMBERS, METRICS, apiPath } from '../api/paths.js';
 import { Status } from '../components/badges.js';
 import { Empty, Missing, Notice } from '../components/messages.js';
 import * as format from '../model/format.js';
@@ -81,10 +81,19 @@ const Node = ({ node, usage, requested }) => html`
     <${Meter} label="CPU" used=${usage?.cpu} requested=${requested?.cpu} total=${node.allocatable.cpu} text=${format.cores} />
     <${Meter} label="Memory" used=${usage?.memory} requested=${requested?.memory}
       total=${node.allocatable.memory} text=${format.bytes} />
+    <${Disk} node=${node} />
     <${Meter} label="Pods" used=${requested?.pods} total=${node.allocatable.pods} text=${format.count} />
     <small>${node.system}</small>
   </section>
 `;
+
+/** The disk with the node's data. Space that is reserved for root counts as used, as it does for evictions. */
+function Disk({ node }) {
+  const { data, error } = useGet(node.tone !== 'bad' && apiPath(CORE, '', 'nodes', node.name, 'proxy', 'stats', 'summary'), 30_000);
+  const disk = data?.node?.fs;
+  if (!disk) return error && html`<small>Cannot load the usage of its disk: ${error.message}</small>`;
+  return html`<${Meter} label="Disk" used=${disk.capacityBytes - disk.availableBytes} total=${disk.capacityBytes} text=${format.bytes} />`;
+}
 
 function Meter({ label, used, requested, total, text }) {
   const share = (value) => Math.min(1, value / total || 0);

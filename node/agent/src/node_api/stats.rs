@@ -190,26 +190,33 @@ pub(super) async fn summary(context: &Context) -> Response<Body> {
         node.insert("cpu", cpu(u64::try_from(usage.cpu.as_nanos()).unwrap_or(u64::MAX)));
         node.insert("memory", memory(usage.working_set_bytes));
     }
+    node.extend(Space::of_disk(&context.storage.disk.dir).map(|space| ("fs", file_system(&space, &now))));
     json_body(&json!({ "node": node, "pods": pods.collect::<Vec<_>>() }))
 }
 
 /// A volume's usage statistics in the format of `/stats/summary`.
 fn volume((entry, space): &(Arc<VolumeUse>, Space), now: &str) -> Value {
-    let mut volume = json!({ "time": now, "name": entry.name });
+    let mut volume = file_system(space, now);
+    volume["name"] = json!(entry.name);
     if let Some(claim) = entry.claim() {
         volume["pvcRef"] = json!({ "name": claim, "namespace": entry.pod.namespace });
     }
+    volume
+}
+
+fn file_system(space: &Space, now: &str) -> Value {
+    let mut stats = json!({ "time": now });
     if let Some(bytes) = space.bytes {
-        volume["capacityBytes"] = bytes.total.into();
-        volume["usedBytes"] = bytes.used.into();
-        volume["availableBytes"] = bytes.available.into();
+        stats["capacityBytes"] = bytes.total.into();
+        stats["usedBytes"] = bytes.used.into();
+        stats["availableBytes"] = bytes.available.into();
     }
     if let Some(inodes) = space.inodes {
-        volume["inodes"] = inodes.total.into();
-        volume["inodesUsed"] = inodes.used.into();
-        volume["inodesFree"] = inodes.available.into();
+        stats["inodes"] = inodes.total.into();
+        stats["inodesUsed"] = inodes.used.into();
+        stats["inodesFree"] = inodes.available.into();
     }
-    volume
+    stats
 }
 
 fn time(nanos: i64) -> Option<String> {

@@ -45,7 +45,7 @@ const LEAST_USED: (u64, u64) = (64 << 20, 1 << 20);
 
 /// The disk that has the node's data.
 pub struct NodeDisk {
-    dir: PathBuf,
+    pub dir: PathBuf,
     threshold: Threshold,
     /// The lock is held only briefly.
     history: Mutex<PressureHistory>,

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 
-use super::plugin::{Amounts, SetUp, Source, Space, VolumePlugin, VolumeUse};
+use super::plugin::{SetUp, Source, Space, VolumePlugin, VolumeUse};
 use crate::{pod::PodView, volumes::host_path};
 
 pub struct LocalVolumes;
@@ -49,17 +49,7 @@ impl VolumePlugin for LocalVolumes {
 
     /// The space on the whole disk, unless a quota limits the directory.
     async fn space(&self, volume_use: &VolumeUse) -> Option<Space> {
-        let disk = rustix::fs::statvfs(&volume_use.source.persistent()?.local.as_ref()?.path).ok()?;
-        let bytes = |blocks: u64| (blocks * disk.f_frsize) as i64;
-        let used = disk.f_blocks.saturating_sub(disk.f_bfree);
-        let inodes = Amounts {
-            total: disk.f_files as i64,
-            used: disk.f_files.saturating_sub(disk.f_ffree) as i64,
-            available: disk.f_ffree as i64,
-        };
-        let bytes =
-            Amounts { total: bytes(disk.f_blocks), used: bytes(used), available: bytes(disk.f_bavail) };
-        Some(Space { bytes: Some(bytes), inodes: Some(inodes) })
+        Space::of_disk(Path::new(&volume_use.source.persistent()?.local.as_ref()?.path))
     }
 }
 

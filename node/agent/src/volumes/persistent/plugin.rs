@@ -85,6 +85,23 @@ pub struct Amounts {
     pub available: i64,
 }
 
+impl Space {
+    /// The space of the file system that has `path`.
+    pub fn of_disk(path: &Path) -> Option<Self> {
+        let disk = rustix::fs::statvfs(path).ok()?;
+        let bytes = |blocks: u64| (blocks * disk.f_frsize) as i64;
+        let used = disk.f_blocks.saturating_sub(disk.f_bfree);
+        let inodes = Amounts {
+            total: disk.f_files as i64,
+            used: disk.f_files.saturating_sub(disk.f_ffree) as i64,
+            available: disk.f_ffree as i64,
+        };
+        let bytes =
+            Amounts { total: bytes(disk.f_blocks), used: bytes(used), available: bytes(disk.f_bavail) };
+        Some(Self { bytes: Some(bytes), inodes: Some(inodes) })
+    }
+}
+
 /// Makes one type of volume available to pods.
 ///
 /// # Guarantees

@@ -6,6 +6,7 @@ mod environments;
 mod gitops;
 mod inner_services; // Canaries of private services, and autoscalers.
 mod large; // Long migrations.
+mod logs;
 mod replicas; // Their shared SQLite database.
 mod rollouts; // Overlapping and killed commands, rollbacks and the history.
 mod secrets;

@@ -8,6 +8,7 @@ mod exec;
 mod host_events;
 mod images;
 mod kubelet;
+mod logs;
 mod mixtures;
 mod monitoring;
 mod obstacles;

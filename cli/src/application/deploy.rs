@@ -135,6 +135,9 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     };
 
     plan.check_admission(&api).await?;
+    if plan.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {
+        super::volume::warn_without_schedule(&cluster, &name).await?;
+    }
     image::upload_program(&program, &cluster, &namespace).await?;
     if let Some(login) = &login {
         login.store(&api).await?;

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use futures::{TryStreamExt as _, stream};
-use http::Request;
+use http::{Request, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Empty, StreamBody};
 use naru_application::{
@@ -54,11 +54,30 @@ pub async fn volume(command: VolumeCommand) -> anyhow::Result<()> {
         VolumeCommand::Move { to, target } => {
             let client = VolumeClient::new(connect(&target).await?)?;
             let name = &client.api.application.name;
-            eprintln!("naru: {name} is stopped while its volume is copied");
+            eprintln!("naru: {name} will be stopped while its volume is copied");
             let host = client.request("move", &[("host", to.as_deref())], None, io::sink()).await?;
             client.finish(format!("the volume of {name} is on {host}")).await
         }
     }
+}
+
+/// Warns if the server saves no backups. It says so to a request for a backup that is older than any.
+pub async fn warn_without_schedule(cluster: &Cluster, application: &ApplicationName) -> anyhow::Result<()> {
+    let request =
+        Request::post(path(application, "export", "backup=0001-01-01T00:00:00Z")).body(Vec::new())?;
+    if let Err(kube::Error::Api(status)) = cluster.client.request_stream(request).await
+        && status.code == StatusCode::PRECONDITION_FAILED.as_u16()
+    {
+        eprintln!(
+            "naru: warning: this server has no --snapshot-interval: unless another one has, the volume of {} is not backed up",
+            application.name
+        );
+    }
+    Ok(())
+}
+
+fn path(ApplicationName { namespace, name }: &ApplicationName, operation: &str, query: &str) -> String {
+    format!("/apis/{API_GROUP}/v1/namespaces/{namespace}/volumes/{name}/{operation}?{query}")
 }
 
 async fn save(file: &Path, backup: Option<&str>, target: &TargetArgs) -> anyhow::Result<()> {
@@ -66,7 +85,7 @@ async fn save(file: &Path, backup: Option<&str>, target: &TargetArgs) -> anyhow:
     let client = VolumeClient::new(connect(target).await?)?;
     let (draft, name) = (export::draft_file(file)?, &client.api.application.name);
     if backup.is_none() {
-        eprintln!("naru: {name} is stopped while its volume is copied");
+        eprintln!("naru: {name} will be stopped while its volume is copied");
     }
     let (query, to) = ([("backup", backup)], Counted::new(draft.as_file(), client.progress.clone()));
     let saving = client.request("export", &query, None, to);
@@ -131,11 +150,10 @@ impl VolumeClient {
         upload: Option<&Path>,
         to: impl Write,
     ) -> anyhow::Result<String> {
-        let ApplicationName { namespace, name } = &self.api.application;
+        let name = &self.api.application.name;
         let given = query.iter().filter_map(|(key, value)| Some((key, (*value)?)));
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
-        let path = format!("/apis/{API_GROUP}/v1/namespaces/{namespace}/volumes/{name}/{operation}?{query}");
-        let head = Request::post(path).body(())?;
+        let head = Request::post(path(&self.api.application, operation, &query)).body(())?;
         let transfer = async { receive(self.cluster.stream(head, || self.payload(upload)).await?, to).await };
         let outcome = self.interrupt.run_until_cancelled(transfer).await;
         let outcome = outcome.unwrap_or_else(|| bail!("interrupted; {ABANDONED}"));

@@ -31,6 +31,8 @@ pub async fn describe_if_needed(
         }
         None => None,
     };
+    // An import binds the claim to another volume.
+    let claim = claim.filter(|claim| storage::volume_name(claim).is_none_or(|bound| bound == volume.name()));
     let Some(claim) = claim.filter(|claim| storage::is_for(volume, claim) && outlives_pods(claim)) else {
         let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
         let is_kept = policy != Some("Delete") && volume.metadata.deletion_timestamp.is_none();
@@ -43,8 +45,8 @@ pub async fn describe_if_needed(
     };
     let advice = if is_lost {
         format!(
-            "start the host, or replace the volume with `naru volume import --app {name} -n {namespace} --to HOST`, from a \
-             backup or with --empty"
+            "start the host, or restore the volume with `naru volume import --app {name} -n {namespace} --backup latest` \
+             (--empty instead of --backup gives up its files)"
         )
     } else {
         format!("run `naru volume move --app {name} -n {namespace} --to HOST`")

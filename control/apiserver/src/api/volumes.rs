@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use http::{HeaderValue, Method, Response};
+use http::{HeaderValue, Method, Response, StatusCode};
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use naru_access::auth::Attributes;
 use naru_application::{names::ApplicationName, transfer::TransferFrame};
 use naru_data_client::API_GROUP;
@@ -68,6 +69,14 @@ pub async fn handle(exchange: Exchange<'_>, path: VolumePath<'_>) -> Result<Resp
     let name =
         ApplicationName::new(namespace, name).map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let backup = query.all("backup").next().map(backup_time).transpose()?;
+    if backup.is_some() && state.volumes.destination.is_none() {
+        return Err(ApiError::Denied(Box::new(Status {
+            code: Some(StatusCode::PRECONDITION_FAILED.as_u16().into()),
+            status: Some("Failure".into()),
+            message: Some(VolumeError::NoSchedule.to_string()),
+            ..Status::default()
+        })));
+    }
     let host = query.all("host").next().map(str::to_owned);
     let permit =
         state.volumes.transfers.share(namespace).try_take(1).map_err(|_| ApiError::TooManyRequests {

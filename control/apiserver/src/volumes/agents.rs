@@ -67,14 +67,16 @@ impl Agent<'_> {
     }
 
     /// Makes a new volume of `size` bytes. The archive must have one of the `expected` directories, if there are any.
+    /// A user's upload must also fit that size. A volume's own files may have outgrown it.
     pub async fn import(
         &self,
         volume: &str,
         size: u64,
+        is_upload: bool,
         expected: &[String],
         mut archive: Content,
     ) -> Result<(), VolumeError> {
-        let mut path = format!("volumes/{volume}?size={size}");
+        let mut path = format!("volumes/{volume}?size={size}&upload={is_upload}");
         path.extend(
             expected.iter().map(|dir| format!("&expect={}", utf8_percent_encode(dir, NON_ALPHANUMERIC))),
         );

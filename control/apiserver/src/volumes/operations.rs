@@ -130,6 +130,7 @@ impl Volumes {
             let agent = self.agent(&host);
             let path = format!("{}/{}", agent.volumes_dir().await?, lock.id);
             let kept = objects.application.spec.storage.as_ref().map(claim::kept_dirs).unwrap_or_default();
+            let is_upload = matches!(source, VolumeSource::Archive(_));
             let (archive, expected) = match source {
                 VolumeSource::Present => (self.copy(name, &lock).await?, Vec::new()),
                 VolumeSource::Empty => {
@@ -144,7 +145,7 @@ impl Volumes {
             self.client
                 .create(&node_volumes::volume_for(&lock.id, &objects.claim, &class, &host, path))
                 .await?;
-            agent.import(&lock.id, objects.size(), &expected, archive).await?;
+            agent.import(&lock.id, objects.size(), is_upload, &expected, archive).await?;
             if is_move { Ok(()) } else { lock.stop_application(true).await }
         };
         lock.during(filling).await?;

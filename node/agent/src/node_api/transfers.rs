@@ -2,7 +2,7 @@
 //!
 //! - `GET /transfers/volumes`: the directory of the node's volumes
 //! - `GET /transfers/volumes/NAME`: the archive of a volume that no pod uses
-//! - `PUT /transfers/volumes/NAME?size=BYTES&expect=DIR…`: makes a new volume from an archive
+//! - `PUT /transfers/volumes/NAME?size=BYTES&upload=BOOL&expect=DIR…`: makes a new volume from an archive
 //! - `POST /transfers/dumps/NAMESPACE/POD`: the output of the command in the body, a JSON list
 //!
 //! The API server limits the number and the duration of transfers. Each one stops when its client disconnects.
@@ -131,6 +131,7 @@ fn import(
         |key: &'static str| query.iter().filter(move |pair| pair.0 == key).map(|pair| pair.1.as_str());
     let size = values("size").find_map(|size| size.parse().ok()).ok_or(ErrorKind::InvalidInput)?;
     let expected: Vec<_> = values("expect").collect();
+    let upload_limit = values("upload").any(|value| value == "true").then_some(size);
     if dirs.path(name).exists() {
         return Err(ErrorKind::AlreadyExists.into());
     }
@@ -142,7 +143,12 @@ fn import(
             }
             _ => Ok(()),
         };
-        archive::unpack(BodyReader { body: request.into_body(), piece: Bytes::new() }, &root, &check_space)?;
+        archive::unpack(
+            BodyReader { body: request.into_body(), piece: Bytes::new() },
+            &root,
+            upload_limit,
+            &check_space,
+        )?;
         if expected.is_empty()
             || expected.iter().any(|dir| guest_files::open_below(&root, Path::new(dir)).is_ok())
         {

@@ -22,6 +22,8 @@ const MAX_LINK_BYTES: usize = 32 << 20;
 /// The size limit of one entry's names and attributes, which are kept in memory.
 const MAX_HEADER_BYTES: u64 = 64 << 10;
 const BUFFER_BYTES: usize = 128 << 10;
+/// The space that is counted for each entry and directory, beside its content.
+const ENTRY_BYTES: u64 = 4096;
 
 /// Writes the archive of the directory `root`. Sockets and devices are left out.
 pub fn pack(root: &Path, to: impl Write) -> io::Result<()> {
@@ -31,12 +33,20 @@ pub fn pack(root: &Path, to: impl Write) -> io::Result<()> {
 }
 
 /// Fills the empty directory `root`, and flushes it to disk. `check_space` is called before each write.
-pub fn unpack(from: impl Read, root: &Path, check_space: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+///
+/// A user's own archive has an `upload_limit` in bytes. Its files lose the bits setuid and setgid, since it can name any owner.
+pub fn unpack(
+    from: impl Read,
+    root: &Path,
+    upload_limit: Option<u64>,
+    check_space: &dyn Fn() -> io::Result<()>,
+) -> io::Result<()> {
     // Opened first, so that flushing reports all write errors since.
     let disk = File::open(root)?;
     let allowed = Cell::new(MAX_HEADER_BYTES);
     let mut archive = Archive::new(Strict { from, allowed: &allowed });
-    let mut unpacker = Unpacker { root, check_space, open_dirs: Vec::new(), buffer: vec![0; BUFFER_BYTES] };
+    let mut unpacker =
+        Unpacker { root, upload_limit, check_space, open_dirs: Vec::new(), buffer: vec![0; BUFFER_BYTES] };
     for entry in archive.entries()? {
         let mut entry = entry.map_err(|error| match error.kind() {
             // The library's text quotes the archive's bytes.
@@ -144,6 +154,8 @@ impl<R: Read> Read for Strict<'_, R> {
 
 struct Unpacker<'a> {
     root: &'a Path,
+    /// The bytes that an upload may still take.
+    upload_limit: Option<u64>,
     check_space: &'a dyn Fn() -> io::Result<()>,
     /// The directories above the last entry. They get their attributes after their content, since they may be read-only.
     open_dirs: Vec<(PathBuf, Header)>,
@@ -152,8 +164,8 @@ struct Unpacker<'a> {
 
 impl Unpacker<'_> {
     fn add(&mut self, name: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-        (self.check_space)()?;
-        let (path, header) = (self.resolve(name)?, entry.header().clone());
+        self.take_space(ENTRY_BYTES)?;
+        let (path, mut header) = (self.resolve(name)?, entry.header().clone());
         if path == self.root || header.entry_type().is_pax_global_extensions() {
             return Ok(());
         }
@@ -174,16 +186,21 @@ impl Unpacker<'_> {
             EntryType::Fifo => rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RUSR, 0)?,
             _ => return Err(invalid("devices and the entries of `tar --sparse` cannot be imported")),
         }
+        if self.upload_limit.is_some() {
+            header.set_mode(header.mode()? & 0o1777);
+        }
         set_attributes(&path, &header)
     }
 
     /// The path of an entry, all of whose parents are real directories of the volume. Creates the missing ones.
-    fn resolve(&self, name: &Path) -> io::Result<PathBuf> {
+    fn resolve(&mut self, name: &Path) -> io::Result<PathBuf> {
         let mut path = self.root.to_owned();
         for (depth, part) in name.components().filter(|part| *part != Component::CurDir).enumerate() {
             let Component::Normal(part) = part else { return Err(invalid("the path leaves the volume")) };
             check_depth(depth + 1)?;
-            make_dir(&path)?;
+            if make_dir(&path)? {
+                self.take_space(ENTRY_BYTES)?;
+            }
             path.push(part);
         }
         Ok(path)
@@ -192,16 +209,24 @@ impl Unpacker<'_> {
     /// Copies a file. Zeros become holes, so that a sparse file stays one.
     fn write(&mut self, from: &mut impl Read, mut file: File) -> io::Result<()> {
         while let length @ 1.. = from.read(&mut self.buffer)? {
-            let bytes = &self.buffer[..length];
-            if bytes.iter().all(|byte| *byte == 0) {
+            if self.buffer[..length].iter().all(|byte| *byte == 0) {
                 file.seek_relative(length as i64)?;
             } else {
-                (self.check_space)()?;
-                file.write_all(bytes)?;
+                self.take_space(length as u64)?;
+                file.write_all(&self.buffer[..length])?;
             }
         }
         let length = file.stream_position()?;
         file.set_len(length)
+    }
+
+    fn take_space(&mut self, bytes: u64) -> io::Result<()> {
+        if let Some(left) = &mut self.upload_limit {
+            *left = left
+                .checked_sub(bytes)
+                .ok_or_else(|| invalid("the archive is larger than the claim: enlarge that"))?;
+        }
+        (self.check_space)()
     }
 
     /// Completes the open directories that `current` is not in.
@@ -213,11 +238,12 @@ impl Unpacker<'_> {
     }
 }
 
-fn make_dir(path: &Path) -> io::Result<()> {
+/// Returns whether the directory is new.
+fn make_dir(path: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => Ok(()),
+        Ok(found) if found.is_dir() => Ok(false),
         Ok(_) => Err(invalid("the path leads through a link or a file")),
-        Err(_) => fs::create_dir(path),
+        Err(_) => fs::create_dir(path).map(|()| true),
     }
 }
 
@@ -254,7 +280,7 @@ mod tests {
 
     fn unpacked(archive: &[u8]) -> io::Result<tempfile::TempDir> {
         let dir = tempfile::tempdir().unwrap();
-        unpack(archive, dir.path(), &|| Ok(())).map(|()| dir)
+        unpack(archive, dir.path(), None, &|| Ok(())).map(|()| dir)
     }
 
     #[test]
@@ -269,6 +295,7 @@ mod tests {
         fs::set_permissions(at("db"), fs::Permissions::from_mode(0o1750)).unwrap();
         // Only root can give a file away.
         let _ = lchown(at("db/twin"), Some(999), Some(998));
+        fs::set_permissions(at("db/twin"), fs::Permissions::from_mode(0o4755)).unwrap();
         let mut archive = Vec::new();
         pack(volume.path(), &mut archive).unwrap();
 
@@ -285,9 +312,17 @@ mod tests {
         for length in (0..=archive.len() - 1024).step_by(256) {
             assert!(unpacked(&archive[..length]).unwrap_err().to_string().contains("incomplete"), "{length}");
         }
-        let full =
-            unpack(&archive[..], tempfile::tempdir().unwrap().path(), &|| Err(ErrorKind::StorageFull.into()));
+        let full = unpack(&archive[..], tempfile::tempdir().unwrap().path(), None, &|| {
+            Err(ErrorKind::StorageFull.into())
+        });
         assert_eq!(full.unwrap_err().kind(), ErrorKind::StorageFull);
+        let upload = |limit| {
+            let dir = tempfile::tempdir().unwrap();
+            unpack(&archive[..], dir.path(), Some(limit), &|| Ok(()))?;
+            dir.path().join("db/twin").metadata().map(|file| file.mode() & 0o7777)
+        };
+        assert_eq!(upload(6 * ENTRY_BYTES).unwrap(), 0o755);
+        assert!(upload(5 * ENTRY_BYTES).unwrap_err().to_string().contains("larger than the claim"));
         archive[512..1024].fill(0);
         assert!(unpacked(&archive).unwrap_err().to_string().contains("damaged"));
     }

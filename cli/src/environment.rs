@@ -29,6 +29,12 @@ pub async fn namespace(cluster: &Cluster, args: &NamespaceArgs) -> anyhow::Resul
              create it with `naru deploy --environment {environment}`"
         );
         check_applications(&cluster.client, &namespace, environment).await?;
+        // A stranger's tenant can have the name that the environment spells, and would get the code and the secrets.
+        let is_named = namespace == *args.namespace.as_ref().unwrap_or(&cluster.config.default_namespace);
+        ensure!(
+            is_named || !may_be_tenant(&cluster.client, &namespace).await?,
+            "the namespace {namespace} may belong to another tenant: if it is your environment, add `-n {namespace}`"
+        );
     }
     Ok(namespace)
 }
@@ -47,15 +53,23 @@ pub async fn create(cluster: &Cluster, args: &NamespaceArgs) -> anyhow::Result<(
         );
     };
     let (api, base) = (Api::<Namespace>::all(client.clone()), args.namespace.as_ref().unwrap_or(default));
-    let found =
-        retry(|| api.get_opt(base)).await.with_context(|| format!("cannot read the namespace {base}"))?;
     ensure!(
-        !found.and_then(|found| found.metadata.labels).is_some_and(|labels| labels.contains_key(TENANT)),
-        "{base} is a tenant, so its environments must be confined, too: run `naru tenant create {namespace}` first"
+        !may_be_tenant(client, base).await?,
+        "{base} is a tenant, so its environments must be confined, too: run `naru tenant create {namespace}`, and give `-n {namespace}`"
     );
     create_if_missing(&api, json!({ "metadata": { "name": namespace } })).await?;
     eprintln!("naru: created the namespace {namespace} for the environment {environment}");
     Ok(())
+}
+
+/// Also true if the user may not read the namespace.
+async fn may_be_tenant(client: &Client, name: &str) -> anyhow::Result<bool> {
+    let api = Api::<Namespace>::all(client.clone());
+    let found = match retry(|| api.get_opt(name)).await {
+        Err(error) if status_code(&error) == FORBIDDEN => return Ok(true),
+        found => found.with_context(|| format!("cannot read the namespace {name}"))?,
+    };
+    Ok(found.and_then(|found| found.metadata.labels).is_some_and(|labels| labels.contains_key(TENANT)))
 }
 
 /// False if the user may not know. Each later request then says which right is missing.

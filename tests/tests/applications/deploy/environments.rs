@@ -26,7 +26,10 @@ async fn an_environment_is_a_namespace_that_shares_nothing_with_production() {
     naru("secret set GREETING=secret --environment staging").ok();
     assert_eq!(call(staging.trim(), "").await, "secret");
 
+    naru(&format!("tenant create {base}-other")).ok();
+    naru(&format!("status -n {base}-other --environment other")).ok();
     for (line, expected) in [
+        ("secret set KEY=secret --app shop --environment other", "may belong to another tenant"),
         ("deploy --environment stagin", "choose one of staging"),
         ("deploy --env staging", "--environment staging"),
         ("deploy -n nowhere", "kubectl create namespace nowhere"),

@@ -96,7 +96,7 @@ pub fn announce_replicas(merged: &mut Merged, target: &Target<'_>) {
     if target.existing.is_some() && has_two(&merged.spec) && !target.current().is_some_and(has_two) {
         merged.notes.push(format!(
             "{} keeps running, with two replicas if the cluster has several nodes: give --replicas 1 if it keeps state in \
-             memory or runs its own scheduler",
+             memory or runs its own scheduler, and --storage-path DIR if it keeps files",
             target.name.name
         ));
     }

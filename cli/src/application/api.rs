@@ -18,7 +18,12 @@ use kube::{
     Api, Client,
     api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions},
 };
-use naru_application::{Application, names::ApplicationName, task, volume::VolumeLock};
+use naru_application::{
+    Application,
+    names::ApplicationName,
+    task,
+    volume::{CLAIM_DELETING, VolumeLock},
+};
 use naru_model::Object;
 use naru_project::Needs;
 
@@ -121,6 +126,13 @@ impl ApplicationApi {
         Ok(application)
     }
 
+    /// Refuses a change that stops or replaces the pods, if only they keep the claim from being deleted.
+    pub async fn check_claim_not_deleting(&self) -> anyhow::Result<()> {
+        let is_safe = self.claim().await?.is_none_or(|claim| claim.metadata.deletion_timestamp.is_none());
+        ensure!(is_safe, "cannot change {}: {CLAIM_DELETING}", self.application.name);
+        Ok(())
+    }
+
     /// The Application as the API has it.
     pub async fn stored(&self) -> anyhow::Result<Option<Application>> {
         let (api, name) = (self.namespaced::<Application>(), &self.application.name);
@@ -133,6 +145,9 @@ impl ApplicationApi {
 
     /// Creates or updates the Application, unless its spec has changed since `wanted` was [read](Self::read).
     pub async fn write(&self, wanted: &Application) -> anyhow::Result<Application> {
+        if wanted.spec.storage.is_some() {
+            self.check_claim_not_deleting().await?;
+        }
         let (api, name, params) =
             (self.namespaced::<Application>(), &self.application.name, PostParams::default());
         let mut next = Application { status: None, ..wanted.clone() };
@@ -169,6 +184,7 @@ impl ApplicationApi {
         set: &BTreeMap<String, String>,
         remove: &[String],
     ) -> anyhow::Result<Option<String>> {
+        self.check_claim_not_deleting().await?;
         let (api, name, params) =
             (self.namespaced::<Secret>(), self.application.secrets(), PostParams::default());
         for _ in 0..UPDATE_ATTEMPTS {

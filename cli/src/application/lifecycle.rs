@@ -23,6 +23,7 @@ use crate::{args::LifecycleArgs, output};
 
 pub async fn stop(args: LifecycleArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target.flags()).await?;
+    api.check_claim_not_deleting().await?;
     let (name, written) = (&api.application.name, write_stopped(&api, true).await?);
     let live = rollout::watch(&api, rollout::settled(&api, &goal(&written), args.wait.timeout)).await?;
     ensure!(live.spec.stopped, "somebody else has started {name} meanwhile");
@@ -40,6 +41,7 @@ pub async fn start(args: LifecycleArgs) -> anyhow::Result<()> {
 /// tracks, and become the target of the next rollback.
 pub async fn restart(args: LifecycleArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target.flags()).await?;
+    api.check_claim_not_deleting().await?;
     let (name, application) = (&api.application.name, rollout::observed(&api, api.started().await?).await?);
     let (deployments, pods) = tokio::try_join!(api.list::<Deployment>(), api.list::<Pod>())?;
     ensure!(

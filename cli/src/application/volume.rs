@@ -104,12 +104,14 @@ async fn import(args: &VolumeImportArgs) -> anyhow::Result<()> {
         ensure!(metadata.is_file(), "{} is not a regular file", file.display());
     }
     let (cluster, api) = connect(&args.target).await?;
-    api.existing().await?;
+    let paths = api.existing().await?.spec.storage.map(|storage| storage.paths).unwrap_or_default();
     let ApplicationName { namespace, name } = api.application.clone();
+    let dirs = output::printable(&paths.join(" and "), &[]);
+    let files = format!("all present files in the volume of {name} in the namespace {namespace} ({dirs})");
     if !args.yes {
-        output::confirm_deletion(&format!(
-            "all present files in the volume of {name} in the namespace {namespace}"
-        ))?;
+        output::confirm_deletion(&files)?;
+    } else if args.empty {
+        eprintln!("naru: this deletes {files}");
     }
     let client = VolumeClient::new((cluster, api))?;
     let query = [

@@ -19,7 +19,7 @@ pub fn display_name(volume: &PersistentVolume) -> String {
         .map_or_else(|| volume.name().to_owned(), |(namespace, name)| format!("{namespace}/{name}"))
 }
 
-/// Describes the volume, with the next step, unless its deletion has been requested.
+/// Describes the volume, with the next step, unless its deletion has been requested and no running pod delays that.
 pub async fn describe_if_needed(
     client: &Client,
     volume: &PersistentVolume,
@@ -33,7 +33,16 @@ pub async fn describe_if_needed(
     };
     // An import binds the claim to another volume.
     let claim = claim.filter(|claim| storage::volume_name(claim).is_none_or(|bound| bound == volume.name()));
-    let Some(claim) = claim.filter(|claim| storage::is_for(volume, claim) && outlives_pods(claim)) else {
+    let claim = claim.filter(|claim| storage::is_for(volume, claim) && !belongs_to_pod(claim));
+    // A deleted claim exists for as long as a pod uses it.
+    let is_deleting = claim.as_ref().is_some_and(|claim| claim.metadata.deletion_timestamp.is_some());
+    if is_deleting && !is_lost {
+        let name = display_name(volume);
+        return Ok(Some(format!(
+            "the claim {name}, which is being deleted while a pod uses it: save its files, and delete that pod"
+        )));
+    }
+    let Some(claim) = claim.filter(|_| !is_deleting) else {
         let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
         let is_kept = policy != Some("Delete") && volume.metadata.deletion_timestamp.is_none();
         return Ok(is_kept.then(|| {
@@ -54,9 +63,8 @@ pub async fn describe_if_needed(
     Ok(Some(format!("the volume of {name}: {advice}")))
 }
 
-fn outlives_pods(claim: &PersistentVolumeClaim) -> bool {
-    claim.metadata.deletion_timestamp.is_none()
-        && controller_of(&claim.metadata).is_none_or(|owner| owner.kind != "Pod")
+fn belongs_to_pod(claim: &PersistentVolumeClaim) -> bool {
+    controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod")
 }
 
 fn claim_name(volume: &PersistentVolume) -> Option<(&str, &str)> {

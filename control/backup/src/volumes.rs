@@ -37,6 +37,8 @@ pub struct VolumeBackups(SnapshotDestination);
 pub enum BackupKind {
     /// A tar archive of the volume.
     Copy,
+    /// A copy from while the user had stopped the application, perhaps because its files are corrupt.
+    StoppedCopy,
     /// The output of a command.
     Dump,
 }
@@ -104,10 +106,14 @@ impl VolumeBackups {
         futures::future::try_join(sending, storing).await.map(drop)
     }
 
-    /// Deletes older backups of the series, so that `retention` are left with `newest`.
+    /// Deletes older backups of the same series and kind, so that `retention` are left with `newest`.
     pub async fn prune(&self, newest: &StoredBackup, retention: usize) -> io::Result<()> {
         let mut older = self.list().await?;
-        older.retain(|old| old.series == newest.series && old.time.as_second() < newest.time.as_second());
+        older.retain(|old| {
+            old.series == newest.series
+                && old.kind == newest.kind
+                && old.time.as_second() < newest.time.as_second()
+        });
         for old in older.iter().skip(retention.saturating_sub(1)) {
             let name = self.name(old);
             match &self.0 {
@@ -172,7 +178,7 @@ impl VolumeBackups {
     }
 
     fn parse(&self, name: &str) -> Option<StoredBackup> {
-        [BackupKind::Copy, BackupKind::Dump].into_iter().find_map(|kind| {
+        [BackupKind::StoppedCopy, BackupKind::Copy, BackupKind::Dump].into_iter().find_map(|kind| {
             let (series, time) = names::parse_stem(name.strip_suffix(self.extension(kind))?)?;
             Some(StoredBackup { series: series.into(), time, kind })
         })
@@ -181,8 +187,10 @@ impl VolumeBackups {
     fn extension(&self, kind: BackupKind) -> &'static str {
         match (kind, &self.0) {
             (BackupKind::Copy, SnapshotDestination::Directory(_)) => ".tar",
+            (BackupKind::StoppedCopy, SnapshotDestination::Directory(_)) => ".stopped.tar",
             (BackupKind::Dump, SnapshotDestination::Directory(_)) => ".dump",
             (BackupKind::Copy, SnapshotDestination::Bucket(_)) => ".tar.enc",
+            (BackupKind::StoppedCopy, SnapshotDestination::Bucket(_)) => ".stopped.tar.enc",
             (BackupKind::Dump, SnapshotDestination::Bucket(_)) => ".dump.enc",
         }
     }
@@ -206,7 +214,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_complete_backups_count_and_only_those_of_the_own_series_expire() {
+    async fn only_complete_backups_count_and_only_those_of_the_own_series_and_kind_expire() {
         let dir = tempfile::tempdir().unwrap();
         let of =
             |uid| VolumeBackups::new(&SnapshotDestination::Directory(dir.path().into()), "shop", uid, "db");
@@ -228,5 +236,13 @@ mod tests {
         assert_eq!(backups.list().await.unwrap(), [at("amber", 4), at("amber", 3), at("birch", 1)]);
         assert_eq!(backups.read(&at("amber", 4)).next_piece().await.unwrap().unwrap(), "rows");
         assert_eq!(of("2").list().await.unwrap(), []);
+        for second in 6..10 {
+            let kind = if second == 6 { BackupKind::Copy } else { BackupKind::StoppedCopy };
+            let backup = StoredBackup { kind, ..at("amber", second) };
+            backups.save(&backup, 4, stream::iter([rows()]).boxed()).await.unwrap();
+            backups.prune(&backup, 2).await.unwrap();
+        }
+        let left: Vec<_> = backups.list().await.unwrap().iter().map(|it| it.time.as_second()).collect();
+        assert_eq!(left, [9, 8, 6, 4, 3, 1]);
     }
 }

@@ -39,6 +39,9 @@ pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &A
     let backup = match (&storage.backup, claim.and_then(|claim| BackupStatus::of(claim).newest)) {
         (None, _) => "not in snapshots; add [backup] to naru.toml, or use `naru volume export`".into(),
         (Some(_), None) => "not backed up yet".into(),
+        (Some(backup), Some(newest)) if !backup.copy && storage.paths.len() > 1 => {
+            format!("backed up only as far as its dump command covers them, last at {}", newest.0)
+        }
         (Some(_), Some(newest)) => format!("last backed up at {}", newest.0),
     };
     let mut notes = vec![format!(

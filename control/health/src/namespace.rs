@@ -5,7 +5,7 @@ use naru_application::{
     conditions::{CERTIFICATE_FAILED, CERTIFICATE_READY, PROGRESSING, READY, STOPPED, VERSION_FAILED},
     names::ApplicationName,
     queue::{Queue, schedule_object_name},
-    volume::backup_problem,
+    volume::{CLAIM_DELETING, backup_problem},
 };
 use naru_model::Object as _;
 
@@ -37,8 +37,11 @@ fn judge_application(objects: &NamespaceObjects, application: &Application, find
     problems.extend(certificate.map(|failed| id(CertificateFailing).because(&failed.message)));
     undecided.extend(with_reason(CERTIFICATE_READY, PROGRESSING).map(|_| id(CertificateFailing)));
     let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
-    let backup =
-        claim::find(objects, &name).and_then(|claim| backup_problem(application, claim, objects.read_at));
+    let claim = claim::find(objects, &name).filter(|_| application.spec.storage.is_some());
+    if claim.is_some_and(|claim| claim.metadata.deletion_timestamp.is_some()) {
+        problems.push(id(VolumeDeleting).because(CLAIM_DELETING));
+    }
+    let backup = claim.and_then(|claim| backup_problem(application, claim, objects.read_at));
     problems.extend(backup.map(|reason| id(BackupFailing).because(reason)));
     if application.spec.stopped {
         return;
@@ -170,5 +173,17 @@ mod tests {
         assert_eq!(queue(nightly, 1, "Running"), (vec![], vec![ScheduleFailed]));
         assert_eq!(queue(nightly, 1, "Succeeded"), (vec![], vec![]));
         assert_eq!(queue("web.mail", 1, "Succeeded"), (vec![MessagesFailed], vec![]));
+    }
+
+    #[test]
+    fn a_claim_that_is_being_deleted_is_a_problem() {
+        let mut objects = objects(json!({}), json!({}), &[]);
+        objects.applications[0].spec.storage = from_value(json!({ "paths": ["/db"] })).unwrap();
+        let name = format!("{}-data", objects.applications[0].name());
+        for time in [None, Some("2026-01-01T00:00:00Z")] {
+            let metadata = json!({ "name": name, "deletionTimestamp": time });
+            objects.claims = vec![from_value(json!({ "metadata": metadata })).unwrap()];
+            assert_eq!(check(&objects).0.contains(&VolumeDeleting), time.is_some());
+        }
     }
 }

@@ -11,6 +11,7 @@ pub enum AlertName {
     MemberDown,
     HostDown,
     DiskFull,
+    VolumeDeleting,
     ApplicationFailing,
     RequestsFailing,
     MemberUnhealthy,
@@ -75,7 +76,8 @@ impl AlertName {
     pub(crate) fn severity(self) -> &'static str {
         use AlertName::*;
         match self {
-            NoLeader | MemberDown | HostDown | DiskFull | ApplicationFailing | RequestsFailing => "critical",
+            NoLeader | MemberDown | HostDown | DiskFull | VolumeDeleting | ApplicationFailing
+            | RequestsFailing => "critical",
             WebhookTest => "info",
             _ => "warning",
         }

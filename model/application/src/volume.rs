@@ -13,6 +13,9 @@ use crate::{Application, manifest::annotation};
 pub const LOCK: &str = "naru.dev/volume-lock";
 /// The claim's annotation with its [`BackupStatus`].
 pub const BACKUP: &str = "naru.dev/backup";
+/// The problem of an application whose claim has a deletion timestamp. Only its pods keep the claim.
+pub const CLAIM_DELETING: &str = "its claim is being deleted, and the files are lost as soon as its pod stops: save them with \
+    `naru exec` (tar, or a dump command), and then delete the pod with kubectl";
 /// The time beyond two intervals after which a backup is overdue, as for snapshots.
 const OVERDUE_GRACE: Duration = Duration::from_mins(15);
 
@@ -41,6 +44,9 @@ pub struct BackupStatus {
 }
 
 impl VolumeLock {
+    /// The time for which a server takes or renews a lock.
+    pub const LIFETIME: Duration = Duration::from_secs(30);
+
     pub fn of(claim: &PersistentVolumeClaim) -> Option<Self> {
         serde_json::from_str(annotation(&claim.metadata, LOCK)?).ok()
     }
@@ -68,10 +74,14 @@ pub fn backup_problem(
     let since = status.newest.as_ref().or(claim.metadata.creation_timestamp.as_ref())?.0;
     let age = Duration::try_from(now.duration_since(since)).ok()?;
     let is_overdue = age.saturating_sub(OVERDUE_GRACE) / 2 > Duration::from_secs(status.interval_seconds);
-    (is_overdue && VolumeLock::of(claim).is_none()).then(|| {
+    is_overdue.then(|| {
         let state =
             status.newest.map_or("no backup".into(), |newest| format!("no backup since {}", newest.0));
-        format!("its volume has had {state}: check that the servers have --snapshot-interval")
+        let cause = match VolumeLock::of(claim) {
+            Some(_) => "a backup or a transfer is still in progress",
+            None => "check that the servers have --snapshot-interval",
+        };
+        format!("its volume has had {state}: {cause}")
     })
 }
 
@@ -83,16 +93,17 @@ mod tests {
     use crate::manifest::typed;
 
     #[test]
-    fn failed_and_missing_backups_are_problems() {
+    fn failed_and_missing_backups_are_problems_despite_a_lock() {
         let check = |status: Value, minute: i64| {
             let spec = typed(json!({ "storage": { "paths": ["/db"], "backup": { "copy": true } } }));
-            let annotations = json!({ BACKUP: status.to_string() });
+            let lock = r#"{"id":"a","operation":"a backup","stopsApplication":false,"expires":"1970-01-02T00:00:00Z"}"#;
+            let annotations = json!({ BACKUP: status.to_string(), LOCK: lock });
             let metadata = json!({ "creationTimestamp": "1970-01-01T00:00:00Z", "annotations": annotations });
             let (claim, now) = (typed(json!({ "metadata": metadata })), Timestamp::from_second(minute * 60));
             backup_problem(&Application::new("shop", "db", spec), &claim, now.unwrap()).unwrap_or_default()
         };
         assert_eq!(check(json!({}), 15), "");
-        assert!(check(json!({}), 16).contains("has had no backup:"));
+        assert!(check(json!({}), 16).contains("has had no backup: a backup or"));
         let hourly = json!({ "newest": "1970-01-01T01:00:00Z", "intervalSeconds": 3600 });
         assert_eq!(check(hourly.clone(), 195), "");
         assert!(check(hourly, 196).contains("no backup since 1970-01-01T01:00:00Z"));

@@ -89,6 +89,12 @@ async fn a_volume_is_copied_whole_and_every_failure_leaves_the_original_in_soak(
         if dirs == [0, 1] && sizes == "9Mi" { Ok(()) } else { Err(format!("{dirs:?} {sizes}")) }
     })
     .await;
+
+    kubectl.run(&["delete", "pvc/db-data", "--wait=false"]).ok();
+    for line in ["volume export last.tar", "volume move", "stop", "restart"] {
+        db.check_refused(line, "its claim is being deleted");
+    }
+    assert_eq!(db.shell(DESCRIBE), original);
 }
 
 impl Fixture {

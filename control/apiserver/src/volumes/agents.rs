@@ -17,7 +17,10 @@ use naru_error_chain::root_cause;
 use naru_store::Store;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::error::VolumeError;
@@ -26,8 +29,9 @@ use crate::node_client::NodeClient;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest time in which a copy or a dump may produce nothing.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(30);
+/// The time in which a copy or a dump must end, or produce another [`PROGRESS_BYTES`].
+const PROGRESS_TIMEOUT: Duration = Duration::from_mins(5);
+const PROGRESS_BYTES: usize = 1 << 20;
 const MAX_REASON_CHARS: usize = 600;
 
 /// An archive or a dump. It is complete only if it ends without an error.
@@ -46,6 +50,24 @@ struct AgentResponse {
     /// The text of the last frame, once that has arrived.
     result: String,
     _connection: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+/// Enforces the minimum rate. Only the time spent waiting for the agent counts, so a slow reader does not.
+#[derive(Default)]
+struct Progress {
+    bytes: usize,
+    waited: Duration,
+}
+
+impl Progress {
+    fn after(self, bytes: usize, waited: Duration) -> Self {
+        let bytes = self.bytes + bytes;
+        if bytes < PROGRESS_BYTES { Self { bytes, waited: self.waited + waited } } else { Self::default() }
+    }
+
+    fn remaining(&self) -> Duration {
+        PROGRESS_TIMEOUT.saturating_sub(self.waited)
+    }
 }
 
 impl Agent<'_> {
@@ -67,7 +89,7 @@ impl Agent<'_> {
     }
 
     /// Makes a new volume of `size` bytes. The archive must have one of the `expected` directories, if there are any.
-    /// A user's upload must also fit that size. A volume's own files may have outgrown it.
+    /// A user's upload must have all of them, and fit that size. A volume's own files may have outgrown it.
     pub async fn import(
         &self,
         volume: &str,
@@ -155,9 +177,12 @@ impl AgentResponse {
     }
 
     fn into_content(self) -> Content {
-        Box::pin(stream::try_unfold(self, |mut response| async move {
-            let piece = timeout(IDLE_TIMEOUT, response.next_piece()).await;
-            Ok(piece.map_err(|_| VolumeError::TimedOut(IDLE_TIMEOUT))??.map(|piece| (piece, response)))
+        Box::pin(stream::try_unfold((self, Progress::default()), |(mut response, progress)| async move {
+            let started = Instant::now();
+            let piece = timeout(progress.remaining(), response.next_piece()).await;
+            let piece = piece.map_err(|_| VolumeError::Stalled(PROGRESS_BYTES, PROGRESS_TIMEOUT))??;
+            let progress = progress.after(piece.as_ref().map_or(0, Bytes::len), started.elapsed());
+            Ok(piece.map(|piece| (piece, (response, progress))))
         }))
     }
 }
@@ -172,4 +197,17 @@ fn failure(host: &str, reason: impl Display) -> VolumeError {
     let text = reason.to_string();
     let (reason, output) = text.split_once('\n').unwrap_or((&text, ""));
     VolumeError::Agent { host: host.into(), reason: clean(reason), output: clean(output) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trickle_does_not_extend_the_timeout() {
+        let twice =
+            |bytes| Progress::default().after(bytes, PROGRESS_TIMEOUT / 2).after(bytes, PROGRESS_TIMEOUT / 2);
+        assert_eq!(twice(1).remaining(), Duration::ZERO);
+        assert_eq!(twice(PROGRESS_BYTES / 2).remaining(), PROGRESS_TIMEOUT);
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::{io, time::Duration};
 
+use naru_application::volume::CLAIM_DELETING;
 use naru_model::ApiError;
 use naru_store::StoreError;
 
@@ -16,6 +17,8 @@ pub enum VolumeError {
     NotLocal,
     #[error("its reclaim policy is not Delete, so it cannot be replaced")]
     Retained,
+    #[error("{}", CLAIM_DELETING)]
+    Deleting,
     #[error("{0} of it is in progress")]
     Locked(String),
     #[error("the lock on its claim has expired or was removed")]
@@ -52,6 +55,12 @@ pub enum VolumeError {
          --empty --app NAME`, and load it with `naru exec -- PROGRAM <FILE`"
     )]
     IsDump(jiff::Timestamp),
+    #[error(
+        "it has no dump of that time, but a copy of its files: restore that with `naru volume import --app NAME --backup {0}`"
+    )]
+    IsCopy(jiff::Timestamp),
+    #[error("the dump or copy has stalled: it wrote less than {} MiB in {} minutes", .0 >> 20, .1.as_secs() / 60)]
+    Stalled(usize, Duration),
     #[error("the backup exceeds its limit of {} MiB, which follows from the claim's size: enlarge the claim", .0 >> 20)]
     TooLarge(u64),
     #[error("the backups cannot be used: {0}")]

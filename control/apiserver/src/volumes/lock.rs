@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{error::VolumeError, objects::VolumeObjects};
 
-pub const LIFETIME: Duration = Duration::from_secs(30);
+/// The operation of a scheduled backup. All others are commands of users.
+pub const SCHEDULED: &str = "a backup";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_TIMEOUT: Duration = Duration::from_mins(10);
@@ -37,7 +38,7 @@ pub struct ClaimLock {
 }
 
 impl ClaimLock {
-    /// Waits up to `timeout` for another operation to finish.
+    /// Waits up to `timeout` for another operation to finish. A command takes the lock from a scheduled dump.
     pub async fn take(
         client: &ApiClient,
         supervisor: &Supervisor,
@@ -46,8 +47,11 @@ impl ClaimLock {
     ) -> Result<Self, VolumeError> {
         let (id, deadline) = (format!("pvc-{}", uuid::Uuid::new_v4()), Instant::now() + timeout);
         let own = Self { client: client.clone(), supervisor: supervisor.clone(), name: name.clone(), id };
-        let take = |_: &VolumeObjects, claim: &mut PersistentVolumeClaim| {
-            if let Some(other) = VolumeLock::of(claim) {
+        let take = |objects: &VolumeObjects, claim: &mut PersistentVolumeClaim| {
+            if operation != SCHEDULED {
+                objects.check_not_deleting()?;
+            }
+            if let Some(other) = VolumeLock::of(claim).filter(|other| !preempts(operation, other)) {
                 return Err(VolumeError::Locked(other.operation));
             }
             let (id, operation) = (own.id.clone(), operation.into());
@@ -68,7 +72,7 @@ impl ClaimLock {
         work: impl Future<Output = Result<T, VolumeError>>,
     ) -> Result<T, VolumeError> {
         tokio::select! {
-            done = work => done,
+            done = work => done.map_err(|error| if self.is_lost() { VolumeError::LockLost } else { error }),
             Err(error) = self.keep() => Err(error),
         }
     }
@@ -77,6 +81,7 @@ impl ClaimLock {
     /// deleted without its confirmation: they can only write files that are being replaced.
     pub async fn stop_application(&self, abandons_volume: bool) -> Result<(), VolumeError> {
         let stop = |objects: &VolumeObjects, claim: &mut PersistentVolumeClaim| {
+            objects.check_not_deleting()?;
             // The application would be down for as long as a task runs.
             if let Some(pod) =
                 objects.pods().iter().find(|pod| !objects.is_own(pod) && !objects.is_on_lost_host(pod))
@@ -137,6 +142,12 @@ impl ClaimLock {
         update_claim(self.client.store(), &self.name, bind).await
     }
 
+    /// A command that has taken the lock may stop a dump's container before the next renewal.
+    fn is_lost(&self) -> bool {
+        VolumeObjects::read(self.client.store().snapshot(), &self.name)
+            .is_ok_and(|objects| held(&objects.claim, &self.id).is_err())
+    }
+
     async fn keep(&self) -> Result<Infallible, VolumeError> {
         let renew = |_: &VolumeObjects, claim: &mut PersistentVolumeClaim| {
             set(claim, Some(VolumeLock { expires: expiry(), ..held(claim, &self.id)? }));
@@ -148,7 +159,8 @@ impl ClaimLock {
             match update_claim(self.client.store(), &self.name, renew).await {
                 Ok(()) => renewed = Instant::now(),
                 // The lock outlasts an election.
-                Err(VolumeError::Api(_) | VolumeError::OutcomeUnknown) if renewed.elapsed() < LIFETIME => {}
+                Err(VolumeError::Api(_) | VolumeError::OutcomeUnknown)
+                    if renewed.elapsed() < VolumeLock::LIFETIME => {}
                 Err(_) => return Err(VolumeError::LockLost),
             }
         }
@@ -192,6 +204,10 @@ pub async fn update_claim(
     Err(ApiError::Unavailable("another client keeps changing its claim".into()).into())
 }
 
+fn preempts(operation: &str, other: &VolumeLock) -> bool {
+    operation != SCHEDULED && other.operation == SCHEDULED && !other.stops_application
+}
+
 fn held(claim: &PersistentVolumeClaim, id: &str) -> Result<VolumeLock, VolumeError> {
     VolumeLock::of(claim).filter(|lock| lock.id == id).ok_or(VolumeError::LockLost)
 }
@@ -203,5 +219,24 @@ fn set(claim: &mut PersistentVolumeClaim, lock: Option<VolumeLock>) {
 }
 
 fn expiry() -> Time {
-    Time(Timestamp::now() + LIFETIME)
+    Time(Timestamp::now() + VolumeLock::LIFETIME)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_command_preempts_and_only_a_scheduled_dump() {
+        let lock = |operation: &str, stops_application| VolumeLock {
+            id: "a".into(),
+            operation: operation.into(),
+            stops_application,
+            expires: expiry(),
+        };
+        assert!(preempts("a move", &lock(SCHEDULED, false)));
+        assert!(!preempts("a move", &lock(SCHEDULED, true)));
+        assert!(!preempts("a move", &lock("an import", false)));
+        assert!(!preempts(SCHEDULED, &lock(SCHEDULED, false)));
+    }
 }

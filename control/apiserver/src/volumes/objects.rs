@@ -12,7 +12,7 @@ use naru_application::{
     conditions::{PROGRESSING, READY, STOPPED},
     names::ApplicationName,
 };
-use naru_model::{Object, node_affinity, node_volumes, pod, storage, taint};
+use naru_model::{Object, node_affinity, node_volumes, pod, sleep::IDLE_TIMEOUT, storage, taint};
 use naru_store::{Entry, Key, Scope, Snapshot};
 
 use super::error::VolumeError;
@@ -43,6 +43,11 @@ impl VolumeObjects {
         });
         let claim = claim.ok_or(VolumeError::NoVolume)?;
         Ok(Self { view, name: name.clone(), application, claim, claim_entry: entry })
+    }
+
+    /// Refuses a claim that is being deleted, because stopping its pods would delete the files.
+    pub fn check_not_deleting(&self) -> Result<(), VolumeError> {
+        if self.claim.metadata.deletion_timestamp.is_some() { Err(VolumeError::Deleting) } else { Ok(()) }
     }
 
     /// The size of the claim, in bytes.
@@ -143,6 +148,11 @@ impl VolumeObjects {
     /// Whether the application is stopped or asleep.
     pub fn is_at_rest(&self) -> bool {
         self.deployment().is_some_and(|deployment| deployment.spec.replicas == Some(0))
+    }
+
+    /// Whether a request wakes the application when it is at rest.
+    pub fn can_wake(&self) -> bool {
+        self.deployment().is_some_and(|it| storage::annotation(&it.metadata, IDLE_TIMEOUT).is_some())
     }
 
     /// Whether the application is starting, stopping or rolling out, or is about to start.

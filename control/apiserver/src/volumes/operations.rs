@@ -11,10 +11,10 @@ use k8s_openapi::{
 };
 use naru_apimachinery::ApiClient;
 use naru_application::{
-    claim,
+    Application, claim,
     names::ApplicationName,
     transfer::TransferFrame,
-    volume::{BACKUP, BackupStatus},
+    volume::{BACKUP, BackupStatus, VolumeLock},
 };
 use naru_backup::{BackupKind, DecryptionError, SnapshotDestination, StoredBackup, VolumeBackups};
 use naru_model::{Object as _, node_volumes, pod};
@@ -30,7 +30,7 @@ use tokio::{
 use super::{
     agents::{Agent, Content},
     error::VolumeError,
-    lock::{self, ClaimLock, POLL_INTERVAL, update_claim},
+    lock::{ClaimLock, POLL_INTERVAL, SCHEDULED, update_claim},
     objects::{self, VolumeObjects},
 };
 use crate::node_client::NodeClient;
@@ -38,7 +38,7 @@ use crate::node_client::NodeClient;
 /// The requests that one server works on at a time, and the number that a namespace leaves to the others.
 const TRANSFERS: (u64, u64) = (16, 12);
 /// The time for which a request waits for another operation. It outlasts the lock of a server that has died.
-const LOCK_TIMEOUT: Duration = lock::LIFETIME.saturating_mul(2);
+const LOCK_TIMEOUT: Duration = VolumeLock::LIFETIME.saturating_mul(2);
 /// The time for which a client that does not read may keep an application stopped.
 const SEND_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time for which a move waits for the old host to delete its files. It goes on doing so afterwards.
@@ -95,10 +95,17 @@ impl Volumes {
         to: &mpsc::Sender<TransferFrame>,
     ) -> Result<String, VolumeError> {
         if let Some(time) = backup {
-            let (backup, content) = self.open_backup(name, time).await?;
-            forward(content, to).await?;
+            let backups = self.backups(name)?;
+            let stored = backups.list().await?;
+            let backup = to_export(&stored, time, self.has_dump_command(name))?;
+            forward(read_backup(&backups, backup), to).await?;
             let kind = if backup.kind == BackupKind::Dump { "dump" } else { "copy" };
-            return Ok(format!("the {kind} of {}", backup.time));
+            let note = if backup == newest_until(&stored, time)? {
+                ""
+            } else {
+                " (`naru volume import --backup` restores a newer copy)"
+            };
+            return Ok(format!("the {kind} of {}{note}", backup.time));
         }
         let lock = ClaimLock::take(&self.client, &self.supervisor, name, ("an export", LOCK_TIMEOUT)).await?;
         lock.during(async { forward(self.copy(name, &lock).await?, to).await }).await?;
@@ -137,10 +144,15 @@ impl Volumes {
                     (stream::iter([Ok(Bytes::from_static(&EMPTY_ARCHIVE))]).boxed(), Vec::new())
                 }
                 VolumeSource::Archive(archive) => (archive, kept),
-                VolumeSource::Backup(time) => match self.open_backup(name, time).await? {
-                    (StoredBackup { kind: BackupKind::Copy, .. }, archive) => (archive, kept),
-                    (dump, _) => return Err(VolumeError::IsDump(dump.time)),
-                },
+                VolumeSource::Backup(time) => {
+                    let backups = self.backups(name)?;
+                    let stored = backups.list().await?;
+                    let backup = newest_until(&stored, time)?;
+                    if backup.kind == BackupKind::Dump {
+                        return Err(VolumeError::IsDump(backup.time));
+                    }
+                    (read_backup(&backups, backup), kept)
+                }
             };
             self.client
                 .create(&node_volumes::volume_for(&lock.id, &objects.claim, &class, &host, path))
@@ -163,8 +175,7 @@ impl Volumes {
         policy: &BackupPolicy,
     ) -> Result<Duration, VolumeError> {
         let backups = self.backups(name)?;
-        let lock =
-            ClaimLock::take(&self.client, &self.supervisor, name, ("a backup", Duration::ZERO)).await?;
+        let lock = ClaimLock::take(&self.client, &self.supervisor, name, (SCHEDULED, Duration::ZERO)).await?;
         let saving = async {
             let (objects, time) = (self.objects(name).await?, Timestamp::now());
             let delay = due_in(&backups.list().await?, &objects.claim, policy, time);
@@ -205,9 +216,12 @@ impl Volumes {
         lock: &ClaimLock,
     ) -> Result<(BackupKind, Content), VolumeError> {
         let settings = objects.application.spec.storage.as_ref().and_then(|storage| storage.backup.as_ref());
-        let settings = settings.filter(|_| !objects.is_changing()).ok_or(VolumeError::NotReady)?;
+        // An application counts as changing for as long as its claim is being deleted, when a dump matters most.
+        let must_wait = objects.is_changing() && objects.check_not_deleting().is_ok();
+        let settings = settings.filter(|_| !must_wait).ok_or(VolumeError::NotReady)?;
         if objects.is_at_rest() {
-            return Ok((BackupKind::Copy, self.copy(name, lock).await?));
+            let kind = if objects.can_wake() { BackupKind::Copy } else { BackupKind::StoppedCopy };
+            return Ok((kind, self.copy(name, lock).await?));
         }
         // The files of an application that keeps crashing must not displace good backups.
         let pod = objects
@@ -232,23 +246,12 @@ impl Volumes {
         agent.export(&volume.name).await
     }
 
-    async fn open_backup(
-        &self,
-        name: &ApplicationName,
-        time: Timestamp,
-    ) -> Result<(StoredBackup, Content), VolumeError> {
-        let backups = self.backups(name)?;
-        let stored = backups.list().await?;
-        let oldest = stored.last().ok_or(VolumeError::NoBackup)?.time;
-        let backup =
-            stored.into_iter().find(|backup| backup.time <= time).ok_or(VolumeError::NoSuchBackup(oldest))?;
-        let time = backup.time;
-        let content = backups.read(&backup).into_stream().map_err(move |error| {
-            error
-                .downcast::<DecryptionError>()
-                .map_or_else(VolumeError::Backups, |error| VolumeError::Undecryptable(time, error))
-        });
-        Ok((backup, content.boxed()))
+    /// `None` if the application has been deleted, or is no longer backed up.
+    fn has_dump_command(&self, name: &ApplicationName) -> Option<bool> {
+        let view = self.client.store().snapshot();
+        let application =
+            objects::get::<Application>(&view, "applications.naru.dev", &name.namespace, &name.name)?;
+        Some(!application.spec.storage.as_ref()?.backup.as_ref()?.copy)
     }
 
     /// Waits until a replaced volume is deleted or, on a lost host, released.
@@ -287,6 +290,35 @@ impl Volumes {
     }
 }
 
+fn newest_until(stored: &[StoredBackup], time: Timestamp) -> Result<&StoredBackup, VolumeError> {
+    let oldest = stored.last().ok_or(VolumeError::NoBackup)?.time;
+    stored.iter().find(|backup| backup.time <= time).ok_or(VolumeError::NoSuchBackup(oldest))
+}
+
+/// Never chooses a copy if the user expects a dump, and may empty the volume before finding out.
+fn to_export(
+    stored: &[StoredBackup],
+    time: Timestamp,
+    has_dump_command: Option<bool>,
+) -> Result<&StoredBackup, VolumeError> {
+    let newest = newest_until(stored, time)?;
+    let mut dumps = stored.iter().filter(|backup| backup.kind == BackupKind::Dump).peekable();
+    if !has_dump_command.unwrap_or_else(|| dumps.peek().is_some()) {
+        return Ok(newest);
+    }
+    dumps.find(|dump| dump.time <= time).ok_or(VolumeError::IsCopy(newest.time))
+}
+
+fn read_backup(backups: &VolumeBackups, backup: &StoredBackup) -> Content {
+    let time = backup.time;
+    let content = backups.read(&backup).into_stream().map_err(move |error| {
+        error
+            .downcast::<DecryptionError>()
+            .map_or_else(VolumeError::Backups, |error| VolumeError::Undecryptable(time, error))
+    });
+    content.boxed()
+}
+
 /// The time until the next backup. One that has failed, or that a new claim lacks, is due at once.
 fn due_in(
     stored: &[StoredBackup],
@@ -319,4 +351,20 @@ async fn forward(mut content: Content, to: &mpsc::Sender<TransferFrame>) -> Resu
         sent.map_err(|_| VolumeError::TimedOut(SEND_TIMEOUT))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_never_exported_in_place_of_a_dump() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let stored = [(3, BackupKind::StoppedCopy), (2, BackupKind::Dump), (1, BackupKind::Copy)]
+            .map(|(second, kind)| StoredBackup { series: "amber".into(), time: at(second), kind });
+        for (has_dump_command, expected) in [(Some(true), 2), (None, 2), (Some(false), 3)] {
+            assert_eq!(to_export(&stored, at(3), has_dump_command).unwrap().time, at(expected));
+        }
+        assert!(matches!(to_export(&stored, at(1), Some(true)), Err(VolumeError::IsCopy(_))));
+    }
 }

@@ -1,6 +1,6 @@
 //! The next step for a claim: a volume, a default class, a provisioner, or an event that says why it waits.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
@@ -26,17 +26,25 @@ use crate::{
     framework::{Cache, ClusterView, Event, Plan, key_of},
 };
 
+/// The time by which another server's clock may be ahead.
+const CLOCK_SKEW: Duration = Duration::from_mins(1);
+
 pub fn reconcile(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
     let Some(lock) = VolumeLock::of(claim) else { return next_step(claim, view) };
     let remaining = until(lock.expires.0, view.now);
-    if !remaining.is_zero() {
+    let is_forged = remaining > VolumeLock::LIFETIME + CLOCK_SKEW;
+    if !remaining.is_zero() && !is_forged {
         let mut plan = next_step(claim, view);
-        plan.requeue_after(remaining.min(REMIND));
+        plan.requeue_after(remaining);
         return plan;
     }
     let metadata =
         json!({ "resourceVersion": claim.metadata.resource_version, "annotations": { LOCK: null } });
-    let message = "the server that was copying the volume has gone silent; the volume is unchanged";
+    let message = if is_forged {
+        "the lock was removed, because it would expire later than a server's lock can"
+    } else {
+        "the server that was copying the volume has gone silent; the volume is unchanged"
+    };
     let mut plan = Plan::nothing();
     // The move may have been completed after the snapshot. Its volume is then the only one.
     if view

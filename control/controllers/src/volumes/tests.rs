@@ -5,6 +5,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use naru_application::volume::LOCK;
 use naru_model::{
     Object,
     storage::{PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation, claim_ref, is_bound},
@@ -394,4 +395,16 @@ fn a_volume_that_cannot_be_emptied_is_tried_again_with_growing_backoff() {
     }
     assert_eq!(created, [0, 10, 20, 39, 77, 153]);
     assert_eq!(cluster.phase::<PersistentVolume>("", "disk"), "Failed");
+}
+
+#[test]
+fn a_lock_is_removed_if_it_has_expired_or_would_last_too_long() {
+    for (seconds, is_kept) in [(-1, false), (30, true), (3600, false)] {
+        let mut cluster = Binding::default();
+        let expires = Time(cluster.0.now + k8s_openapi::jiff::SignedDuration::from_secs(seconds));
+        let lock = json!({"id": "a", "operation": "a move", "stopsApplication": true, "expires": expires});
+        cluster.claim(json!({"metadata": {"annotations": {LOCK: lock.to_string()}}}));
+        cluster.settle();
+        assert_eq!(annotation(&cluster.get_claim().metadata, LOCK).is_some(), is_kept, "{seconds}");
+    }
 }

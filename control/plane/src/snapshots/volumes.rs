@@ -109,11 +109,9 @@ impl VolumeSchedule {
                 delay
             }
             Err(VolumeError::Locked(_)) => soon,
-            Err(VolumeError::NotReady | VolumeError::InUse(_) | VolumeError::NoSeries)
-                if next.waits_since.get_or_insert_with(Instant::now).elapsed() < WAIT_TIMEOUT =>
-            {
-                soon
-            }
+            Err(
+                VolumeError::NotReady | VolumeError::InUse(_) | VolumeError::NoSeries | VolumeError::LockLost,
+            ) if next.waits_since.get_or_insert_with(Instant::now).elapsed() < WAIT_TIMEOUT => soon,
             Err(error) => {
                 self.report(&next, &error).await;
                 next.failures = next.failures.saturating_add(1);

@@ -149,17 +149,22 @@ fn import(
             upload_limit,
             &check_space,
         )?;
-        if expected.is_empty()
-            || expected.iter().any(|dir| guest_files::open_below(&root, Path::new(dir)).is_ok())
-        {
-            return Ok(String::new());
-        }
-        let dirs = expected.join(" or ");
-        Err(io::Error::other(format!(
-            "the archive has no directory {dirs}, so the application would see no files"
-        )))
+        check_dirs(&root, &expected, upload_limit.is_some()).map(|()| String::new())
     });
     filled.inspect_err(|_| drop(dirs.remove(name)))
+}
+
+/// An upload needs all `expected` directories. A backup needs only one, because it may be older than the others.
+fn check_dirs(root: &Path, expected: &[&str], is_upload: bool) -> io::Result<()> {
+    let (found, missing): (Vec<&str>, Vec<&str>) =
+        expected.iter().copied().partition(|dir| guest_files::open_below(root, Path::new(dir)).is_ok());
+    if missing.is_empty() || !(is_upload || found.is_empty()) {
+        return Ok(());
+    }
+    let dirs = missing.join(" or ");
+    Err(io::Error::other(format!(
+        "the archive has no directory {dirs}, so the application would lose its files there"
+    )))
 }
 
 async fn dump(
@@ -235,5 +240,22 @@ impl Read for BodyReader {
             self.piece = frame.map_err(|_| ErrorKind::ConnectionAborted)?.into_data().unwrap_or_default();
         }
         (&mut self.piece).reader().read(into)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_needs_all_kept_directories_and_a_backup_needs_one() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("db")).unwrap();
+        let accepts = |expected: &[&str]| {
+            [true, false].map(|is_upload| check_dirs(root.path(), expected, is_upload).is_ok())
+        };
+        assert_eq!(accepts(&["db"]), [true, true]);
+        assert_eq!(accepts(&["db", "photos"]), [false, true]);
+        assert_eq!(accepts(&["photos"]), [false, false]);
     }
 }

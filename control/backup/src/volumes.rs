@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures::{TryStreamExt as _, stream::BoxStream};
 use jiff::Timestamp;
 use naru_files::durable::{self, Flush};
+use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 use crate::{Bucket, Pieces, bucket::names};
@@ -33,7 +34,7 @@ pub enum SnapshotDestination {
 /// The backups of one application's volume.
 pub struct VolumeBackups(SnapshotDestination);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupKind {
     /// A tar archive of the volume.
     Copy,
@@ -43,7 +44,7 @@ pub enum BackupKind {
     Dump,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredBackup {
     /// As in the names of snapshots. A server deletes only backups of its own series.
     pub series: String,

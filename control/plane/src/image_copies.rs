@@ -1,4 +1,5 @@
 //! Copies image content from other members, and checks whether they have copied this member's content.
+//! The backups of volumes are read in the same way.
 //!
 //! A member that hangs must not block copying from the others: all are queried at once, and each step has a deadline.
 
@@ -11,7 +12,10 @@ use futures::{
 };
 use http::StatusCode;
 use http_body_util::BodyExt as _;
-use naru_apiserver::images::{ImageCopies, ImageLibrary};
+use naru_apiserver::{
+    images::{ImageCopies, ImageLibrary},
+    volumes::{BackupBody, BackupPeers},
+};
 use naru_store::{MemberStatus, Role, Store};
 use tokio::time::{sleep, timeout};
 
@@ -25,6 +29,8 @@ const ROUNDS_BEFORE_WARNING: u64 = 5;
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The timeout for the start of a member's response, and for each chunk of it.
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(5);
+/// The timeout for each chunk of a backup, whose transfer is not retried.
+const BACKUP_DEADLINE: Duration = Duration::from_mins(1);
 /// The interval for polling whether a member has copied content.
 const COPY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -125,6 +131,25 @@ impl ImageCopies for OtherMembers {
             .collect();
         let majority = copies.len() / 2 + 1;
         copies.take(majority).collect::<()>().boxed()
+    }
+}
+
+impl BackupPeers for OtherMembers {
+    fn peers(&self) -> Vec<MemberStatus> {
+        self.others()
+    }
+
+    fn download<'a>(&'a self, address: &'a str, path: &'a str) -> BoxFuture<'a, io::Result<BackupBody>> {
+        Box::pin(async move {
+            let MemberResponse { response, connection } = self.get(address, path).await?;
+            let body = without_stalls(response.into_body().into_data_stream(), BACKUP_DEADLINE);
+            let body = body.map(move |piece| {
+                // The stream owns the connection.
+                let _ = &connection;
+                piece.map_err(io::Error::other)
+            });
+            Ok(Box::pin(body) as BackupBody)
+        })
     }
 }
 

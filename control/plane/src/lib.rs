@@ -282,6 +282,7 @@ impl ControlPlane {
             Arc::new(OtherMembers { store: store.clone(), transport, own_name: settings.name.clone() });
         let images = ImageLibrary::open(&settings.data_dir.join("images"), store.clone()).await;
         let images = Arc::new(images.with_copies(others.clone()));
+        let backup_peers = others.clone();
 
         let authorizer = Authorizer::new(store.clone()).configured_by(settings.authorization.as_deref());
         let authorizer = Arc::new(authorizer?);
@@ -363,6 +364,7 @@ impl ControlPlane {
         .map_err(|error| StartError::Tls(error.to_string()))?
         .with_backup(settings.backup.clone())
         .with_snapshots_in(settings.snapshots.as_ref().map(|schedule| schedule.destination.clone()))
+        .with_backup_peers(backup_peers)
         .with_key_value(key_value.clone())
         .with_data(data.clone())
         .with_request_timeout(settings.request_timeout)

@@ -1,7 +1,7 @@
 //! Connections to other members of the control plane, over the API's own port.
 //!
 //! Both sides present certificates of the cluster's CA. The protocol is chosen in the TLS handshake:
-//! [`MEMBER_PROTOCOL`] for the store, HTTP for images.
+//! [`MEMBER_PROTOCOL`] for the store, HTTP for images and the backups of volumes.
 
 use std::{io, sync::Arc};
 

@@ -182,6 +182,7 @@ pub const SETTINGS: &[Setting] = &[
     own("deploy.naru.dev/retired-at", Field::Annotation, DEPLOYMENT, "The time since which a canary has had no share. It is deleted soon after."),
     own("naru.dev/storage-paths", Field::Annotation, &["PersistentVolumeClaim"], "The directories that an application's claim keeps."),
     own("naru.dev/volume-lock", Field::Annotation, &["PersistentVolumeClaim"], "The export, import, move or backup that is in progress. It may keep the application stopped, and expires unless a server renews it."),
+    own("naru.dev/newest-backup", Field::Annotation, &["PersistentVolumeClaim"], "The time at which the newest scheduled backup began. `--backup latest` fails if that backup is out of reach."),
     own("naru.dev/backup", Field::Annotation, &["PersistentVolumeClaim"], "The time of the newest scheduled backup of an application's volume, and the error of the last attempt."),
     own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),
     own("access.naru.dev/who", Field::Annotation, GRANTS, "The person or pipeline for whom `naru access grant` made the object."),

@@ -12,6 +12,7 @@ mod logins;
 mod partitions;
 mod power_loss;
 mod reboot;
+mod volume_backups;
 
 use std::{
     collections::BTreeSet,

@@ -32,7 +32,7 @@ use super::{
     seats::RequestSeats,
     snapshot,
     state::ServerState,
-    telemetry, traffic_metrics, volumes,
+    telemetry, traffic_metrics, volume_backups, volumes,
 };
 
 /// The client at the other end of a connection.
@@ -285,6 +285,7 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
             Ok(text_response(StatusCode::OK, "text/plain; charset=utf-8", table))
         }
         ("naru", Some("v1"), Some("snapshot")) => snapshot::handle(&exchange).boxed().await,
+        ("naru", Some("v1"), Some("volume-backups")) => volume_backups::handle(&exchange).boxed().await,
         ("naru", Some("v1"), Some("members")) => members::handle(exchange, None).boxed().await,
         ("naru", Some("v1"), Some(rest)) if rest.starts_with("members/") => {
             members::handle(exchange, rest.strip_prefix("members/")).boxed().await

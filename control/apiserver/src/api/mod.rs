@@ -57,6 +57,7 @@ mod tests;
 mod tokens; // Tokens of service accounts.
 mod traffic_metrics; // Requests to pods as metrics for autoscalers.
 mod unstored; // Entries for computed objects.
+mod volume_backups; // This member's backups, for the others.
 mod volumes; // Transfers of applications' volumes.
 mod watch;
 mod websocket; // Watches and logs for browsers.

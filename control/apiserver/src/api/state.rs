@@ -20,9 +20,15 @@ use super::{
     slis::Indicators, storage_drivers::NodeStorageDrivers, zpages::ProcessInfo,
 };
 use crate::{
-    deliveries::NodeConsumers, fairness::Fairness, images::ImageLibrary, node_client::NodeClient,
-    pod_traffic::NodeTraffic, registry::Registry, resource_metrics::ResourceMetrics,
-    telemetry::NodeTelemetry, volumes::Volumes,
+    deliveries::NodeConsumers,
+    fairness::Fairness,
+    images::ImageLibrary,
+    node_client::NodeClient,
+    pod_traffic::NodeTraffic,
+    registry::Registry,
+    resource_metrics::ResourceMetrics,
+    telemetry::NodeTelemetry,
+    volumes::{BackupPeers, Volumes},
 };
 
 /// Everything that the handlers of all requests share.
@@ -119,6 +125,13 @@ impl ServerState {
     #[must_use]
     pub fn with_snapshots_in(mut self, destination: Option<SnapshotDestination>) -> Self {
         self.volumes.destination = destination;
+        self
+    }
+
+    /// Sets the access to the backups in other members' directories.
+    #[must_use]
+    pub fn with_backup_peers(mut self, peers: Arc<dyn BackupPeers>) -> Self {
+        self.volumes.peers = Some(peers);
         self
     }
 

@@ -48,6 +48,11 @@ pub enum VolumeError {
     NoSeries,
     #[error("it has no backup yet: see [backup] in naru.toml, and `naru status`")]
     NoBackup,
+    #[error(
+        "the requested backup may be out of reach ({reason}); {}",
+        .best.map_or("no earlier one is available".into(), |time| format!("for the best one available, use `--backup {time}`"))
+    )]
+    OutOfReach { reason: String, best: Option<jiff::Timestamp> },
     #[error("it has no backup of that time or earlier; the oldest is of {0}")]
     NoSuchBackup(jiff::Timestamp),
     #[error(

@@ -9,11 +9,14 @@
 //! Not here: HTTP and authorization (`api`), the schedule (`naru-plane`), the files of backups (`naru-backup`).
 
 mod agents; // Requests to the nodes.
+mod catalog; // The backups of all members.
 mod error;
 mod lock;
 mod objects; // Reads the claim, and the objects around it.
 mod operations;
 
 pub use agents::Content;
+pub(crate) use catalog::namespace_uid;
+pub use catalog::{BackupBody, BackupPeers};
 pub use error::VolumeError;
 pub use operations::{BackupPolicy, VolumeSource, Volumes};

@@ -1,6 +1,6 @@
 //! The steps of each operation. Each may be cancelled at any point.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -19,7 +19,6 @@ use naru_application::{
 use naru_backup::{BackupKind, DecryptionError, SnapshotDestination, StoredBackup, VolumeBackups};
 use naru_model::{Object as _, node_volumes, pod};
 use naru_shares::Pool;
-use naru_store::Key;
 use naru_tasks::Supervisor;
 use serde_json::json;
 use tokio::{
@@ -29,6 +28,7 @@ use tokio::{
 
 use super::{
     agents::{Agent, Content},
+    catalog::{self, BackupCatalog, BackupPeers},
     error::VolumeError,
     lock::{ClaimLock, POLL_INTERVAL, SCHEDULED, update_claim},
     objects::{self, VolumeObjects},
@@ -56,6 +56,7 @@ pub struct Volumes {
     nodes: NodeClient,
     supervisor: Supervisor,
     pub(crate) destination: Option<SnapshotDestination>,
+    pub(crate) peers: Option<Arc<dyn BackupPeers>>,
     pub(crate) transfers: Pool,
 }
 
@@ -84,7 +85,7 @@ impl Volumes {
 
     pub(crate) fn new(client: ApiClient, nodes: NodeClient, supervisor: Supervisor) -> Self {
         let transfers = Pool::with_reserve("volume transfers", TRANSFERS.0, TRANSFERS.1);
-        Self { client, nodes, supervisor, destination: None, transfers }
+        Self { client, nodes, supervisor, destination: None, peers: None, transfers }
     }
 
     /// Sends a copy of the stopped application's volume, or else a backup. Returns a description of what it has sent.
@@ -95,10 +96,10 @@ impl Volumes {
         to: &mpsc::Sender<TransferFrame>,
     ) -> Result<String, VolumeError> {
         if let Some(time) = backup {
-            let backups = self.backups(name)?;
-            let stored = backups.list().await?;
-            let backup = to_export(&stored, time, self.has_dump_command(name))?;
-            forward(read_backup(&backups, backup), to).await?;
+            let backups = self.catalog(name).await?;
+            let stored = backups.list();
+            let backup = backups.confirm(time, to_export(&stored, time, self.has_dump_command(name)))?;
+            forward(read_backup(&backups, backup).await?, to).await?;
             let kind = if backup.kind == BackupKind::Dump { "dump" } else { "copy" };
             let note = if backup == newest_until(&stored, time)? {
                 ""
@@ -145,13 +146,13 @@ impl Volumes {
                 }
                 VolumeSource::Archive(archive) => (archive, kept),
                 VolumeSource::Backup(time) => {
-                    let backups = self.backups(name)?;
-                    let stored = backups.list().await?;
-                    let backup = newest_until(&stored, time)?;
+                    let backups = self.catalog(name).await?;
+                    let stored = backups.list();
+                    let backup = backups.confirm(time, newest_until(&stored, time))?;
                     if backup.kind == BackupKind::Dump {
                         return Err(VolumeError::IsDump(backup.time));
                     }
-                    (read_backup(&backups, backup), kept)
+                    (read_backup(&backups, backup).await?, kept)
                 }
             };
             self.client
@@ -186,6 +187,7 @@ impl Volumes {
             let backup = StoredBackup { series: policy.series.clone(), time, kind };
             let max_bytes = objects.size().saturating_mul(BACKUP_FACTOR).min(MAX_BACKUP_BYTES);
             backups.save(&backup, max_bytes, limited(content, max_bytes)).await?;
+            catalog::record_newest(self.client.store(), name, &backup).await?;
             let (newest, interval_seconds) = (Some(Time(Timestamp::now())), policy.interval.as_secs());
             self.record(name, |_| BackupStatus { newest: newest.clone(), interval_seconds, error: None })
                 .await?;
@@ -273,11 +275,15 @@ impl Volumes {
         }
     }
 
+    async fn catalog(&self, name: &ApplicationName) -> Result<BackupCatalog<'_>, VolumeError> {
+        let destination = self.destination.as_ref().ok_or(VolumeError::NoSchedule)?;
+        BackupCatalog::collect(self.client.store(), destination, self.peers.as_deref(), name).await
+    }
+
     fn backups(&self, name: &ApplicationName) -> Result<VolumeBackups, VolumeError> {
         let destination = self.destination.as_ref().ok_or(VolumeError::NoSchedule)?;
-        let namespace = self.client.store().snapshot().get(&Key::new("namespaces", "", &name.namespace));
-        let namespace = namespace.ok_or(VolumeError::NoApplication)?;
-        Ok(VolumeBackups::new(destination, &name.namespace, &namespace.meta.uid, &name.name))
+        let uid = catalog::namespace_uid(self.client.store(), name)?;
+        Ok(VolumeBackups::new(destination, &name.namespace, &uid, &name.name))
     }
 
     async fn objects(&self, name: &ApplicationName) -> Result<VolumeObjects, VolumeError> {
@@ -309,14 +315,14 @@ fn to_export(
     dumps.find(|dump| dump.time <= time).ok_or(VolumeError::IsCopy(newest.time))
 }
 
-fn read_backup(backups: &VolumeBackups, backup: &StoredBackup) -> Content {
+async fn read_backup(backups: &BackupCatalog<'_>, backup: &StoredBackup) -> Result<Content, VolumeError> {
     let time = backup.time;
-    let content = backups.read(&backup).into_stream().map_err(move |error| {
+    let content = backups.read(backup).await?.map_err(move |error| {
         error
             .downcast::<DecryptionError>()
             .map_or_else(VolumeError::Backups, |error| VolumeError::Undecryptable(time, error))
     });
-    content.boxed()
+    Ok(content.boxed())
 }
 
 /// The time until the next backup. One that has failed, or that a new claim lacks, is due at once.

@@ -31,8 +31,12 @@ pub struct EntranceArgs {
 impl EntranceArgs {
     /// The given values by their annotations. An empty one removes it.
     pub fn annotations(&self) -> Vec<(&'static str, String)> {
-        let all =
-            [(DOMAIN, &self.domain), (ACME_EMAIL, &self.acme_email), (ACME_DIRECTORY, &self.acme_directory), (LOAD_BALANCER, &self.load_balancer)];
+        let all = [
+            (DOMAIN, &self.domain),
+            (ACME_EMAIL, &self.acme_email),
+            (ACME_DIRECTORY, &self.acme_directory),
+            (LOAD_BALANCER, &self.load_balancer),
+        ];
         all.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))).collect()
     }
 }

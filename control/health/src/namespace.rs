@@ -47,7 +47,7 @@ fn judge_application(objects: &NamespaceObjects, application: &Application, find
         return;
     }
     if with_reason(READY, PROGRESSING).or(with_reason(READY, STOPPED)).is_some() {
-        undecided.extend([VersionFailed, ApplicationFailing, ApplicationDegraded].map(id));
+        undecided.extend([VersionFailed, ApplicationFailing, RequestsFailing, ApplicationDegraded].map(id));
     }
     let has_failed_version = with_reason(READY, VERSION_FAILED).is_some();
     for row in rows_of(objects, application) {

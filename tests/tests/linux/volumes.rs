@@ -15,7 +15,7 @@ name = "db"
 expose = "none"
 args = ["sh", "-c", "trap 'while [ -e /data/hold ]; do sleep 0.1; done; exit' TERM; sleep 9999 & wait"]
 storage = { paths = ["/data"], size = "8Mi" }
-pod-template-patch.spec.terminationGracePeriodSeconds = 600
+pod-template-patch.spec.terminationGracePeriodSeconds = 45
 "#;
 const DESCRIBE: &str = "cd /data; stat -c '%N %u:%g %a %h' *; cat rows";
 

@@ -23,7 +23,7 @@ use super::{
 };
 
 /// The test's own address in the hosts' network.
-const LAPTOP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
+pub const LAPTOP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
 /// The time for the cluster to notice a lost host, or to recover from a reboot.
 const RECOVERY_DEADLINE: Duration = Duration::from_mins(3);
 const PRODUCTION: &str = "http://shop.test";

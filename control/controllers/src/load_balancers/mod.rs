@@ -72,14 +72,17 @@ impl Controller for LoadBalancers {
             taken.add(service, &addresses(service));
         }
         let is_off = is_switched_off(view.cache);
-        let (of_others, services): (Vec<_>, Vec<_>) =
-            services.into_iter().partition(|service| is_off && wants_balancer(service) && !has_class(service));
+        let (of_others, services): (Vec<_>, Vec<_>) = services
+            .into_iter()
+            .partition(|service| is_off && wants_balancer(service) && !has_class(service));
         let entrances = Entrances::new(view.cache);
         let on_hosts = self.cluster().map(|cluster| hosts::share(&services, cluster, &entrances, view.cache));
         let mut on_hosts = on_hosts.unwrap_or_default();
         let mut plan = Plan::nothing();
         let (mut announcements, mut writes) = (Vec::new(), Vec::new());
-        writes.extend(of_others.iter().filter(|service| self.has_assigned(service)).map(|service| release(service)));
+        writes.extend(
+            of_others.iter().filter(|service| self.has_assigned(service)).map(|service| release(service)),
+        );
         for service in services.iter().filter(|service| !is_deleting(&***service)) {
             let has = addresses(service);
             if !wants_balancer(service) {
@@ -143,7 +146,8 @@ const TYPE: &str = "LoadBalancer";
 impl LoadBalancers {
     /// Whether the Service's addresses can only be from this controller. A range that the user has chosen may now be another's.
     fn has_assigned(&self, service: &Service) -> bool {
-        let is_built_in = Block::of(self.range.network()).is_some_and(|block| block.load_balancer_range() == self.range);
+        let is_built_in =
+            Block::of(self.range.network()).is_some_and(|block| block.load_balancer_range() == self.range);
         let mut all = addresses(service).into_iter().filter_map(loopback::ipv4);
         is_on_all_nodes(service) || (is_built_in && all.any(|address| self.range.contains(&address)))
     }
@@ -245,7 +249,8 @@ fn requested_address(service: &Service) -> Option<&str> {
 }
 
 fn is_switched_off(cache: &Cache) -> bool {
-    let is_off = |class: &IngressClass| Some(class.metadata.annotations.as_ref()?.get(LOAD_BALANCER)? == "false");
+    let is_off =
+        |class: &IngressClass| Some(class.metadata.annotations.as_ref()?.get(LOAD_BALANCER)? == "false");
     cache.list::<IngressClass>(None).any(|class| is_own_class(&class) && is_off(&class) == Some(true))
 }
 

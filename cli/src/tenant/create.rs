@@ -18,10 +18,7 @@ use naru_routing::entrance::TENANT;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::{
-    args::{TenantArgs, TenantCommand},
-    cluster, output,
-};
+use crate::output;
 
 /// The name of the quota, the LimitRange and the NetworkPolicy.
 const NAME: &str = "tenant";
@@ -31,9 +28,7 @@ const QUOTA_TIMEOUT: Duration = Duration::from_secs(30);
 const PRIVATE_IPV4: [&str; 6] =
     ["10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16"];
 
-pub async fn run(args: TenantArgs) -> anyhow::Result<()> {
-    let TenantCommand::Create { namespace } = args.command;
-    let client = cluster::running(args.kubeconfig.as_deref()).await?.client;
+pub async fn run(client: kube::Client, namespace: String) -> anyhow::Result<()> {
     let found =
         create_if_missing(&Api::<Namespace>::all(client.clone()), namespace_manifest(&namespace)).await?;
     ensure!(

@@ -15,6 +15,7 @@ mod second_month;
 mod several_hosts;
 mod snapshot;
 mod store_crash;
+mod strangers;
 mod team;
 mod torture;
 mod upgrade;

@@ -47,6 +47,10 @@ impl User {
         Self::new(&server.naru(&["kubeconfig", "--data-dir", &data_dir]).ok())
     }
 
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.home.path().join(".kube/config")
+    }
+
     pub fn project(&self) -> PathBuf {
         self.home.path().join("web")
     }

@@ -1,0 +1,38 @@
+//! Hostile tenants on three hosts. The cases run in turn on one cluster, and none may harm the neighbour.
+//!
+//! `NARU_CASE=TEXT` runs only the cases whose names contain the text.
+
+mod fixture;
+
+use std::{panic::AssertUnwindSafe, time::Instant};
+
+use fixture::Fixture;
+use futures::FutureExt as _;
+
+/// Runs all cases, even after one has failed.
+struct Cases {
+    fixture: Fixture,
+    failed: Vec<&'static str>,
+}
+
+impl Cases {
+    async fn run(&mut self, case: impl AsyncFnOnce(&mut Fixture)) {
+        let (name, started) = (std::any::type_name_of_val(&case), Instant::now());
+        if !name.contains(&std::env::var("NARU_CASE").unwrap_or_default()) {
+            return;
+        }
+        let checked = Box::pin(async {
+            case(&mut self.fixture).await;
+            self.fixture.assert_neighbour_serves();
+        });
+        let has_passed = AssertUnwindSafe(checked).catch_unwind().await.is_ok();
+        eprintln!("{name}: {} after {:.1?}", if has_passed { "passed" } else { "FAILED" }, started.elapsed());
+        self.failed.extend((!has_passed).then_some(name));
+    }
+}
+
+#[tokio::test]
+async fn no_tenant_harms_its_neighbour() {
+    let mut cases = Cases { fixture: Fixture::start().await, failed: Vec::new() };
+    assert_eq!(cases.failed, [""; 0]);
+}

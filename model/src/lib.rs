@@ -43,6 +43,7 @@ pub mod status;
 pub mod storage;
 pub mod taint;
 pub mod telemetry;
+pub mod tenant;
 pub mod validation;
 pub mod version;
 

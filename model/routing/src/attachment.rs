@@ -198,8 +198,12 @@ fn accepted(
     listeners: &Listeners<'_>,
     owners: &HostOwners<'_>,
 ) -> Condition {
-    let protected =
-        selected.iter().filter(|(index, _)| default_gateway::is_key(&listeners.all[*index].gateway));
+    let protected = selected.iter().filter(|(index, _)| {
+        let listener = &listeners.all[*index];
+        default_gateway::is_key(&listener.gateway)
+            || owners.is_tenant(&route.namespace)
+                && listener.protocol.is_some_and(crate::Protocol::has_hostnames)
+    });
     let mut hosts = protected.flat_map(|(_, hostnames)| hostnames);
     let Some(problem) = hosts.clone().find_map(|host| owners.conflict(host, &route.namespace)) else {
         return unless("Accepted", None, route.generation);

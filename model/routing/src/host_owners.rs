@@ -2,7 +2,7 @@
 //!
 //! In this order:
 //! 1. A name under `.localhost` or the cluster's domain belongs to the namespace that it spells, and one in a granted domain to that
-//!    domain's (`domains`). A tenant can use no other name.
+//!    domain's (`domains`). A tenant can use no other name, on any Gateway.
 //! 2. A name belongs to the namespace whose record lists it (`records`). Tenants cannot write these.
 //! 3. An Ingress claims the hosts for which it names a certificate, even while the Secret is missing, and a route of an application or
 //!    with HTTPS claims its hostnames (`claimants`). The oldest claim wins, and is then recorded. A wildcard covers one label, as in
@@ -239,6 +239,17 @@ impl<'a> HostOwners<'a> {
             let message = format!("some hosts are not claimed or not shared: {}", HostError::OverBudget);
             Problem::new("BudgetExceeded", message)
         })
+    }
+
+    pub fn is_tenant(&self, namespace: &str) -> bool {
+        self.domains.is_tenant(namespace)
+    }
+
+    /// Makes the listener keep tenants to their domains. Other namespaces may use any name on it.
+    pub fn confine_tenants(&self, listener: &mut Listener) {
+        if self.domains.has_tenants() && listener.protocol.has_hostnames() {
+            listener.host_rules.domains = self.domains.clone();
+        }
     }
 
     /// Makes the listener enforce these owners.

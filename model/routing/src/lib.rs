@@ -166,13 +166,15 @@ pub fn route(objects: &Objects, cluster: &dyn Cluster) -> Routing {
     ingress::route(objects, cluster, &owners, is_shared, &mut routing);
     entrance::mark_listeners(&settings, is_shared, &mut routing.table);
     entrance::add_certificates(&settings, objects, &owners, &mut routing.table);
-    let default_listeners =
-        listeners.all.iter().filter(|listener| default_gateway::is_key(&listener.gateway));
-    for name in
-        default_listeners.map(|listener| listener.part.as_str()).chain([ingress::HTTP, ingress::HTTPS])
-    {
-        if let Some(Part::Listener(listener)) = routing.table.parts.get_mut(name) {
-            owners.protect(listener);
+    let names = listeners
+        .all
+        .iter()
+        .map(|listener| (listener.part.as_str(), default_gateway::is_key(&listener.gateway)));
+    for (name, has_owners) in names.chain([(ingress::HTTP, true), (ingress::HTTPS, true)]) {
+        match routing.table.parts.get_mut(name) {
+            Some(Part::Listener(listener)) if has_owners => owners.protect(listener),
+            Some(Part::Listener(listener)) => owners.confine_tenants(listener),
+            _ => {}
         }
     }
     routing

@@ -45,7 +45,7 @@ pub(super) struct CheckedListener<'a> {
     /// The route kinds that the listener accepts.
     pub kinds: Vec<&'static str>,
     pub attached_routes: u32,
-    protocol: Option<Protocol>,
+    pub protocol: Option<Protocol>,
     certificates: Vec<Certificate>,
     client_validation: Option<ClientValidation>,
     /// Whether its Gateway has settings that are not supported.

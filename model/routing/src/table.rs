@@ -61,6 +61,10 @@ impl Protocol {
         matches!(self, Self::Https | Self::Tls { .. })
     }
 
+    pub(super) fn has_hostnames(self) -> bool {
+        !matches!(self, Self::Tcp | Self::Udp)
+    }
+
     pub fn transport(self) -> Transport {
         if self == Self::Udp { Transport::Udp } else { Transport::Tcp }
     }
@@ -137,7 +141,7 @@ pub struct HostOwner {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostRules {
-    /// Whether a name under `.localhost` belongs to the namespace that it spells, and `domains` count.
+    /// Whether a name under `.localhost` belongs to the namespace that it spells, and `domains` count for others than tenants.
     pub has_spelled_owners: bool,
     /// Lists of namespaces with which owners share hosts.
     pub share_lists: Vec<BTreeSet<String>>,

@@ -110,6 +110,27 @@ fn a_route_says_why_it_has_no_effect() {
 }
 
 #[test]
+fn a_tenant_has_only_its_own_names_on_other_gateways() {
+    let mut objects = gateway();
+    let metadata = json!({
+        "name": "shop", "labels": { naru_model::tenant::LABEL: "true" }, "annotations": { entrance::DOMAINS: "shop.example.com" },
+    });
+    objects.namespaces.push(Arc::new(serde_json::from_value(json!({ "metadata": metadata })).unwrap()));
+    for (host, expected) in [("shop.example.com", "Accepted"), ("bank.example.com", "HostnameConflict")] {
+        objects.http_routes =
+            vec![object("shop", "api", json!({ "parentRefs": [{ "name": "web" }], "hostnames": [host] }))];
+        let routing = route(&objects, &known());
+        let parents = &routing.statuses.routes[&("httproutes", ObjectKey::new("shop", "api"))];
+        assert_eq!(reason(&parents[0].conditions, "Accepted").1, expected);
+        let Part::Listener(listener) = &routing.table.parts["Gateway/shop/web/http"] else {
+            panic!("a listener")
+        };
+        assert_eq!(listener.host_rules.admit(host, None, "shop"), expected == "Accepted");
+        assert!(listener.host_rules.admit(host, None, "bank"));
+    }
+}
+
+#[test]
 fn the_default_gateway_enforces_owners_and_its_routes_say_so() {
     use default_gateway::{NAME, NAMESPACE, SERVICE};
     let mut objects = gateway();

@@ -55,8 +55,8 @@ impl<'a> ClaimChange<'a> {
         new: ClaimSource<'a>,
     ) -> Result<Option<Self>, HostError> {
         let (classes, domains, namespace) = (&stored.ingress_classes, Domains::new(stored), new.namespace());
-        let used = old.map(|old| old.used_hosts(classes)).unwrap_or_default();
-        let mut hosts = new.used_hosts(classes).into_iter();
+        let used = old.map(ClaimSource::used_hosts).unwrap_or_default();
+        let mut hosts = new.used_hosts().into_iter();
         if let Some(host) = hosts.find(|host| !used.contains(*host) && domains.is_forbidden(host, namespace))
         {
             return Err(HostError::Forbidden {

@@ -48,15 +48,14 @@ impl<'a> ClaimSource<'a> {
         }
     }
 
-    /// The hosts for which the object has rules or certificates at the entrance, claimed or not. "" stands for all hosts.
-    pub(super) fn used_hosts(self, classes: &[Arc<IngressClass>]) -> BTreeSet<&'a str> {
+    /// The hosts for which the object has rules or certificates, whichever controller serves it. "" stands for all hosts.
+    pub(super) fn used_hosts(self) -> BTreeSet<&'a str> {
         let (parents, hostnames) = match self {
-            Self::Ingress(ingress) if is_served(ingress, classes) => return used_by_ingress(ingress),
-            Self::Ingress(_) => return BTreeSet::new(),
+            Self::Ingress(ingress) => return used_by_ingress(ingress),
             Self::HttpRoute(route) => (&route.spec.parent_refs, &route.spec.hostnames),
             Self::GrpcRoute(route) => (&route.spec.parent_refs, &route.spec.hostnames),
         };
-        if !default_gateway::is_parent(parents, self.namespace()) {
+        if parents.is_empty() {
             return BTreeSet::new();
         }
         hostnames.iter().map(String::as_str).chain(hostnames.is_empty().then_some("")).collect()

@@ -87,6 +87,27 @@ impl Domains {
         self.tenants.contains(namespace) && self.owner(host) != Some(namespace)
     }
 
+    /// Whether `namespace` may set cookies for the lower-case `domain`. A tenant must own it, and all names below it.
+    pub fn allow_cookies(&self, domain: &str, namespace: &str) -> bool {
+        if !self.is_tenant(namespace) {
+            return true;
+        }
+        let is_within =
+            |name: &str| name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+        self.owner(domain) == Some(namespace)
+            // A grant of the cluster's domain gives only that one name.
+            && !self.cluster.as_deref().is_some_and(is_within)
+            && self.granted.iter().chain(&self.kept).all(|(name, owner)| owner == namespace || !is_within(name))
+    }
+
+    pub fn is_tenant(&self, namespace: &str) -> bool {
+        self.tenants.contains(namespace)
+    }
+
+    pub(super) fn has_tenants(&self) -> bool {
+        !self.tenants.is_empty()
+    }
+
     /// Whether a claim of `namespace` to `host` can have an effect.
     pub(super) fn allow_claim(&self, host: &str, namespace: &str) -> bool {
         self.owner(host).map_or_else(|| !self.tenants.contains(namespace), |owner| owner == namespace)

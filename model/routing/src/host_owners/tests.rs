@@ -394,6 +394,12 @@ fn a_tenant_cannot_add_a_name_outside_its_domains() {
     ] {
         assert_eq!(write(&all, &ingress(0, "c", &spec, "")), expected, "{spec}");
     }
+    let mut of_other_class = Ingress::clone(&ingress(0, "c", &rule("bank.net"), ""));
+    of_other_class.metadata.annotations = None;
+    assert_eq!(write(&all, &of_other_class), forbidden("bank.net"));
+    let mut on_other_gateway = route(1, "c", "bank.net", "Helm");
+    on_other_gateway["spec"]["parentRefs"] = json!([{ "name": "other" }]);
+    assert_eq!(write_route(&all, on_other_gateway), forbidden("bank.net"));
     let mut catch_all = route(1, "c", "", "Helm");
     catch_all["spec"]["hostnames"] = json!([]);
     assert_eq!(write_route(&all, catch_all), forbidden(""));

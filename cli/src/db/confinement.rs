@@ -25,14 +25,16 @@ const SCRATCH_CALLS: &[libc::c_long] = calls!(SYS_ftruncate SYS_pread64 SYS_pwri
 /// There are none for links, which could lead the parent to another file.
 const FILE_CALLS: &[libc::c_long] = calls!(
     SYS_faccessat SYS_faccessat2 SYS_fchmod SYS_fcntl SYS_fdatasync SYS_fstat SYS_fsync SYS_ftruncate SYS_getcwd SYS_getdents64
-    SYS_geteuid SYS_lseek SYS_mkdirat SYS_newfstatat SYS_openat SYS_pread64 SYS_pwrite64 SYS_readlinkat SYS_renameat SYS_statx SYS_unlinkat
+    SYS_geteuid SYS_lseek SYS_mkdirat SYS_newfstatat SYS_openat SYS_pread64 SYS_pwrite64 SYS_readlinkat SYS_statx SYS_unlinkat
 );
 /// Older forms of the same calls.
 #[cfg(target_arch = "x86_64")]
-const OLDER_FILE_CALLS: &[libc::c_long] =
-    calls!(SYS_access SYS_lstat SYS_mkdir SYS_open SYS_readlink SYS_rename SYS_rmdir SYS_stat SYS_unlink);
-#[cfg(not(target_arch = "x86_64"))]
-const OLDER_FILE_CALLS: &[libc::c_long] = &[];
+const OLDER_FILE_CALLS: &[libc::c_long] = calls!(
+    SYS_access SYS_lstat SYS_mkdir SYS_open SYS_readlink SYS_rename SYS_renameat SYS_rmdir SYS_stat SYS_unlink
+);
+/// `renameat`, which the crate `libc` has no constant for on this processor.
+#[cfg(target_arch = "aarch64")]
+const OLDER_FILE_CALLS: &[libc::c_long] = &[38];
 
 /// Confines this process, which must have one thread. If one step fails, the other still applies.
 pub fn enter(needs_files: bool) -> io::Result<()> {

@@ -56,7 +56,7 @@ const ALLOWED: &[libc::c_long] = calls!(
     SYS_lseek SYS_pread64 SYS_preadv SYS_preadv2 SYS_pwrite64 SYS_pwritev SYS_pwritev2 SYS_read SYS_readv SYS_write SYS_writev
     SYS_copy_file_range SYS_fadvise64 SYS_fdatasync SYS_flock SYS_fsync SYS_ftruncate
     SYS_faccessat SYS_faccessat2 SYS_fstat SYS_fstatfs SYS_getdents64 SYS_newfstatat SYS_readlinkat SYS_statx
-    SYS_fchown SYS_fchownat SYS_linkat SYS_mkdirat SYS_openat SYS_openat2 SYS_renameat SYS_renameat2 SYS_symlinkat SYS_unlinkat SYS_utimensat
+    SYS_fchown SYS_fchownat SYS_linkat SYS_mkdirat SYS_openat SYS_openat2 SYS_renameat2 SYS_symlinkat SYS_unlinkat SYS_utimensat
     SYS_accept4 SYS_bind SYS_connect SYS_getpeername SYS_getsockname SYS_getsockopt SYS_listen SYS_recvfrom SYS_recvmsg
     SYS_sendmsg SYS_sendto SYS_shutdown SYS_socket
 );
@@ -64,11 +64,12 @@ const ALLOWED: &[libc::c_long] = calls!(
 /// Older forms of the same calls.
 #[cfg(target_arch = "x86_64")]
 const ALLOWED_HERE: &[libc::c_long] = calls!(
-    SYS_access SYS_chown SYS_epoll_wait SYS_lchown SYS_link SYS_lstat SYS_mkdir SYS_open SYS_poll SYS_readlink SYS_rename SYS_rmdir
-    SYS_stat SYS_symlink SYS_unlink
+    SYS_access SYS_chown SYS_epoll_wait SYS_lchown SYS_link SYS_lstat SYS_mkdir SYS_open SYS_poll SYS_readlink SYS_rename SYS_renameat
+    SYS_rmdir SYS_stat SYS_symlink SYS_unlink
 );
-#[cfg(not(target_arch = "x86_64"))]
-const ALLOWED_HERE: &[libc::c_long] = &[];
+/// `renameat`, which the crate `libc` has no constant for on this processor.
+#[cfg(target_arch = "aarch64")]
+const ALLOWED_HERE: &[libc::c_long] = &[38];
 
 /// Confines this process, which must have one thread.
 pub fn enter(&WorkerSettings { user, is_shared, is_unconfined, .. }: &WorkerSettings) -> io::Result<()> {

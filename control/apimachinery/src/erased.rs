@@ -182,6 +182,10 @@ pub trait ErasedKind: Send + Sync {
         None
     }
     fn set_scale(&self, _object: &mut dyn AnyObject, _replicas: i32) {}
+    /// The path of the field that `set_scale` writes.
+    fn replicas_path(&self) -> Vec<&str> {
+        vec!["spec", "replicas"]
+    }
 
     // `Subresources`
     fn prepare_subresource(

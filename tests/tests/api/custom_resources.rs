@@ -508,6 +508,12 @@ async fn an_operator_written_with_kube_works() {
     let scale =
         widgets.patch_scale("one", &PatchParams::default(), &Patch::Merge(&scaled)).await.expect("scaled");
     assert_eq!(scale.spec.and_then(|spec| spec.replicas), Some(5));
+    let applied = serde_json::json!({
+        "apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": { "name": "one" }, "spec": { "replicas": 4 },
+    });
+    let params = PatchParams::apply("scaler").force();
+    let scale = widgets.patch_scale("one", &params, &Patch::Apply(&applied)).await.expect("applied");
+    assert_eq!(scale.spec.and_then(|spec| spec.replicas), Some(4));
 
     widgets.delete("one", &DeleteParams::default()).await.expect("deleted");
     eventually("the finalizer let go", async || {

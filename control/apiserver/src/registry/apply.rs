@@ -68,7 +68,7 @@ impl Registry {
         Err(call.modified())
     }
 
-    /// Applies a `Scale` object, which sets `spec.replicas` of the object that `call` names.
+    /// Applies a `Scale` object, which sets the replicas of the object that `call` names.
     pub async fn apply_scale(&self, call: &ApiCall<'_>, config: &Configuration) -> Result<Value, ApiError> {
         let scale = &config.value;
         if scale["apiVersion"] != "autoscaling/v1" || scale["kind"] != "Scale" {
@@ -80,9 +80,10 @@ impl Registry {
             "metadata": scale["metadata"],
             "spec": {},
         });
-        match &scale["spec"]["replicas"] {
-            Value::Null => (),
-            replicas => value["spec"]["replicas"] = replicas.clone(),
+        let replicas = &scale["spec"]["replicas"];
+        if !replicas.is_null() {
+            let path = call.served.kind.replicas_path();
+            path.into_iter().fold(&mut value, |parent, name| &mut parent[name]).clone_from(replicas);
         }
         let config = Configuration { value, force: config.force };
         let outcome = self.apply(call, Subresource::Scale, &config).await?;

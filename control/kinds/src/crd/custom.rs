@@ -399,6 +399,10 @@ impl ErasedKind for CustomKind {
         })
     }
 
+    fn replicas_path(&self) -> Vec<&str> {
+        self.scale.iter().flat_map(|paths| &paths.spec_replicas).map(String::as_str).collect()
+    }
+
     fn set_scale(&self, object: &mut dyn AnyObject, replicas: i32) {
         let Some((last, parents)) = self.scale.as_ref().and_then(|paths| paths.spec_replicas.split_last())
         else {

@@ -58,7 +58,7 @@ impl StreamingServer {
         let cri::ExecRequest { container_id, cmd: command, tty, stdin, stdout, stderr } = request;
         let options = checked(Options { stdin, stdout, stderr, tty })?;
         self.pods.running(&container_id)?;
-        let start = ExecStart { container_id, command, stdin, terminal: tty };
+        let start = ExecStart { container_id, command, stdin, terminal: tty, kill_on_disconnect: false };
         self.url(Destination::Program(stream_request::Request::Exec(start), options)).await
     }
 

@@ -72,7 +72,7 @@ impl Pods {
         let first = requests.next().await.transpose()?.and_then(|first| first.request);
         let (sender, receiver) = mpsc::channel(8);
         let (session, detached) = match first {
-            Some(Request::Exec(ExecStart { container_id, command, stdin, terminal })) => {
+            Some(Request::Exec(ExecStart { container_id, command, stdin, terminal, kill_on_disconnect })) => {
                 let (container, running) = self.running(&container_id)?;
                 let request = ExecRequest { command, stdin, terminal: None };
                 if terminal {
@@ -82,7 +82,7 @@ impl Pods {
                 }
                 let pod = container.sandbox.config.metadata.as_ref();
                 let share = DETACHED.share(pod.map_or("", |pod| pod.namespace.as_str()));
-                (running.exec(request).await?, Some(share))
+                (running.exec(request).await?, (!kill_on_disconnect).then_some(share))
             }
             Some(Request::Attach(start)) => {
                 let (container, running) = self.running(&start.container_id)?;

@@ -561,7 +561,7 @@ async fn a_program_gets_its_input_and_a_container_only_if_it_requested_one() {
     node.import("sleeper", &guests::sleeps_or_copies()).await;
     let (sandbox, container_id) = node.run("one", "sleeper").await;
     let command = vec!["copy".to_owned(), "it".to_owned()];
-    let exec = ExecStart { container_id: container_id.clone(), command, stdin: true, terminal: false };
+    let exec = ExecStart { container_id: container_id.clone(), command, stdin: true, ..ExecStart::default() };
     let input = vec![b'x'; 200_000];
     let requests = vec![
         Request::Exec(exec),

@@ -20,7 +20,7 @@ use rustix::{
     event::{PollFd, PollFlags, poll},
     io::ioctl_fionbio,
     process::{
-        Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, pidfd_open,
+        Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, pidfd_open,
         set_child_subreaper, wait,
     },
     termios::{Winsize, tcsetwinsize},
@@ -402,6 +402,8 @@ impl Monitor {
     }
 
     fn kill(&self, exec: &Exec) {
+        // With most OCI runtimes, the process leads a group, which includes the commands of a shell's pipeline.
+        let _ = kill_process_group(exec.pid, Signal::KILL);
         let _ = kill_process(exec.pid, Signal::KILL);
         if let Some(pid) = exec.internal_pid {
             let mut command = self.settings.oci_runtime.command(Path::new("/dev/null"), "kill");

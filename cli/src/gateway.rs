@@ -6,30 +6,32 @@ use anyhow::bail;
 use http::Request;
 use naru_routing::{
     GATEWAY_GROUP, ObjectKey,
-    route_check::{self, RouteState},
+    route_check::{self, ClosedPort, RouteState},
 };
 use tokio::time::Instant;
 
 use crate::output;
 
-/// The time that gateways get to follow a route.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time that gateways get to follow a route. A node that is cut off stops counting within it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time for which a refusal must last. It may come from a node or a status that lags behind another object.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Waits until the gateways of all responsive nodes send requests where the HTTPRoute says, and its backends take them.
 ///
-/// It needs only the API and the role `view`, and no request reaches a backend. If that cannot be confirmed in time, it warns.
+/// It needs only the API and the role `view`, and no request reaches a backend. Returns the ports that some node lacks.
 ///
 /// # Errors
-/// The route does not exist or is not accepted, or another route gets the requests for one of its hosts.
-pub async fn confirm_route(client: &kube::Client, namespace: &str, route: &str) -> anyhow::Result<()> {
+/// The route does not exist or is not accepted, or another route gets the requests for one of its hosts. Also if the
+/// gateways do not confirm it in time.
+pub async fn confirm_route(client: &kube::Client, namespace: &str, route: &str) -> anyhow::Result<Vec<ClosedPort>> {
     let (key, deadline) = (ObjectKey::new(namespace, route), Instant::now() + CONFIRM_TIMEOUT);
     let mut refused_at = None;
     loop {
         let (reason, is_final) = match route_state(client, &key).await {
-            Ok(RouteState::Followed) => return Ok(()),
+            Ok(RouteState::Followed) => return Ok(Vec::new()),
+            Ok(RouteState::FollowedExcept(ports)) => return Ok(ports),
             Ok(RouteState::Refused(message)) => {
                 if refused_at.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_TIME {
                     bail!("{}", output::printable(&message, &[]));
@@ -43,12 +45,27 @@ pub async fn confirm_route(client: &kube::Client, namespace: &str, route: &str) 
         };
         if is_final || Instant::now() >= deadline {
             let reason = output::printable(&reason, &[]);
-            eprintln!("naru: warning: not all gateways have confirmed the route {route}: {reason}");
-            return Ok(());
+            bail!("the change is stored, but not all gateways have confirmed the route {route}, so requests may fail: {reason}");
         }
         refused_at = None;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// `url`, or the same with a node port and a warning on stderr if its port is among the `closed` ones.
+pub fn reachable_url(url: String, closed: &[ClosedPort]) -> String {
+    let port = match url.split_once("://") {
+        Some((_, host)) if host.contains(':') => return url,
+        Some(("https", _)) => 443,
+        _ => 80,
+    };
+    let Some(ClosedPort { node_port, .. }) = closed.iter().find(|closed| closed.port == port) else { return url };
+    eprintln!(
+        "naru: warning: another program has port {port} of a host, or --no-host-ingress leaves it alone: {} works there only \
+         through a proxy to port {node_port}",
+        output::printable(&url, &[])
+    );
+    format!("{url}:{node_port}")
 }
 
 async fn route_state(client: &kube::Client, route: &ObjectKey) -> kube::Result<RouteState> {
@@ -60,4 +77,18 @@ async fn route_state(client: &kube::Client, route: &ObjectKey) -> kube::Result<R
         read => _ = read?,
     }
     client.request(get(route_check::path(route))?).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_url_with_a_closed_port_gets_the_node_port() {
+        let check = |url: &str, port| reachable_url(url.into(), &[ClosedPort { port, node_port: 30001 }]);
+        assert_eq!(check("http://shop.org", 80), "http://shop.org:30001");
+        assert_eq!(check("https://shop.org", 443), "https://shop.org:30001");
+        assert_eq!(check("https://shop.org", 80), "https://shop.org");
+        assert_eq!(check("http://shop.org:8800", 80), "http://shop.org:8800");
+    }
 }

@@ -65,9 +65,11 @@ pub async fn finish_within(
             name.arguments()
         );
         let is_public = live.spec.expose.unwrap_or_default() == Exposure::Public;
-        if is_public {
-            gateway::confirm_route(&api.client, &name.namespace, &name.name).await?;
-        }
+        let closed_ports = if is_public {
+            gateway::confirm_route(&api.client, &name.namespace, &name.name).await?
+        } else {
+            Vec::new()
+        };
         drain(api, goal, timeout).await?;
         let live = with_certificate(api, live).await;
         eprintln!("naru: {}", outcome(api, &live));
@@ -88,7 +90,7 @@ pub async fn finish_within(
                 name.name
             );
         } else {
-            output::say(output::printable(&url, &[]))?;
+            output::say(output::printable(&gateway::reachable_url(url, &closed_ports), &[]))?;
         }
         Ok(())
     })

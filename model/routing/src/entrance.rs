@@ -72,7 +72,7 @@ impl Entrance {
     }
 
     /// Whether the settings put the routes of the default Gateway on the ports 80 and 443.
-    fn is_public(&self) -> bool {
+    pub fn is_public(&self) -> bool {
         self.domain.is_some() || self.acme_email.is_some()
     }
 }

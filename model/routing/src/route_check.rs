@@ -20,10 +20,21 @@ pub struct RouteQuery {
 #[serde(rename_all = "camelCase", tag = "state", content = "message")]
 pub enum RouteState {
     Followed,
+    /// It is followed, but a node does not serve these ports of the entrance on its host's addresses.
+    FollowedExcept(Vec<ClosedPort>),
     /// Time may change this.
     Pending(String),
     /// The route is not accepted, or another one gets its requests.
     Refused(String),
+}
+
+/// Port 80 or 443 of a host, if another program has it or may have it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClosedPort {
+    pub port: u16,
+    /// The port that leads to the same listener.
+    pub node_port: u16,
 }
 
 /// The path of the API that responds with a route's [`RouteState`].

@@ -6,7 +6,7 @@ use http::Request;
 use naru_network::Protocol;
 use naru_routing::{
     INGRESS_PORTS, INGRESS_SERVICE, Match, Part, PathMatch, Route, default_gateway, is_wildcard, part_name,
-    route_check::{RouteQuery, RouteState},
+    route_check::{ClosedPort, RouteQuery, RouteState},
 };
 use tokio::time::Instant;
 
@@ -26,11 +26,17 @@ impl Gateways {
         let deadline = Instant::now() + WAIT;
         loop {
             match self.check_now(query) {
-                Ok(()) => return RouteState::Followed,
+                Ok(()) => return self.followed(),
                 Err(state) if Instant::now() >= deadline => return state,
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
+    }
+
+    fn followed(&self) -> RouteState {
+        let closed = self.shared.network.closed_ports(INGRESS_SERVICE).into_iter();
+        let closed: Vec<_> = closed.map(|(port, node_port)| ClosedPort { port, node_port }).collect();
+        if closed.is_empty() { RouteState::Followed } else { RouteState::FollowedExcept(closed) }
     }
 
     pub(super) fn check_now(&self, query: &RouteQuery) -> Result<(), RouteState> {

@@ -406,6 +406,12 @@ impl Network {
         self.table().service_port(namespace, name, port, protocol)
     }
 
+    /// The ports of a gateway's Service that this node does not serve on its host's addresses, each with its node port.
+    pub fn closed_ports(&self, service: (&str, &str)) -> Vec<(u16, u16)> {
+        let listeners = self.listeners();
+        self.table().closed_ports(service, |listen| listeners.is_taken(listen))
+    }
+
     pub fn frontend(&self, listen: Listen) -> Option<Arc<Frontend>> {
         self.table().frontend(listen)
     }

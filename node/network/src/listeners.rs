@@ -226,6 +226,11 @@ impl Listeners {
         ports
     }
 
+    /// Whether another program of the host listens there.
+    pub(super) fn is_taken(&self, listen: Listen) -> bool {
+        self.failed.get(&listen).is_some_and(|failure| failure.kind == io::ErrorKind::AddrInUse)
+    }
+
     /// Whether a connection from this host to `listen` is known to reach a listener.
     pub(super) fn has(&self, listen: Listen) -> bool {
         self.running.get(&listen).is_some_and(|running| running.is_local)

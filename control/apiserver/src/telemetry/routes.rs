@@ -3,10 +3,11 @@
 use std::{future::ready, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::{core::v1::{Node, Service}, networking::v1::IngressClass};
 use naru_model::{Object as _, pod::is_node_ready};
 use naru_routing::{
     GATEWAY_GROUP, HttpRoute, INGRESS_SERVICE, ObjectKey, default_gateway,
+    entrance::{Entrance, TLS},
     route_check::{self, RouteQuery, RouteState},
 };
 use naru_store::{Key, Scope, Snapshot};
@@ -71,8 +72,11 @@ fn query(view: &Snapshot, key: ObjectKey) -> Result<RouteQuery, RouteState> {
         let message = format!("the gateway does not accept the route {}: {}", key.name, rejection.message);
         return Err(RouteState::Refused(message));
     }
+    let classes = view.list::<IngressClass>(&Scope::all("ingressclasses.networking.k8s.io"));
+    let has_own_certificate = route.metadata.annotations.get(TLS).is_some_and(|source| source != "acme");
+    let ingresses = (has_own_certificate || Entrance::of(&classes).is_public()).then_some(INGRESS_SERVICE);
     // With several hosts, a node opens a gateway's own ports only once the Service has addresses.
-    for (namespace, name) in [(default_gateway::NAMESPACE, default_gateway::SERVICE), INGRESS_SERVICE] {
+    for (namespace, name) in [(default_gateway::NAMESPACE, default_gateway::SERVICE)].into_iter().chain(ingresses) {
         let service = view.get(&Key::new("services", namespace, name));
         if service
             .and_then(|entry| entry.typed::<Service>().ok())

@@ -9,7 +9,7 @@ use std::{
 
 use naru_protocol::dataplane::{Service, ServiceKey, UnavailablePort};
 
-use super::{FrontendKey, LOCALHOST, Listen, Protocol, Settings, Table, parsed, sort_key};
+use super::{FrontendKey, LOCALHOST, Listen, Protocol, Entry, Settings, Table, parsed, sort_key};
 
 /// The addresses on which the Service's ports are published.
 pub(super) fn addresses(service: &Service, settings: &Settings) -> Vec<IpAddr> {
@@ -61,14 +61,40 @@ impl Table {
                         address: SocketAddr::new(address, port.port as u16),
                         protocol: Protocol::Tcp,
                     };
-                    let winner = self.keys_at(listen).find(|key| self.frontends.contains_key(key));
-                    if winner.is_some_and(|key| !entry.frontend_keys.contains(&key)) {
+                    if self.is_shadowed(entry, listen) {
                         reports.push(report(service, listen, "a pod or another Service has it"));
                     }
                 }
             }
         }
         reports
+    }
+
+    /// The Service's TCP ports that are not served on the host's IPv4 addresses, each with its node port. `is_taken` says
+    /// whether another program has a socket's address.
+    pub(crate) fn closed_ports(
+        &self,
+        (namespace, name): (&str, &str),
+        is_taken: impl Fn(Listen) -> bool,
+    ) -> Vec<(u16, u16)> {
+        let Some(entry) = self.service(namespace, name) else { return Vec::new() };
+        let Some(service) = &entry.service else { return Vec::new() };
+        // Only the node of a single host has optional addresses. Other nodes serve the port as a load balancer.
+        let is_left_to_host = !service.is_published && !self.settings.optional_addresses.is_empty();
+        let mut ips = addresses(service, &self.settings);
+        ips.extend(parsed::<IpAddr>(&service.load_balancer_ips));
+        ips.retain(IpAddr::is_ipv4);
+        let is_closed = |ip: IpAddr, port: u16| {
+            let listen = Listen { address: SocketAddr::new(ip, port), protocol: Protocol::Tcp };
+            is_taken(listen) || entry.reserved.contains(&listen) || self.is_shadowed(entry, listen)
+        };
+        let ports = service.ports.iter().map(|port| (port.port as u16, port.node_port as u16));
+        ports.filter(|(port, _)| is_left_to_host || ips.iter().any(|ip| is_closed(*ip, *port))).collect()
+    }
+
+    fn is_shadowed(&self, entry: &Entry, listen: Listen) -> bool {
+        let winner = self.keys_at(listen).find(|key| self.frontends.contains_key(key));
+        winner.is_some_and(|key| !entry.frontend_keys.contains(&key))
     }
 
     /// Records whether the Service has published ports.

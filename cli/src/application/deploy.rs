@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 
 use super::{
     api::{self, ApplicationApi},
+    diagnostics,
     registry_login::{self, NewLogin},
     retry::{retry, status_code},
     rollout, schema,
@@ -137,6 +138,9 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     plan.check_admission(&api).await?;
     if plan.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {
         super::volume::warn_without_schedule(&cluster, &name).await?;
+    }
+    if plan.application.spec.version.program == Some(ProgramKind::Process) {
+        diagnostics::show_unkept_files(&api).await;
     }
     image::upload_program(&program, &cluster, &namespace).await?;
     if let Some(login) = &login {

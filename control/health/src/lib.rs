@@ -27,3 +27,4 @@ pub use objects::NamespaceObjects;
 pub use problem::{AlertName, Findings, Problem, ProblemId};
 pub use rows::{TrackStatus, rows};
 pub use traffic::{WorkloadList, WorkloadTraffic};
+pub use warnings::FILES_NOT_KEPT;

@@ -44,7 +44,7 @@ pub struct TrackStatus {
     /// The reason for which the spec is not in place, such as a version that has failed.
     pub rollout_problem: Option<String>,
     pub certificate_problem: Option<String>,
-    /// Recent failures of calls to databases and brokers.
+    /// Recent failures of calls to databases and brokers, and files outside volumes.
     pub warnings: Vec<String>,
     /// The node whose disk has the only copy of the application's claim.
     pub local_volume_node: Option<String>,

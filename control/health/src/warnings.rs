@@ -1,11 +1,13 @@
-//! The recent failures of an application's calls to databases and brokers, from the events of its pods.
+//! The recent failures of an application's calls to databases and brokers, and its files outside volumes, from the events of its pods.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, Pod};
 use naru_model::duration::human;
 
-const REASONS: [&str; 5] =
-    ["BrokerUnavailable", "DatabaseLimitExceeded", "DatabaseUnavailable", "EgressDenied", "MessageDropped"];
+/// The reason of the event for a file that a container has written outside its volumes.
+pub const FILES_NOT_KEPT: &str = "FilesNotKept";
+const REASONS: [&str; 6] =
+    ["BrokerUnavailable", "DatabaseLimitExceeded", "DatabaseUnavailable", "EgressDenied", FILES_NOT_KEPT, "MessageDropped"];
 /// Nodes repeat the event of a lasting failure every five minutes.
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
 

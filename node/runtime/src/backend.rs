@@ -13,7 +13,7 @@ use std::{
     collections::HashSet,
     io, iter,
     ops::Add,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -47,6 +47,11 @@ pub(super) trait Backend: Send + Sync + 'static {
     /// A container's disk usage in bytes, excluding mounts and its log. Slow if it has many files; returns early when
     /// `stop` is cancelled.
     async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64;
+
+    /// The directory that has only the container's changes to its image, if there is one.
+    fn changes_dir(&self, _container_id: &str) -> Option<PathBuf> {
+        None
+    }
 
     /// Does the slow work of creating this image's first container ahead of time. Failures are left for that container
     /// to report.

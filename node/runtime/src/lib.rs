@@ -54,6 +54,7 @@ mod settings;
 mod streaming_server; // The URLs of CRI's Exec, Attach and PortForward.
 mod streams; // exec and attach.
 mod telemetry; // Queries of the telemetry API, and the node's collector.
+mod unkept_files; // Warns of files that an application writes outside its volumes.
 mod warnings; // Warning events of pods.
 mod wasm; // Runs WebAssembly containers.
 
@@ -219,6 +220,7 @@ async fn serve_until(
         never = image_cleanup::run(&pods, &wasm, &images_dir, settings.disk_threshold) => match never {},
         never = log_archive::keep_collecting(&pods) => match never {},
         never = log_archive::keep_flushing(pods.network.telemetry()) => match never {},
+        never = unkept_files::run(&pods, &wasm.warnings) => match never {},
         never = oom_killer::run(&pods) => match never {},
         Some(never) = async { Some(host.as_ref()?.keep_repaired(&pods, &wasm.warnings).await) } => match never {},
         Some(never) = async { Some(scanner?.run().await) } => match never {},

@@ -262,6 +262,11 @@ impl Container {
         self.clone().blocking(measure).await
     }
 
+    /// The directory of the host with the container's changes to its image. Its content is not to be trusted.
+    pub fn changes_dir(&self) -> PathBuf {
+        self.dir.join(dir::UPPER)
+    }
+
     /// The deleted files that the container's processes hold open. The source of those in its root file system is a directory
     /// that is named after the container. Slow with many descriptors; cancelling `stop` aborts it.
     pub async fn deleted_files(&self, stop: CancellationToken) -> Result<Vec<DeletedFile>, Error> {

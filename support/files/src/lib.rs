@@ -12,8 +12,10 @@ pub mod memory_dir; // Volumes with text from the API.
 mod mounts; // Mount points, and file systems in memory.
 mod ownership; // Volumes of a pod with an `fsGroup`.
 pub mod project_quota;
+mod search; // Finds a file in a directory that a container writes.
 
 pub use disk_usage::DiskUsage;
+pub use search::find_file;
 pub use mounts::{is_mount_point, mount_memory, refuse_mount_point, unmount_below};
 pub use ownership::{give_to_group, is_given_to_group};
 

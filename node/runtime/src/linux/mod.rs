@@ -437,6 +437,10 @@ impl Backend for Linux {
         shared + container.writable_layer(stop).await.unwrap_or_default()
     }
 
+    fn changes_dir(&self, container_id: &str) -> Option<PathBuf> {
+        Some(self.find(container_id)?.changes_dir())
+    }
+
     fn is_compiling(&self, _: &Image) -> bool {
         false
     }

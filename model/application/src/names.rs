@@ -21,6 +21,13 @@ pub const ALLOW_MISSING: &str = "deploy.naru.dev/allow-missing";
 pub const ENVIRONMENT: &str = "deploy.naru.dev/environment";
 /// The annotation of an Application whose last `Process` was a WebAssembly command: `["wasm"]`.
 pub const PROCESS: &str = "deploy.naru.dev/process";
+/// The annotation of an Application that has another name than its project: a JSON list with the project's name.
+pub const PROJECT: &str = "deploy.naru.dev/project";
+/// The annotation of an Application with the key-value stores behind its Worker's bindings, as a JSON list.
+pub const BOUND_STORES: &str = "deploy.naru.dev/bound-stores";
+/// The annotation of an Application with the variables that its image cannot read, as a JSON list of `IMAGE NAME`. The name
+/// `*` means all.
+pub const UNREAD_VARIABLES: &str = "deploy.naru.dev/unread-variables";
 /// The key of the [Secret](ApplicationName::secrets) with Spin's runtime configuration. It is a file, and no variable.
 pub const RUNTIME_CONFIG_KEY: &str = ".runtime-config.toml";
 

@@ -189,7 +189,8 @@ pub async fn runtime_config(client: &kube::Client, application: &ApplicationName
 
 /// The stores of the namespace that have keys.
 pub async fn list_stores(client: &kube::Client, namespace: &str) -> anyhow::Result<StoreList> {
-    Ok(client.request(Request::get(stores_path(namespace)).body(Vec::new())?).await?)
+    let request = Request::get(stores_path(namespace)).body(Vec::new())?;
+    crate::retry::retry(|| client.request(request.clone())).await
 }
 
 fn stores_path(namespace: &str) -> String {

@@ -30,7 +30,7 @@ pub use environment::{EnvironmentError, environment_namespace};
 pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs, variable};
 pub use naru_wasm_spin::NATS_URL;
 pub use needs::{
-    Existing, Inputs, Needs, Source, Target, claim_secrets, claim_variables, names_outside_stores,
+    Existing, Inputs, Needs, Source, Target, check_variables_are_read, recorded, claim_secrets, claim_variables, names_outside_stores,
     redis_labels,
 };
 pub use program::{Content, DataUse, Extent, Program, SplitArchive, read_file, service_name};

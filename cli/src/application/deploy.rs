@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::api::PostParams;
 use naru_application::{
     Application, Canary, Exposure, HOST_VARIABLE, ProgramKind, Version, VersionState,
-    names::{ApplicationName, RUNTIME_CONFIG_KEY},
+    names::{ApplicationName, BOUND_STORES, RUNTIME_CONFIG_KEY},
 };
 use naru_model::{
     Object as _,
@@ -33,7 +33,7 @@ use super::{
 use crate::{
     args::{DeployArgs, ManifestFormat},
     cluster::{self, Cluster, NotRunning},
-    environment, image, output, signals,
+    environment, image, key_value::list_stores, output, signals,
 };
 
 const CONFLICT: Option<u16> = Some(409);
@@ -109,7 +109,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
 
     let api = cluster.as_ref().map(|cluster| ApplicationApi::new(cluster, name.clone()));
     let existing = match &api {
-        Some(api) => read_existing(api).await?,
+        Some(api) => with_stores(api, read_existing(api).await?).await?,
         None => Existing::default(),
     };
     check_canary(&name, existing.application.as_ref(), args.canary.is_some())?;
@@ -226,6 +226,11 @@ async fn check_bindings(
     if let Some(cluster) = cluster {
         let api = ApplicationApi::new(cluster, name.clone());
         existing = read_existing(&api).await?;
+        if let Some(current) = &existing.application {
+            // The rollout reports a Secret that is missing.
+            let managed = api.named_secret_keys(&current.spec.secrets).await.unwrap_or_default();
+            existing.secret_names.extend(managed.into_keys());
+        }
         let services = api.namespaced::<Service>();
         for service in inputs.services() {
             let found = retry(|| services.get_opt(service)).await;
@@ -240,7 +245,16 @@ async fn check_bindings(
 async fn read_existing(api: &ApplicationApi) -> anyhow::Result<Existing> {
     let application = api.read().await?;
     let (claim, secret_names) = tokio::try_join!(api.claim(), api.secret_names())?;
-    Ok(Existing { application, claim, secret_names })
+    Ok(Existing { application, claim, secret_names, ..Existing::default() })
+}
+
+/// Adds the stores that have keys, if the last deployment has bound any.
+async fn with_stores(api: &ApplicationApi, mut existing: Existing) -> anyhow::Result<Existing> {
+    if existing.application.iter().any(|current| !naru_project::recorded(current, BOUND_STORES).is_empty()) {
+        let listed = list_stores(&api.client, &api.application.namespace).await;
+        existing.stores = listed.context("cannot list the key-value stores")?.stores.into_keys().collect();
+    }
+    Ok(existing)
 }
 
 fn application_name(namespace: &str, name: &str) -> anyhow::Result<ApplicationName> {

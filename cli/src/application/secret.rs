@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
-use naru_application::{Application, ProgramKind, VersionRecord, conditions::SECRETS_FAILED};
-use naru_project::{EnvironmentArgs, NATS_URL, claim_secrets};
+use naru_application::{Application, ProgramKind, VersionRecord, conditions::SECRETS_FAILED, names::PROJECT};
+use kube::api::ListParams;
+use naru_model::Object as _;
+use naru_project::{EnvironmentArgs, NATS_URL, check_variables_are_read, claim_secrets, default_application_name, recorded};
 use tokio::time::Instant;
 
 use super::{
@@ -13,7 +15,7 @@ use super::{
     progress::{self, Goal},
     rollout, secret_input,
 };
-use crate::{args::SecretCommand, output};
+use crate::{args::{SecretCommand, TargetArgs}, output, retry::retry};
 
 pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
     match command {
@@ -26,6 +28,12 @@ pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
                 .context("--env-file")?;
             values.extend(secret_input::read(&secrets)?);
             ensure!(!values.is_empty(), "--env-file has no variables");
+            match api.read().await? {
+                // The stable version may be another program than the canary.
+                Some(current) if current.spec.canary.is_some() => {}
+                Some(current) => check_variables_are_read(&current, values.keys())?,
+                None => check_is_upcoming(&api, &target).await?,
+            }
             change(&api, &values, &[], wait.timeout).await
         }
         SecretCommand::Rm { names, wait, target } => {
@@ -35,9 +43,32 @@ pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
     }
 }
 
+/// Refuses a name that is not deployed, unless it is that of the project here. After a typo, the old secret would go on serving.
+async fn check_is_upcoming(api: &ApplicationApi, target: &TargetArgs) -> anyhow::Result<()> {
+    let name = &api.application.name;
+    if target.app.is_some() {
+        ensure!(
+            default_application_name(target.cluster.environment.as_deref()).is_ok_and(|own| own == *name),
+            "{}; give a new one its secrets with `naru deploy --secret`",
+            super::api::not_found(&api.application)
+        );
+        return Ok(());
+    }
+    let (applications, all) = (api.namespaced::<Application>(), ListParams::default());
+    let others = retry(|| applications.list(&all)).await.context("cannot list the applications")?;
+    if let Some(other) = others.iter().find(|other| recorded(other, PROJECT).contains(name)) {
+        bail!("this project is deployed as {0}: give `--app {0}`, or `--app {name}` for a new application", other.name());
+    }
+    Ok(())
+}
+
 async fn list(api: &ApplicationApi) -> anyhow::Result<()> {
-    let (name, secrets) = (&api.application.name, api.secret_names().await?);
-    match api.read().await? {
+    let (name, mut secrets) = (&api.application.name, api.secret_names().await?);
+    let application = api.read().await?;
+    if let Some(application) = &application {
+        secrets.extend(api.named_secret_keys(&application.spec.secrets).await?.into_keys());
+    }
+    match application {
         None if secrets.is_empty() => return Err(super::api::not_found(&api.application)),
         _ if secrets.is_empty() => eprintln!("naru: {name} has no secrets"),
         _ => {}

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{bail, ensure};
 use naru_application::{VersionState, names::RUNTIME_CONFIG_KEY};
-use naru_project::{claim_variables, variable};
+use naru_project::{check_variables_are_read, claim_variables, variable};
 use serde_json::json;
 
 use super::{api::ApplicationApi, history::pinned_image, progress::Goal, rollout};
@@ -78,6 +78,7 @@ async fn change(
         current.spec.canary.is_none(),
         "only the canary of {name} would get the change: run `naru promote {arguments}` or `naru rollback {arguments}` first"
     );
+    check_variables_are_read(&current, set.keys())?;
     let (secrets, names) = (api.secret_names().await?, set.keys().chain(unset).collect::<Vec<_>>());
     let managed = api.named_secret_keys(&current.spec.secrets).await?;
     for key in &names {

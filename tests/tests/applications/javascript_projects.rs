@@ -59,6 +59,14 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
     project.edit("src/index.ts", "version one", "version two");
     project.edit("wrangler.jsonc", r#""CURRENCY": "EUR", "#, "");
     project.write("migrations/0002_cake.sql", "INSERT INTO orders (item) VALUES ('cake')");
+    // The keys of a renamed binding are read below.
+    for file in ["wrangler.jsonc", "src/index.ts"] {
+        let text = std::fs::read_to_string(project.dir.join(file)).unwrap();
+        project.write(file, &text.replace("SESSIONS", "LOGINS"));
+    }
+    let refusal = project.naru(&["deploy"]).refused();
+    let remedy = refusal.split('`').find(|part| part.starts_with("LOGINS = ")).expect(&refusal);
+    project.write("naru.toml", &format!("stores.{remedy}"));
     let shop = project.deploy(&[]);
     eventually_responds(&shop, "/settings", "version two: undefined 3 hunter2").await;
     assert_eq!(shop.get("/d1").await, "true 1 3 tea,cake,tea");

@@ -42,6 +42,7 @@ pub struct Inputs {
     pub(super) migrations: BTreeMap<String, String>,
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
+    pub(super) project_name: Option<String>,
     pub(super) environment: Option<String>,
     /// Whether the project becomes a Linux image without a Dockerfile.
     pub(super) is_server: bool,
@@ -182,6 +183,7 @@ impl Inputs {
             migrations: migrations.unwrap_or_default(),
             runtime_config,
             is_project: project.is_some(),
+            project_name: project.map(|project| project.name()),
             environment: source.environment.clone(),
             is_server: project.is_some_and(|project| project.linux_reason().is_some()),
             is_django: project.is_some_and(|project| project.dir().join("manage.py").is_file()),

@@ -11,6 +11,7 @@ mod inputs; // Reads the flags, and the files that they name.
 mod linux; // Refuses a change of kind, and SQLite without a volume. Pure.
 mod merge; // Merges the file and the flags into the current spec. Pure.
 mod migrations;
+mod records; // Facts about the program for later commands. Pure.
 mod schedules; // Spin's cron triggers. Pure.
 mod servers; // Refuses databases and brokers on localhost. Pure.
 mod source;
@@ -25,7 +26,7 @@ use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_application::{
     Application, ApplicationSpec, HOST_VARIABLE,
-    names::{ALLOW_MISSING, ApplicationName, ENVIRONMENT, FILE_KEYS, PROCESS, RUNTIME_CONFIG_KEY},
+    names::{ALLOW_MISSING, ApplicationName, BOUND_STORES, ENVIRONMENT, FILE_KEYS, PROCESS, PROJECT, RUNTIME_CONFIG_KEY, UNREAD_VARIABLES},
 };
 use naru_oci_fallback::content_digest;
 use serde_json::json;
@@ -37,6 +38,7 @@ use crate::{
 pub use inputs::{Inputs, names_outside_stores, redis_labels};
 use merge::Merged;
 pub use merge::claim_variables;
+pub use records::{check_variables_are_read, recorded};
 pub use source::Source;
 pub use workload::claim_secrets;
 
@@ -78,12 +80,13 @@ pub struct Existing {
     /// It may be left over from a deleted application.
     pub claim: Option<PersistentVolumeClaim>,
     pub secret_names: BTreeSet<String>,
+    /// The namespace's key-value stores that have keys. Needed only if the application has bindings to any.
+    pub stores: BTreeSet<String>,
 }
 
 impl Needs {
-    /// The annotations in which a deployment leaves lists for the next one: the keys whose values are from `naru.toml`,
-    /// the waivers of missing imports, whether a `Process` is WebAssembly, and the environment.
-    pub const ANNOTATIONS: [&str; 4] = [FILE_KEYS, ALLOW_MISSING, PROCESS, ENVIRONMENT];
+    /// The annotations in which a deployment leaves lists for later commands.
+    pub const ANNOTATIONS: [&str; 7] = [FILE_KEYS, ALLOW_MISSING, PROCESS, ENVIRONMENT, PROJECT, BOUND_STORES, UNREAD_VARIABLES];
 
     /// The needs under `naru dev` and `naru run`. Reads the files that the settings name.
     pub fn of_session(
@@ -131,9 +134,11 @@ impl Needs {
             merged.spec.version.env.entry(HOST_VARIABLE.into()).or_default();
         }
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
+        let stores = records::bound_stores(&spec.version, inputs, target)?;
+        let (project, unread) = (records::project(inputs, target), records::unread_variables(inputs, target));
         let lists = Self::ANNOTATIONS
             .into_iter()
-            .zip([file_keys, waivers, process, environment])
+            .zip([file_keys, waivers, process, environment, project, stores, unread])
             .filter(|(_, list)| !list.is_empty());
         Ok(Self {
             uses_data_store: storage::uses_data_store(target.data_use),
@@ -149,12 +154,8 @@ impl Needs {
 }
 
 impl Existing {
-    /// The list that the last deployment has left in one of [`Needs::ANNOTATIONS`].
     fn recorded(&self, annotation: &str) -> BTreeSet<String> {
-        let application = self.application.as_ref();
-        let text =
-            application.and_then(|application| application.metadata.annotations.as_ref()?.get(annotation));
-        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        self.application.as_ref().map(|application| recorded(application, annotation)).unwrap_or_default()
     }
 }
 

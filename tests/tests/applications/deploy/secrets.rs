@@ -2,6 +2,8 @@
 
 use std::{
     io::Write as _,
+    path::PathBuf,
+    process::Stdio,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -11,6 +13,31 @@ use std::{
 use naru_tests::finish;
 
 use super::{Fixture, call, only, responses};
+
+impl Fixture {
+    /// The directory of a new project, a static site.
+    fn site(&self, name: &str) -> PathBuf {
+        let dir = self.cluster.temp_dir().join(name);
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::write(dir.join("index.html"), "<p>Hi").unwrap();
+        dir
+    }
+}
+
+#[test]
+fn a_value_that_no_program_would_read_is_refused() {
+    let shop = Fixture::start();
+    let dir = shop.site("blog");
+    let naru = |line: &str| finish(shop.command(line).current_dir(&dir));
+    shop.url("deploy @hello --name web");
+    naru("deploy --name web").ok();
+    assert!(naru("secret set A=1").refused().contains("is deployed as web"));
+    for line in ["secret set A=1 --app web", "env set A=1 --app web"] {
+        assert!(naru(line).refused().contains("is a static site"), "{line}");
+    }
+    shop.url("rollback web");
+    shop.url("env set A=1 --app web");
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secret_is_rotated_beside_a_canary_and_no_rollback_restores_it() {
@@ -47,8 +74,12 @@ async fn a_secret_is_rotated_beside_a_canary_and_no_rollback_restores_it() {
 #[tokio::test]
 async fn secrets_are_set_at_once_and_before_the_first_deployment() {
     let shop = Fixture::start();
-    let mut commands =
-        ["A=1", "B=2", "C=3", "GREETING"].map(|text| shop.spawn(&format!("secret set {text} --app hello")));
+    assert!(shop.naru("secret set A=1 --app hello").refused().contains("has no application hello"));
+    let dir = shop.site("hello");
+    let mut commands = ["A=1", "B=2", "C=3", "GREETING"].map(|text| {
+        let mut command = shop.command(&format!("secret set {text} --app hello"));
+        command.current_dir(&dir).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    });
     commands[3].stdin.take().unwrap().write_all(b"piped\n").unwrap();
     for command in commands {
         let output = command.wait_with_output().unwrap();

@@ -1,24 +1,21 @@
 //! `naru delete`: deletes an application, and its data and secrets only on request.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail};
 use futures::{TryStreamExt as _, stream};
 use k8s_openapi::api::{
-    apps::v1::{DaemonSet, Deployment, StatefulSet},
-    batch::v1::{CronJob, Job},
+    apps::v1::Deployment,
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service},
 };
-use kube::api::ListParams;
 use naru_application::{Application, VersionState, names::ApplicationName, queue::Queue, task};
 use naru_model::{Object as _, pod::is_unreachable};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
     api::{ApplicationApi, Kind, not_found},
     data::ReplicatedData,
-    retry::retry,
+    data_users::DataUsers,
     rollout::poll_delay,
     route::HttpRoute,
 };
@@ -53,6 +50,9 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     if application.is_none() && !has_run && !has_objects && imported.databases.is_empty() {
         api.get::<Deployment>(name).await?; // Says so if the name is that of somebody else's Deployment.
         return Err(not_found(&api.application));
+    }
+    if args.data && (has_run || !imported.databases.is_empty()) {
+        check_unshared(&api).await?;
     }
     if args.data && !args.yes {
         let namespace = &api.application.namespace;
@@ -172,49 +172,32 @@ async fn finish(
 }
 
 /// The databases of an application that has never run, as after `naru db import`.
-///
-/// # Errors
-/// Also if they are those of another workload.
 async fn imported_data(api: &ApplicationApi) -> anyhow::Result<ReplicatedData> {
     let databases = ReplicatedData::read(&api.client, &api.application).await?.databases;
-    if !databases.is_empty() {
-        check_unused::<Deployment>(api, "/spec/template").await?;
-        check_unused::<StatefulSet>(api, "/spec/template").await?;
-        check_unused::<DaemonSet>(api, "/spec/template").await?;
-        check_unused::<Job>(api, "/spec/template").await?;
-        check_unused::<CronJob>(api, "/spec/jobTemplate/spec/template").await?;
-        check_unused::<Pod>(api, "").await?;
-    }
     Ok(ReplicatedData { databases, ..ReplicatedData::default() })
 }
 
-/// Fails if the pods of another's object have the application's databases. `template` is the JSON pointer to the pod.
-async fn check_unused<K: Kind>(api: &ApplicationApi, template: &str) -> anyhow::Result<()> {
-    let (objects, all, name) = (api.namespaced::<K>(), ListParams::default(), &api.application.name);
-    let listed = retry(|| objects.list(&all))
-        .await
-        .with_context(|| format!("cannot list the {}", K::URL_PATH_SEGMENT))?;
-    let pointer = format!("{template}/metadata/annotations");
-    for object in listed.items {
-        let json = serde_json::to_value(&object)?;
-        let mut annotations = json.pointer(&pointer).and_then(Value::as_object).into_iter().flatten();
-        let has_databases = annotations.any(|(key, value)| {
-            names_database_owner(key) && value.as_str().map(str::trim) == Some(name.as_str())
-        });
-        ensure!(
-            !has_databases || ApplicationName::of(object.metadata()).as_ref() == Some(&api.application),
-            "the {} {} uses the databases of {name}, so nothing was deleted: leave out --data, or use `naru db rm`",
-            K::KIND,
-            object.name()
-        );
+/// Fails if another workload has the application's databases or blobs.
+async fn check_unshared(api: &ApplicationApi) -> anyhow::Result<()> {
+    let (users, name) = (DataUsers::read(api).await?, &api.application.name);
+    for (option, data) in [("sqlite", "databases"), ("blobs", "blobs")] {
+        if let Some(user) = users.of_owner(option, name) {
+            bail!("the {user} uses the {data} of {name}, so nothing was deleted: leave out --data, or delete that first");
+        }
     }
     Ok(())
 }
 
-/// Whether the annotation names the owner of the databases: of the whole pod or, with a suffix, of one container.
-fn names_database_owner(key: &str) -> bool {
-    key.strip_prefix("wasm.naru.dev/sqlite")
-        .is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('.'))
+/// Warns if a new application takes over key-value stores that no earlier one of its name has left. Errors are ignored.
+pub async fn warn_of_older_stores(api: &ApplicationApi) {
+    let stores = own_stores(api).await.unwrap_or_default();
+    if !stores.is_empty() && matches!(api.get::<ConfigMap>(&api.application.data_name()).await, Ok(None)) {
+        eprintln!(
+            "naru: warning: {} takes over the keys that are in {} already, and `naru delete --data` would delete them",
+            api.application.name,
+            stores.join(", ")
+        );
+    }
 }
 
 /// Whether a task's pod should long have exited. It is never ready, so its conditions do not show the loss of its node.
@@ -277,20 +260,16 @@ async fn own_stores(api: &ApplicationApi) -> anyhow::Result<Vec<String>> {
     Ok(stores.filter(|store| store.split('.').next() == Some(api.application.name.as_str())).collect())
 }
 
-/// Empties the application's stores, apart from those that another application shares.
+/// Empties the application's stores, apart from those that another workload uses.
 async fn clear_stores(api: &ApplicationApi) -> anyhow::Result<()> {
     let stores = own_stores(api).await?;
     if stores.is_empty() {
         return Ok(());
     }
-    let (applications, all) = (api.namespaced::<Application>(), ListParams::default());
-    let mut others = retry(|| applications.list(&all)).await?.items;
-    others.retain(|other| other.name() != api.application.name);
-    let shared: BTreeSet<_> =
-        others.iter().flat_map(|other| other.spec.version.key_value_stores.values()).collect();
+    let users = DataUsers::read(api).await?;
     for store in stores {
-        if shared.contains(&store) {
-            eprintln!("naru: warning: the key-value store {store} stays while another application uses it");
+        if let Some(user) = users.of_store(&store) {
+            eprintln!("naru: warning: the key-value store {store} stays while the {user} uses it");
         } else {
             clear(&KeyValueStore::new(api.client.clone(), &api.application.namespace, &store)).await?;
         }

@@ -139,7 +139,9 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     if plan.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {
         super::volume::warn_without_schedule(&cluster, &name).await?;
     }
-    if plan.application.spec.version.program == Some(ProgramKind::Process) {
+    if plan.application.metadata.uid.is_none() {
+        super::delete::warn_of_older_stores(&api).await;
+    } else if plan.application.spec.version.program == Some(ProgramKind::Process) {
         diagnostics::show_unkept_files(&api).await;
     }
     image::upload_program(&program, &cluster, &namespace).await?;

@@ -9,6 +9,7 @@
 
 mod api; // Reads and writes the objects of one application.
 mod data; // An application's data in the data store.
+mod data_users; // Other workloads that use an application's data.
 mod delete;
 mod deploy;
 mod diagnostics; // Warning events and the log of a failed version.

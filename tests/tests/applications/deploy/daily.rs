@@ -70,3 +70,37 @@ async fn commands_mean_the_project_unless_they_name_an_application() {
     .await;
     assert!(in_project("env unset GREETING").refused().contains("has no variable"));
 }
+
+#[test]
+fn data_that_another_workload_uses_is_not_deleted() {
+    let shop = Fixture::start();
+    let job_with = |annotation: &str| {
+        shop.cluster.kubectl().apply(&format!(
+            "
+apiVersion: batch/v1
+kind: CronJob
+metadata: {{ name: report }}
+spec:
+  schedule: '@daily'
+  suspend: true
+  jobTemplate:
+    spec:
+      template:
+        metadata: {{ annotations: {{ wasm.naru.dev/{annotation} }} }}
+        spec: {{ restartPolicy: Never, containers: [{{ name: report, image: report }}] }}
+"
+        ));
+    };
+    shop.naru("kv put key older --store hello").ok();
+    let first = shop.naru("deploy @hello");
+    assert!(first.code == 0 && first.stderr.contains("takes over the keys"), "{first:?}");
+    job_with("blobs: hello");
+    assert!(shop.naru("delete hello --data --yes").refused().contains("CronJob report uses the blobs"));
+    for annotation in ["key-value-store: hello", "key-value-stores.report: 'carts,cache=hello'"] {
+        job_with(annotation);
+        assert!(shop.naru("delete hello --data --yes").ok().contains("kept its key-value store"));
+        assert_eq!(shop.naru("kv get key --store hello").ok(), "older");
+    }
+    job_with("key-value-stores: hello=other");
+    assert_eq!(shop.naru("delete hello --data --yes").ok(), "deleted hello and its key-value store\n");
+}

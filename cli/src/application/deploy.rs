@@ -137,7 +137,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
 
     plan.check_admission(&api).await?;
     if plan.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {
-        super::volume::warn_without_schedule(&cluster, &name).await?;
+        super::volume::check_schedule(&cluster, &name).await?;
     }
     if plan.application.metadata.uid.is_none() {
         super::delete::warn_of_older_stores(&api).await;

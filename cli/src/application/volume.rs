@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tokio_util::{io::ReaderStream, sync::CancellationToken};
 
 use super::{api::ApplicationApi, retry::is_transient, rollout};
-use crate::{
+use crate::{failover::{Servers, members}, retry::ATTEMPT_TIMEOUT,
     args::{TargetArgs, VolumeCommand, VolumeImportArgs},
     cluster::{self, Cluster},
     environment, export,
@@ -61,19 +61,41 @@ pub async fn volume(command: VolumeCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Warns if the server saves no backups. It says so to a request for a backup that is older than any.
-pub async fn warn_without_schedule(cluster: &Cluster, application: &ApplicationName) -> anyhow::Result<()> {
-    let request =
-        Request::post(path(application, "export", "backup=0001-01-01T00:00:00Z")).body(Vec::new())?;
-    if let Err(kube::Error::Api(status)) = cluster.client.request_stream(request).await
-        && status.code == StatusCode::PRECONDITION_FAILED.as_u16()
-    {
-        eprintln!(
-            "naru: warning: this server has no --snapshot-interval: unless another one has, the volume of {} is not backed up",
-            application.name
-        );
+/// Fails if no server saves backups. Only warns if some cannot be reached.
+pub async fn check_schedule(cluster: &Cluster, application: &ApplicationName) -> anyhow::Result<()> {
+    if has_schedule(&cluster.client, application).await != Some(false) {
+        return Ok(());
     }
+    let listed = members::list(&cluster.client).await;
+    let (name, mut is_certain) = (&application.name, listed.is_some());
+    for url in listed.filter(|urls| urls.len() > 1).unwrap_or_default() {
+        let mut config = cluster.config.clone();
+        config.cluster_url = url;
+        match has_schedule(&Servers::new(&config, &[])?.client(&config)?, application).await {
+            Some(true) => return Ok(()),
+            Some(false) => {}
+            None => is_certain = false,
+        }
+    }
+    ensure!(
+        !is_certain,
+        "the volume of {name} would not be backed up: start the servers with --snapshot-interval, or leave [backup] out of \
+         naru.toml"
+    );
+    eprintln!(
+        "naru: warning: this server has no --snapshot-interval: unless another one has, the volume of {name} is not backed up"
+    );
     Ok(())
+}
+
+/// `None` if the server does not say. One without a schedule refuses a request for a backup that is older than any.
+async fn has_schedule(client: &kube::Client, application: &ApplicationName) -> Option<bool> {
+    let request = Request::post(path(application, "export", "backup=0001-01-01T00:00:00Z")).body(Vec::new()).ok()?;
+    match tokio::time::timeout(ATTEMPT_TIMEOUT, client.request_stream(request)).await.ok()? {
+        Ok(_) => Some(true),
+        Err(kube::Error::Api(status)) if status.code == StatusCode::PRECONDITION_FAILED.as_u16() => Some(false),
+        Err(_) => None,
+    }
 }
 
 fn path(ApplicationName { namespace, name }: &ApplicationName, operation: &str, query: &str) -> String {

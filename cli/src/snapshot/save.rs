@@ -5,6 +5,9 @@ use std::{io::Write as _, path::Path, sync::Arc};
 use anyhow::{Context as _, bail};
 use futures::AsyncReadExt as _;
 use http::Request;
+use k8s_openapi::api::core::v1::Secret;
+use kube::{Api, api::ListParams};
+use naru_application::names::{ApplicationName, MANAGED, RUNTIME_CONFIG_KEY};
 use naru_backup::SnapshotSource;
 use naru_files::durable::{self, Flush};
 use naru_oci_fallback::Progress;
@@ -38,7 +41,7 @@ pub async fn save(
         loop {
             let read = content.read(&mut piece).await;
             match read.context("the transfer broke off; try again, or see the server's log")? {
-                0 => return anyhow::Ok(missing_images(&cluster.client).await),
+                0 => return anyhow::Ok(tokio::join!(missing_images(&cluster.client), with_outside_stores(&cluster.client))),
                 len => {
                     draft.write_all(&piece[..len]).with_context(unwritable)?;
                     progress.add(len as u64);
@@ -48,7 +51,7 @@ pub async fn save(
     };
     let what = format!("saving {}", file.display());
     let received = shutdown.run_until_cancelled(shown(&what, &progress, receiving)).await;
-    let missing = received.unwrap_or_else(|| bail!("interrupted")).context("cannot save a snapshot")?;
+    let (missing, outside) = received.unwrap_or_else(|| bail!("interrupted")).context("cannot save a snapshot")?;
     let source = Arc::new(SnapshotSource::file(draft.path(), None)?);
     let summary = verify(&source, shutdown).await.context("cannot save a snapshot")?;
     durable::rename(draft.path(), file, Flush::ToDisk).with_context(unwritable)?;
@@ -58,6 +61,12 @@ pub async fn save(
     for image in missing {
         eprintln!(
             "naru: the snapshot lacks the content of the image {image}, as the server does; import it again"
+        );
+    }
+    for ApplicationName { namespace, name } in outside {
+        eprintln!(
+            "naru: the snapshot lacks the data that {namespace}/{name} keeps in Redis or S3; copies that a move has left in \
+             the cluster are out of date"
         );
     }
     output::say(format_args!(
@@ -73,4 +82,17 @@ pub async fn save(
 async fn missing_images(client: &kube::Client) -> Vec<String> {
     let request = Request::get("/naru/v1/images/missing").body(Vec::new()).expect("the path is valid");
     client.request(request).await.unwrap_or_default()
+}
+
+/// The applications whose runtime configuration names a Redis server or a bucket. Empty if Secrets cannot be listed.
+async fn with_outside_stores(client: &kube::Client) -> Vec<ApplicationName> {
+    // A stale read needs no leader.
+    let params = ListParams::default().labels(MANAGED).match_any();
+    let secrets = Api::<Secret>::all(client.clone()).list(&params).await;
+    let owner = |secret: Secret| {
+        let config = String::from_utf8_lossy(&secret.data.as_ref()?.get(RUNTIME_CONFIG_KEY)?.0);
+        let owner = ApplicationName::of(&secret.metadata)?;
+        (secret.metadata.name == Some(owner.secrets()) && naru_project::names_outside_stores(&config)).then_some(owner)
+    };
+    secrets.into_iter().flatten().filter_map(owner).collect()
 }

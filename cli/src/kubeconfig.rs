@@ -143,7 +143,14 @@ fn merge_into(file: &Path, own: &Value, name: &str, may_select: bool) -> anyhow:
     if may_select && config["current-context"].as_str().is_none_or(str::is_empty) {
         config["current-context"] = name.into();
     }
-    durable::replace(file, serde_saphyr::to_string(&config)?, 0o600, Flush::ToDisk)?;
+    let merged = serde_saphyr::to_string(&config)?;
+    // Like kubectl, the parser drops comments, which may have a disabled entry with its credentials.
+    if text.matches('#').count() > merged.matches('#').count() {
+        let copy = file.with_added_extension(format!("{}.bak", jiff::Timestamp::now().as_millisecond()));
+        durable::replace(&copy, text, 0o600, Flush::ToDisk)?;
+        eprintln!("naru: the merged file has no comments: the original is kept as {}", copy.display());
+    }
+    durable::replace(file, merged, 0o600, Flush::ToDisk)?;
     Ok(config["current-context"] == name)
 }
 
@@ -237,6 +244,19 @@ mod tests {
         let text = fs::read_to_string(&file).unwrap().replace('"', "'");
         assert!(["a: 'no'", "b: '1_000'", "c: true"].iter().all(|line| text.contains(line)), "{text}");
         assert!(has_entry(&file, "work") && !has_entry(&file, "home"));
+    }
+
+    #[test]
+    fn a_file_with_comments_is_kept_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, original) = (dir.path().join("config"), "users: [] # token: old");
+        fs::write(&file, original).unwrap();
+        for _ in 0..2 {
+            merge_into(&file, &own("https://a:1", "one"), "naru", true).unwrap();
+        }
+        fs::remove_file(file).unwrap();
+        let copies = fs::read_dir(dir.path()).unwrap().map(|entry| fs::read_to_string(entry.unwrap().path()));
+        assert_eq!(copies.map(Result::unwrap).collect::<Vec<_>>(), [original]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ use crate::{
     other_clusters::OtherClusters,
     output,
     own_runtime::OwnRuntime,
-    pod_shutdown,
+    pod_shutdown, resumed,
     server::{Contact, Member, NodeSettings},
     settings::Settings,
     signals,
@@ -255,6 +255,9 @@ impl Running {
         }
         if let Some(advice) = entrance::dns_advice(&member.plane, member.claim.block, &[]).await {
             text = format!("{text}\n{advice}");
+        }
+        if let Some(warning) = resumed::wait_for_applications(member.plane.client().store(), &client).await {
+            text = format!("{text}\n{warning}");
         }
         report(kubeconfig, &text)?;
         self.watch_over(shutdown).await

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use naru_tests::{
-    eventually, finish,
+    Options, eventually, finish,
     javascript::Site,
     linux::{LinuxCluster, PRIVATE_REGISTRY, get, image, run},
     naru_binary, naru_command,
@@ -168,4 +168,31 @@ async fn the_claim_keeps_an_images_volume_for_one_pod_at_a_time() {
     assert!(deleted.contains("kept its files in /data (claim db-data)"), "{deleted}");
     deploy(&redis, &[]).ok();
     assert_eq!(shell("redis-cli get key"), "kept\n");
+}
+
+#[tokio::test]
+async fn a_server_gets_a_working_url_and_a_warning_for_its_files_and_serves_after_a_restart_in_soak() {
+    let args = vec!["--domain=example.test".into(), "--no-host-ingress".into()];
+    let mut linux = LinuxCluster::start_as(Options { args, ..Options::default() }, |_| ()).await;
+    let dir = linux.build_context();
+    let deploy = |settings: &str| {
+        let script = "trap exit TERM; mkdir -p /www/notes; printf text | tee /tmp/a /a.log >/www/notes/first; \
+                      httpd -f -p 8080 -h /www & wait";
+        let file = format!("name = 'web'\nimage = '{}'\nargs = ['sh', '-c', '{script}']\n{settings}", image("busybox"));
+        fs::write(dir.join("naru.toml"), file).unwrap();
+        linux.naru(&["deploy", dir.to_str().unwrap()])
+    };
+    let refusal = deploy("storage.paths = ['/data']\nbackup.copy = true").refused();
+    assert!(refusal.contains("would not be backed up"), "{refusal}");
+    let url = deploy("").ok();
+    assert_eq!(Site::at(&url).get("/notes/first").await, "text");
+    eventually("the status names the file", async || {
+        let status = linux.naru(&["status"]).ok();
+        if status.contains("written /www/notes/first outside a volume") { Ok(()) } else { Err(status) }
+    })
+    .await;
+
+    linux.cluster.stop();
+    linux.cluster.up();
+    assert_eq!(Site::at(&url).get("/notes/first").await, "text");
 }

@@ -1,0 +1,54 @@
+//! Waits for the applications of a cluster that `naru up` has started again.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
+use naru_application::{Application, Exposure, names::ApplicationName};
+use naru_model::{Object as _, pod::is_ready};
+use naru_store::{Scope, Store};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::gateway;
+
+/// An application that fails delays the start by this time.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until each application that has served does so again. Returns a line for the user if one does not in time.
+pub async fn wait_for_applications(store: &Store, client: &kube::Client) -> Option<String> {
+    let (deadline, mut starting) = (Instant::now() + TIMEOUT, without_ready_pod(store));
+    let mut applications = store.snapshot().list::<Application>(&Scope::all("applications.naru.dev"));
+    applications.retain(|application| {
+        let has_served = application.status.as_ref().is_some_and(|status| status.version.is_some());
+        has_served && !application.spec.stopped && application.metadata.deletion_timestamp.is_none()
+    });
+    for application in applications {
+        let (namespace, name) = (application.namespace(), application.name());
+        let serves = async {
+            while starting.contains(&ApplicationName { namespace: namespace.into(), name: name.into() }) {
+                sleep(POLL_INTERVAL).await;
+                starting = without_ready_pod(store);
+            }
+            application.spec.expose.unwrap_or_default() != Exposure::Public
+                || gateway::confirm_route(client, namespace, name).await.is_ok()
+        };
+        if timeout_at(deadline, serves).await != Ok(true) {
+            return Some(format!("not all applications serve yet, such as {namespace}/{name}: see `naru status -A`"));
+        }
+    }
+    None
+}
+
+/// The applications that should have pods, and have no ready one.
+fn without_ready_pod(store: &Store) -> BTreeSet<ApplicationName> {
+    let view = store.snapshot();
+    let deployments = view.list::<Deployment>(&Scope::all("deployments.apps"));
+    let awake = deployments.iter().filter(|deployment| deployment.spec.replicas != Some(0));
+    let mut names: BTreeSet<_> = awake.filter_map(|deployment| ApplicationName::of(&deployment.metadata)).collect();
+    for pod in view.list::<Pod>(&Scope::all("pods")) {
+        if let Some(name) = ApplicationName::of(&pod.metadata).filter(|_| is_ready(&pod)) {
+            names.remove(&name);
+        }
+    }
+    names
+}

@@ -25,7 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// # Errors
 /// The route does not exist or is not accepted, or another route gets the requests for one of its hosts. Also if the
 /// gateways do not confirm it in time.
-pub async fn confirm_route(client: &kube::Client, namespace: &str, route: &str) -> anyhow::Result<Vec<ClosedPort>> {
+pub async fn confirm_route(
+    client: &kube::Client,
+    namespace: &str,
+    route: &str,
+) -> anyhow::Result<Vec<ClosedPort>> {
     let (key, deadline) = (ObjectKey::new(namespace, route), Instant::now() + CONFIRM_TIMEOUT);
     let mut refused_at = None;
     loop {
@@ -45,7 +49,9 @@ pub async fn confirm_route(client: &kube::Client, namespace: &str, route: &str) 
         };
         if is_final || Instant::now() >= deadline {
             let reason = output::printable(&reason, &[]);
-            bail!("the change is stored, but not all gateways have confirmed the route {route}, so requests may fail: {reason}");
+            bail!(
+                "the change is stored, but not all gateways have confirmed the route {route}, so requests may fail: {reason}"
+            );
         }
         refused_at = None;
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -59,7 +65,9 @@ pub fn reachable_url(url: String, closed: &[ClosedPort]) -> String {
         Some(("https", _)) => 443,
         _ => 80,
     };
-    let Some(ClosedPort { node_port, .. }) = closed.iter().find(|closed| closed.port == port) else { return url };
+    let Some(ClosedPort { node_port, .. }) = closed.iter().find(|closed| closed.port == port) else {
+        return url;
+    };
     eprintln!(
         "naru: warning: another program has port {port} of a host, or --no-host-ingress leaves it alone: {} works there only \
          through a proxy to port {node_port}",

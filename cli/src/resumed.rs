@@ -33,7 +33,9 @@ pub async fn wait_for_applications(store: &Store, client: &kube::Client) -> Opti
                 || gateway::confirm_route(client, namespace, name).await.is_ok()
         };
         if timeout_at(deadline, serves).await != Ok(true) {
-            return Some(format!("not all applications serve yet, such as {namespace}/{name}: see `naru status -A`"));
+            return Some(format!(
+                "not all applications serve yet, such as {namespace}/{name}: see `naru status -A`"
+            ));
         }
     }
     None
@@ -44,7 +46,8 @@ fn without_ready_pod(store: &Store) -> BTreeSet<ApplicationName> {
     let view = store.snapshot();
     let deployments = view.list::<Deployment>(&Scope::all("deployments.apps"));
     let awake = deployments.iter().filter(|deployment| deployment.spec.replicas != Some(0));
-    let mut names: BTreeSet<_> = awake.filter_map(|deployment| ApplicationName::of(&deployment.metadata)).collect();
+    let mut names: BTreeSet<_> =
+        awake.filter_map(|deployment| ApplicationName::of(&deployment.metadata)).collect();
     for pod in view.list::<Pod>(&Scope::all("pods")) {
         if let Some(name) = ApplicationName::of(&pod.metadata).filter(|_| is_ready(&pod)) {
             names.remove(&name);

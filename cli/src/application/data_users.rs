@@ -32,7 +32,9 @@ struct WorkloadOption {
 impl DataUsers {
     pub async fn read(api: &ApplicationApi) -> anyhow::Result<Self> {
         let mut users = Self(Vec::new());
-        for other in list::<Application>(api).await?.iter().filter(|other| other.name() != api.application.name) {
+        for other in
+            list::<Application>(api).await?.iter().filter(|other| other.name() != api.application.name)
+        {
             for store in other.spec.version.key_value_stores.values() {
                 users.add(other, STORES, store);
             }
@@ -68,7 +70,8 @@ impl DataUsers {
         for object in list::<K>(api).await? {
             let metadata = object.metadata();
             let is_own = ApplicationName::of(metadata).as_ref() == Some(&api.application)
-                || metadata.labels.as_ref().and_then(task::application_in) == Some(api.application.name.as_str());
+                || metadata.labels.as_ref().and_then(task::application_in)
+                    == Some(api.application.name.as_str());
             if is_own || metadata.deletion_timestamp.is_some() {
                 continue;
             }

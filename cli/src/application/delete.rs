@@ -182,7 +182,9 @@ async fn check_unshared(api: &ApplicationApi) -> anyhow::Result<()> {
     let (users, name) = (DataUsers::read(api).await?, &api.application.name);
     for (option, data) in [("sqlite", "databases"), ("blobs", "blobs")] {
         if let Some(user) = users.of_owner(option, name) {
-            bail!("the {user} uses the {data} of {name}, so nothing was deleted: leave out --data, or delete that first");
+            bail!(
+                "the {user} uses the {data} of {name}, so nothing was deleted: leave out --data, or delete that first"
+            );
         }
     }
     Ok(())

@@ -33,7 +33,9 @@ use super::{
 use crate::{
     args::{DeployArgs, ManifestFormat},
     cluster::{self, Cluster, NotRunning},
-    environment, image, key_value::list_stores, output, signals,
+    environment, image,
+    key_value::list_stores,
+    output, signals,
 };
 
 const CONFLICT: Option<u16> = Some(409);

@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
-use naru_application::{Application, ProgramKind, VersionRecord, conditions::SECRETS_FAILED, names::PROJECT};
 use kube::api::ListParams;
+use naru_application::{Application, ProgramKind, VersionRecord, conditions::SECRETS_FAILED, names::PROJECT};
 use naru_model::Object as _;
-use naru_project::{EnvironmentArgs, NATS_URL, check_variables_are_read, claim_secrets, default_application_name, recorded};
+use naru_project::{
+    EnvironmentArgs, NATS_URL, check_variables_are_read, claim_secrets, default_application_name, recorded,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -15,7 +17,11 @@ use super::{
     progress::{self, Goal},
     rollout, secret_input,
 };
-use crate::{args::{SecretCommand, TargetArgs}, output, retry::retry};
+use crate::{
+    args::{SecretCommand, TargetArgs},
+    output,
+    retry::retry,
+};
 
 pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
     match command {
@@ -57,7 +63,10 @@ async fn check_is_upcoming(api: &ApplicationApi, target: &TargetArgs) -> anyhow:
     let (applications, all) = (api.namespaced::<Application>(), ListParams::default());
     let others = retry(|| applications.list(&all)).await.context("cannot list the applications")?;
     if let Some(other) = others.iter().find(|other| recorded(other, PROJECT).contains(name)) {
-        bail!("this project is deployed as {0}: give `--app {0}`, or `--app {name}` for a new application", other.name());
+        bail!(
+            "this project is deployed as {0}: give `--app {0}`, or `--app {name}` for a new application",
+            other.name()
+        );
     }
     Ok(())
 }

@@ -25,13 +25,15 @@ use tokio::time::Instant;
 use tokio_util::{io::ReaderStream, sync::CancellationToken};
 
 use super::{api::ApplicationApi, retry::is_transient, rollout};
-use crate::{failover::{Servers, members}, retry::ATTEMPT_TIMEOUT,
+use crate::{
     args::{TargetArgs, VolumeCommand, VolumeImportArgs},
     cluster::{self, Cluster},
     environment, export,
     failover::Payload,
+    failover::{Servers, members},
     output,
     progress::{Counted, human_size, shown},
+    retry::ATTEMPT_TIMEOUT,
     signals,
 };
 
@@ -90,10 +92,13 @@ pub async fn check_schedule(cluster: &Cluster, application: &ApplicationName) ->
 
 /// `None` if the server does not say. One without a schedule refuses a request for a backup that is older than any.
 async fn has_schedule(client: &kube::Client, application: &ApplicationName) -> Option<bool> {
-    let request = Request::post(path(application, "export", "backup=0001-01-01T00:00:00Z")).body(Vec::new()).ok()?;
+    let request =
+        Request::post(path(application, "export", "backup=0001-01-01T00:00:00Z")).body(Vec::new()).ok()?;
     match tokio::time::timeout(ATTEMPT_TIMEOUT, client.request_stream(request)).await.ok()? {
         Ok(_) => Some(true),
-        Err(kube::Error::Api(status)) if status.code == StatusCode::PRECONDITION_FAILED.as_u16() => Some(false),
+        Err(kube::Error::Api(status)) if status.code == StatusCode::PRECONDITION_FAILED.as_u16() => {
+            Some(false)
+        }
         Err(_) => None,
     }
 }

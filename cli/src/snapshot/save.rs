@@ -41,7 +41,12 @@ pub async fn save(
         loop {
             let read = content.read(&mut piece).await;
             match read.context("the transfer broke off; try again, or see the server's log")? {
-                0 => return anyhow::Ok(tokio::join!(missing_images(&cluster.client), with_outside_stores(&cluster.client))),
+                0 => {
+                    return anyhow::Ok(tokio::join!(
+                        missing_images(&cluster.client),
+                        with_outside_stores(&cluster.client)
+                    ));
+                }
                 len => {
                     draft.write_all(&piece[..len]).with_context(unwritable)?;
                     progress.add(len as u64);
@@ -51,7 +56,8 @@ pub async fn save(
     };
     let what = format!("saving {}", file.display());
     let received = shutdown.run_until_cancelled(shown(&what, &progress, receiving)).await;
-    let (missing, outside) = received.unwrap_or_else(|| bail!("interrupted")).context("cannot save a snapshot")?;
+    let (missing, outside) =
+        received.unwrap_or_else(|| bail!("interrupted")).context("cannot save a snapshot")?;
     let source = Arc::new(SnapshotSource::file(draft.path(), None)?);
     let summary = verify(&source, shutdown).await.context("cannot save a snapshot")?;
     durable::rename(draft.path(), file, Flush::ToDisk).with_context(unwritable)?;
@@ -92,7 +98,8 @@ async fn with_outside_stores(client: &kube::Client) -> Vec<ApplicationName> {
     let owner = |secret: Secret| {
         let config = String::from_utf8_lossy(&secret.data.as_ref()?.get(RUNTIME_CONFIG_KEY)?.0);
         let owner = ApplicationName::of(&secret.metadata)?;
-        (secret.metadata.name == Some(owner.secrets()) && naru_project::names_outside_stores(&config)).then_some(owner)
+        (secret.metadata.name == Some(owner.secrets()) && naru_project::names_outside_stores(&config))
+            .then_some(owner)
     };
     secrets.into_iter().flatten().filter_map(owner).collect()
 }

@@ -6,8 +6,14 @@ use naru_model::duration::human;
 
 /// The reason of the event for a file that a container has written outside its volumes.
 pub const FILES_NOT_KEPT: &str = "FilesNotKept";
-const REASONS: [&str; 6] =
-    ["BrokerUnavailable", "DatabaseLimitExceeded", "DatabaseUnavailable", "EgressDenied", FILES_NOT_KEPT, "MessageDropped"];
+const REASONS: [&str; 6] = [
+    "BrokerUnavailable",
+    "DatabaseLimitExceeded",
+    "DatabaseUnavailable",
+    "EgressDenied",
+    FILES_NOT_KEPT,
+    "MessageDropped",
+];
 /// Nodes repeat the event of a lasting failure every five minutes.
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
 

@@ -17,8 +17,19 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// `naru status` shows a warning for twice as long.
 const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 const SYSTEM_DIRS: [&str; 4] = ["etc", "run", "var/lock", "var/run"];
-const SCRATCH_DIRS: [&str; 11] =
-    [".cache", ".config", ".next", ".npm", "__pycache__", "cache", "log", "logs", "node_modules", "temp", "tmp"];
+const SCRATCH_DIRS: [&str; 11] = [
+    ".cache",
+    ".config",
+    ".next",
+    ".npm",
+    "__pycache__",
+    "cache",
+    "log",
+    "logs",
+    "node_modules",
+    "temp",
+    "tmp",
+];
 const SCRATCH_SUFFIXES: [&str; 6] = [".lock", ".log", ".pid", ".pyc", ".tmp", "_history"];
 
 pub async fn run(pods: &Pods, warnings: &Warnings) -> Infallible {

@@ -15,9 +15,9 @@ pub mod project_quota;
 mod search; // Finds a file in a directory that a container writes.
 
 pub use disk_usage::DiskUsage;
-pub use search::find_file;
 pub use mounts::{is_mount_point, mount_memory, refuse_mount_point, unmount_below};
 pub use ownership::{give_to_group, is_given_to_group};
+pub use search::find_file;
 
 /// The extended attribute of directories that a layer's archive only implies by the paths of its files, and of the root
 /// of such a layer. They have the owner and mode that lower layers give them, which differ from image to image.

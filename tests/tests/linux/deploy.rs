@@ -178,7 +178,10 @@ async fn a_server_gets_a_working_url_and_a_warning_for_its_files_and_serves_afte
     let deploy = |settings: &str| {
         let script = "trap exit TERM; mkdir -p /www/notes; printf text | tee /tmp/a /a.log >/www/notes/first; \
                       httpd -f -p 8080 -h /www & wait";
-        let file = format!("name = 'web'\nimage = '{}'\nargs = ['sh', '-c', '{script}']\n{settings}", image("busybox"));
+        let file = format!(
+            "name = 'web'\nimage = '{}'\nargs = ['sh', '-c', '{script}']\n{settings}",
+            image("busybox")
+        );
         fs::write(dir.join("naru.toml"), file).unwrap();
         linux.naru(&["deploy", dir.to_str().unwrap()])
     };

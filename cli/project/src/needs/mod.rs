@@ -26,7 +26,10 @@ use anyhow::{bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_application::{
     Application, ApplicationSpec, HOST_VARIABLE,
-    names::{ALLOW_MISSING, ApplicationName, BOUND_STORES, ENVIRONMENT, FILE_KEYS, PROCESS, PROJECT, RUNTIME_CONFIG_KEY, UNREAD_VARIABLES},
+    names::{
+        ALLOW_MISSING, ApplicationName, BOUND_STORES, ENVIRONMENT, FILE_KEYS, PROCESS, PROJECT,
+        RUNTIME_CONFIG_KEY, UNREAD_VARIABLES,
+    },
 };
 use naru_oci_fallback::content_digest;
 use serde_json::json;
@@ -86,7 +89,8 @@ pub struct Existing {
 
 impl Needs {
     /// The annotations in which a deployment leaves lists for later commands.
-    pub const ANNOTATIONS: [&str; 7] = [FILE_KEYS, ALLOW_MISSING, PROCESS, ENVIRONMENT, PROJECT, BOUND_STORES, UNREAD_VARIABLES];
+    pub const ANNOTATIONS: [&str; 7] =
+        [FILE_KEYS, ALLOW_MISSING, PROCESS, ENVIRONMENT, PROJECT, BOUND_STORES, UNREAD_VARIABLES];
 
     /// The needs under `naru dev` and `naru run`. Reads the files that the settings name.
     pub fn of_session(

@@ -28,7 +28,8 @@ pub fn check_variables_are_read<'a>(
 ) -> anyhow::Result<()> {
     let (name, unread) = (application.name(), recorded(application, UNREAD_VARIABLES));
     // After a rollback, the record is about another image.
-    let is_unread = |variable: &str| unread.contains(&format!("{} {variable}", application.spec.version.image));
+    let is_unread =
+        |variable: &str| unread.contains(&format!("{} {variable}", application.spec.version.image));
     for variable in variables {
         ensure!(
             !is_unread(ALL_VARIABLES),
@@ -68,7 +69,9 @@ pub(super) fn bound_stores(
     let before = target.recorded(BOUND_STORES);
     let Some(existing) = target.existing.filter(|_| inputs.is_project) else { return Ok(before) };
     let (labels, named) = (&inputs.bindings.key_value_labels, &version.key_value_stores);
-    let store = |label: &String| named.get(label).cloned().unwrap_or_else(|| store_of_label(&target.name.name, label));
+    let store = |label: &String| {
+        named.get(label).cloned().unwrap_or_else(|| store_of_label(&target.name.name, label))
+    };
     let bound: BTreeSet<_> = labels.iter().map(store).collect();
     let dropped = before.difference(&bound).find(|store| existing.stores.contains(*store));
     let added = labels.iter().find(|label| !named.contains_key(*label) && !before.contains(&store(label)));

@@ -3,7 +3,10 @@
 use std::{future::ready, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use k8s_openapi::api::{core::v1::{Node, Service}, networking::v1::IngressClass};
+use k8s_openapi::api::{
+    core::v1::{Node, Service},
+    networking::v1::IngressClass,
+};
 use naru_model::{Object as _, pod::is_node_ready};
 use naru_routing::{
     GATEWAY_GROUP, HttpRoute, INGRESS_SERVICE, ObjectKey, default_gateway,
@@ -76,7 +79,9 @@ fn query(view: &Snapshot, key: ObjectKey) -> Result<RouteQuery, RouteState> {
     let has_own_certificate = route.metadata.annotations.get(TLS).is_some_and(|source| source != "acme");
     let ingresses = (has_own_certificate || Entrance::of(&classes).is_public()).then_some(INGRESS_SERVICE);
     // With several hosts, a node opens a gateway's own ports only once the Service has addresses.
-    for (namespace, name) in [(default_gateway::NAMESPACE, default_gateway::SERVICE)].into_iter().chain(ingresses) {
+    for (namespace, name) in
+        [(default_gateway::NAMESPACE, default_gateway::SERVICE)].into_iter().chain(ingresses)
+    {
         let service = view.get(&Key::new("services", namespace, name));
         if service
             .and_then(|entry| entry.typed::<Service>().ok())

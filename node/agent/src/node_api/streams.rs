@@ -115,7 +115,13 @@ pub async fn remote_command(
     let stdin = options.stdin;
     let start = match action {
         "exec" if command.is_empty() => return Err(bad_request("you must specify a command to run\n")),
-        "exec" => stream_request::Request::Exec(ExecStart { container_id, command, stdin, terminal: tty, kill_on_disconnect: false }),
+        "exec" => stream_request::Request::Exec(ExecStart {
+            container_id,
+            command,
+            stdin,
+            terminal: tty,
+            kill_on_disconnect: false,
+        }),
         _ => stream_request::Request::Attach(AttachStart { container_id, stdin }),
     };
     let upgrade = Upgrade::for_program(request)?;

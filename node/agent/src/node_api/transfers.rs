@@ -179,8 +179,12 @@ async fn dump(
     let running =
         report.as_ref().and_then(|report| report.observed.latest(CONTAINER)).filter(|it| it.is_running());
     let container_id = running.ok_or_else(|| io::Error::other("the container does not run"))?.id.clone();
-    let start =
-        stream_request::Request::Exec(ExecStart { container_id, command, kill_on_disconnect: true, ..ExecStart::default() });
+    let start = stream_request::Request::Exec(ExecStart {
+        container_id,
+        command,
+        kill_on_disconnect: true,
+        ..ExecStart::default()
+    });
     let (requests, receiver) = mpsc::channel(1);
     requests.try_send(StreamRequest { request: Some(start) }).expect("a new channel has capacity");
     let mut responses = node.runtime.stream(receiver).await.map_err(io::Error::other)?;

@@ -9,7 +9,7 @@ use std::{
 
 use naru_protocol::dataplane::{Service, ServiceKey, UnavailablePort};
 
-use super::{FrontendKey, LOCALHOST, Listen, Protocol, Entry, Settings, Table, parsed, sort_key};
+use super::{Entry, FrontendKey, LOCALHOST, Listen, Protocol, Settings, Table, parsed, sort_key};
 
 /// The addresses on which the Service's ports are published.
 pub(super) fn addresses(service: &Service, settings: &Settings) -> Vec<IpAddr> {

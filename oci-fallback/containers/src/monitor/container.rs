@@ -20,8 +20,8 @@ use rustix::{
     event::{PollFd, PollFlags, poll},
     io::ioctl_fionbio,
     process::{
-        Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, pidfd_open,
-        set_child_subreaper, wait,
+        Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group,
+        pidfd_open, set_child_subreaper, wait,
     },
     termios::{Winsize, tcsetwinsize},
 };

@@ -26,11 +26,8 @@ struct Fixture {
 
 #[tokio::test]
 async fn a_volume_is_copied_whole_and_every_failure_leaves_the_original_in_soak() {
-    let options = Options { nodes: 2, args: vec!["--snapshot-interval=1h".into()], ..Options::default() };
-    let linux = LinuxCluster::start_as(options, |_| ()).await;
-    let db = Fixture { project: linux.build_context(), linux };
+    let db = Fixture::start(2).await;
     let (kubectl, file) = (db.linux.kubectl(), |name| db.project.join(name));
-    fs::write(file("kubeconfig"), db.linux.naru(&["access", "grant", "ada"]).ok()).unwrap();
     db.deploy(r#"dump = "sh -c 'echo half; echo no such table >&2; exit 3'""#);
     db.shell("cd /data; echo one >rows; chown 999:998 rows; chmod 640 rows; ln rows twin; ln -s /etc out");
     let original = db.shell(DESCRIBE);
@@ -97,7 +94,29 @@ async fn a_volume_is_copied_whole_and_every_failure_leaves_the_original_in_soak(
     assert_eq!(db.shell(DESCRIBE), original);
 }
 
+#[tokio::test]
+async fn a_dump_that_is_given_up_leaves_no_process_in_soak() {
+    let db = Fixture::start(1).await;
+    db.deploy(r#"dump = "sh -c 'sleep 7777 & echo $! >/tmp/dump; wait'""#);
+    let pid =
+        eventually("the dump runs", async || db.shell("cat /tmp/dump || true").trim().parse::<u32>()).await;
+    db.linux.kubectl().run(&["annotate", "pvc/db-data", "naru.dev/volume-lock-"]).ok();
+    eventually("its child is killed", async || {
+        let command = db.shell(&format!("test -e /tmp/dump; cat /proc/{pid}/cmdline || true"));
+        if command.is_empty() { Ok(()) } else { Err(command) }
+    })
+    .await;
+}
+
 impl Fixture {
+    async fn start(nodes: u32) -> Self {
+        let options = Options { nodes, args: vec!["--snapshot-interval=1h".into()], ..Options::default() };
+        let linux = LinuxCluster::start_as(options, |_| ()).await;
+        let project = linux.build_context();
+        fs::write(project.join("kubeconfig"), linux.naru(&["access", "grant", "ada"]).ok()).unwrap();
+        Self { linux, project }
+    }
+
     fn command(&self, line: &str) -> Command {
         let mut command = naru_command();
         command.args(line.split(' ')).current_dir(&self.project);

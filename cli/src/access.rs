@@ -1,6 +1,6 @@
 //! `naru access`: kubeconfigs for people and pipelines, each for one namespace.
 //!
-//! A grant is a ServiceAccount and a RoleBinding. Its tokens are stored nowhere, and are valid as long as the account exists.
+//! A grant is a ServiceAccount and a RoleBinding. Its tokens are stored nowhere, and are valid until the account expires or is deleted.
 //! The accounts have a namespace of their own: the role `edit` can get tokens for all accounts of its namespace, so a user
 //! could otherwise take a colleague's before being revoked.
 
@@ -10,10 +10,12 @@ use k8s_openapi::api::{
     core::v1::{Namespace, ServiceAccount},
     rbac::v1::RoleBinding,
 };
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::{
     Api, ResourceExt as _,
-    api::{DeleteParams, ListParams, PostParams},
+    api::{DeleteParams, ListParams, Patch, PatchParams, PostParams},
 };
+use naru_access::auth::revocation::{EXPIRES, has_expired};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -47,13 +49,17 @@ struct ListedGrant {
     /// `None` if the RoleBinding is missing. The user can then log in, and do nothing.
     role: Option<String>,
     since: Option<String>,
+    expires: Option<String>,
+    expired: bool,
 }
 
 pub async fn run(args: AccessArgs) -> anyhow::Result<()> {
     let cluster = cluster::running(args.kubeconfig.as_deref()).await?;
     let namespace = args.namespace.as_deref().unwrap_or(&cluster.config.default_namespace);
     let outcome = match &args.command {
-        AccessCommand::Grant { who, role } => Grant { who, namespace }.create(&cluster, *role).await,
+        AccessCommand::Grant { who, role, expires } => {
+            Grant { who, namespace }.create(&cluster, *role, *expires).await
+        }
         AccessCommand::Ls { output } => list(&cluster.client, args.namespace.as_deref(), *output).await,
         AccessCommand::Revoke { who } => Grant { who, namespace }.revoke(&cluster.client).await,
     };
@@ -88,11 +94,20 @@ impl Grant<'_> {
     }
 
     /// Prints the kubeconfig.
-    async fn create(&self, cluster: &Cluster, role: Option<Role>) -> anyhow::Result<()> {
+    async fn create(
+        &self,
+        cluster: &Cluster,
+        role: Option<Role>,
+        lifetime: Option<SignedDuration>,
+    ) -> anyhow::Result<()> {
         let (Self { who, namespace }, client) = (self, &cluster.client);
         ensure!(
             ![ACCOUNTS, "kube-system"].contains(namespace),
             "access to {namespace} is access to more than one namespace: share an administrator's kubeconfig instead"
+        );
+        ensure!(
+            lifetime.is_none_or(|time| time.as_secs() <= TOKEN_SECONDS),
+            "--expires must be at most 3650d"
         );
         let namespaces = Api::<Namespace>::all(client.clone());
         let Some(owner) = namespaces.get_opt(namespace).await? else {
@@ -102,11 +117,20 @@ impl Grant<'_> {
         create_if_missing(&namespaces, json!({ "metadata": { "name": ACCOUNTS } })).await?;
 
         let accounts = Api::<ServiceAccount>::namespaced(client.clone(), ACCOUNTS);
+        // A new account has another uid, so the kubeconfigs that have expired stay invalid.
+        if accounts
+            .get_opt(&self.account_name())
+            .await?
+            .is_some_and(|old| has_expired(&old, Timestamp::now()))
+        {
+            let deleted = accounts.delete(&self.account_name(), &DeleteParams::default()).await;
+            deleted.context("cannot replace the expired grant")?;
+        }
         let mut metadata = self.metadata(&self.account_name());
         metadata["ownerReferences"] =
             json!([{ "apiVersion": "v1", "kind": "Namespace", "name": namespace, "uid": owner.uid() }]);
         let account = json!({ "metadata": metadata, "automountServiceAccountToken": false });
-        let account = create_if_missing(&accounts, account).await?;
+        let mut account = create_if_missing(&accounts, account).await?;
         ensure!(
             account
                 .owner_references()
@@ -114,6 +138,13 @@ impl Grant<'_> {
                 .any(|reference| Some(&reference.uid) == owner.metadata.uid.as_ref()),
             "{who} has a grant for an earlier namespace {namespace}: run `naru access revoke {who} -n {namespace}` first"
         );
+        if let Some(lifetime) = lifetime {
+            let time = format!("{:.0}", Timestamp::now() + lifetime);
+            let patch = Patch::Merge(json!({ "metadata": { "annotations": { EXPIRES: time } } }));
+            let patched = accounts.patch(&self.account_name(), &PatchParams::default(), &patch).await;
+            account = patched.context("cannot set the expiry")?;
+        }
+        let expiry = account.annotations().get(EXPIRES).map(|time| format!("{time} or ")).unwrap_or_default();
         let role = self.bind(client, role).await?;
 
         let spec =
@@ -125,7 +156,7 @@ impl Grant<'_> {
         let kubeconfig = self.kubeconfig(&entry, &token.context("the cluster has issued no token")?);
         output::say(serde_saphyr::to_string(&kubeconfig)?.trim_end())?;
         eprintln!(
-            "naru: this kubeconfig has the role {role} in {namespace}, at {}, until `naru access revoke {who} -n {namespace}`",
+            "naru: this kubeconfig has the role {role} in {namespace}, at {}, until {expiry}`naru access revoke {who} -n {namespace}`",
             entry["server"].as_str().unwrap_or_default()
         );
         Ok(())
@@ -200,6 +231,8 @@ async fn list(client: &kube::Client, namespace: Option<&str>, format: OutputForm
             who: grant.who.into(),
             role: binding.map(|binding| binding.role_ref.name.clone()),
             since: account.metadata.creation_timestamp.as_ref().map(|time| time.0.to_string()),
+            expires: account.annotations().get(EXPIRES).cloned(),
+            expired: has_expired(account, Timestamp::now()),
         })
     };
     let mut grants: Vec<_> = accounts.iter().filter_map(listed).collect();
@@ -208,9 +241,14 @@ async fn list(client: &kube::Client, namespace: Option<&str>, format: OutputForm
         OutputFormat::Json => output::say(format_args!("{:#}", json!(grants))),
         OutputFormat::Table => {
             let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
-            let row =
-                |grant: ListedGrant| [grant.namespace, grant.who, or_dash(grant.role), or_dash(grant.since)];
-            output::say(output::table(["NAMESPACE", "WHO", "ROLE", "SINCE"], grants.into_iter().map(row)))
+            let row = |grant: ListedGrant| {
+                let expires = if grant.expired { "expired".into() } else { or_dash(grant.expires) };
+                [grant.namespace, grant.who, or_dash(grant.role), or_dash(grant.since), expires]
+            };
+            output::say(output::table(
+                ["NAMESPACE", "WHO", "ROLE", "SINCE", "EXPIRES"],
+                grants.into_iter().map(row),
+            ))
         }
     }
 }

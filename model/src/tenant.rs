@@ -44,6 +44,12 @@ pub fn is_suspended<'a>(labels: impl Into<Option<&'a Labels>>) -> bool {
     is_tenant(labels) && is_true(labels, SUSPENDED)
 }
 
+/// Whether a namespace must serve, run and read nothing: it is that of a tenant that is suspended or being deleted.
+pub fn is_stopped<'a>(labels: impl Into<Option<&'a Labels>>, is_being_deleted: bool) -> bool {
+    let labels = labels.into();
+    is_suspended(labels) || (is_being_deleted && is_tenant(labels))
+}
+
 /// The node labels that a namespace with these annotations requires. Empty if any node will do.
 pub fn node_selector<'a>(annotations: impl Into<Option<&'a Labels>>) -> Result<Labels, NodeSelectorError> {
     parse_node_selector(annotations.into().and_then(|all| all.get(NODE_SELECTOR)).map_or("", String::as_str))

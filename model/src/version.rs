@@ -1,5 +1,7 @@
 //! The version of Kubernetes that `/version` reports, and the versions of Naru itself.
 
+use k8s_openapi::api::core::v1::Node;
+
 /// The minor version of Kubernetes whose API is served.
 pub const MINOR: &str = "37";
 
@@ -22,4 +24,10 @@ pub struct Build {
 /// The version string that Naru reports, such as `v1.37.0+naru0.1.0`.
 pub fn git_version() -> String {
     format!("v1.{MINOR}.0+naru{}", env!("CARGO_PKG_VERSION"))
+}
+
+/// Whether the node runs a kubelet instead of Naru's agent. Only the node itself and administrators can write the version.
+pub fn is_stock_kubelet(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    info.is_some_and(|info| info.kubelet_version.starts_with('v') && !info.kubelet_version.contains("naru"))
 }

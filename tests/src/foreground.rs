@@ -52,6 +52,12 @@ impl Foreground {
         self.prints(" responds on http://").await
     }
 
+    /// Waits until the command exits by itself.
+    pub async fn exits(&mut self) {
+        let exited = async || self.child.try_wait().expect("a status").ok_or_else(|| self.output());
+        eventually_within(DEADLINE, "the command exits", exited).await;
+    }
+
     /// Stops the command like Ctrl-C under a wrapper that forwards the process group's signal, so that it arrives
     /// twice. Returns the exit code.
     pub fn stop(&mut self) -> Option<i32> {

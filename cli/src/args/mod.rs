@@ -119,7 +119,7 @@ pub enum Command {
     Member(MemberArgs),
     /// Manage the tokens with which other hosts join the cluster.
     Token(TokenArgs),
-    /// Create confined namespaces for teams that share the cluster.
+    /// Create, list, suspend and delete confined namespaces for teams that share the cluster.
     Tenant(TenantArgs),
     /// Give people and pipelines access to a namespace, and take it away again.
     Access(AccessArgs),

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use k8s_openapi::jiff::{SignedDuration, Span, SpanRelativeTo};
 use naru_model::validation::names::{dns1123_label, is_dns1123_subdomain};
 
 use super::values::OutputFormat;
@@ -26,6 +27,27 @@ pub enum TenantCommand {
         /// The name of the new namespace.
         #[arg(value_parser = namespace)]
         namespace: String,
+    },
+    /// Stop a tenant's pods, routes and access within seconds. Its data stays.
+    Suspend {
+        /// The tenant's namespace.
+        #[arg(value_parser = namespace)]
+        namespace: String,
+    },
+    /// Give a suspended tenant its access back, and start its applications.
+    Resume {
+        /// The tenant's namespace.
+        #[arg(value_parser = namespace)]
+        namespace: String,
+    },
+    /// Suspend a tenant, and delete it with all its data, whatever its grace periods and finalizers.
+    Delete {
+        /// The tenant's namespace.
+        #[arg(value_parser = namespace)]
+        namespace: String,
+        /// Do not prompt for a confirmation.
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 
@@ -51,6 +73,9 @@ pub enum AccessCommand {
         /// The rights in the namespace [default: those granted before, else edit].
         #[arg(long, value_enum)]
         role: Option<Role>,
+        /// End the grant after this time, such as 8h or 30d [default: as granted before, else never].
+        #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+        expires: Option<SignedDuration>,
     },
     /// List who has been granted access.
     #[command(alias = "list")]
@@ -91,6 +116,14 @@ fn namespace(text: &str) -> Result<String, String> {
     is_valid
         .then(|| text.to_owned())
         .ok_or_else(|| "must be up to 63 lower-case letters, digits and inner '-'".into())
+}
+
+fn lifetime(text: &str) -> Result<SignedDuration, String> {
+    let span = text.parse::<Span>().ok();
+    let duration = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+    duration
+        .filter(|duration| duration.as_secs() > 0)
+        .ok_or_else(|| "must be a duration such as 8h or 30d".into())
 }
 
 fn who(text: &str) -> Result<String, String> {

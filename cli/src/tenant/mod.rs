@@ -1,6 +1,7 @@
 //! `naru tenant`: confined namespaces, as docs/concepts/tenants.md describes.
 
 mod create;
+mod lifecycle;
 
 pub use create::create_if_missing;
 
@@ -13,5 +14,8 @@ pub async fn run(args: TenantArgs) -> anyhow::Result<()> {
     let client = cluster::running(args.kubeconfig.as_deref()).await?.client;
     match args.command {
         TenantCommand::Create { namespace } => create::run(client, namespace).await,
+        TenantCommand::Suspend { namespace } => lifecycle::suspend(&client, &namespace).await,
+        TenantCommand::Resume { namespace } => lifecycle::resume(&client, &namespace).await,
+        TenantCommand::Delete { namespace, yes } => lifecycle::delete(&client, &namespace, yes).await,
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     upstream::{Upstream, unverified_tls},
 };
 use naru_access::{auth::pki::Pki, trust};
-use naru_model::ApiError;
+use naru_model::{ApiError, version::is_stock_kubelet};
 use naru_store::{Key, Store};
 
 const KUBELET_PORT: i32 = 10250;
@@ -132,12 +132,6 @@ where
     let url = format!("https://{}{}", agent.address(), request.uri());
     let response = agent.send(request, shutdown).await;
     response.map_err(|error| ApiError::Internal(format!("Get {url:?}: {error}")))
-}
-
-/// Only the node itself and administrators can write the version.
-fn is_stock_kubelet(node: &Node) -> bool {
-    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-    info.is_some_and(|info| info.kubelet_version.starts_with('v') && !info.kubelet_version.contains("naru"))
 }
 
 /// Address and port of the agent of the Node `object`, which is called `node`.

@@ -42,6 +42,7 @@ mod service_cidrs;
 mod spread;
 mod stateful_set;
 mod storage_migration;
+mod tenants;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -184,6 +185,7 @@ fn controllers(settings: ControllerSettings, client: &ApiClient) -> Vec<Arc<dyn 
         Arc::new(nodes::PodGc),
         Arc::new(garbage::GarbageCollector),
         Arc::new(Typed(namespace::Namespaces::new(settings.other_servers))),
+        Arc::new(tenants::StoppedTenants),
         Arc::new(event_ttl::EventTtl),
         Arc::new(gateway::Gateways::new(settings.default_gateway_port)),
         Arc::new(acme::Acme::default()),

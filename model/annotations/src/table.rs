@@ -190,6 +190,7 @@ pub const SETTINGS: &[Setting] = &[
     own("naru.dev/newest-backup", Field::Annotation, &["PersistentVolumeClaim"], "The time at which the newest scheduled backup began. `--backup latest` fails if that backup is out of reach."),
     own("naru.dev/backup", Field::Annotation, &["PersistentVolumeClaim"], "The time of the newest scheduled backup of an application's volume, and the error of the last attempt."),
     own("access.naru.dev/grant", Field::Label, GRANTS, "Marks the objects of `naru access grant`."),
+    own("access.naru.dev/expires", Field::Annotation, &["ServiceAccount"], "The time from which the account's tokens are rejected. `naru access grant --expires` sets it."),
     own("access.naru.dev/who", Field::Annotation, GRANTS, "The person or pipeline for whom `naru access grant` made the object."),
     own("naru.dev/isolation", Field::Annotation, POD, "A copy of the namespace's label."),
     own("naru.dev/tenant", Field::Annotation, POD, "The pod was created in a tenant's namespace. It is killed once it has left the API, and its image pulls are confined."),

@@ -1,6 +1,6 @@
 //! The handles that nearly every task of an agent needs.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use naru_tasks::Supervisor;
 use tokio::sync::{Notify, watch};
@@ -35,6 +35,8 @@ pub struct NodeContext {
     /// `Some` while the runtime is of another build than the agent.
     pub pending_upgrade: watch::Sender<Option<PendingUpgrade>>,
     pub stale_feeds: StaleFeeds,
+    /// The suspended tenants whose routes the runtime's last table leaves out. `None` if that table has no gateways.
+    pub unrouted_tenants: watch::Sender<Option<BTreeSet<String>>>,
     /// The workers of all pods on this node.
     pub workers: Workers,
 }
@@ -62,6 +64,7 @@ impl NodeContext {
             memory_pressure: watch::Sender::default(),
             pending_upgrade: watch::Sender::default(),
             stale_feeds: StaleFeeds::default(),
+            unrouted_tenants: watch::Sender::new(Some(BTreeSet::new())),
             workers: Workers::default(),
         }
     }

@@ -4,6 +4,7 @@
 //! [`Authorizer`] decides in Kubernetes' order: the group `system:masters` is allowed everything, then come
 //! the rules for nodes (`node`), then the cluster's roles (`rbac`). The first one that allows a request
 //! decides. A configuration file can change the order and add webhooks (`chain`).
+//! In the namespace of a suspended tenant, only rights for the whole cluster count.
 
 mod attributes;
 mod authenticator;
@@ -14,6 +15,7 @@ mod node;
 pub mod pki;
 pub mod rbac;
 mod reviewer; // Webhooks for tokens and access.
+pub mod revocation;
 pub mod signing;
 #[cfg(test)]
 mod testing; // An HTTPS server for tests.
@@ -101,8 +103,26 @@ impl Authorizer {
         self.chain.as_ref().filter(|_| !user.is_own && !user.is_member(MASTERS))
     }
 
+    /// Whether only the cluster-wide rights of `user` count in `namespace`, because its tenant is suspended.
+    pub fn is_suspended_for(&self, user: &User, namespace: &str) -> bool {
+        !namespace.is_empty()
+            && !user.is_privileged()
+            && self
+                .store
+                .as_ref()
+                .is_some_and(|store| revocation::is_tenant_stopped(&store.snapshot(), namespace))
+    }
+
+    /// The request as the authorizers must see it.
+    fn effective<'a>(&self, user: &User, attributes: &Attributes<'a>) -> Attributes<'a> {
+        let namespace =
+            if self.is_suspended_for(user, attributes.namespace) { "" } else { attributes.namespace };
+        Attributes { namespace, ..*attributes }
+    }
+
     /// Whether the request is allowed without calling a webhook. If not, a webhook may still allow it.
     fn allows_at_once(&self, user: &User, attributes: &Attributes<'_>) -> bool {
+        let attributes = &self.effective(user, attributes);
         match self.chain_for(user) {
             None => {
                 user.is_member(MASTERS)
@@ -148,11 +168,21 @@ impl Authorizer {
 
     /// The decision with its reason.
     pub async fn decide(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {
-        match self.chain_for(user) {
-            None => self.decide_by_rules(user, attributes),
+        let effective = self.effective(user, attributes);
+        let decision = match self.chain_for(user) {
+            None => self.decide_by_rules(user, &effective),
             // Boxed, to keep the futures of other requests small.
-            Some(chain) => Box::pin(chain.decide(self, user, attributes)).await,
+            Some(chain) => Box::pin(chain.decide(self, user, &effective)).await,
+        };
+        // Only the tenant's own users learn the reason.
+        if effective.namespace != attributes.namespace
+            && !decision.is_allowed()
+            && self.rbac.is_allowed(user, attributes)
+        {
+            let reason = format!("the tenant {} is suspended", attributes.namespace);
+            return AuthorizationDecision::new(Decision::Deny, reason);
         }
+        decision
     }
 
     fn decide_by_rules(&self, user: &User, attributes: &Attributes<'_>) -> AuthorizationDecision {

@@ -72,6 +72,11 @@ impl User {
         self.groups.iter().any(|own| own == group)
     }
 
+    /// Whether this is the control plane, a node or a member of `system:masters`.
+    pub fn is_privileged(&self) -> bool {
+        self.is_own || self.is_member(MASTERS) || self.node().is_some()
+    }
+
     /// The name of the node, if this user is a node's agent.
     pub fn node(&self) -> Option<&str> {
         let name = self.name.strip_prefix(NODE_PREFIX).filter(|name| !name.is_empty())?;

@@ -58,8 +58,9 @@ pub(super) trait Plugin: Send + Sync {
     }
 }
 
-static PLUGINS: [&dyn Plugin; 15] = [
+static PLUGINS: &[&dyn Plugin] = &[
     &super::annotations::OwnAnnotations,
+    &super::suspension::Suspension,
     &limit_ranger::LimitRanger,
     &mountable_secrets::MountableSecrets,
     &node_taint::TaintNodesByCondition,

@@ -41,6 +41,7 @@ mod rbac;
 mod runtime_class;
 mod service_account;
 mod storage;
+mod suspension;
 mod templates;
 mod tenant_egress;
 pub mod tenant_pods;

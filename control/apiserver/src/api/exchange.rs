@@ -19,6 +19,7 @@ use super::{
     form::{self, Form},
     metrics::RequestKind,
     query::Query,
+    revocation::Revocation,
     seats::RequestSeats,
     state::ServerState,
 };
@@ -40,6 +41,8 @@ pub struct Exchange<'a> {
     pub record: Option<&'a Record>,
     /// Warnings and annotations that the request has produced.
     pub notes: &'a Notes,
+    /// Must guard any task that outlives the response, such as a tunnel.
+    pub revocation: &'a Revocation,
 }
 
 impl<'a> Exchange<'a> {
@@ -86,6 +89,16 @@ impl<'a> Exchange<'a> {
             Some(authority) => authority.as_str(),
             None => self.header(header::HOST),
         }
+    }
+
+    /// Serves an upgraded connection, until the shutdown or until the user loses access.
+    pub fn spawn_upgraded(&self, serve: impl Future<Output = ()> + Send + 'static) {
+        let revocation = self.revocation.clone();
+        self.state.supervisor.spawn_until_shutdown(async move {
+            if let Err(error) = revocation.guard(std::pin::pin!(serve)).await {
+                tracing::debug!(%error, "closed a connection whose user has lost access");
+            }
+        });
     }
 
     pub fn get_only(&self) -> Result<(), ApiError> {

@@ -9,7 +9,6 @@ use http_body_util::Empty;
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use naru_model::ApiError;
-use naru_tasks::Supervisor;
 
 use super::{body::Body, exchange::Exchange};
 use crate::upstream::Upstream;
@@ -37,7 +36,7 @@ pub async fn forward(
     let request = Request::from_parts(head, Empty::<Bytes>::new());
     let response = server.send(request, shutdown).await.map_err(unreachable)?;
     Ok(match response.status() {
-        StatusCode::SWITCHING_PROTOCOLS => tunnel(client, response, &exchange.state.supervisor),
+        StatusCode::SWITCHING_PROTOCOLS => tunnel(client, response, &exchange),
         _ => pass_back(response),
     })
 }
@@ -58,16 +57,16 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
     wants_upgrade && headers.contains_key(header::UPGRADE)
 }
 
-/// Joins two upgraded connections until one of them closes, or the shutdown. Returns the response for the client.
+/// Joins two upgraded connections until one of them closes. Returns the response for the client.
 pub fn tunnel(
     client: OnUpgrade,
     mut upstream_response: Response<Incoming>,
-    supervisor: &Supervisor,
+    exchange: &Exchange<'_>,
 ) -> Response<Body> {
     let mut response = Response::new(Body::Full(None));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = upstream_response.headers().clone();
-    supervisor.spawn_until_shutdown(async move {
+    exchange.spawn_upgraded(async move {
         let joined = async {
             let (client, server) = tokio::try_join!(client, hyper::upgrade::on(&mut upstream_response))?;
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));

@@ -29,6 +29,7 @@ use super::{
     query::Query,
     recording, resources,
     responses::{failure, json_response, text_response},
+    revocation::Revocation,
     seats::RequestSeats,
     snapshot,
     state::ServerState,
@@ -66,19 +67,32 @@ pub async fn handle(
     let audit = state.registry.audit();
     let record = audit.map(|audit| audit.begin(&parts, query.flag("watch"), caller.address));
     let notes = Notes::new(record.is_some());
+    let mut revocation = Revocation::default();
     let handled = {
         // Pinned here, because passing a future by value copies it, and this one is large.
         let handled = pin!(async {
             let (deadline, record) = (deadline?, record.as_ref());
             let handled = pin!(async {
                 // Authentication may call webhooks, so the deadline includes it.
-                let user = identify(&state, &caller.certificate, &parts, record, &notes).await?;
+                let (sender, user) = identify(&state, &caller.certificate, &parts, record, &notes).await?;
+                revocation = Revocation::new(&state.registry, sender, &user, &parts, query.flag("watch"));
                 let (label, encoding, seats) = (&mut label, &mut encoding, &mut seats);
-                let (state, parts, notes) = (&state, &parts, &notes);
-                let exchange =
-                    Exchange { state, user, parts, query, body, label, encoding, seats, record, notes };
+                let (state, parts, notes, revocation) = (&state, &parts, &notes, &revocation);
+                let exchange = Exchange {
+                    state,
+                    user,
+                    parts,
+                    query,
+                    body,
+                    label,
+                    encoding,
+                    seats,
+                    record,
+                    notes,
+                    revocation,
+                };
                 let handled = pin!(route(exchange));
-                handled.await
+                revocation.guard(handled).await?
             });
             match deadline {
                 None => handled.await,
@@ -120,7 +134,11 @@ pub async fn handle(
         Some(accepted) if is_read => compress(accepted, response),
         _ => response,
     };
-    if parts.method == Method::HEAD { without_body(response) } else { response }
+    if parts.method == Method::HEAD {
+        without_body(response)
+    } else {
+        response.map(|body| revocation.guard_body(body))
+    }
 }
 
 /// The response to a HEAD request: only the headers, with the length of the body. In HTTP/2, hyper would also send the
@@ -153,14 +171,14 @@ fn identify_response(parts: &Parts, response: &mut Response<Body>) {
     }
 }
 
-/// Authenticates the request, and applies impersonation.
+/// Authenticates the request, and applies impersonation. Returns the sender, and the user as whom it acts.
 async fn identify(
     state: &ServerState,
     certificate: &ClientCertificate,
     parts: &Parts,
     record: Option<&Record>,
     notes: &Notes,
-) -> Result<Arc<User>, ApiError> {
+) -> Result<(Arc<User>, Arc<User>), ApiError> {
     let store = state.registry.store();
     let user = state.authenticator.authenticate(certificate, parts.uri.path(), &parts.headers, store).await;
     state.authenticator.add_notes(user.as_deref().ok(), certificate, &parts.headers, store, notes);
@@ -175,12 +193,12 @@ async fn identify(
     let authorizer = state.registry.authorizer();
     let Some(impersonated) = impersonation::impersonated(&user, &parts.headers, target, authorizer).await?
     else {
-        return Ok(user);
+        return Ok((user.clone(), user));
     };
     if let Some(record) = record {
         record.impersonated(&impersonated.user, impersonated.constraint);
     }
-    Ok(impersonated.user)
+    Ok((user, impersonated.user))
 }
 
 async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {

@@ -29,7 +29,7 @@ pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Respon
     let container = container(call.name, &spec, exchange.query.text("container"), true)?;
     let Some(node) = spec.node_name.as_deref().filter(|node| !node.is_empty()) else {
         // A pod without a node has no logs.
-        return websocket::carry(exchange.parts, text(Body::Full(None)), Content::Text, &state.supervisor);
+        return websocket::carry(&exchange, text(Body::Full(None)), Content::Text);
     };
     let path = log_path(call, &container, &exchange.query);
     let response = state.nodes.get(state.registry.store(), node, &path, &state.shutdown).await?;
@@ -41,7 +41,7 @@ pub async fn handle(exchange: Exchange<'_>, call: &ApiCall<'_>) -> Result<Respon
         .take_while(|piece| std::future::ready(piece.is_ok()))
         .filter_map(|piece| std::future::ready(piece.ok()))
         .take_until(async move { shutdown.cancelled().await });
-    websocket::carry(exchange.parts, text(Body::stream(pieces)), Content::Text, &state.supervisor)
+    websocket::carry(&exchange, text(Body::stream(pieces)), Content::Text)
 }
 
 fn text(body: Body) -> Response<Body> {

@@ -44,6 +44,7 @@ mod resource_path; // Parses the paths of resources.
 mod resources;
 mod responses;
 mod reviews;
+mod revocation; // Ends the requests of users who have lost access.
 mod seats; // Seats of priority and fairness.
 mod select;
 mod slis; // Metrics of health checks.

@@ -234,7 +234,7 @@ async fn watch_collection(
     let body = watch::watch(&state.registry, &path.served, call, (form, encoding), &exchange.query, shutdown)
         .await?;
     let response = encoded_response(encoding.stream_content_type(), body);
-    websocket::carry(exchange.parts, response, Content::Events(encoding), &state.supervisor)
+    websocket::carry(exchange, response, Content::Events(encoding))
 }
 
 /// Gets, updates or patches the whole object, or a subresource that has the same type.

@@ -77,7 +77,7 @@ pub async fn handle(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(forwarding::rejection(response).await);
     }
-    Ok(forwarding::tunnel(client, response, &state.supervisor))
+    Ok(forwarding::tunnel(client, response, &exchange))
 }
 
 fn negotiation(headers: &HeaderMap) -> HeaderMap {

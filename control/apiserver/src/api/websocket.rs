@@ -10,11 +10,10 @@ use std::{pin::pin, time::Duration};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::{Buf as _, Bytes};
 use futures::{SinkExt as _, StreamExt as _, future, stream};
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::BodyDataStream;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use naru_tasks::Supervisor;
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{
@@ -24,7 +23,7 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{body::Body, body_piece::Piece, encoding::Encoding, forwarding};
+use super::{body::Body, body_piece::Piece, encoding::Encoding, exchange::Exchange, forwarding};
 use naru_model::ApiError;
 
 const BASE64: &str = "base64.binary.k8s.io";
@@ -43,11 +42,11 @@ pub enum Content {
 
 /// Sends a long-running response over a WebSocket if the client requests one, and otherwise unchanged.
 pub fn carry(
-    parts: &Parts,
+    exchange: &Exchange<'_>,
     http_response: Response<Body>,
     content: Content,
-    supervisor: &Supervisor,
 ) -> Result<Response<Body>, ApiError> {
+    let parts = exchange.parts;
     let protocol = parts.headers.get(header::UPGRADE);
     let is_requested = protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let Some(client) = forwarding::upgrade_of(parts).filter(|_| is_requested) else {
@@ -56,7 +55,7 @@ pub fn carry(
     // `passed_on` removes the token that browsers send as a protocol.
     let (protocol, headers) = agree(&forwarding::passed_on(&parts.headers), content)?;
     let format = Format { content, is_base64: protocol == BASE64 };
-    supervisor.spawn_until_shutdown(serve(client, http_response.into_body(), format));
+    exchange.spawn_upgraded(serve(client, http_response.into_body(), format));
     let mut response = Response::new(Body::Full(None));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;

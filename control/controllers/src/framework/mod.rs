@@ -35,7 +35,7 @@ pub use sleepers::{Sleeper, leads_to_pods_of};
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::{api::core::v1::Namespace, jiff::Timestamp};
 use naru_model::{ApiError, Object, PodBrief};
 use naru_store::{Entry, Key};
 
@@ -114,6 +114,8 @@ pub trait Reconciler: Send + Sync + 'static {
 }
 
 /// Makes a [`Controller`] from a [`Reconciler`]. Every change of an object of its kind enqueues that object.
+///
+/// It starts nothing for a suspended tenant. Admission would refuse the pods, and the back-off would outlast the suspension.
 pub struct Typed<R>(pub R);
 
 impl<R: Reconciler> Controller for Typed<R> {
@@ -129,14 +131,25 @@ impl<R: Reconciler> Controller for Typed<R> {
         if change.is::<R::Object>() {
             enqueue(change.entry.key.clone());
         }
+        if change.is::<Namespace>()
+            && change.previous.is_some_and(|old| is_stopped(old))
+            && !is_stopped(change.entry)
+        {
+            let resumed = cache.entries(&resource_of::<R::Object>(), Some(change.entry.key.name()));
+            resumed.for_each(|entry| enqueue(entry.key.clone()));
+        }
         self.0.concerns(change, cache, enqueue);
     }
 
     fn reconcile(&self, key: &Key, view: &ClusterView<'_>) -> Plan {
-        match view.cache.entry(key).and_then(decoded::<R::Object>) {
-            Some(object) => self.0.reconcile(&object, view),
-            None => Plan::nothing(),
+        let Some(object) = view.cache.entry(key).and_then(decoded::<R::Object>) else {
+            return Plan::nothing();
+        };
+        let mut plan = self.0.reconcile(&object, view);
+        if !plan.is_nothing() && stopped_tenant(view.cache, key.namespace()).is_some() {
+            plan.start_nothing();
         }
+        plan
     }
 
     fn pace(&self) -> Duration {
@@ -146,6 +159,15 @@ impl<R: Reconciler> Controller for Typed<R> {
     fn concurrency(&self) -> usize {
         self.0.concurrency()
     }
+}
+
+/// The Namespace of this name, if it is that of a tenant that is suspended or being deleted.
+pub fn stopped_tenant<'a>(cache: &'a Cache, name: &str) -> Option<&'a Arc<Entry>> {
+    cache.entry(&key_of::<Namespace>("", name)).filter(|namespace| is_stopped(namespace))
+}
+
+fn is_stopped(namespace: &Entry) -> bool {
+    naru_model::tenant::is_stopped(&*namespace.meta.labels, namespace.meta.deletion_timestamp.is_some())
 }
 
 /// Decodes the entry's object. Logs an error and returns `None` if that fails.

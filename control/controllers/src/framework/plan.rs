@@ -270,6 +270,18 @@ impl Plan {
         self.again = Some(self.again.map_or(delay, |again| again.min(delay)));
     }
 
+    /// Drops the writes that create Pods or Jobs, and all later stages, which may depend on them.
+    pub(super) fn start_nothing(&mut self) {
+        let starts = |write: &Write| matches!(write.action, Action::Create(Body::Pod(_) | Body::Job(_)));
+        let Some(first) = self.stages.iter().position(|stage| stage.writes.iter().any(starts)) else {
+            return;
+        };
+        self.stages.truncate(first + 1);
+        self.stages[first].writes.retain(|write| !starts(write));
+        self.stages.retain(|stage| !stage.writes.is_empty());
+        self.again = None;
+    }
+
     /// All writes, in order.
     #[cfg(test)]
     pub fn writes(&self) -> impl Iterator<Item = &Write> {

@@ -1,9 +1,10 @@
 //! Judges all applications and queues in the store, one at a time, so that the memory does not grow with their number.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use naru_access::auth::revocation::is_tenant_stopped;
 use naru_application::{
     Application,
     names::{ApplicationName, Track},
@@ -26,7 +27,9 @@ pub fn findings(
         .map(|workload| ((workload.namespace.clone(), workload.name.clone()), workload))
         .collect();
     let mut findings = Findings::default();
-    for entry in snapshot.range(&Scope::all("applications.naru.dev"), None) {
+    // A suspended tenant is down on purpose.
+    let is_active = |entry: &Arc<Entry>| !is_tenant_stopped(snapshot, &entry.meta.namespace);
+    for entry in snapshot.range(&Scope::all("applications.naru.dev"), None).filter(is_active) {
         let name = ApplicationName { namespace: entry.meta.namespace.clone(), name: entry.meta.name.clone() };
         let traffic = [Track::Stable, Track::Canary].into_iter().filter_map(|track| {
             workloads.remove(&(name.namespace.clone(), workload_name("Deployment", &name.name_of(track))))
@@ -42,7 +45,7 @@ pub fn findings(
             ..NamespaceObjects::default()
         }));
     }
-    for entry in snapshot.range(&Scope::all("queues.naru.dev"), None) {
+    for entry in snapshot.range(&Scope::all("queues.naru.dev"), None).filter(is_active) {
         let queues = Vec::from_iter(decode(&entry));
         findings.append(namespace_findings(&NamespaceObjects { queues, ..NamespaceObjects::default() }));
     }

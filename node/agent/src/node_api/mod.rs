@@ -20,6 +20,7 @@ mod probes; // `/metrics/probes`.
 mod server; // Connections.
 mod stats; // `/metrics/resource` and `/stats/summary`.
 mod streams; // `/exec`, `/attach` and `/portForward`.
+mod suspension; // Confirms that a tenant has stopped.
 mod traffic; // Requests to pods, and for sleeping Services.
 mod transfers; // Archives of volumes, and dumps.
 
@@ -116,6 +117,7 @@ impl Context {
             ["traffic"] => traffic::requests(&self.node).await,
             ["telemetry"] => traffic::telemetry(&self.node, streams::query(request)).await,
             ["route"] => traffic::route(&self.node, streams::query(request)).await,
+            ["suspension", namespace] => suspension::remaining(&self.node, namespace).await,
             ["wanted"] => traffic::wanted(&self.node).await,
             ["metrics", "resource"] => stats::resource(self).await,
             ["metrics", "cadvisor"] => cadvisor::serve(self, format).await,

@@ -210,6 +210,10 @@ impl GatewayFeed {
         loop {
             let is_waiting =
                 !self.objects.are_complete() || self.runtime.sender.is_some() && !self.runtime.is_synced;
+            if !is_waiting && self.runtime.sender.is_some() && changes.is_empty() {
+                let stopped = self.objects.has_gateways().then(|| self.objects.stopped_tenants());
+                self.context.unrouted_tenants.send_replace(stopped);
+            }
             overdue_at = is_waiting.then(|| overdue_at.unwrap_or_else(|| Instant::now() + WATCH_TIMEOUT));
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -555,33 +559,49 @@ impl RouteObjects {
             && (!self.has_gateways() || others.iter().all(|is_complete| *is_complete))
     }
 
+    /// The tenants that are suspended or being deleted. Even without pods, their routes could redirect.
+    fn stopped_tenants(&self) -> BTreeSet<String> {
+        let stopped = self.namespaces.objects().iter().filter(|(_, namespace)| {
+            let metadata = &namespace.metadata;
+            naru_model::tenant::is_stopped(metadata.labels.as_ref(), metadata.deletion_timestamp.is_some())
+        });
+        stopped.map(|(key, _)| key.name.clone()).collect()
+    }
+
     fn to_routing(&self) -> Objects {
-        Objects { http_routes: to_vec(&self.http_routes), ..self.with_http_routes(&BTreeSet::new()) }
+        let stopped = self.stopped_tenants();
+        Objects {
+            http_routes: to_vec(&self.http_routes, &stopped),
+            ..self.with_http_routes(&BTreeSet::new())
+        }
     }
 
     /// These HTTPRoutes, and all objects of the other kinds.
     fn with_http_routes(&self, keys: &BTreeSet<ObjectKey>) -> Objects {
-        let known = self.http_routes.objects();
+        let (known, stopped) = (self.http_routes.objects(), self.stopped_tenants());
+        let keys = keys.iter().filter(|key| !stopped.contains(&key.namespace));
         Objects {
-            gateway_classes: to_vec(&self.gateway_classes),
-            gateways: to_vec(&self.gateways),
-            listener_sets: to_vec(&self.listener_sets),
-            http_routes: keys.iter().filter_map(|key| known.get(key).cloned()).collect(),
-            grpc_routes: to_vec(&self.grpc_routes),
-            tls_routes: to_vec(&self.tls_routes),
-            tcp_routes: to_vec(&self.tcp_routes),
-            udp_routes: to_vec(&self.udp_routes),
-            reference_grants: to_vec(&self.reference_grants),
-            backend_tls_policies: to_vec(&self.backend_tls_policies),
-            ingress_classes: to_vec(&self.ingress_classes),
-            ingresses: to_vec(&self.ingresses),
-            namespaces: to_vec(&self.namespaces),
+            gateway_classes: to_vec(&self.gateway_classes, &stopped),
+            gateways: to_vec(&self.gateways, &stopped),
+            listener_sets: to_vec(&self.listener_sets, &stopped),
+            http_routes: keys.filter_map(|key| known.get(key).cloned()).collect(),
+            grpc_routes: to_vec(&self.grpc_routes, &stopped),
+            tls_routes: to_vec(&self.tls_routes, &stopped),
+            tcp_routes: to_vec(&self.tcp_routes, &stopped),
+            udp_routes: to_vec(&self.udp_routes, &stopped),
+            reference_grants: to_vec(&self.reference_grants, &stopped),
+            backend_tls_policies: to_vec(&self.backend_tls_policies, &stopped),
+            ingress_classes: to_vec(&self.ingress_classes, &stopped),
+            ingresses: to_vec(&self.ingresses, &stopped),
+            namespaces: to_vec(&self.namespaces, &stopped),
         }
     }
 }
 
-fn to_vec<T>(list: &Listed<T>) -> Vec<Arc<T>> {
-    list.objects().values().cloned().collect()
+/// The objects outside the `excluded` namespaces.
+fn to_vec<T>(list: &Listed<T>, excluded: &BTreeSet<String>) -> Vec<Arc<T>> {
+    let included = list.objects().iter().filter(|(key, _)| !excluded.contains(&key.namespace));
+    included.map(|(_, object)| object.clone()).collect()
 }
 
 /// The cluster's objects, as the agent watches them.

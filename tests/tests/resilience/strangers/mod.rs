@@ -3,6 +3,7 @@
 //! `NARU_CASE=TEXT` runs only the cases whose names contain the text.
 
 mod fixture;
+mod suspension;
 
 use std::{panic::AssertUnwindSafe, time::Instant};
 
@@ -34,5 +35,6 @@ impl Cases {
 #[tokio::test]
 async fn no_tenant_harms_its_neighbour() {
     let mut cases = Cases { fixture: Fixture::start().await, failed: Vec::new() };
+    cases.run(suspension::an_administrator_can_stop_a_tenant).await;
     assert_eq!(cases.failed, [""; 0]);
 }

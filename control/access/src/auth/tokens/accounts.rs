@@ -23,6 +23,7 @@ use crate::{
     auth::{
         CREDENTIAL_ID, Extra, User, account_user,
         pki::{PkiError, read_file, write_file},
+        revocation,
     },
     notes::Notes,
 };
@@ -326,7 +327,7 @@ impl TokenIssuer {
             return Err("service account token has expired".into());
         }
         let KubernetesClaims { namespace, serviceaccount: account, binding, .. } = claims.kubernetes;
-        check_account(view, &namespace, &account)?;
+        check_account(view, &namespace, &account, now)?;
         let is_gone = |deleted: Option<Timestamp>| {
             deleted.is_some_and(|at| at.as_second() + LEEWAY_SECONDS < now.as_second())
         };
@@ -371,7 +372,7 @@ impl TokenIssuer {
         let claims = token.claims::<LegacyClaims>().filter(|claims| claims.iss == LEGACY_ISSUER);
         let claims = claims.ok_or("the token's claims are not those of a service account")?;
         let account = Reference { name: claims.account, uid: claims.uid };
-        check_account(view, &claims.namespace, &account)?;
+        check_account(view, &claims.namespace, &account, now)?;
         let gone = "service account token has been invalidated";
         let secret = view.get(&Key::new("secrets", &claims.namespace, &claims.secret)).ok_or(gone)?;
         let secret = secret.typed::<Secret>().map_err(|_| gone)?;
@@ -455,12 +456,14 @@ fn annotate(notes: &Notes, name: &str, value: String) {
     notes.annotate(Level::Metadata, format!("authentication.k8s.io/{name}"), value);
 }
 
-fn check_account(view: &Snapshot, namespace: &str, account: &Reference) -> Result<(), String> {
-    let entry = view.get(&Key::new("serviceaccounts", namespace, &account.name));
-    match entry {
-        Some(entry) if entry.meta.uid == account.uid && entry.meta.deletion_timestamp.is_none() => Ok(()),
-        _ => Err(format!("service account {namespace}/{} has been deleted", account.name)),
-    }
+fn check_account(
+    view: &Snapshot,
+    namespace: &str,
+    account: &Reference,
+    now: Timestamp,
+) -> Result<(), String> {
+    revocation::check_account(view, (namespace, &account.name), &account.uid, now)
+        .map_err(|error| format!("service account {namespace}/{} {error}", account.name))
 }
 
 /// Binds a token to `pod`, and to its `node` if it has one.
@@ -546,6 +549,33 @@ mod tests {
         let again = json!({ "metadata": { "name": "default", "namespace": "shop" } });
         fixture.client.create(&object::<ServiceAccount>(again)).await.expect("another of the same name");
         assert_eq!(fixture.authenticate(&token, 1), gone);
+    }
+
+    #[tokio::test]
+    async fn a_token_is_invalid_after_its_service_account_expires_or_its_tenant_is_suspended() {
+        let fixture = Fixture::new().await;
+        let token = fixture.issue(Binding::default());
+        let patch = async |resource: &str, namespace: &str, name: &str, metadata: Value| {
+            let patch = Patch::Merge(json!({ "metadata": metadata }));
+            fixture.client.patch_resource(resource, namespace, name, "", patch).await.expect("patched");
+        };
+        for (time, is_valid_before) in [("soon", false), ("2026-01-01T00:01:00Z", true)] {
+            patch(
+                "serviceaccounts",
+                "shop",
+                "default",
+                json!({ "annotations": { revocation::EXPIRES: time } }),
+            )
+            .await;
+            assert_eq!(fixture.authenticate(&token, 59).is_ok(), is_valid_before);
+            assert_eq!(
+                fixture.authenticate(&token, 60),
+                Err("service account shop/default has expired".into())
+            );
+        }
+        let labels = json!({ "naru.dev/tenant": "true", "naru.dev/suspended": "true" });
+        patch("namespaces", "", "shop", json!({ "labels": labels })).await;
+        assert!(fixture.authenticate(&token, 1).unwrap_err().contains("suspended"));
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use crate::{
     log_dirs::LogDirs,
     pod::{
         Backoff, RETRY_DELAYS,
-        reconcile::{Action, Kill, Plan, Resize},
+        reconcile::{Action, Kill, Plan, Resize, Termination},
         resources::pod_resources,
         restart_all::Reset,
     },
@@ -146,12 +146,16 @@ impl Worker {
     pub(super) async fn kill(&self, kill: &Kill, is_first: bool) -> Result<(), Failed> {
         let started = Instant::now();
         let grace = naru_model::duration::from_seconds(kill.grace_seconds);
+        // The hook and draining would more than double the time that a suspended tenant keeps running.
+        let is_forced = self.pod.is_tenant()
+            && self.pod.is_being_deleted()
+            && self.pod.grace_seconds() <= Termination::FORCED_GRACE_SECONDS;
         if is_first && let Some((container, role)) = self.pod.container(&kill.name) {
             let target = (kill.name.as_str(), role);
             let events = &self.context.node.events;
             events.container(&self.pod.identity, target, EventKind::Normal, "Killing", kill.message.clone());
             let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
-            if let Some(hook) = hook.filter(|_| kill.grace_seconds > 0) {
+            if let Some(hook) = hook.filter(|_| kill.grace_seconds > 0 && !is_forced) {
                 let ip = self.pod_ip();
                 let run = hooks::run(hook, container, &kill.id, &ip, &*self.context.node.runtime);
                 let result = tokio::time::timeout(grace, run).await;
@@ -169,7 +173,7 @@ impl Worker {
         }
         let drains =
             self.memory.termination.as_ref().is_some_and(|termination| termination.drains(&self.pod));
-        if is_first && (self.pod.is_being_deleted() || drains) {
+        if is_first && !is_forced && (self.pod.is_being_deleted() || drains) {
             // The containers have at least half of the grace period.
             let limit = DRAIN_LIMIT.min(grace / 2);
             let _ = tokio::time::timeout(limit, self.context.network.draining.wait(&self.pod.identity)).await;

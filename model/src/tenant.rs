@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::{Namespace, Node};
+
 use crate::validation::names::{label_value, qualified_name};
 
 /// The label that makes a namespace a tenant's, with the value `true`.
@@ -48,6 +50,20 @@ pub fn is_suspended<'a>(labels: impl Into<Option<&'a Labels>>) -> bool {
 pub fn is_stopped<'a>(labels: impl Into<Option<&'a Labels>>, is_being_deleted: bool) -> bool {
     let labels = labels.into();
     is_suspended(labels) || (is_being_deleted && is_tenant(labels))
+}
+
+/// Whether a namespace with these labels enforces the Pod Security Standard `restricted`, as every tenant's does.
+pub fn is_restricted(labels: &Labels) -> bool {
+    is_tenant(labels)
+        || labels.get("pod-security.kubernetes.io/enforce").is_some_and(|level| level == "restricted")
+}
+
+/// Whether the namespace's pods and volumes may be on the node. Only tenants are confined to nodes.
+pub fn may_use_node(namespace: &Namespace, node: &Node) -> bool {
+    let label = |key: &str| node.metadata.labels.as_ref()?.get(key);
+    !is_tenant(&namespace.metadata.labels)
+        || node_selector(&namespace.metadata.annotations)
+            .is_ok_and(|required| required.iter().all(|(key, value)| label(key) == Some(value)))
 }
 
 /// The node labels that a namespace with these annotations requires. Empty if any node will do.

@@ -472,9 +472,7 @@ pub async fn template_context(client: &kube::Client, namespace: &str) -> Templat
     let ranges = Api::<LimitRange>::namespaced(client.clone(), namespace).list(&ListParams::default()).await;
     TemplateContext {
         host: Some("localhost".into()),
-        is_restricted: labels
-            .get("pod-security.kubernetes.io/enforce")
-            .is_some_and(|level| level == "restricted"),
+        is_restricted: naru_model::tenant::is_restricted(&labels),
         limit_ranges: ranges
             .into_iter()
             .flatten()

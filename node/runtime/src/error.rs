@@ -50,6 +50,8 @@ pub(super) enum PodError {
     Load { image: String, message: String },
     #[error("image \"{image}\" is a Linux image, and Linux containers cannot run on this node: {reason}")]
     LinuxUnavailable { image: String, reason: String },
+    #[error("a tenant's pod runs Linux images only if Naru's agent confirms the administrator's permission")]
+    LinuxForbidden,
     #[error("{0}")]
     Invalid(String),
     #[error("cannot write the log {path}: {source}")]
@@ -85,6 +87,7 @@ impl PodError {
             Self::Missing(_) | Self::Invalid(_) | Self::Image(PullError::InvalidName(..)) => {
                 Code::InvalidArgument
             }
+            Self::LinuxForbidden => Code::PermissionDenied,
             Self::Reserved { .. } => Code::AlreadyExists,
             Self::SandboxNotReady(_)
             | Self::NotCreated { .. }

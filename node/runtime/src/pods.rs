@@ -18,7 +18,10 @@ use k8s_cri::v1::{
     LinuxContainerResources, PodSandboxConfig, PodSandboxMetadata,
 };
 use naru_cni::Attachment;
-use naru_model::pod::{OCI_RUNTIMES, RUNTIME_HANDLERS};
+use naru_model::{
+    pod::{OCI_RUNTIMES, RUNTIME_HANDLERS},
+    tenant,
+};
 use naru_network::{Network, PolicyError};
 use naru_oci_fallback::{Image, ImageKind, ImageStore};
 use naru_records::Timestamp;
@@ -611,6 +614,11 @@ impl Pods {
     ) -> Result<Container, PodError> {
         let backend = self.backend(&image)?;
         if matches!(image.kind, ImageKind::Linux(_)) {
+            let is_tenant =
+                sandbox.config.annotations.get(tenant::LABEL).is_some_and(|value| value == "true");
+            if is_tenant && !config.annotations.contains_key(tenant::ALLOW_LINUX) {
+                return Err(PodError::LinuxForbidden);
+            }
             self.open_linux(sandbox).await?;
             self.end_shortcuts(sandbox);
         }

@@ -65,7 +65,7 @@ async fn a_team_goes_through_its_first_week_with_naru_alone() {
     ca.point(HOST, hosts[2].address);
 
     let admin = set_up(&mut hosts, &ca).await;
-    admin.naru("tenant create shop").ok();
+    admin.naru("tenant create shop --allow-linux").ok();
     let alice = User::new(&admin.naru("access grant alice -n shop").ok());
 
     deploy_with_https(&alice, &site);

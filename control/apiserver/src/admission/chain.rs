@@ -71,6 +71,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &super::isolation::Isolation,
     &pod_security::PodSecurity,
     &super::tenant_pods::TenantPods,
+    &super::tenant_profile::TenantProfile,
     &ingress::DefaultIngressClass,
     &ingress::HostOwnership,
     &topology::PodTopologyLabels,

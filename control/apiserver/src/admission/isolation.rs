@@ -1,25 +1,18 @@
 //! Marks the pods of a namespace that has a worker process, is `restricted` or is a tenant's, so that runtimes need not know namespaces.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::Pod;
 use naru_apimachinery::AnyObject;
 use naru_model::{
     ApiError,
     pod::{NAMESPACE_UID, NO_LINK_LOCAL, PROCESS_ISOLATION, TENANT_MARK},
     telemetry::APPLICATION_VERSION,
+    tenant,
 };
 use naru_store::Key;
 
 use super::chain::{Plugin, Write};
-
-/// A label or an annotation, and its value.
-type Mark = (&'static str, &'static str);
-
-/// Labels of namespaces, each with the annotation that their pods get.
-const MARKS: [(Mark, Mark); 3] = [
-    (TENANT_MARK, TENANT_MARK),
-    (PROCESS_ISOLATION, PROCESS_ISOLATION),
-    (("pod-security.kubernetes.io/enforce", "restricted"), NO_LINK_LOCAL),
-];
 
 pub(super) struct Isolation;
 
@@ -27,38 +20,48 @@ impl Plugin for Isolation {
     /// Also on updates: a pod without the annotation would lose its isolation at its next restart.
     fn mutate(&self, write: &Write<'_>, object: &mut dyn AnyObject) -> Result<(), ApiError> {
         let Some(pod) = object.get_mut::<Pod>() else { return Ok(()) };
-        for (key, value) in missing(write, pod) {
-            pod.metadata.annotations.get_or_insert_default().insert(key.into(), value);
+        for (key, value) in corrections(write, pod) {
+            let annotations = pod.metadata.annotations.get_or_insert_default();
+            match value {
+                Some(value) => annotations.insert(key.into(), value),
+                None => annotations.remove(key),
+            };
         }
         Ok(())
     }
 
     /// Mutating webhooks run after this plugin.
     fn validate(&self, write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ApiError> {
-        if let Some((key, _)) = object.get::<Pod>().and_then(|pod| missing(write, pod).pop()) {
-            let message = format!("the pods of this namespace must keep the annotation {key}");
+        if let Some((key, _)) = object.get::<Pod>().and_then(|pod| corrections(write, pod).pop()) {
+            let message = format!("the pods of this namespace must keep the annotation {key} as it is");
             return Err(write.refuse(object, message));
         }
         Ok(())
     }
 }
 
-/// The annotations that the pod lacks, although its namespace has their labels.
-fn missing(write: &Write<'_>, pod: &Pod) -> Vec<(&'static str, String)> {
+/// The annotations that the pod lacks, and with `None` those that it must not have.
+fn corrections(write: &Write<'_>, pod: &Pod) -> Vec<(&'static str, Option<String>)> {
     let Some(namespace) = write.view.get(&Key::new("namespaces", "", write.call.namespace)) else {
         return Vec::new();
     };
-    let has_label = |(key, value): Mark| namespace.meta.labels.get(key).is_some_and(|found| found == value);
-    let has_annotation = |(key, value): (&str, &str)| {
-        pod.metadata.annotations.as_ref().and_then(|all| all.get(key)).is_some_and(|found| found == value)
-    };
-    let mut wanted: Vec<(&'static str, &str)> =
-        MARKS.into_iter().filter(|(label, _)| has_label(*label)).map(|(_, annotation)| annotation).collect();
-    let has_version =
-        pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(APPLICATION_VERSION));
-    if has_version || has_label(PROCESS_ISOLATION) || has_annotation(PROCESS_ISOLATION) {
-        wanted.push((NAMESPACE_UID, &namespace.meta.uid));
-    }
-    wanted.retain(|annotation| !has_annotation(*annotation));
-    wanted.into_iter().map(|(key, value)| (key, value.to_owned())).collect()
+    let (labels, annotations) = (&*namespace.meta.labels, pod.metadata.annotations.as_ref());
+    // Nodes take this mark as proof that the pod has passed the tenant profile, so it never changes.
+    let is_tenant = has(write.old.map_or(Some(labels), |old| old.meta().annotations.as_ref()), TENANT_MARK);
+    let is_isolated = is_tenant || has(Some(labels), PROCESS_ISOLATION);
+    let has_version = annotations.is_some_and(|all| all.contains_key(APPLICATION_VERSION));
+    let needs_uid = has_version || is_isolated || has(annotations, PROCESS_ISOLATION);
+    let marks: [(bool, (&'static str, &str)); 4] = [
+        (is_tenant, TENANT_MARK),
+        (is_isolated, PROCESS_ISOLATION),
+        (tenant::is_restricted(labels), NO_LINK_LOCAL),
+        (needs_uid, (NAMESPACE_UID, &*namespace.meta.uid)),
+    ];
+    let missing = marks.into_iter().filter(|(is_needed, mark)| *is_needed && !has(annotations, *mark));
+    let forged = (!is_tenant && has(annotations, TENANT_MARK)).then_some((TENANT_MARK.0, None));
+    missing.map(|(_, (key, value))| (key, Some(value.to_owned()))).chain(forged).collect()
+}
+
+fn has(map: Option<&BTreeMap<String, String>>, (key, value): (&str, &str)) -> bool {
+    map.and_then(|all| all.get(key)).is_some_and(|found| found == value)
 }

@@ -45,6 +45,7 @@ mod suspension;
 mod templates;
 mod tenant_egress;
 pub mod tenant_pods;
+mod tenant_profile;
 #[cfg(test)]
 mod tests;
 pub mod topology;
@@ -179,10 +180,9 @@ impl Admission {
             service_account::admit(store, call, pod).await?;
             pods::admit_create(store, &self.default_class, call, pod)?;
         }
-        chain::mutate(
-            &Write { call, subresource: Subresource::Whole, view: &store.snapshot(), old: None },
-            object,
-        )
+        let write = Write { call, subresource: Subresource::Whole, view: &store.snapshot(), old: None };
+        tenant_profile::admit(&self.authorizer, &write, object)?;
+        chain::mutate(&write, object)
     }
 
     fn admit_update(
@@ -208,7 +208,9 @@ impl Admission {
                 priority::keep(pod, old.get::<Pod>());
             }
         }
-        chain::mutate(&Write { call, subresource, view: &store.snapshot(), old: Some(old) }, new)
+        let write = Write { call, subresource, view: &store.snapshot(), old: Some(old) };
+        tenant_profile::admit(&self.authorizer, &write, new)?;
+        chain::mutate(&write, new)
     }
 
     /// Runs validating admission on the final object, after field validation.

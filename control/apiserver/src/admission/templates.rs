@@ -12,6 +12,7 @@ use naru_application::{
     Application, TemplateContext,
     names::{ApplicationName, Track},
 };
+use naru_model::tenant;
 use naru_store::{Key, Snapshot};
 
 /// The object's pod template, with the path at which users write it. That of an Application is rendered.
@@ -37,13 +38,9 @@ pub(super) fn of<'a>(
 
 /// The controller gives the pods of a `restricted` namespace the security context that they need.
 fn context(view: &Snapshot, namespace: &str) -> TemplateContext {
-    let is_restricted = view.get(&Key::new("namespaces", "", namespace)).is_some_and(|namespace| {
-        namespace
-            .meta
-            .labels
-            .get("pod-security.kubernetes.io/enforce")
-            .is_some_and(|level| level == "restricted")
-    });
+    let is_restricted = view
+        .get(&Key::new("namespaces", "", namespace))
+        .is_some_and(|namespace| tenant::is_restricted(&namespace.meta.labels));
     TemplateContext { is_restricted, ..TemplateContext::default() }
 }
 

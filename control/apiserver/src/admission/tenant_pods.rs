@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, ResourceRequirements};
 use naru_apimachinery::AnyObject;
 use naru_model::{ApiError, pod, quantity::Quantity};
 use naru_store::Snapshot;
+use naru_tenant_profile::MAX_GRACE_SECONDS;
 
 use super::{
     chain::{Plugin, Write},
@@ -13,8 +14,6 @@ use super::{
 };
 use crate::registry::ApiCall;
 
-/// The longest grace period of a tenant's pod.
-const MAX_GRACE_SECONDS: i64 = 300;
 /// The resources for which each container needs a limit.
 const LIMITED: [&str; 2] = ["cpu", "memory"];
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{
     apps::v1::Deployment,
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Taint},
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Taint},
     storage::v1::StorageClass,
 };
 use naru_application::{
@@ -12,7 +12,7 @@ use naru_application::{
     conditions::{PROGRESSING, READY, STOPPED},
     names::ApplicationName,
 };
-use naru_model::{Object, node_affinity, node_volumes, pod, sleep::IDLE_TIMEOUT, storage, taint};
+use naru_model::{Object, node_affinity, node_volumes, pod, sleep::IDLE_TIMEOUT, storage, taint, tenant};
 use naru_store::{Entry, Key, Scope, Snapshot};
 
 use super::error::VolumeError;
@@ -103,7 +103,10 @@ impl VolumeObjects {
             taint.effect == "PreferNoSchedule"
                 || pod.tolerations.iter().flatten().any(|toleration| taint::tolerates(toleration, taint))
         };
-        if !pod::is_node_ready(&node) {
+        let namespace = get::<Namespace>(&self.view, "namespaces", "", &self.name.namespace);
+        if namespace.is_some_and(|namespace| !tenant::may_use_node(&namespace, &node)) {
+            unfit("is not one of this tenant's nodes")
+        } else if !pod::is_node_ready(&node) {
             unfit("is not ready")
         } else if spec.unschedulable == Some(true) || !spec.taints.iter().flatten().all(is_tolerated) {
             unfit("takes no new pods: it is cordoned or tainted")

@@ -10,13 +10,11 @@ use k8s_openapi::api::{
     networking::v1::IngressClass,
 };
 use naru_application::{Application, names::ApplicationName, queue::Queue, task};
+use naru_model::tenant;
 use naru_routing::{Gateway, HttpRoute, default_gateway, entrance};
 use naru_store::{Entry, Key};
 
-use super::{
-    inputs::ENFORCED_STANDARD,
-    route::{GATEWAYS, ROUTES},
-};
+use super::route::{GATEWAYS, ROUTES};
 use crate::{
     acme,
     framework::{Cache, Change, decoded, key_of, resource_of},
@@ -103,7 +101,7 @@ fn affected_namespace<'a>(change: &Change<'a>) -> Option<&'a str> {
         change.is_deleted || change.previous.is_none_or(|previous| read(previous) != read(change.entry))
     };
     if change.is::<Namespace>() {
-        return differs(|namespace| namespace.meta.labels.get(ENFORCED_STANDARD).cloned())
+        return differs(|namespace| Some(tenant::is_restricted(&namespace.meta.labels).to_string()))
             .then_some(key.name());
     }
     let is_default_gateway = key.resource() == GATEWAYS

@@ -21,15 +21,13 @@ use naru_application::{
 use naru_model::{
     ApiError, Object,
     owner::{controller_reference, is_controlled_by},
+    tenant,
 };
 use naru_routing::entrance::Entrance;
 use naru_store::{Entry, Key};
 
 use super::{history::Target, rollout::shortened, secret_set::SecretSet};
 use crate::framework::{Cache, ClusterView, controller_of, decoded, key_of};
-
-/// The namespace's label with the Pod Security Standard that it enforces.
-pub const ENFORCED_STANDARD: &str = "pod-security.kubernetes.io/enforce";
 
 const DEFAULT_DEADLINE: Duration = Duration::from_mins(3);
 /// Shorter parts of secrets occur in any text.
@@ -90,8 +88,7 @@ impl<'a> Inputs<'a> {
         let secret = secret.filter(|entry| is_labelled(entry, &name) && !is_leaving(entry, application));
         let secrets = SecretSet::new(cache, &name, secret.and_then(decoded::<Secret>), &spec.secrets);
 
-        let standard = cache.entry(&key_of::<Namespace>("", namespace));
-        let standard = standard.and_then(|namespace| namespace.meta.labels.get(ENFORCED_STANDARD));
+        let namespace_entry = cache.entry(&key_of::<Namespace>("", namespace));
         let ranges = cache.list::<LimitRange>(Some(namespace)).filter_map(|range| range.spec.clone());
         let values = secrets.own.iter().flat_map(|secret| secret.data.iter().flatten());
         let (_, hosts) = public_hosts(cache, &name, spec);
@@ -100,7 +97,7 @@ impl<'a> Inputs<'a> {
             named_secret_keys: naru_application::secrets::sources(secrets.named.iter().map(Arc::as_ref)),
             secrets_hash: secrets.hash(),
             limit_ranges: ranges.flat_map(|range| range.limits).collect(),
-            is_restricted: standard.is_some_and(|standard| standard == "restricted"),
+            is_restricted: namespace_entry.is_some_and(|entry| tenant::is_restricted(&entry.meta.labels)),
             host: hosts.into_iter().chain([name.name.clone()]).find(|host| !host.starts_with('*')),
         };
         let mut inputs = Self {

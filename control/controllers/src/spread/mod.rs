@@ -18,7 +18,7 @@ use k8s_openapi::{
     api::{
         apps::v1::Deployment,
         autoscaling::v2::HorizontalPodAutoscaler,
-        core::v1::{Node, Pod, PodSpec, Taint},
+        core::v1::{Namespace, Node, Pod, PodSpec, Taint},
         policy::v1::PodDisruptionBudget,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -29,6 +29,7 @@ use naru_model::{
     pod::is_node_ready,
     spread::{DEFAULT_REPLICAS, LABEL},
     taint::tolerates,
+    tenant,
 };
 use naru_store::{Entry, Key};
 use serde_json::json;
@@ -98,7 +99,8 @@ impl Reconciler for Spread {
         // Without the label no node counts, which removes what was made for the Deployment.
         let pod =
             deployment.spec.template.spec.as_ref().filter(|_| label.is_some_and(|label| label == "true"));
-        let nodes = pod.map(|pod| SuitableNodes::of(pod, view.cache)).unwrap_or_default();
+        let nodes =
+            pod.map(|pod| SuitableNodes::of(pod, deployment.namespace(), view.cache)).unwrap_or_default();
         // One stage, so that a write which a quota refuses does not hold up the others.
         let mut writes = moves::writes(deployment, &nodes, view, &mut plan);
         writes.extend(second_replica(deployment, &nodes, view.cache));
@@ -109,7 +111,8 @@ impl Reconciler for Spread {
 }
 
 impl SuitableNodes {
-    fn of(pod: &PodSpec, cache: &Cache) -> Self {
+    fn of(pod: &PodSpec, namespace: &str, cache: &Cache) -> Self {
+        let namespace = cache.entry(&key_of::<Namespace>("", namespace)).and_then(decoded::<Namespace>);
         let mut suitable = Self::default();
         for node in cache.list::<Node>(None) {
             let spec = node.spec.as_ref();
@@ -120,6 +123,7 @@ impl SuitableNodes {
             let taints: Vec<_> =
                 spec.iter().flat_map(|spec| spec.taints.iter().flatten()).filter(repels).collect();
             if !node_affinity::is_met(pod, node.name(), node.metadata.labels.as_ref())
+                || namespace.as_ref().is_some_and(|namespace| !tenant::may_use_node(namespace, &node))
                 || taints.iter().any(|taint| !taint.key.starts_with(STATE_TAINTS))
             {
                 continue;

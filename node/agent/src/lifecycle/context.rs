@@ -5,7 +5,7 @@ use std::sync::Arc;
 use naru_shares::PerNamespace;
 use tokio::sync::Semaphore;
 
-use super::probes::ProbeSlots;
+use super::{probes::ProbeSlots, tenants::Tenants};
 use crate::{
     cluster::Objects,
     images::ImagePuller,
@@ -33,6 +33,7 @@ pub struct WorkerContext {
     pub(super) allocatable: Allocatable,
     pub(super) start_permits: Semaphore,
     pub(super) probe_slots: PerNamespace<ProbeSlots>,
+    pub(super) tenants: Tenants,
 }
 
 impl WorkerContext {
@@ -63,6 +64,7 @@ impl WorkerContext {
             allocatable,
             start_permits: Semaphore::new(CONCURRENT_STARTS),
             probe_slots: PerNamespace::new(),
+            tenants: Tenants::default(),
             node,
             network,
             storage,

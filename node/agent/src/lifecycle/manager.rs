@@ -11,9 +11,10 @@ use std::{
 
 use futures::StreamExt;
 use k8s_cri::v1 as cri;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::runtime::watcher;
 use naru_files::guest_files;
+use naru_model::tenant;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -81,6 +82,8 @@ impl PodManager {
         let selector = format!("spec.nodeName={}", self.context.node.node_name);
         let config = watcher::Config::default().fields(&selector).page_size(2000);
         let mut pods = client.watch::<Pod>(config);
+        let mut tenants =
+            client.watch::<Namespace>(watcher::Config::default().labels(&format!("{}=true", tenant::LABEL)));
         let mut relist_at = Instant::now() + RELIST_WITHOUT_EVENTS;
         let mut has_events = false;
         let mut refresh_at = Instant::now() + REFRESH_AT_LEAST;
@@ -91,7 +94,9 @@ impl PodManager {
                 () = shutdown.cancelled() => break,
                 // The event task failed: start over with a full relist.
                 _ = &mut events => break,
-                Some(event) = pods.next() => self.on_watch(event),
+                Some(event) = tenants.next() => self.context.tenants.apply(event, &self.workers),
+                // No pod may start before it is known whether the tenant profile applies to it.
+                Some(event) = pods.next(), if self.context.tenants.are_listed() => self.on_watch(event),
                 Some(update) = runtime_events.recv() => match update {
                     RuntimeUpdate::Event(event) => self.on_runtime_event(&event),
                     RuntimeUpdate::Connected => {

@@ -11,6 +11,7 @@ mod hooks; // `postStart` and `preStop`.
 mod manager;
 mod orphan;
 mod probes;
+mod tenants; // The namespaces to which the tenant profile applies.
 mod termination_message;
 mod worker;
 

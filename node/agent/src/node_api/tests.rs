@@ -91,6 +91,7 @@ fn report() -> Report {
         log_path: "c/0.log".into(),
         size: None,
         has_idle_timeout: false,
+        uses_linux_permission: false,
     };
     Report {
         pod: PodView::new(Arc::new(serde_json::from_value(pod).unwrap())).unwrap(),

@@ -22,6 +22,8 @@ pub enum Eviction {
     NodePressure(String),
     /// The pod has exceeded a limit of its own.
     OverLimit(String),
+    /// The pod is outside the tenant profile.
+    Forbidden(String),
 }
 
 /// All updates since the worker last took them. Only the latest of each kind is kept.
@@ -110,6 +112,7 @@ struct InboxState {
     /// The grace period of the termination in progress, if any. A shorter one interrupts it.
     grace_seconds: Option<i64>,
     is_tenant: bool,
+    uses_linux_permission: bool,
 }
 
 impl InboxState {
@@ -240,6 +243,15 @@ impl Inbox {
 
     pub fn is_tenant(&self) -> bool {
         self.state.lock().is_tenant
+    }
+
+    /// Records that the pod is a tenant's, and has a Linux container.
+    pub fn mark_linux_permission_used(&self) {
+        self.state.lock().uses_linux_permission = true;
+    }
+
+    pub fn uses_linux_permission(&self) -> bool {
+        self.state.lock().uses_linux_permission
     }
 
     pub fn set_grace(&self, grace_seconds: Option<i64>) {

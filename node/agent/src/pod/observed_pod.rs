@@ -57,6 +57,8 @@ pub struct ContainerRecord {
     pub size: Option<Size>,
     /// Whether the container was created with an idle timeout.
     pub has_idle_timeout: bool,
+    /// Whether this is a tenant's Linux container.
+    pub uses_linux_permission: bool,
 }
 
 impl ObservedPod {
@@ -145,6 +147,7 @@ impl ContainerRecord {
                 .and_then(|resources| resources.linux.as_ref())
                 .map(Size::from_cri),
             has_idle_timeout: options.is_some_and(|options| options.idle_timeout.is_some()),
+            uses_linux_permission: status.annotations.contains_key(naru_model::tenant::ALLOW_LINUX),
         }
     }
 

@@ -61,6 +61,7 @@ fn observed(text: &str) -> ObservedPod {
             log_path: String::new(),
             size: None,
             has_idle_timeout: false,
+            uses_linux_permission: false,
         });
     }
     ObservedPod::new(sandboxes, records, 1)

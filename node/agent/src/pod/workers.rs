@@ -83,6 +83,15 @@ impl Workers {
         by_uid.values().map(|(_, inbox)| inbox.clone()).collect()
     }
 
+    pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<Inbox>> {
+        let by_uid = self.by_uid.read();
+        by_uid
+            .values()
+            .filter(|(pod, _)| pod.namespace == namespace)
+            .map(|(_, inbox)| inbox.clone())
+            .collect()
+    }
+
     pub fn uids(&self) -> HashSet<String> {
         self.by_uid.read().keys().cloned().collect()
     }

@@ -24,4 +24,5 @@ pub use network_state::NetworkState;
 pub use node_feed::NodeFeed;
 #[cfg(test)]
 pub use policies::RuledPods;
+pub use single_objects::usable_event;
 pub use stale_feeds::StaleFeeds;

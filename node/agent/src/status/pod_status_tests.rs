@@ -115,6 +115,7 @@ fn record(name: &str, state: RunState, exit_code: i32, index: usize) -> Containe
         log_path: String::new(),
         size: None,
         has_idle_timeout: false,
+        uses_linux_permission: false,
     }
 }
 

@@ -3,6 +3,7 @@
 //! `NARU_CASE=TEXT` runs only the cases whose names contain the text.
 
 mod fixture;
+mod profile;
 mod suspension;
 
 use std::{panic::AssertUnwindSafe, time::Instant};
@@ -35,6 +36,9 @@ impl Cases {
 #[tokio::test]
 async fn no_tenant_harms_its_neighbour() {
     let mut cases = Cases { fixture: Fixture::start().await, failed: Vec::new() };
+    cases.run(profile::a_tenant_stays_within_the_profile_and_on_its_nodes).await;
+    cases.run(profile::linux_runs_only_while_the_administrator_allows_it).await;
+    cases.run(profile::the_label_replaces_older_pods_with_confined_ones).await;
     cases.run(suspension::an_administrator_can_stop_a_tenant).await;
     assert_eq!(cases.failed, [""; 0]);
 }

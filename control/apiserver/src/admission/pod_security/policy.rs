@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use naru_model::validation::{FieldErrors, Path};
+use naru_model::{
+    tenant,
+    validation::{FieldErrors, Path},
+};
 
 /// The prefix of the labels, and of the annotations in audit events.
 pub(super) const LABEL: &str = "pod-security.kubernetes.io/";
@@ -58,8 +61,9 @@ impl Policy {
     /// Parses the labels, and adds invalid ones to `errors`. An invalid `enforce` counts as the strictest level, an
     /// invalid `warn` or `audit` as none. `warn` defaults to `enforce`.
     pub fn of(labels: &BTreeMap<String, String>, errors: &mut FieldErrors) -> Self {
+        let is_tenant = tenant::is_tenant(labels);
         // A fast path: this runs for every pod, and few namespaces have such labels.
-        if !labels.keys().any(|label| label.starts_with(LABEL)) {
+        if !is_tenant && !labels.keys().any(|label| label.starts_with(LABEL)) {
             return Self { enforce: Rule::NONE, audit: Rule::NONE, warn: Rule::NONE };
         }
         let mut rule = |mode: &str, fallback: Level| {
@@ -91,7 +95,7 @@ impl Policy {
             level: level.unwrap_or(Rule::NONE.level),
             version: version.unwrap_or(Rule::NONE.version),
         };
-        let enforced = rule(enforce);
+        let enforced = rule(if is_tenant { (Some(Level::Restricted), None) } else { enforce });
         let inherit = |(level, version): (Option<Level>, Option<Version>)| match (level, version) {
             (None, None) => enforced,
             given => rule(given),

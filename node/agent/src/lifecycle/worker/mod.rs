@@ -13,6 +13,7 @@ mod report; // Status reports and final clean-up.
 mod resizing; // Reports resizes.
 mod start; // Starts a container.
 mod task; // Starts a task at most once.
+mod tenant; // Enforces the tenant profile.
 mod volumes; // Creates and refreshes volumes.
 
 use std::{
@@ -91,6 +92,8 @@ pub struct Worker {
     has_containers: bool,
     /// Whether the node lacked resources for the pod when it arrived.
     is_unfit: bool,
+    /// Whether the current spec has passed the tenant profile.
+    is_within_profile: bool,
     is_gone: bool,
     is_finished: bool,
 }
@@ -141,6 +144,7 @@ impl Worker {
             backoff_reported_at: HashMap::new(),
             reported_resize,
             is_unfit: false,
+            is_within_profile: false,
             is_gone: false,
             is_finished: false,
         });
@@ -259,6 +263,7 @@ impl Worker {
             tracing::debug!(pod = self.pod.identity.long_name(), %error, "the runtime cannot be queried now");
             return Step::Wait(Some(REQUEUE_DELAY));
         }
+        self.enforce_profile();
         let now = Timestamp::now();
         let mut plan = reconcile(&self.pod, &self.observed, &self.memory, now);
         if let Some(cause) = plan.terminate {
@@ -379,7 +384,7 @@ impl Worker {
     fn evict(&mut self, eviction: Eviction) {
         let (why, is_disruption) = match eviction {
             Eviction::NodePressure(why) => (why, true),
-            Eviction::OverLimit(why) => (why, false),
+            Eviction::OverLimit(why) | Eviction::Forbidden(why) => (why, false),
         };
         let now = Timestamp::now();
         match &mut self.memory.termination {
@@ -408,6 +413,7 @@ impl Worker {
             self.context.node.admission.resize(desired.clone(), &self.pod, self.context.allocatable)
         };
         let is_changed = pod.spec() != self.pod.spec();
+        self.is_within_profile &= !is_changed;
         self.record_resize(&desired, &pod, pending.as_ref());
         self.pod = pod;
         self.desired = pending.is_some().then_some(desired);

@@ -234,6 +234,7 @@ impl Worker {
         container: &Container,
         not_before: Instant,
     ) -> Result<cri::ContainerConfig, String> {
+        let uses_linux_permission = self.use_linux_permission(&image_ref).await?;
         self.check_user(container, &image_ref).await?;
         self.context.network.services.wait_synced().await;
         let with_links = self.pod.spec().enable_service_links.unwrap_or(true);
@@ -293,6 +294,10 @@ impl Worker {
             node_memory_bytes: self.context.allocatable.memory_bytes,
             seccomp_profiles: &self.context.storage.drivers.dir.seccomp_profiles(),
         };
-        input.config()
+        let mut config = input.config()?;
+        if uses_linux_permission {
+            config.annotations.insert(naru_model::tenant::ALLOW_LINUX.into(), "true".into());
+        }
+        Ok(config)
     }
 }

@@ -749,6 +749,19 @@ async fn only_a_tenant_s_pod_loses_its_grace_period_when_it_is_deleted_by_force(
     }
 }
 
+#[tokio::test]
+async fn a_node_starts_nothing_of_a_pod_outside_the_tenant_profile() {
+    let mut fixture = fixture(json!({ "hostPID": true }));
+    fixture.pod["metadata"]["annotations"] = json!({ "naru.dev/tenant": "true" });
+    let namespace = json!({ "metadata": { "name": "ns", "labels": { "naru.dev/tenant": "true" } } });
+    let event = kube::runtime::watcher::Event::Apply(serde_json::from_value(namespace).unwrap());
+    fixture.context.tenants.apply(Ok(event), &fixture.context.node.workers);
+    let fixture = fixture.start();
+    fixture.until_status("/phase", "Failed").await;
+    fixture.until_event("Evicted: in a tenant's namespace, spec.hostPID must not be set").await;
+    assert_eq!(fixture.runtime.count("sandbox"), 0);
+}
+
 #[test]
 fn a_shorter_grace_period_never_postpones_the_deadline() {
     let since = Timestamp::UNIX_EPOCH;

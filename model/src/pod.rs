@@ -3,7 +3,7 @@
 use std::{any::Any, borrow::Cow, collections::BTreeMap};
 
 use k8s_openapi::{
-    api::core::v1::{Container, ContainerRestartRule, Node, Pod, PodSpec, ResourceRequirements, Volume},
+    api::core::v1::{Container, ContainerRestartRule, ContainerStatus, Node, Pod, PodSpec, ResourceRequirements, Volume},
     apimachinery::pkg::api::resource::Quantity as ApiQuantity,
     jiff::Timestamp,
 };
@@ -280,30 +280,68 @@ pub fn requests(spec: &PodSpec) -> Resources {
 /// The resources that the pod's node must keep free for it. During a resize, that is the greater of the old
 /// and the new requests; new ones that the node has refused as infeasible do not count.
 pub fn reserved(pod: &Pod) -> Resources {
-    let empty = PodSpec::default();
-    let spec = pod.spec.as_ref().unwrap_or(&empty);
-    let Some(status) = pod.status.as_ref().filter(|_| is_resizing(pod)) else { return requests(spec) };
-    let is_refused = status.conditions.iter().flatten().any(|condition| {
-        condition.type_ == RESIZE_PENDING && condition.reason.as_deref() == Some("Infeasible")
-    });
-    let mut spec = spec.clone();
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_refused = conditions
+        .any(|condition| condition.type_ == RESIZE_PENDING && condition.reason.as_deref() == Some("Infeasible"));
+    requests(&with_reported_resources(pod, is_refused))
+}
+
+/// The requests and the limits that quotas count: for each container, the greater of its spec and its status.
+///
+/// An infeasible resize counts, too, because the node's refusal may be about an earlier spec.
+pub fn charged(pod: &Pod) -> (Resources, Resources) {
+    let spec = with_reported_resources(pod, false);
+    (requests(&spec), limits(&spec))
+}
+
+/// Whether the node reports other resources for a container than its spec has. Unlike [`is_resizing`], this is true before
+/// the node has seen a resize.
+pub fn reports_other_resources(pod: &Pod) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let none = ResourceRequirements::default();
+    spec.init_containers.iter().flatten().chain(&spec.containers).any(|container| {
+        let Some(status) = reported_status(pod, &container.name) else { return false };
+        let wanted = container.resources.as_ref().unwrap_or(&none);
+        let actual = status.resources.as_ref().unwrap_or(wanted);
+        actual.requests != wanted.requests
+            || actual.limits != wanted.limits
+            || (status.allocated_resources.is_some() && status.allocated_resources != wanted.requests)
+    })
+}
+
+fn reported_status<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
+    let status = pod.status.as_ref()?;
     let lists = [&status.container_statuses, &status.init_container_statuses];
+    lists.into_iter().flatten().flatten().find(|status| status.name == container)
+}
+
+/// The spec, with each container's resources raised to those in its status. With `is_refused`, only the status's requests count.
+fn with_reported_resources(pod: &Pod, is_refused: bool) -> Cow<'_, PodSpec> {
+    let Some(spec) = &pod.spec else { return Cow::Owned(PodSpec::default()) };
+    if !reports_other_resources(pod) {
+        return Cow::Borrowed(spec);
+    }
+    let mut spec = spec.clone();
     for container in spec.init_containers.iter_mut().flatten().chain(&mut spec.containers) {
-        let known = lists.into_iter().flatten().flatten().find(|status| status.name == container.name);
-        let Some(known) = known else { continue };
+        let Some(status) = reported_status(pod, &container.name) else { continue };
+        let actual = status.resources.clone().unwrap_or_default();
         let resources = container.resources.get_or_insert_default();
         let requested = resources.requests.as_ref().filter(|_| !is_refused);
-        let actual = known.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-        let mut greatest = Resources::new();
-        for list in [requested, known.allocated_resources.as_ref(), actual] {
-            let mut amounts = Resources::new();
-            add(&mut amounts, list);
-            raise(&mut greatest, &amounts);
-        }
         resources.requests =
-            Some(greatest.into_iter().map(|(name, amount)| (name, ApiQuantity::from(amount))).collect());
+            Some(greatest_amounts(&[requested, status.allocated_resources.as_ref(), actual.requests.as_ref()]));
+        resources.limits = Some(greatest_amounts(&[resources.limits.as_ref(), actual.limits.as_ref()]));
     }
-    requests(&spec)
+    Cow::Owned(spec)
+}
+
+fn greatest_amounts(lists: &[Option<&BTreeMap<String, ApiQuantity>>]) -> BTreeMap<String, ApiQuantity> {
+    let mut greatest = Resources::new();
+    for list in lists {
+        let mut amounts = Resources::new();
+        add(&mut amounts, *list);
+        raise(&mut greatest, &amounts);
+    }
+    greatest.into_iter().map(|(name, amount)| (name, ApiQuantity::from(amount))).collect()
 }
 
 const RESIZE_PENDING: &str = "PodResizePending";
@@ -525,7 +563,7 @@ mod tests {
         };
         let condition =
             |kind: &str, reason: &str| json!([{"type": kind, "status": "True", "reason": reason}]);
-        assert_eq!(reserved("1", json!([])), "1");
+        assert_eq!(reserved("1", json!([])), "3", "the node has not seen the resize yet");
         assert_eq!(reserved("1", condition("PodResizeInProgress", "")), "3");
         assert_eq!(reserved("9", condition("PodResizePending", "Deferred")), "9");
         assert_eq!(reserved("9", condition("PodResizePending", "Infeasible")), "3");

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use naru_apimachinery::quota;
 use naru_model::{
     Object,
-    pod::{Resources, limits, requests},
+    pod::{Resources, charged},
 };
 use naru_store::{Entry, Key};
 use serde_json::{Map, Value, json};
@@ -88,23 +88,27 @@ fn may_change_usage(change: &Change<'_>) -> bool {
     let Some(previous) = change.previous else { return false };
     if change.is::<Pod>() {
         let has_finished = |entry| brief(entry).is_some_and(|pod| pod.is_terminal);
-        let has_new_spec = change.entry.meta.generation != previous.meta.generation;
+        // After a resize, it is the status that frees resources.
+        let may_be_resized = change.entry.meta.generation != Some(1);
         return (has_finished(change.entry) && !has_finished(previous))
-            || (has_new_spec && counted_fields(change.entry) != counted_fields(previous));
+            || (may_be_resized && counted_fields(change.entry) != counted_fields(previous));
     }
     matches!(change.entry.key.resource(), quota::usage::SERVICES | quota::usage::CLAIMS)
 }
 
-/// The fields of a pod's spec that can change, and on which its usage or its scopes depend.
+/// The fields of a pod that can change, and on which its usage or its scopes depend.
 fn counted_fields(pod: &Arc<Entry>) -> Option<(Resources, Resources, bool)> {
     let pod = decoded::<Pod>(pod)?;
     let spec = pod.spec.as_ref()?;
-    Some((requests(spec), limits(spec), spec.active_deadline_seconds.is_some()))
+    let (requests, limits) = charged(&pod);
+    Some((requests, limits, spec.active_deadline_seconds.is_some()))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+
+    use k8s_openapi::api::core::v1::ContainerStatus;
 
     use super::*;
     use crate::{
@@ -159,6 +163,33 @@ mod tests {
             cluster.plan(&controller, &key).writes().next().is_none(),
             "nothing changes without a reason"
         );
+    }
+
+    #[test]
+    fn a_pod_that_shrinks_counts_in_full_until_its_node_reports_it() {
+        let size = |cpu: &str| serde_json::from_value(json!({ "requests": { "cpu": cpu }, "limits": { "cpu": cpu } })).ok();
+        let report = |cluster: &mut SimulatedCluster, cpu: &str| {
+            cluster.report::<Pod>("default", "a", |pod| {
+                let name = pod.spec.as_ref().unwrap().containers[0].name.clone();
+                let status = ContainerStatus { name, resources: size(cpu), ..Default::default() };
+                pod.status.get_or_insert_default().container_statuses = Some(vec![status]);
+            });
+        };
+        let mut cluster = SimulatedCluster::default();
+        cluster.add(quota(json!({ "cpu": "2", "limits.cpu": "2" })));
+        cluster.add(pod("a", "web"));
+        cluster.edit::<Pod>("default", "a", |pod| {
+            pod.spec.as_mut().unwrap().containers[0].resources = size("200m");
+        });
+        let key = key_of::<Pod>("default", "a");
+        for cpu in ["1500m", "200m"] {
+            let previous = cluster.cache.entry(&key).cloned();
+            report(&mut cluster, cpu);
+            let entry = cluster.cache.entry(&key).unwrap();
+            assert!(may_change_usage(&Change { entry, previous: previous.as_ref(), is_deleted: false }));
+            cluster.reconcile(&Typed(ResourceQuotas), &key_of::<ResourceQuota>("default", "all"));
+            assert_eq!(used(&cluster), expected(&[("cpu", cpu), ("limits.cpu", cpu)]));
+        }
     }
 
     #[test]

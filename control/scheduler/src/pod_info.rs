@@ -55,7 +55,7 @@ impl Footprint {
             key: key_of(pod),
             uid: pod.uid().into(),
             generation: pod.metadata.generation,
-            is_resizing: pod::is_resizing(pod),
+            is_resizing: pod::is_resizing(pod) || pod::reports_other_resources(pod),
             priority: spec.priority.unwrap_or(0),
             scored_cpu: requests.milli_cpu.saturating_add(DEFAULT_MILLI_CPU * lacks("cpu") as i64),
             scored_memory: requests.memory.saturating_add(DEFAULT_MEMORY * lacks("memory") as i64),

@@ -83,9 +83,12 @@ fn measure_pod(pod: &Pod, now: Timestamp, used: &mut Resources) {
         .deletion_timestamp
         .as_ref()
         .is_some_and(|deadline| now.duration_since(deadline.0) > grace);
-    let Some(spec) = pod.spec.as_ref().filter(|_| !pod::is_terminal(pod) && !is_overdue) else { return };
+    if pod::is_terminal(pod) || is_overdue {
+ return;
+}
     used.insert(PODS.into(), Quantity::from_units(1, Format::DecimalSi));
-    used.extend(compute(&pod::requests(spec), &pod::limits(spec)));
+    let (requests, limits) = pod::charged(pod);
+    used.extend(compute(&requests, &limits));
 }
 
 fn compute(requests: &Resources, limits: &Resources) -> Resources {

@@ -60,7 +60,7 @@ pub fn charge(
     now: Timestamp,
 ) -> Result<Charges<'static>, ApiError> {
     let mut charges = Charges::default();
-    if (old.is_some() && !may_grow(new)) || !is_rationed(view, call) {
+    if !is_rationed(view, call) || old.is_some_and(|old| !may_grow(new) || has_same_pod_spec(new, old)) {
         return Ok(charges);
     }
     let resource = &*call.served.storage;
@@ -111,6 +111,11 @@ pub fn may_grow(object: &dyn AnyObject) -> bool {
     object.get::<Pod>().is_some()
         || object.get::<Service>().is_some()
         || object.get::<PersistentVolumeClaim>().is_some()
+}
+
+/// A node's report of a pod's resources is never refused. The quota controller counts it.
+fn has_same_pod_spec(new: &dyn AnyObject, old: &dyn AnyObject) -> bool {
+    new.get::<Pod>().zip(old.get::<Pod>()).is_some_and(|(new, old)| new.spec == old.spec)
 }
 
 /// The quota with `requested` added to its usage; `None` if that does not change it.

@@ -73,6 +73,24 @@ pub fn estimate(json: &[u8]) -> usize {
     bytes
 }
 
+/// The greatest number of maps and lists that are nested in each other.
+pub fn depth(json: &[u8]) -> usize {
+    let (mut deepest, mut open, mut rest) = (0_usize, 0_usize, json);
+    while let Some((first, after)) = rest.split_first() {
+        rest = after;
+        match first {
+            b'"' => rest = after_string(rest),
+            b'{' | b'[' => {
+                open += 1;
+                deepest = deepest.max(open);
+            }
+            b'}' | b']' => open = open.saturating_sub(1),
+            _ => (),
+        }
+    }
+    deepest
+}
+
 /// The text after the quotation mark that closes the current string.
 fn after_string(mut rest: &[u8]) -> &[u8] {
     while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {

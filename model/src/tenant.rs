@@ -20,6 +20,9 @@ pub const SUSPENDED: &str = "naru.dev/suspended";
 /// The annotation with the labels of the nodes that may run a tenant's pods, such as `pool=tenants,zone=a`.
 pub const NODE_SELECTOR: &str = "scheduler.alpha.kubernetes.io/node-selector";
 
+/// The limit for the objects of a tenant, unless a ResourceQuota sets `naru.dev/object-bytes`.
+pub const DEFAULT_OBJECT_BYTES: u64 = 32 << 20;
+
 type Labels = BTreeMap<String, String>;
 
 /// A value of [`NODE_SELECTOR`] that cannot be parsed.

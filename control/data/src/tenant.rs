@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use naru_apimachinery::quota::DATA_BYTES;
-use naru_guest_store::{namespace_quota, namespace_uid};
+use naru_apimachinery::quota::{DATA_BYTES, namespace_quota};
+use naru_guest_store::namespace_uid;
 use naru_store::{DataBatch, Quota, Snapshot};
 
 /// The quota of a namespace in which no ResourceQuota sets one.

@@ -11,6 +11,6 @@ mod server; // One connection.
 
 pub use budget::{Budget, Budgets, Permits, SMALL_BYTES};
 pub use group::{Group, GroupKind};
-pub use namespaces::{NAMESPACES, namespace_quota, namespace_uid, pod_tenant, report_usage, verify_token};
+pub use namespaces::{NAMESPACES, namespace_uid, pod_tenant, report_usage, verify_token};
 pub use owners::{OWNED_STORE_PREFIX, Owners, next_sweep};
 pub use server::{Service, serve};

@@ -1,4 +1,4 @@
-//! A namespace's uid, its quota for a store, and the tokens with which its pods prove it.
+//! A namespace's uid, its usage of a store, and the tokens with which its pods prove it.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use naru_apimachinery::{
 };
 use naru_guest_store_client::{ServiceError, TOKEN_AUDIENCE};
 use naru_model::{Object as _, quantity::Quantity};
-use naru_store::{Key, Scope, Snapshot};
+use naru_store::{Key, Meta, Scope, Snapshot};
 use tokio::time::sleep;
 
 use crate::group::{Group, GroupKind};
@@ -23,22 +23,15 @@ pub fn namespace_uid(objects: &Snapshot, namespace: &str) -> Option<String> {
     objects.get(&Key::new(NAMESPACES, "", namespace)).map(|entry| entry.meta.uid.clone())
 }
 
-/// The smallest limit in bytes that a ResourceQuota of the namespace has for `resource`.
-pub fn namespace_quota(objects: &Snapshot, namespace: &str, resource: &str) -> Option<u64> {
-    let quotas = objects.list::<ResourceQuota>(&Scope::namespace(QUOTAS, namespace));
-    let limits = quotas.iter().filter_map(|limits| quota::hard(limits).remove(resource));
-    limits.map(|limit| limit.value().max(0) as u64).min()
-}
-
-/// Writes the usage of `resource` to the status of ResourceQuotas. `usage` returns the bytes of the namespace with a uid.
+/// Writes the usage of `resource` to the status of ResourceQuotas. `usage` returns the bytes of a Namespace.
 /// Never returns.
-pub async fn report_usage(client: &ApiClient, resource: &str, usage: &(dyn Fn(&str) -> Option<u64> + Sync)) {
+pub async fn report_usage(client: &ApiClient, resource: &str, usage: &(dyn Fn(&Meta) -> Option<u64> + Sync)) {
     loop {
         let quotas = client.store().snapshot().list::<ResourceQuota>(&Scope::all(QUOTAS));
         for quota in quotas {
             let Some(reported) = quota::used(&quota).remove(resource) else { continue };
-            let Some(uid) = namespace_uid(&client.store().snapshot(), quota.namespace()) else { continue };
-            let Some(bytes) = usage(&uid).map(|bytes| bytes as i64) else { continue };
+            let Some(namespace) = client.store().snapshot().get(&Key::new(NAMESPACES, "", quota.namespace())) else { continue };
+            let Some(bytes) = usage(&namespace.meta).map(|bytes| bytes as i64) else { continue };
             if reported.value() == bytes {
                 continue;
             }

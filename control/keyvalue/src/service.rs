@@ -61,7 +61,7 @@ impl KeyValue {
     /// Writes the usage to the status of ResourceQuotas. For one member at a time; never returns.
     pub async fn report_usage(self, client: ApiClient) {
         let values = self.group.store.wait().await;
-        let usage = |uid: &str| Some(values.snapshot().value_bytes_in(uid));
+        let usage = |namespace: &naru_store::Meta| Some(values.snapshot().value_bytes_in(&namespace.uid));
         naru_guest_store::report_usage(&client, KEY_VALUE_BYTES, &usage).await;
     }
 

@@ -1,7 +1,7 @@
 //! A namespace as the key-value store sees it.
 
-use naru_apimachinery::quota::KEY_VALUE_BYTES;
-use naru_guest_store::{namespace_quota, namespace_uid};
+use naru_apimachinery::quota::{KEY_VALUE_BYTES, namespace_quota};
+use naru_guest_store::namespace_uid;
 use naru_store::{Key, Quota, Scope, Snapshot, VALUES};
 
 /// The quota of a namespace in which no ResourceQuota sets one.

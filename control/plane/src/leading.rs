@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use naru_apimachinery::{ApiClient, quota::{OBJECT_BYTES, ObjectBytes}};
 use naru_apiserver::{
     images::{Collector, ImageLibrary},
     registry::Registry,
@@ -10,7 +11,7 @@ use naru_controllers::{ControllerSettings, Recorder};
 use naru_data::Data;
 use naru_keyvalue::KeyValue;
 use naru_model::ClusterSettings;
-use naru_store::Term;
+use naru_store::{Meta, Term};
 use naru_tasks::Supervisor;
 use tokio_util::sync::CancellationToken;
 
@@ -72,6 +73,8 @@ impl Duties {
         section.keep_endless("key-value usage", move || key_value.clone().report_usage(reporter.clone()));
         let (data, reporter) = (self.data.clone(), client.clone());
         section.keep_endless("data usage", move || data.clone().follow_objects(reporter.clone()));
+        let reporter = client.clone();
+        section.keep_endless("object usage", move || report_object_bytes(reporter.clone()));
         let images = self.images.clone();
         section.keep_endless("unused images", move || Collector::new(images.clone()).run());
         section.keep_endless("the cluster's first objects", move || {
@@ -91,4 +94,9 @@ impl Duties {
             }
         });
     }
+}
+
+async fn report_object_bytes(client: ApiClient) {
+    let usage = |namespace: &Meta| Some(ObjectBytes::in_namespace(&client.store().snapshot(), &namespace.name).total);
+    naru_guest_store::report_usage(&client, OBJECT_BYTES, &usage).await;
 }

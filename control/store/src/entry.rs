@@ -6,7 +6,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
     fmt,
-    sync::{Arc, LazyLock, OnceLock},
+    sync::{Arc, LazyLock, OnceLock, atomic::{AtomicU32, Ordering::Relaxed}},
     thread::LocalKey,
 };
 
@@ -15,7 +15,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time},
     jiff::Timestamp,
 };
-use naru_model::{Object, json, pod_brief, rfc3339::whole_seconds};
+use naru_model::{Object, json, json_memory, pod_brief, rfc3339::whole_seconds};
 use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -253,6 +253,8 @@ pub struct Entry {
     /// Locked while decoding, so that readers never decode the same revision twice at the same time.
     typed: Mutex<DecodedObject>,
     brief: OnceLock<Brief>,
+    /// Caches [`Entry::object_size`]; 0 until its first call.
+    object_size: AtomicU32,
 }
 
 impl Entry {
@@ -270,6 +272,7 @@ impl Entry {
             json,
             revision_at: draft.revision_at,
             typed: Mutex::default(),
+            object_size: AtomicU32::new(0),
             brief: draft.brief.clone().map_or_else(OnceLock::new, OnceLock::from),
         }
     }
@@ -293,6 +296,7 @@ impl Entry {
             json,
             revision_at,
             typed: Mutex::default(),
+            object_size: AtomicU32::new(0),
             brief: OnceLock::new(),
         })
     }
@@ -320,8 +324,25 @@ impl Entry {
             json,
             revision_at: self.revision_at,
             typed: Mutex::default(),
+            object_size: AtomicU32::new(0),
             brief: self.brief.clone(),
         }
+    }
+
+    /// The bytes that the object counts towards a quota. Many small maps take far more memory than text once they are decoded,
+    /// so they count for more.
+    pub fn object_size(&self) -> u64 {
+        /// The key, the decoded metadata and the entries in indexes.
+        const OVERHEAD_BYTES: usize = 1 << 10;
+        /// The estimate is for untyped JSON. Ordinary objects take less, and are not decoded most of the time.
+        const ESTIMATE_DIVISOR: usize = 4;
+        let mut size = self.object_size.load(Relaxed);
+        if size == 0 {
+            let bytes = self.json.len().max(json_memory::estimate(&self.json) / ESTIMATE_DIVISOR);
+            size = u32::try_from(bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX);
+            self.object_size.store(size, Relaxed);
+        }
+        size.into()
     }
 
     /// `metadata.managedFields` as JSON.

@@ -1,5 +1,6 @@
 //! Counts the usage of a namespace's ResourceQuotas, for admission and for the quota controller.
 
+mod object_bytes;
 pub mod usage;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -10,8 +11,9 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use naru_model::{pod::Resources, quantity::Quantity};
-use naru_store::Entry;
+use naru_store::{Entry, Scope, Snapshot};
 
+pub use self::object_bytes::ObjectBytes;
 use crate::AnyObject;
 
 /// The resource under which quotas are stored.
@@ -20,6 +22,15 @@ pub const QUOTAS: &str = "resourcequotas";
 pub const KEY_VALUE_BYTES: &str = "naru.dev/key-value-bytes";
 /// The quota entry for the data store, which enforces it and reports its usage.
 pub const DATA_BYTES: &str = "naru.dev/data-bytes";
+/// The quota entry for objects of all kinds. Admission enforces it, and the leader reports its usage.
+pub const OBJECT_BYTES: &str = "naru.dev/object-bytes";
+
+/// The smallest limit in bytes that a ResourceQuota of the namespace has for `resource`.
+pub fn namespace_quota(objects: &Snapshot, namespace: &str, resource: &str) -> Option<u64> {
+    let quotas = objects.list::<ResourceQuota>(&Scope::namespace(QUOTAS, namespace));
+    let limits = quotas.iter().filter_map(|limits| hard(limits).remove(resource));
+    limits.map(|limit| limit.value().max(0) as u64).min()
+}
 
 /// The status of a ResourceQuota whose current usage is `used`.
 pub fn status(quota: &ResourceQuota, used: &Resources) -> ResourceQuotaStatus {
@@ -51,7 +62,7 @@ pub fn recount(
     mut entries: impl FnMut(&str) -> Vec<Arc<Entry>>,
 ) -> Resources {
     let mut used: Resources = hard(quota).into_keys().map(|name| (name, Quantity::ZERO)).collect();
-    for name in [KEY_VALUE_BYTES, DATA_BYTES] {
+    for name in [KEY_VALUE_BYTES, DATA_BYTES, OBJECT_BYTES] {
         if let Some(bytes) = used.get_mut(name) {
             *bytes = self::used(quota).remove(name).unwrap_or_default();
         }

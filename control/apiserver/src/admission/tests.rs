@@ -1,6 +1,7 @@
 //! Admission in the path that every write takes.
 
 mod applications;
+mod object_bytes;
 mod tenants;
 
 use std::sync::Arc;

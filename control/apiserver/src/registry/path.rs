@@ -39,7 +39,7 @@ use super::{
 use crate::admission::{
     Admission,
     matching::Operation,
-    quota::{self, Charges, QuotaTurn},
+    quota::{self, Charges, ObjectBudgets, QuotaTurn},
 };
 use crate::client_metrics::ClientMetrics;
 
@@ -56,6 +56,10 @@ const MAX_OBJECT_BYTES: usize = 3 << 20;
 const STATUS_BYTES: usize = 1 << 20;
 /// The memory that an object may take once parsed, for each byte of its size limit.
 const MEMORY_PER_BYTE: usize = json_memory::MAX_BYTES / MAX_OBJECT_BYTES;
+/// The maximum nesting of a stored object. Readers stop at 128 levels, of which lists, tables and watch events take some.
+const MAX_DEPTH: usize = 100;
+/// The further levels that controllers may use, because they embed templates in other objects.
+const CONTROLLER_DEPTH: usize = 16;
 
 /// Reads and writes objects of all kinds, for HTTP handlers and controllers alike.
 #[derive(Clone)]
@@ -65,6 +69,7 @@ struct Inner {
     catalog: Arc<Catalog>,
     settings: ClusterSettings,
     admission: Admission,
+    object_budgets: ObjectBudgets,
     authorizer: Arc<Authorizer>,
     /// Set at most once, before the first request.
     audit: OnceLock<Arc<Audit>>,
@@ -98,8 +103,9 @@ impl Registry {
     pub fn new(store: Store, kinds: Kinds, settings: ClusterSettings, authorizer: Arc<Authorizer>) -> Self {
         let catalog = Arc::new(Catalog::new(kinds));
         let admission = Admission::new(catalog.clone(), authorizer.clone());
+        let object_budgets = ObjectBudgets::default();
         let (audit, client_metrics) = (OnceLock::new(), ClientMetrics::default());
-        Self(Arc::new(Inner { catalog, settings, admission, authorizer, audit, client_metrics }), store)
+        Self(Arc::new(Inner { catalog, settings, admission, object_budgets, authorizer, audit, client_metrics }), store)
     }
 
     pub fn store(&self) -> &Store {
@@ -286,6 +292,8 @@ impl Registry {
             draft = draft.with_managed_fields(managers.as_bytes());
         }
         check_size(&draft, None, MAX_OBJECT_BYTES)?;
+        check_depth(call.user, &draft, None)?;
+        let _reserved = self.0.object_budgets.reserve(self.store(), call, (&key, &draft), None)?;
         let charges = match (quota::charge(view, turn.as_ref(), call, object, None, now), turn) {
             (Ok(charges), turn) => charges.in_turn(turn),
             // The quota may have capacity after all, because the in-flight writes that it counts may still fail.
@@ -476,10 +484,18 @@ impl Registry {
         if is_same(entry, &draft) && owners.are_same(entry) {
             return Ok((entry.json.clone(), Some(entry.clone())));
         }
+        // Deletions and bindings add a few bytes once, and must work at a full quota.
+        let is_free = matches!(owners, Owners::Keep) || is_finished(kind.is_held(new), new.meta());
         if let Some(managers) = owners.settle(call, &self.kinds(), entry, &draft.json, now)? {
             draft = draft.with_managed_fields(managers.as_bytes());
         }
         check_size(&draft, Some(&**entry), max_bytes)?;
+        check_depth(call.user, &draft, Some(&**entry))?;
+        let _reserved = if is_free {
+            None
+        } else {
+            self.0.object_budgets.reserve(self.store(), call, (&entry.key, &draft), Some(&**entry))?
+        };
         let turn = if quota::may_grow(new) {
             self.0.admission.turn(&self.store().snapshot(), call, false).await
         } else {
@@ -567,6 +583,18 @@ fn check_size(draft: &Draft, stored: Option<&Entry>, limit: usize) -> Result<(),
     Ok(())
 }
 
+/// Refuses a draft that is nested too deeply to be read back, unless the `stored` object is as deep.
+fn check_depth(user: &User, draft: &Draft, stored: Option<&Entry>) -> Result<(), ApiError> {
+    let limit = MAX_DEPTH + if user.is_own { CONTROLLER_DEPTH } else { 0 };
+    let depth = json_memory::depth(&draft.json);
+    if depth > limit && stored.is_none_or(|stored| depth > json_memory::depth(&stored.json)) {
+        return Err(ApiError::BadRequest(format!(
+            "the object, with its managedFields, is nested {depth} levels deep; the limit is {limit}"
+        )));
+    }
+    Ok(())
+}
+
 /// Whether an object that is being deleted can be removed: no finalizer or grace period remains.
 pub(super) fn is_finished(is_held: bool, meta: &ObjectMeta) -> bool {
     meta.deletion_timestamp.is_some()
@@ -626,6 +654,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn users_get_less_depth_than_controllers_and_those_less_than_readers() {
+        let nested = |depth: usize| {
+            Draft::from_value(&(0..depth).fold(json!("{[\"{"), |inner, _| json!({ "a": inner }))).expect("a draft")
+        };
+        let (user, controller) = (User::new("alice", Vec::new()), User::internal("system:apiserver"));
+        let stored = Entry::new(Key::new("pandas", "shop", "a"), Revision(7), &nested(120));
+        for (user, stored, limit) in [(&user, None, 100), (&controller, None, 116), (&user, Some(&stored), 120)] {
+            assert!(check_depth(user, &nested(limit), stored).is_ok(), "{limit}");
+            assert!(check_depth(user, &nested(limit + 1), stored).is_err(), "{limit}");
+        }
+    }
 
     #[test]
     fn an_object_cannot_grow_by_tiny_maps_without_limit() {

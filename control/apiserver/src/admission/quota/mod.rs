@@ -6,6 +6,7 @@
 //! the quota controller, with [`recount`]. `turns` lets writers of one namespace share a flush to disk
 //! nevertheless.
 
+mod object_bytes; // The budget for objects of all kinds.
 mod turns; // Lets writers share a flush.
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use naru_apimachinery::{
 use naru_model::{ApiError, pod::Resources};
 use naru_store::{Change, Draft, Entry, Key, Op, Precondition, Scope, Snapshot};
 
+pub use object_bytes::ObjectBudgets;
 use turns::PendingQuota;
 pub use turns::{QuotaQueues, QuotaTurn};
 

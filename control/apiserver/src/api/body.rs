@@ -3,7 +3,6 @@
 use std::{
     io,
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -13,11 +12,11 @@ use futures::Stream;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
     body_piece::{Parts, Piece},
     html_links::HtmlPage,
+request_memory::RequestCharge,
 };
 use naru_model::ApiError;
 
@@ -133,11 +132,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const GAP_DEADLINE: Duration = Duration::from_secs(15);
 const BODY_DEADLINE: Duration = Duration::from_mins(1);
 
-/// Bytes of a body that can be buffered, while its request waits for a seat, without counting against [`BodyMemory`].
-const FREE_BYTES: usize = 64 << 10;
-/// Memory for all bodies beyond their free bytes, in KiB.
-const BODY_MEMORY_KIB: usize = 128 << 10;
-
 /// A request body that has not been read yet. If it is dropped, the rest is read and thrown away, within limits: a
 /// client whose stream is reset while it still sends may ignore the response.
 pub struct UnreadBody(Option<Incoming>);
@@ -174,18 +168,8 @@ impl Drop for UnreadBody {
 /// A request body, unread or complete.
 pub enum Payload {
     Unread(UnreadBody),
-    /// The bytes, unless they have been taken, and the permit for their memory.
-    Complete(Option<Bytes>, Option<OwnedSemaphorePermit>),
-}
-
-/// A shared memory budget for large bodies whose requests wait for a seat. Without it, many such requests would exhaust
-/// memory; limiting their number instead would let slow uploads block others.
-pub struct BodyMemory(Arc<Semaphore>);
-
-impl Default for BodyMemory {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BODY_MEMORY_KIB)))
-    }
+    /// The bytes, unless they have been taken.
+    Complete(Option<Bytes>),
 }
 
 impl Payload {
@@ -194,10 +178,10 @@ impl Payload {
     pub async fn read(self) -> Result<Bytes, ApiError> {
         match self {
             Self::Unread(body) => match body.take() {
-                Some(body) => Ok(read(body, None).await?.0),
+                Some(body) => read(body, None).await,
                 None => Ok(Bytes::new()),
             },
-            Self::Complete(bytes, _) => Ok(bytes.unwrap_or_default()),
+            Self::Complete(bytes) => Ok(bytes.unwrap_or_default()),
         }
     }
 
@@ -205,15 +189,14 @@ impl Payload {
     ///
     /// # Errors
     /// The errors of [`Self::read`], and 429 if there is no memory for the body.
-    pub async fn gather(&mut self, memory: &BodyMemory) -> Result<(), ApiError> {
+    pub async fn gather(&mut self, charge: &mut RequestCharge) -> Result<(), ApiError> {
         if self.is_complete() {
-            return Ok(());
+            return charge.cover(self.len());
         }
-        if let Self::Unread(body) = std::mem::replace(self, Self::Complete(None, None))
+        if let Self::Unread(body) = std::mem::replace(self, Self::Complete(None))
             && let Some(body) = body.take()
         {
-            let (bytes, share) = read(body, Some(memory)).await?;
-            *self = Self::Complete(Some(bytes), share);
+            *self = Self::Complete(Some(read(body, Some(charge)).await?));
         }
         Ok(())
     }
@@ -222,7 +205,7 @@ impl Payload {
     pub fn len(&self) -> usize {
         match self {
             Self::Unread(_) => 0,
-            Self::Complete(bytes, _) => bytes.as_ref().map_or(0, Bytes::len),
+            Self::Complete(bytes) => bytes.as_ref().map_or(0, Bytes::len),
         }
     }
 
@@ -246,67 +229,34 @@ impl http_body::Body for Payload {
         match self.get_mut() {
             Self::Unread(UnreadBody(Some(body))) => Pin::new(body).poll_frame(context),
             Self::Unread(UnreadBody(None)) => Poll::Ready(None),
-            Self::Complete(bytes, _) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
+            Self::Complete(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Unread(body) => body.is_end_stream(),
-            Self::Complete(bytes, _) => bytes.is_none(),
+            Self::Complete(bytes) => bytes.is_none(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Unread(body) => body.0.as_ref().map_or(size_of(None), Incoming::size_hint),
-            Self::Complete(bytes, _) => size_of(bytes.as_ref()),
+            Self::Complete(bytes) => size_of(bytes.as_ref()),
         }
     }
 }
 
-/// The memory that one body has taken from [`BodyMemory`] so far.
-struct MemoryShare<'a> {
-    memory: &'a BodyMemory,
-    taken: Option<OwnedSemaphorePermit>,
-}
-
-impl MemoryShare<'_> {
-    /// Grows the share to cover a body of `len` bytes.
-    async fn cover(&mut self, len: usize) -> Result<(), ApiError> {
-        let needed = len.saturating_sub(FREE_BYTES).div_ceil(1024);
-        let missing = needed.saturating_sub(self.taken.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
-        if missing == 0 {
-            return Ok(());
-        }
-        let more = self.memory.0.clone().acquire_many_owned(missing as u32);
-        let Ok(Ok(more)) = tokio::time::timeout(GAP_DEADLINE, more).await else {
-            return Err(ApiError::TooManyRequests {
-                message: "too many large requests are in flight, please try again later".into(),
-                retry_after: Duration::from_secs(1),
-            });
-        };
-        match &mut self.taken {
-            Some(taken) => taken.merge(more),
-            None => self.taken = Some(more),
-        }
-        Ok(())
-    }
-}
-
-/// Reads a body, charging its size to `memory` if that is given.
-async fn read(
-    mut body: Incoming,
-    memory: Option<&BodyMemory>,
-) -> Result<(Bytes, Option<OwnedSemaphorePermit>), ApiError> {
-    let mut share = memory.map(|memory| MemoryShare { memory, taken: None });
-    let read = tokio::time::timeout(BODY_DEADLINE, read_within_limit(&mut body, share.as_mut())).await;
+/// Reads a body, and adds its size to `charge` if that is given.
+async fn read(mut body: Incoming, charge: Option<&mut RequestCharge>) -> Result<Bytes, ApiError> {
+    let read = tokio::time::timeout(BODY_DEADLINE, read_within_limit(&mut body, charge)).await;
     match read.unwrap_or_else(|_| Err(too_slow(BODY_DEADLINE))) {
-        Err(error @ ApiError::TooLarge { .. }) => {
+        Err(error @ (ApiError::TooLarge { .. } | ApiError::TooManyRequests { .. })) => {
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain(&mut body, MAX_DRAINED_BYTES)).await;
             Err(error)
         }
-        result => Ok((result?, share.and_then(|share| share.taken))),
+        result => result,
     }
 }
 
@@ -351,12 +301,15 @@ async fn drain(body: &mut Incoming, max_bytes: usize) {
 
 async fn read_within_limit(
     body: &mut Incoming,
-    mut share: Option<&mut MemoryShare<'_>>,
+    mut charge: Option<&mut RequestCharge>,
 ) -> Result<Bytes, ApiError> {
     let too_large = || ApiError::TooLarge { limit: MAX_BODY_BYTES };
     if body.size_hint().lower() > MAX_BODY_BYTES as u64 {
         return Err(too_large());
     }
+    let mut cover = |len: usize| charge.as_mut().map_or(Ok(()), |charge| charge.cover(len));
+    // If bodies were only charged as they arrive, many of them could use up the share before any is complete.
+    cover(body.size_hint().lower() as usize)?;
     let mut first: Option<Bytes> = None;
     let mut rest = BytesMut::new();
     while let Some(frame) = next_frame(body).await? {
@@ -375,9 +328,7 @@ async fn read_within_limit(
         if len > MAX_BODY_BYTES {
             return Err(too_large());
         }
-        if let Some(share) = &mut share {
-            share.cover(len).await?;
-        }
+        cover(len)?;
     }
     Ok(if rest.is_empty() { first.unwrap_or_default() } else { rest.freeze() })
 }

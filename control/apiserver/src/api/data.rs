@@ -54,9 +54,8 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
         return Err(ApiError::MethodNotAllowed);
     }
     let is_postcard = path.subresource == "requests" || exchange.query.text("encoding") == "postcard";
-    // A body of unknown length is still unread, and has no seat that would bound its memory.
-    exchange.body.gather(&state.body_memory).await?;
-    let body = std::mem::replace(&mut exchange.body, Payload::Complete(None, None)).read().await?;
+    exchange.gather_for_store().await?;
+    let body = std::mem::replace(&mut exchange.body, Payload::Complete(None)).read().await?;
     let body_bytes = body.len();
     let request = path.request(&exchange, body, is_postcard)?;
     if let Request::Database(_, DatabaseOperation::Restore { to: Some(to), .. }) = &request {

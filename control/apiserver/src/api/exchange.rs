@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Method, header, request::Parts};
 use naru_access::{
-    audit::Record,
+    audit::{Record, Target},
     auth::{Attributes, User},
     notes::Notes,
 };
@@ -127,8 +127,39 @@ impl<'a> Exchange<'a> {
         }
         self.seats.classify(self.state, user, attributes);
         self.authorize(user, attributes).await?;
-        self.body.gather(&self.state.body_memory).await?;
+        self.gather(attributes).await?;
         self.seats.take(self.state, user, attributes, seats).await
+    }
+
+    /// Like [`Self::enter`], for a write to an object that has `stored_bytes` now. A tenant's write holds no seat while it
+    /// waits for its turn.
+    pub async fn enter_write(
+        &mut self,
+        user: &User,
+        attributes: &Attributes<'_>,
+        stored_bytes: usize,
+    ) -> Result<(), ApiError> {
+        self.seats.classify(self.state, user, attributes);
+        self.authorize(user, attributes).await?;
+        self.gather(attributes).await?;
+        if let Some(charge) = &mut self.seats.charge {
+            charge.take_turn(self.body.len().max(stored_bytes)).await;
+        }
+        self.seats.take(self.state, user, attributes, (1, self.parts.uri.path())).await
+    }
+
+    /// Reads the body of an authorized request, within its share of the memory for requests.
+    async fn gather(&mut self, attributes: &Attributes<'_>) -> Result<(), ApiError> {
+        let (state, user) = (self.state, &self.user);
+        let charge =
+            self.seats.charge.get_or_insert_with(|| state.request_memory.open(state.registry.store(), user, attributes));
+        self.body.gather(charge).await
+    }
+
+    /// Reads the body of an authorized request to one of the guests' stores. It is still unread if its length is unknown.
+    pub async fn gather_for_store(&mut self) -> Result<(), ApiError> {
+        let target = Target::of(self.parts, false);
+ self.gather(&target.attributes()).await
     }
 
     /// Negotiates the response's form (object, table or metadata) and encoding from the `Accept` header.

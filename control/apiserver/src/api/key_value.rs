@@ -62,6 +62,7 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
         let stores = key_value.stores(&tenant).await.map_err(api_error)?;
         return Ok(json_response(StatusCode::OK, form::to_bytes(&stores)));
     }
+    exchange.gather_for_store().await?;
     let name = exchange.query.text("key").to_owned();
     let request = Request { store: store.into(), operation: operation(exchange, subresource).await? };
     let body = match key_value.execute(&tenant, &request).await.map_err(api_error)? {

@@ -39,6 +39,7 @@ mod probes; // Health checks over HTTP.
 mod proxy; // HTTP to pods, services and nodes.
 mod query;
 mod recording; // Fills the audit log.
+mod request_memory; // The shares of requests in flight.
 mod resource_metrics; // The group `metrics.k8s.io`.
 mod resource_path; // Parses the paths of resources.
 mod resources;

@@ -78,8 +78,17 @@ pub async fn handle(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiErr
     let name = name.unwrap_or(attributes.name);
     let attributes =
         Attributes { name, field_selector: &field_selector, label_selector: &label_selector, ..attributes };
+    // A small request may change a large object.
+    let stored_bytes = match verb {
+        "update" | "patch" | "delete" if !path.is_connection() => {
+            exchange.state.registry.entry(&call).map_or(0, |entry| entry.json.len())
+        }
+        _ => 0,
+    };
     if path.is_long_running(verb) {
         exchange.authorize(&user, &attributes).await?;
+    } else if !matches!(verb, "get" | "list" | "watch") {
+        exchange.enter_write(&user, &attributes, stored_bytes).boxed().await?;
     } else {
         let width = width(&exchange, &call, verb);
         exchange.enter(&user, &attributes, width).await?;
@@ -92,11 +101,7 @@ pub async fn handle(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiErr
     if path.subresource.is_empty() && verb == "get" && !served.is_virtual {
         return get(&exchange, &call).await;
     }
-    let is_long = exchange.body.len() > LONG_BODY || {
-        // A small patch may change a large object.
-        let stored = matches!(verb, "update" | "patch").then(|| exchange.state.registry.store().snapshot());
-        stored.and_then(|view| view.get(&call.key())).is_some_and(|entry| entry.json.len() > LONG_BODY)
-    };
+    let is_long = exchange.body.len().max(stored_bytes) > LONG_BODY;
     let response = match path.subresource.as_str() {
         "" if served.is_virtual => computed::handle(exchange, &path.served, &call, verb).boxed(),
         "" => whole(exchange, &path, &call, verb).boxed(),

@@ -12,7 +12,7 @@ use http::{HeaderName, Response};
 use naru_access::auth::{Attributes, User};
 use naru_model::ApiError;
 
-use super::{body::Body, state::ServerState};
+use super::{body::Body, request_memory::RequestCharge, state::ServerState};
 use crate::fairness::{Permit, Schema};
 
 const SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -25,6 +25,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub struct RequestSeats {
     schema: Option<Arc<Schema>>,
     permit: Option<Permit>,
+    /// The memory of the request, which it holds as long as its seats.
+    pub charge: Option<RequestCharge>,
     /// The time that the request has spent in a queue.
     pub waited: Duration,
     /// Whether the request got no seat.
@@ -41,6 +43,7 @@ impl RequestSeats {
     /// Gives back the seats before the request ends.
     pub fn release(&mut self) {
         self.permit = None;
+        self.charge = None;
     }
 
     /// Waits for `width` seats at the request's priority level; `path` is the request's URL path.

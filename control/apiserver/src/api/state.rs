@@ -16,7 +16,7 @@ use prometheus_client::registry::Registry as MetricsRegistry;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    aggregation::Aggregator, body::BodyMemory, deadline, document_cache::Documents, metrics::Metrics,
+    aggregation::Aggregator, request_memory::RequestMemory, deadline, document_cache::Documents, metrics::Metrics,
     slis::Indicators, storage_drivers::NodeStorageDrivers, zpages::ProcessInfo,
 };
 use crate::{
@@ -49,7 +49,7 @@ pub struct ServerState {
     pub(super) metrics: Metrics,
     pub(super) indicators: Indicators,
     pub(super) fairness: Arc<Fairness>,
-    pub(super) body_memory: BodyMemory,
+    pub(super) request_memory: RequestMemory,
     pub(super) process: ProcessInfo,
     pub(super) build: Build,
     /// The maximum duration of a request.
@@ -100,7 +100,7 @@ impl ServerState {
             metrics: Metrics::new(MetricsRegistry::default()),
             indicators: Indicators::default(),
             fairness,
-            body_memory: BodyMemory::default(),
+            request_memory: RequestMemory::default(),
             process: ProcessInfo::new(BTreeMap::new()),
             build: Build::default(),
             request_timeout: deadline::DEFAULT,

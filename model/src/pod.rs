@@ -3,7 +3,9 @@
 use std::{any::Any, borrow::Cow, collections::BTreeMap};
 
 use k8s_openapi::{
-    api::core::v1::{Container, ContainerRestartRule, ContainerStatus, Node, Pod, PodSpec, ResourceRequirements, Volume},
+    api::core::v1::{
+        Container, ContainerRestartRule, ContainerStatus, Node, Pod, PodSpec, ResourceRequirements, Volume,
+    },
     apimachinery::pkg::api::resource::Quantity as ApiQuantity,
     jiff::Timestamp,
 };
@@ -281,8 +283,9 @@ pub fn requests(spec: &PodSpec) -> Resources {
 /// and the new requests; new ones that the node has refused as infeasible do not count.
 pub fn reserved(pod: &Pod) -> Resources {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let is_refused = conditions
-        .any(|condition| condition.type_ == RESIZE_PENDING && condition.reason.as_deref() == Some("Infeasible"));
+    let is_refused = conditions.any(|condition| {
+        condition.type_ == RESIZE_PENDING && condition.reason.as_deref() == Some("Infeasible")
+    });
     requests(&with_reported_resources(pod, is_refused))
 }
 
@@ -327,8 +330,11 @@ fn with_reported_resources(pod: &Pod, is_refused: bool) -> Cow<'_, PodSpec> {
         let actual = status.resources.clone().unwrap_or_default();
         let resources = container.resources.get_or_insert_default();
         let requested = resources.requests.as_ref().filter(|_| !is_refused);
-        resources.requests =
-            Some(greatest_amounts(&[requested, status.allocated_resources.as_ref(), actual.requests.as_ref()]));
+        resources.requests = Some(greatest_amounts(&[
+            requested,
+            status.allocated_resources.as_ref(),
+            actual.requests.as_ref(),
+        ]));
         resources.limits = Some(greatest_amounts(&[resources.limits.as_ref(), actual.limits.as_ref()]));
     }
     Cow::Owned(spec)

@@ -4,9 +4,13 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use k8s_openapi::jiff::{SignedDuration, Span, SpanRelativeTo};
-use naru_model::validation::names::{dns1123_label, is_dns1123_subdomain};
+use naru_model::{
+    quantity::Quantity,
+    tenant::parse_node_selector,
+    validation::names::{dns1123_label, is_dns1123_subdomain},
+};
 
-use super::values::OutputFormat;
+use super::values::{OutputFormat, byte_size, non_empty};
 
 /// The longest name of a person. With a namespace, it must fit into the name of a ServiceAccount.
 const MAX_WHO_LENGTH: usize = 128;
@@ -22,11 +26,16 @@ pub struct TenantArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum TenantCommand {
-    /// Create a confined namespace with quotas and network policies. It does not yet hold against a hostile user.
-    Create {
-        /// The name of the new namespace.
-        #[arg(value_parser = namespace)]
-        namespace: String,
+    /// Create a confined namespace with quotas, or change the settings of an existing tenant.
+    ///
+    /// The defaults are for a new tenant. An existing one keeps each setting that you do not give.
+    Create(TenantCreateArgs),
+    /// List the tenants, with their use and their quotas.
+    #[command(alias = "list")]
+    Ls {
+        /// The output format.
+        #[arg(short, long, value_name = "FORMAT", default_value = "table")]
+        output: OutputFormat,
     },
     /// Stop a tenant's pods, routes and access within seconds. Its data stays.
     Suspend {
@@ -49,6 +58,43 @@ pub enum TenantCommand {
         #[arg(short, long)]
         yes: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct TenantCreateArgs {
+    /// The name of the namespace.
+    #[arg(value_parser = namespace)]
+    pub namespace: String,
+    /// The cores that its pods may request in all. Their limits may add up to eight times as much [default: 2].
+    #[arg(long, value_name = "CORES", value_parser = millicores)]
+    pub cpu: Option<i64>,
+    /// The sum of its pods' memory limits [default: 8Gi].
+    #[arg(long, value_name = "SIZE", value_parser = quota_size)]
+    pub memory: Option<u64>,
+    /// The number of its pods that have not finished [default: 32].
+    #[arg(long, value_name = "COUNT")]
+    pub pods: Option<u32>,
+    /// The size of all its volumes [default: 10Gi].
+    #[arg(long, value_name = "SIZE", value_parser = quota_size)]
+    pub storage: Option<u64>,
+    /// The sum of its pods' limits for temporary files [default: 16Gi].
+    #[arg(long, value_name = "SIZE", value_parser = quota_size)]
+    pub ephemeral_storage: Option<u64>,
+    /// The size of all its databases, blobs and messages [default: 2Gi].
+    #[arg(long, value_name = "SIZE", value_parser = quota_size)]
+    pub data: Option<u64>,
+    /// The size of all its key-value stores [default: 64Mi].
+    #[arg(long, value_name = "SIZE", value_parser = quota_size)]
+    pub key_value: Option<u64>,
+    /// The size of all its API objects, such as Secrets and events [default: 32Mi].
+    #[arg(long, value_name = "SIZE", value_parser = quota_size)]
+    pub objects: Option<u64>,
+    /// The labels of the nodes that may run its pods, such as pool=tenants,zone=a [default: all nodes].
+    #[arg(long, value_name = "LABELS", value_parser = node_selector)]
+    pub node_selector: Option<String>,
+    /// Let it run Linux images, which share the node's kernel. --allow-linux=false withdraws the permission.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub allow_linux: Option<bool>,
 }
 
 #[derive(Debug, Args)]
@@ -124,6 +170,22 @@ fn lifetime(text: &str) -> Result<SignedDuration, String> {
     duration
         .filter(|duration| duration.as_secs() > 0)
         .ok_or_else(|| "must be a duration such as 8h or 30d".into())
+}
+
+fn millicores(text: &str) -> Result<i64, String> {
+    let milli = text.parse().ok().map(Quantity::milli_value).filter(|milli| *milli > 0);
+    milli.ok_or_else(|| "must be a number of cores above zero, such as 2 or 500m".into())
+}
+
+/// Refuses sizes that lack their unit or have a wrong one, such as `512` or `512m`.
+fn quota_size(text: &str) -> Result<u64, String> {
+    let size = Some(byte_size(text)?).filter(|size| *size == 0 || *size >= 1_000_000);
+    size.ok_or_else(|| "must be 0, or at least a megabyte, such as 512Mi".into())
+}
+
+fn node_selector(text: &str) -> Result<String, String> {
+    parse_node_selector(text).map_err(|error| error.to_string())?;
+    non_empty(text)
 }
 
 fn who(text: &str) -> Result<String, String> {

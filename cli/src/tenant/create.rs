@@ -1,53 +1,73 @@
 //! `naru tenant create`: a confined namespace, as docs/concepts/tenants.md describes.
 //!
-//! The command can be repeated: it creates the objects that are missing, and leaves those that an administrator has edited.
+//! The command can be repeated: it creates the objects that are missing, and changes only what its flags name.
 
 use std::{fmt::Debug, time::Duration};
 
 use anyhow::{Context as _, ensure};
-use k8s_openapi::api::{
-    core::v1::{LimitRange, Namespace, ResourceQuota, Service},
-    networking::v1::NetworkPolicy,
+use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota};
+use kube::{
+    Api, ResourceExt as _,
+    api::{Patch, PatchParams, PostParams},
+    runtime::wait::await_condition,
 };
-use kube::{Api, api::PostParams, runtime::wait::await_condition};
-use naru_model::{
-    loopback::{self, Block},
-    pod::PROCESS_ISOLATION,
-};
-use naru_routing::entrance::TENANT;
+use naru_apimachinery::quota::{DATA_BYTES, KEY_VALUE_BYTES, OBJECT_BYTES};
+use naru_model::{quantity::Quantity, tenant};
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use crate::output;
+use super::capacity;
+use crate::{args::TenantCreateArgs, output};
 
-/// The name of the quota, the LimitRange and the NetworkPolicy.
+/// The name of the quota and the LimitRange.
 const NAME: &str = "tenant";
-/// The time that the cluster gets to count a new quota's usage. Until then, the quota refuses what it covers.
+/// The time that the cluster gets to count a new quota's usage.
 const QUOTA_TIMEOUT: Duration = Duration::from_secs(30);
-/// Private, shared, loopback and link-local ranges (RFC 6890). They include all addresses of pods and Services.
-const PRIVATE_IPV4: [&str; 6] =
-    ["10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16"];
+/// The CPU limits of a tenant's pods may add up to this many times its `--cpu`, because most pods are idle.
+const CPU_OVERCOMMIT: i64 = 8;
+/// The finished pods that a tenant may keep beside its `--pods`.
+const FINISHED_PODS: u64 = 200;
 
-pub async fn run(client: kube::Client, namespace: String) -> anyhow::Result<()> {
-    let found =
-        create_if_missing(&Api::<Namespace>::all(client.clone()), namespace_manifest(&namespace)).await?;
+pub async fn run(client: kube::Client, args: &TenantCreateArgs) -> anyhow::Result<()> {
+    let namespace = &args.namespace;
+    let (namespaces, manifest) = (Api::<Namespace>::all(client.clone()), namespace_manifest(args));
+    let found = create_if_missing(&namespaces, manifest.clone()).await?;
     ensure!(
-        found.metadata.labels.is_some_and(|labels| labels.get(TENANT).is_some_and(|value| value == "true")),
+        tenant::is_tenant(found.labels()),
         "the namespace {namespace} exists, and is no tenant's: choose another name"
     );
-    let policies = Api::<NetworkPolicy>::namespaced(client.clone(), &namespace);
-    create_if_missing(&policies, egress_policy()).await?;
-    create_if_missing(&policies, ingress_policy(address_block(client.clone()).await?)).await?;
-    create_if_missing(&Api::<LimitRange>::namespaced(client.clone(), &namespace), default_limits()).await?;
-    let quotas = Api::<ResourceQuota>::namespaced(client, &namespace);
-    for quota in [quota(), affinity_quota()] {
-        let name = create_if_missing(&quotas, quota).await?.metadata.name.unwrap_or_default();
-        let is_counted = |quota: Option<&ResourceQuota>| {
-            quota.and_then(|quota| quota.status.as_ref()?.used.as_ref()).is_some()
-        };
-        let counted =
-            tokio::time::timeout(QUOTA_TIMEOUT, await_condition(quotas.clone(), &name, is_counted)).await;
-        counted.with_context(|| format!("the quota {name} is not in effect yet: repeat the command"))??;
+    ensure!(
+        found.metadata.deletion_timestamp.is_none(),
+        "the tenant {namespace} is being deleted: wait until it is gone"
+    );
+    let params = PatchParams::default();
+    namespaces
+        .patch(namespace, &params, &Patch::Merge(manifest))
+        .await
+        .context("cannot change the namespace")?;
+    create_if_missing(&Api::<LimitRange>::namespaced(client.clone(), namespace), default_limits()).await?;
+
+    let quotas = Api::<ResourceQuota>::namespaced(client.clone(), namespace);
+    create_if_missing(&quotas, quota(sizes(args))).await?;
+    let resized = Patch::Merge(json!({ "spec": { "hard": sizes(args) } }));
+    quotas.patch(NAME, &params, &resized).await.context("cannot change the quota")?;
+    let is_counted = |quota: Option<&ResourceQuota>| {
+        let parts = quota.and_then(|quota| quota.spec.as_ref().zip(quota.status.as_ref()));
+        parts.is_some_and(|(spec, status)| status.used.is_some() && status.hard == spec.hard)
+    };
+    let counted = tokio::time::timeout(QUOTA_TIMEOUT, await_condition(quotas, NAME, is_counted)).await;
+    counted.context("the quota is not in effect yet: repeat the command")??;
+
+    let warnings = capacity::warnings(&client, namespace)
+        .await
+        .context("cannot compare the quotas with the cluster's capacity");
+    for warning in warnings.unwrap_or_else(|error| vec![output::sentence(&error)]) {
+        eprintln!("naru: warning: {warning}");
+    }
+    if tenant::is_suspended(found.labels()) {
+        return output::say(format_args!(
+            "the tenant {namespace} has its settings, but is suspended until `naru tenant resume {namespace}`"
+        ));
     }
     output::say(format_args!(
         "the tenant {namespace} is ready; `naru access grant WHO -n {namespace}` prints a kubeconfig for it"
@@ -67,52 +87,36 @@ where
     stored.with_context(|| format!("cannot create the {} {name}", K::KIND))
 }
 
-fn namespace_manifest(name: &str) -> Value {
-    let (isolation, process) = PROCESS_ISOLATION;
-    let labels =
-        json!({ TENANT: "true", isolation: process, "pod-security.kubernetes.io/enforce": "restricted" });
-    json!({ "metadata": { "name": name, "labels": labels } })
+fn namespace_manifest(args: &TenantCreateArgs) -> Value {
+    let mut metadata = json!({ "name": args.namespace, "labels": { tenant::LABEL: "true" } });
+    if let Some(is_allowed) = args.allow_linux {
+        metadata["labels"][tenant::ALLOW_LINUX] = is_allowed.to_string().into();
+    }
+    if let Some(selector) = &args.node_selector {
+        metadata["annotations"] = json!({ tenant::NODE_SELECTOR: selector });
+    }
+    json!({ "metadata": metadata })
 }
 
-/// Lets the pods connect to each other and to the internet, but not to other namespaces or to the hosts' private networks.
-fn egress_policy() -> Value {
-    let peers = json!([
-        { "podSelector": {} },
-        { "ipBlock": { "cidr": "0.0.0.0/0", "except": PRIVATE_IPV4 } },
-        { "ipBlock": { "cidr": "2000::/3" } },
-    ]);
-    json!({
-        "metadata": { "name": NAME },
-        "spec": { "podSelector": {}, "policyTypes": ["Egress"], "egress": [{ "to": peers }] },
-    })
-}
-
-/// The cluster's addresses, which include that of the API's Service.
-async fn address_block(client: kube::Client) -> anyhow::Result<Block> {
-    let service = Api::<Service>::namespaced(client, "default").get("kubernetes").await;
-    let spec = service.context("cannot read the Service kubernetes")?.spec;
-    spec.and_then(|spec| Block::of(spec.cluster_ip?.parse().ok()?))
-        .context("the Service kubernetes has no address of a Naru cluster")
-}
-
-/// Refuses the pods of other tenants, even if their own policy fails. The blocks admit nodes, with their gateways, and clients
-/// outside the cluster. Policies only add to each other, so this is an object of its own, which the tenant can make stricter.
-fn ingress_policy(block: Block) -> Value {
-    let pool = block.pod_pool();
-    let ipv4 = pool.map(|range| range.to_string());
-    let ipv6: Vec<_> =
-        pool.into_iter().filter_map(loopback::ipv6_range).map(|range| range.to_string()).collect();
-    // In a rule of their own, these peers are the same for all tenants, and nodes store them once.
-    let others = json!([
-        { "namespaceSelector": { "matchExpressions": [{ "key": TENANT, "operator": "NotIn", "values": ["true"] }] } },
-        { "ipBlock": { "cidr": "0.0.0.0/0", "except": ipv4 } },
-        { "ipBlock": { "cidr": "::/0", "except": ipv6 } },
-    ]);
-    let rules = json!([{ "from": [{ "podSelector": {} }] }, { "from": others }]);
-    json!({
-        "metadata": { "name": format!("{NAME}-ingress") },
-        "spec": { "podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules },
-    })
+/// The entries of the quota that flags set.
+fn sizes(args: &TenantCreateArgs) -> Map<String, Value> {
+    let bytes = |size: Option<u64>| size.map(|size| Quantity::from_bytes(size as i64).to_string());
+    let cpu =
+        |factor: i64| args.cpu.map(|milli| Quantity::from_milli(milli.saturating_mul(factor)).to_string());
+    let entries = [
+        ("pods", args.pods.map(|pods| pods.to_string())),
+        ("count/pods", args.pods.map(|pods| (u64::from(pods) + FINISHED_PODS).to_string())),
+        ("requests.cpu", cpu(1)),
+        ("limits.cpu", cpu(CPU_OVERCOMMIT)),
+        ("limits.memory", bytes(args.memory)),
+        ("requests.memory", bytes(args.memory)),
+        ("limits.ephemeral-storage", bytes(args.ephemeral_storage)),
+        ("requests.storage", bytes(args.storage)),
+        (DATA_BYTES, bytes(args.data)),
+        (KEY_VALUE_BYTES, bytes(args.key_value)),
+        (OBJECT_BYTES, bytes(args.objects)),
+    ];
+    entries.into_iter().filter_map(|(resource, size)| Some((resource.to_owned(), size?.into()))).collect()
 }
 
 /// The quota demands limits, and `naru deploy` must work without flags.
@@ -125,17 +129,19 @@ fn default_limits() -> Value {
     json!({ "metadata": { "name": NAME }, "spec": { "limits": [limits] } })
 }
 
-/// Every object is in the memory of every member, so each kind that the role `edit` can create has a count, apart from events.
-fn quota() -> Value {
+/// Even small objects make work for controllers and nodes, so each kind that the role `edit` can create has a count, apart from events.
+fn quota(sizes: Map<String, Value>) -> Value {
     let mut hard = json!({
         "pods": "32",
         "requests.cpu": "2", "limits.cpu": "16",
-        "requests.memory": "4Gi", "limits.memory": "8Gi",
+        "requests.memory": "8Gi", "limits.memory": "8Gi",
         "limits.ephemeral-storage": "16Gi",
         "requests.storage": "10Gi",
-        "naru.dev/data-bytes": "2Gi",
+        DATA_BYTES: "2Gi",
+        KEY_VALUE_BYTES: "64Mi",
+        OBJECT_BYTES: Quantity::from_bytes(tenant::DEFAULT_OBJECT_BYTES as i64).to_string(),
         "services.loadbalancers": "0", "services.nodeports": "0",
-        "count/pods": "200",
+        "count/pods": (32 + FINISHED_PODS).to_string(),
         "count/replicasets.apps": "400",
     });
     let counted = [
@@ -171,14 +177,8 @@ fn quota() -> Value {
     for resource in counted {
         hard[format!("count/{resource}")] = "100".into();
     }
+    for (resource, size) in sizes {
+        hard[resource] = size;
+    }
     json!({ "metadata": { "name": NAME }, "spec": { "hard": hard } })
-}
-
-/// Anti-affinity to other namespaces would keep their pods off nodes.
-fn affinity_quota() -> Value {
-    let scope = json!({ "scopeName": "CrossNamespacePodAffinity", "operator": "Exists" });
-    json!({
-        "metadata": { "name": format!("{NAME}-affinity") },
-        "spec": { "hard": { "pods": "0" }, "scopeSelector": { "matchExpressions": [scope] } },
-    })
 }

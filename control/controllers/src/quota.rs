@@ -167,7 +167,9 @@ mod tests {
 
     #[test]
     fn a_pod_that_shrinks_counts_in_full_until_its_node_reports_it() {
-        let size = |cpu: &str| serde_json::from_value(json!({ "requests": { "cpu": cpu }, "limits": { "cpu": cpu } })).ok();
+        let size = |cpu: &str| {
+            serde_json::from_value(json!({ "requests": { "cpu": cpu }, "limits": { "cpu": cpu } })).ok()
+        };
         let report = |cluster: &mut SimulatedCluster, cpu: &str| {
             cluster.report::<Pod>("default", "a", |pod| {
                 let name = pod.spec.as_ref().unwrap().containers[0].name.clone();
@@ -179,7 +181,7 @@ mod tests {
         cluster.add(quota(json!({ "cpu": "2", "limits.cpu": "2" })));
         cluster.add(pod("a", "web"));
         cluster.edit::<Pod>("default", "a", |pod| {
-            pod.spec.as_mut().unwrap().containers[0].resources = size("200m");
+            pod.spec.as_mut().unwrap().containers[0].resources = size("200m")
         });
         let key = key_of::<Pod>("default", "a");
         for cpu in ["1500m", "200m"] {

@@ -30,7 +30,10 @@ pub async fn report_usage(client: &ApiClient, resource: &str, usage: &(dyn Fn(&M
         let quotas = client.store().snapshot().list::<ResourceQuota>(&Scope::all(QUOTAS));
         for quota in quotas {
             let Some(reported) = quota::used(&quota).remove(resource) else { continue };
-            let Some(namespace) = client.store().snapshot().get(&Key::new(NAMESPACES, "", quota.namespace())) else { continue };
+            let Some(namespace) = client.store().snapshot().get(&Key::new(NAMESPACES, "", quota.namespace()))
+            else {
+                continue;
+            };
             let Some(bytes) = usage(&namespace.meta).map(|bytes| bytes as i64) else { continue };
             if reported.value() == bytes {
                 continue;

@@ -2,7 +2,10 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use naru_apimachinery::{ApiClient, quota::{OBJECT_BYTES, ObjectBytes}};
+use naru_apimachinery::{
+    ApiClient,
+    quota::{OBJECT_BYTES, ObjectBytes},
+};
 use naru_apiserver::{
     images::{Collector, ImageLibrary},
     registry::Registry,
@@ -97,6 +100,7 @@ impl Duties {
 }
 
 async fn report_object_bytes(client: ApiClient) {
-    let usage = |namespace: &Meta| Some(ObjectBytes::in_namespace(&client.store().snapshot(), &namespace.name).total);
+    let usage =
+        |namespace: &Meta| Some(ObjectBytes::in_namespace(&client.store().snapshot(), &namespace.name).total);
     naru_guest_store::report_usage(&client, OBJECT_BYTES, &usage).await;
 }

@@ -6,7 +6,10 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
     fmt,
-    sync::{Arc, LazyLock, OnceLock, atomic::{AtomicU32, Ordering::Relaxed}},
+    sync::{
+        Arc, LazyLock, OnceLock,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
     thread::LocalKey,
 };
 

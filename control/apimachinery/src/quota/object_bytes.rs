@@ -42,6 +42,9 @@ impl Sub for ObjectBytes {
     type Output = Self;
 
     fn sub(self, other: Self) -> Self {
-        Self { total: self.total.saturating_sub(other.total), events: self.events.saturating_sub(other.events) }
+        Self {
+            total: self.total.saturating_sub(other.total),
+            events: self.events.saturating_sub(other.events),
+        }
     }
 }

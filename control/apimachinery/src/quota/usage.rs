@@ -84,8 +84,8 @@ fn measure_pod(pod: &Pod, now: Timestamp, used: &mut Resources) {
         .as_ref()
         .is_some_and(|deadline| now.duration_since(deadline.0) > grace);
     if pod::is_terminal(pod) || is_overdue {
- return;
-}
+        return;
+    }
     used.insert(PODS.into(), Quantity::from_units(1, Format::DecimalSi));
     let (requests, limits) = pod::charged(pod);
     used.extend(compute(&requests, &limits));

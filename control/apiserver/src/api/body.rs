@@ -16,7 +16,7 @@ use hyper::body::Incoming;
 use super::{
     body_piece::{Parts, Piece},
     html_links::HtmlPage,
-request_memory::RequestCharge,
+    request_memory::RequestCharge,
 };
 use naru_model::ApiError;
 

@@ -151,8 +151,10 @@ impl<'a> Exchange<'a> {
     /// Reads the body of an authorized request, within its share of the memory for requests.
     async fn gather(&mut self, attributes: &Attributes<'_>) -> Result<(), ApiError> {
         let (state, user) = (self.state, &self.user);
-        let charge =
-            self.seats.charge.get_or_insert_with(|| state.request_memory.open(state.registry.store(), user, attributes));
+        let charge = self
+            .seats
+            .charge
+            .get_or_insert_with(|| state.request_memory.open(state.registry.store(), user, attributes));
         self.body.gather(charge).await
     }
 

@@ -42,7 +42,10 @@ pub struct RequestCharge {
 
 impl Default for RequestMemory {
     fn default() -> Self {
-        Self { bodies: Pool::with_reserve("request bodies", POOL_BYTES, POOL_BYTES / 2), writes: PerNamespace::new() }
+        Self {
+            bodies: Pool::with_reserve("request bodies", POOL_BYTES, POOL_BYTES / 2),
+            writes: PerNamespace::new(),
+        }
     }
 }
 
@@ -63,9 +66,10 @@ impl RequestMemory {
             format!("namespace/{namespace}")
         };
         // Every user may send reviews about itself, which belong to no namespace.
-        let takes_turns = !is_trusted && (is_tenant(namespace) || attributes.resource.starts_with("selfsubject"));
-        let writes =
-            takes_turns.then(|| self.writes.get_or_insert_with(&account, || Semaphore::new(CONCURRENT_WRITES as usize)));
+        let takes_turns =
+            !is_trusted && (is_tenant(namespace) || attributes.resource.starts_with("selfsubject"));
+        let writes = takes_turns
+            .then(|| self.writes.get_or_insert_with(&account, || Semaphore::new(CONCURRENT_WRITES as usize)));
         RequestCharge { pool: self.bodies.clone(), account, is_trusted, writes, bytes: None, turn: None }
     }
 }
@@ -83,7 +87,10 @@ impl RequestCharge {
             None => self.pool.share(&self.account).try_take(needed).map(|held| self.bytes = Some(held)),
         };
         covered.map_err(|_| ApiError::TooManyRequests {
-            message: format!("too many large requests of {} are in flight, please try again later", self.account),
+            message: format!(
+                "too many large requests of {} are in flight, please try again later",
+                self.account
+            ),
             retry_after: Duration::from_secs(1),
         })
     }
@@ -91,7 +98,8 @@ impl RequestCharge {
     /// Waits until a write may parse `len` bytes.
     pub async fn take_turn(&mut self, len: usize) {
         if let Some(writes) = self.writes.clone() {
-            self.turn = writes.acquire_many_owned(if len > LONG_BODY { CONCURRENT_WRITES } else { 1 }).await.ok();
+            self.turn =
+                writes.acquire_many_owned(if len > LONG_BODY { CONCURRENT_WRITES } else { 1 }).await.ok();
         }
     }
 }
@@ -112,7 +120,11 @@ mod tests {
             client.create(&serde_json::from_value::<Namespace>(namespace).unwrap()).await.unwrap();
         }
         let open = |user: &str, namespace: &str| {
-            memory.open(client.store(), &User::internal(user), &Attributes { namespace, ..Attributes::default() })
+            memory.open(
+                client.store(),
+                &User::internal(user),
+                &Attributes { namespace, ..Attributes::default() },
+            )
         };
         let large = |user: &str, namespace: &str| {
             let mut charge = open(user, namespace);

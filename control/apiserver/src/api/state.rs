@@ -16,8 +16,9 @@ use prometheus_client::registry::Registry as MetricsRegistry;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    aggregation::Aggregator, request_memory::RequestMemory, deadline, document_cache::Documents, metrics::Metrics,
-    slis::Indicators, storage_drivers::NodeStorageDrivers, zpages::ProcessInfo,
+    aggregation::Aggregator, deadline, document_cache::Documents, metrics::Metrics,
+    request_memory::RequestMemory, slis::Indicators, storage_drivers::NodeStorageDrivers,
+    zpages::ProcessInfo,
 };
 use crate::{
     deliveries::NodeConsumers,

@@ -105,7 +105,18 @@ impl Registry {
         let admission = Admission::new(catalog.clone(), authorizer.clone());
         let object_budgets = ObjectBudgets::default();
         let (audit, client_metrics) = (OnceLock::new(), ClientMetrics::default());
-        Self(Arc::new(Inner { catalog, settings, admission, object_budgets, authorizer, audit, client_metrics }), store)
+        Self(
+            Arc::new(Inner {
+                catalog,
+                settings,
+                admission,
+                object_budgets,
+                authorizer,
+                audit,
+                client_metrics,
+            }),
+            store,
+        )
     }
 
     pub fn store(&self) -> &Store {
@@ -658,11 +669,14 @@ mod tests {
     #[test]
     fn users_get_less_depth_than_controllers_and_those_less_than_readers() {
         let nested = |depth: usize| {
-            Draft::from_value(&(0..depth).fold(json!("{[\"{"), |inner, _| json!({ "a": inner }))).expect("a draft")
+            Draft::from_value(&(0..depth).fold(json!("{[\"{"), |inner, _| json!({ "a": inner })))
+                .expect("a draft")
         };
         let (user, controller) = (User::new("alice", Vec::new()), User::internal("system:apiserver"));
         let stored = Entry::new(Key::new("pandas", "shop", "a"), Revision(7), &nested(120));
-        for (user, stored, limit) in [(&user, None, 100), (&controller, None, 116), (&user, Some(&stored), 120)] {
+        for (user, stored, limit) in
+            [(&user, None, 100), (&controller, None, 116), (&user, Some(&stored), 120)]
+        {
             assert!(check_depth(user, &nested(limit), stored).is_ok(), "{limit}");
             assert!(check_depth(user, &nested(limit + 1), stored).is_err(), "{limit}");
         }

@@ -137,7 +137,9 @@ impl Data {
     /// one member at a time; never returns.
     pub async fn follow_objects(self, client: ApiClient) {
         let store = upkeep::start_for_queues(&self.group).await;
-        let usage = |namespace: &naru_store::Meta| Some(store.view().and_then(|view| view.namespace_usage(&namespace.uid)).ok()?.bytes);
+        let usage = |namespace: &naru_store::Meta| {
+            Some(store.view().and_then(|view| view.namespace_usage(&namespace.uid)).ok()?.bytes)
+        };
         report_usage(&client, DATA_BYTES, &usage).await;
     }
 

@@ -59,7 +59,8 @@ impl ObjectBudgets {
         ];
         for (part, requested, used, limit) in bounds {
             if requested > 0 && used + requested > limit {
-                let [requested, used, limit] = [requested, used, limit].map(|bytes| Quantity::from_bytes(bytes as i64));
+                let [requested, used, limit] =
+                    [requested, used, limit].map(|bytes| Quantity::from_bytes(bytes as i64));
                 return Err(ApiError::Refused {
                     resource: call.served.qualified.clone(),
                     name: key.name().into(),

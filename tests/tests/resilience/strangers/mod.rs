@@ -3,6 +3,7 @@
 //! `NARU_CASE=TEXT` runs only the cases whose names contain the text.
 
 mod fixture;
+mod quotas;
 mod profile;
 mod suspension;
 
@@ -36,6 +37,9 @@ impl Cases {
 #[tokio::test]
 async fn no_tenant_harms_its_neighbour() {
     let mut cases = Cases { fixture: Fixture::start().await, failed: Vec::new() };
+    cases.run(quotas::objects_are_bounded_in_size_and_depth).await;
+    cases.run(quotas::stalled_bodies_take_only_their_tenant_s_share).await;
+    cases.run(quotas::sizes_hold_and_are_compared_with_the_cluster).await;
     cases.run(profile::a_tenant_stays_within_the_profile_and_on_its_nodes).await;
     cases.run(profile::linux_runs_only_while_the_administrator_allows_it).await;
     cases.run(profile::the_label_replaces_older_pods_with_confined_ones).await;

@@ -109,8 +109,7 @@ mod tests {
     use super::*;
 
     fn sized(name: &str, (selector, cpu): (&str, &str)) -> Tenant {
-        let namespace =
-            json!({ "metadata": { "name": name, "labels": { tenant::LABEL: "true" }, "annotations": { tenant::NODE_SELECTOR: selector } } });
+        let namespace = json!({ "metadata": { "name": name, "labels": { tenant::LABEL: "true" }, "annotations": { tenant::NODE_SELECTOR: selector } } });
         let quota = json!({ "metadata": { "namespace": name }, "spec": { "hard": { "requests.cpu": cpu } } });
         Tenant::new(from_value(namespace).unwrap(), &[from_value(quota).unwrap()])
     }

@@ -161,7 +161,7 @@ impl<'a> Exchange<'a> {
     /// Reads the body of an authorized request to one of the guests' stores. It is still unread if its length is unknown.
     pub async fn gather_for_store(&mut self) -> Result<(), ApiError> {
         let target = Target::of(self.parts, false);
- self.gather(&target.attributes()).await
+        self.gather(&target.attributes()).await
     }
 
     /// Negotiates the response's form (object, table or metadata) and encoding from the `Accept` header.

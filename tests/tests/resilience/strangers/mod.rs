@@ -3,8 +3,8 @@
 //! `NARU_CASE=TEXT` runs only the cases whose names contain the text.
 
 mod fixture;
-mod quotas;
 mod profile;
+mod quotas;
 mod suspension;
 
 use std::{panic::AssertUnwindSafe, time::Instant};

@@ -1,6 +1,6 @@
 //! A tenant tries to fill the control plane's memory, and to reserve more than its quota.
 
-use naru_tests::{CommandOutput, raw_client::Target, applications::assert_matches, eventually};
+use naru_tests::{CommandOutput, applications::assert_matches, eventually, raw_client::Target};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -23,7 +23,10 @@ pub async fn objects_are_bounded_in_size_and_depth(fixture: &mut Fixture) {
         })
     };
     create(&tenant, &event("a")).ok();
-    assert_matches(&create(&tenant, &event("b")).refused(), "*naru.dev/object-bytes for events*limited: 512Ki*");
+    assert_matches(
+        &create(&tenant, &event("b")).refused(),
+        "*naru.dev/object-bytes for events*limited: 512Ki*",
+    );
     create(&tenant, &large_map("a")).ok();
     assert_matches(&create(&tenant, &large_map("b")).refused(), "*naru.dev/object-bytes,*limited: 2Mi*");
     fixture.admin.naru("tenant create hoarder --objects 3Mi").ok();
@@ -78,7 +81,10 @@ pub async fn sizes_hold_and_are_compared_with_the_cluster(fixture: &mut Fixture)
         assert_eq!(changed.code, 0, "{}", changed.stderr);
         changed.stderr
     };
-    assert_matches(&warnings("--cpu 9000 --data 1Ti"), "*sized alone can fill*9000 (--cpu)*--max-data-size 16Gi*");
+    assert_matches(
+        &warnings("--cpu 9000 --data 1Ti"),
+        "*sized alone can fill*9000 (--cpu)*--max-data-size 16Gi*",
+    );
     assert_matches(&warnings("--cpu 2 --data 1Gi --node-selector pool=none"), "*no node can run*");
 
     let size = |cpu: &str| json!({ "requests": { "cpu": cpu }, "limits": { "cpu": "2" } });
@@ -93,10 +99,16 @@ pub async fn sizes_hold_and_are_compared_with_the_cluster(fixture: &mut Fixture)
     create(&tenant, &pod("a")).ok();
     // No node gets the pod, so the test reports its status, as a node would that is slow to shrink it.
     let patch = |subresource: &str, patch: Value| {
-        fixture.kubectl.run(&["patch", "pod/a", "-n", "sized", "--subresource", subresource, "-p", &patch.to_string()]).ok();
+        fixture
+            .kubectl
+            .run(&["patch", "pod/a", "-n", "sized", "--subresource", subresource, "-p", &patch.to_string()])
+            .ok();
     };
     let report = |cpu: &str| {
-        patch("status", json!({ "status": { "containerStatuses": [{ "name": "c", "resources": size(cpu) }] } }));
+        patch(
+            "status",
+            json!({ "status": { "containerStatuses": [{ "name": "c", "resources": size(cpu) }] } }),
+        );
     };
     report("1500m");
     patch("resize", json!({ "spec": { "containers": [{ "name": "c", "resources": size("200m") }] } }));
@@ -110,7 +122,8 @@ pub async fn sizes_hold_and_are_compared_with_the_cluster(fixture: &mut Fixture)
         "*sized *active *1/4 *0.2/2 *256Mi/1Gi *0/10Gi *0/1Gi */32Mi *yes *pool=none*",
     );
     let is_reported = async || {
-        let tenants: Vec<Value> = serde_json::from_str(&fixture.admin.naru("tenant ls -o json").ok()).unwrap();
+        let tenants: Vec<Value> =
+            serde_json::from_str(&fixture.admin.naru("tenant ls -o json").ok()).unwrap();
         let neighbour = tenants.iter().find(|tenant| tenant["name"] == "neighbour").unwrap();
         let used = neighbour["used"]["naru.dev/object-bytes"].as_str().unwrap();
         (used != "0").then_some(()).ok_or("no bytes")

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io,
+    io::{self, Write as _},
     os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
     path::PathBuf,
     sync::{
@@ -60,6 +60,13 @@ pub fn run_worker(settings: &str) -> io::Result<()> {
     let threads = settings.threads();
     sockets::request_from(io::stdout().as_fd().try_clone_to_owned()?)?;
     confinement::enter(&settings)?;
+    // The end of the shared worker would harm other namespaces more than a busy thread does.
+    if !settings.is_shared {
+        naru_wasi_shim::on_runaway_statement(|| {
+            _ = writeln!(io::stderr(), "a cancelled SQLite statement did not stop");
+            std::process::exit(1);
+        });
+    }
     naru_wasi_shim::event_loops::set_count(threads);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let entered = runtime.enter();

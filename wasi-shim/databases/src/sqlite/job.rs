@@ -8,10 +8,10 @@ use std::{
 
 use naru_shares::Pool;
 use naru_wasm_engine::ContainerContext;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
+use super::cpu_meter::CpuMeter;
 use crate::DatabaseError;
 
 /// The stack depth in bytes beyond which allocations fail. SQLite does not limit all of its recursions.
@@ -34,7 +34,7 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
 });
 
 /// The jobs that run at the same time. A job keeps its thread while it waits for a lock or for CPU quota. The rest of
-/// tokio's 512 threads are for [`drop_in_background`].
+/// tokio's 512 threads are for [`drop_in_background`] and the watchdog.
 pub static JOBS: LazyLock<Pool> = LazyLock::new(|| Pool::new("SQLite threads", 480));
 
 thread_local! {
@@ -47,8 +47,7 @@ pub struct Job {
     pub cancelled: CancellationToken,
     /// The caller's runtime, for timers.
     runtime: Handle,
-    /// The thread's CPU time up to which the container has been charged.
-    charged: Cell<Duration>,
+    meter: CpuMeter,
     charged_at: Cell<Instant>,
     stack_start: usize,
 }
@@ -65,10 +64,10 @@ pub async fn run<T: Send + 'static>(
     let _cancel = cancelled.clone().drop_guard();
     let running = THREADS.spawn_blocking(move || {
         let job = Job {
+meter: CpuMeter::start(context.cpu.clone(), cancelled.clone(), &THREADS),
             context,
             cancelled,
             runtime,
-            charged: Cell::new(cpu_time()),
             charged_at: Cell::new(Instant::now()),
             stack_start: stack_position(),
         };
@@ -102,7 +101,8 @@ pub fn wait(event: impl Future<Output = ()>) {
 pub fn should_stop() -> bool {
     let is_cancelled = |job: &Job| {
         if job.charged_at.get().elapsed() >= CHARGE_INTERVAL {
-            job.charge();
+            job.charged_at.set(Instant::now());
+job.meter.charge();
             job.runtime.block_on(job.cancelled.run_until_cancelled(job.context.cpu.wait_for_quota()));
         }
         job.cancelled.is_cancelled()
@@ -114,24 +114,12 @@ impl Job {
     pub fn is_stack_exhausted(&self) -> bool {
         self.stack_start.abs_diff(stack_position()) > MAX_STACK
     }
-
-    fn charge(&self) {
-        self.charged_at.set(Instant::now());
-        let now = cpu_time();
-        self.context.cpu.charge(now.saturating_sub(self.charged.replace(now)).as_nanos() as u64);
-    }
 }
 
 impl Drop for JobScope {
     fn drop(&mut self) {
-        if let Some(finished) = CURRENT.replace(self.0.take()) {
-            finished.charge();
-        }
+drop(CURRENT.replace(self.0.take()));
     }
-}
-
-fn cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 fn stack_position() -> usize {

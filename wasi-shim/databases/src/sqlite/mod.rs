@@ -6,6 +6,7 @@ mod allocator; // Limits memory and stack.
 mod batch;
 mod capability;
 mod costly_functions; // Limits functions that cannot be interrupted.
+mod cpu_meter; // Counts CPU time.
 mod databases;
 mod django; // Its date functions.
 mod files; // Limits the files that are opened.
@@ -25,4 +26,5 @@ mod tests;
 mod types;
 
 pub use capability::Sqlite;
+pub use cpu_meter::on_runaway_statement;
 pub use migration_files::{MigrationError, read_migrations};

@@ -221,6 +221,20 @@ async fn a_cancelled_statement_stops_and_is_rolled_back() {
 }
 
 #[tokio::test]
+async fn a_job_that_never_calls_back_is_charged_while_it_runs() {
+    let context = Fixture::with(ContainerSettings::default()).context.clone();
+    let (_running, stopped) = std::sync::mpsc::channel::<()>();
+    let spinning = job::run(&context, move || {
+        while stopped.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {}
+        Ok(())
+    });
+    tokio::select! {
+        result = spinning => panic!("{result:?}"),
+        () = eventually("CPU time is charged", || context.cpu.used() > Duration::from_millis(20)) => {}
+    }
+}
+
+#[tokio::test]
 async fn the_next_user_of_the_pool_sees_no_state() {
     let (_dir, containers) = Container::both_with_table().await;
     for container in &containers {

@@ -250,7 +250,7 @@ impl Link {
         self.state.lock().as_ref()?.containers.get(&id)?.upgrade()
     }
 
-    /// Gives the worker the CPU weight and the memory of its containers together. Memory that has just been freed may
+    /// Gives the worker the CPU weight and the limits of its containers together. Memory that has just been freed may
     /// still be in use, so this is not called when one exits.
     pub fn update_cgroup(&self) {
         let Some(cgroup) = self.cgroup.get() else { return };
@@ -261,7 +261,10 @@ impl Link {
         // A container without a limit counts with the engine's default.
         let memory =
             limits.iter().map(|limits| limits.memory_bytes.unwrap_or(4 << 30).min(1 << 44)).sum::<u64>();
+        // The engine cannot throttle SQLite within an expression. One more CPU is for the worker's own threads.
+        let millis: Option<u64> = limits.iter().map(|limits| Some(limits.cpu_limit_millis?.min(1 << 20))).sum();
         let resources = Resources {
+            cpu_quota: Some(millis.map_or(-1, |millis| (millis.cast_signed() + 1000) * 100)),
             cpu_shares: Some(limits.iter().map(|limits| limits.cpu_shares).sum::<u64>().clamp(2, 262_144)),
             memory_limit: Some((BASE_MEMORY + 2 * memory).cast_signed()),
             ..Resources::default()

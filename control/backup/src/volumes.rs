@@ -53,6 +53,41 @@ pub struct StoredBackup {
     pub kind: BackupKind,
 }
 
+impl SnapshotDestination {
+    /// The size in bytes of a namespace's backups of volumes, including those of deleted applications.
+    pub async fn namespace_bytes(&self, namespace: &str, uid: &str) -> io::Result<u64> {
+        let parts = ["volumes", namespace, uid];
+        let dir = match self {
+            Self::Directory(dir) => dir.join(parts.join("/")),
+            Self::Bucket(bucket) => {
+                return bucket.below(&parts, bucket.key().clone()).total_bytes().await.map_err(io::Error::other);
+            }
+        };
+        spawn_blocking(move || {
+            let mut bytes = 0;
+            if dir.try_exists()? {
+                for application in fs::read_dir(dir)? {
+                    // A backup may be pruned meanwhile.
+                    let files = fs::read_dir(application?.path()).into_iter().flatten().flatten();
+                    bytes += files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>();
+                }
+            }
+            Ok(bytes)
+        })
+        .await?
+    }
+
+    /// The bytes that can be saved before a node on the same disk would evict pods, by its default threshold of a tenth.
+    pub fn spare_bytes(&self) -> u64 {
+        let Self::Directory(dir) = self else { return u64::MAX };
+        let disk = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
+        disk.map_or(u64::MAX, |disk| {
+            let blocks = disk.f_bavail.saturating_sub(disk.f_blocks / 10);
+            blocks.saturating_mul(disk.f_frsize).saturating_sub(RESERVED_BYTES)
+        })
+    }
+}
+
 impl VolumeBackups {
     pub fn new(destination: &SnapshotDestination, namespace: &str, uid: &str, application: &str) -> Self {
         let parts = ["volumes", namespace, uid, application];
@@ -245,5 +280,19 @@ mod tests {
         }
         let left: Vec<_> = backups.list().await.unwrap().iter().map(|it| it.time.as_second()).collect();
         assert_eq!(left, [9, 8, 6, 4, 3, 1]);
+    }
+
+    #[tokio::test]
+    async fn the_backups_of_all_applications_count_for_their_namespace() {
+        let dir = tempfile::tempdir().unwrap();
+        let destination = SnapshotDestination::Directory(dir.path().into());
+        let backup = StoredBackup { series: "amber".into(), time: Timestamp::UNIX_EPOCH, kind: BackupKind::Dump };
+        for (uid, application) in [("1", "db"), ("1", "deleted"), ("2", "db")] {
+            let content = stream::iter([io::Result::Ok(Bytes::from("rows"))]).boxed();
+            VolumeBackups::new(&destination, "shop", uid, application).save(&backup, 4, content).await.unwrap();
+        }
+        for (uid, bytes) in [("1", 8), ("2", 4), ("3", 0)] {
+            assert_eq!(destination.namespace_bytes("shop", uid).await.unwrap(), bytes);
+        }
     }
 }

@@ -68,6 +68,14 @@ pub enum VolumeError {
     Stalled(usize, Duration),
     #[error("the backup exceeds its limit of {} MiB, which follows from the claim's size: enlarge the claim", .0 >> 20)]
     TooLarge(u64),
+    #[error(
+        "the tenant's backups would exceed {} MiB: have an administrator delete those of deleted applications, or raise the \
+         quota of requests.storage",
+        .0 >> 20
+    )]
+    OverQuota(u64),
+    #[error("the server's disk has too little free space for a tenant's backup")]
+    NoSpace,
     #[error("the backups cannot be used: {0}")]
     Backups(#[from] io::Error),
     #[error("the backup of {0} {1}")]

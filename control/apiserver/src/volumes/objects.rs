@@ -7,6 +7,7 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Taint},
     storage::v1::StorageClass,
 };
+use naru_apimachinery::quota::namespace_quota;
 use naru_application::{
     Application,
     conditions::{PROGRESSING, READY, STOPPED},
@@ -53,6 +54,14 @@ impl VolumeObjects {
     /// The size of the claim, in bytes.
     pub fn size(&self) -> u64 {
         storage::requested(&self.claim).value().max(0).unsigned_abs()
+    }
+
+    /// The bytes that a tenant's claims may request in all: `u64::MAX` without a quota. `None` for other namespaces.
+    pub fn tenant_storage_quota(&self) -> Option<u64> {
+        let namespace = self.view.get(&Key::new("namespaces", "", &self.name.namespace))?;
+        tenant::is_tenant(&*namespace.meta.labels).then(|| {
+            namespace_quota(&self.view, &self.name.namespace, "requests.storage").unwrap_or(u64::MAX)
+        })
     }
 
     /// The claim's volume. A user can name any volume in a claim, so the volume must name the claim, too.

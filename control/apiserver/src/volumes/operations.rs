@@ -184,9 +184,10 @@ impl Volumes {
                 return Ok(delay);
             }
             let (kind, content) = self.backup_content(name, &objects, &lock).await?;
+            let content = self.within_quota(name, &objects, policy, content).await?;
             let backup = StoredBackup { series: policy.series.clone(), time, kind };
             let max_bytes = objects.size().saturating_mul(BACKUP_FACTOR).min(MAX_BACKUP_BYTES);
-            backups.save(&backup, max_bytes, limited(content, max_bytes)).await?;
+            backups.save(&backup, max_bytes, limited(content, max_bytes, move || VolumeError::TooLarge(max_bytes))).await?;
             catalog::record_newest(self.client.store(), name, &backup).await?;
             let (newest, interval_seconds) = (Some(Time(Timestamp::now())), policy.interval.as_secs());
             self.record(name, |_| BackupStatus { newest: newest.clone(), interval_seconds, error: None })
@@ -209,6 +210,24 @@ impl Volumes {
             Ok(())
         };
         update_claim(self.client.store(), name, record).await
+    }
+
+    /// Makes a tenant's backup fail before it exceeds the quota, or fills the disk.
+    async fn within_quota(
+        &self,
+        name: &ApplicationName,
+        objects: &VolumeObjects,
+        policy: &BackupPolicy,
+        content: Content,
+    ) -> Result<Content, VolumeError> {
+        let Some(storage) = objects.tenant_storage_quota() else { return Ok(content) };
+        let destination = self.destination.as_ref().ok_or(VolumeError::NoSchedule)?;
+        // The oldest backup is deleted only after the new one is complete.
+        let quota = storage.saturating_mul(policy.retention as u64 + 1);
+        let uid = catalog::namespace_uid(self.client.store(), name)?;
+        let used = destination.namespace_bytes(&name.namespace, &uid).await?;
+        let content = limited(content, quota.saturating_sub(used), move || VolumeError::OverQuota(quota));
+        Ok(limited(content, destination.spare_bytes(), || VolumeError::NoSpace))
     }
 
     async fn backup_content(
@@ -343,11 +362,11 @@ fn due_in(
     policy.interval.saturating_sub(now.duration_since(last).unsigned_abs())
 }
 
-fn limited(content: Content, max_bytes: u64) -> Content {
+fn limited(content: Content, max_bytes: u64, error: impl Fn() -> VolumeError + Send + 'static) -> Content {
     let mut bytes = 0;
     Box::pin(content.map(move |piece| {
         bytes += piece.as_ref().map_or(0, Bytes::len) as u64;
-        if bytes > max_bytes { Err(VolumeError::TooLarge(max_bytes)) } else { piece }
+        if bytes > max_bytes { Err(error()) } else { piece }
     }))
 }
 

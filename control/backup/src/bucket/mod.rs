@@ -156,6 +156,15 @@ impl Bucket {
         Ok(self.client.list_with_delimiter(Some(&self.prefix)).await?.objects)
     }
 
+    /// The size in bytes of all objects below the prefix, at any depth.
+    pub(crate) async fn total_bytes(&self) -> Result<u64, BucketError> {
+        let (mut objects, mut bytes) = (self.client.list(Some(&self.prefix)), 0);
+        while let Some(object) = objects.try_next().await? {
+            bytes += object.size;
+        }
+        Ok(bytes)
+    }
+
     /// Downloads and decrypts an object.
     pub(crate) fn get(&self, name: &str) -> Pieces {
         let (source, key) = (self.source(name.into(), self.path(name), 0), self.key.clone());

@@ -1,13 +1,15 @@
 //! The metrics of a member beside those of its API server: the process, leaders, members and certificates.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use k8s_openapi::api::core::v1::ResourceQuota;
 use naru_access::auth::pki::Pki;
+use naru_apimachinery::quota::{self, DATA_BYTES, KEY_VALUE_BYTES, OBJECT_BYTES, QUOTAS};
 use naru_controllers::WorkQueueMetrics;
 use naru_data::Data;
 use naru_keyvalue::KeyValue;
 use naru_scheduler::SchedulerMetrics;
-use naru_store::{MemberProblem, MemberStatus, Role, Store, StoreKind};
+use naru_store::{MemberProblem, MemberStatus, Role, Scope, Store, StoreKind};
 use prometheus_client::{
     collector::Collector,
     encoding::DescriptorEncoder,
@@ -84,6 +86,8 @@ impl Collector for MemberCollector {
             }
         }
 
+        encode_storage(&mut encoder, &self.store)?;
+
         let members = self.store.members();
         let count = |role| members.iter().filter(|member| role_label(member.role) == role).count() as i64;
         let values = ["voter", "learner"].map(|role| ([("role", role)], count(role)));
@@ -110,6 +114,23 @@ impl Collector for MemberCollector {
         let help = "When a certificate of this member expires, as Unix time.";
         gauges(&mut encoder, "naru_certificate_expiration_timestamp_seconds", help, values)
     }
+}
+
+/// The storage of each namespace, as far as its quotas count it.
+fn encode_storage(encoder: &mut DescriptorEncoder, store: &Store) -> fmt::Result {
+    let quotas = store.snapshot().list::<ResourceQuota>(&Scope::all(QUOTAS));
+    // Several quotas of a namespace may count the same resource, or with a scope a part of it.
+    let mut values = BTreeMap::<_, i64>::new();
+    for object in &quotas {
+        let (namespace, used) = (object.metadata.namespace.as_deref().unwrap_or_default(), quota::used(object));
+        for resource in ["requests.storage", DATA_BYTES, KEY_VALUE_BYTES, OBJECT_BYTES] {
+            if let Some(bytes) = used.get(resource) {
+                let value = values.entry([("namespace", namespace), ("resource", resource)]).or_default();
+                *value = bytes.value().max(*value);
+            }
+        }
+    }
+    gauges(encoder, "naru_namespace_storage_bytes", "The storage that a namespace's quotas count.", values)
 }
 
 fn damage_state(problem: &MemberProblem) -> Option<(StoreKind, &'static str)> {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Namespace, Node};
 
-use crate::validation::names::{label_value, qualified_name};
+use crate::{quantity::Quantity, validation::names::{label_value, qualified_name}};
 
 /// The label that makes a namespace a tenant's, with the value `true`.
 pub const LABEL: &str = crate::pod::TENANT_MARK.0;
@@ -22,6 +22,15 @@ pub const NODE_SELECTOR: &str = "scheduler.alpha.kubernetes.io/node-selector";
 
 /// The limit for the objects of a tenant, unless a ResourceQuota sets `naru.dev/object-bytes`.
 pub const DEFAULT_OBJECT_BYTES: u64 = 32 << 20;
+
+/// The annotation with the size limit of a namespace's images.
+pub const IMAGE_BYTES: &str = "naru.dev/image-bytes";
+
+/// The default of [`IMAGE_BYTES`].
+pub const DEFAULT_IMAGE_BYTES: u64 = 2 << 30;
+
+/// A tenant with fewer bytes above its requests has hardly caused a node's shortage.
+const MIN_OVERUSE: u64 = 64 << 20;
 
 type Labels = BTreeMap<String, String>;
 
@@ -90,6 +99,24 @@ pub fn parse_node_selector(text: &str) -> Result<Labels, NodeSelectorError> {
         }
     }
     Ok(labels)
+}
+
+/// The size limit in bytes for the images of a namespace with these annotations.
+pub fn image_bytes<'a>(annotations: impl Into<Option<&'a Labels>>) -> u64 {
+    let limit = annotations.into().and_then(|all| all.get(IMAGE_BYTES)?.parse::<Quantity>().ok());
+    limit.map_or(DEFAULT_IMAGE_BYTES, |limit| limit.value().max(0).unsigned_abs())
+}
+
+/// The tenant that must yield first when a node is short of memory or disk space. Each item has a tenant, and the bytes that
+/// one of its pods or containers uses above its request. They are added up, so that many small pods rank like one large one.
+pub fn furthest_above_requests<'a>(excesses: impl IntoIterator<Item = (&'a str, u64)>) -> Option<&'a str> {
+    let mut sums = BTreeMap::<&str, u64>::new();
+    for (tenant, excess) in excesses {
+        let sum = sums.entry(tenant).or_default();
+        *sum = sum.saturating_add(excess);
+    }
+    let (tenant, sum) = sums.into_iter().max_by_key(|(_, sum)| *sum)?;
+    (sum >= MIN_OVERUSE).then_some(tenant)
 }
 
 fn is_true(labels: Option<&Labels>, key: &str) -> bool {

@@ -125,7 +125,7 @@ pub const SETTINGS: &[Setting] = &[
     annotation("gateway.naru.dev/domains", NAMESPACE, value::DOMAINS,
         "Further domains that belong to the namespace, each with the names below it."),
     annotation("naru.dev/image-bytes", NAMESPACE, value::SIZE,
-        "The total size of [the namespace's images](images.md#limits). The default is 2Gi."),
+        "The total size of [the namespace's images](images.md#limits), and of a tenant's unpacked images on each node. The default is 2Gi."),
     Setting { name: "naru.dev/object-bytes", field: Field::QuotaResource, kinds: &["ResourceQuota"], value: Some(value::SIZE),
         description: "The total size of the namespace's [objects of all kinds](../concepts/tenants.md#stored-objects). The default is 32Mi for a tenant, and no limit otherwise." },
     Setting { name: "naru.dev/key-value-bytes", field: Field::QuotaResource, kinds: &["ResourceQuota"], value: Some(value::SIZE),

@@ -17,7 +17,7 @@ use k8s_openapi::{
         authentication::v1::UserInfo,
         authorization::v1::SubjectAccessReviewSpec,
         certificates::v1::{ClusterTrustBundle, PodCertificateRequest, PodCertificateRequestStatus},
-        core::v1::{ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret},
+        core::v1::{ConfigMap, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret},
         node::v1::RuntimeClass,
         storage::v1::{CSIDriver, StorageClass, VolumeAttachment},
     },
@@ -178,6 +178,10 @@ impl Cluster for FakeCluster {
         let claims = self.claims.lock();
         let found = claims.iter().find(|claim| claim.metadata.name.as_deref() == Some(name)).cloned();
         found.ok_or_else(|| ClusterError::NotFound(format!("persistentvolumeclaims {name:?} not found")))
+    }
+
+    async fn namespace(&self, _: &str) -> ClusterResult<Namespace> {
+        Ok(Namespace::default())
     }
 
     async fn persistent_volume(&self, name: &str) -> ClusterResult<PersistentVolume> {
@@ -750,7 +754,7 @@ impl Runtime for FakeRuntime {
         Ok(self.state.lock().images.values().cloned().collect())
     }
 
-    async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>, _: bool) -> RuntimeResult<String> {
+    async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>, _: Option<dataplane::ImageQuota>) -> RuntimeResult<String> {
         let user = auth.map(|auth| format!(" as {}", auth.username)).unwrap_or_default();
         self.call(format!("pull {image}{user}"));
         if let Some(reason) = self.state.lock().failing_pulls.get(image) {
@@ -770,6 +774,7 @@ impl Runtime for FakeRuntime {
         name: &str,
         digest: &str,
         stored_layers: Vec<String>,
+_: Option<dataplane::ImageQuota>,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String> {
         self.call(format!("import {name} of {} chunks", content.count().await));

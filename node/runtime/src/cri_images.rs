@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use k8s_cri::v1::{self as cri, image_service_server::ImageService};
-use naru_model::pod::TENANT_MARK;
+use naru_model::{pod::TENANT_MARK, tenant::{DEFAULT_IMAGE_BYTES, IMAGE_BYTES}};
 use naru_oci_fallback::{Image, ImageKind, Progress, PullAuth, PullError, Reach};
 use naru_protocol::{COMPILING, WASM};
 use tonic::{Request, Response, Status};
@@ -59,11 +59,15 @@ impl ImageService for CriImages {
         let name = name(request.image)?;
         let auth = auth(request.auth.unwrap_or_default())?;
         let (key, value) = TENANT_MARK;
-        let annotation = request.sandbox_config.as_ref().and_then(|pod| pod.annotations.get(key));
-        let reach =
-            if annotation.is_some_and(|found| found == value) { Reach::Public } else { Reach::Anywhere };
+        let pod = request.sandbox_config.unwrap_or_default();
+        let (images, reach) = if pod.annotations.get(key).is_some_and(|found| found == value) {
+            let max_bytes = pod.annotations.get(IMAGE_BYTES).and_then(|bytes| bytes.parse().ok());
+            let namespace = pod.metadata.unwrap_or_default().namespace;
+            (self.pods.images.for_tenant(&namespace, max_bytes.unwrap_or(DEFAULT_IMAGE_BYTES)).await, Reach::Public)
+        } else {
+            (self.pods.images.clone(), Reach::Anywhere)
+        };
         // In a task of its own: what was fetched stays when the caller gives up.
-        let images = self.pods.images.clone();
         let pulled =
             tokio::spawn(async move { images.pull_with(&name, auth, reach, &Progress::default()).await })
                 .await;

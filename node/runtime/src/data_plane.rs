@@ -302,7 +302,11 @@ impl DataPlaneService {
         if first.name.is_empty() {
             return Err(Status::invalid_argument("the first message must name the image"));
         }
-        let mut pending = self.pods.images.receive().map_err(PodError::Image)?;
+        let images = match &first.quota {
+            Some(quota) => self.pods.images.for_tenant(&quota.namespace, quota.max_bytes).await,
+            None => self.pods.images.clone(),
+        };
+        let mut pending = images.receive().map_err(PodError::Image)?;
         pending.use_stored_layers(std::mem::take(&mut first.stored_layers));
         write(&mut pending, &std::mem::take(&mut first.chunk))?;
         while let Some(message) = chunks.next().await {

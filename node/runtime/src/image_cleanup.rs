@@ -36,6 +36,8 @@ const LEAST_FREE: u64 = 10;
 /// A margin above the minimum free space, in percent of the disk. Images are removed when less than this margin is
 /// free, until twice as much is.
 const MARGIN: u64 = 5;
+/// The bytes that tenants' images leave above the agent's threshold. Writers check the free space only now and then.
+const TENANT_MARGIN: u64 = 128 << 20;
 /// The minimum age of an image or of code to remove: a pod may be about to use one that has just arrived.
 const LEAST_AGE: Duration = Duration::from_mins(2);
 
@@ -99,6 +101,12 @@ async fn keep_verified(engine: &Engine, workers: &Workers) -> Infallible {
         let _ = finished.await;
         tokio::time::sleep(LEAST_VERIFY_DELAY + 10 * began.elapsed()).await;
     }
+}
+
+/// The bytes that tenants' images leave free, so that they cause no eviction. The directory `images` need not exist yet.
+pub(super) fn tenant_reserve(images: &Path, threshold: Threshold) -> u64 {
+    let size = images.ancestors().find_map(|dir| disk_space(dir).ok()).map_or(0, |(size, _)| size);
+    threshold.on(size).saturating_add(TENANT_MARGIN)
 }
 
 /// The disk's total and free space, in bytes.

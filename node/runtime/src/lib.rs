@@ -287,7 +287,8 @@ async fn open(
     let workers = Workers::new(settings);
     let engine_settings = workers.engine_settings(settings);
     let engine = tokio::task::spawn_blocking(move || naru_wasi_shim::engine(engine_settings));
-    let (images_dir, limits) = (images_dir.to_owned(), settings.image_limits.clone());
+    let (images_dir, mut limits) = (images_dir.to_owned(), settings.image_limits.clone());
+    limits.tenant_reserve_bytes = image_cleanup::tenant_reserve(&images_dir, settings.disk_threshold);
     let images = tokio::task::spawn_blocking(move || ImageStore::open_with_limits(&images_dir, limits));
     let engine =
         engine.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(RuntimeError::Engine)?;

@@ -264,12 +264,11 @@ impl Import<'_> {
         self.leases.push(self.store.lease_all(vec![digest.clone()]));
         names.iter().try_for_each(|name| check_pin(name, &digest))?;
         let names = Names { names, repo_digests: Vec::new(), is_public: true };
-        let draft = Draft::new(self.store.clone(), shown.clone(), &found.manifest, manifest, names)?;
+        let mut draft = Draft::new(self.store.clone(), shown.clone(), &found.manifest, manifest, names)?;
         self.leases.push(self.store.lease_all(draft.diff_ids()));
+        draft.unpack()?;
         for layer in draft.linux_layers() {
-            if self.store.cannot_unpack_reason().is_none() {
-                self.store.unpack_layer(&shown, layer)?;
-            } else {
+            if self.store.cannot_unpack_reason().is_some() {
                 // A damaged archive must not replace a good image of the same name.
                 let (file, limits) = (self.store.dirs().open(&layer.digest)?, &self.store.settings().limits);
                 check(file, &layer.diff_id, limits)

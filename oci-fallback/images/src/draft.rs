@@ -1,6 +1,6 @@
 //! An incomplete image: its manifest and config are stored, and its layers may still be downloading.
 
-use std::io::{self, Read as _};
+use std::{collections::{BTreeMap, BTreeSet}, io::{self, Read as _}};
 
 use crate::{
     Image, ImageStore, LinuxImage, PullError,
@@ -60,6 +60,8 @@ impl Draft {
             blobs,
             is_public: names.is_public,
             sequence: 0,
+tenants: BTreeSet::new(),
+unpacked: BTreeMap::new(),
         };
         Self { store, name, manifest, content, record }.checked()
     }
@@ -93,6 +95,26 @@ impl Draft {
 
     pub(crate) fn diff_ids(&self) -> Vec<String> {
         self.linux_layers().iter().map(|layer| layer.diff_id.clone()).collect()
+    }
+
+    /// Checks a tenant's quota against all sizes that are known so far.
+    pub(crate) fn admit(&self) -> Result<(), PullError> {
+        let linux = if let Content::Linux(linux) = &self.content { Some(linux.clone()) } else { None };
+        self.store.admit(&Record { linux, ..self.record.clone() })
+    }
+
+    /// Unpacks the layers of a Linux image where that is possible, after checking a tenant's quota against the unpacked size
+    /// of any image. All layers must already be stored.
+    pub(crate) fn unpack(&mut self) -> Result<(), PullError> {
+        let layers: Vec<_> = match self.content {
+            Content::Linux(_) => self.manifest.layers.iter().collect(),
+            _ => self.manifest.archives(),
+        };
+        let digests: Vec<_> = layers.into_iter().map(|layer| layer.digest.as_str()).collect();
+        self.store.measure(&mut self.record, &digests)?;
+        self.admit()?;
+        let mut layers = self.linux_layers().iter().filter(|_| self.store.cannot_unpack_reason().is_none());
+        layers.try_for_each(|layer| self.store.unpack_layer(&self.name, layer))
     }
 
     /// The image as far as its config describes it. One for Linux counts as WebAssembly if its command line suggests that.

@@ -75,6 +75,7 @@ pub struct Image {
     pub names: Vec<String>,
     /// `repository@sha256:…` for each repository it was pulled from. Empty for imported files.
     pub repo_digests: Vec<String>,
+    /// The bytes of the layers. For a tenant's image, this includes their unpacked files.
     pub size: u64,
     pub kind: ImageKind,
     /// Whether the program is an imported file or a layer of its own, and so has no name in a file system.
@@ -140,6 +141,12 @@ pub enum PullError {
     /// The image is valid, but this node cannot run it.
     #[error("image {image} can't run here: {reason}")]
     Unsupported { image: String, reason: String },
+    #[error(
+        "once unpacked, this image and those that the tenant {namespace} uses on the node would exceed {} MiB: make it \
+         smaller, or have an administrator raise the Namespace's annotation naru.dev/image-bytes",
+        .max_bytes >> 20
+    )]
+    OverQuota { namespace: String, max_bytes: u64 },
     #[error("image store: {0}")]
     Io(#[from] std::io::Error),
 }

@@ -33,6 +33,7 @@ pub struct ImageFiles {
     store: ImageStore,
     dir: PathBuf,
     layers: Vec<Descriptor>,
+    limits: Limits,
     _lease: Lease,
 }
 
@@ -43,7 +44,7 @@ impl ImageStore {
         let package = Package::of(self, &image.digest)?;
         let dir = self.dirs().files(&image.digest);
         let files =
-            ImageFiles { store: self.clone(), dir, layers: package.manifest.layers.clone(), _lease: lease };
+            ImageFiles { store: self.clone(), dir, layers: package.manifest.layers.clone(), limits: self.limits_for(&image.digest), _lease: lease };
         self.make_dir_once(&files.dir, |dir| files.extract(&package.manifest.archives(), dir))?;
         Ok(files)
     }
@@ -124,7 +125,7 @@ impl ImageFiles {
     }
 
     fn budget<'a>(&'a self, dir: &'a Path) -> DiskBudget<'a> {
-        DiskBudget { dir, limits: &self.store.settings().limits, left: MAX_BYTES }
+        DiskBudget { dir, limits: &self.limits, left: MAX_BYTES }
     }
 }
 

@@ -4,6 +4,7 @@
 //! listed with all of its content or not at all. Content that no image and no [`Lease`] needs is removed. Not
 //! here: talking to registries ([`crate::registry`]), and compiled modules (the shim's cache).
 
+mod quota; // The disk space of tenants.
 mod removal; // Deletes what no image needs.
 mod verification; // Finds damaged content.
 
@@ -18,6 +19,7 @@ use std::{
 
 use naru_files::durable;
 use parking_lot::{Mutex, MutexGuard};
+use quota::TenantQuota;
 use removal::{delete, remove_nameless, remove_oldest, remove_orphans, remove_partials, save_or_remove};
 
 use crate::{
@@ -36,6 +38,8 @@ use crate::{
 #[derive(Clone)]
 pub struct ImageStore {
     shared: Arc<ImageStoreInner>,
+    /// See [`Self::for_tenant`].
+    quota: Option<Arc<TenantQuota>>,
 }
 
 struct ImageStoreInner {
@@ -45,6 +49,8 @@ struct ImageStoreInner {
     index: Mutex<Index>,
     /// One lock per image or blob that is being pulled, so that simultaneous pulls download it once.
     downloads: Turns<tokio::sync::Mutex<()>>,
+    /// One lock per tenant that is adding an image.
+    tenants: Turns<tokio::sync::Mutex<()>>,
     /// One lock per layer that is being unpacked.
     unpacking: Turns<Mutex<()>>,
     /// The cached result of probing whether layers can be unpacked here: the reason if they can't.
@@ -111,10 +117,11 @@ impl ImageStore {
             settings,
             index: Mutex::new(index),
             downloads: Turns::default(),
-            unpacking: Turns::default(),
+            tenants: Turns::default(),
+unpacking: Turns::default(),
             cannot_unpack_reason: OnceLock::new(),
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { shared: Arc::new(shared), quota: None })
     }
 
     /// Finds an image by a name, as users write it, or by its digest.
@@ -236,6 +243,7 @@ impl ImageStore {
 
     /// Removes unused images, least recently used first, until the disk has `until_free_bytes` free. Returns the
     /// removed images. Keeps images that are leased, listed in `in_use`, or were added or used within `least_age`.
+    /// Tenants' images go first, and after a few seconds.
     pub fn remove_unused<'a>(
         &self,
         in_use: impl IntoIterator<Item = &'a str>,
@@ -290,7 +298,7 @@ impl ImageStore {
     }
 
     pub(crate) fn settings(&self) -> &Settings {
-        &self.shared.settings
+        self.quota.as_ref().map_or(&self.shared.settings, |quota| &quota.settings)
     }
 
     pub(crate) fn dirs(&self) -> &Arc<StoreDirs> {
@@ -429,6 +437,8 @@ impl ImageStore {
     /// Adds an image to the index, taking over its names from any other images. Its blobs come from `content` or from
     /// finished downloads, or are already stored.
     pub(crate) fn file(&self, mut record: Record, content: Option<VerifiedFile>) -> Result<Image, PullError> {
+        self.admit(&record)?;
+        record.tenants.extend(self.tenant().map(str::to_owned));
         self.change(|index, dirs| {
             content.map_or(Ok(()), VerifiedFile::move_into_store)?;
             for (digest, _) in record.content() {
@@ -444,6 +454,12 @@ impl ImageStore {
                 merge(&mut record.names, &known.names);
                 merge(&mut record.repo_digests, &known.repo_digests);
                 record.is_public |= known.is_public;
+                // An image that the cluster's own pods need is not removed for a tenant's quota.
+                if known.tenants.is_empty() || record.tenants.is_empty() {
+                    record.tenants.clear();
+                } else {
+                    record.tenants.extend(known.tenants.iter().cloned());
+                }
             }
             index.sequence += 1;
             record.sequence = index.sequence;
@@ -570,6 +586,11 @@ impl Index {
     fn touch(&mut self, digest: &str) {
         self.sequence += 1;
         self.used.insert(digest.to_owned(), Use { order: self.sequence, at: Instant::now() });
+    }
+
+    /// The order of an image's arrival or last use.
+    fn last_use(&self, record: &Record) -> u64 {
+        record.sequence.max(self.used.get(&record.digest).map_or(0, |last_use| last_use.order))
     }
 
     /// Files and unpacked layers that an image or a lease needs.

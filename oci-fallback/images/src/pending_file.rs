@@ -1,6 +1,7 @@
 //! Receives a file into the store. It is hashed while it is written, and visible only once it is complete.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Write},
     path::PathBuf,
@@ -15,6 +16,7 @@ use crate::{
     manifest::RunConfig,
     record::{Record, StoreDirs},
     reference::check_pin,
+    unpack::check_space,
 };
 
 /// The first four bytes of every WebAssembly module or component.
@@ -62,6 +64,9 @@ impl PendingFile {
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.store.tenant().is_some() {
+            check_space(&self.path, &self.store.settings().limits)?;
+        }
         self.file.write_all(bytes)?;
         self.hash.update(bytes);
         self.size += bytes.len() as u64;
@@ -79,7 +84,9 @@ impl PendingFile {
     pub fn finish(mut self, name: &str, expected: Option<&str>) -> Result<Image, PullError> {
         if self.head != MAGIC && archive::is_archive(&self.path)? {
             self.check_digest(name, expected)?;
-            return Ok(archive::import(&self.store, &self.path, Some(name), &self.stored_layers)?.remove(0));
+            let imported = archive::import(&self.store, &self.path, Some(name), &self.stored_layers);
+            self.store.remove_uncharged()?;
+            return Ok(imported?.remove(0));
         }
         let verified = self.verify(name, expected)?;
         let (digest, size) = (verified.digest.clone(), verified.size);
@@ -98,6 +105,8 @@ impl PendingFile {
             blobs: Vec::new(),
             is_public: true,
             sequence: 0,
+tenants: BTreeSet::new(),
+unpacked: BTreeMap::new(),
         };
         store.file(record, Some(verified))
     }

@@ -72,8 +72,8 @@ pub(crate) async fn pull(
             _ => break,
         }
     }
-    // On a full disk, this image's partial downloads would block smaller images.
-    if matches!(&result, Err(PullError::Io(error)) if error.kind() == ErrorKind::StorageFull) {
+    // On a full disk, this image's partial downloads would block smaller images. A tenant's would count towards no quota.
+    if store.tenant().is_some() || matches!(&result, Err(PullError::Io(error)) if error.kind() == ErrorKind::StorageFull) {
         let store = store.clone();
         blocking(move || store.remove_unfinished()).await?;
     }
@@ -137,7 +137,13 @@ impl Pull<'_> {
             return Ok(draft.describe());
         }
         let _layers = self.store.lease_all(draft.diff_ids());
-        self.fetch_layers(&manifest, draft.linux_layers()).await?;
+        if self.store.tenant().is_some() {
+            draft = blocking(move || draft.admit().map(|()| draft)).await?;
+            self.fetch_layers(&manifest, &[]).await?;
+            draft = blocking(move || draft.unpack().map(|()| draft)).await?;
+        } else {
+            self.fetch_layers(&manifest, draft.linux_layers()).await?;
+        }
         let blobs = manifest.layers.iter().chain([&manifest.config]);
         let receipts: Vec<_> =
             blobs.map(|blob| self.store.dirs().receipt(&blob.digest, &self.source)).collect();

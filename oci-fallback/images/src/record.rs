@@ -4,6 +4,7 @@
 //! file costs one image, and a crash costs none.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Write},
     os::unix::fs::PermissionsExt,
@@ -44,6 +45,12 @@ pub(crate) struct Record {
     /// Whether it came without credentials. Only then may images of other repositories use its content.
     pub is_public: bool,
     pub sequence: u64,
+    /// The namespaces of the tenants whose quotas count the image.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub tenants: BTreeSet<String>,
+    /// The unpacked size in bytes of each archive, by its digest. Only tenants' images are measured.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unpacked: BTreeMap<String, u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -67,7 +74,7 @@ impl Record {
             content_digest: self.content_digest.clone(),
             names: self.names.clone(),
             repo_digests: self.repo_digests.clone(),
-            size: self.size,
+            size: self.size + self.unpacked.values().sum::<u64>(),
             kind,
             is_bare_module: has_program && !is_extracted,
             entrypoint: self.run.entrypoint.clone(),

@@ -43,6 +43,8 @@ pub struct Limits {
     pub path_steps: u64,
     /// Pulls stop when the disk has fewer free bytes than this.
     pub reserve_bytes: u64,
+    /// The same for tenants' images, if it is higher.
+    pub tenant_reserve_bytes: u64,
     /// A connection is aborted if it delivers less than 64 KiB in this time.
     pub stall: Duration,
 }
@@ -55,6 +57,7 @@ impl Default for Limits {
             entries: 2_000_000,
             path_steps: 200_000_000,
             reserve_bytes: 256 << 20,
+tenant_reserve_bytes: 0,
             stall: Duration::from_secs(30),
         }
     }

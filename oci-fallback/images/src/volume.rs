@@ -47,7 +47,7 @@ impl ImageStore {
         {
             let _lease = self.unpack(image).map_err(io::Error::other)?;
             let layers: Vec<_> = linux.layers.iter().rev().cloned().collect();
-            return LayerMerge { limits: &self.settings().limits, entries: 0 }.link(&layers, dir, 0);
+            return LayerMerge { limits: &self.limits_for(&image.digest), entries: 0 }.link(&layers, dir, 0);
         }
         let files = self.files(image).map_err(io::Error::other)?;
         files.write(files.root()?.entries(), dir, false)?;

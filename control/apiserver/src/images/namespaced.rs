@@ -13,6 +13,7 @@ use k8s_openapi::{api::core::v1::Namespace, jiff::SignedDuration};
 use naru_model::{
     image_name::{self, ImageName, NAMESPACED_HOST},
     quantity::Quantity,
+    tenant::{self, IMAGE_BYTES},
 };
 use naru_store::{Key, Revision, Scope, Snapshot};
 use parking_lot::Mutex;
@@ -24,9 +25,6 @@ use super::{
 };
 
 pub const NAMESPACES: &str = "namespaces";
-/// The annotation of a Namespace that replaces [`DEFAULT_BYTES`]. Its own users cannot change it.
-const BYTES_ANNOTATION: &str = "naru.dev/image-bytes";
-const DEFAULT_BYTES: i64 = 2 << 30;
 /// The most images of a namespace. Every node has the list of all images in memory.
 const MAX_IMAGES: usize = 1000;
 /// The most uploads of a namespace that a member receives at once. Others wait.
@@ -128,7 +126,7 @@ pub fn evictions(
     let max_bytes = max_bytes(view, namespace);
     let exceeded = |usage: &Usage| {
         if usage.bytes as i64 > max_bytes.value() {
-            Some(format!("{max_bytes} (its annotation {BYTES_ANNOTATION} changes that)"))
+            Some(format!("{max_bytes} (its annotation {IMAGE_BYTES} changes that)"))
         } else {
             (usage.images > MAX_IMAGES).then(|| format!("the limit of {MAX_IMAGES} images"))
         }
@@ -191,7 +189,6 @@ impl Usage {
 fn max_bytes(view: &Snapshot, namespace: &str) -> Quantity {
     let object =
         view.get(&Key::new(NAMESPACES, "", namespace)).and_then(|entry| entry.typed::<Namespace>().ok());
-    let annotated =
-        object.and_then(|object| object.metadata.annotations.as_ref()?.get(BYTES_ANNOTATION)?.parse().ok());
-    annotated.unwrap_or_else(|| Quantity::from_bytes(DEFAULT_BYTES))
+    let annotations = object.as_ref().and_then(|object| object.metadata.annotations.as_ref());
+    Quantity::from_bytes(tenant::image_bytes(annotations).cast_signed())
 }

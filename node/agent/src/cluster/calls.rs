@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     authorization::v1::{SubjectAccessReview, SubjectAccessReviewSpec},
     certificates::v1::{ClusterTrustBundle, PodCertificateRequest, PodCertificateRequestStatus},
     core::v1::{
-        ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount,
+        ConfigMap, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount,
     },
     node::v1::RuntimeClass,
     storage::v1::{CSIDriver, StorageClass, VolumeAttachment},
@@ -59,6 +59,10 @@ impl Cluster for KubeClient {
 
     async fn claim(&self, namespace: &str, name: &str) -> ClusterResult<PersistentVolumeClaim> {
         self.get(Some(namespace), name).await
+    }
+
+    async fn namespace(&self, name: &str) -> ClusterResult<Namespace> {
+        self.get(None, name).await
     }
 
     async fn persistent_volume(&self, name: &str) -> ClusterResult<PersistentVolume> {

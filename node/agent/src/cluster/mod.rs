@@ -25,7 +25,7 @@ use k8s_openapi::api::{
     authentication::v1::UserInfo,
     authorization::v1::SubjectAccessReviewSpec,
     certificates::v1::{ClusterTrustBundle, PodCertificateRequest, PodCertificateRequestStatus},
-    core::v1::{ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret},
+    core::v1::{ConfigMap, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret},
     node::v1::RuntimeClass,
     storage::v1::{CSIDriver, StorageClass, VolumeAttachment},
 };
@@ -106,6 +106,7 @@ pub trait Cluster: Send + Sync + 'static {
     async fn config_map(&self, namespace: &str, name: &str) -> ClusterResult<ConfigMap>;
     async fn secret(&self, namespace: &str, name: &str) -> ClusterResult<Secret>;
     async fn claim(&self, namespace: &str, name: &str) -> ClusterResult<PersistentVolumeClaim>;
+    async fn namespace(&self, name: &str) -> ClusterResult<Namespace>;
     async fn persistent_volume(&self, name: &str) -> ClusterResult<PersistentVolume>;
     /// Creates the volume and returns it as the API server stored it.
     async fn create_volume(&self, volume: &PersistentVolume) -> ClusterResult<PersistentVolume>;

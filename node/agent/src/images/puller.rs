@@ -17,7 +17,9 @@ use k8s_openapi::api::core::v1::{Container, Secret};
 use naru_model::{
     image_name::{self, ImageName},
     registry_credentials::RegistryCredentials,
+    tenant,
 };
+use naru_protocol::dataplane::ImageQuota;
 use parking_lot::Mutex;
 
 use super::{
@@ -71,8 +73,8 @@ struct FlightKey {
 #[derive(Debug, Default)]
 struct RegistryAccess {
     secrets: PullSecrets,
-    /// Tenants reach only public addresses and configured registries.
-    is_tenant: bool,
+    /// The tenant whose quota counts the image. Tenants reach only public addresses and configured registries.
+    tenant: Option<String>,
 }
 
 /// The last fetch: the times of its start and end, and its outcome.
@@ -280,16 +282,20 @@ impl ImagePuller {
     ) -> Outcome {
         ImageName::parse(image).map_err(PullFailure::InvalidName)?;
         namespaced::check(image, &pod.identity.namespace, offer).map_err(PullFailure::Pull)?;
+        let tenant = pod.is_tenant().then(|| pod.identity.namespace.clone());
         if let Ok(Some(_)) = offer {
             // The cluster's store needs neither a pull policy nor credentials, so all pods share the outcome.
+            // An administrator's image counts towards no quota.
+            let tenant = tenant.filter(|_| image_name::namespace(image).is_some());
+            let access = RegistryAccess { tenant, ..RegistryAccess::default() };
             return self
-                .fetch_once(image, Policy::IfNotPresent, offer, &RegistryAccess::default(), announce)
+                .fetch_once(image, Policy::IfNotPresent, offer, &access, announce)
                 .await;
         }
         let names = pod.spec().image_pull_secrets.iter().flatten();
         let names = names.map(|secret| format!("{}/{}", pod.identity.namespace, secret.name)).collect();
         let secrets = PullSecrets { names, credentials: self.credentials(pod, image).await };
-        let access = RegistryAccess { secrets, is_tenant: pod.is_tenant() };
+        let access = RegistryAccess { secrets, tenant };
         self.fetch_once(image, policy, offer, &access, announce).await
     }
 
@@ -346,7 +352,8 @@ impl ImagePuller {
                 return Ok(Arrival::present(&present));
             }
             announce();
-            let image_ref = self.import(image, offer).await.map_err(PullFailure::Pull)?;
+            let quota = self.quota(access).await?;
+let image_ref = self.import(image, offer, quota).await.map_err(PullFailure::Pull)?;
             return Ok(Arrival { image_ref, pulled_in: Some(started.elapsed()), size: offer.size });
         }
         if policy != Policy::Always
@@ -369,12 +376,20 @@ impl ImagePuller {
             recorded
                 .map_err(|error| PullFailure::Pull(format!("the node cannot record the pull: {error}")))?;
         }
-        let pulled = self.pull(image, &secrets.credentials, access.is_tenant).await;
+        let pulled = self.pull(image, &secrets.credentials, self.quota(access).await?).await;
         let (image_ref, auth) = pulled.map_err(|error| PullFailure::Pull(self.explain(image, error)))?;
         let status = self.runtime.image_status(&image_ref).await.ok().flatten();
         self.record(status.as_ref().map_or(&image_ref, |image| &image.id), auth, secrets).await;
         let size = status.map_or(0, |image| image.size);
         Ok(Arrival { image_ref, pulled_in: Some(started.elapsed()), size })
+    }
+
+    async fn quota(&self, access: &RegistryAccess) -> Result<Option<ImageQuota>, PullFailure> {
+        let Some(name) = &access.tenant else { return Ok(None) };
+        let namespace = self.cluster.namespace(name).await;
+        let namespace = namespace.map_err(|error| PullFailure::Pull(format!("cannot read the tenant's limit for images: {error}")))?;
+        let max_bytes = tenant::image_bytes(namespace.metadata.annotations.as_ref());
+        Ok(Some(ImageQuota { namespace: name.clone(), max_bytes }))
     }
 
     async fn record(&self, id: &str, auth: Option<&cri::AuthConfig>, secrets: &PullSecrets) {
@@ -400,16 +415,16 @@ impl ImagePuller {
         )
     }
 
-    async fn import(&self, image: &str, known: &ClusterImage) -> Result<String, String> {
+    async fn import(&self, image: &str, known: &ClusterImage, quota: Option<ImageQuota>) -> Result<String, String> {
         let stored = namespaced::stored_layers(&*self.runtime, &self.images, known).await;
         if !stored.is_empty() {
-            match self.import_without(image, known, stored).await {
+            match self.import_without(image, known, stored, quota.clone()).await {
                 Ok(image_ref) => return Ok(image_ref),
                 // The runtime may have removed a layer meanwhile.
                 Err(error) => tracing::debug!(error, image, "cannot use stored layers; downloading all"),
             }
         }
-        self.import_without(image, known, Vec::new()).await
+        self.import_without(image, known, Vec::new(), quota).await
     }
 
     /// Passes an image from the cluster's store to the runtime, except for the `stored` layers.
@@ -418,6 +433,7 @@ impl ImagePuller {
         image: &str,
         known: &ClusterImage,
         stored: Vec<String>,
+quota: Option<ImageQuota>,
     ) -> Result<String, String> {
         let blob = known.archive.as_ref().unwrap_or(&known.digest);
         let missing: Vec<_> = known
@@ -429,7 +445,7 @@ impl ImagePuller {
         let content = self.cluster.image_blob(blob, &missing).await.map_err(|error| error.to_string())?;
         // An archive with added layers has no known digest. The image's name has that of its manifest, which covers all.
         let digest = if missing.is_empty() { blob.as_str() } else { "" };
-        self.runtime.import_image(image, digest, stored, content).await.map_err(|error| error.message)
+        self.runtime.import_image(image, digest, stored, quota, content).await.map_err(|error| error.message)
     }
 
     /// Pulls with each set of credentials in turn, or anonymously if there are none. Returns the image's reference and
@@ -438,13 +454,13 @@ impl ImagePuller {
         &self,
         image: &str,
         credentials: &'a [cri::AuthConfig],
-        is_tenant: bool,
+        quota: Option<ImageQuota>,
     ) -> Result<(String, Option<&'a cri::AuthConfig>), RuntimeError> {
         let mut reasons = Vec::new();
         let mut code = tonic::Code::Unknown;
         let attempts = credentials.iter().map(Some).chain(credentials.is_empty().then_some(None));
         for auth in attempts {
-            match self.runtime.pull_image(image, auth.cloned(), is_tenant).await {
+            match self.runtime.pull_image(image, auth.cloned(), quota.clone()).await {
                 Ok(image_ref) => return Ok((image_ref, auth)),
                 Err(error) => {
                     code = error.code;

@@ -116,12 +116,12 @@ pub trait Runtime: Send + Sync + 'static {
     /// Whether the image is WebAssembly; `None` if the node does not have it. Only Naru's runtime ever says `true`.
     async fn is_wasm(&self, image: &str) -> RuntimeResult<Option<bool>>;
     async fn list_images(&self) -> RuntimeResult<Vec<cri::Image>>;
-    /// With `is_tenant`, the pull is for a pod with [`naru_model::pod::TENANT_MARK`].
+    /// With a `quota`, the pull is for a pod with [`naru_model::pod::TENANT_MARK`].
     async fn pull_image(
         &self,
         image: &str,
         auth: Option<cri::AuthConfig>,
-        is_tenant: bool,
+        quota: Option<dataplane::ImageQuota>,
     ) -> RuntimeResult<String>;
     /// Removes a name, and the image with its last one. Running containers keep its content.
     async fn remove_image(&self, image: &str) -> RuntimeResult<()>;
@@ -131,6 +131,7 @@ pub trait Runtime: Send + Sync + 'static {
         name: &str,
         digest: &str,
         stored_layers: Vec<String>,
+quota: Option<dataplane::ImageQuota>,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String>;
 

@@ -13,6 +13,9 @@ use crate::{
     record::{Record, StoreDirs},
 };
 
+/// The minimum age of a tenant's image to remove. That of an evicted pod must go before the next pod is evicted.
+const TENANT_LEAST_AGE: Duration = Duration::from_secs(5);
+
 /// Saves an image record whose names changed. Removes the image instead if it has no names and no lease.
 pub(super) fn save_or_remove(dirs: &StoreDirs, index: &mut Index, digest: &str) -> Result<(), PullError> {
     let Some(record) = index.records.get(digest) else { return Ok(()) };
@@ -85,14 +88,13 @@ pub(super) fn remove_oldest(
 ) -> Result<Option<Image>, PullError> {
     let is_free = |record: &&Record| {
         let last_use = index.used.get(&record.digest);
+let least_age = if record.tenants.is_empty() { least_age } else { least_age.min(TENANT_LEAST_AGE) };
         !kept.contains(&record.digest)
             && !index.leased.contains_key(&record.digest)
             && last_use.is_none_or(|last_use| last_use.at.elapsed() >= least_age)
     };
-    let last_use = |record: &&Record| {
-        record.sequence.max(index.used.get(&record.digest).map_or(0, |last_use| last_use.order))
-    };
-    let Some(record) = index.records.values().filter(is_free).min_by_key(last_use) else { return Ok(None) };
+    let order = |record: &&Record| (record.tenants.is_empty(), index.last_use(record));
+    let Some(record) = index.records.values().filter(is_free).min_by_key(order) else { return Ok(None) };
     let (digest, image) = (record.digest.clone(), record.image(dirs));
     index.set_names(&digest, Vec::new());
     save_or_remove(dirs, index, &digest)?;

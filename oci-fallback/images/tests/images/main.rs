@@ -7,5 +7,6 @@ mod hostile; // Archives that try to get out of their layer, or to fill the disk
 mod layers; // Unpacked layers as overlayfs shows them.
 mod lying; // Registries that lie, disconnect or stall.
 mod programs; // Which images are WebAssembly.
+mod quota; // The disk space of tenants.
 mod registry; // Debian's `docker-registry`.
 mod support;

@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Namespace, Node};
 
-use crate::{quantity::Quantity, validation::names::{label_value, qualified_name}};
+use crate::{
+    quantity::Quantity,
+    validation::names::{label_value, qualified_name},
+};
 
 /// The label that makes a namespace a tenant's, with the value `true`.
 pub const LABEL: &str = crate::pod::TENANT_MARK.0;

@@ -60,7 +60,11 @@ impl SnapshotDestination {
         let dir = match self {
             Self::Directory(dir) => dir.join(parts.join("/")),
             Self::Bucket(bucket) => {
-                return bucket.below(&parts, bucket.key().clone()).total_bytes().await.map_err(io::Error::other);
+                return bucket
+                    .below(&parts, bucket.key().clone())
+                    .total_bytes()
+                    .await
+                    .map_err(io::Error::other);
             }
         };
         spawn_blocking(move || {
@@ -69,7 +73,8 @@ impl SnapshotDestination {
                 for application in fs::read_dir(dir)? {
                     // A backup may be pruned meanwhile.
                     let files = fs::read_dir(application?.path()).into_iter().flatten().flatten();
-                    bytes += files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>();
+                    bytes +=
+                        files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>();
                 }
             }
             Ok(bytes)
@@ -286,10 +291,14 @@ mod tests {
     async fn the_backups_of_all_applications_count_for_their_namespace() {
         let dir = tempfile::tempdir().unwrap();
         let destination = SnapshotDestination::Directory(dir.path().into());
-        let backup = StoredBackup { series: "amber".into(), time: Timestamp::UNIX_EPOCH, kind: BackupKind::Dump };
+        let backup =
+            StoredBackup { series: "amber".into(), time: Timestamp::UNIX_EPOCH, kind: BackupKind::Dump };
         for (uid, application) in [("1", "db"), ("1", "deleted"), ("2", "db")] {
             let content = stream::iter([io::Result::Ok(Bytes::from("rows"))]).boxed();
-            VolumeBackups::new(&destination, "shop", uid, application).save(&backup, 4, content).await.unwrap();
+            VolumeBackups::new(&destination, "shop", uid, application)
+                .save(&backup, 4, content)
+                .await
+                .unwrap();
         }
         for (uid, bytes) in [("1", 8), ("2", 4), ("3", 0)] {
             assert_eq!(destination.namespace_bytes("shop", uid).await.unwrap(), bytes);

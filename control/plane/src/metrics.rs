@@ -122,7 +122,8 @@ fn encode_storage(encoder: &mut DescriptorEncoder, store: &Store) -> fmt::Result
     // Several quotas of a namespace may count the same resource, or with a scope a part of it.
     let mut values = BTreeMap::<_, i64>::new();
     for object in &quotas {
-        let (namespace, used) = (object.metadata.namespace.as_deref().unwrap_or_default(), quota::used(object));
+        let (namespace, used) =
+            (object.metadata.namespace.as_deref().unwrap_or_default(), quota::used(object));
         for resource in ["requests.storage", DATA_BYTES, KEY_VALUE_BYTES, OBJECT_BYTES] {
             if let Some(bytes) = used.get(resource) {
                 let value = values.entry([("namespace", namespace), ("resource", resource)]).or_default();

@@ -754,7 +754,12 @@ impl Runtime for FakeRuntime {
         Ok(self.state.lock().images.values().cloned().collect())
     }
 
-    async fn pull_image(&self, image: &str, auth: Option<cri::AuthConfig>, _: Option<dataplane::ImageQuota>) -> RuntimeResult<String> {
+    async fn pull_image(
+        &self,
+        image: &str,
+        auth: Option<cri::AuthConfig>,
+        _: Option<dataplane::ImageQuota>,
+    ) -> RuntimeResult<String> {
         let user = auth.map(|auth| format!(" as {}", auth.username)).unwrap_or_default();
         self.call(format!("pull {image}{user}"));
         if let Some(reason) = self.state.lock().failing_pulls.get(image) {
@@ -774,7 +779,7 @@ impl Runtime for FakeRuntime {
         name: &str,
         digest: &str,
         stored_layers: Vec<String>,
-_: Option<dataplane::ImageQuota>,
+        _: Option<dataplane::ImageQuota>,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String> {
         self.call(format!("import {name} of {} chunks", content.count().await));

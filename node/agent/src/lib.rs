@@ -221,12 +221,12 @@ fn start_storage(node: &Arc<NodeContext>, storage: &Arc<NodeStorage>, client: &K
     let (node, storage, _) = handles();
     supervisor.keep("storage limits", move |shutdown| {
         let (node, storage) = (node.clone(), storage.clone());
-        async move { storage_limits::run(&node, &storage.limits, shutdown).await }
+        async move { storage_limits::run(&node, &storage.limits, &storage.volumes, shutdown).await }
     });
     let (node, storage, _) = handles();
     supervisor.keep("disk pressure", move |shutdown| {
         let (node, storage) = (node.clone(), storage.clone());
-        async move { disk_pressure::run(&node, &storage.disk, shutdown).await }
+        async move { disk_pressure::run(&node, &storage.disk, &storage.volumes, shutdown).await }
     });
 }
 

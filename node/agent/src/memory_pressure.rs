@@ -2,7 +2,7 @@
 //!
 //! Memory is short while less than the threshold is available, or while pods use more than is allocatable. The Node then has
 //! the condition `MemoryPressure`, and pods are evicted one at a time: first those that use more than they request, then by
-//! lowest priority, then by the most bytes beyond the request.
+//! lowest priority, then by the most bytes beyond the request. The tenant that is furthest above its requests goes before all others.
 //!
 //! Before that, the runtime unloads the services that may idle and are not in use. Evicting an idle pod would free nothing.
 //!
@@ -13,7 +13,7 @@
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use naru_host_memory::HostMemory;
-use naru_model::{Threshold, amounts::Amounts, pod};
+use naru_model::{Threshold, amounts::Amounts, pod, tenant};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
         resources::{CRITICAL_PRIORITY, in_bytes},
     },
     status::pod_status::NODE_PRESSURE,
-    volumes::PodMemory,
+    volumes::{PodMemory, storage_limits::is_active_tenant},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,6 +72,8 @@ impl MemoryPolicy {
 #[derive(Debug)]
 struct Candidate {
     uid: String,
+    /// The namespace, if it is a tenant's.
+    tenant: Option<String>,
     priority: i32,
     requested: u64,
     used: u64,
@@ -79,10 +81,19 @@ struct Candidate {
 
 /// The pod to evict first. With `is_lasting`, that may be one within its request.
 fn choose(pods: &[Candidate], is_lasting: bool) -> Option<&Candidate> {
+    let excesses =
+        pods.iter().filter_map(|pod| Some((pod.tenant.as_deref()?, pod.used.saturating_sub(pod.requested))));
+    let first = tenant::furthest_above_requests(excesses);
     let may_go =
         |pod: &&Candidate| pod.priority < CRITICAL_PRIORITY && (is_lasting || pod.used > pod.requested);
     pods.iter().filter(may_go).max_by_key(|pod| {
-        (pod.used > pod.requested, Reverse(pod.priority), i128::from(pod.used) - i128::from(pod.requested))
+        let is_first = first.is_some() && pod.tenant.as_deref() == first;
+        (
+            pod.used > pod.requested,
+            is_first,
+            Reverse(pod.priority),
+            i128::from(pod.used) - i128::from(pod.requested),
+        )
     })
 }
 
@@ -129,12 +140,17 @@ pub async fn run(context: &NodeContext, policy: MemoryPolicy) {
 
 async fn candidates(context: &NodeContext) -> Vec<Candidate> {
     let memory = PodMemory::measure(context).await;
-    let running = context.workers.reports().into_iter().filter(|report| report.observed.has_running());
+    let running = context
+        .workers
+        .reports()
+        .into_iter()
+        .filter(|report| report.observed.has_running() || is_active_tenant(report));
     let candidate = |report: Arc<Report>| {
         let (identity, spec) = (&report.pod.identity, report.pod.spec());
         let used = memory.of(&identity.uid, PodMemory::volumes(spec), &context.directories)?;
         (used > 0 || !report.observed.is_idle()).then(|| Candidate {
             uid: identity.uid.clone(),
+            tenant: report.pod.is_tenant().then(|| identity.namespace.clone()),
             priority: spec.priority.unwrap_or_default(),
             requested: Amounts::new(&pod::requests(spec)).memory.unsigned_abs(),
             used,
@@ -185,6 +201,7 @@ mod tests {
     fn pods_above_their_requests_go_first_then_by_priority_then_by_excess() {
         let pod = |(uid, priority, requested, used): (&str, i32, u64, u64)| Candidate {
             uid: uid.into(),
+            tenant: None,
             priority,
             requested,
             used,
@@ -206,5 +223,19 @@ mod tests {
             order.push(uid);
         }
         assert_eq!(order, ["best-effort", "burstable", "important", "guaranteed"]);
+    }
+
+    #[test]
+    fn a_tenant_cannot_hide_behind_a_larger_neighbour_in_small_pods() {
+        let pod = |tenant: Option<&str>, mebibytes: u64| Candidate {
+            uid: String::new(),
+            tenant: tenant.map(str::to_owned),
+            priority: 0,
+            requested: 1 << 20,
+            used: mebibytes << 20,
+        };
+        let pods = [pod(None, 900), pod(Some("b"), 50), pod(Some("a"), 80), pod(Some("b"), 40)];
+        let evicted = |count: usize| choose(&pods[..count], false).unwrap().used >> 20;
+        assert_eq!([2, 3, 4].map(evicted), [900, 80, 50]);
     }
 }

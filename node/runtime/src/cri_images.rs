@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use k8s_cri::v1::{self as cri, image_service_server::ImageService};
-use naru_model::{pod::TENANT_MARK, tenant::{DEFAULT_IMAGE_BYTES, IMAGE_BYTES}};
+use naru_model::{
+    pod::TENANT_MARK,
+    tenant::{DEFAULT_IMAGE_BYTES, IMAGE_BYTES},
+};
 use naru_oci_fallback::{Image, ImageKind, Progress, PullAuth, PullError, Reach};
 use naru_protocol::{COMPILING, WASM};
 use tonic::{Request, Response, Status};
@@ -63,7 +66,10 @@ impl ImageService for CriImages {
         let (images, reach) = if pod.annotations.get(key).is_some_and(|found| found == value) {
             let max_bytes = pod.annotations.get(IMAGE_BYTES).and_then(|bytes| bytes.parse().ok());
             let namespace = pod.metadata.unwrap_or_default().namespace;
-            (self.pods.images.for_tenant(&namespace, max_bytes.unwrap_or(DEFAULT_IMAGE_BYTES)).await, Reach::Public)
+            (
+                self.pods.images.for_tenant(&namespace, max_bytes.unwrap_or(DEFAULT_IMAGE_BYTES)).await,
+                Reach::Public,
+            )
         } else {
             (self.pods.images.clone(), Reach::Anywhere)
         };

@@ -4,13 +4,18 @@
 //! It is the last of three measures: the agent evicts pods, and the engine refuses growth. Neither helps if guests
 //! quickly touch memory that they already have.
 
-use std::{convert::Infallible, sync::LazyLock, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use naru_host_memory::HostMemory;
+use naru_model::{pod::TENANT_MARK, tenant::furthest_above_requests};
 use naru_wasi_shim::MemoryGuard;
 use tokio::time::sleep;
 
-use crate::pods::Pods;
+use crate::{backend::RunningContainer, pods::Pods};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,6 +27,14 @@ const SETTLE: Duration = Duration::from_millis(250);
 const MIN_EXCESS: u64 = 16 << 20;
 
 static CAPACITY: LazyLock<u64> = LazyLock::new(|| HostMemory::now().map_or(0, |memory| memory.capacity));
+
+/// A running container, with its memory and the part of that above its request, in bytes.
+struct Candidate {
+    running: Arc<dyn RunningContainer>,
+    tenant: Option<String>,
+    used: u64,
+    excess: u64,
+}
 
 /// The memory request of a container in bytes, to a thousandth of the node's memory. CRI has no field for it, but the kubelet
 /// derives `oom_score_adj` from it. It exceeds the node's memory for Guaranteed pods.
@@ -47,19 +60,26 @@ pub(super) async fn run(pods: &Pods) -> Infallible {
     }
 }
 
-/// Kills the container that is furthest above its request. If that is a Linux container, the kernel will.
+/// Kills the container that is furthest above its request, and prefers those of the tenant that is. If that is a Linux container,
+/// the kernel will.
 async fn kill_worst(pods: &Pods) {
-    let mut worst = None;
-    let mut most = MIN_EXCESS;
+    let mut candidates = Vec::new();
     for container in pods.containers() {
         let Some(running) = container.running() else { continue };
         let requested = requested_bytes(container.resources().map_or(0, |limits| limits.oom_score_adj));
         let used = running.usage().await.working_set_bytes;
-        if used.saturating_sub(requested) >= most {
-            (worst, most) = (Some((running, used)), used - requested);
-        }
+        let (sandbox, (key, value)) = (&container.sandbox, TENANT_MARK);
+        let is_tenant = sandbox.config.annotations.get(key).is_some_and(|found| found == value);
+        let tenant = is_tenant.then(|| sandbox.metadata().namespace);
+        candidates.push(Candidate { running, tenant, used, excess: used.saturating_sub(requested) });
     }
-    if let Some((running, used)) = worst {
+    let excesses = candidates.iter().filter_map(|it| Some((it.tenant.as_deref()?, it.excess)));
+    let first = furthest_above_requests(excesses);
+    let may_go = |it: &&Candidate| {
+        if first.is_some() { it.tenant.as_deref() == first } else { it.excess >= MIN_EXCESS }
+    };
+    if let Some(Candidate { running, used, .. }) = candidates.iter().filter(may_go).max_by_key(|it| it.excess)
+    {
         running.kill_for_memory(format!(
             "out of memory: the node has none left, and this container is furthest above its request, with {used} bytes"
         ));

@@ -1,6 +1,9 @@
 //! An incomplete image: its manifest and config are stored, and its layers may still be downloading.
 
-use std::{collections::{BTreeMap, BTreeSet}, io::{self, Read as _}};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read as _},
+};
 
 use crate::{
     Image, ImageStore, LinuxImage, PullError,
@@ -60,8 +63,8 @@ impl Draft {
             blobs,
             is_public: names.is_public,
             sequence: 0,
-tenants: BTreeSet::new(),
-unpacked: BTreeMap::new(),
+            tenants: BTreeSet::new(),
+            unpacked: BTreeMap::new(),
         };
         Self { store, name, manifest, content, record }.checked()
     }

@@ -43,8 +43,13 @@ impl ImageStore {
         let lease = self.lease(image);
         let package = Package::of(self, &image.digest)?;
         let dir = self.dirs().files(&image.digest);
-        let files =
-            ImageFiles { store: self.clone(), dir, layers: package.manifest.layers.clone(), limits: self.limits_for(&image.digest), _lease: lease };
+        let files = ImageFiles {
+            store: self.clone(),
+            dir,
+            layers: package.manifest.layers.clone(),
+            limits: self.limits_for(&image.digest),
+            _lease: lease,
+        };
         self.make_dir_once(&files.dir, |dir| files.extract(&package.manifest.archives(), dir))?;
         Ok(files)
     }

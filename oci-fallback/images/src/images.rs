@@ -118,7 +118,7 @@ impl ImageStore {
             index: Mutex::new(index),
             downloads: Turns::default(),
             tenants: Turns::default(),
-unpacking: Turns::default(),
+            unpacking: Turns::default(),
             cannot_unpack_reason: OnceLock::new(),
         };
         Ok(Self { shared: Arc::new(shared), quota: None })

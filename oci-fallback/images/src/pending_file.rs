@@ -105,8 +105,8 @@ impl PendingFile {
             blobs: Vec::new(),
             is_public: true,
             sequence: 0,
-tenants: BTreeSet::new(),
-unpacked: BTreeMap::new(),
+            tenants: BTreeSet::new(),
+            unpacked: BTreeMap::new(),
         };
         store.file(record, Some(verified))
     }

@@ -73,7 +73,9 @@ pub(crate) async fn pull(
         }
     }
     // On a full disk, this image's partial downloads would block smaller images. A tenant's would count towards no quota.
-    if store.tenant().is_some() || matches!(&result, Err(PullError::Io(error)) if error.kind() == ErrorKind::StorageFull) {
+    if store.tenant().is_some()
+        || matches!(&result, Err(PullError::Io(error)) if error.kind() == ErrorKind::StorageFull)
+    {
         let store = store.clone();
         blocking(move || store.remove_unfinished()).await?;
     }

@@ -57,7 +57,7 @@ impl Default for Limits {
             entries: 2_000_000,
             path_steps: 200_000_000,
             reserve_bytes: 256 << 20,
-tenant_reserve_bytes: 0,
+            tenant_reserve_bytes: 0,
             stall: Duration::from_secs(30),
         }
     }

@@ -187,7 +187,13 @@ impl Volumes {
             let content = self.within_quota(name, &objects, policy, content).await?;
             let backup = StoredBackup { series: policy.series.clone(), time, kind };
             let max_bytes = objects.size().saturating_mul(BACKUP_FACTOR).min(MAX_BACKUP_BYTES);
-            backups.save(&backup, max_bytes, limited(content, max_bytes, move || VolumeError::TooLarge(max_bytes))).await?;
+            backups
+                .save(
+                    &backup,
+                    max_bytes,
+                    limited(content, max_bytes, move || VolumeError::TooLarge(max_bytes)),
+                )
+                .await?;
             catalog::record_newest(self.client.store(), name, &backup).await?;
             let (newest, interval_seconds) = (Some(Time(Timestamp::now())), policy.interval.as_secs());
             self.record(name, |_| BackupStatus { newest: newest.clone(), interval_seconds, error: None })

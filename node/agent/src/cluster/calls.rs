@@ -11,7 +11,8 @@ use k8s_openapi::api::{
     authorization::v1::{SubjectAccessReview, SubjectAccessReviewSpec},
     certificates::v1::{ClusterTrustBundle, PodCertificateRequest, PodCertificateRequestStatus},
     core::v1::{
-        ConfigMap, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount,
+        ConfigMap, Event, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret,
+        ServiceAccount,
     },
     node::v1::RuntimeClass,
     storage::v1::{CSIDriver, StorageClass, VolumeAttachment},

@@ -288,9 +288,7 @@ impl ImagePuller {
             // An administrator's image counts towards no quota.
             let tenant = tenant.filter(|_| image_name::namespace(image).is_some());
             let access = RegistryAccess { tenant, ..RegistryAccess::default() };
-            return self
-                .fetch_once(image, Policy::IfNotPresent, offer, &access, announce)
-                .await;
+            return self.fetch_once(image, Policy::IfNotPresent, offer, &access, announce).await;
         }
         let names = pod.spec().image_pull_secrets.iter().flatten();
         let names = names.map(|secret| format!("{}/{}", pod.identity.namespace, secret.name)).collect();
@@ -353,7 +351,7 @@ impl ImagePuller {
             }
             announce();
             let quota = self.quota(access).await?;
-let image_ref = self.import(image, offer, quota).await.map_err(PullFailure::Pull)?;
+            let image_ref = self.import(image, offer, quota).await.map_err(PullFailure::Pull)?;
             return Ok(Arrival { image_ref, pulled_in: Some(started.elapsed()), size: offer.size });
         }
         if policy != Policy::Always
@@ -387,7 +385,9 @@ let image_ref = self.import(image, offer, quota).await.map_err(PullFailure::Pull
     async fn quota(&self, access: &RegistryAccess) -> Result<Option<ImageQuota>, PullFailure> {
         let Some(name) = &access.tenant else { return Ok(None) };
         let namespace = self.cluster.namespace(name).await;
-        let namespace = namespace.map_err(|error| PullFailure::Pull(format!("cannot read the tenant's limit for images: {error}")))?;
+        let namespace = namespace.map_err(|error| {
+            PullFailure::Pull(format!("cannot read the tenant's limit for images: {error}"))
+        })?;
         let max_bytes = tenant::image_bytes(namespace.metadata.annotations.as_ref());
         Ok(Some(ImageQuota { namespace: name.clone(), max_bytes }))
     }
@@ -415,7 +415,12 @@ let image_ref = self.import(image, offer, quota).await.map_err(PullFailure::Pull
         )
     }
 
-    async fn import(&self, image: &str, known: &ClusterImage, quota: Option<ImageQuota>) -> Result<String, String> {
+    async fn import(
+        &self,
+        image: &str,
+        known: &ClusterImage,
+        quota: Option<ImageQuota>,
+    ) -> Result<String, String> {
         let stored = namespaced::stored_layers(&*self.runtime, &self.images, known).await;
         if !stored.is_empty() {
             match self.import_without(image, known, stored, quota.clone()).await {
@@ -433,7 +438,7 @@ let image_ref = self.import(image, offer, quota).await.map_err(PullFailure::Pull
         image: &str,
         known: &ClusterImage,
         stored: Vec<String>,
-quota: Option<ImageQuota>,
+        quota: Option<ImageQuota>,
     ) -> Result<String, String> {
         let blob = known.archive.as_ref().unwrap_or(&known.digest);
         let missing: Vec<_> = known

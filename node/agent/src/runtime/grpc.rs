@@ -291,8 +291,12 @@ impl Runtime for GrpcRuntime {
     ) -> RuntimeResult<String> {
         let (key, value) = naru_model::pod::TENANT_MARK;
         let sandbox_config = quota.map(|quota| cri::PodSandboxConfig {
-metadata: Some(cri::PodSandboxMetadata { namespace: quota.namespace, ..Default::default() }),
-            annotations: [(key.to_owned(), value.to_owned()), (naru_model::tenant::IMAGE_BYTES.to_owned(), quota.max_bytes.to_string())].into(),
+            metadata: Some(cri::PodSandboxMetadata { namespace: quota.namespace, ..Default::default() }),
+            annotations: [
+                (key.to_owned(), value.to_owned()),
+                (naru_model::tenant::IMAGE_BYTES.to_owned(), quota.max_bytes.to_string()),
+            ]
+            .into(),
             ..cri::PodSandboxConfig::default()
         });
         let request = cri::PullImageRequest { image: image_spec(image), auth, sandbox_config };
@@ -309,7 +313,7 @@ metadata: Some(cri::PodSandboxMetadata { namespace: quota.namespace, ..Default::
         name: &str,
         digest: &str,
         stored_layers: Vec<String>,
-quota: Option<dataplane::ImageQuota>,
+        quota: Option<dataplane::ImageQuota>,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String> {
         let failure = Arc::new(parking_lot::Mutex::new(None));
@@ -317,8 +321,8 @@ quota: Option<dataplane::ImageQuota>,
             name: name.into(),
             digest: digest.into(),
             chunk: Vec::new(),
-stored_layers,
-quota,
+            stored_layers,
+            quota,
         };
         let body = import_chunks(content, failure.clone());
         let messages = futures::stream::once(async move { head }).chain(body);

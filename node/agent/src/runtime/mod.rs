@@ -131,7 +131,7 @@ pub trait Runtime: Send + Sync + 'static {
         name: &str,
         digest: &str,
         stored_layers: Vec<String>,
-quota: Option<dataplane::ImageQuota>,
+        quota: Option<dataplane::ImageQuota>,
         content: BoxStream<'static, Result<Bytes, String>>,
     ) -> RuntimeResult<String>;
 

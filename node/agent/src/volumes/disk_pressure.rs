@@ -3,7 +3,7 @@
 //! While free space is below the threshold, the Node has the condition `DiskPressure`, so it gets no new pods. First
 //! the runtime removes unused images, and this agent the containers and logs of terminated pods. If that is not enough,
 //! pods are evicted one at a time: first those that have written more than they request, then by lowest priority, then
-//! by the most space freed.
+//! by the most space freed. The tenant that is furthest above its requests goes before all others, and its images count.
 //!
 //! Unlike the kubelet, this evicts no pod for a disk that another program has filled, and the condition only outlasts the
 //! shortage if a pod was evicted.
@@ -12,16 +12,20 @@
 
 use std::{
     cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     time::{Duration, Instant},
 };
 
-use naru_model::{Threshold, pod, quantity::Quantity};
+use naru_model::{Threshold, pod, quantity::Quantity, tenant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::storage_limits::{RESOURCE, Usage};
+use super::{
+    PersistentVolumes,
+    storage_limits::{RESOURCE, Usage, is_active_tenant},
+};
 use crate::{
     metrics::DISK_SIGNAL,
     node::NodeContext,
@@ -119,8 +123,13 @@ impl NodeDisk {
 }
 
 /// Reports changes of the pressure, and evicts pods while disk space is short, until `shutdown`.
-pub async fn run(context: &NodeContext, disk: &NodeDisk, shutdown: CancellationToken) {
-    let tasks = async { tokio::join!(report_changes(disk), reclaim(context, disk, &shutdown)) };
+pub async fn run(
+    context: &NodeContext,
+    disk: &NodeDisk,
+    volumes: &PersistentVolumes,
+    shutdown: CancellationToken,
+) {
+    let tasks = async { tokio::join!(report_changes(disk), reclaim(context, disk, volumes, &shutdown)) };
     shutdown.run_until_cancelled(tasks).await;
 }
 
@@ -135,7 +144,12 @@ async fn report_changes(disk: &NodeDisk) {
     }
 }
 
-async fn reclaim(context: &NodeContext, disk: &NodeDisk, stop: &CancellationToken) {
+async fn reclaim(
+    context: &NodeContext,
+    disk: &NodeDisk,
+    volumes: &PersistentVolumes,
+    stop: &CancellationToken,
+) {
     let (mut short_since, mut was_short) = (None, false);
     loop {
         tokio::time::sleep(RECLAIM_INTERVAL).await;
@@ -150,10 +164,18 @@ async fn reclaim(context: &NodeContext, disk: &NodeDisk, stop: &CancellationToke
         // Every other check only, so that the runtime has had its turn, and an evicted pod's files are removed.
         if was_short {
             let pods = candidates(context, stop).await;
+            // No pod is evicted for the bytes that tenants' claims hold beyond their sizes.
+            let available = shortage.available.saturating_add(volumes.excess_bytes().await);
+            let chosen = choose(&pods, Shortage { available, ..shortage }, is_lasting);
             // Measuring takes time, in which the shortage may have ended.
-            if let Some(pod) = choose(&pods, shortage, is_lasting).filter(|_| disk.shortage().is_some()) {
+            if let Some(pod) = chosen.filter(|_| disk.shortage().is_some()) {
                 disk.history.lock().last_eviction_at = Some(Instant::now());
                 evict(context, pod, shortage);
+                if pod.tenant.is_some() {
+                    // The runtime needs one more turn for the pod's images, after its containers are gone.
+                    tokio::time::sleep(RECLAIM_INTERVAL).await;
+                    remove_terminated(context).await;
+                }
             }
         }
         was_short = !was_short;
@@ -185,16 +207,31 @@ pub async fn remove_terminated(context: &NodeContext) {
 /// A running pod that may be evicted.
 struct Candidate {
     uid: String,
+    /// The namespace, if it is a tenant's.
+    tenant: Option<String>,
     priority: i32,
     requested: Quantity,
     /// Disk usage in bytes.
     used: u64,
 }
 
+impl Candidate {
+    /// The bytes above the request.
+    fn excess(&self) -> u64 {
+        self.used.saturating_sub(u64::try_from(self.requested.value()).unwrap_or_default())
+    }
+}
+
 async fn candidates(context: &NodeContext, stop: &CancellationToken) -> Vec<Candidate> {
     let mut candidates = Vec::new();
+    // By the id and the size of each image, the indexes of the candidates that use it.
+    let mut users = BTreeMap::<(String, u64), BTreeSet<usize>>::new();
     for (identity, observed) in context.workers.observed() {
-        let Some(report) = context.workers.by_uid(&identity.uid).filter(|_| observed.has_running()) else {
+        let Some(report) = context
+            .workers
+            .by_uid(&identity.uid)
+            .filter(|report| observed.has_running() || is_active_tenant(report))
+        else {
             continue;
         };
         let spec = report.pod.spec();
@@ -204,7 +241,26 @@ async fn candidates(context: &NodeContext, stop: &CancellationToken) -> Vec<Cand
         }
         let used = Usage::of(&report.pod, &observed, context, stop).await.total();
         let requested = pod::requests(spec).get(RESOURCE).copied().unwrap_or_default();
-        candidates.push(Candidate { uid: identity.uid, priority, requested, used });
+        let mut images: BTreeSet<_> =
+            report.pod.all_containers().filter_map(|(container, _)| container.image.clone()).collect();
+        images.extend(
+            spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref()?.reference.clone()),
+        );
+        for name in images {
+            if let Ok(Some(image)) = context.runtime.image_status(&name).await {
+                users.entry((image.id, image.size)).or_default().insert(candidates.len());
+            }
+        }
+        let tenant = report.pod.is_tenant().then_some(identity.namespace);
+        candidates.push(Candidate { uid: identity.uid, tenant, priority, requested, used });
+    }
+    for ((_, size), users) in users {
+        // Evicting tenants frees no image that another pod uses.
+        if users.iter().all(|index| candidates[*index].tenant.is_some()) {
+            for index in &users {
+                candidates[*index].used += size / users.len() as u64;
+            }
+        }
     }
     candidates
 }
@@ -212,16 +268,17 @@ async fn candidates(context: &NodeContext, stop: &CancellationToken) -> Vec<Cand
 /// The pod to evict. `None` if the pods that come into question use less than half of the missing space: then something
 /// else fills the disk, such as another node on this host.
 fn choose(pods: &[Candidate], shortage: Shortage, is_lasting: bool) -> Option<&Candidate> {
-    let missing = shortage.threshold - shortage.available;
+    let missing = shortage.threshold.checked_sub(shortage.available)?;
     let least_used = if is_lasting { LEAST_USED.1 } else { LEAST_USED.0.max(missing / 100) };
-    let large = || pods.iter().filter(move |pod| pod.used >= least_used);
+    let first = tenant::furthest_above_requests(
+        pods.iter().filter_map(|pod| Some((pod.tenant.as_deref()?, pod.excess()))),
+    );
+    let is_first = |pod: &Candidate| first.is_some() && pod.tenant.as_deref() == first;
+    let large = || pods.iter().filter(move |pod| pod.used >= least_used || is_first(pod));
     if large().map(|pod| pod.used).sum::<u64>() < missing / 2 {
         return None;
     }
-    large().max_by_key(|pod| {
-        let excess = pod.used.saturating_sub(u64::try_from(pod.requested.value()).unwrap_or_default());
-        (excess > 0, Reverse(pod.priority), excess)
-    })
+    large().max_by_key(|pod| (pod.excess() > 0, is_first(pod), Reverse(pod.priority), pod.excess()))
 }
 
 fn evict(context: &NodeContext, pod: &Candidate, shortage: Shortage) {
@@ -266,6 +323,7 @@ mod tests {
         let evicted = |missing: u64, pods: &[(i32, u64)], is_lasting| {
             let pod = |&(priority, used): &(i32, u64)| Candidate {
                 uid: String::new(),
+                tenant: None,
                 priority,
                 requested: Quantity::default(),
                 used: used << 20,
@@ -279,5 +337,19 @@ mod tests {
         assert_eq!(evicted(10, &[(0, 50)], true), Some(50));
         assert_eq!(evicted(1000, &[(0, 100), (0, 200)], true), None, "another program fills the disk");
         assert_eq!(evicted(1000, &[(-1, 10), (0, 300), (0, 400), (1, 900)], false), Some(400));
+    }
+
+    #[test]
+    fn the_small_pods_of_a_tenant_go_before_a_large_neighbour() {
+        let pods = [(None, 500), (Some("a"), 70), (Some("b"), 40), (Some("b"), 50)].map(
+            |(tenant, used): (Option<&str>, u64)| {
+                let (tenant, requested) = (tenant.map(str::to_owned), Quantity::default());
+                Candidate { uid: String::new(), tenant, priority: 0, requested, used: used << 20 }
+            },
+        );
+        let evicted = |available| {
+            choose(&pods, Shortage { threshold: 100, available }, false).map(|pod| pod.used >> 20)
+        };
+        assert_eq!([0, 101].map(evicted), [Some(50), None]);
     }
 }

@@ -42,14 +42,13 @@ impl PodMemory {
         spec.volumes.iter().flatten().filter(is_in_memory).map(|volume| &volume.name)
     }
 
-    /// The bytes that a pod with these volumes in memory uses. `None` if nothing of it runs.
+    /// The bytes that a pod with these volumes in memory uses. `None` if nothing of it runs, and those are empty.
     pub fn of<'a>(
         &self,
         uid: &str,
         volumes: impl IntoIterator<Item = &'a String>,
         directories: &Directories,
     ) -> Option<u64> {
-        let containers = self.0.get(uid)?;
         let used = |name: &String| {
             let dir = directories.volume(uid, "empty-dir", name);
             // Without root, the volume is a directory on disk.
@@ -57,6 +56,7 @@ impl PodMemory {
             rustix::fs::statvfs(&dir).ok().map(|space| (space.f_blocks - space.f_bfree) * space.f_frsize)
         };
         let in_volumes: u64 = volumes.into_iter().filter_map(used).sum();
+        let Some(containers) = self.0.get(uid) else { return (in_volumes > 0).then_some(in_volumes) };
         // The kernel charges these files to the process that wrote them. That may be a running container, an exited one, or
         // the runtime for a WebAssembly container.
         Some(containers.working_set.max(containers.anonymous + in_volumes))

@@ -1,6 +1,6 @@
 //! Evicts pods that exceed a limit for local storage: the `sizeLimit` of an emptyDir, or the
 //! `ephemeral-storage` limits for files and logs that containers write. Also pods whose emptyDirs in memory bring them above
-//! their memory limit: the kernel does not charge those to a WebAssembly container.
+//! their memory limit: the kernel does not charge those to a WebAssembly container. And tenants' pods whose claims exceed their sizes.
 //!
 //! Only pods with such limits are tracked. They are measured one after the other while they run, off the async threads
 //! and at a bounded rate; all other pods cost nothing.
@@ -25,14 +25,15 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use super::PodMemory;
+use super::{PersistentVolumes, PodMemory};
 use crate::{
     identity::{PodIdentity, is_in_volume},
     node::NodeContext,
     pod::{
-        Eviction, Inbox, ObservedPod, PodView,
+        Eviction, Inbox, ObservedPod, PodView, Report,
         resources::{self, CRITICAL_PRIORITY},
     },
+    status::pod_status::is_final,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -132,7 +133,9 @@ impl Usage {
     ) {
         let directories = &context.directories;
         let logs = context.logs.of_pod(pod);
-        for record in observed.containers.iter().filter(|record| record.is_running()) {
+        let is_tenant = context.workers.by_uid(&pod.uid).is_some_and(|report| report.pod.is_tenant());
+        // Records are sorted by age, so the newest one of each container is inserted last.
+        for record in observed.containers.iter().rev().filter(|record| is_tenant || record.is_running()) {
             // Runtimes that do not report written bytes count as 0.
             let written = context.runtime.written_by(&record.id).await.unwrap_or_default();
             let logged = bytes_below(logs.join(&record.name), stop).await;
@@ -240,9 +243,35 @@ impl StorageLimits {
 }
 
 /// Periodically measures the disk usage of pods with storage limits, until `shutdown`.
-pub async fn run(context: &NodeContext, limits: &StorageLimits, shutdown: CancellationToken) {
+pub async fn run(
+    context: &NodeContext,
+    limits: &StorageLimits,
+    volumes: &PersistentVolumes,
+    shutdown: CancellationToken,
+) {
     while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
-        shutdown.run_until_cancelled(check(context, limits, &shutdown)).await;
+        let checks = futures::future::join(check(context, limits, &shutdown), check_claims(context, volumes));
+        shutdown.run_until_cancelled(checks).await;
+    }
+}
+
+/// Whether a pod is a tenant's, and has not terminated. Such a pod is measured even while nothing of it runs: it could fill its
+/// volumes from containers that exit at once.
+pub fn is_active_tenant(report: &Report) -> bool {
+    report.pod.is_tenant() && !is_final(&report.status)
+}
+
+/// Evicts the pods of tenants whose claims hold more than their sizes.
+async fn check_claims(context: &NodeContext, volumes: &PersistentVolumes) {
+    for volume_use in volumes.all_uses() {
+        let uid = &volume_use.pod.uid;
+        let is_active = || context.workers.by_uid(uid).is_some_and(|report| is_active_tenant(&report));
+        if is_active()
+            && let Err(error) = volumes.check_size(&volume_use.source).await
+            && let Some(inbox) = context.workers.inbox(uid).filter(|_| is_active())
+        {
+            inbox.push_eviction(Eviction::OverLimit(format!("A volume is full: {error}. ")));
+        }
     }
 }
 
@@ -255,10 +284,13 @@ pub async fn check(context: &NodeContext, limits: &StorageLimits, stop: &Cancell
 }
 
 impl Watched {
-    /// Evicts the pod if it runs and exceeds a limit.
+    /// Evicts the pod if it exceeds a limit.
     async fn check(&self, context: &NodeContext, memory: &OnceCell<PodMemory>, stop: &CancellationToken) {
         let Some(inbox) = self.inbox.upgrade() else { return };
-        let Some((_, observed)) = inbox.observed().filter(|(_, observed)| observed.has_running()) else {
+        let is_tenant = context.workers.by_uid(&self.pod.uid).is_some_and(|report| is_active_tenant(&report));
+        let Some((_, observed)) =
+            inbox.observed().filter(|(_, observed)| is_tenant || observed.has_running())
+        else {
             return;
         };
         let mut usage = Usage::default();

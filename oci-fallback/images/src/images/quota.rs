@@ -114,7 +114,8 @@ impl ImageStore {
             let common = path.iter().zip(&previous).take_while(|(new, old)| new == old).count();
             let dirs = path[common..].split(|byte| *byte == b'/').filter(|name| !name.is_empty()).skip(1);
             let attributes: usize = records.0.iter().map(|(key, value)| key.len() + value.len()).sum();
-            bytes += (entry.size() + attributes as u64).max(1).next_multiple_of(BLOCK) + dirs.count() as u64 * BLOCK;
+            bytes += (entry.size() + attributes as u64).max(1).next_multiple_of(BLOCK)
+                + dirs.count() as u64 * BLOCK;
             // The next path may lead through this link to directories that do not exist yet.
             previous = if entry.header().entry_type().is_symlink() { Vec::new() } else { path };
             if bytes > max_bytes { Err(ErrorKind::QuotaExceeded.into()) } else { Ok(()) }
@@ -143,7 +144,8 @@ impl<'a> DiskShare<'a> {
         let blobs = record.content().filter(|(digest, _)| self.blobs.insert(*digest));
         let layers = record.unpacked.iter().map(|(digest, bytes)| (digest.as_str(), *bytes));
         let layers = layers.filter(|(digest, _)| record.linux.is_none() || self.linux_layers.insert(*digest));
-        self.bytes = blobs.chain(layers).fold(self.bytes, |sum, (_, bytes)| sum.saturating_add(bytes.max(BLOCK)));
+        self.bytes =
+            blobs.chain(layers).fold(self.bytes, |sum, (_, bytes)| sum.saturating_add(bytes.max(BLOCK)));
         self.bytes
     }
 }

@@ -44,6 +44,9 @@ async fn only_tenants_stop_at_their_reserve() {
     let limits = Limits { tenant_reserve_bytes: u64::MAX, ..Limits::default() };
     let (store, items) = (ImageStore::open_with_limits(dir.path(), limits).unwrap(), [file("small", b"1")]);
     let result = import(&store, "shop", "web", &items).await;
-    assert!(matches!(&result, Err(PullError::Io(error)) if error.kind() == ErrorKind::StorageFull), "{result:?}");
+    assert!(
+        matches!(&result, Err(PullError::Io(error)) if error.kind() == ErrorKind::StorageFull),
+        "{result:?}"
+    );
     import_layers(&store, "web", &[tar_of(&items)]).unwrap();
 }

@@ -55,7 +55,8 @@ impl CpuMeter {
         let mut clock = 0;
         // SAFETY: The thread is the calling one, for which this cannot fail, and the pointer is to a live value.
         unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut clock) };
-        let usage = ThreadUsage { account, cancelled, charged: read(clock), after_cancellation: Duration::ZERO };
+        let usage =
+            ThreadUsage { account, cancelled, charged: read(clock), after_cancellation: Duration::ZERO };
         let mut meters = METERS.lock();
         meters.by_clock.insert(clock, usage);
         if !std::mem::replace(&mut meters.has_watchdog, true) {

@@ -64,7 +64,7 @@ pub async fn run<T: Send + 'static>(
     let _cancel = cancelled.clone().drop_guard();
     let running = THREADS.spawn_blocking(move || {
         let job = Job {
-meter: CpuMeter::start(context.cpu.clone(), cancelled.clone(), &THREADS),
+            meter: CpuMeter::start(context.cpu.clone(), cancelled.clone(), &THREADS),
             context,
             cancelled,
             runtime,
@@ -102,7 +102,7 @@ pub fn should_stop() -> bool {
     let is_cancelled = |job: &Job| {
         if job.charged_at.get().elapsed() >= CHARGE_INTERVAL {
             job.charged_at.set(Instant::now());
-job.meter.charge();
+            job.meter.charge();
             job.runtime.block_on(job.cancelled.run_until_cancelled(job.context.cpu.wait_for_quota()));
         }
         job.cancelled.is_cancelled()
@@ -118,7 +118,7 @@ impl Job {
 
 impl Drop for JobScope {
     fn drop(&mut self) {
-drop(CURRENT.replace(self.0.take()));
+        drop(CURRENT.replace(self.0.take()));
     }
 }
 

@@ -10,6 +10,7 @@ mod csi; // Storage drivers.
 mod dir; // `local` and `hostPath`.
 mod nfs;
 mod plugin; // The interface of a type of volume.
+mod sizes; // Measures tenants' volumes.
 
 pub use plugin::{Source, Space, VolumePlugin, VolumeUse};
 
@@ -82,6 +83,8 @@ pub struct PersistentVolumes {
     uses: Mutex<Uses>,
     /// The PersistentVolumes that no pod may begin to use. Locked after `uses`.
     reserved: Mutex<Vec<Weak<str>>>,
+    /// The sizes in bytes of the directories that tenants have mounted since the agent started. The lock is held only briefly.
+    tenant_sizes: Mutex<BTreeMap<PathBuf, u64>>,
     /// Woken when [`PersistentVolumes::in_use`] may have changed.
     pub changed: Notify,
 }
@@ -108,6 +111,7 @@ impl PersistentVolumes {
             metrics: Arc::default(),
             uses,
             reserved: Mutex::default(),
+            tenant_sizes: Mutex::default(),
             changed: Notify::new(),
         }
     }
@@ -126,6 +130,9 @@ impl PersistentVolumes {
         };
         let plugin = self.plugin(&source).ok_or_else(|| unsupported(volume, &source))?;
         claim::check_mode(pod.spec(), &volume.name, source.is_device()).map_err(NotReady::SetUp)?;
+        if known.is_none() && pod.is_tenant() {
+            self.check_size(&source).await.map_err(|error| NotReady::SetUp(error.to_string()))?;
+        }
         let RecordedUse { volume_use, path } = match known {
             Some(known) => known,
             None => self.begin(VolumeUse {
@@ -221,8 +228,7 @@ impl PersistentVolumes {
 
     /// The space on all volumes whose driver reports it.
     pub async fn space(&self) -> Vec<(Arc<VolumeUse>, Space)> {
-        let uses: Vec<_> = self.uses().values().map(|known| known.volume_use.clone()).collect();
-        let spaces = uses.into_iter().map(|volume_use| async {
+        let spaces = self.all_uses().into_iter().map(|volume_use| async {
             let space = self.plugin(&volume_use.source)?.space(&volume_use).await?;
             Some((volume_use, space))
         });

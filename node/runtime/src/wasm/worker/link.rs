@@ -262,7 +262,8 @@ impl Link {
         let memory =
             limits.iter().map(|limits| limits.memory_bytes.unwrap_or(4 << 30).min(1 << 44)).sum::<u64>();
         // The engine cannot throttle SQLite within an expression. One more CPU is for the worker's own threads.
-        let millis: Option<u64> = limits.iter().map(|limits| Some(limits.cpu_limit_millis?.min(1 << 20))).sum();
+        let millis: Option<u64> =
+            limits.iter().map(|limits| Some(limits.cpu_limit_millis?.min(1 << 20))).sum();
         let resources = Resources {
             cpu_quota: Some(millis.map_or(-1, |millis| (millis.cast_signed() + 1000) * 100)),
             cpu_shares: Some(limits.iter().map(|limits| limits.cpu_shares).sum::<u64>().clamp(2, 262_144)),

@@ -38,7 +38,7 @@ fn create(kubectl: &Kubectl, namespace: &str, kind: &str, spec: Value) -> Comman
 }
 
 /// Waits until the field at `path` has `text` for some pod of the namespace.
-async fn some_pod_has(fixture: &Fixture, namespace: &str, path: &str, text: &str) {
+pub async fn some_pod_has(fixture: &Fixture, namespace: &str, path: &str, text: &str) {
     let format = format!("jsonpath={{.items[*]{path}}}");
     eventually(text, async || {
         let found = fixture.kubectl.run(&["get", "pods", "-n", namespace, "-o", &format]).ok();

@@ -88,7 +88,7 @@ pub(super) fn remove_oldest(
 ) -> Result<Option<Image>, PullError> {
     let is_free = |record: &&Record| {
         let last_use = index.used.get(&record.digest);
-let least_age = if record.tenants.is_empty() { least_age } else { least_age.min(TENANT_LEAST_AGE) };
+        let least_age = if record.tenants.is_empty() { least_age } else { least_age.min(TENANT_LEAST_AGE) };
         !kept.contains(&record.digest)
             && !index.leased.contains_key(&record.digest)
             && last_use.is_none_or(|last_use| last_use.at.elapsed() >= least_age)

@@ -29,7 +29,8 @@ pub async fn a_claim_keeps_to_its_size(fixture: &mut Fixture) {
     }
     let larger = r#"{"spec": {"resources": {"requests": {"storage": "8Mi"}}}}"#;
     tenant.kubectl.run(&["patch", "pvc/web-data", "-p", larger]).ok();
-    let file = eventually("the application is back", async || tenant.run(gateway, "read | /data/large")).await;
+    let file =
+        eventually("the application is back", async || tenant.run(gateway, "read | /data/large")).await;
     assert_eq!(file, "@3000000");
 }
 
@@ -42,6 +43,12 @@ async fn an_endless_sqlite_expression_ends_only_its_tenant_s_worker_in_soak() {
     let sql = format!("WITH t(text) AS MATERIALIZED (SELECT hex(zeroblob(4000000))) SELECT {terms} FROM t");
     let script = format!("sqlite | open | default\nsqlite | query | {sql} | text:%{}1", "0".repeat(250));
     tenant.run(fixture.hosts[0].address, &script).unwrap_err();
-    some_pod_has(&fixture, "burner", ".status.containerStatuses", "a cancelled SQLite statement did not stop").await;
+    some_pod_has(
+        &fixture,
+        "burner",
+        ".status.containerStatuses",
+        "a cancelled SQLite statement did not stop",
+    )
+    .await;
     fixture.assert_neighbour_serves();
 }

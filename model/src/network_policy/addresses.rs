@@ -1,10 +1,31 @@
 //! Sets of IP addresses, which may be as large as the whole Internet.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::LazyLock,
+};
 
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::IPBlock;
 use serde::{Deserialize, Serialize};
+
+/// Private, shared, loopback, link-local, multicast and reserved ranges (RFC 6890), and the address of Azure's host agent. Teredo
+/// and 6to4 addresses may contain private IPv4 addresses.
+const NOT_PUBLIC: [&str; 13] = [
+    "0.0.0.0/8",
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "168.63.129.16/32",
+    "169.254.0.0/16",
+    "172.16.0.0/12",
+    "192.0.0.0/24",
+    "192.168.0.0/16",
+    "198.18.0.0/15",
+    "224.0.0.0/3",
+    "2001::/32",
+    "2002::/16",
+];
 
 /// The first and the last address of a range, of the same family.
 pub type AddressRange = (IpAddr, IpAddr);
@@ -16,6 +37,13 @@ pub struct AddressSet(Vec<AddressRange>);
 impl AddressSet {
     pub fn ranges(&self) -> &[AddressRange] {
         &self.0
+    }
+
+    /// Each address of the set, which must be a small one.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.0.iter().flat_map(|&(first, last)| {
+            std::iter::successors(Some(first), move |address| next(*address).filter(|next| *next <= last))
+        })
     }
 
     pub fn contains(&self, address: IpAddr) -> bool {
@@ -44,21 +72,34 @@ impl FromIterator<AddressRange> for AddressSet {
 pub(super) fn ranges_of(block: &IPBlock) -> Vec<AddressRange> {
     let Ok(cidr) = block.cidr.parse::<IpNet>() else { return Vec::new() };
     let exceptions = block.except.iter().flatten().filter_map(|except| except.parse::<IpNet>().ok());
-    let mut exceptions: Vec<_> = exceptions.filter(|except| cidr.contains(&except.network())).collect();
-    exceptions.sort_by_key(IpNet::network);
-    let mut ranges = Vec::new();
-    let mut rest = Some(cidr.network());
-    for except in exceptions {
-        let Some(first) = rest else { break };
-        if except.broadcast() < first {
-            continue; // A larger exception already covers this range.
-        }
-        let last = previous(except.network()).filter(|last| *last >= first);
-        ranges.extend(last.map(|last| (first, last)));
-        rest = next(except.broadcast());
+    subtract(range(cidr), &exceptions.map(range).collect())
+}
+
+/// Whether the address is routed on the Internet.
+pub fn is_public(address: IpAddr) -> bool {
+    static PUBLIC: LazyLock<AddressSet> = LazyLock::new(|| public_except([]));
+    PUBLIC.contains(address)
+}
+
+/// All public addresses that are not among `exceptions`.
+pub(super) fn public_except(exceptions: impl IntoIterator<Item = AddressRange>) -> AddressSet {
+    let parse = |cidr: &str| range(cidr.parse().expect("the constants are valid"));
+    let exceptions = NOT_PUBLIC.into_iter().map(parse).chain(exceptions).collect();
+    ["0.0.0.0/0", "2000::/3"].into_iter().flat_map(|all| subtract(parse(all), &exceptions)).collect()
+}
+
+fn range(cidr: IpNet) -> AddressRange {
+    (cidr.network(), cidr.broadcast())
+}
+
+fn subtract((first, last): AddressRange, exceptions: &AddressSet) -> Vec<AddressRange> {
+    let (mut ranges, mut rest) = (Vec::new(), Some(first));
+    for &(from, to) in exceptions.0.iter().filter(|(from, to)| *from <= last && *to >= first) {
+        ranges.extend(rest.zip(previous(from)));
+        rest = next(to);
     }
-    let last = cidr.broadcast();
-    ranges.extend(rest.filter(|first| *first <= last).map(|first| (first, last)));
+    ranges.extend(rest.map(|rest| (rest, last)));
+    ranges.retain(|(from, to)| from <= to);
     ranges
 }
 

@@ -18,8 +18,9 @@ use super::{
     addresses::{AddressRange, AddressSet, ranges_of},
     budget::{Direction, Grant, MAX_CHAIN_ENTRIES, MAX_RANGES, Usage},
     table::{IN_USE, Part, PodRules, PortRange, Protocol, Rule, pod_part, with_twin},
+    tenants,
 };
-use crate::selector::Selector;
+use crate::{selector::Selector, tenant::is_tenant};
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -48,11 +49,13 @@ pub struct PodTemplate {
 type NamedPorts = BTreeMap<(Protocol, String), u16>;
 
 /// The source addresses of a node's own connections to pods of other nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeAddresses {
     pub own: IpAddr,
     /// Used for packets that take the tunnel: the first address of the node's pod CIDR.
     pub in_tunnel: IpAddr,
+    /// All addresses in the node's status.
+    pub listed: Vec<IpAddr>,
 }
 
 /// The API objects from which rules are compiled.
@@ -135,8 +138,12 @@ impl<'a> Cluster<'a> {
                 isolate(&mut pods, grant.pod, grant.direction).insert(grant.part);
             }
         }
-        // A pod without an entry would keep its last rules.
-        for pod in self.pods.values().filter(|pod| pod.is_ruled) {
+        compiler.confine_tenants(&mut pods);
+        // A pod without an entry keeps its last rules, as those of a deleted namespace should.
+        let is_deleted = |name: &String| !self.namespaces.is_empty() && !self.namespaces.contains_key(name);
+        for (_, pod) in
+            self.pods.iter().filter(|((namespace, _), pod)| pod.is_ruled && !is_deleted(namespace))
+        {
             pods.entry(&*pod.uid).or_insert_with(|| PodRules::unrestricted(&pod.uid));
         }
         let Compiler { names, mut parts, contested, stems, .. } = compiler;
@@ -192,6 +199,34 @@ struct Compiler<'a, 'b> {
 }
 
 impl<'a> Compiler<'a, '_> {
+    /// Adds the default rules of tenants' pods to those from policies.
+    fn confine_tenants(&mut self, pods: &mut BTreeMap<&'a str, PodRules>) {
+        let cluster = self.cluster;
+        let labelled = cluster.namespaces.iter().filter(|(_, labels)| is_tenant(*labels));
+        let mut names: BTreeSet<_> = labelled.map(|(name, _)| name.as_str()).collect();
+        if names.is_empty() && cluster.policies.is_empty() {
+            return;
+        }
+        // The watches may report a pod before its namespace, or a namespace's deletion before that of its pods.
+        let with_pods = cluster.pods.keys().map(|(namespace, _)| namespace.as_str());
+        names.extend(with_pods.filter(|name| !cluster.namespaces.contains_key(*name)));
+        if names.is_empty() {
+            return;
+        }
+        let addresses = |name: &str| cluster.pods_in(name).flat_map(|pod| self.ranges(pod)).collect();
+        let all: BTreeMap<_, AddressSet> = names.into_iter().map(|name| (name, addresses(name))).collect();
+        let nodes =
+            cluster.nodes.values().flat_map(|node| node.listed.iter().chain([&node.own, &node.in_tunnel]));
+        let nodes = nodes.copied().flat_map(with_twin).map(|address| (address, address)).collect();
+        let all_pods = cluster.pods.values().flat_map(|pod| self.ranges(pod)).collect();
+        tenants::add_shared_parts(&mut self.parts, &all, nodes, &all_pods);
+        for (namespace, own_pods) in &all {
+            for pod in cluster.pods_in(namespace).filter(|pod| pod.is_ruled) {
+                tenants::confine(&mut self.parts, rules_of(pods, pod), namespace, own_pods);
+            }
+        }
+    }
+
     /// Adds the entries of a policy for the pods that it selects. Adds none, and returns `None`, if they exceed the budget.
     fn policy(
         &mut self,
@@ -444,18 +479,18 @@ fn port_of(ports: &NamedPorts, name: &(Protocol, String)) -> Option<PortRange> {
     Some(PortRange { protocol: name.0, first: port, last: port })
 }
 
+fn rules_of<'a, 'b>(pods: &'a mut BTreeMap<&'b str, PodRules>, pod: &'b Pod) -> &'a mut PodRules {
+    let new = || PodRules { addresses: pod.addresses.to_vec(), ..PodRules::unrestricted(&pod.uid) };
+    pods.entry(&*pod.uid).or_insert_with(new)
+}
+
 /// Isolates a pod in one direction. Returns the names of the rules that it has there.
 fn isolate<'a, 'b>(
     pods: &'a mut BTreeMap<&'b str, PodRules>,
     pod: &'b Pod,
     direction: Direction,
 ) -> &'a mut BTreeSet<String> {
-    let rules = pods.entry(&*pod.uid).or_insert_with(|| PodRules {
-        uid: pod.uid.to_string(),
-        addresses: pod.addresses.to_vec(),
-        ingress: None,
-        egress: None,
-    });
+    let rules = rules_of(pods, pod);
     match direction {
         Direction::Ingress => rules.ingress.get_or_insert_default(),
         Direction::Egress => rules.egress.get_or_insert_default(),

@@ -98,17 +98,24 @@ pub struct PodRules {
     pub ingress: Option<BTreeSet<String>>,
     /// `None` if the pod is not isolated for egress.
     pub egress: Option<BTreeSet<String>>,
+    /// The pod's namespace, if that is a tenant's. Empty if the namespace is unknown.
+    pub tenant: Option<String>,
 }
 
 impl PodRules {
     /// The rules of a pod that no policy selects.
     pub fn unrestricted(uid: &str) -> Self {
-        Self { uid: uid.to_owned(), addresses: Vec::new(), ingress: None, egress: None }
+        Self { uid: uid.to_owned(), addresses: Vec::new(), ingress: None, egress: None, tenant: None }
     }
 
     /// Rules that allow nothing.
     pub fn isolated(uid: &str) -> Self {
-        Self { ingress: Some(BTreeSet::new()), egress: Some(BTreeSet::new()), ..Self::unrestricted(uid) }
+        Self {
+            ingress: Some(BTreeSet::new()),
+            egress: Some(BTreeSet::new()),
+            tenant: Some(String::new()),
+            ..Self::unrestricted(uid)
+        }
     }
 
     fn is_restricted(&self) -> bool {
@@ -118,11 +125,17 @@ impl PodRules {
 
 /// The name of the entry [`Part::InUse`].
 pub(super) const IN_USE: &str = "in use";
+/// The name of the entry [`Part::Tenants`].
+pub(super) const TENANTS: &str = "tenants";
+/// The name of the entry with the addresses of all tenants' pods.
+pub(super) const TENANT_PODS: &str = "tenant pods";
+/// The name of the entry with the addresses of all nodes.
+pub(super) const NODES: &str = "nodes";
 
 /// An entry of the table. Agents send only the entries that change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
-    /// Marks that the cluster has NetworkPolicies, even if they only select pods on other nodes.
+    /// Marks that the cluster has NetworkPolicies or tenants, even if they only select pods on other nodes.
     InUse,
     /// The addresses that a list of peers selects. Rules with the same list share them.
     Peers(AddressSet),
@@ -130,6 +143,8 @@ pub enum Part {
     Rules(Vec<Rule>),
     /// The rules for one pod. The entry is named by [`pod_part`].
     Pod(PodRules),
+    /// The namespaces of all tenants.
+    Tenants(BTreeSet<String>),
 }
 
 /// The rules of a started pod that has no entry.
@@ -150,7 +165,12 @@ impl KeptRules {
         let rename = |name: &String| format!("{}/{name}", pod_part(&pod.uid));
         let [ingress, egress] = [&pod.ingress, &pod.egress]
             .map(|names| names.as_ref().map(|names| names.iter().map(rename).collect::<BTreeSet<_>>()));
-        let mut kept = Self::new(PodRules { ingress, egress, ..PodRules::unrestricted(&pod.uid) });
+        let mut kept = Self::new(PodRules {
+            ingress,
+            egress,
+            tenant: pod.tenant.clone(),
+            ..PodRules::unrestricted(&pod.uid)
+        });
         for name in pod.ingress.iter().chain(&pod.egress).flatten() {
             let mut rules = table.rules(name).to_vec();
             for rule in &mut rules {
@@ -294,6 +314,34 @@ impl PolicyTable {
     /// Whether a policy selects the pod.
     pub fn has_rules(&self, uid: &str) -> bool {
         matches!(self.part(&pod_part(uid)), Some(Part::Pod(pod)) if pod.is_restricted())
+    }
+
+    /// Whether the namespace is a tenant's.
+    pub fn is_tenant(&self, namespace: &str) -> bool {
+        matches!(self.part(TENANTS), Some(Part::Tenants(all)) if all.contains(namespace))
+    }
+
+    /// As [`PodRules::tenant`], for the pod at this address. Only knows the pods that have rules on this node.
+    pub fn tenant_of(&self, address: IpAddr) -> Option<&str> {
+        self.pod(address.to_canonical())?.tenant.as_deref()
+    }
+
+    /// Whether a tenant's pod has this address, on any node.
+    pub fn is_tenant_pod(&self, address: IpAddr) -> bool {
+        if self.by_address.contains_key(&address) {
+            return self.tenant_of(address).is_some();
+        }
+        self.peers(TENANT_PODS).is_some_and(|pods| pods.contains(address))
+    }
+
+    /// Whether this node has started the pod.
+    pub fn is_started(&self, uid: &str) -> bool {
+        self.started.contains_key(uid)
+    }
+
+    /// The addresses of all nodes. `None` in a cluster without tenants.
+    pub fn nodes(&self) -> Option<&AddressSet> {
+        self.peers(NODES)
     }
 
     /// The entry with this name.

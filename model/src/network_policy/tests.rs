@@ -49,7 +49,8 @@ fn compile(spec: &Value, pods: &BTreeMap<Key, Pod>, names: &mut Names) -> Compil
     let labels = |team: &str| Labels::from([("team".to_owned(), team.to_owned())]);
     let namespaces =
         BTreeMap::from([("shop".to_owned(), labels("sales")), ("office".to_owned(), labels("desk"))]);
-    let node = NodeAddresses { own: [192, 168, 7, 2].into(), in_tunnel: [10, 5, 64, 0].into() };
+    let node =
+        NodeAddresses { own: [192, 168, 7, 2].into(), in_tunnel: [10, 5, 64, 0].into(), listed: Vec::new() };
     let nodes = BTreeMap::from([("birch".to_owned(), node)]);
     Cluster { policies: &policies, namespaces: &namespaces, pods, nodes: &nodes }.compile(names)
 }
@@ -369,4 +370,42 @@ fn a_running_pod_whose_rules_were_never_known_is_isolated() {
     adopted.start_pod("deleted", [10, 5, 0, 1].into());
     adopted.replace(parts(&ingress(json!([]))).into_iter().map(|(name, part)| (name, Some(part))));
     assert_eq!(reach(&adopted), [false, false]);
+}
+
+#[test]
+fn the_label_closes_a_tenant_in_each_direction_that_no_policy_covers() {
+    let label = Labels::from([(crate::tenant::LABEL.to_owned(), "true".to_owned())]);
+    let namespaces = BTreeMap::from([("shop".to_owned(), label), ("office".to_owned(), Labels::new())]);
+    let listed = vec![[203, 0, 113, 2].into()];
+    let node = NodeAddresses { own: [192, 168, 7, 2].into(), in_tunnel: [10, 5, 64, 0].into(), listed };
+    let spec = json!({ "podSelector": { "matchLabels": { "app": "other" } }, "policyTypes": ["Ingress"], "ingress": [{}] });
+    let open = Arc::new(serde_json::from_value(json!({ "spec": spec })).unwrap());
+    let policies = BTreeMap::from([(("shop".to_owned(), "open".to_owned()), open)]);
+    let (mut pods, nodes) = (pods(), BTreeMap::from([("birch".to_owned(), node)]));
+    pods.insert(("unknown".to_owned(), "early".to_owned()), pod("early", "10.5.0.5", 80));
+    let cluster = Cluster { policies: &policies, namespaces: &namespaces, pods: &pods, nodes: &nodes };
+    let mut table = PolicyTable::default();
+    table.change(
+        cluster.compile(&mut Names::default()).parts.into_iter().map(|(name, part)| (name, Some(part))),
+    );
+    for (client, server, expected) in [
+        ("10.5.0.1", "10.5.0.2:80", true),
+        ("10.5.0.1", "203.0.113.3:80", true),
+        ("10.5.0.1", "[2001:db8::1]:80", true),
+        ("192.168.7.2", "10.5.0.1:80", true),
+        ("10.5.64.0", "10.5.0.1:80", true),
+        ("10.5.0.4", "10.5.0.3:80", true),
+        ("10.5.0.3", "10.5.0.4:80", false),
+        ("10.5.0.4", "10.5.0.1:80", false),
+        ("10.5.0.5", "10.5.0.4:80", false),
+        ("192.168.7.3", "10.5.0.1:80", false),
+        ("10.5.0.1", "203.0.113.2:80", false),
+        ("10.5.0.1", "[::ffff:192.168.7.3]:80", false),
+        ("10.5.0.1", "255.255.255.255:80", false),
+    ] {
+        let is_allowed = table.allows(client.parse().unwrap(), Protocol::Tcp, server.parse().unwrap());
+        assert_eq!(is_allowed, expected, "{client} > {server}");
+    }
+    assert!(table.is_tenant("shop") && !table.is_tenant("office"));
+    assert_eq!(table.tenant_of([10, 5, 0, 1].into()), Some("shop"));
 }

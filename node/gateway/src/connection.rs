@@ -1,6 +1,12 @@
 //! Client connections: TCP, TLS, HTTP/1.1 and HTTP/2, and their resource limits.
 
-use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use http::{HeaderValue, Request, Version, header};
 use hyper::{
@@ -88,6 +94,8 @@ impl Client {
 impl ServesConnections for Entrance {
     fn serve(&self, stream: TcpStream) -> Result<(), TcpStream> {
         let Ok(address) = stream.peer_addr() else { return Ok(()) }; // The client is gone.
+        let is_tenant = self.gateways.shared.network.may_be_tenant(address.ip());
+        let address = if is_tenant { outside_address(address) } else { address };
         let _ = stream.set_nodelay(true);
         let _ = naru_connections::close_if_silent(&stream);
         let (Some(connection), _) = self.gateways.shared.connections.open() else {
@@ -119,6 +127,16 @@ impl ServesConnections for Entrance {
         }
         Ok(())
     }
+}
+
+/// The address under which a tenant's pod appears: the end of its own, in the reserved range `240.0.0.0/8`. Source ranges, lists of
+/// proxies, and backends that read `X-Forwarded-For` often trust private addresses.
+fn outside_address(pod: SocketAddr) -> SocketAddr {
+    let [.., second, third, fourth] = match pod.ip() {
+        IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+        IpAddr::V6(address) => address.octets(),
+    };
+    SocketAddr::from(([240, second, third, fourth], pod.port()))
 }
 
 fn address_header(client: SocketAddr) -> HeaderValue {

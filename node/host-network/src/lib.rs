@@ -15,6 +15,7 @@ mod firewall; // Detects host firewalls that block pods.
 mod floating; // Addresses that move between hosts.
 mod forwarding; // Rules in the FORWARD chain of iptables.
 mod hosts; // Routes to pods on other hosts.
+mod interlock; // Blocks pods while their nftables rules are missing.
 mod ipv6; // IPv6 addresses of pods, services and nodes.
 mod link_local; // Keeps pods from a cloud's metadata service.
 mod masquerade; // Source NAT for connections from pods to other hosts.
@@ -38,6 +39,7 @@ pub use api_address::{is_local_api_address, local_api_address};
 pub use firewall::Firewall;
 pub use floating::{FloatingAddress, remove_abandoned_floating_rules};
 pub use hosts::NodeRange;
+pub use interlock::{Interlock, PacketEnd};
 pub use ipv6::ipv6;
 pub use link_local::{deny_link_local, is_link_local};
 pub use masquerade::{policy_table_name, table_name};

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
 
-use crate::{Namespace, NetworkError, nft::nft_within};
+use crate::{Namespace, NetworkError, nft::nft_within, spoofing::WITHIN_POD};
 
 const IPV4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16);
 const IPV6: [Ipv6Net; 3] = [
@@ -25,7 +25,8 @@ pub fn is_link_local(address: IpAddr) -> bool {
 }
 
 /// Keeps the pod in `namespace`, which has its interface, from connecting to addresses that are [`is_link_local`].
-/// DNS, ICMP, a link-local gateway, and TCP connections from such addresses keep working.
+/// DNS, ICMP, a link-local gateway, and TCP connections from such addresses keep working. Where the kernel can, it also keeps the pod
+/// to its own source addresses.
 ///
 /// # Errors
 /// `nft` is not installed, or the kernel rejects the rules.
@@ -33,7 +34,7 @@ pub async fn deny_link_local(namespace: &Namespace) -> Result<(), NetworkError> 
     let socket_table = table("inet", "output", "meta l4proto tcp reject with tcp reset");
     // gVisor writes whole frames to the interface. Only the hook `egress` sees those, which is new in Linux 5.16.
     let frame_table = table("netdev", "egress device \"eth0\"", "");
-    if nft_within(namespace, &format!("{socket_table}{frame_table}")).await.is_ok() {
+    if nft_within(namespace, &format!("{socket_table}{frame_table}{WITHIN_POD}")).await.is_ok() {
         return Ok(());
     }
     let denied = nft_within(namespace, &socket_table).await;

@@ -1,11 +1,11 @@
 //! Masquerades connections from pods to other hosts with this host's address, since they have no route to pods.
 
-use std::net::Ipv4Addr;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use ipnet::Ipv4Net;
 
 use crate::{
-    NetworkError,
+    Interlock, NetworkError,
     nft::{nft, remove_table},
 };
 
@@ -41,17 +41,16 @@ table ip {table} {{
     nft(&rules).await.map(drop).map_err(NetworkError::io("cannot set up masquerading with nft"))
 }
 
-/// Removes the cluster's nftables tables, including any left behind by its nodes.
+/// Removes the cluster's nftables tables and XFRM policies, including any left behind by its nodes.
 pub async fn stop(range: Ipv4Net) {
     let tables = nft("list tables\n").await.unwrap_or_default();
     for line in tables.lines() {
         let Some((family, name)) = line.trim_start_matches("table ").split_once(' ') else { continue };
         let address = name.strip_suffix(POLICIES).unwrap_or(name);
         let address = address.strip_prefix("naru-").map(|address| address.replace('-', "."));
-        if address
-            .and_then(|address| address.parse().ok())
-            .is_some_and(|address: Ipv4Addr| range.contains(&address))
-        {
+        let address = address.and_then(|address| address.parse::<Ipv4Addr>().ok());
+        if let Some(node) = address.filter(|address| range.contains(address)) {
+            let _ = Interlock { node }.set(BTreeSet::new()).await; // The kernel may have no XFRM.
             remove_table(family, name).await;
         }
     }

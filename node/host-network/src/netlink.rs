@@ -29,6 +29,8 @@ const TO_HOSTS: RouteProtocol = RouteProtocol::Other(110);
 const LAST: u32 = 65_536;
 /// The port of VXLAN (RFC 7348). The kernel's default is an older one.
 pub const VXLAN_PORT: u16 = 4789;
+/// The size of a netlink message's header.
+pub const HEADER_BYTES: usize = 16;
 const EXISTS: i32 = -17;
 const NO_DEVICE: i32 = -19;
 const NO_SUCH: i32 = -3;
@@ -473,6 +475,17 @@ impl Netlink {
             _ => Ok(()),
         }
     }
+}
+
+/// The type and the payload of each netlink message in a datagram.
+pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let (length, rest) = datagram.split_first_chunk()?;
+        let length = (u32::from_ne_bytes(*length) as usize).max(HEADER_BYTES);
+        let payload = datagram.get(HEADER_BYTES..length).unwrap_or_default();
+        datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((u16::from_ne_bytes(*rest.first_chunk()?), payload))
+    })
 }
 
 async fn find(request: LinkGetRequest) -> Result<Option<Interface>, rtnetlink::Error> {

@@ -9,13 +9,12 @@ use rustix::{
 use serde_json::Value;
 use tokio::net::UdpSocket;
 
-use crate::nft;
+use crate::{netlink::messages, nft};
 
 /// The mask of the multicast group `NFNLGRP_NFTABLES` (`linux/netfilter/nfnetlink.h`).
 const NFTABLES_GROUP: u32 = 1 << (7 - 1);
 /// The message type `NFT_MSG_DELTABLE` in the subsystem `NFNL_SUBSYS_NFTABLES`.
 const TABLE_DELETED: u16 = (10 << 8) | 2;
-const HEADER_BYTES: usize = 16;
 /// The kernel sends notifications in batches of at most this size.
 const BATCH_BYTES: usize = 8192;
 
@@ -76,7 +75,9 @@ impl TableDeletions {
             }
             loop {
                 match self.0.try_recv(&mut batch) {
-                    Ok(length) => is_deleted |= has_deletion(&batch[..length]),
+                    Ok(length) => {
+                        is_deleted |= messages(&batch[..length]).any(|(kind, _)| kind == TABLE_DELETED);
+                    }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                     // A large transaction has overflowed the socket's buffer, so notifications are lost.
                     Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => is_deleted = true,
@@ -85,16 +86,4 @@ impl TableDeletions {
             }
         }
     }
-}
-
-/// Whether one of these netlink messages reports a deleted table.
-fn has_deletion(mut messages: &[u8]) -> bool {
-    while let Some(&[a, b, c, d, e, f]) = messages.first_chunk() {
-        if u16::from_ne_bytes([e, f]) == TABLE_DELETED {
-            return true;
-        }
-        let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(HEADER_BYTES);
-        messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
-    }
-    false
 }

@@ -4,6 +4,16 @@ use ipnet::Ipv4Net;
 
 use crate::{NetworkError, masquerade::table_name, nft::nft};
 
+/// The filter for the network namespace of a pod without capabilities, where it survives a reload of the host's firewall.
+/// `IP_FREEBIND` lets any process choose its IPv6 source address.
+pub const WITHIN_POD: &str = "table ip6 naru-source {
+  chain output {
+    type filter hook output priority filter
+    oifname \"eth0\" meta l4proto != ipv6-icmp fib saddr type != local drop
+  }
+}
+";
+
 /// Installs the filter for all current and future pods: a source address must be routed to the interface that it comes
 /// from. Pods do not need link-local addresses, since both ends know each other's hardware address.
 ///

@@ -180,7 +180,8 @@ impl Feed<'_> {
         let refused = self.network.apply_policies(std::mem::take(&mut self.synced_policies)).await;
         let mut errors =
             self.network.commit_from_agent(self.settings.take(), std::mem::take(&mut self.changes));
-        errors.extend(refused);
+        let has_new_ports = self.network.update_tenant_access();
+        errors.extend(if has_new_ports { self.network.enforce_policies().await } else { refused });
         errors.extend(self.network.update_nftables().await);
         Ok(errors)
     }

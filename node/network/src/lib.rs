@@ -37,6 +37,7 @@ mod split; // Divides requests by weight.
 mod stale_tables; // Updates that could not be applied.
 mod table; // Services, endpoints and frontends.
 mod tcp; // Connections.
+mod tenant_access; // The ports of nodes that tenants reach.
 mod traffic; // Counts the requests of pods and Services.
 mod udp; // Datagrams.
 mod upstream_dns; // The DNS servers for names outside the cluster.

@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use naru_host_network::{TableHandles, Tables, nft, policy_table_name, remove_table};
+use naru_host_network::{Interlock, TableHandles, Tables, nft, policy_table_name, remove_table};
 use naru_model::network_policy::with_twin;
 use tokio::{
     process::Command,
@@ -47,6 +47,8 @@ const MAX_PORTS: usize = 16;
 pub(super) struct Nftables {
     /// Whether an earlier process has left rules of NetworkPolicies.
     pub had_policies: bool,
+    /// Changed only while `policies` is locked.
+    interlock: Interlock,
     /// Locked while rules are written, so that changes are applied in order.
     state: Mutex<RulesState>,
     /// Locked while NetworkPolicy rules are written, so that changes are applied in order.
@@ -63,6 +65,8 @@ pub struct RulesCheck {
     pub tables: Tables,
     /// Whether another program had deleted rules of Services or NetworkPolicies.
     pub were_deleted: bool,
+    /// Why pods are not blocked while their rules are missing.
+    pub interlock_error: Option<io::Error>,
 }
 
 /// The UDP flows from a Service address to an endpoint that was removed.
@@ -112,9 +116,11 @@ impl Nftables {
     /// `nft` is missing, or this process may not use it.
     pub(super) async fn open(node: Ipv4Addr, families: Vec<Family>) -> io::Result<Self> {
         let tables = nft("list tables\n").await?;
+        let interlock = Interlock { node };
         let (lost_flows, flows_to_end) = mpsc::channel(MAX_CALLS);
         Ok(Self {
-            had_policies: tables.contains(&policy_table_name(node)),
+            had_policies: tables.contains(&policy_table_name(node)) || interlock.is_set(),
+            interlock,
             policies: Mutex::new(PolicyRules::new(node, families.clone())),
             state: Mutex::new(RulesState {
                 rules: Rules::new(node, families),
@@ -221,6 +227,7 @@ impl Nftables {
         let mut policies = self.policies.lock().await;
         let Some(wanted) = take(policies.families(), policies.is_written()) else { return Ok(()) };
         let replaces_tables = policies.replaces_tables(&wanted);
+        let guarded = policies.guarded_pods();
         let commands = policies.change(&wanted);
         if !commands.is_empty() {
             nft(&commands).await?;
@@ -229,7 +236,18 @@ impl Nftables {
             policies.set_handles(&current_tables().await);
         }
         policies.set_written(wanted);
+        if policies.guarded_pods() != guarded {
+            // The rules are in force without the interlock. The next check tries again, and reports an error.
+            let _ = self.update_interlock(&policies).await;
+        }
         Ok(())
+    }
+
+    /// Makes the pods of the written rules depend on these.
+    async fn update_interlock(&self, policies: &PolicyRules) -> io::Result<()> {
+        let Some(pods) = policies.guarded_pods() else { return Ok(()) };
+        let is_needed = !pods.is_empty();
+        self.interlock.set(pods).await.or_else(|error| if is_needed { Err(error) } else { Ok(()) })
     }
 
     /// Compares the written rules with the kernel's tables. Those whose table is missing or replaced count as unwritten
@@ -251,12 +269,14 @@ impl Nftables {
         if state.is_written {
             delete_unused_chains(&mut state.rules).await;
         }
-        Ok(Some(RulesCheck { tables, were_deleted }))
+        let interlock_error = self.update_interlock(&policies).await.err();
+        Ok(Some(RulesCheck { tables, were_deleted, interlock_error }))
     }
 
     /// Removes all rules.
     pub(super) async fn close(&self) {
         let policies = self.policies.lock().await;
+        let _ = self.interlock.set(BTreeSet::new()).await; // The kernel may have no XFRM.
         for (family, name) in policies.tables() {
             remove_table(family, name).await;
         }

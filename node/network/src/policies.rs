@@ -15,6 +15,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
+use naru_connections::real_address;
 use naru_host_network::Namespace;
 use naru_model::{
     loopback::{self, Block},
@@ -23,7 +24,11 @@ use naru_model::{
 use naru_protocol::dataplane::PolicyPart;
 
 use super::{
-    Network, Protocol, is_localhost, policy_rules::Ruleset, rules::Family, stale_tables::StaleCause,
+    Listen, Network, Protocol, is_localhost,
+    policy_rules::Ruleset,
+    rules::Family,
+    stale_tables::StaleCause,
+    tenant_access::{TenantAccess, has_wildcard_listener, is_on_this_host},
 };
 
 /// A pod has NetworkPolicies, and their nftables rules cannot be written.
@@ -34,6 +39,7 @@ pub struct PolicyError(String);
 #[derive(Default)]
 pub(super) struct Policies {
     table: PolicyTable,
+    tenant_access: TenantAccess,
     /// Whether an agent has sent the policies. Until then, the nftables rules of an earlier process stay.
     is_synced: bool,
     /// Whether every pod has a network namespace, as is the case with CNI plugins.
@@ -125,13 +131,71 @@ impl PolicyChanges {
 
 impl Network {
     /// Whether the NetworkPolicies of both pods allow a connection or first datagram from `client` to `endpoint` (a
-    /// pod's address, not a Service's). Traffic from or to the node itself is always allowed.
+    /// pod's address, not a Service's). Traffic from the node itself is always allowed, and so is traffic to it unless it is a tenant's.
     pub fn may_connect(&self, client: IpAddr, protocol: Protocol, endpoint: SocketAddr) -> bool {
         let is_known = self.are_policies_known();
-        is_known && !self.has_policies()
-            || self.is_node(client)
-            || self.is_node(endpoint.ip())
-            || is_known && self.policies().table.allows(client, protocol.into(), endpoint)
+        if is_known && !self.has_policies() || self.is_node(client) {
+            return true;
+        }
+        let rules_allow = || is_known && self.policies().table.allows(client, protocol.into(), endpoint);
+        if !self.may_be_tenant(client) {
+            return self.is_node(endpoint.ip()) || rules_allow();
+        }
+        let listen =
+            Listen { address: SocketAddr::new(endpoint.ip().to_canonical(), endpoint.port()), protocol };
+        if self.policies().tenant_access.open.contains(&listen) {
+            // A guest's socket of the other family has the node's address, which a gateway would trust.
+            return client.to_canonical().is_ipv4() == listen.address.is_ipv4();
+        }
+        rules_allow() && !self.leads_to_host(listen)
+    }
+
+    /// Whether a tenant's pod has this address. While the policies are unknown, every pod counts as one.
+    pub fn may_be_tenant(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        if self.are_policies_known() {
+            self.policies().table.is_tenant_pod(address)
+        } else {
+            self.is_pod(address)
+        }
+    }
+
+    /// Whether a connection to this address would reach a node, or another program of its host.
+    fn leads_to_host(&self, listen: Listen) -> bool {
+        let address = listen.address.ip();
+        if self.policies().tenant_access.hosts.contains(&address) {
+            return true;
+        }
+        if !self.is_pod(address) {
+            return self.is_node(address) || is_on_this_host(address);
+        }
+        let has_namespace =
+            || loopback::ipv4(address).is_some_and(|pod| self.namespaces().contains_key(&pod));
+        let is_tcp = listen.protocol == Protocol::Tcp;
+        let is_served = is_tcp && self.local(listen.address).is_some();
+        let real = if is_tcp { Listen { address: real_address(listen.address), ..listen } } else { listen };
+        let is_here = || {
+            address.is_loopback()
+                || self.recorder(address).is_some()
+                || self.policies().table.tenant_of(address).is_some()
+        };
+        !is_served && is_here() && !has_namespace() && has_wildcard_listener(real)
+    }
+
+    /// Finds the ports that are open to tenants, after a change of Services or nodes. Returns whether they have changed.
+    pub(super) fn update_tenant_access(&self) -> bool {
+        let nodes = self.policies().table.nodes().cloned();
+        let access = if nodes.is_some() || !self.are_policies_known() {
+            let listeners = self.listeners();
+            TenantAccess::new(&self.table(), nodes.as_ref(), |listen| listeners.is_open(listen))
+        } else {
+            TenantAccess::default()
+        };
+        let mut policies = self.policies_mut();
+        let is_changed = policies.tenant_access != access;
+        policies.is_changed |= is_changed;
+        policies.tenant_access = access;
+        is_changed
     }
 
     /// False after a restart in a cluster with policies, until the agent has sent them: pods of the earlier process are
@@ -210,14 +274,15 @@ impl Network {
     /// Whether a pod connects to another pod. Over IPv6, only this node's clients count: binding to the address of
     /// another host would succeed.
     fn is_between_pods(&self, client: IpAddr, endpoint: IpAddr) -> bool {
-        let cluster = self.pods().sample().and_then(Block::of);
-        let is_in_pool = |address: IpAddr| {
-            let pool = cluster.map(Block::pod_pool).zip(loopback::ipv4(address));
-            pool.is_some_and(|(pool, address)| pool.iter().any(|pods| pods.contains(&address)))
-        };
-        let is_pod = |address: IpAddr| is_in_pool(address) || self.recorder(address).is_some();
         let may_bind = client.is_ipv4() || self.recorder(client).is_some();
-        client != endpoint && may_bind && is_pod(client) && is_pod(endpoint)
+        client != endpoint && may_bind && self.is_pod(client) && self.is_pod(endpoint)
+    }
+
+    fn is_pod(&self, address: IpAddr) -> bool {
+        let cluster = self.pods().sample().and_then(Block::of);
+        let pool = cluster.map(Block::pod_pool).zip(loopback::ipv4(address));
+        pool.is_some_and(|(pool, address)| pool.iter().any(|pods| pods.contains(&address)))
+            || self.recorder(address).is_some()
     }
 
     fn namespaces(&self) -> parking_lot::MutexGuard<'_, HashMap<Ipv4Addr, Namespace>> {
@@ -284,7 +349,7 @@ impl Network {
         }
         let nftables = self.shared.nftables.get()?;
         let take = |families: &[Family], is_written: bool| {
-            let (table, has_namespaces) = {
+            let (table, access, has_namespaces) = {
                 let mut policies = self.policies_mut();
                 let is_due = policies.is_synced && (policies.is_changed || !is_written);
                 policies.is_changed &= !is_due;
@@ -293,10 +358,15 @@ impl Network {
                 let table = || {
                     if policies.table.is_in_use() { policies.table.clone() } else { PolicyTable::default() }
                 };
-                is_due.then(|| (table(), policies.has_namespaces))?
+                is_due.then(|| (table(), policies.tenant_access.clone(), policies.has_namespaces))?
             };
             // Connections need the lock, and generating the rules for many pods takes a while.
-            Some(families.iter().map(|family| Ruleset::new(*family, &table, has_namespaces)).collect())
+            Some(
+                families
+                    .iter()
+                    .map(|family| Ruleset::new(*family, &table, &access, has_namespaces))
+                    .collect(),
+            )
         };
         let error = nftables.enforce(take).await.err()?;
         let message = format!("NetworkPolicies are out of date, because nftables refuses: {error}");

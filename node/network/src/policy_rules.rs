@@ -10,6 +10,9 @@
 //! 3. Such a chain returns if one of its rules matches, and drops the packet otherwise. `peers-N` are the addresses
 //!    that a rule allows.
 //!
+//! Tenants' pods pass `tenant` or `tenant-to-host` before step 2, which close all but a few ports of the nodes. `prerouting` marks
+//! packets for the [`naru_host_network::Interlock`].
+//!
 //! The rules run after DNAT to an endpoint, and before SNAT of the client's address. A change of pods alone changes the
 //! elements of the sets concerned; a change of rules replaces the table. Each is one transaction.
 
@@ -19,13 +22,13 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use naru_host_network::{TableHandles, Tables};
+use naru_host_network::{PacketEnd, TableHandles, Tables};
 use naru_model::{
     loopback::{self, Block},
     network_policy::{AddressSet, PolicyTable, PortRange},
 };
 
-use super::rules::Family;
+use super::{rules::Family, tenant_access::TenantAccess};
 
 /// Pod addresses, grouped by the names of the policies that apply to them.
 type Profiles<'a> = BTreeMap<&'a BTreeSet<String>, BTreeSet<IpAddr>>;
@@ -48,6 +51,8 @@ pub(super) struct Ruleset {
     frame: String,
     /// The elements of each map and set.
     elements: BTreeMap<String, BTreeSet<String>>,
+    /// The pods whose packets these rules mark.
+    guarded: BTreeSet<(PacketEnd, IpAddr)>,
 }
 
 impl PolicyRules {
@@ -81,6 +86,11 @@ impl PolicyRules {
         self.written.as_ref().is_none_or(differs)
     }
 
+    /// The pods whose packets the installed rules mark. `None` if these are not known for certain.
+    pub(super) fn guarded_pods(&self) -> Option<BTreeSet<(PacketEnd, IpAddr)>> {
+        Some(self.written.as_ref()?.iter().flat_map(|rules| &rules.guarded).copied().collect())
+    }
+
     pub(super) fn set_handles(&mut self, tables: &Tables) {
         self.handles = tables.handles(self.tables());
     }
@@ -111,7 +121,12 @@ impl PolicyRules {
 
 impl Ruleset {
     /// With `has_namespaces`, every pod has a network namespace: traffic from or to the host itself is the node's.
-    pub(super) fn new(family: Family, table: &PolicyTable, has_namespaces: bool) -> Self {
+    pub(super) fn new(
+        family: Family,
+        table: &PolicyTable,
+        access: &TenantAccess,
+        has_namespaces: bool,
+    ) -> Self {
         let (mut sends, mut receives) = (Profiles::new(), Profiles::new());
         for (address, pod) in table.pods().filter(|(address, _)| family.has(*address)) {
             for (rules, profiles) in [(&pod.egress, &mut sends), (&pod.ingress, &mut receives)] {
@@ -129,7 +144,12 @@ impl Ruleset {
         let pods: BTreeSet<_> = sends.values().chain(receives.values()).flatten().collect();
         let itself = pods.iter().map(|address| format!("{address} . {address}")).collect();
         let elements = BTreeMap::from([("set itself".to_owned(), itself)]);
-        let mut this = Self { frame: frame(family, has_namespaces), elements };
+        let mut this = Self { frame: frame(family, has_namespaces), elements, guarded: BTreeSet::new() };
+        this.add_tenants(family, table, access);
+        // CNI plugins have their own uses for the bits of the packet mark.
+        if !has_namespaces {
+            this.add_marks(family, table);
+        }
         for (name, number) in &peers {
             this.add_peers(family, *number, table.peers(name));
         }
@@ -137,6 +157,52 @@ impl Ruleset {
         this.add_chains("receives", "saddr", family, &receives, table, &peers);
         this.frame.push_str("}\n");
         this
+    }
+
+    fn add_tenants(&mut self, family: Family, table: &PolicyTable, access: &TenantAccess) {
+        let tenants = table.pods().filter(|(address, pod)| family.has(*address) && pod.tenant.is_some());
+        let hosts = access.hosts.iter().filter(|host| family.has(**host));
+        let open = access.open.iter().filter(|open| family.has(open.address.ip()));
+        let open = open.map(|open| {
+            format!("{} . {} . {}", open.address.ip(), open.protocol.name(), open.address.port())
+        });
+        self.elements
+            .insert("set tenants".to_owned(), tenants.map(|(address, _)| address.to_string()).collect());
+        self.elements.insert("set hosts".to_owned(), hosts.map(ToString::to_string).collect());
+        self.elements.insert("set open".to_owned(), open.collect());
+    }
+
+    /// Marks the packets of this node's pods by address, so that an old copy of the table marks none of later pods.
+    fn add_marks(&mut self, family: Family, table: &PolicyTable) {
+        let (ip, address) = (family.name(), address_type(family));
+        let [source, destination] = [PacketEnd::Source, PacketEnd::Destination].map(PacketEnd::mark);
+        let both = source | destination;
+        // XFRM sees the addresses from before DNAT, so the chain comes before that, and after connection tracking.
+        let _ = write!(
+            self.frame,
+            "set sources {{ type {address}; }}
+set destinations {{ type {address}; }}
+chain prerouting {{
+type filter hook prerouting priority -110;
+{ip} saddr @sources meta mark set meta mark | {source:#x}
+{ip} daddr @destinations meta mark set meta mark | {destination:#x}
+# For these packets, it sees the addresses with which their connection began.
+ct status snat,dnat iifname \"lo\" meta mark set meta mark | {both:#x}
+ct status snat,dnat ct state related meta mark set meta mark | {both:#x}
+}}
+"
+        );
+        for (name, end) in [("set sources", PacketEnd::Source), ("set destinations", PacketEnd::Destination)]
+        {
+            let elements = self.elements.entry(name.to_owned()).or_default();
+            for (address, pod) in table.pods() {
+                let rules = if end == PacketEnd::Source { &pod.egress } else { &pod.ingress };
+                if rules.is_some() && family.has(address) && table.is_started(&pod.uid) {
+                    elements.insert(address.to_string());
+                    self.guarded.insert((end, address));
+                }
+            }
+        }
     }
 
     /// Adds a set of addresses that rules allow.
@@ -254,12 +320,37 @@ fn frame(family: Family, has_namespaces: bool) -> String {
     });
     let pods = format!("{{ {} }}", pods.collect::<Vec<_>>().join(", "));
     let host_verdict = if has_namespaces { "accept" } else { "jump pods" };
+    let neighbours = if family.node.is_ipv4() {
+        ""
+    } else {
+        "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept"
+    };
+    let services = family.services;
+    let to_guests = if has_namespaces { String::new() } else { format!("{ip} daddr {pods} return") };
     format!(
         "set itself {{ type {address} . {address}; }}
 map sends {{ type {address} : verdict; }}
 map receives {{ type {address} : verdict; }}
+set tenants {{ type {address}; }}
+set hosts {{ type {address}; }}
+set open {{ type {address} . inet_proto . inet_service; }}
+chain tenant {{
+{ip} daddr . meta l4proto . th dport @open accept
+{ip} daddr @hosts drop
+}}
+chain tenant-to-host {{
+{ip} daddr . meta l4proto . th dport @open accept
+{neighbours}
+socket wildcard 1 drop
+meta l4proto != {{ tcp, udp }} drop
+# The Service proxy checks the endpoint that it chooses.
+{ip} daddr {services} accept
+{to_guests}
+drop
+}}
 chain pods {{
 {ip} saddr . {ip} daddr @itself return
+{ip} saddr @tenants jump tenant
 {ip} saddr vmap @sends
 {ip} daddr vmap @receives
 }}
@@ -273,6 +364,7 @@ type filter hook input priority 0;
 ct state established,related accept
 # What the host sends to itself was checked on its way out.
 iifname \"lo\" accept
+{ip} saddr @tenants jump tenant-to-host
 {ip} daddr != {pods} accept
 {host_verdict}
 }}
@@ -322,6 +414,7 @@ mod tests {
                 addresses: vec![address.parse().unwrap()],
                 ingress: Some(["front".to_owned()].into()),
                 egress: None,
+                tenant: None,
             };
             ((*address).to_owned(), Some(Part::Pod(pod)))
         };
@@ -339,7 +432,12 @@ mod tests {
     #[test]
     fn pods_with_the_same_rules_share_a_chain() {
         let mut rules = PolicyRules::new(Ipv4Addr::new(10, 4, 255, 1), vec![family()]);
-        let text = rules.change(&[Ruleset::new(family(), &table("10.5.0.9", &PODS), false)]);
+        let text = rules.change(&[Ruleset::new(
+            family(),
+            &table("10.5.0.9", &PODS),
+            &TenantAccess::default(),
+            false,
+        )]);
         let chain = "chain receives-0 {
 ip saddr @peers-0 tcp dport { 80, 90-95 } return
 ip saddr @peers-0 meta l4proto udp return
@@ -356,7 +454,8 @@ add element ip naru-10-4-255-1-policies peers-0 { 10.5.0.8-10.5.0.9 }
     #[test]
     fn packets_of_the_host_are_checked_only_where_pods_have_no_namespaces() {
         let checks = |has_namespaces| {
-            let rules = Ruleset::new(family(), &table("10.5.0.9", &PODS), has_namespaces);
+            let rules =
+                Ruleset::new(family(), &table("10.5.0.9", &PODS), &TenantAccess::default(), has_namespaces);
             rules.frame.matches("jump pods\n").count()
         };
         assert_eq!((checks(false), checks(true)), (3, 1));
@@ -365,15 +464,25 @@ add element ip naru-10-4-255-1-policies peers-0 { 10.5.0.8-10.5.0.9 }
     #[test]
     fn a_change_of_pods_changes_only_the_elements_concerned() {
         let mut rules = PolicyRules::new(Ipv4Addr::new(10, 4, 255, 1), vec![family()]);
-        rules.set_written(vec![Ruleset::new(family(), &table("10.5.0.9", &PODS), false)]);
-        let wanted = [Ruleset::new(family(), &table("10.5.0.10", &PODS), false)];
+        rules.set_written(vec![Ruleset::new(
+            family(),
+            &table("10.5.0.9", &PODS),
+            &TenantAccess::default(),
+            false,
+        )]);
+        let wanted = [Ruleset::new(family(), &table("10.5.0.10", &PODS), &TenantAccess::default(), false)];
         let expected = "flush set ip naru-10-4-255-1-policies peers-0
 add element ip naru-10-4-255-1-policies peers-0 { 10.5.0.8-10.5.0.10 }
 ";
         assert_eq!(rules.change(&wanted), expected);
         assert!(!rules.is_written());
         rules.set_written(wanted.into());
-        let wanted = [Ruleset::new(family(), &table("10.5.0.10", &["10.5.0.2", "10.5.0.3"]), false)];
+        let wanted = [Ruleset::new(
+            family(),
+            &table("10.5.0.10", &["10.5.0.2", "10.5.0.3"]),
+            &TenantAccess::default(),
+            false,
+        )];
         let expected = "delete element ip naru-10-4-255-1-policies receives { 10.5.0.1 }
 add element ip naru-10-4-255-1-policies receives { 10.5.0.3 : jump receives-0 }
 delete element ip naru-10-4-255-1-policies itself { 10.5.0.1 . 10.5.0.1 }
@@ -387,7 +496,7 @@ add element ip naru-10-4-255-1-policies itself { 10.5.0.3 . 10.5.0.3 }
     #[test]
     fn without_rules_there_is_no_table() {
         let mut rules = PolicyRules::new(Ipv4Addr::new(10, 4, 255, 1), vec![family()]);
-        let none = || vec![Ruleset::new(family(), &PolicyTable::default(), false)];
+        let none = || vec![Ruleset::new(family(), &PolicyTable::default(), &TenantAccess::default(), false)];
         let table = "ip naru-10-4-255-1-policies";
         assert_eq!(rules.change(&none()), format!("table {table}\ndelete table {table}\n"));
         rules.set_written(none());

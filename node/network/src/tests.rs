@@ -362,6 +362,7 @@ async fn policies_hold_from_the_next_sync_until_an_agent_sends_others() {
         addresses: vec![server.ip()],
         ingress: Some([].into()),
         egress: None,
+        tenant: None,
     });
     plane.send(Update::ResetPolicies(PoliciesReset {})).await;
     // Large table entries arrive in chunks.

@@ -1,8 +1,8 @@
 //! Keeps the host's nftables tables, routes and sysctls, and the interfaces and cgroups of pods, as the node needs them, in
 //! network mode `host`.
 //!
-//! Other programs change them: a firewall reload begins with `nft flush ruleset`, which ends all Services and opens all
-//! NetworkPolicies. They are compared with the kernel's when a table is deleted, and periodically. This is the runtime's
+//! Other programs change them: a firewall reload begins with `nft flush ruleset`, which ends all Services and blocks the
+//! pods that have NetworkPolicies. They are compared with the kernel's when a table is deleted, and periodically. This is the runtime's
 //! job because it also runs while the agent does not.
 
 use std::{
@@ -31,7 +31,7 @@ const BACKOFF: BackoffSchedule = BackoffSchedule::new(MIN_INTERVAL, CHECK_INTERV
 /// The time between reminders of a firewall that blocks pods. Events expire after an hour.
 const REMINDER_INTERVAL: Duration = Duration::from_mins(30);
 const RESTORED: &str = "Another program deleted the node's nftables rules, probably a firewall reload. They are restored; \
-                        NetworkPolicies and Services were not in effect in between";
+                        Services and pods with NetworkPolicies did not work in between";
 
 /// The desired network state of a node's host, apart from Services and NetworkPolicies.
 pub struct HostState {
@@ -182,6 +182,12 @@ impl HostState {
     /// Returns whether nftables tables were missing.
     async fn repair(&self, pods: &Pods, warnings: &Warnings) -> Result<bool, Box<dyn Error + Send + Sync>> {
         let Some(check) = pods.network.repair_nftables().await? else { return Ok(false) };
+        if let Some(error) = &check.interlock_error {
+            let message = format!(
+                "A firewall reload would lift NetworkPolicies, because the kernel refuses XFRM policies: {error}"
+            );
+            warnings.send_for_node("FirewallReloadUnsafe", message);
+        }
         // CNI plugins have rules and routes of their own.
         let cluster = Block::of(self.address).filter(|block| block.is_on_host() && pods.plugins().is_none());
         let Some(cluster) = cluster else { return Ok(check.were_deleted) };

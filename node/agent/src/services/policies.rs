@@ -1,6 +1,7 @@
 //! Turns NetworkPolicies into rules for the pods of this node.
 //!
-//! Most clusters have no policies, so pods and namespaces are only watched once there is one. Of a pod, little is kept: pods with the
+//! Most clusters have no policies, so pods and nodes are only watched once there is one. A tenant counts as a policy.
+//! Of a pod, little is kept: pods with the
 //! same labels and ports share them.
 //!
 //! The data plane lets a running pod keep its rules unless it gets others. So without policies, the node's own pods are
@@ -29,6 +30,7 @@ use naru_model::network_policy::{
     Cluster, Compiled, Key, Labels, MAX_CHAIN_ENTRIES, MAX_RANGES, MAX_RULES, Names, NodeAddresses, Part,
     Pod, PodTemplate, Protocol, with_twin,
 };
+use naru_model::tenant::is_tenant;
 use naru_protocol::dataplane::{self as wire, update_request::Update};
 use serde::Deserialize;
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
@@ -54,8 +56,8 @@ type ApplyEvent = Box<dyn FnOnce(&mut Objects) -> bool + Send>;
 pub enum RuledPods {
     #[default]
     None,
-    /// All pods, because there are no policies.
-    All,
+    /// All pods, because there are no policies or tenants. It has the namespaces that the node knows.
+    All(Arc<HashSet<String>>),
     /// These pods, by uid, each with the addresses under which it appears in other pods' rules.
     Some(Arc<HashMap<Box<str>, Box<[IpAddr]>>>),
 }
@@ -65,20 +67,21 @@ pub enum RuledPods {
 pub struct PolicyGate(watch::Sender<RuledPods>);
 
 impl PolicyGate {
-    pub async fn wait(&self, uid: &str) {
-        self.wait_for(uid, |_| true).await;
+    /// `tenant` is the pod's namespace, if that was a tenant's when the pod was created. The node may not know it yet.
+    pub async fn wait(&self, uid: &str, tenant: Option<&str>) {
+        self.wait_for(uid, tenant, |_| true).await;
     }
 
     /// Waits until the rules of this node's other pods include the address of the pod `uid`, so that it may connect to
     /// them.
     pub async fn wait_for_address(&self, uid: &str, address: IpAddr) {
-        self.wait_for(uid, |known| known.contains(&address)).await;
+        self.wait_for(uid, None, |known| known.contains(&address)).await;
     }
 
-    async fn wait_for(&self, uid: &str, is_enough: impl Fn(&[IpAddr]) -> bool) {
+    async fn wait_for(&self, uid: &str, tenant: Option<&str>, is_enough: impl Fn(&[IpAddr]) -> bool) {
         let is_ruled = |ruled: &RuledPods| match ruled {
             RuledPods::None => false,
-            RuledPods::All => true,
+            RuledPods::All(namespaces) => tenant.is_none_or(|name| namespaces.contains(name)),
             RuledPods::Some(pods) => pods.get(uid).is_some_and(|known| is_enough(known)),
         };
         let _ = self.0.subscribe().wait_for(is_ruled).await; // The sender lives as long as `self`.
@@ -86,7 +89,7 @@ impl PolicyGate {
 
     /// Whether there are policies in the cluster, or that is still unknown.
     pub fn is_closed(&self) -> bool {
-        *self.0.borrow() != RuledPods::All
+        !matches!(*self.0.borrow(), RuledPods::All(_))
     }
 
     pub fn open_for(&self, pods: RuledPods) {
@@ -101,10 +104,11 @@ pub struct Policies {
     scope: Scope,
     /// The watched objects. Moved out during a compilation.
     objects: Objects,
+    /// Events of policies and namespaces.
     policy_events: BoxStream<'static, ApplyEvent>,
     /// Whether `other_events` are those for a cluster with policies.
     has_policies: bool,
-    /// Events of pods, namespaces and nodes. Without policies, only those of one list of this node's pods.
+    /// Events of pods and nodes. Without policies, only those of one list of this node's pods.
     other_events: SelectAll<BoxStream<'static, ApplyEvent>>,
     /// When the next compilation is due.
     compile_at: Option<Instant>,
@@ -156,10 +160,14 @@ struct Objects {
 
 impl Objects {
     fn are_complete(&self) -> bool {
-        let has_peers = self.namespaces.is_complete() && self.nodes.is_complete();
         self.policies.is_complete()
             && self.pods.is_complete()
-            && (self.policies.objects().is_empty() || has_peers)
+            && self.namespaces.is_complete()
+            && (self.nodes.is_complete() || !self.has_policies())
+    }
+
+    fn has_policies(&self) -> bool {
+        !self.policies.objects().is_empty() || self.namespaces.objects().values().any(is_tenant)
     }
 
     /// Updates the policies in force. The deletion of a namespace removes its pods before its policies, but their watches
@@ -195,7 +203,7 @@ impl Policies {
             })
         });
         Self {
-            policy_events: policy_events.boxed(),
+            policy_events: futures::stream::select(policy_events, Self::watch_namespaces(&client)).boxed(),
             client,
             events,
             scope,
@@ -278,16 +286,17 @@ impl Policies {
 
     /// Starts and stops the other watches. Returns whether the first policy has just appeared.
     fn follow_others(&mut self) -> bool {
-        let has_policies = !self.objects.policies.objects().is_empty();
+        let has_policies = self.objects.has_policies();
         let is_changed = std::mem::replace(&mut self.has_policies, has_policies) != has_policies;
         if is_changed {
             self.other_events.clear();
-            self.objects =
-                Objects { policies: std::mem::take(&mut self.objects.policies), ..Objects::default() };
+            let Objects { policies, namespaces, terminating_namespaces, .. } =
+                std::mem::take(&mut self.objects);
+            self.objects = Objects { policies, namespaces, terminating_namespaces, ..Objects::default() };
         }
         if has_policies {
             if is_changed {
-                let watches = [self.watch_pods(config()), self.watch_namespaces(), self.watch_nodes()];
+                let watches = [self.watch_pods(config()), self.watch_nodes()];
                 self.other_events.extend(watches);
             }
         } else if self.objects.pods.is_complete() {
@@ -320,11 +329,13 @@ impl Policies {
         events.boxed()
     }
 
-    fn watch_namespaces(&self) -> BoxStream<'static, ApplyEvent> {
-        let events = self.client.watch::<Namespace>(config());
+    fn watch_namespaces(client: &KubeClient) -> BoxStream<'static, ApplyEvent> {
+        let events = client.watch::<Namespace>(config());
         let events = events.map(|event| -> ApplyEvent {
             Box::new(move |objects| {
-                apply_event(&mut objects.namespaces, event, &[], |namespace: Namespace| {
+                // 403: as for policies.
+                let absent: &[u16] = if objects.namespaces.is_complete() { &[] } else { &[403] };
+                apply_event(&mut objects.namespaces, event, absent, |namespace: Namespace| {
                     let name = namespace.metadata.name.unwrap_or_default();
                     if namespace.metadata.deletion_timestamp.is_none() {
                         objects.terminating_namespaces.remove(&name);
@@ -370,15 +381,18 @@ impl Objects {
             }
             None => all(&parts),
         };
-        let ruled = if self.policies.objects().is_empty() {
-            RuledPods::All
-        } else {
-            let pods = self.pods.objects().values().filter(|pod| pod.is_ruled);
+        let ruled = if self.has_policies() {
+            // The rules of a pod are not final while its namespace is unknown.
+            let pods =
+                self.pods.objects().iter().filter(|(key, _)| self.namespaces.objects().contains_key(&key.0));
+            let pods = pods.map(|(_, pod)| pod).filter(|pod| pod.is_ruled);
             let known = |pod: &Pod| {
                 let addresses = pod.addresses.iter().filter(|address| !contested.contains(*address));
                 (pod.uid.clone(), addresses.copied().collect())
             };
             RuledPods::Some(Arc::new(pods.map(known).collect()))
+        } else {
+            RuledPods::All(Arc::new(self.namespaces.objects().keys().cloned().collect()))
         };
         Compilation { objects: self, parts, ignored, ruled, updates, time: began.elapsed() }
     }
@@ -402,10 +416,12 @@ fn upsert((name, part): (&String, &Part)) -> Vec<Update> {
 }
 
 fn node_addresses(node: Node) -> (String, Option<NodeAddresses>) {
+    let listed = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let listed = listed.filter_map(|entry| entry.address.parse().ok()).collect();
     let (name, range) = node_feed::node_range(node);
     let addresses = range.and_then(|range| {
         let (first, _) = range.pod_cidr.split_once('/')?;
-        Some(NodeAddresses { own: range.address.parse().ok()?, in_tunnel: first.parse().ok()? })
+        Some(NodeAddresses { own: range.address.parse().ok()?, in_tunnel: first.parse().ok()?, listed })
     });
     (name, addresses)
 }
@@ -534,7 +550,7 @@ mod tests {
     #[test]
     fn a_pod_waits_for_its_rules() {
         let gate = PolicyGate::default();
-        let may_start = |uid| gate.wait(uid).now_or_never().is_some();
+        let may_start = |uid| gate.wait(uid, None).now_or_never().is_some();
         let is_known =
             |address: [u8; 4]| gate.wait_for_address("one", address.into()).now_or_never().is_some();
         assert!(!may_start("one"));
@@ -544,7 +560,9 @@ mod tests {
         assert!(is_known([10, 5, 0, 1]) && !is_known([10, 5, 0, 2]));
         gate.open_for(RuledPods::None);
         assert!(!may_start("one"));
-        gate.open_for(RuledPods::All);
+        gate.open_for(RuledPods::All(Arc::new(["former".to_owned()].into())));
+        let has_rules = |tenant| gate.wait("two", Some(tenant)).now_or_never().is_some();
+        assert!(has_rules("former") && !has_rules("new"));
         assert!(may_start("two") && is_known([10, 5, 0, 2]));
     }
 

@@ -50,7 +50,7 @@ impl Protocol {
         }
     }
 
-    fn parse(name: &str) -> Option<Self> {
+    pub(super) fn parse(name: &str) -> Option<Self> {
         match name {
             "" | "TCP" => Some(Self::Tcp),
             "UDP" => Some(Self::Udp),
@@ -562,7 +562,7 @@ impl Table {
     }
 }
 
-fn parsed<T: std::str::FromStr>(texts: &[String]) -> impl Iterator<Item = T> {
+pub(super) fn parsed<T: std::str::FromStr>(texts: &[String]) -> impl Iterator<Item = T> {
     texts.iter().filter_map(|text| text.trim().parse().ok())
 }
 

@@ -252,7 +252,10 @@ impl PodNet {
         let (endpoint, service) = match &route {
             Route::To(endpoint) => (self.check(protocol, *endpoint), None),
             // The proxy counts the connection, too.
-            Route::ToService(frontend) if self.network.must_count(frontend, Listen { address, protocol }) => {
+            Route::ToService(frontend)
+                if self.network.must_count(frontend, Listen { address, protocol })
+                    && self.can_proxy_check(address) =>
+            {
                 return Ok(if protocol == Protocol::Tcp { real_address(address) } else { address });
             }
             Route::ToService(frontend) if !self.has_shortcuts() => (Ok(address), Some(&**frontend.traffic())),
@@ -267,6 +270,14 @@ impl PodNet {
         }
         self.record_call(service, || address.to_string(), endpoint.is_err());
         endpoint.map(real_address)
+    }
+
+    /// Whether the Service proxy at `address` can apply the pod's policies to a guest's socket. It takes one that cannot have the
+    /// pod's address for the node's.
+    fn can_proxy_check(&self, address: SocketAddr) -> bool {
+        let keeps_address = self.address.is_ipv4() == address.is_ipv4()
+            && self.address.is_loopback() == address.ip().is_loopback();
+        keeps_address || self.namespace.get().is_some() || !self.network.has_policies()
     }
 
     /// Lets the guest reply to the sender of a datagram.

@@ -280,7 +280,8 @@ impl Worker {
         let handler = self.context.objects.runtime_handler(class, not_before).await;
         let handler = handler.map_err(|error| failed(error.to_string()))?;
         // Before the pod has an address, so that no packet passes that a policy forbids.
-        let ruled = self.context.network.policies.wait(&self.pod.identity.uid);
+        let tenant = self.pod.is_tenant().then_some(&*self.pod.identity.namespace);
+        let ruled = self.context.network.policies.wait(&self.pod.identity.uid, tenant);
         if tokio::time::timeout(POLICY_LIMIT, ruled).await.is_err() {
             return Err(failed(
                 "the node does not know yet which NetworkPolicies are for the pod".to_owned(),

@@ -44,7 +44,7 @@ fn fixture(spec: Value) -> Fixture {
     let allocatable = Allocatable { cpu_millis: 1000, ..Allocatable::default() };
     let context = Arc::new(WorkerContext::new(&settings, allocatable, node, Arc::default(), storage));
     context.network.services.set_synced();
-    context.network.policies.open_for(RuledPods::All);
+    context.network.policies.open_for(RuledPods::All(Arc::new(["ns".to_owned()].into())));
     tokio::spawn(context.statuses.clone().run(shutdown.clone()));
     let mut spec = spec;
     let containers = json!([{ "name": "web", "image": "x" }]);

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use naru_tests::{
     api::Api,
     applications::{Guest, Postgres},
-    bench::{Samples, Table, report, three_hosts, wrk},
+    bench::{Samples, Table, report, three_hosts, update_chart, wrk},
     checkout, eventually, finish,
     hosts::{Host, Network},
     javascript::{build_interpreter, cache_home, copy_into},
@@ -67,6 +67,7 @@ fn main() {
         println!("{table}");
     } else {
         report("distance", "make bench PARTS=distance", &table);
+        update_chart();
     }
 }
 

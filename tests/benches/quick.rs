@@ -11,7 +11,7 @@ use std::{
 
 use naru_tests::{
     Cluster, DEADLINE, REQUEST_TIMEOUT,
-    bench::{Peer, Rollout, Samples, Table, Target, cpu_seconds, idle_mib, ratio_chart, report, result_file},
+    bench::{Peer, Rollout, Samples, Table, Target, cpu_seconds, idle_mib, report, update_chart},
     eventually, external_service, guest,
     https::tls_secret,
     sample,
@@ -112,8 +112,7 @@ async fn main() {
     requests(&mut table).await;
     footprint(&mut table).await;
     report("quick", "make bench-quick", &table);
-    std::fs::write(result_file("docs/ratios.svg"), ratio_chart(&table.to_string()))
-        .expect("the chart can be written");
+    update_chart();
     eprintln!("measured in {} s", started.elapsed().as_secs());
 }
 

@@ -1,7 +1,10 @@
-//! Draws the ratios of `make bench-quick` as the bar chart of the README.
+//! Draws the main ratios of the page on performance as the bar chart of the README.
 
 use std::fmt::Write as _;
 
+use super::{PERFORMANCE_PAGE, result_file};
+
+const CHART: &str = "docs/ratios.svg";
 const WIDTH: usize = 760;
 const ROW_HEIGHT: usize = 40;
 /// The height of the title above the rows.
@@ -31,12 +34,30 @@ impl<'a> Bar<'a> {
         let ratio = cells.nth(2)?.split_once(" ×")?.0.parse().ok()?;
         Some(Self { what, peer, ratio })
     }
+
+    /// Reads the row of the benchmark `distance` for the page of ten queries. `None` for all other lines.
+    fn from_distance_row(row: &str) -> Option<Self> {
+        let ratio = row.strip_prefix("| a page of ten queries")?.split('|').nth(3)?.trim().parse().ok()?;
+        Some(Self {
+            what: "a page of ten queries, one client",
+            peer: "PostgreSQL, on hosts that are 5 ms apart",
+            ratio,
+        })
+    }
 }
 
-/// An SVG image with a bar for each row of a Markdown table that compares Naru with a peer.
-pub fn ratio_chart(table: &str) -> String {
-    let table = table.replace('`', "").replace('&', "&amp;").replace('<', "&lt;");
-    let bars: Vec<_> = table.lines().filter_map(Bar::from_row).collect();
+/// Draws the chart again, after a benchmark has reported one of its tables.
+pub fn update_chart() {
+    let page = std::fs::read_to_string(result_file(PERFORMANCE_PAGE)).expect("the page exists");
+    std::fs::write(result_file(CHART), ratio_chart(&page)).expect("the chart can be written");
+}
+
+/// An SVG image with a bar for each comparison in the page's table `quick`, and one from its table `distance`.
+fn ratio_chart(page: &str) -> String {
+    let page = page.replace('`', "").replace('&', "&amp;").replace('<', "&lt;");
+    let rows = |marker: &'static str| page.split(marker).nth(1).unwrap_or_default().lines();
+    let mut bars: Vec<_> = rows("bench quick -->").filter_map(Bar::from_row).collect();
+    bars.extend(rows("bench distance -->").filter_map(Bar::from_distance_row));
     let scale = LONGEST_BAR / bars.iter().map(|bar| bar.ratio).fold(1.0, f64::max);
     let bottom = TOP + bars.len() * ROW_HEIGHT;
     let (height, parity) = (bottom + 28, LEFT + scale);
@@ -75,16 +96,18 @@ mod tests {
     #[test]
     fn each_ratio_gets_a_bar_of_its_length() {
         let svg = ratio_chart(
-            "| what | Naru | peer | ratio |\n| --- | --- | --- | --- |\n\
+            "<!-- bench quick -->\n| what | Naru | peer | ratio |\n| --- | --- | --- | --- |\n\
              | `a` <b>, beside c | 4/s | 2/s | 2.00 × (1.90 to 2.10) |\n\
              | d, beside e | 1/s | 2/s | 0.50 × (0.40 to 0.60) |\n\
-             | memory | 129 MiB |  |  |\n",
+             | memory | 129 MiB |  |  |\n<!-- /bench quick -->\n<!-- bench distance -->\n\
+             | a page of ten queries, one client: p50, ms | 20.00 | 30.00 | 1.50 | ≥ 2 × |\n",
         );
-        assert_eq!(svg.matches("<g ").count(), 2, "{svg}");
+        assert_eq!(svg.matches("<g ").count(), 3, "{svg}");
         for part in [
             ">a &lt;b></text>",
             r#"class="faster" x="330" y="8" width="360""#,
             r#"class="slower" x="330" y="8" width="90""#,
+            r#"class="faster" x="330" y="8" width="270""#,
             r#"<line x1="510""#,
         ] {
             assert!(svg.contains(part), "no {part} in {svg}");
@@ -93,9 +116,8 @@ mod tests {
 
     #[test]
     fn the_chart_of_the_readme_shows_the_measured_table() {
-        let page = std::fs::read_to_string(crate::checkout("docs/reference/performance.md")).unwrap();
-        let table = page.split("bench quick -->").nth(1).unwrap();
-        let (path, chart) = (crate::checkout("docs/ratios.svg"), ratio_chart(table));
+        let page = std::fs::read_to_string(crate::checkout(PERFORMANCE_PAGE)).unwrap();
+        let (path, chart) = (crate::checkout(CHART), ratio_chart(&page));
         if std::env::var_os("NARU_UPDATE_DOCS").is_some() {
             std::fs::write(&path, &chart).unwrap();
         }

@@ -7,7 +7,7 @@ mod peer;
 mod rollout;
 mod simulated_nodes;
 
-pub use chart::ratio_chart;
+pub use chart::update_chart;
 pub use load::{LoadFigures, Target, wrk, wrk_script};
 pub use objects::create_with_retries;
 pub use peer::Peer;
@@ -25,6 +25,8 @@ use crate::{
     hosts::{Host, Network},
     members::{NAMES, leader},
 };
+
+const PERFORMANCE_PAGE: &str = "docs/reference/performance.md";
 
 /// Measured values of one quantity.
 #[derive(Debug, Clone, Default)]
@@ -120,7 +122,7 @@ impl fmt::Display for Table {
 
 /// Prints a section's table and puts it into `docs/reference/performance.md`, between the marks of that section.
 pub fn report(section: &str, command: &str, table: &Table) {
-    report_on("docs/reference/performance.md", section, command, table);
+    report_on(PERFORMANCE_PAGE, section, command, table);
 }
 
 /// As [`report`], for the page at this path in the checkout.
@@ -134,7 +136,7 @@ pub fn report_on(path: &str, section: &str, command: &str, table: &Table) {
 
 /// The file at this path in the checkout, for a benchmark's results. `.ci/run` works in a copy that it overwrites at each run, and
 /// names the original in `NARU_ORIGINAL_CHECKOUT`.
-pub fn result_file(path: &str) -> PathBuf {
+fn result_file(path: &str) -> PathBuf {
     match std::env::var_os("NARU_ORIGINAL_CHECKOUT") {
         Some(dir) => PathBuf::from(dir).join(path),
         None => crate::checkout(path),

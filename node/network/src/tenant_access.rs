@@ -168,6 +168,31 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+    use crate::table::{
+        Settings,
+        tests::{endpoint, service, slice},
+    };
+
+    #[test]
+    fn the_gateways_of_other_hosts_are_open_only_at_public_addresses() {
+        let gateway = service("gateway", "10.4.0.9", |service| {
+            (service.ports[0].node_port, service.is_published) = (30_080, true);
+        });
+        let other = service("other", "10.4.0.10", |service| service.ports[0].node_port = 30_081);
+        let endpoints = slice("gateway", "nodes", 30_080, vec![endpoint("203.0.113.1", "ready")]);
+        let nodes = ["203.0.113.1", "203.0.113.2", "10.0.0.3"].map(|node| node.parse::<IpAddr>().unwrap());
+        let mut table = Table::default();
+        table.replace(
+            Settings { node_addresses: vec![nodes[0]], ..Settings::default() },
+            vec![gateway, other, endpoints],
+        );
+        // Another program has port 80 of this host.
+        let is_served = |listen: Listen| listen.address.ip() == nodes[0] && listen.address.port() != 80;
+        let access = TenantAccess::new(&table, Some(&nodes.into_iter().zip(nodes).collect()), is_served);
+        let open: Vec<_> = access.open.iter().map(|open| open.address.to_string()).collect();
+        assert_eq!(open, ["203.0.113.1:30080", "203.0.113.2:80", "203.0.113.2:30080"]);
+        assert_eq!(access.hosts, BTreeSet::from(nodes));
+    }
 
     #[test]
     fn only_a_listener_on_all_addresses_is_also_on_those_of_pods() {

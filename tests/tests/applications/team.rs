@@ -93,15 +93,18 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
         .check(&[("kv | default | set | a | 1", "ok"), ("fetch | http://ledger.default | path", "error: *")])
         .await;
 
-    // Another tenant is refused even without its own policy for egress.
-    cluster.naru(&["tenant", "create", "rival"]).ok();
-    cluster.kubectl().run(&["delete", "networkpolicy/tenant", "-n", "rival"]).ok();
-    cluster.naru(&["deploy", &program, "--name", "spy", "-n", "rival"]).ok();
-    let spy = Guest::at(&gateway).header("host", "spy.rival.localhost");
+    // The host's programs also listen on the addresses of pods.
+    let host_program = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
+    let to_host = format!("fetch | http://localhost:{}", host_program.local_addr().unwrap().port());
+    front.check(&[(to_host.as_str(), "error: *Prohibited*")]).await;
+
+    // Other namespaces are refused until a policy admits them.
+    cluster.naru(&["deploy", &program, "--name", "spy"]).ok();
+    let spy = Guest::at(&gateway).header("host", "spy.localhost");
+    let to_back =
+        format!("fetch | http://{} | path", stranger.kubectl().field("service/back", ".spec.clusterIP"));
     spy.eventually("fetch | http://ledger.default | path", "200 /").await;
-    spy.check(&[("fetch | http://back.shop | path", "error: *")]).await;
-    cluster.kubectl().run(&["label", "namespace", "rival", "naru.dev/tenant-"]).ok();
-    spy.eventually("fetch | http://back.shop | path", "200 /").await;
+    spy.check(&[(to_back.as_str(), "error: *Prohibited*")]).await;
 
     let kubectl = stranger.kubectl();
     let inward = "{apiVersion: v1, kind: Pod, metadata: {name: inward, annotations: {naru.dev/tenant: 'false'}}, spec: {
@@ -122,6 +125,13 @@ async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
         kubectl.run_with(&["apply", "-f", "-"], &manifest)
     };
     policy("ingress: [{}]").ok();
+    spy.eventually(&to_back, "200 /").await;
+    cluster.kubectl().apply(
+        "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: tenant, namespace: shop}, \
+         spec: {podSelector: {}, policyTypes: [Egress], egress: [{}]}}",
+    );
+    front.eventually("fetch | http://ledger.default | path", "200 /").await;
+    front.check(&[(to_host.as_str(), "error: *Prohibited*")]).await;
     let without_egress = r#"{"spec": {"policyTypes": ["Ingress"]}}"#;
     for attempt in [
         policy("policyTypes: [Egress], egress: [{}]"),

@@ -3,6 +3,7 @@
 //! `NARU_CASE=TEXT` runs only the cases whose names contain the text.
 
 mod fixture;
+mod network;
 mod node_resources;
 mod profile;
 mod quotas;
@@ -44,6 +45,7 @@ async fn no_tenant_harms_its_neighbour() {
     cases.run(profile::a_tenant_stays_within_the_profile_and_on_its_nodes).await;
     cases.run(profile::linux_runs_only_while_the_administrator_allows_it).await;
     cases.run(profile::the_label_replaces_older_pods_with_confined_ones).await;
+    cases.run(network::a_tenant_reaches_only_its_namespace_and_the_internet).await;
     cases.run(node_resources::an_image_counts_with_its_unpacked_size).await;
     cases.run(node_resources::a_claim_keeps_to_its_size).await;
     cases.run(suspension::an_administrator_can_stop_a_tenant).await;

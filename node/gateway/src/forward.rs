@@ -36,6 +36,7 @@ use super::{
     changes::{Changes, Origin, Seen, empty, full, is_preflight},
     client_limits::ClientPermit,
     connection::{Client, MAX_HEADERS},
+    cookies,
     paths::{MatchBudget, MatchedPath},
     plain_path::{has_dot_elements, plain},
     recording::Recording,
@@ -230,6 +231,9 @@ async fn route(
         trace.report_failure(gateways.shared.network.telemetry(), &rule, &method, uri.path(), error.1);
         if is_grpc_call { grpc_unavailable(error.1, trace.id()) } else { error.response(trace.id()) }
     });
+    if exchange.drop_shared_cookies(response.headers_mut()) && rule.limiter.may_report() {
+        trace.report_failure(gateways.shared.network.telemetry(), &rule, &method, uri.path(), cookies::DROPPED);
+    }
     if let Some(limit) = exceeded {
         response.headers_mut().insert(header::RETRY_AFTER, limit.retry_after_seconds().into());
     }
@@ -295,6 +299,17 @@ impl Exchange<'_> {
         rule.changes.change_response(origin.as_ref(), response.headers_mut());
         *response.version_mut() = Version::HTTP_11;
         Ok(response)
+    }
+
+    /// Returns whether a cookie was dropped. The listener is looked up again, so that no request keeps an old table in memory.
+    fn drop_shared_cookies(&self, headers: &mut HeaderMap) -> bool {
+        if !headers.contains_key(header::SET_COOKIE) {
+            return false;
+        }
+        let router = self.gateways.shared.router.load();
+        let listener = router.port(self.client.node_port).and_then(|port| port.listener(self.seen.host));
+        let (domains, namespace) = (listener.map(|listener| &listener.host_rules.domains), &self.rule.namespace);
+        domains.is_none_or(|domains| domains.is_tenant(namespace)) && cookies::drop_shared(headers, domains, namespace)
     }
 
     /// Returns the response, and the index of the backend that sent it.

@@ -21,6 +21,7 @@ mod changes; // Applies route filters.
 mod client_certificates;
 mod client_limits; // The requests and connections of each client.
 mod connection; // Serves client connections.
+mod cookies; // Tenants' cookies for shared domains.
 mod datagrams; // UDP listeners.
 mod entries; // The table, indexed by host.
 mod feed; // The table, as the agent sends it.

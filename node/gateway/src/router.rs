@@ -67,7 +67,7 @@ pub struct Listener {
     has_default_certificate: bool,
     hosts: Hosts<Paths>,
     owners: Hosts<Option<HostOwner>>,
-    host_rules: HostRules,
+    pub host_rules: HostRules,
     /// The routes of non-HTTP traffic. Those of TCP and UDP have the empty hostname.
     streams: Hosts<Option<StreamRoute>>,
 }
@@ -84,7 +84,7 @@ struct StreamRoute {
 pub struct Rule {
     /// The route's name, for logs.
     pub route: String,
-    namespace: String,
+    pub namespace: String,
     pub shares: Arc<NamespaceShares>,
     /// The valid regular expressions of the rule's matches, by pattern.
     pub expressions: BTreeMap<String, Arc<Expression>>,

@@ -76,7 +76,8 @@ async fn access_is_for_one_namespace_and_ends_when_it_is_revoked() {
 async fn a_tenant_deploys_without_flags_and_reaches_no_other_namespace() {
     let cluster = Cluster::start();
     let program = guest("spin7").display().to_string();
-    assert!(cluster.naru(&["tenant", "create", "default"]).refused().contains("is no tenant's"));
+    cluster.kubectl().run(&["create", "namespace", "plain"]).ok();
+    assert!(cluster.naru(&["tenant", "create", "plain"]).refused().contains("is no tenant's"));
     cluster.naru(&["tenant", "create", "shop"]).ok();
     cluster.naru(&["tenant", "create", "shop"]).ok();
     cluster.naru(&["deploy", &program, "--name", "ledger", "--expose", "private"]).ok();

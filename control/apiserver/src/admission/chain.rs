@@ -74,6 +74,7 @@ static PLUGINS: &[&dyn Plugin] = &[
     &super::tenant_profile::TenantProfile,
     &ingress::DefaultIngressClass,
     &ingress::HostOwnership,
+    &super::tenant_names::TenantNames,
     &topology::PodTopologyLabels,
     &declared_features::NodeDeclaredFeatures,
 ];

@@ -44,6 +44,7 @@ mod storage;
 mod suspension;
 mod templates;
 mod tenant_egress;
+mod tenant_names; // Namespaces that no tenant can have.
 pub mod tenant_pods;
 mod tenant_profile;
 #[cfg(test)]

@@ -70,7 +70,7 @@ async fn serve_udp(network: &Network, socket: &Arc<UdpSocket>) -> io::Result<()>
         let query = buffer[..length].to_vec();
         // Detached, because a `JoinSet` costs each query an allocation. Permits and timeouts bound these tasks.
         tokio::spawn(async move {
-            if let Some(response) = handle(&network, &query, false).await {
+            if let Some(response) = handle(&network, client.ip(), &query, false).await {
                 let _ = socket.send_to(&response, client).await;
             }
             drop(permit);
@@ -90,17 +90,17 @@ async fn serve_tcp(network: &Network, listener: &TcpListener) -> io::Result<()> 
         let network = network.clone();
         while tasks.try_join_next().is_some() {}
         tasks.spawn(async move {
-            let _ = converse(&network, stream).await;
+            let _ = converse(&network, client.ip(), stream).await;
             drop(permit);
         });
     }
 }
 
 /// Serves a TCP connection, on which queries have a length prefix.
-async fn converse(network: &Network, mut stream: TcpStream) -> io::Result<()> {
+async fn converse(network: &Network, client: IpAddr, mut stream: TcpStream) -> io::Result<()> {
     loop {
         let query = tokio::time::timeout(IDLE, read_framed(&mut stream)).await??;
-        let Some(response) = handle(network, &query, true).await else { return Ok(()) };
+        let Some(response) = handle(network, client, &query, true).await else { return Ok(()) };
         write_framed(&mut stream, &response).await?;
     }
 }
@@ -117,7 +117,7 @@ async fn write_framed(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> 
 }
 
 /// The response to a query; `None` if the message is not a query.
-async fn handle(network: &Network, bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
+async fn handle(network: &Network, client: IpAddr, bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
     let query = Message::from_vec(bytes).ok()?;
     if query.metadata.message_type != MessageType::Query {
         return None;
@@ -128,7 +128,7 @@ async fn handle(network: &Network, bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>
     }
     let [pending] = query.queries.as_slice() else { return refuse(ResponseCode::FormErr) };
     let name = pending.name().to_ascii().to_ascii_lowercase();
-    let records = resolver::records(&network.table(), name.trim_end_matches('.'));
+    let records = network.with_zone(Some(client), |zone| resolver::records(zone, name.trim_end_matches('.')));
     if records == Records::External {
         return match forward(&upstreams(network, &name), bytes, is_tcp).await {
             Some(encoded) => Some(encoded),
@@ -137,7 +137,7 @@ async fn handle(network: &Network, bytes: &[u8], is_tcp: bool) -> Option<Vec<u8>
     }
     let mut response = respond(&query, ResponseCode::NoError);
     response.metadata.authoritative = true;
-    add_records(network, &mut response, pending.clone(), records).await?;
+    add_records(network, client, &mut response, pending.clone(), records).await?;
     let encoded = response.to_vec().ok()?;
     let max_size = usize::from(query.max_payload()).clamp(SMALL_DATAGRAM, MAX_DATAGRAM);
     if is_tcp || encoded.len() <= max_size { Some(encoded) } else { response.truncate().to_vec().ok() }
@@ -155,6 +155,7 @@ fn respond(query: &Message, code: ResponseCode) -> Message {
 /// Completes the response for a cluster name that has `records`. It follows CNAME records, as clients do not.
 async fn add_records(
     network: &Network,
+    client: IpAddr,
     response: &mut Message,
     mut query: Query,
     mut records: Records,
@@ -193,7 +194,7 @@ async fn add_records(
         let Some(target) = alias.filter(|_| !matches!(wanted, RecordType::CNAME | RecordType::ANY)) else {
             return Some(());
         };
-        records = resolver::records(&network.table(), &target);
+        records = network.with_zone(Some(client), |zone| resolver::records(zone, &target));
         query = Query::query(absolute(&target)?, wanted);
     }
     response.metadata.response_code = ResponseCode::ServFail;
@@ -322,7 +323,7 @@ mod tests {
         let mut query = Message::query();
         query.add_query(Query::query(Name::from_ascii(name).expect("a name"), record_type));
         let bytes = query.to_vec().expect("a query");
-        let response = handle(network, &bytes, false).await.expect("a response");
+        let response = handle(network, [127, 0, 0, 1].into(), &bytes, false).await.expect("a response");
         let response = Message::from_vec(&response).expect("a message");
         assert_eq!(response.metadata.id, query.metadata.id);
         response

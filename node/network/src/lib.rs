@@ -41,6 +41,7 @@ mod tenant_access; // The ports of nodes that tenants reach.
 mod traffic; // Counts the requests of pods and Services.
 mod udp; // Datagrams.
 mod upstream_dns; // The DNS servers for names outside the cluster.
+mod zone; // The names that one client sees.
 
 use std::{
     collections::HashMap,
@@ -424,12 +425,12 @@ impl Network {
 
     /// Whether `name` belongs to the cluster's DNS, with one of the pod's search domains or without.
     pub fn is_cluster_name(&self, view: &DnsView, name: &str) -> bool {
-        resolver::is_cluster_name(&self.table(), view, name)
+        self.with_zone(view.address, |zone| resolver::is_cluster_name(zone, view, name))
     }
 
     /// Resolves a name for a pod: in the cluster's DNS first, then with the servers of its stub domain or the host's resolver.
     pub async fn resolve(&self, view: &DnsView, name: &str) -> Result<Vec<IpAddr>, ResolveError> {
-        let response = resolver::resolve(&self.table(), view, name);
+        let response = self.with_zone(view.address, |zone| resolver::resolve(zone, view, name));
         let outside = match response {
             Resolution::Addresses(addresses) => return Ok(addresses),
             Resolution::NoSuchName => Vec::new(),

@@ -38,7 +38,7 @@ pub struct PolicyError(String);
 
 #[derive(Default)]
 pub(super) struct Policies {
-    table: PolicyTable,
+    pub(super) table: PolicyTable,
     tenant_access: TenantAccess,
     /// Whether an agent has sent the policies. Until then, the nftables rules of an earlier process stay.
     is_synced: bool,
@@ -200,7 +200,7 @@ impl Network {
 
     /// False after a restart in a cluster with policies, until the agent has sent them: pods of the earlier process are
     /// still running.
-    fn are_policies_known(&self) -> bool {
+    pub(super) fn are_policies_known(&self) -> bool {
         self.policies().is_synced || !self.shared.nftables.get().is_some_and(|nftables| nftables.had_policies)
     }
 
@@ -391,7 +391,7 @@ impl Network {
         policies.is_changed = true;
     }
 
-    fn policies(&self) -> parking_lot::RwLockReadGuard<'_, Policies> {
+    pub(super) fn policies(&self) -> parking_lot::RwLockReadGuard<'_, Policies> {
         self.shared.policies.read()
     }
 

@@ -1,6 +1,6 @@
 //! Resolves cluster names for a pod in process, as cluster DNS would.
 //!
-//! Pure, over the table of services; the caller queries the host's resolver for names outside the cluster. Linux
+//! Pure, over the Services that the client sees; the caller queries the host's resolver for names outside the cluster. Linux
 //! containers use the DNS server ([`super::dns`]), which looks up single names here ([`records`]).
 //!
 //! Specification: <https://github.com/kubernetes/dns/blob/master/docs/specification.md>
@@ -10,7 +10,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use super::table::{Entry, Table};
+use super::{table::Entry, zone::Zone};
 
 /// The maximum length of a chain of `ExternalName` services that is followed.
 pub(super) const MAX_ALIASES: usize = 8;
@@ -120,14 +120,14 @@ enum LookupResult {
     External,
 }
 
-pub(super) fn resolve(table: &Table, view: &DnsView, name: &str) -> Resolution {
+pub(super) fn resolve(zone: &Zone<'_>, view: &DnsView, name: &str) -> Resolution {
     if let Some(addresses) = view.own_addresses(name) {
         return Resolution::Addresses(addresses);
     }
     let mut outside = Vec::new();
     for candidate in view.candidates(name) {
         let is_searched = candidate.len() > name.len();
-        match follow(table, candidate.clone()) {
+        match follow(zone, candidate.clone()) {
             Resolution::Addresses(addresses) => return Resolution::Addresses(addresses),
             // An ExternalName has the name, so the search ends here.
             Resolution::Forward(names) if !names.contains(&candidate) => {
@@ -143,20 +143,20 @@ pub(super) fn resolve(table: &Table, view: &DnsView, name: &str) -> Resolution {
 }
 
 /// Whether the name is in the cluster's domain, or a search domain makes it the name of a Service or pod.
-pub(super) fn is_cluster_name(table: &Table, view: &DnsView, name: &str) -> bool {
+pub(super) fn is_cluster_name(zone: &Zone<'_>, view: &DnsView, name: &str) -> bool {
     let exists =
-        |name: &String| matches!(look_up(table, name), LookupResult::Addresses(_) | LookupResult::Alias(_));
-    !matches!(look_up(table, name.to_ascii_lowercase().trim_end_matches('.')), LookupResult::External)
+        |name: &String| matches!(look_up(zone, name), LookupResult::Addresses(_) | LookupResult::Alias(_));
+    !matches!(look_up(zone, name.to_ascii_lowercase().trim_end_matches('.')), LookupResult::External)
         || view.candidates(name).iter().any(exists)
 }
 
 /// All records of an absolute name in lower case, without the trailing dot.
-pub(super) fn records(table: &Table, name: &str) -> Records {
+pub(super) fn records(zone: &Zone<'_>, name: &str) -> Records {
     if let Some(address) = reverse(name) {
-        return name_of(table, address)
+        return name_of(zone, address)
             .map_or(Records::External, |name| Records::Found(vec![Record::Name(name)]));
     }
-    match look_up(table, name) {
+    match look_up(zone, name) {
         LookupResult::External => Records::External,
         LookupResult::Addresses(addresses) => {
             Records::Found(addresses.into_iter().map(Record::Address).collect())
@@ -165,27 +165,24 @@ pub(super) fn records(table: &Table, name: &str) -> Records {
             let target = target.trim_end_matches('.').to_ascii_lowercase();
             Records::Found(vec![target.parse().map_or(Record::Alias(target), Record::Address)])
         }
-        LookupResult::Nothing => other_records(table, name).map_or(Records::NoSuchName, Records::Found),
+        LookupResult::Nothing => other_records(zone, name).map_or(Records::NoSuchName, Records::Found),
     }
 }
 
 /// The records of a name in the cluster's domain that has no address. `None` if it does not exist.
 ///
 /// A name with children exists: NXDOMAIN would tell resolvers that nothing is below it (RFC 8020).
-fn other_records(table: &Table, name: &str) -> Option<Vec<Record>> {
-    let domain = &table.settings.cluster_domain;
+fn other_records(zone: &Zone<'_>, name: &str) -> Option<Vec<Record>> {
+    let domain = zone.domain();
     let service_records = |port: Option<&str>, protocol: &str, service: &str, namespace: &str| {
         let base = format!("{service}.{namespace}.svc.{domain}.");
-        let records = ports(table.service(namespace, service)?, port, protocol.strip_prefix('_')?, &base);
+        let records = ports(zone.service(namespace, service)?, port, protocol.strip_prefix('_')?, &base);
         Some(records).filter(|records| !records.is_empty())
     };
-    match *name.strip_suffix(domain.as_str())?.split_terminator('.').collect::<Vec<_>>() {
+    match *name.strip_suffix(domain)?.split_terminator('.').collect::<Vec<_>>() {
         [] => Some(vec![Record::StartOfAuthority]),
         ["svc" | "pod"] | [_, "pod"] => Some(Vec::new()),
-        [namespace, "svc"] => {
-            let mut keys = table.services().filter_map(|service| service.key.as_ref());
-            keys.any(|key| key.namespace == namespace).then(Vec::new)
-        }
+        [namespace, "svc"] => zone.has_services_in(namespace).then(Vec::new),
         [protocol, service, namespace, "svc"] => {
             service_records(None, protocol, service, namespace).map(|_| Vec::new())
         }
@@ -247,17 +244,14 @@ fn reverse(name: &str) -> Option<IpAddr> {
 }
 
 /// The name of the service that has this address.
-fn name_of(table: &Table, address: IpAddr) -> Option<String> {
-    let address = address.to_string();
-    let mut services = table.services();
-    let service = services.find(|service| service.cluster_ips.contains(&address))?;
-    let key = service.key.as_ref()?;
-    Some(format!("{}.{}.svc.{}.", key.name, key.namespace, table.settings.cluster_domain))
+fn name_of(zone: &Zone<'_>, address: IpAddr) -> Option<String> {
+    let key = zone.service_at(address)?.key.as_ref()?;
+    Some(format!("{}.{}.svc.{}.", key.name, key.namespace, zone.domain()))
 }
 
-fn follow(table: &Table, mut name: String) -> Resolution {
+fn follow(zone: &Zone<'_>, mut name: String) -> Resolution {
     for _ in 0..MAX_ALIASES {
-        match look_up(table, &name) {
+        match look_up(zone, &name) {
             LookupResult::Addresses(addresses) => return Resolution::Addresses(addresses),
             LookupResult::Alias(target) => name = target.trim_end_matches('.').to_ascii_lowercase(),
             LookupResult::Nothing => return Resolution::NoSuchName,
@@ -271,17 +265,17 @@ fn follow(table: &Table, mut name: String) -> Resolution {
     Resolution::NoSuchName
 }
 
-fn look_up(table: &Table, name: &str) -> LookupResult {
-    let domain = &table.settings.cluster_domain;
+fn look_up(zone: &Zone<'_>, name: &str) -> LookupResult {
+    let domain = zone.domain();
     let Some(inside) = name.strip_suffix(domain).and_then(|rest| rest.strip_suffix('.')) else {
         return if name == domain { LookupResult::Nothing } else { LookupResult::External };
     };
     match inside.split('.').collect::<Vec<_>>().as_slice() {
         [service, namespace, "svc"] => {
-            table.service(namespace, service).map_or(LookupResult::Nothing, service_records)
+            zone.service(namespace, service).map_or(LookupResult::Nothing, service_records)
         }
         [host, service, namespace, "svc"] => {
-            table.service(namespace, service).map_or(LookupResult::Nothing, |entry| host_records(entry, host))
+            zone.service(namespace, service).map_or(LookupResult::Nothing, |entry| host_records(entry, host))
         }
         // A pod's address written as a name, which cluster DNS resolves by default.
         [dashed, _, "pod"] => dashed
@@ -333,7 +327,7 @@ fn addresses(found: impl IntoIterator<Item = IpAddr>) -> LookupResult {
 mod tests {
     use super::*;
     use crate::table::{
-        Settings,
+        Settings, Table,
         tests::{endpoint, service, slice},
     };
 
@@ -347,7 +341,7 @@ mod tests {
         }
         let mut table = Table::default();
         table.apply(vec![service("db", "", |_| {}), large]);
-        let found = records(&table, "_http._tcp.db.shop.svc.cluster.local");
+        let found = records(&zone(&table), "_http._tcp.db.shop.svc.cluster.local");
         assert!(matches!(found, Records::Found(found) if found.len() == MAX_RECORDS));
     }
 
@@ -384,6 +378,35 @@ mod tests {
         table
     }
 
+    fn zone(table: &Table) -> Zone<'_> {
+        Zone::new(table, None, &|_| false)
+    }
+
+    #[test]
+    fn a_tenant_s_names_exist_only_for_its_own_pods() {
+        let (table, is_tenant) = (table(), |namespace: &str| namespace != "default");
+        for (tenant, is_found) in [(Some("shop"), true), (Some("bank"), false), (None, false)] {
+            let zone = Zone::new(&table, tenant, &is_tenant);
+            for prefix in ["", "back.", "outside.", "db-0.db.", "_http._tcp.db.", "_tcp.db."] {
+                let found = records(&zone, &format!("{prefix}shop.svc.cluster.local"));
+                assert_eq!(found != Records::NoSuchName, is_found, "{prefix} for {tenant:?}");
+            }
+            assert_eq!(records(&zone, "9.0.64.127.in-addr.arpa") != Records::External, is_found);
+            // `shop` is a top-level domain, too.
+            let view = view(tenant.unwrap_or("default"));
+            assert_eq!(resolve(&zone, &view, "back.shop") != Resolution::Forward(vec!["back.shop".into()]), is_found);
+            assert_eq!(is_cluster_name(&zone, &view, "back.shop"), is_found);
+        }
+    }
+
+    #[test]
+    fn a_tenant_finds_the_platform_s_services_only_by_name() {
+        let (table, is_tenant) = (table(), |namespace: &str| namespace == "bank");
+        let zone = Zone::new(&table, Some("bank"), &is_tenant);
+        assert_eq!(resolve(&zone, &view("bank"), "back.shop"), Resolution::Addresses(vec![[127, 64, 0, 9].into()]));
+        assert_eq!(records(&zone, "9.0.64.127.in-addr.arpa"), Records::External);
+    }
+
     fn view(namespace: &str) -> DnsView {
         DnsView {
             address: Some(IpAddr::from([127, 65, 0, 7])),
@@ -397,7 +420,7 @@ mod tests {
 
     #[track_caller]
     fn check(namespace: &str, name: &str, expected: &[&str]) {
-        let response = resolve(&table(), &view(namespace), name);
+        let response = resolve(&zone(&table()), &view(namespace), name);
         let expected = match expected {
             [] => Resolution::NoSuchName,
             [forward] if forward.starts_with('?') => Resolution::Forward(vec![forward[1..].to_owned()]),
@@ -454,9 +477,9 @@ mod tests {
         let mut view = view("shop");
         view.searches.push("corp.example".to_owned());
         let forward = |names: [&str; 2]| Resolution::Forward(names.map(str::to_owned).into());
-        assert_eq!(resolve(&table(), &view, "wiki"), forward(["wiki.corp.example.", "wiki"]));
+        assert_eq!(resolve(&zone(&table()), &view, "wiki"), forward(["wiki.corp.example.", "wiki"]));
         view.ndots = 1;
-        assert_eq!(resolve(&table(), &view, "a.b"), forward(["a.b", "a.b.corp.example."]));
+        assert_eq!(resolve(&zone(&table()), &view, "a.b"), forward(["a.b", "a.b.corp.example."]));
     }
 
     #[test]

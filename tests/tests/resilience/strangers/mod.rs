@@ -3,6 +3,7 @@
 //! `NARU_CASE=TEXT` runs only the cases whose names contain the text.
 
 mod fixture;
+mod names;
 mod network;
 mod node_resources;
 mod profile;
@@ -39,6 +40,7 @@ impl Cases {
 #[tokio::test]
 async fn no_tenant_harms_its_neighbour() {
     let mut cases = Cases { fixture: Fixture::start().await, failed: Vec::new() };
+    cases.run(names::names_keep_their_meaning).await;
     cases.run(quotas::objects_are_bounded_in_size_and_depth).await;
     cases.run(quotas::stalled_bodies_take_only_their_tenant_s_share).await;
     cases.run(quotas::sizes_hold_and_are_compared_with_the_cluster).await;

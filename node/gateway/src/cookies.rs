@@ -16,7 +16,9 @@ pub const DROPPED: &str =
 /// cookies for the request's own host stay.
 pub fn drop_shared(headers: &mut HeaderMap, domains: Option<&Domains>, namespace: &str) -> bool {
     let is_own = |domain: &[u8]| {
-        domains.zip(plain_domain(domain)).is_some_and(|(domains, domain)| domains.allow_cookies(&domain, namespace))
+        domains
+            .zip(plain_domain(domain))
+            .is_some_and(|(domains, domain)| domains.allow_cookies(&domain, namespace))
     };
     let is_allowed = |cookie: &&HeaderValue| {
         // Clients differ in which of several attributes counts.
@@ -58,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_tenant_sets_cookies_only_for_domains_that_are_entirely_its_own() {
-        let granted = json!({ "shop.org": "shop", "mall.org": "shop", "pay.mall.org": "bank", "example.com": "shop" });
+        let granted =
+            json!({ "shop.org": "shop", "mall.org": "shop", "pay.mall.org": "bank", "example.com": "shop" });
         let domains = json!({ "cluster": "apps.example.com", "granted": granted, "tenants": ["shop"] });
         let domains: Domains = serde_json::from_value(domains).unwrap();
         for (cookie, is_kept) in [
@@ -82,7 +85,8 @@ mod tests {
             let values = ["x=1", cookie, "y=2"].map(|text| HeaderValue::from_bytes(text.as_bytes()).unwrap());
             let mut headers: HeaderMap = values.into_iter().map(|value| (SET_COOKIE, value)).collect();
             assert_eq!(drop_shared(&mut headers, Some(&domains), "shop"), !is_kept, "{cookie}");
-            let left: Vec<_> = headers.get_all(SET_COOKIE).iter().map(|value| value.to_str().unwrap()).collect();
+            let left: Vec<_> =
+                headers.get_all(SET_COOKIE).iter().map(|value| value.to_str().unwrap()).collect();
             assert_eq!(left, if is_kept { vec!["x=1", cookie, "y=2"] } else { vec!["x=1", "y=2"] });
         }
     }

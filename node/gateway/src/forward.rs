@@ -232,7 +232,13 @@ async fn route(
         if is_grpc_call { grpc_unavailable(error.1, trace.id()) } else { error.response(trace.id()) }
     });
     if exchange.drop_shared_cookies(response.headers_mut()) && rule.limiter.may_report() {
-        trace.report_failure(gateways.shared.network.telemetry(), &rule, &method, uri.path(), cookies::DROPPED);
+        trace.report_failure(
+            gateways.shared.network.telemetry(),
+            &rule,
+            &method,
+            uri.path(),
+            cookies::DROPPED,
+        );
     }
     if let Some(limit) = exceeded {
         response.headers_mut().insert(header::RETRY_AFTER, limit.retry_after_seconds().into());
@@ -308,8 +314,10 @@ impl Exchange<'_> {
         }
         let router = self.gateways.shared.router.load();
         let listener = router.port(self.client.node_port).and_then(|port| port.listener(self.seen.host));
-        let (domains, namespace) = (listener.map(|listener| &listener.host_rules.domains), &self.rule.namespace);
-        domains.is_none_or(|domains| domains.is_tenant(namespace)) && cookies::drop_shared(headers, domains, namespace)
+        let (domains, namespace) =
+            (listener.map(|listener| &listener.host_rules.domains), &self.rule.namespace);
+        domains.is_none_or(|domains| domains.is_tenant(namespace))
+            && cookies::drop_shared(headers, domains, namespace)
     }
 
     /// Returns the response, and the index of the backend that sent it.

@@ -394,7 +394,10 @@ mod tests {
             assert_eq!(records(&zone, "9.0.64.127.in-addr.arpa") != Records::External, is_found);
             // `shop` is a top-level domain, too.
             let view = view(tenant.unwrap_or("default"));
-            assert_eq!(resolve(&zone, &view, "back.shop") != Resolution::Forward(vec!["back.shop".into()]), is_found);
+            assert_eq!(
+                resolve(&zone, &view, "back.shop") != Resolution::Forward(vec!["back.shop".into()]),
+                is_found
+            );
             assert_eq!(is_cluster_name(&zone, &view, "back.shop"), is_found);
         }
     }
@@ -403,7 +406,10 @@ mod tests {
     fn a_tenant_finds_the_platform_s_services_only_by_name() {
         let (table, is_tenant) = (table(), |namespace: &str| namespace == "bank");
         let zone = Zone::new(&table, Some("bank"), &is_tenant);
-        assert_eq!(resolve(&zone, &view("bank"), "back.shop"), Resolution::Addresses(vec![[127, 64, 0, 9].into()]));
+        assert_eq!(
+            resolve(&zone, &view("bank"), "back.shop"),
+            Resolution::Addresses(vec![[127, 64, 0, 9].into()])
+        );
         assert_eq!(records(&zone, "9.0.64.127.in-addr.arpa"), Records::External);
     }
 

@@ -17,7 +17,8 @@ impl Plugin for TenantNames {
             && !write.old.is_some_and(is_tenant)
             && (name == "default" || name.starts_with("kube-") || name.starts_with("naru-"))
         {
-            let message = "a tenant cannot be called default, kube-* or naru-*: these namespaces are the cluster's own";
+            let message =
+                "a tenant cannot be called default, kube-* or naru-*: these namespaces are the cluster's own";
             return Err(write.refuse(object, message));
         }
         Ok(())

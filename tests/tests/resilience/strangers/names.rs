@@ -40,8 +40,9 @@ pub async fn names_keep_their_meaning(fixture: &mut Fixture) {
 async fn check_dns(fixture: &Fixture, tenant: &Tenant) {
     tenant.kubectl.eventually_field("shell", ".status.phase", "Running").await;
     let look_up = |query: &str| tenant.kubectl.run(&["exec", "shell", "--", "sh", "-c", query]).stdout;
-    let [own, neighbours, api] = [(&tenant.kubectl, "own"), (&fixture.neighbour.kubectl, "web"), (&fixture.kubectl, "kubernetes")]
-        .map(|(kubectl, name)| kubectl.field(&format!("service/{name}"), ".spec.clusterIP"));
+    let [own, neighbours, api] =
+        [(&tenant.kubectl, "own"), (&fixture.neighbour.kubectl, "web"), (&fixture.kubectl, "kubernetes")]
+            .map(|(kubectl, name)| kubectl.field(&format!("service/{name}"), ".spec.clusterIP"));
     eventually("the tenant finds its own Service", async || {
         let found = look_up("nslookup own.com.svc.cluster.local");
         if found.contains(&own) { Ok(()) } else { Err(found) }
@@ -49,7 +50,8 @@ async fn check_dns(fixture: &Fixture, tenant: &Tenant) {
     .await;
     // The Service in front of the node's server must not hide who queries it.
     for server in ["", "kube-dns.kube-system.svc.cluster.local"] {
-        let found = look_up(&format!("for a in {own} {neighbours} {api}; do nslookup $a {server} & done; wait"));
+        let found =
+            look_up(&format!("for a in {own} {neighbours} {api}; do nslookup $a {server} & done; wait"));
         let names: Vec<_> = found.lines().filter_map(|line| Some(line.split_once("name = ")?.1)).collect();
         assert_eq!(names, ["own.com.svc.cluster.local"], "{found}");
     }

@@ -90,6 +90,14 @@ pub fn imports(
     specs: &[PreparedComponent],
     settings: &ContainerSettings,
 ) -> Vec<ComponentImports> {
+    if specs.is_empty() {
+        // A static site. The console takes a container without an entry for a Linux one.
+        return vec![ComponentImports {
+            container: name.to_owned(),
+            component: String::new(),
+            imports: Vec::new(),
+        }];
+    }
     let mut components = Vec::<ComponentImports>::new();
     for PreparedComponent { code, program } in specs.iter().take(MAX_COMPONENTS) {
         let component = format!("{:.MAX_NAME$}", program.settings.id);

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The namespace of the accounts.
-const ACCOUNTS: &str = "naru-access";
+const ACCOUNTS: &str = naru_access::auth::GRANTS_NAMESPACE;
 /// The label of a grant's objects, with the value `true`.
 const GRANT: &str = "access.naru.dev/grant";
 /// The annotation of a grant's objects with the name as it was given.

@@ -42,8 +42,8 @@ pub use tokens::{
     bootstrap_secret_key, bound_to_pod,
 };
 pub use user::{
-    ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, Extra, MASTERS, NODES, UNAUTHENTICATED, User, account_of,
-    account_user,
+    ANONYMOUS, AUTHENTICATED, CREDENTIAL_ID, Extra, GRANTS_NAMESPACE, MASTERS, NODES, UNAUTHENTICATED, User,
+    account_of, account_user,
 };
 
 use chain::{Chain, Undecided};

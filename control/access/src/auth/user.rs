@@ -89,6 +89,9 @@ impl User {
     }
 }
 
+/// The namespace with the service accounts of `naru access grant`, which are named `WHO.NAMESPACE`.
+pub const GRANTS_NAMESPACE: &str = "naru-access";
+
 /// The user name `system:serviceaccount:NAMESPACE:NAME`.
 pub fn account_user(namespace: &str, name: &str) -> String {
     format!("{ACCOUNT_PREFIX}{namespace}:{name}")

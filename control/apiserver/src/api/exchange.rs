@@ -93,11 +93,12 @@ impl<'a> Exchange<'a> {
 
     /// Serves an upgraded connection, until the shutdown or until the user loses access.
     pub fn spawn_upgraded(&self, serve: impl Future<Output = ()> + Send + 'static) {
-        let revocation = self.revocation.clone();
+        let (revocation, slot) = (self.revocation.clone(), self.seats.slot.clone());
         self.state.supervisor.spawn_until_shutdown(async move {
             if let Err(error) = revocation.guard(std::pin::pin!(serve)).await {
                 tracing::debug!(%error, "closed a connection whose user has lost access");
             }
+            drop(slot);
         });
     }
 

@@ -75,6 +75,7 @@ pub async fn handle(
             let handled = pin!(async {
                 // Authentication may call webhooks, so the deadline includes it.
                 let (sender, user) = identify(&state, &caller.certificate, &parts, record, &notes).await?;
+                seats.slot = state.open_requests.admit(state.registry.store(), &user, &parts)?;
                 revocation = Revocation::new(&state.registry, sender, &user, &parts, query.flag("watch"));
                 let (label, encoding, seats) = (&mut label, &mut encoding, &mut seats);
                 let (state, parts, notes, revocation) = (&state, &parts, &notes, &revocation);
@@ -115,6 +116,7 @@ pub async fn handle(
         }
     };
     let is_read = matches!(label.verb, "GET" | "LIST") || parts.uri.path().starts_with("/openapi/");
+    let slot = seats.slot.clone();
     let mut response = seats.end(response, label.verb == "LIST");
     add_warnings(&mut response, &notes.take_warnings());
     let mut response = match record {
@@ -129,6 +131,7 @@ pub async fn handle(
     state.metrics.requests.end(in_flight, label, &parts.method, end);
     let response = encoding.write(response);
     let response = if is_pretty { prettify(response) } else { response };
+    let response = response.map(|body| slot.charge_complete(body));
     let accepted = parts.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
     let response = match accepted {
         Some(accepted) if is_read => compress(accepted, response),
@@ -137,7 +140,7 @@ pub async fn handle(
     if parts.method == Method::HEAD {
         without_body(response)
     } else {
-        response.map(|body| revocation.guard_body(body))
+        response.map(|body| slot.charge_stream(revocation.guard_body(body)))
     }
 }
 

@@ -23,6 +23,7 @@ use super::{
     body_piece::Parts,
     encoding::Encoding,
     form::{self, Form},
+    open_requests::RequestSlot,
     query::Query,
     select::Filter,
 };
@@ -236,11 +237,13 @@ pub async fn list(
     call: &ApiCall<'_>,
     (form, encoding): (Form, Encoding),
     query: &Query<'_>,
+    slot: &RequestSlot,
 ) -> Result<Body, ApiError> {
     let options = ListOptions::parse(query, false)?;
     let filter = Filter::new(served, call, query)?;
     let view = view(registry.store(), served, &options).await?;
     let page = Page::read(&view, &filter, &options, served);
+    slot.set_backlog(&page.entries)?;
     served.kind.prepare(&page.entries).await.map_err(|error| ApiError::Internal(error.to_string()))?;
     let since = options.token.as_ref().and_then(|token| token.since);
     let metadata = page.metadata(since.unwrap_or_else(|| Timestamp::now().as_second()));

@@ -33,6 +33,7 @@ mod managers; // Names of field managers.
 pub mod members; // The members of the control plane.
 mod metrics;
 mod not_found; // 404 for unknown paths.
+mod open_requests; // A tenant's watches and unread responses.
 pub(crate) mod openapi;
 mod options; // Options of writes.
 mod probes; // Health checks over HTTP.

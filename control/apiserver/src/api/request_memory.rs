@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use naru_access::auth::{Attributes, MASTERS, User, account_of};
+use naru_access::auth::{Attributes, User, account_of};
 use naru_model::{ApiError, tenant};
 use naru_shares::{PerNamespace, Permit, Pool};
 use naru_store::{Key, Store};
@@ -52,13 +52,10 @@ impl Default for RequestMemory {
 impl RequestMemory {
     /// An empty charge for a request. The request must have been authorized, or anybody could use up a namespace's share.
     pub fn open(&self, store: &Store, user: &User, attributes: &Attributes<'_>) -> RequestCharge {
-        let is_tenant = |namespace: &str| {
-            let entry = store.snapshot().get(&Key::new("namespaces", "", namespace));
-            entry.is_some_and(|entry| tenant::is_tenant(&*entry.meta.labels))
-        };
-        let is_trusted = user.node().is_some() || user.is_member(MASTERS);
+        let is_trusted = user.is_privileged();
         // A tenant can create any number of service accounts, so those have no shares of their own.
-        let home = account_of(&user.name).map(|(namespace, _)| namespace).filter(|home| is_tenant(home));
+        let home =
+            account_of(&user.name).map(|(namespace, _)| namespace).filter(|home| is_tenant(store, home));
         let namespace = home.unwrap_or(attributes.namespace);
         let account = if is_trusted || namespace.is_empty() {
             format!("user/{}", user.name)
@@ -67,7 +64,7 @@ impl RequestMemory {
         };
         // Every user may send reviews about itself, which belong to no namespace.
         let takes_turns =
-            !is_trusted && (is_tenant(namespace) || attributes.resource.starts_with("selfsubject"));
+            !is_trusted && (is_tenant(store, namespace) || attributes.resource.starts_with("selfsubject"));
         let writes = takes_turns
             .then(|| self.writes.get_or_insert_with(&account, || Semaphore::new(CONCURRENT_WRITES as usize)));
         RequestCharge { pool: self.bodies.clone(), account, is_trusted, writes, bytes: None, turn: None }
@@ -104,6 +101,11 @@ impl RequestCharge {
     }
 }
 
+pub fn is_tenant(store: &Store, namespace: &str) -> bool {
+    let entry = store.snapshot().get(&Key::new("namespaces", "", namespace));
+    entry.is_some_and(|entry| tenant::is_tenant(&*entry.meta.labels))
+}
+
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
@@ -122,7 +124,7 @@ mod tests {
         let open = |user: &str, namespace: &str| {
             memory.open(
                 client.store(),
-                &User::internal(user),
+                &User::new(user, vec![user.into()]),
                 &Attributes { namespace, ..Attributes::default() },
             )
         };
@@ -139,7 +141,7 @@ mod tests {
         };
         assert_eq!(can_write("alice", "a"), [false; 2]);
         assert_eq!(can_write("bob", "b"), [true; 2]);
-        assert_eq!(can_write("system:apiserver", "a"), [true; 2]);
+        assert_eq!(can_write("system:masters", "a"), [true; 2]);
         held.clear();
         assert_eq!(can_write("alice", "a"), [true; 2]);
     }

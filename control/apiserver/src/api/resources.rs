@@ -180,7 +180,15 @@ async fn whole(
     }
     match verb {
         "list" => {
-            let body = list::list(registry, &path.served, call, (form, encoding), &exchange.query).await?;
+            let body = list::list(
+                registry,
+                &path.served,
+                call,
+                (form, encoding),
+                &exchange.query,
+                &exchange.seats.slot,
+            )
+            .await?;
             Ok(list_response(encoding, body))
         }
         "watch" => watch_collection(&exchange, path, call, (form, encoding)).await,
@@ -204,6 +212,7 @@ async fn whole(
         }
         "deletecollection" => {
             let entries = list::entries(registry, &path.served, call, &exchange.query).await?;
+            exchange.seats.slot.set_backlog(&entries)?;
             let (options, dry_run) = options::of_delete_collection(exchange).await?;
             for entry in &entries {
                 let dry_run = dry_run || call.dry_run;
@@ -236,8 +245,16 @@ async fn watch_collection(
     }
     let state = exchange.state;
     let shutdown = state.shutdown.child_token();
-    let body = watch::watch(&state.registry, &path.served, call, (form, encoding), &exchange.query, shutdown)
-        .await?;
+    let body = watch::watch(
+        &state.registry,
+        &path.served,
+        call,
+        (form, encoding),
+        &exchange.query,
+        &exchange.seats.slot,
+        shutdown,
+    )
+    .await?;
     let response = encoded_response(encoding.stream_content_type(), body);
     websocket::carry(exchange, response, Content::Events(encoding))
 }

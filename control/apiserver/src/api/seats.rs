@@ -12,7 +12,7 @@ use http::{HeaderName, Response};
 use naru_access::auth::{Attributes, User};
 use naru_model::ApiError;
 
-use super::{body::Body, request_memory::RequestCharge, state::ServerState};
+use super::{body::Body, open_requests::RequestSlot, request_memory::RequestCharge, state::ServerState};
 use crate::fairness::{Permit, Schema};
 
 const SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -27,6 +27,8 @@ pub struct RequestSeats {
     permit: Option<Permit>,
     /// The memory of the request, which it holds as long as its seats.
     pub charge: Option<RequestCharge>,
+    /// Passes on to the response, or to an upgraded connection.
+    pub slot: RequestSlot,
     /// The time that the request has spent in a queue.
     pub waited: Duration,
     /// Whether the request got no seat.

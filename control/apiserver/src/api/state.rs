@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     aggregation::Aggregator, deadline, document_cache::Documents, metrics::Metrics,
-    request_memory::RequestMemory, slis::Indicators, storage_drivers::NodeStorageDrivers,
-    zpages::ProcessInfo,
+    open_requests::OpenRequests, request_memory::RequestMemory, slis::Indicators,
+    storage_drivers::NodeStorageDrivers, zpages::ProcessInfo,
 };
 use crate::{
     deliveries::NodeConsumers,
@@ -50,6 +50,7 @@ pub struct ServerState {
     pub(super) metrics: Metrics,
     pub(super) indicators: Indicators,
     pub(super) fairness: Arc<Fairness>,
+    pub(super) open_requests: OpenRequests,
     pub(super) request_memory: RequestMemory,
     pub(super) process: ProcessInfo,
     pub(super) build: Build,
@@ -101,6 +102,7 @@ impl ServerState {
             metrics: Metrics::new(MetricsRegistry::default()),
             indicators: Indicators::default(),
             fairness,
+            open_requests: OpenRequests::default(),
             request_memory: RequestMemory::default(),
             process: ProcessInfo::new(BTreeMap::new()),
             build: Build::default(),

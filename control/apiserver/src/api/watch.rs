@@ -21,6 +21,7 @@ use super::{
     encoding::Encoding,
     form::{self, Form},
     list::{ListOptions, revision_of, wait_for},
+    open_requests::RequestSlot,
     query::Query,
     select::Filter,
 };
@@ -45,6 +46,7 @@ pub async fn watch(
     call: &ApiCall<'_>,
     (form, encoding): (Form, Encoding),
     query: &Query<'_>,
+    slot: &RequestSlot,
     shutdown: CancellationToken,
 ) -> Result<Body, ApiError> {
     let options = ListOptions::parse(query, true)?;
@@ -91,7 +93,9 @@ pub async fn watch(
     let allows_bookmarks = query.flag("allowWatchBookmarks");
     let mut bookmarks = interval_at(Instant::now() + BOOKMARK_EVERY, BOOKMARK_EVERY);
     bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    slot.set_backlog(&initial)?;
     let watcher = Watcher {
+        slot: slot.clone(),
         served: served.clone(),
         filter,
         form,
@@ -108,7 +112,7 @@ pub async fn watch(
     };
     Ok(Body::stream(stream::unfold(watcher, |mut watcher| async move {
         let piece = watcher.next().await?;
-        Some((piece, watcher))
+        Some((watcher.count_backlog().unwrap_or(piece), watcher))
     })))
 }
 
@@ -120,6 +124,7 @@ fn single(frame: Bytes) -> Body {
 
 /// One client's watch.
 struct Watcher {
+    slot: RequestSlot,
     served: Arc<Served>,
     filter: Filter,
     form: Form,
@@ -173,6 +178,16 @@ impl Watcher {
             }
         }
         Some(piece.join())
+    }
+
+    /// Charges the objects that wait to be sent. If they are too many, ends the stream, and returns its last chunk.
+    fn count_backlog(&mut self) -> Option<Bytes> {
+        let taken = self.taken.iter().flat_map(|event| std::iter::once(&event.entry).chain(&event.previous));
+        let error = self.slot.set_backlog(self.initial.iter().chain(taken)).err()?;
+        self.initial.clear();
+        self.taken.clear();
+        self.is_over = true;
+        Some(error_frame(self.encoding, &error))
     }
 
     async fn wake(&mut self) -> WakeReason {

@@ -45,6 +45,9 @@ impl Controller for StoppedTenants {
             && (entry.meta.deletion_timestamp.is_none()
                 || pod.metadata.deletion_grace_period_seconds > Some(GRACE_SECONDS))
         {
+            // If this write fails, the next plan deletes the pod without it.
+            let excuse = crate::job::excuse(entry, view.cache).filter(|_| view.last_failure.is_none());
+            plan.then(excuse.map(|write| Write { is_remembered: true, ..write }));
             let uid = Some(entry.meta.uid.clone());
             let options = Delete { uid, grace_period_seconds: Some(GRACE_SECONDS), ..Delete::default() };
             plan.then([Write::from(Action::Delete { key: key.clone(), options })]);

@@ -30,6 +30,7 @@ mod tests;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 
 pub use finalizer_cleanup::FinalizerCleanup;
+pub use pods::excuse;
 pub use reconcile::Jobs;
 
 /// The condition `Complete` or `Failed`, if the job has finished.

@@ -8,7 +8,7 @@ use k8s_openapi::{
     jiff::{SignedDuration, Timestamp},
 };
 use naru_model::{Object, owner::controller_reference, selector::matches_api};
-use naru_store::Key;
+use naru_store::{Entry, Key};
 use serde_json::json;
 
 use super::failures::{self, FailureEffect};
@@ -125,6 +125,16 @@ impl PodFailure {
             ignored_before: count(IGNORED_FAILURES),
         }
     }
+}
+
+/// Keeps a pod that is about to be interrupted from counting as a failure of its job. A job without retries is left to fail,
+/// because its command must not run twice.
+pub fn excuse(pod: &Entry, cache: &Cache) -> Option<Write> {
+    let job = cache.get::<Job>(pod.key.namespace(), &controller_of(&pod.meta)?.name)?;
+    let spec = job.spec.as_ref()?;
+    let has_retries = spec.backoff_limit != Some(0) && spec.backoff_limit_per_index != Some(0);
+    let is_tracked = pod.meta.finalizers.iter().any(|finalizer| finalizer == TRACKING);
+    (has_retries && is_tracked).then(|| untrack(&pod.key, &pod.meta.uid))
 }
 
 pub fn is_indexed(spec: &JobSpec) -> bool {

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use k8s_openapi::{
     api::{
         batch::v1::{Job, JobSpec, JobStatus},
-        core::v1::{ContainerState, ContainerStateTerminated, ContainerStatus, Pod},
+        core::v1::{ContainerState, ContainerStateTerminated, ContainerStatus, Namespace, Pod},
     },
     apimachinery::pkg::apis::meta::v1::{OwnerReference, Time},
 };
@@ -21,6 +21,7 @@ use naru_store::{Entry, Key};
 use super::{FinalizerCleanup, Jobs, finished_condition, pods::TRACKING};
 use crate::{
     framework::{Change, Controller, Plan, Typed, key_of},
+    tenants::StoppedTenants,
     testing::{SimulatedCluster, named, pod, selector, template},
 };
 
@@ -392,4 +393,24 @@ fn a_thousand_pods_that_finish_together_take_few_writes_of_the_status() {
     assert_eq!(counts(&cluster), (0, 1000, 0));
     assert!(writes <= 5, "{writes}");
     assert!(jobs().pace() >= Duration::from_millis(200));
+}
+
+#[test]
+fn a_suspension_of_its_tenant_fails_only_a_job_without_retries() {
+    for retries in [0, 1] {
+        let mut cluster = cluster(Some(1), 1, |spec| spec.backoff_limit = Some(retries));
+        cluster.settle(&jobs(), &key());
+        let labels = serde_json::json!({ "naru.dev/tenant": "true", "naru.dev/suspended": "true" });
+        let namespace = serde_json::json!({ "metadata": { "name": "default", "labels": labels } });
+        cluster.add(serde_json::from_value::<Namespace>(namespace).unwrap());
+        let pod = key_of::<Pod>("default", cluster.list::<Pod>()[0].name());
+        cluster.settle(&StoppedTenants, &pod);
+        cluster.settle(&jobs(), &key());
+        assert!(cluster.list::<Pod>().is_empty());
+
+        cluster.edit::<Namespace>("", "default", |namespace| namespace.metadata.labels = None);
+        cluster.settle(&jobs(), &key());
+        let JobStatus { active, failed, .. } = status(&cluster);
+        assert_eq!((active.unwrap_or(0), failed.unwrap_or(0)), (retries, 1 - retries));
+    }
 }

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
+use naru_access::auth::revocation::is_tenant_stopped;
 use naru_apiserver::volumes::{BackupPolicy, VolumeError, Volumes};
 use naru_application::{Application, VolumeBackup, names::ApplicationName, volume::BackupStatus};
 use naru_controllers::{Event, Recorder};
@@ -77,9 +78,12 @@ impl VolumeSchedule {
     /// The next backup of each application that has been ready, by its uid. New settings end a back-off.
     fn plan(&self, mut earlier: BTreeMap<String, NextBackup>) -> BTreeMap<String, NextBackup> {
         let view = self.store.snapshot();
-        let claims = Scope::all("persistentvolumeclaims");
+        let scope = Scope::all("persistentvolumeclaims");
+        // A suspended tenant has no pod for a dump, and copies would only displace its older backups.
+        let claims =
+            view.range(&scope, None).filter(|claim| !is_tenant_stopped(&view, &claim.meta.namespace));
         // Found by their claims, because most applications have none.
-        let planned = view.range(&claims, None).filter_map(|claim| {
+        let planned = claims.filter_map(|claim| {
             let name =
                 ApplicationName::new(&claim.meta.namespace, ApplicationName::in_labels(&claim.meta.labels)?);
             let name = name.ok().filter(|name| name.data_name() == claim.meta.name)?;

@@ -1,11 +1,11 @@
-//! Checks pods and Services against the table.
+//! Checks pods, Services and claims against the table.
 
-use k8s_openapi::api::core::v1::{PodSpec, ServiceSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaimSpec, PodSpec, ServiceSpec};
 use serde_json::{Map, Value, json};
 
 use crate::{
     rule::{ObjectRules, Rule},
-    table::{POD_SPEC, SERVICE_SPEC},
+    table::{PERSISTENT_VOLUME_CLAIM_SPEC, POD_SPEC, SERVICE_SPEC},
 };
 
 /// The first field that is outside the profile.
@@ -44,6 +44,19 @@ pub fn check_service(
     spec.cluster_ip.take_if(|address| allocated.contains(address));
     spec.cluster_ips.get_or_insert_default().retain(|address| !allocated.contains(address));
     check(&json!(spec), Rule::Object(&SERVICE_SPEC), namespace)
+}
+
+/// Checks a claim or a claim template. It may keep the fields of `old`, which it replaces, such as the volume's name.
+pub fn check_claim(
+    spec: &PersistentVolumeClaimSpec,
+    old: Option<&PersistentVolumeClaimSpec>,
+    namespace: &str,
+) -> Result<(), Violation> {
+    let (mut changed, old) = (json!(spec), json!(old));
+    if let Some(fields) = changed.as_object_mut() {
+        fields.retain(|name, value| old.get(name) != Some(&*value));
+    }
+    check(&changed, Rule::Object(&PERSISTENT_VOLUME_CLAIM_SPEC), namespace)
 }
 
 fn check(value: &Value, rule: Rule, namespace: &str) -> Result<(), Violation> {
@@ -127,6 +140,14 @@ mod tests {
     #[test]
     fn a_field_without_a_decision_is_refused() {
         assert_eq!(refused(check(&json!({ "novelty": {} }), Rule::Object(&POD_SPEC), "shop")), ".novelty");
+    }
+
+    #[test]
+    fn a_claim_keeps_its_volume_and_chooses_none() {
+        let unbound = PersistentVolumeClaimSpec::default();
+        let bound = PersistentVolumeClaimSpec { volume_name: Some("disk".into()), ..unbound.clone() };
+        assert_eq!(refused(check_claim(&bound, Some(&unbound), "shop")), ".volumeName");
+        assert_eq!(refused(check_claim(&bound, Some(&bound), "shop")), "");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The tenant profile: the kinds that a tenant may write, and the fields of pods and Services that it may set.
+//! The tenant profile: the kinds that a tenant may write, and the fields of pods, Services and claims that it may set.
 //!
 //! The API server and the nodes check against the same table, and `docs/reference/tenant-profile.md` is generated from it.
 //!
@@ -12,5 +12,5 @@ mod reference; // The generated page, and the comparison with the API's schema.
 mod rule;
 mod table;
 
-pub use check::{Violation, check_bound_pod, check_pod, check_service};
+pub use check::{Violation, check_bound_pod, check_claim, check_pod, check_service};
 pub use table::{MAX_GRACE_SECONDS, RESOURCES};

@@ -24,7 +24,7 @@ The user needs a role that allows the write, too.
 ";
 
 const FIELDS_HEAD: &str = "
-## Fields of pods and Services
+## Fields of pods, Services and claims
 
 The rule of a list applies to each item. A field that must not be set may be `false`, 0, an empty string or an empty list.
 

@@ -492,7 +492,7 @@ const OBJECT_META: ObjectRules = rules(
     ],
 );
 
-const PERSISTENT_VOLUME_CLAIM_SPEC: ObjectRules = rules(
+pub(crate) const PERSISTENT_VOLUME_CLAIM_SPEC: ObjectRules = rules(
     "PersistentVolumeClaimSpec",
     &[
         ("accessModes storageClassName", Any),

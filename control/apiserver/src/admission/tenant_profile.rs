@@ -1,12 +1,12 @@
 //! Enforces the tenant profile (`naru_tenant_profile`), and keeps a tenant's pods and volumes on its nodes.
 //!
 //! The rules for pods hold for every user, because controllers create pods from a tenant's templates. Administrators are
-//! exempt from those for kinds and Services. An unchanged spec passes, so that older objects can lose their finalizers.
+//! exempt from those for kinds, Services and claims. An unchanged spec passes, so that older objects can lose their finalizers.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::{
-    apps::v1::DaemonSet,
+    apps::v1::{DaemonSet, StatefulSet},
     core::v1::{Namespace, Node, PersistentVolumeClaim, Pod, PodSpec, Service},
 };
 use naru_access::auth::{Attributes, Authorizer};
@@ -18,7 +18,7 @@ use naru_model::{
 };
 use naru_store::Key;
 use naru_tenant_profile::{
-    MAX_GRACE_SECONDS, RESOURCES, Violation, check_bound_pod, check_pod, check_service,
+    MAX_GRACE_SECONDS, RESOURCES, Violation, check_bound_pod, check_claim, check_pod, check_service,
 };
 
 use super::{
@@ -35,7 +35,7 @@ enum ProfileError {
     DaemonSet,
     #[error(transparent)]
     Field(#[from] Violation),
-    #[error("the pods of {0} would be refused: {1}")]
+    #[error("{0}: {1}")]
     Template(&'static str, Violation),
     #[error("the namespace's annotation {NODE_SELECTOR} is invalid: {0}")]
     InvalidSelector(#[from] NodeSelectorError),
@@ -70,7 +70,7 @@ impl Plugin for TenantProfile {
     }
 }
 
-/// Checks the kind, and the fields of a Service. Call it before addresses are allocated, to see those that the user chose.
+/// Checks the kind, and the fields of Services and claims. Call it before addresses are allocated, to see those that the user chose.
 pub(super) fn admit(
     authorizer: &Authorizer,
     write: &Write<'_>,
@@ -80,18 +80,33 @@ pub(super) fn admit(
     if call.user.is_own || write.subresource != Subresource::Whole || !is_in_tenant(write) {
         return Ok(());
     }
-    let old = write.old.and_then(|old| old.get::<Service>()?.spec.as_ref());
-    let outcome = match object.get::<Service>().and_then(|service| service.spec.as_ref()) {
-        Some(spec) if old != Some(spec) => {
-            check_service(spec, old, call.namespace).map_err(ProfileError::from)
-        }
-        _ if RESOURCES.contains(&call.served.qualified.as_str()) => Ok(()),
-        _ => Err(ProfileError::Kind),
-    };
-    match outcome {
+    match check_kind_and_fields(write, object) {
         Err(error) if !is_administrator(authorizer, write) => Err(write.refuse(object, error.to_string())),
         _ => Ok(()),
     }
+}
+
+fn check_kind_and_fields(write: &Write<'_>, object: &dyn AnyObject) -> Result<(), ProfileError> {
+    let namespace = write.call.namespace;
+    if !RESOURCES.contains(&write.call.served.qualified.as_str()) {
+        return Err(ProfileError::Kind);
+    }
+    if let Some(spec) = object.get::<Service>().and_then(|service| service.spec.as_ref()) {
+        let old = write.old.and_then(|old| old.get::<Service>()?.spec.as_ref());
+        if old != Some(spec) {
+            check_service(spec, old, namespace)?;
+        }
+    } else if let Some(spec) = object.get::<PersistentVolumeClaim>().and_then(|claim| claim.spec.as_ref()) {
+        let old = write.old.and_then(|old| old.get::<PersistentVolumeClaim>()?.spec.as_ref());
+        check_claim(spec, old, namespace)?;
+    } else if let Some(set) = object.get::<StatefulSet>().filter(|_| write.is_create()) {
+        // These templates cannot change later.
+        for spec in set.spec.volume_claim_templates.iter().flatten().filter_map(|claim| claim.spec.as_ref()) {
+            check_claim(spec, None, namespace)
+                .map_err(|violation| ProfileError::Template("spec.volumeClaimTemplates", violation))?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the user could make such a write in `kube-system`, as operators of the whole cluster can.
@@ -137,7 +152,7 @@ fn check_object(
             Some(_) => Ok(check_bound_pod(spec, write.call.namespace)?),
         }
     } else if object.get::<PersistentVolumeClaim>().is_some() {
-        check_claim(write, namespace, object)
+        check_selected_node(write, namespace, object)
     } else if object.get::<DaemonSet>().is_some() && write.is_create() {
         Err(ProfileError::DaemonSet)
     } else if write.call.user.is_own {
@@ -168,7 +183,11 @@ fn check_template(
 }
 
 /// A node provides a volume for each claim that selects it, even without a pod.
-fn check_claim(write: &Write<'_>, namespace: &Namespace, claim: &dyn AnyObject) -> Result<(), ProfileError> {
+fn check_selected_node(
+    write: &Write<'_>,
+    namespace: &Namespace,
+    claim: &dyn AnyObject,
+) -> Result<(), ProfileError> {
     let Some(name) = selected_node(claim) else { return Ok(()) };
     let node = write.view.get(&Key::new("nodes", "", name)).and_then(|entry| entry.typed::<Node>().ok());
     if write.old.and_then(selected_node) == Some(name)

@@ -54,7 +54,11 @@ pub async fn a_tenant_stays_within_the_profile_and_on_its_nodes(fixture: &mut Fi
     fixture.kubectl.run(&["annotate", "--overwrite", "namespace/confined", &selector]).ok();
     let ports = json!([{ "port": 80 }]);
     let patch = json!({ "spec": { "nodeSelector": { "kubernetes.io/hostname": other } } });
+    let mut set = workload(json!({}));
+    set["volumeClaimTemplates"] = json!([{ "spec": { "selector": {} } }]);
     for (kind, spec, expected) in [
+        ("apps/v1 StatefulSet", set, "spec.selector must not be set"),
+        ("v1 PersistentVolumeClaim", json!({ "volumeName": "disk" }), "spec.volumeName must not be set"),
         ("v1 Pod", pod_spec(json!({ "nodeName": other })), "spec.nodeName must not be set"),
         (
             "apps/v1 Deployment",

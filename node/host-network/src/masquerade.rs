@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use ipnet::Ipv4Net;
+use naru_model::loopback::Block;
 
 use crate::{
     Interlock, NetworkError,
@@ -26,6 +27,10 @@ pub fn policy_table_name(node: Ipv4Addr) -> String {
 /// `nft` is not installed, or the kernel rejects the rules.
 pub async fn start(range: Ipv4Net) -> Result<(), NetworkError> {
     let table = table_name(range.network());
+    // Guests connect from the host's namespace. Its gateways and its Service proxy must not take them for the node.
+    let pods = Block::of(range.network()).into_iter().flat_map(Block::pod_pool);
+    let exceptions: Vec<_> = pods.map(|pods| format!("oifname \"lo\" ip saddr {pods} return")).collect();
+    let exceptions = exceptions.join("\n");
     // The table is deleted first, as it may be left over.
     let rules = format!(
         "table ip {table}
@@ -33,6 +38,7 @@ delete table ip {table}
 table ip {table} {{
   chain postrouting {{
     type nat hook postrouting priority srcnat
+    {exceptions}
     ip saddr {range} ip daddr != {range} masquerade
   }}
 }}

@@ -22,6 +22,7 @@ kind: Pod
 metadata: {name: NAME, labels: {app: NAME}}
 spec:
   nodeSelector: {kubernetes.io/hostname: NODE}
+  hostAliases: [{ip: 10.0.0.2, hostnames: [all.closed.apps.test, office.closed.apps.test]}]
   terminationGracePeriodSeconds: 0
   securityContext: {runAsNonRoot: true, runAsUser: 1000, seccompProfile: {type: RuntimeDefault}}
   containers:
@@ -109,7 +110,7 @@ pub async fn a_tenant_reaches_only_its_namespace_and_the_internet(fixture: &mut 
         assert_eq!(reached(linux, &closed), [""; 0]);
     };
     rules_hold().await;
-    gateways_see_an_outside_client(&tenant, node).await;
+    gateways_see_an_outside_client(&tenant, node, fetch).await;
 
     // The runtime cannot restore the rules while it is stopped.
     let runtime = process(node, "runtime");
@@ -154,7 +155,7 @@ fn start_tenant(fixture: &Fixture) -> Tenant {
     tenant
 }
 
-async fn gateways_see_an_outside_client(tenant: &Tenant, node: &Host) {
+async fn gateways_see_an_outside_client(tenant: &Tenant, node: &Host, fetch: impl Fn(&str) -> String) {
     let url = format!("http://{}/", node.address);
     for (name, status) in [
         ("all.closed.apps.test", " 200 "),
@@ -168,6 +169,11 @@ async fn gateways_see_an_outside_client(tenant: &Tenant, node: &Host) {
         eventually("the node itself is admitted", from_node).await;
         let wget = ["exec", "linux", "--", "timeout", "20", "wget", "-S", "-O-", "--header", &header, &url];
         eventually(name, async || expect(tenant.kubectl.run(&wget).stderr, status)).await;
+        // A guest resolves names under `.localhost` to its own pod.
+        if !name.contains("localhost") {
+            eventually("the guest is treated alike", async || expect(format!(" {:.4}", fetch(name)), status))
+                .await;
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt as _, api::ListParams};
 use naru_apimachinery::quota::{DATA_BYTES, KEY_VALUE_BYTES};
-use naru_model::{quantity::Quantity, tenant};
+use naru_model::quantity::Quantity;
 
 use super::list::{self, Tenant, amount};
 
@@ -86,16 +86,9 @@ fn store_warnings(tenants: &[Tenant], flags: &str) -> Vec<String> {
     STORES.into_iter().filter_map(warning).collect()
 }
 
-/// Taints that follow from a node's conditions are temporary, and do not count.
 fn may_use(tenant: &Tenant, node: &Node) -> bool {
-    let is_closed = node.spec.as_ref().is_some_and(|spec| {
-        let mut taints = spec.taints.iter().flatten();
-        spec.unschedulable == Some(true)
-            || taints.any(|taint| {
-                taint.effect != "PreferNoSchedule" && !taint.key.starts_with("node.kubernetes.io/")
-            })
-    });
-    !is_closed && tenant::may_use_node(&tenant.namespace, node)
+    let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+    !is_cordoned && naru_tenant_profile::may_place_on(&tenant.namespace, node)
 }
 
 fn allocatable(node: &Node, resource: &str) -> Option<Quantity> {
@@ -104,6 +97,7 @@ fn allocatable(node: &Node, resource: &str) -> Option<Quantity> {
 
 #[cfg(test)]
 mod tests {
+    use naru_model::tenant;
     use serde_json::{from_value, json};
 
     use super::*;

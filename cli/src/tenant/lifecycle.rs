@@ -86,6 +86,16 @@ pub async fn delete(client: &Client, name: &str, is_confirmed: bool) -> anyhow::
     output::say(format_args!("deleted the tenant {name}"))
 }
 
+/// Says why nothing runs in the namespace, if that is the reason. A tenant's own users learn it from the API's refusals.
+pub async fn warn_if_suspended(client: &Client, name: &str) {
+    let found = timeout(ATTEMPT_TIMEOUT, Api::<Namespace>::all(client.clone()).get(name)).await;
+    if matches!(found, Ok(Ok(namespace)) if tenant::is_stopped(namespace.labels(), false)) {
+        eprintln!(
+            "naru: warning: the tenant {name} is suspended, so no pod starts until `naru tenant resume {name}`"
+        );
+    }
+}
+
 async fn find(client: &Client, name: &str) -> anyhow::Result<Namespace> {
     let api = Api::<Namespace>::all(client.clone());
     let found =

@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
+use k8s_openapi::api::core::v1::{Namespace, Node, ResourceQuota};
 use kube::{Api, Client, ResourceExt as _, api::ListParams};
 use naru_apimachinery::quota::{self, DATA_BYTES, KEY_VALUE_BYTES, OBJECT_BYTES};
-use naru_model::{pod::Resources, quantity::Quantity, tenant};
+use naru_model::{
+    pod::{Resources, is_node_ready},
+    quantity::Quantity,
+    tenant,
+};
 use serde_json::{Value, json};
 
 use crate::{args::OutputFormat, output};
@@ -92,6 +96,15 @@ impl Tenant {
 
 pub async fn run(client: &Client, format: OutputFormat) -> anyhow::Result<()> {
     let tenants = tenants(client).await?;
+    if tenants.iter().any(|found| tenant::is_suspended(found.namespace.labels())) {
+        let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
+        for node in nodes.context("cannot list the nodes")?.iter().filter(|node| !is_node_ready(node)) {
+            eprintln!(
+                "naru: warning: the node {} is not ready, and may still serve suspended tenants",
+                node.name_any()
+            );
+        }
+    }
     let header = [
         "NAME",
         "STATUS",

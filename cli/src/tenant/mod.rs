@@ -6,6 +6,7 @@ mod lifecycle;
 mod list;
 
 pub use create::create_if_missing;
+pub use lifecycle::warn_if_suspended;
 
 use crate::{
     args::{TenantArgs, TenantCommand},

@@ -186,6 +186,7 @@ fn controllers(settings: ControllerSettings, client: &ApiClient) -> Vec<Arc<dyn 
         Arc::new(garbage::GarbageCollector),
         Arc::new(Typed(namespace::Namespaces::new(settings.other_servers))),
         Arc::new(tenants::StoppedTenants),
+        Arc::new(endpoints::StaleEndpoints),
         Arc::new(event_ttl::EventTtl),
         Arc::new(gateway::Gateways::new(settings.default_gateway_port)),
         Arc::new(acme::Acme::default()),

@@ -7,10 +7,12 @@
 //! Not here: the fields that a pod must have, such as limits and the security context of `restricted`. Admission demands those.
 
 mod check;
+mod nodes;
 #[cfg(test)]
 mod reference; // The generated page, and the comparison with the API's schema.
 mod rule;
 mod table;
 
 pub use check::{Violation, check_bound_pod, check_claim, check_pod, check_service};
+pub use nodes::may_place_on;
 pub use table::{MAX_GRACE_SECONDS, RESOURCES};

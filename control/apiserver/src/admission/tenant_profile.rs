@@ -13,12 +13,13 @@ use naru_access::auth::{Attributes, Authorizer};
 use naru_apimachinery::{AnyObject, Subresource};
 use naru_model::{
     ApiError,
-    storage::SELECTED_NODE,
+    storage::{CLAIM_FINALIZER, SELECTED_NODE},
     tenant::{self, NODE_SELECTOR, NodeSelectorError},
 };
 use naru_store::Key;
 use naru_tenant_profile::{
     MAX_GRACE_SECONDS, RESOURCES, Violation, check_bound_pod, check_claim, check_pod, check_service,
+    may_place_on,
 };
 
 use super::{
@@ -43,6 +44,8 @@ enum ProfileError {
     SelectorConflict { key: String, value: String },
     #[error("the node {0} is not one of this tenant's")]
     ForeignNode(String),
+    #[error("a tenant cannot remove the finalizer {CLAIM_FINALIZER}: delete the pods that use the claim")]
+    ClaimFinalizer,
 }
 
 pub(super) struct TenantProfile;
@@ -99,6 +102,10 @@ fn check_kind_and_fields(write: &Write<'_>, object: &dyn AnyObject) -> Result<()
     } else if let Some(spec) = object.get::<PersistentVolumeClaim>().and_then(|claim| claim.spec.as_ref()) {
         let old = write.old.and_then(|old| old.get::<PersistentVolumeClaim>()?.spec.as_ref());
         check_claim(spec, old, namespace)?;
+        // Without its claim, a mounted volume would count towards no quota.
+        if write.old.is_some_and(is_protected) && !is_protected(object) {
+            return Err(ProfileError::ClaimFinalizer);
+        }
     } else if let Some(set) = object.get::<StatefulSet>().filter(|_| write.is_create()) {
         // These templates cannot change later.
         for spec in set.spec.volume_claim_templates.iter().flatten().filter_map(|claim| claim.spec.as_ref()) {
@@ -107,6 +114,10 @@ fn check_kind_and_fields(write: &Write<'_>, object: &dyn AnyObject) -> Result<()
         }
     }
     Ok(())
+}
+
+fn is_protected(claim: &dyn AnyObject) -> bool {
+    claim.meta().finalizers.iter().flatten().any(|name| name == CLAIM_FINALIZER)
 }
 
 /// Whether the user could make such a write in `kube-system`, as operators of the whole cluster can.
@@ -191,7 +202,7 @@ fn check_selected_node(
     let Some(name) = selected_node(claim) else { return Ok(()) };
     let node = write.view.get(&Key::new("nodes", "", name)).and_then(|entry| entry.typed::<Node>().ok());
     if write.old.and_then(selected_node) == Some(name)
-        || tenant::may_use_node(namespace, &node.unwrap_or_default())
+        || node.is_some_and(|node| may_place_on(namespace, &node))
     {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 use http_body::Body as _;
 use k8s_openapi::api::core::v1::{EndpointAddress, Endpoints, Pod, Service};
-use naru_model::{ApiError, Object};
+use naru_model::{ApiError, Object, pod::is_terminal};
 use naru_store::{Key, Store};
 use rand::seq::IndexedRandom as _;
 
@@ -170,6 +170,10 @@ impl<'a> Target<'a> {
 
     fn of_pod(&self, store: &Store, call: &ApiCall<'_>) -> Result<(String, u16), ApiError> {
         let pod: Arc<Pod> = get(store, "pods", call.namespace, self.name)?;
+        if is_terminal(&pod) {
+            // Its status keeps the address, which a pod of another namespace may have by now.
+            return Err(ApiError::BadRequest(format!("pod {} has ended", self.name)));
+        }
         let status = pod.status.clone().unwrap_or_default();
         let address = status.pod_ip.filter(|address| !address.is_empty());
         let address = address.ok_or_else(|| {
@@ -238,7 +242,10 @@ fn is_of_pod(store: &Store, namespace: &str, address: &EndpointAddress) -> bool 
         return false;
     }
     let pod: Result<Arc<Pod>, _> = get(store, "pods", namespace, name);
-    pod.is_ok_and(|pod| pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()) == Some(&address.ip))
+    pod.is_ok_and(|pod| {
+        !is_terminal(&pod)
+            && pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()) == Some(&address.ip)
+    })
 }
 
 fn get<T: Object>(store: &Store, resource: &str, namespace: &str, name: &str) -> Result<Arc<T>, ApiError> {

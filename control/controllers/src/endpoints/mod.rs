@@ -11,9 +11,11 @@ mod legacy;
 mod metered_services;
 mod mirrors;
 mod slices;
+mod stale;
 #[cfg(test)]
 mod tests;
 
 pub use legacy::LegacyEndpoints;
 pub use mirrors::MirroredEndpoints;
 pub use slices::EndpointSlices;
+pub use stale::StaleEndpoints;

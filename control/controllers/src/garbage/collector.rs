@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::OwnerReference};
-use naru_model::{Delete, ResourceInfo, owner::group_version};
+use k8s_openapi::{
+    api::core::v1::{Namespace, ObjectReference},
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
+use naru_model::{Delete, ResourceInfo, owner::group_version, tenant};
 use naru_store::{Entry, Key, Meta};
 use serde_json::json;
 
-use crate::framework::{Action, Cache, Change, ClusterView, Controller, Event, Plan, Report, Write};
+use crate::framework::{Action, Cache, Change, ClusterView, Controller, Event, Plan, Report, Write, key_of};
 
 pub const FOREGROUND: &str = "foregroundDeletion";
 pub const ORPHAN: &str = "orphan";
@@ -128,6 +131,14 @@ impl Controller for GarbageCollector {
 
     fn concerns(&self, change: &Change<'_>, cache: &Cache, enqueue: &mut dyn FnMut(Key)) {
         let meta = &change.entry.meta;
+        if change.is::<Namespace>()
+            && change.previous.is_some_and(|old| is_suspended(&old.meta))
+            && !is_suspended(meta)
+        {
+            let entries =
+                cache.resources().flat_map(|(resource, _)| cache.entries(resource, Some(&meta.name)));
+            entries.for_each(|entry| enqueue(entry.key.clone()));
+        }
         let is_newly_deleting = meta.deletion_timestamp.is_some()
             && change.previous.is_none_or(|old| old.meta.deletion_timestamp.is_none());
         let has_changed = change.previous.is_none_or(|old| {
@@ -155,7 +166,7 @@ impl Controller for GarbageCollector {
         let Some(entry) = view.cache.entry(key) else { return plan };
         let meta = &entry.meta;
         if meta.deletion_timestamp.is_none() {
-            if !meta.owner_references.is_empty() {
+            if !meta.owner_references.is_empty() && !waits_for_resumption(meta, view.cache) {
                 Self::check_owners(entry, view.cache, &mut plan);
             }
         } else if has_finalizer(meta, FOREGROUND) {
@@ -177,6 +188,20 @@ impl Controller for GarbageCollector {
         }
         plan
     }
+}
+
+/// A suspension deletes pods, and a tenant could make them the owners of its data. Only the dependents of kinds that no
+/// suspension deletes are collected meanwhile, so that an administrator can still delete an application.
+fn waits_for_resumption(meta: &Meta, cache: &Cache) -> bool {
+    let mut kinds = meta.owner_references.iter().map(|owner| owner.kind.as_str());
+    cache
+        .entry(&key_of::<Namespace>("", &meta.namespace))
+        .is_some_and(|namespace| is_suspended(&namespace.meta))
+        && kinds.any(|kind| !matches!(kind, "Application" | "Deployment" | "Service"))
+}
+
+fn is_suspended(namespace: &Meta) -> bool {
+    namespace.deletion_timestamp.is_none() && tenant::is_stopped(&*namespace.labels, false)
 }
 
 /// Writes an event about an owner reference that points to the wrong namespace.

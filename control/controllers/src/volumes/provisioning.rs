@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolumeClaim},
+    core::v1::{Namespace, Node, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use naru_model::{
@@ -40,7 +40,7 @@ pub fn request_volume(
         }
     }
     if provisioner == DIRECTORY_PROVISIONER {
-        match (annotation(&claim.metadata, SELECTED_NODE), emptiest_node(class, view.cache)) {
+        match (annotation(&claim.metadata, SELECTED_NODE), emptiest_node(claim, class, view.cache)) {
             (Some(node), _) if view.cache.get::<Node>("", node).is_some() => (),
             // The selected node was deleted, and with it any provisioning in progress.
             (Some(_), _) if naru_model::storage::waits_for_consumer(class) => {
@@ -69,9 +69,13 @@ pub fn request_volume(
 }
 
 /// The ready node that was selected for the fewest claims.
-fn emptiest_node(class: &StorageClass, cache: &Cache) -> Option<String> {
+fn emptiest_node(claim: &PersistentVolumeClaim, class: &StorageClass, cache: &Cache) -> Option<String> {
+    let namespace = cache
+        .get::<Namespace>("", claim.metadata.namespace.as_deref().unwrap_or_default())
+        .unwrap_or_default();
     let is_usable = |node: &Node| {
         is_node_ready(node)
+            && naru_tenant_profile::may_place_on(&namespace, node)
             && node.spec.as_ref().and_then(|spec| spec.unschedulable) != Some(true)
             && is_allowed_in(class, node.metadata.labels.as_ref())
     };

@@ -3,6 +3,7 @@
 //! `NARU_CASE=TEXT` runs only the cases whose names contain the text.
 
 mod fixture;
+mod leftovers;
 mod names;
 mod network;
 mod node_resources;
@@ -50,6 +51,8 @@ async fn no_tenant_harms_its_neighbour() {
     cases.run(network::a_tenant_reaches_only_its_namespace_and_the_internet).await;
     cases.run(node_resources::an_image_counts_with_its_unpacked_size).await;
     cases.run(node_resources::a_claim_keeps_to_its_size).await;
+    cases.run(leftovers::a_pod_that_has_ended_leaves_no_way_to_its_address).await;
+    cases.run(leftovers::a_claim_stays_protected_and_off_tainted_nodes).await;
     cases.run(suspension::an_administrator_can_stop_a_tenant).await;
     assert_eq!(cases.failed, [""; 0]);
 }

@@ -71,6 +71,11 @@ async fn suspend(fixture: &Fixture, tenant: &Tenant) {
     let streams = open_streams(&tenant.kubectl).await;
     tenant.kubectl.run(&["delete", "pod/stubborn", "--wait=false"]).ok();
     assert!(runs(fixture));
+    let [name, uid] =
+        ["name", "uid"].map(|field| tenant.kubectl.field("pods", &format!(".items[-1].metadata.{field}")));
+    tenant.kubectl.apply(&format!(
+        "apiVersion: v1\nkind: Secret\nmetadata: {{name: evidence, ownerReferences: [{{apiVersion: v1, kind: Pod, name: {name}, uid: {uid}}}]}}"
+    ));
     fixture.admin.naru("tenant suspend phisher").ok();
     assert!(!runs(fixture));
     for host in &fixture.hosts {
@@ -86,12 +91,16 @@ async fn suspend(fixture: &Fixture, tenant: &Tenant) {
     let by_admin = fixture.kubectl.run(&["run", "late", "--image=guest:v1", "-n", "phisher"]);
     assert_matches(&by_admin.refused(), "*the tenant phisher is suspended*");
     fixture.assert_neighbour_serves();
+    assert_matches(&fixture.admin.naru("status -n phisher").stderr, "*the tenant phisher is suspended*");
+    fixture.kubectl.run(&["wait", "--for=delete", &format!("pod/{name}"), "-n", "phisher"]).ok();
+    fixture.kubectl.run(&["get", "secret/evidence", "-n", "phisher"]).ok();
 }
 
 async fn resume(fixture: &Fixture, tenant: &Tenant) {
     fixture.admin.naru("tenant resume phisher").ok();
     let read = async || tenant.run(fixture.hosts[0].address, "kv | default | get | victims");
     assert_eq!(eventually("the application serves again", read).await, "7");
+    tenant.kubectl.run(&["wait", "--for=delete", "secret/evidence"]).ok();
     redirects(fixture, true).await;
 }
 

@@ -39,7 +39,11 @@ impl ObjectBudgets {
         let growth = ObjectBytes::of(&new) - stored.map(ObjectBytes::of).unwrap_or_default();
         let is_finalized = call.user.is_own
             && stored.is_some_and(|stored| new.meta.finalizers.len() < stored.meta.finalizers.len());
-        if growth.total == 0 || is_finalized {
+        // A pod whose end cannot be recorded would keep its address in the API, and hold up a suspension.
+        let is_pod_report = key.resource() == "pods" && stored.is_some() && is_system(call);
+        // Its entry in `managedFields` can outweigh the endpoint that it removes.
+        let is_pruned = call.user.is_own && call.user.name.ends_with(":stale-endpoint-controller");
+        if growth.total == 0 || is_finalized || is_pod_report || is_pruned {
             return Ok(None);
         }
         let in_flight = self.0.get_or_insert_with(namespace, Mutex::default);
@@ -92,8 +96,12 @@ fn limit(store: &Store, namespace: &str) -> Option<u64> {
 /// At a full quota, lost pods must still be replaced, and statuses reported. Users decide how large those objects are, so
 /// controllers and nodes have a limit, too. It is highest for updates, so that new pods cannot block the status of others.
 fn with_headroom(limit: u64, call: &ApiCall<'_>, is_update: bool) -> u64 {
-    if !call.user.is_own && call.user.node().is_none() {
+    if !is_system(call) {
         return limit;
     }
     limit.saturating_add(if is_update { limit } else { limit / 2 })
+}
+
+fn is_system(call: &ApiCall<'_>) -> bool {
+    call.user.is_own || call.user.node().is_some()
 }

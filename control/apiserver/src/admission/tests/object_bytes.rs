@@ -86,3 +86,15 @@ async fn events_get_a_quarter_of_a_tenant_s_limit_even_without_a_quota() {
         create_as_user(&client, map("a", 900)).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn the_end_of_a_pod_is_recorded_far_above_the_limit() {
+    let client = cluster(json!({})).await;
+    let spec = json!({ "containers": [{ "name": "main", "image": "web" }] });
+    let pod: Pod = object(json!({ "metadata": { "name": "web", "namespace": "shop" }, "spec": spec }));
+    client.create(&pod).await.unwrap();
+    client.create(&quota(json!({ "naru.dev/object-bytes": "1" }))).await.unwrap();
+    let ended =
+        Patch::Merge(json!({ "status": { "phase": "Failed", "message": "the node has evicted it" } }));
+    client.patch::<Pod>("shop", "web", "status", ended).await.unwrap();
+}

@@ -181,7 +181,7 @@ mod tests {
         cluster.add(quota(json!({ "cpu": "2", "limits.cpu": "2" })));
         cluster.add(pod("a", "web"));
         cluster.edit::<Pod>("default", "a", |pod| {
-            pod.spec.as_mut().unwrap().containers[0].resources = size("200m")
+            pod.spec.as_mut().unwrap().containers[0].resources = size("200m");
         });
         let key = key_of::<Pod>("default", "a");
         for cpu in ["1500m", "200m"] {

@@ -44,12 +44,12 @@ mod storage;
 mod suspension;
 mod templates;
 mod tenant_egress;
-pub mod tenant_names; // Namespaces that no tenant can have.
+mod tenant_names; // Namespaces that no tenant can have.
 pub mod tenant_pods;
 mod tenant_profile;
 #[cfg(test)]
 mod tests;
-mod topology;
+pub mod topology;
 mod webhooks;
 
 use std::sync::Arc;

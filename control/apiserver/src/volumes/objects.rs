@@ -59,7 +59,7 @@ impl VolumeObjects {
     /// The bytes that a tenant's claims may request in all: `u64::MAX` without a quota. `None` for other namespaces.
     pub fn tenant_storage_quota(&self) -> Option<u64> {
         let namespace = self.view.get(&Key::new("namespaces", "", &self.name.namespace))?;
-        tenant::is_tenant(&namespace.meta.labels).then(|| {
+        tenant::is_tenant(&*namespace.meta.labels).then(|| {
             namespace_quota(&self.view, &self.name.namespace, "requests.storage").unwrap_or(u64::MAX)
         })
     }

@@ -33,7 +33,12 @@ pub enum VolumeError {
     HostLost,
     #[error("the host {host} {reason}")]
     UnfitHost { host: String, reason: &'static str },
-    #[error("no other host is ready, and takes the application's pods")]
+    #[error(
+        "the host {host} has too little free {resource} for the application's requests: choose another host, or move other \
+         pods away"
+    )]
+    FullHost { host: String, resource: String },
+    #[error("no other host is ready, takes the application's pods, and has the CPU and memory that they request")]
     NoHost,
     #[error("on the host {host}: {reason}")]
     Agent {

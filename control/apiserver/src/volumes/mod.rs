@@ -9,6 +9,7 @@
 //! Not here: HTTP and authorization (`api`), the schedule (`naru-plane`), the files of backups (`naru-backup`).
 
 mod agents; // Requests to the nodes.
+mod capacity; // The free resources of nodes.
 mod catalog; // The backups of all members.
 mod error;
 mod lock;

@@ -1,6 +1,6 @@
 //! An application's claim and the objects around it, at one revision. Pure.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use k8s_openapi::api::{
     apps::v1::Deployment,
@@ -16,7 +16,7 @@ use naru_application::{
 use naru_model::{Object, node_affinity, node_volumes, pod, sleep::IDLE_TIMEOUT, storage, taint, tenant};
 use naru_store::{Entry, Key, Scope, Snapshot};
 
-use super::error::VolumeError;
+use super::{capacity::NodeCapacity, error::VolumeError};
 
 pub struct VolumeObjects {
     view: Snapshot,
@@ -24,6 +24,8 @@ pub struct VolumeObjects {
     pub application: Arc<Application>,
     pub claim: Arc<PersistentVolumeClaim>,
     pub claim_entry: Arc<Entry>,
+    /// Computed on demand, because it reads all pods of the cluster.
+    capacity: OnceLock<NodeCapacity>,
 }
 
 /// A volume on a host that is up.
@@ -43,7 +45,7 @@ impl VolumeObjects {
             storage::is_bound(claim) && ApplicationName::of(&claim.metadata).as_ref() == Some(name)
         });
         let claim = claim.ok_or(VolumeError::NoVolume)?;
-        Ok(Self { view, name: name.clone(), application, claim, claim_entry: entry })
+        Ok(Self { view, name: name.clone(), application, claim, claim_entry: entry, capacity: OnceLock::new() })
     }
 
     /// Refuses a claim that is being deleted, because stopping its pods would delete the files.
@@ -99,7 +101,7 @@ impl VolumeObjects {
         get::<Node>(&self.view, "nodes", "", host).is_some_and(|node| pod::is_node_ready(&node))
     }
 
-    /// Checks that the application's pods may run on `host`. Their requests for CPU and memory are not considered.
+    /// Checks that the application's pods may run on `host`. Their requests must fit, too, unless the volume is there already.
     pub fn check_host(&self, host: &str, class: &StorageClass) -> Result<(), VolumeError> {
         let unfit = |reason| Err(VolumeError::UnfitHost { host: host.into(), reason });
         let Some(node) = get::<Node>(&self.view, "nodes", "", host) else { return unfit("does not exist") };
@@ -121,8 +123,14 @@ impl VolumeObjects {
             unfit("takes no new pods: it is cordoned or tainted")
         } else if !node_affinity::is_met(&pod, host, labels) || !storage::is_allowed_in(class, labels) {
             unfit("lacks the labels that the application or its storage class requires")
-        } else {
+        } else if self.volume().is_some_and(|volume| node_volumes::provider(&volume) == Some(host)) {
             Ok(())
+        } else {
+            let capacity = self.capacity.get_or_init(|| NodeCapacity::read(&self.view, &self.name.namespace, pod));
+            match capacity.lacking(&node) {
+                Some(resource) => Err(VolumeError::FullHost { host: host.into(), resource: resource.into() }),
+                None => Ok(()),
+            }
         }
     }
 

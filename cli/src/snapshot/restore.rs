@@ -18,6 +18,12 @@ pub async fn restore(args: &RestoreArgs, dir: &Path, shutdown: &CancellationToke
         snapshot.restore(&target, on_progress)
     });
     let restored = restoring.await?;
+    if !restored.summary.contents.omitted_claims.is_empty() {
+        eprintln!(
+            "naru: warning: a volume that was imported or moved after this snapshot is now missing or out of date, and must \
+             be imported again: see `naru status -A` once all hosts run"
+        );
+    }
     let keys = restored.encryption.map(|keys| format!(" --encryption-provider-config {}", keys.display()));
     let flags = format!("--data-dir {}{}", dir.display(), keys.unwrap_or_default());
     output::say(format_args!(

@@ -211,7 +211,7 @@ fn observe(
         fails_requests,
         may_exit_again: pods.iter().any(|pod| restarts::may_exit_again(pod, objects.read_at)),
         restarts: pods.iter().copied().map(restarts::count).sum(),
-        warnings: warnings::recent(&objects.warnings, &pods, objects.read_at),
+        warnings: warnings::recent(&objects.warnings, &pods, claim::find(objects, name), objects.read_at),
         ready_replicas,
         replicas,
         requests: intervals.iter().map(|interval| interval.requests).sum(),

@@ -1,29 +1,44 @@
-//! The recent failures of an application's calls to databases and brokers, and its files outside volumes, from the events of its pods.
+//! The recent failures of an application's calls to databases and brokers, its files outside volumes, and its missing or outdated
+//! volume, from the events of its pods and its claim.
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Event, Pod};
-use naru_model::duration::human;
+use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
+use naru_model::{duration::human, pod::is_ready, storage::volume_name};
 
 /// The reason of the event for a file that a container has written outside its volumes.
 pub const FILES_NOT_KEPT: &str = "FilesNotKept";
-const REASONS: [&str; 6] = [
+const FAILED_MOUNT: &str = "FailedMount";
+const VOLUME_OUTDATED: &str = "VolumeOutdated";
+const REASONS: [&str; 8] = [
     "BrokerUnavailable",
     "DatabaseLimitExceeded",
     "DatabaseUnavailable",
     "EgressDenied",
+    FAILED_MOUNT,
     FILES_NOT_KEPT,
     "MessageDropped",
+    VOLUME_OUTDATED,
 ];
 /// Nodes repeat the event of a lasting failure every five minutes.
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
 
 /// The latest warning of each kind. An event does not say whether its cause is gone, so each has its age.
-pub fn recent(events: &[Event], pods: &[&Pod], now: Timestamp) -> Vec<String> {
+pub fn recent(events: &[Event], pods: &[&Pod], claim: Option<&PersistentVolumeClaim>, now: Timestamp) -> Vec<String> {
+    let applies = |reason: &str, event: &Event| {
+        let about = &event.involved_object;
+        let pod = pods.iter().find(|pod| pod.metadata.uid == about.uid);
+        match reason {
+            FAILED_MOUNT => pod.is_some_and(|pod| !is_ready(pod)),
+            // The field path has the name of the outdated volume.
+            VOLUME_OUTDATED => claim.is_some_and(|claim| claim.metadata.uid == about.uid && volume_name(claim) == about.field_path.as_deref()),
+            _ => pod.is_some(),
+        }
+    };
     let latest = |reason: &str| {
         let (age, message) = events
             .iter()
             .filter(|event| event.reason.as_deref() == Some(reason))
-            .filter(|event| pods.iter().any(|pod| pod.metadata.uid == event.involved_object.uid))
+            .filter(|event| applies(reason, event))
             .filter_map(|event| {
                 Some((now.duration_since(event.last_timestamp.as_ref()?.0), event.message.as_ref()?))
             })
@@ -55,6 +70,6 @@ mod tests {
         });
         let mut pod = Pod::default();
         pod.metadata.uid = Some("own".into());
-        assert_eq!(recent(&events, &[&pod], at(1000)), ["10s ago: refused"]);
+        assert_eq!(recent(&events, &[&pod], None, at(1000)), ["10s ago: refused"]);
     }
 }

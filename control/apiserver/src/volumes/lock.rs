@@ -45,7 +45,9 @@ impl ClaimLock {
         name: &ApplicationName,
         (operation, timeout): (&str, Duration),
     ) -> Result<Self, VolumeError> {
-        let (id, deadline) = (format!("pvc-{}", uuid::Uuid::new_v4()), Instant::now() + timeout);
+        client.store().read_index().await?;
+        let id = new_volume_name(&VolumeObjects::read(client.store().snapshot(), name)?.claim);
+        let deadline = Instant::now() + timeout;
         let own = Self { client: client.clone(), supervisor: supervisor.clone(), name: name.clone(), id };
         let take = |objects: &VolumeObjects, claim: &mut PersistentVolumeClaim| {
             if operation != SCHEDULED {
@@ -202,6 +204,13 @@ pub async fn update_claim(
         }
     }
     Err(ApiError::Unavailable("another client keeps changing its claim".into()).into())
+}
+
+/// `pvc-UID-TIME-RANDOM`, which sorts after the claim's earlier volumes. By this name, a node recognizes a volume that is
+/// newer than a restored snapshot.
+fn new_volume_name(claim: &PersistentVolumeClaim) -> String {
+    let time = Timestamp::now().strftime("%Y%m%dt%H%M%S%3f");
+    format!("pvc-{}-{time}-{:08x}", claim.uid(), rand::random::<u32>())
 }
 
 fn preempts(operation: &str, other: &VolumeLock) -> bool {

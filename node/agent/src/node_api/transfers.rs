@@ -8,6 +8,7 @@
 //! The API server limits the number and the duration of transfers. Each one stops when its client disconnects.
 
 use std::{
+    fs,
     io::{self, BufWriter, ErrorKind, Read, Write},
     path::Path,
     sync::Arc,
@@ -136,6 +137,7 @@ fn import(
         return Err(ErrorKind::AlreadyExists.into());
     }
     let filled = dirs.make(name, size).and_then(|root| {
+        fs::File::create(dirs.partial_mark(name))?.sync_all()?;
         dirs.settle(name)?;
         let check_space = || match storage.disk.spare_bytes(&root)? {
             ..MARGIN_BYTES => {
@@ -149,7 +151,8 @@ fn import(
             upload_limit,
             &check_space,
         )?;
-        check_dirs(&root, &expected, upload_limit.is_some()).map(|()| String::new())
+        check_dirs(&root, &expected, upload_limit.is_some())?;
+        fs::remove_file(dirs.partial_mark(name)).map(|()| String::new())
     });
     filled.inspect_err(|_| drop(dirs.remove(name)))
 }
@@ -254,7 +257,7 @@ mod tests {
     #[test]
     fn an_upload_needs_all_kept_directories_and_a_backup_needs_one() {
         let root = tempfile::tempdir().unwrap();
-        std::fs::create_dir(root.path().join("db")).unwrap();
+        fs::create_dir(root.path().join("db")).unwrap();
         let accepts = |expected: &[&str]| {
             [true, false].map(|is_upload| check_dirs(root.path(), expected, is_upload).is_ok())
         };

@@ -7,6 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use naru_model::node_volumes;
 
 use super::plugin::{SetUp, Source, Space, VolumePlugin, VolumeUse};
 use crate::{pod::PodView, volumes::host_path};
@@ -29,7 +30,14 @@ impl VolumePlugin for LocalVolumes {
         let local = volume_use.source.persistent().and_then(|spec| spec.local.as_ref());
         let path = PathBuf::from(&local.ok_or("it is no local volume")?.path);
         let Ok(found) = fs::metadata(&path) else {
-            return Err(format!("path {:?} does not exist", path.display().to_string()));
+            let advice = match &volume_use.source {
+                Source::Claimed { volume, .. } if node_volumes::provider(volume).is_some() => {
+                    ": the host has lost it, or a restored snapshot names a volume that was replaced or deleted since. Put \
+                     the directory back, or restore an application's files with `naru volume import`"
+                }
+                _ => "",
+            };
+            return Err(format!("path {:?} does not exist{advice}", path.display().to_string()));
         };
         match (volume_use.source.is_device(), found.file_type().is_block_device()) {
             (true, false) => {

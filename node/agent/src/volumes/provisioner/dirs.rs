@@ -1,7 +1,8 @@
 //! The directories of provisioned volumes, below `volumes` in the agent's directory.
 //!
 //! A directory `NAME` has a file `NAME.new` beside it until its PersistentVolume is known to exist. Without that file,
-//! it may hold user data, and is only removed when its PersistentVolume is deleted.
+//! it may hold user data, and is only removed when its PersistentVolume is deleted. `NAME.partial` is beside it while an
+//! import fills it.
 
 use std::{
     fs::{self, File},
@@ -68,6 +69,18 @@ impl VolumeDirs {
         entries.filter_map(name).collect()
     }
 
+    /// The file that exists while an import fills the directory.
+    pub fn partial_mark(&self, name: &str) -> PathBuf {
+        self.root.join(format!("{name}.partial"))
+    }
+
+    /// The names of all directories that are neither half imported nor half removed.
+    pub fn complete_names(&self) -> Vec<String> {
+        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        names.filter(|name| name.starts_with("pvc-") && !name.contains('.') && !self.partial_mark(name).exists()).collect()
+    }
+
     /// Creates the parent directory of all volumes.
     pub fn make_root(&self) -> io::Result<&Path> {
         durable::create_dirs(&self.root, 0o777)?;
@@ -109,7 +122,13 @@ impl VolumeDirs {
     /// be removed.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         fs::metadata(&self.root)?;
-        or_missing(guest_files::remove(&self.path(name)))?;
+        // A restored snapshot may name the volume again, and its pod must not find half of the files. If renaming fails,
+        // as on a full disk, the directory is removed in place.
+        let (path, removed) = (self.path(name), self.root.join(format!("{name}.removed")));
+        let _ = fs::rename(&path, &removed);
+        or_missing(guest_files::remove(&removed))?;
+        or_missing(guest_files::remove(&path))?;
+        or_missing(fs::remove_file(self.partial_mark(name)))?;
         self.settle(name)
     }
 

@@ -9,6 +9,7 @@
 
 mod decision; // Decides a volume's next step.
 mod dirs; // Directories and their sizes.
+mod orphans; // Volumes that a restored snapshot does not know.
 #[cfg(test)]
 mod tests;
 
@@ -75,6 +76,7 @@ async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
     let mut volumes = client.watch::<PersistentVolume>(watcher::Config::default().labels(&selector));
     let mut queue = WorkQueue::default();
     let mut steps = JoinSet::new();
+    let (mut next_check, mut reports) = (Instant::now(), JoinSet::new());
     loop {
         while steps.len() < CONCURRENT_STEPS
             && let Some(name) = queue.take_due(Instant::now())
@@ -115,6 +117,16 @@ async fn follow(provisioner: Arc<Provisioner>, client: KubeClient) {
                 Err(_) => (),
             },
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => (),
+            () = tokio::time::sleep_until(next_check), if queue.is_synced && reports.is_empty() => {
+                next_check = Instant::now() + orphans::CHECK_INTERVAL;
+                let Provisioner { events, node, dirs, .. } = &*provisioner;
+                let mut names = dirs.complete_names();
+                names.retain(|name| !queue.is_claimed(name));
+                if !names.is_empty() {
+                    reports.spawn(orphans::report(client.clone(), events.clone(), node.clone(), dirs.clone(), names));
+                }
+            }
+            Some(_) = reports.join_next() => (),
         }
         if !queue.is_synced && queue.claims.is_complete() && queue.volumes.is_complete() {
             queue.is_synced = true;
@@ -156,6 +168,10 @@ struct WorkQueue {
 }
 
 impl WorkQueue {
+    fn is_claimed(&self, name: &str) -> bool {
+        self.volumes.objects().get(name).is_some_and(|volume| decision::first_name(volume).is_some())
+    }
+
     fn take_due(&mut self, now: Instant) -> Option<String> {
         let is_due = |(name, at): &(&String, &Instant)| **at <= now && !self.busy.contains(*name);
         let name = self.due.iter().find(is_due).map(|(name, _)| name.clone()).filter(|_| self.is_synced)?;

@@ -1,7 +1,7 @@
 //! Reads this process's standard input without blocking its exit, and sends it to a pod.
 
 use std::{
-    io::{ErrorKind, IsTerminal as _, Read as _},
+    io::{self, ErrorKind, IsTerminal as _, Read as _},
     path::Path,
     pin::pin,
 };
@@ -18,7 +18,7 @@ const CHUNK: usize = 32 << 10;
 /// Whether standard input can be read. The kernel stops a background job (`naru run … &`) that reads its terminal.
 pub fn is_readable() -> bool {
     let stat = || std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    !std::io::stdin().is_terminal() || is_in_foreground(&stat())
+    !io::stdin().is_terminal() || is_in_foreground(&stat())
 }
 
 /// Whether standard input is `/dev/null`.
@@ -35,7 +35,7 @@ pub async fn forward(pods: &Api<Pod>, pod: &str) -> anyhow::Result<()> {
     let copy = async {
         let mut chunks = chunks();
         while let Some(chunk) = chunks.recv().await {
-            input.write_all(&chunk).await?;
+            input.write_all(&chunk?).await?;
         }
         input.shutdown().await
     };
@@ -54,15 +54,16 @@ fn is_in_foreground(stat: &str) -> bool {
 }
 
 /// The input, until its end or an error. It is read by a thread that nothing joins, as a read cannot be cancelled.
-pub fn chunks() -> mpsc::Receiver<Vec<u8>> {
+pub fn chunks() -> mpsc::Receiver<io::Result<Vec<u8>>> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut buffer = vec![0; CHUNK];
         loop {
-            match std::io::stdin().read(&mut buffer) {
-                Ok(length @ 1..) if sender.blocking_send(buffer[..length].to_vec()).is_ok() => {}
+            match io::stdin().read(&mut buffer) {
+                Ok(length @ 1..) if sender.blocking_send(Ok(buffer[..length].to_vec())).is_ok() => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                _ => return,
+                Err(error) => return drop(sender.blocking_send(Err(error))),
+                Ok(_) => return,
             }
         }
     });

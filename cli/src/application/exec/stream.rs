@@ -19,6 +19,7 @@ use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Status}
 use kube::{api::AttachParams, core::Request};
 use naru_application::names::CONTAINER;
 use naru_model::Object as _;
+use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::terminal::{self, RawMode};
@@ -49,13 +50,18 @@ pub async fn run(client: &kube::Client, pod: &Pod, command: &[String]) -> anyhow
     if has_terminal {
         outgoing.push(terminal::sizes()?.map(|size| message(RESIZE, size.as_bytes())).boxed());
     }
-    outgoing.extend(has_stdin.then(input));
+    let (failed, mut input_errors) = mpsc::channel(1);
+    outgoing.extend(has_stdin.then(|| input(failed)));
     let send = async {
         // After a failure, the other direction has either the exit code or an error of its own.
         let _ = stream::select_all(outgoing).map(Ok).forward(sink).await;
         std::future::pending::<Infallible>().await
     };
     tokio::select! {
+        biased;
+        Some(error) = input_errors.recv() => {
+            Err(error).context("cannot read standard input, so the command has got only a part of it")
+        }
         code = receive(messages) => code,
         never = send => match never {},
     }
@@ -65,9 +71,13 @@ fn message(channel: u8, data: &[u8]) -> Message {
     Message::binary([&[channel][..], data].concat())
 }
 
-fn input() -> BoxStream<'static, Message> {
+fn input(failed: mpsc::Sender<io::Error>) -> BoxStream<'static, Message> {
     let mut chunks = stdin::chunks();
-    let data = stream::poll_fn(move |context| chunks.poll_recv(context)).map(|chunk| message(STDIN, &chunk));
+    let data = stream::poll_fn(move |context| chunks.poll_recv(context));
+    let data = data.filter_map(move |chunk| {
+        let chunk = chunk.map_err(|error| failed.try_send(error)).ok();
+        std::future::ready(chunk.map(|chunk| message(STDIN, &chunk)))
+    });
     data.chain(stream::iter([message(CLOSE, &[STDIN])])).boxed()
 }
 

@@ -51,6 +51,37 @@ pub async fn removable(cluster: &Cluster, name: &str) -> anyhow::Result<Host> {
     Ok(host)
 }
 
+/// Warns of the files that a removal leaves on the host, and that the cluster can no longer read.
+pub async fn warn_of_remaining_files(cluster: &Cluster, host: &Host) {
+    let name = &host.name;
+    if host.node.is_some() {
+        eprintln!(
+            "naru: warning: `naru logs` loses the lines from {name}; their only copy stays in `runtime/log-archive` in its \
+             node's data directory"
+        );
+    }
+    if let Some(member) = &host.member
+        && let Some(dir) = snapshot_dir(flags(cluster, member).await.as_deref())
+    {
+        eprintln!(
+            "naru: warning: the snapshots and volume backups that {name} has saved in {dir} are not moved, and `--backup` \
+             will not find them: copy those that you need before you erase the host"
+        );
+    }
+}
+
+/// Describes the directory of a server's scheduled snapshots. One whose flags are unknown may have one.
+fn snapshot_dir(flags: Option<&str>) -> Option<&str> {
+    let Some(flags) = flags else { return Some("a directory, if any,") };
+    flag_value(flags, "snapshot-interval")?;
+    let dir = flag_value(flags, "snapshot-dir").unwrap_or("`snapshots` in its data directory");
+    flag_value(flags, "snapshot-bucket").is_none().then_some(dir)
+}
+
+fn flag_value<'a>(flags: &'a str, flag: &str) -> Option<&'a str> {
+    flags.lines().find_map(|line| line.strip_prefix(flag)?.strip_prefix('='))
+}
+
 fn quorum_reason(staying: &[MemberStatus]) -> Option<String> {
     if staying.iter().all(|member| member.role == Role::Learner) {
         return Some("it is the only server with a vote: let a third server join first".into());
@@ -70,7 +101,7 @@ fn quorum_reason(staying: &[MemberStatus]) -> Option<String> {
 
 /// Refuses the last server with one of the [`DUTIES`].
 async fn duty_reason(cluster: &Cluster, leaving: &MemberStatus, staying: &[MemberStatus]) -> Option<String> {
-    let has = |flags: &str, flag: &str| flags.contains(&format!("\n{flag}="));
+    let has = |flags: &str, flag: &str| flag_value(flags, flag).is_some();
     let own = flags(cluster, leaving).await?;
     let mut duties: Vec<_> = DUTIES.into_iter().filter(|(flag, _)| has(&own, flag)).collect();
     for other in staying {
@@ -136,6 +167,14 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn only_snapshots_in_a_directory_stay_on_a_host() {
+        assert_eq!(snapshot_dir(Some("snapshot-dir=/mnt\nsnapshot-interval=1h")), Some("/mnt"));
+        assert!(snapshot_dir(Some("snapshot-interval=1h")).is_some() && snapshot_dir(None).is_some());
+        assert_eq!(snapshot_dir(Some("snapshot-bucket=s3://b\nsnapshot-interval=1h")), None);
+        assert_eq!(snapshot_dir(Some("snapshot-retention=5")), None);
+    }
 
     #[test]
     fn a_pod_needs_its_host_if_it_has_no_controller_or_writes_there() {

@@ -19,6 +19,7 @@ pub async fn remove(cluster: Cluster, name: &str) -> anyhow::Result<()> {
     // Otherwise the client would silently repeat an eviction that a budget refuses.
     let mut cluster = cluster.without_retries()?;
     let mut host = checks::removable(&cluster, name).await?;
+    checks::warn_of_remaining_files(&cluster, &host).await;
     if let Some(node) = host.node.take() {
         host = vacate(&cluster, &node).await?;
     }
@@ -43,7 +44,7 @@ pub async fn remove(cluster: Cluster, name: &str) -> anyhow::Result<()> {
             eprintln!("naru: warning: {name} does not respond, and may still run its pods: switch it off");
         }
         Some(false) => eprintln!(
-            "naru: {name} stops serving, and keeps its logs; take its address out of DNS records and load balancers"
+            "naru: {name} stops serving; take its address out of DNS records and load balancers"
         ),
         None => (),
     }

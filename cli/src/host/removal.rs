@@ -43,9 +43,9 @@ pub async fn remove(cluster: Cluster, name: &str) -> anyhow::Result<()> {
         Some(true) => {
             eprintln!("naru: warning: {name} does not respond, and may still run its pods: switch it off");
         }
-        Some(false) => eprintln!(
-            "naru: {name} stops serving; take its address out of DNS records and load balancers"
-        ),
+        Some(false) => {
+            eprintln!("naru: {name} stops serving; take its address out of DNS records and load balancers")
+        }
         None => (),
     }
     output::say(format_args!("removed {name}; {}", listing::tolerance(&rest)))

@@ -23,14 +23,21 @@ const REASONS: [&str; 8] = [
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
 
 /// The latest warning of each kind. An event does not say whether its cause is gone, so each has its age.
-pub fn recent(events: &[Event], pods: &[&Pod], claim: Option<&PersistentVolumeClaim>, now: Timestamp) -> Vec<String> {
+pub fn recent(
+    events: &[Event],
+    pods: &[&Pod],
+    claim: Option<&PersistentVolumeClaim>,
+    now: Timestamp,
+) -> Vec<String> {
     let applies = |reason: &str, event: &Event| {
         let about = &event.involved_object;
         let pod = pods.iter().find(|pod| pod.metadata.uid == about.uid);
         match reason {
             FAILED_MOUNT => pod.is_some_and(|pod| !is_ready(pod)),
             // The field path has the name of the outdated volume.
-            VOLUME_OUTDATED => claim.is_some_and(|claim| claim.metadata.uid == about.uid && volume_name(claim) == about.field_path.as_deref()),
+            VOLUME_OUTDATED => claim.is_some_and(|claim| {
+                claim.metadata.uid == about.uid && volume_name(claim) == about.field_path.as_deref()
+            }),
             _ => pod.is_some(),
         }
     };

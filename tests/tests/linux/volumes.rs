@@ -98,6 +98,8 @@ async fn a_volume_is_copied_whole_and_every_failure_leaves_the_original_in_soak(
 async fn a_dump_that_is_given_up_leaves_no_process_in_soak() {
     let db = Fixture::start(1).await;
     db.deploy(r#"dump = "sh -c 'sleep 7777 & echo $! >/tmp/dump; wait'""#);
+    let unreadable = db.command("exec -- cat").stdin(fs::File::open("/").unwrap()).output().unwrap();
+    assert_eq!(unreadable.status.code(), Some(1), "an error is not the end of the input: {unreadable:?}");
     let pid =
         eventually("the dump runs", async || db.shell("cat /tmp/dump || true").trim().parse::<u32>()).await;
     db.linux.kubectl().run(&["annotate", "pvc/db-data", "naru.dev/volume-lock-"]).ok();

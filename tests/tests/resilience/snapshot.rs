@@ -1,12 +1,12 @@
 //! Snapshots of a running cluster: after the loss of its disk, everything is there again.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
+use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use naru_tests::{
     Cluster, Kubectl, Options,
     applications::{Fixture, Pod},
-    eventually, web,
+    eventually, finish, naru_command, sample, web,
 };
 
 /// A queue that keeps its messages, and a claim that no pod uses.
@@ -20,6 +20,17 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: uploads}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+";
+const WITH_VOLUME: &str =
+    "name = 'db'\nstorage.paths = ['/data']\nbuild = { command = 'true', output = 'db.wasm' }";
+/// A pod that reserves memory, and never starts.
+const FILLER: &str = "\
+apiVersion: v1
+kind: Pod
+metadata: {name: filler}
+spec:
+  nodeName: HOST
+  containers: [{name: main, image: absent, imagePullPolicy: Never, resources: {requests: {memory: MEMORY}}}]
 ";
 
 /// `KIND/NAME UID` of all objects that are stored and don't change by themselves.
@@ -189,6 +200,66 @@ async fn the_data_of_all_applications_comes_back_in_a_new_directory_and_then_tha
     files.check(&[("blob | c | list", "old"), ("blob | c | get | old", "@600000"), (get_entry, entry)]).await;
     assert_eq!(naru(&["kv", "get", "old", "--store", "shop.carts"]).ok(), "1");
     assert!(saved_again().contains(contents), "the later key is gone, and the message is back");
+}
+
+#[tokio::test]
+async fn a_volume_moves_only_where_it_fits_and_an_earlier_snapshot_points_to_it_in_soak() {
+    let mut cluster = Cluster::start_with(Options { nodes: 2, ..Options::default() });
+    let (home, data, kubeconfig) = (cluster.temp_dir().to_owned(), cluster.data_dir(), cluster.kubeconfig());
+    let project = home.join("db");
+    fs::create_dir(&project).unwrap();
+    fs::write(project.join("naru.toml"), WITH_VOLUME).unwrap();
+    fs::copy(sample("hello"), project.join("db.wasm")).unwrap();
+    let naru = |line: &str| {
+        finish(
+            naru_command()
+                .args(line.split(' '))
+                .current_dir(&project)
+                .env("KUBECONFIG", &kubeconfig)
+                .env("HOME", &home),
+        )
+    };
+    let host = |kubectl: &Kubectl| {
+        kubectl.field("pvc/db-data", r".metadata.annotations.volume\.kubernetes\.io/selected-node")
+    };
+    let dir = |kubectl: &Kubectl| {
+        data.join(format!(
+            "nodes/{}/volumes/{}",
+            host(kubectl),
+            kubectl.field("pvc/db-data", ".spec.volumeName")
+        ))
+    };
+    naru("deploy --memory 64Mi").ok();
+    naru("snapshot save ../snapshot").ok();
+
+    let kubectl = cluster.kubectl();
+    let (first, nodes) = (host(&kubectl), kubectl.field("nodes", ".items[*].metadata.name"));
+    let second = nodes.split(' ').find(|node| *node != first).unwrap();
+    let memory = kubectl.field(&format!("node/{second}"), ".status.allocatable.memory");
+    kubectl.apply(&FILLER.replace("HOST", second).replace("MEMORY", &memory));
+    assert!(naru(&format!("volume move --to {second}")).refused().contains("too little free memory"));
+    assert!(naru("volume move").refused().contains("no other host"));
+    kubectl.run(&["delete", "pod/filler"]).ok();
+    naru("volume move").ok();
+    let newer = dir(&kubectl);
+    fs::write(newer.join("files/data/rows"), "newer").unwrap();
+
+    cluster.stop();
+    fs::rename(&data, home.join("old")).unwrap();
+    naru(&format!("snapshot restore ../snapshot --data-dir {}", data.display())).ok();
+    fs::rename(home.join("old/nodes"), data.join("nodes")).unwrap();
+    cluster.up();
+    let expected = [format!("{} on the host {second}", newer.display()), "does not exist: the host".into()];
+    eventually("the status names both volumes", async || {
+        let status = naru("status db").stdout;
+        if expected.iter().all(|text| status.contains(text)) { Ok(()) } else { Err(status) }
+    })
+    .await;
+
+    finish(Command::new("tar").arg("-cf").arg(home.join("db.tar")).arg(".").current_dir(&newer)).ok();
+    naru("volume import ../db.tar --app db --yes").ok();
+    assert_eq!(fs::read_to_string(dir(&cluster.kubectl()).join("files/data/rows")).unwrap(), "newer");
+    assert!(!naru("status db").ok().contains("out of date"));
 }
 
 #[tokio::test]

@@ -16,12 +16,17 @@ impl NodeCapacity {
     pub fn read(view: &Snapshot, namespace: &str, mut template: PodSpec) -> Self {
         let ranges = view.list::<LimitRange>(&Scope::namespace("limitranges", namespace));
         let items = ranges.iter().flat_map(|range| &range.spec).flat_map(|spec| &spec.limits);
-        let defaults: Vec<_> = items.filter(|item| item.type_ == "Container").flat_map(|item| &item.default_request).collect();
+        let defaults: Vec<_> =
+            items.filter(|item| item.type_ == "Container").flat_map(|item| &item.default_request).collect();
         // Admission gives a pod these requests, which its template lacks.
         for container in template.containers.iter_mut().chain(template.init_containers.iter_mut().flatten()) {
             let resources = container.resources.get_or_insert_default();
             for (name, amount) in resources.limits.iter().chain(defaults.iter().copied()).flatten() {
-                resources.requests.get_or_insert_default().entry(name.clone()).or_insert_with(|| amount.clone());
+                resources
+                    .requests
+                    .get_or_insert_default()
+                    .entry(name.clone())
+                    .or_insert_with(|| amount.clone());
             }
         }
         let mut used = HashMap::<String, (Amounts, i64)>::new();
@@ -46,7 +51,12 @@ impl NodeCapacity {
             ("ephemeral storage", self.wanted.ephemeral_storage, free.ephemeral_storage),
             ("pod capacity", 1, allowed_pods.saturating_sub(pods)),
         ];
-        let extended = self.wanted.extended.iter().map(|(name, wanted)| (name.as_str(), *wanted, free.extended(name)));
-        standard.into_iter().chain(extended).find(|&(_, wanted, free)| wanted > free.max(0)).map(|(name, ..)| name)
+        let extended =
+            self.wanted.extended.iter().map(|(name, wanted)| (name.as_str(), *wanted, free.extended(name)));
+        standard
+            .into_iter()
+            .chain(extended)
+            .find(|&(_, wanted, free)| wanted > free.max(0))
+            .map(|(name, ..)| name)
     }
 }

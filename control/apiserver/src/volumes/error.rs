@@ -38,7 +38,9 @@ pub enum VolumeError {
          pods away"
     )]
     FullHost { host: String, resource: String },
-    #[error("no other host is ready, takes the application's pods, and has the CPU and memory that they request")]
+    #[error(
+        "no other host is ready, takes the application's pods, and has the CPU and memory that they request"
+    )]
     NoHost,
     #[error("on the host {host}: {reason}")]
     Agent {

@@ -45,7 +45,14 @@ impl VolumeObjects {
             storage::is_bound(claim) && ApplicationName::of(&claim.metadata).as_ref() == Some(name)
         });
         let claim = claim.ok_or(VolumeError::NoVolume)?;
-        Ok(Self { view, name: name.clone(), application, claim, claim_entry: entry, capacity: OnceLock::new() })
+        Ok(Self {
+            view,
+            name: name.clone(),
+            application,
+            claim,
+            claim_entry: entry,
+            capacity: OnceLock::new(),
+        })
     }
 
     /// Refuses a claim that is being deleted, because stopping its pods would delete the files.
@@ -126,7 +133,8 @@ impl VolumeObjects {
         } else if self.volume().is_some_and(|volume| node_volumes::provider(&volume) == Some(host)) {
             Ok(())
         } else {
-            let capacity = self.capacity.get_or_init(|| NodeCapacity::read(&self.view, &self.name.namespace, pod));
+            let capacity =
+                self.capacity.get_or_init(|| NodeCapacity::read(&self.view, &self.name.namespace, pod));
             match capacity.lacking(&node) {
                 Some(resource) => Err(VolumeError::FullHost { host: host.into(), resource: resource.into() }),
                 None => Ok(()),

@@ -78,7 +78,11 @@ impl VolumeDirs {
     pub fn complete_names(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        names.filter(|name| name.starts_with("pvc-") && !name.contains('.') && !self.partial_mark(name).exists()).collect()
+        names
+            .filter(|name| {
+                name.starts_with("pvc-") && !name.contains('.') && !self.partial_mark(name).exists()
+            })
+            .collect()
     }
 
     /// Creates the parent directory of all volumes.

@@ -19,7 +19,13 @@ use crate::{
 pub const CHECK_INTERVAL: Duration = Duration::from_mins(5);
 
 /// `orphans` are the directories without a claimed PersistentVolume.
-pub async fn report(client: KubeClient, events: Events, node: String, dirs: Arc<VolumeDirs>, orphans: Vec<String>) {
+pub async fn report(
+    client: KubeClient,
+    events: Events,
+    node: String,
+    dirs: Arc<VolumeDirs>,
+    orphans: Vec<String>,
+) {
     // After a failure, the next check tries again.
     let Ok(claims) = client.list::<PersistentVolumeClaim>(&ListParams::default()).await else { return };
     for claim in claims {
@@ -32,7 +38,12 @@ pub async fn report(client: KubeClient, events: Events, node: String, dirs: Arc<
         );
         // With this, `naru status` drops the warning as soon as the claim has another volume.
         let field_path = volume_name(&claim).map(str::to_owned);
-        events.object(ObjectReference { field_path, ..reference(&claim) }, EventKind::Warning, "VolumeOutdated", message);
+        events.object(
+            ObjectReference { field_path, ..reference(&claim) },
+            EventKind::Warning,
+            "VolumeOutdated",
+            message,
+        );
     }
 }
 
@@ -52,7 +63,9 @@ mod tests {
     #[test]
     fn only_a_later_volume_of_the_same_claim_is_reported() {
         let orphans = ["pvc-a-2", "pvc-a-3", "pvc-b-9"].map(String::from);
-        for (bound, expected) in [("pvc-a", Some("pvc-a-3")), ("pvc-a-1", Some("pvc-a-3")), ("pvc-a-3", None), ("pvc-a-4", None)] {
+        for (bound, expected) in
+            [("pvc-a", Some("pvc-a-3")), ("pvc-a-1", Some("pvc-a-3")), ("pvc-a-3", None), ("pvc-a-4", None)]
+        {
             let claim = json!({ "metadata": { "uid": "a" }, "spec": { "volumeName": bound } });
             assert_eq!(newer_volume(&serde_json::from_value(claim).unwrap(), &orphans), expected, "{bound}");
         }

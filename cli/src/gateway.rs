@@ -6,21 +6,31 @@ use anyhow::bail;
 use http::Request;
 use naru_routing::{
     GATEWAY_GROUP, ObjectKey,
-    route_check::{self, ClosedPort, RouteState},
+    route_check::{self, ClosedPort, RouteReport, RouteState},
 };
 use tokio::time::Instant;
 
-use crate::output;
+use crate::{output, retry::BACKOFF};
 
 /// The time that gateways get to follow a route. A node that is cut off stops counting within it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time for which a refusal must last. It may come from a node or a status that lags behind another object.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
+/// The time for which nodes that do not respond are queried again, once all others follow the route. They may only be busy.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The places where a confirmed route may not be in effect.
+#[derive(Default)]
+pub struct RouteExceptions {
+    /// The ports that some node lacks.
+    pub closed_ports: Vec<ClosedPort>,
+    pub unreachable_nodes: Vec<String>,
+}
 
 /// Waits until the gateways of all responsive nodes send requests where the HTTPRoute says, and its backends take them.
 ///
-/// It needs only the API and the role `view`, and no request reaches a backend. Returns the ports that some node lacks.
+/// It needs only the API and the role `view`, and no request reaches a backend.
 ///
 /// # Errors
 /// The route does not exist or is not accepted, or another route gets the requests for one of its hosts. Also if the
@@ -29,13 +39,23 @@ pub async fn confirm_route(
     client: &kube::Client,
     namespace: &str,
     route: &str,
-) -> anyhow::Result<Vec<ClosedPort>> {
+) -> anyhow::Result<RouteExceptions> {
     let (key, deadline) = (ObjectKey::new(namespace, route), Instant::now() + CONFIRM_TIMEOUT);
-    let mut refused_at = None;
+    let (mut refused_at, mut followed_at) = (None, None);
     loop {
-        let (reason, is_final) = match route_state(client, &key).await {
-            Ok(RouteState::Followed) => return Ok(Vec::new()),
-            Ok(RouteState::FollowedExcept(ports)) => return Ok(ports),
+        let (state, unreachable_nodes) = match route_report(client, &key).await {
+            Ok(report) => (Ok(report.state), report.unreachable_nodes),
+            Err(error) => (Err(error), Vec::new()),
+        };
+        let (reason, is_final) = match state {
+            Ok(state @ (RouteState::Followed | RouteState::FollowedExcept(_))) => {
+                if unreachable_nodes.is_empty() || followed_at.get_or_insert_with(Instant::now).elapsed() >= UNREACHABLE_AFTER {
+                    return Ok(RouteExceptions { closed_ports: closed_ports(state), unreachable_nodes });
+                }
+                refused_at = None;
+                tokio::time::sleep(BACKOFF.max).await;
+                continue;
+            }
             Ok(RouteState::Refused(message)) => {
                 if refused_at.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_TIME {
                     bail!("{}", output::printable(&message, &[]));
@@ -76,7 +96,11 @@ pub fn reachable_url(url: String, closed: &[ClosedPort]) -> String {
     format!("{url}:{node_port}")
 }
 
-async fn route_state(client: &kube::Client, route: &ObjectKey) -> kube::Result<RouteState> {
+fn closed_ports(state: RouteState) -> Vec<ClosedPort> {
+    if let RouteState::FollowedExcept(ports) = state { ports } else { Vec::new() }
+}
+
+async fn route_report(client: &kube::Client, route: &ObjectKey) -> kube::Result<RouteReport> {
     let get = |path: String| Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError);
     // A consistent read brings the member up to date, whose copy of the route the check uses.
     let path = format!("/apis/{GATEWAY_GROUP}/v1/namespaces/{}/httproutes/{}", route.namespace, route.name);

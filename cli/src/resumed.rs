@@ -30,7 +30,7 @@ pub async fn wait_for_applications(store: &Store, client: &kube::Client) -> Opti
                 starting = without_ready_pod(store);
             }
             application.spec.expose.unwrap_or_default() != Exposure::Public
-                || gateway::confirm_route(client, namespace, name).await.is_ok()
+                || gateway::confirm_route(client, namespace, name).await.is_ok_and(|except| except.unreachable_nodes.is_empty())
         };
         if timeout_at(deadline, serves).await != Ok(true) {
             return Some(format!(

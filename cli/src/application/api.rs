@@ -24,7 +24,8 @@ use naru_application::{
     task,
     volume::{CLAIM_DELETING, VolumeLock},
 };
-use naru_model::Object;
+use naru_health::WorkloadList;
+use naru_model::{Object, telemetry};
 use naru_project::Needs;
 
 use super::{
@@ -323,6 +324,14 @@ pub async fn is_out_of_reach(url: &str, server: &http::Uri) -> bool {
 
 pub fn not_found(ApplicationName { namespace, name }: &ApplicationName) -> anyhow::Error {
     anyhow!("the namespace {namespace} has no application {name}: `naru status` lists those that it has")
+}
+
+/// The recent traffic of one namespace or of all, and the nodes that did not report theirs.
+pub async fn workloads(client: &Client, namespace: Option<&str>) -> anyhow::Result<WorkloadList> {
+    let scope = namespace.map(|namespace| format!("namespaces/{namespace}/")).unwrap_or_default();
+    let path = format!("/apis/{}/{}/{scope}workloads", telemetry::GROUP, telemetry::VERSION);
+    let request = http::Request::get(path).body(Vec::new())?;
+    client.request(request).await.context("cannot read the traffic of the applications")
 }
 
 /// `wanted` as an update of `current`. `None` if another client has written another spec since `wanted` was read.

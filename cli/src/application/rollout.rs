@@ -12,7 +12,7 @@ use naru_application::{
     names::Track,
     task,
 };
-use naru_model::{Object as _, pod::is_unreachable};
+use naru_model::{Object as _, pod::{is_unreachable, node_name}};
 use tokio::time::Instant;
 
 use super::{
@@ -65,14 +65,25 @@ pub async fn finish_within(
             name.arguments()
         );
         let is_public = live.spec.expose.unwrap_or_default() == Exposure::Public;
-        let closed_ports = if is_public {
+        let mut exceptions = if is_public {
             gateway::confirm_route(&api.client, &name.namespace, &name.name).await?
         } else {
-            Vec::new()
+            gateway::RouteExceptions::default()
         };
         drain(api, goal, timeout).await?;
+        if !is_public {
+            exceptions.unreachable_nodes = unreachable_with_old_pods(api).await.unwrap_or_default();
+        }
         let live = with_certificate(api, live).await;
         eprintln!("naru: {}", outcome(api, &live));
+        if !exceptions.unreachable_nodes.is_empty() {
+            eprintln!(
+                "naru: warning: no confirmation from {}: a node that is cut off from the cluster serves {} as before, until it \
+                 reconnects or its host is turned off",
+                output::printable(&exceptions.unreachable_nodes.join(", "), &[]),
+                name.name
+            );
+        }
         if live.spec.canary.is_some() {
             eprintln!(
                 "naru: calls to http://{} have that share if they come from WebAssembly; those of Linux containers reach \
@@ -90,7 +101,7 @@ pub async fn finish_within(
                 name.name
             );
         } else {
-            output::say(output::printable(&gateway::reachable_url(url, &closed_ports), &[]))?;
+            output::say(output::printable(&gateway::reachable_url(url, &exceptions.closed_ports), &[]))?;
         }
         Ok(())
     })
@@ -231,6 +242,18 @@ pub async fn drain(api: &ApplicationApi, goal: &Goal<'_>, timeout: Option<Durati
         }
         poll_delay(started).await;
     }
+}
+
+/// The nodes that do not respond, and have a pod of the application that should exit.
+async fn unreachable_with_old_pods(api: &ApplicationApi) -> anyhow::Result<Vec<String>> {
+    let mut pods = api.list::<Pod>().await?;
+    pods.retain(|pod| pod.metadata.deletion_timestamp.is_some());
+    if pods.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut nodes = api::workloads(&api.client, Some(&api.application.namespace)).await?.unreachable_nodes;
+    nodes.retain(|node| pods.iter().any(|pod| node_name(pod) == Some(node.as_str())));
+    Ok(nodes)
 }
 
 /// Sleeps between two polls. The delay is short next to the time that the user has waited already.

@@ -1,6 +1,6 @@
 //! The check that gateways follow an HTTPRoute. A route's status says only what the control plane has decided.
 //!
-//! A client requests [`path`]. The API server sends a [`RouteQuery`] to each node, and responds with the worst [`RouteState`].
+//! A client requests [`path`]. The API server sends a [`RouteQuery`] to each node, and responds with a [`RouteReport`].
 
 use naru_model::telemetry::{GROUP, VERSION};
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,18 @@ pub enum RouteState {
     Refused(String),
 }
 
+/// The state of a route in the whole cluster.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RouteReport {
+    /// The worst state among the nodes that have responded.
+    #[serde(flatten)]
+    pub state: RouteState,
+    /// The nodes that are not ready or did not respond. Their gateways may have an older route.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable_nodes: Vec<String>,
+}
+
 /// Port 80 or 443 of a host, if another program has it or may have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -37,7 +49,7 @@ pub struct ClosedPort {
     pub node_port: u16,
 }
 
-/// The path of the API that responds with a route's [`RouteState`].
+/// The path of the API that responds with a route's [`RouteReport`].
 pub fn path(route: &ObjectKey) -> String {
     format!("/apis/{GROUP}/{VERSION}/namespaces/{}/routes/{}", route.namespace, route.name)
 }

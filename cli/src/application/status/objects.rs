@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use http::Request;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, api::ListParams};
 use naru_application::names::MANAGED;
-use naru_health::{NamespaceObjects, WorkloadList};
-use naru_model::telemetry::{GROUP, VERSION};
+use naru_health::NamespaceObjects;
 
-use crate::application::api::Kind;
+use crate::application::api::{Kind, workloads};
 
 /// Sorts listed objects into their namespaces.
 struct NamespaceReader<'a> {
@@ -35,10 +33,7 @@ pub async fn read(
     let params = &params.labels(MANAGED);
     reader.list(params, |objects, one| objects.claims.push(one)).await?;
     reader.list(params, |objects, one: ConfigMap| objects.config_maps.push(one.metadata)).await?;
-    let scope = namespace.map(|namespace| format!("namespaces/{namespace}/")).unwrap_or_default();
-    let request = Request::get(format!("/apis/{GROUP}/{VERSION}/{scope}workloads")).body(Vec::new())?;
-    let telemetry: WorkloadList =
-        client.request(request).await.context("cannot read the traffic of the applications")?;
+    let telemetry = workloads(client, namespace).await?;
     reader.list(params, |objects, one| objects.deployments.push(one)).await?;
     reader.list(params, |objects, one| objects.pods.push(one)).await?;
     for traffic in telemetry.items {

@@ -39,7 +39,7 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
             get(&telemetry, (namespace, name), subresource, query).await?
         }
         [VERSION, "namespaces", namespace, "routes", name] => {
-            form::to_bytes(&telemetry.route_state(ObjectKey::new(namespace, name)).await)
+            form::to_bytes(&telemetry.route_report(ObjectKey::new(namespace, name)).await)
         }
         _ => return Err(ApiError::NoSuchPath),
     };

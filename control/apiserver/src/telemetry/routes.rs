@@ -1,17 +1,17 @@
 //! Queries the gateways of all nodes for the state of one route. See [`naru_routing::route_check`].
 
-use std::{future::ready, time::Duration};
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::{
     core::v1::{Node, Service},
     networking::v1::IngressClass,
 };
-use naru_model::{Object as _, pod::is_node_ready};
+use naru_model::{Object as _, pod::is_node_ready, version::is_stock_kubelet};
 use naru_routing::{
     GATEWAY_GROUP, HttpRoute, INGRESS_SERVICE, ObjectKey, default_gateway,
     entrance::{Entrance, TLS},
-    route_check::{self, RouteQuery, RouteState},
+    route_check::{self, RouteQuery, RouteReport, RouteState},
 };
 use naru_store::{Key, Scope, Snapshot};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -24,39 +24,50 @@ const CONCURRENT_QUERIES: usize = 128;
 const MAX_STATE_BYTES: usize = 4 << 10;
 
 impl NodeTelemetry<'_> {
-    /// The worst state that a node has for the HTTPRoute. Nodes that do not respond, or not to this query, are left out.
-    pub async fn route_state(&self, route: ObjectKey) -> RouteState {
+    /// Checks the HTTPRoute at all nodes that have gateways, which stock kubelets do not.
+    pub async fn route_report(&self, route: ObjectKey) -> RouteReport {
+        let mut unreachable_nodes = Vec::new();
         let (path, nodes) = {
             let view = self.store.snapshot();
             let query = match query(&view, route) {
                 Ok(query) => serde_json::to_string(&query).expect("a query is plain data"),
-                Err(state) => return state,
+                Err(state) => return RouteReport { state, unreachable_nodes },
             };
             let mut nodes = Vec::new();
             for node in view.list::<Node>(&Scope::all("nodes")) {
-                if is_node_ready(&node) {
-                    nodes.push(node.name().to_owned());
+                if !is_stock_kubelet(&node) {
+                    let list = if is_node_ready(&node) { &mut nodes } else { &mut unreachable_nodes };
+                    list.push(node.name().to_owned());
                 }
             }
             (format!("/route?query={}", utf8_percent_encode(&query, NON_ALPHANUMERIC)), nodes)
         };
-        let states =
+        let mut states =
             stream::iter(nodes).map(|node| self.state_at(node, &path)).buffer_unordered(CONCURRENT_QUERIES);
-        states.fold(RouteState::Followed, |worst, state| ready(worst.max(state))).await
+        let mut worst = RouteState::Followed;
+        while let Some((node, state)) = states.next().await {
+            match state {
+                Some(state) => worst = worst.max(state),
+                None => unreachable_nodes.push(node),
+            }
+        }
+        unreachable_nodes.sort();
+        RouteReport { state: worst, unreachable_nodes }
     }
 
-    async fn state_at(&self, node: String, path: &str) -> RouteState {
+    async fn state_at(&self, node: String, path: &str) -> (String, Option<RouteState>) {
         let state =
             self.nodes.get_json::<RouteState>(self.store, &node, path, MAX_STATE_BYTES, self.shutdown);
         let state = tokio::time::timeout(TIMEOUT, state).await;
-        match state.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}"))) {
-            Ok(RouteState::Pending(why)) => RouteState::Pending(format!("at the node {node}, {why}")),
-            Ok(state) => state,
+        let state = match state.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}"))) {
+            Ok(RouteState::Pending(why)) => Some(RouteState::Pending(format!("at the node {node}, {why}"))),
+            Ok(state) => Some(state),
             Err(error) => {
                 tracing::debug!(node, error, "cannot check a route at a node");
-                RouteState::Followed
+                None
             }
-        }
+        };
+        (node, state)
     }
 }
 

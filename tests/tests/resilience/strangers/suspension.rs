@@ -110,8 +110,13 @@ async fn delete(fixture: &mut Fixture, tenant: &Tenant) {
     tenant.user.naru("secret ls --app web").ok();
 
     fixture.hosts[2].kill("node");
-    let partial = fixture.admin.naru("tenant suspend phisher");
+    let (partial, started) = std::thread::scope(|scope| {
+        let neighbour = &fixture.neighbour.user;
+        let starting = scope.spawn(|| neighbour.naru("start web"));
+        (fixture.admin.naru("tenant suspend phisher"), starting.join().unwrap())
+    });
     fixture.hosts[2].start_again("node");
+    assert!(started.code == 0 && started.stderr.contains("cedar: a node that is cut off"), "{started:?}");
     assert_matches(&partial.refused(), "*only partly suspended*serve on cedar (*");
     redirects(fixture, false).await;
 

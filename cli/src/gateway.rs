@@ -10,7 +10,7 @@ use naru_routing::{
 };
 use tokio::time::Instant;
 
-use crate::{output, retry::BACKOFF};
+use crate::{output, retry::{ATTEMPT_TIMEOUT, BACKOFF}};
 
 /// The time that gateways get to follow a route. A node that is cut off stops counting within it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_mins(1);
@@ -78,22 +78,35 @@ pub async fn confirm_route(
     }
 }
 
-/// `url`, or the same with a node port and a warning on stderr if its port is among the `closed` ones.
-pub fn reachable_url(url: String, closed: &[ClosedPort]) -> String {
-    let port = match url.split_once("://") {
-        Some((_, host)) if host.contains(':') => return url,
-        Some(("https", _)) => 443,
-        _ => 80,
-    };
-    let Some(ClosedPort { node_port, .. }) = closed.iter().find(|closed| closed.port == port) else {
-        return url;
-    };
-    eprintln!(
-        "naru: warning: another program has port {port} of a host, or --no-host-ingress leaves it alone: {} works there only \
-         through a proxy to port {node_port}",
-        output::printable(&url, &[])
-    );
-    format!("{url}:{node_port}")
+/// The ports that some node lacks. They are the same for all routes, but known only for one that the gateways follow.
+pub async fn find_closed_ports(client: &kube::Client, namespace: &str, route: &str) -> Vec<ClosedPort> {
+    let key = ObjectKey::new(namespace, route);
+    match tokio::time::timeout(ATTEMPT_TIMEOUT, route_report(client, &key)).await {
+        Ok(Ok(report)) => closed_ports(report.state),
+        _ => Vec::new(),
+    }
+}
+
+/// The port of an application's URL, unless it names one.
+pub fn implied_port(url: &str) -> Option<u16> {
+    let (scheme, host) = url.split_once("://")?;
+    (!host.contains(':')).then_some(if scheme == "https" { 443 } else { 80 })
+}
+
+/// Adds a node port to each URL whose port is among the `closed` ones, with one warning on stderr for each port.
+pub fn avoid_closed_ports(urls: &mut [&mut String], closed: &[ClosedPort]) {
+    for ClosedPort { port, node_port } in closed {
+        for (index, url) in urls.iter_mut().filter(|url| implied_port(url) == Some(*port)).enumerate() {
+            if index == 0 {
+                eprintln!(
+                    "naru: warning: another program has port {port} of a host, or --no-host-ingress leaves it alone: {} works \
+                     there only through a proxy to port {node_port}",
+                    output::printable(url, &[])
+                );
+            }
+            **url = format!("{url}:{node_port}");
+        }
+    }
 }
 
 fn closed_ports(state: RouteState) -> Vec<ClosedPort> {
@@ -117,7 +130,11 @@ mod tests {
 
     #[test]
     fn only_a_url_with_a_closed_port_gets_the_node_port() {
-        let check = |url: &str, port| reachable_url(url.into(), &[ClosedPort { port, node_port: 30001 }]);
+        let check = |url: &str, port| {
+            let mut url = url.to_owned();
+            avoid_closed_ports(&mut [&mut url], &[ClosedPort { port, node_port: 30001 }]);
+            url
+        };
         assert_eq!(check("http://shop.org", 80), "http://shop.org:30001");
         assert_eq!(check("https://shop.org", 443), "https://shop.org:30001");
         assert_eq!(check("https://shop.org", 80), "https://shop.org");

@@ -91,7 +91,7 @@ pub async fn finish_within(
                 api.application.name
             );
         }
-        let Some(url) = live.status.and_then(|status| status.url) else { return Ok(()) };
+        let Some(mut url) = live.status.and_then(|status| status.url) else { return Ok(()) };
         if !is_public {
             eprintln!("naru: its address in the cluster is {}", output::printable(&url, &[]));
         } else if api::is_out_of_reach(&url, &api.server).await {
@@ -101,7 +101,8 @@ pub async fn finish_within(
                 name.name
             );
         } else {
-            output::say(output::printable(&gateway::reachable_url(url, &exceptions.closed_ports), &[]))?;
+            gateway::avoid_closed_ports(&mut [&mut url], &exceptions.closed_ports);
+            output::say(output::printable(&url, &[]))?;
         }
         Ok(())
     })

@@ -163,7 +163,7 @@ async fn route(
             return Err(RouteError(StatusCode::MISDIRECTED_REQUEST, "this request needs a new connection"));
         }
         if let Some(response) =
-            router.respond_for_https(port, listener, &host, request.uri(), &gateways.shared.network)
+            router.respond_for_https(port, listener, &host, &request, &gateways.shared.network)
         {
             return Ok(response.map(|body| BodyWith::new(body, None)));
         }

@@ -10,7 +10,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use http::{HeaderValue, Response, StatusCode, Uri, header};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use naru_routing::{Certificate, entrance::is_acme_secret};
 
 use super::{
@@ -102,6 +102,14 @@ impl HostCertificate {
         });
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         expiry.is_some_and(|expiry| expiry > now.as_secs() as i64)
+    }
+}
+
+/// The port in the URL that the client has requested.
+pub fn named_port<B>(request: &Request<B>) -> Option<u16> {
+    match request.uri().authority() {
+        Some(authority) => authority.port_u16(),
+        None => request.headers().get(header::HOST)?.to_str().ok()?.rsplit_once(':')?.1.parse().ok(),
     }
 }
 

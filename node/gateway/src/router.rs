@@ -7,11 +7,11 @@ use std::{
 };
 
 use ahash::AHashMap;
-use http::{Request, Response, Uri};
+use http::{Request, Response};
 use ipnet::IpNet;
 use naru_network::{Network, SplitSequence};
 use naru_routing::{
-    Backend, BackendService, EntranceRules, Expression, HostOwner, HostRules, Match, ObjectKey, Options,
+    Backend, BackendService, EntranceRules, Expression, HostOwner, HostRules, INGRESS_SERVICE, Match, ObjectKey, Options,
     Part, Protocol, Retry, Route, default_gateway, is_wildcard, source_range,
 };
 
@@ -255,17 +255,17 @@ impl Router {
     /// The response to a plain request at the entrance that comes before all routes: to a challenge, or a redirect to HTTPS.
     ///
     /// Challenges for other hosts are not redirected, so that routes such as cert-manager's get them.
-    pub fn respond_for_https(
+    pub fn respond_for_https<B>(
         &self,
         port: &Port,
         listener: &Listener,
         host: &str,
-        uri: &Uri,
+        request: &Request<B>,
         network: &Network,
     ) -> Option<Response<Body>> {
         let hosts = self.https.as_ref().filter(|_| !port.is_tls)?;
         let entrance = listener.entrance.as_ref()?;
-        if let Some(token) = uri.path().strip_prefix(CHALLENGE_PATH) {
+        if let Some(token) = request.uri().path().strip_prefix(CHALLENGE_PATH) {
             return hosts.challenge(host, token, entrance.acme_thumbprint.as_deref());
         }
         if !hosts.has_certificate(host, |namespace| !listener.is_foreign(host, namespace)) {
@@ -274,7 +274,12 @@ impl Router {
         // A node without root cannot have port 443. Clients of its port 80 come through a forwarder, which has 443, too.
         let lacks_port =
             port.number != 80 && network.node_address().is_some_and(|address| address.is_loopback());
-        https::redirect(host, lacks_port.then_some(hosts.node_port), uri)
+        // If another program has port 443, it may be a proxy for this gateway. A client that names a port has bypassed it.
+        let bypasses_proxy = || {
+            https::named_port(request).is_some_and(|named| !matches!(named, 80 | 443))
+                && network.closed_ports(INGRESS_SERVICE).contains(&(443, hosts.node_port))
+        };
+        https::redirect(host, (lacks_port || bypasses_proxy()).then_some(hosts.node_port), request.uri())
     }
 
     pub fn port(&self, node_port: u16) -> Option<&Port> {

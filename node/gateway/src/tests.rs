@@ -128,7 +128,8 @@ async fn outcome(gateways: &Gateways, port: u16, host: &str, path: &str) -> Stri
     let (router, uri) = (gateways.shared.router.load_full(), path.parse::<Uri>().unwrap());
     let port = router.port(port).unwrap();
     let listener = port.listener(host).unwrap();
-    let Some(response) = router.respond_for_https(port, listener, host, &uri, &gateways.shared.network)
+    let request = Request::get(&uri).body(()).unwrap();
+    let Some(response) = router.respond_for_https(port, listener, host, &request, &gateways.shared.network)
     else {
         let found = listener.find(host, uri.path(), &Request::new(()), &MatchBudget::default());
         return found.map_or_else(|| "no route".to_owned(), |(rule, _)| rule.route.clone());

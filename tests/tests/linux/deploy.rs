@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use naru_tests::{
-    Options, eventually, finish,
+    Cluster, Options, eventually, finish, hosts::Network, https::tls_secret,
     javascript::Site,
     linux::{LinuxCluster, PRIVATE_REGISTRY, get, image, run},
     naru_binary, naru_command,
@@ -198,4 +198,24 @@ async fn a_server_gets_a_working_url_and_a_warning_for_its_files_and_serves_afte
     linux.cluster.stop();
     linux.cluster.up();
     assert_eq!(Site::at(&url).get("/notes/first").await, "text");
+}
+
+#[test]
+fn without_the_host_s_ports_the_status_and_redirects_lead_to_a_node_port() {
+    let _network = Network::start();
+    let args = vec!["--no-host-ingress".into()];
+    let cluster = Cluster::start_with(Options { is_on_host: true, args, ..Options::default() });
+    cluster.restore_modules();
+    let identity = rcgen::generate_simple_self_signed(["web.test".to_owned()]).unwrap();
+    cluster.kubectl().apply(&tls_secret("own", &identity));
+    let file = naru_tests::sample("hello").display().to_string();
+    let url = cluster.naru(&["deploy", &file, "--host=web.test", "--tls-secret=own"]).ok();
+    let (url, status) = (url.trim(), cluster.naru(&["status"]).ok());
+    assert!(url.starts_with("https://web.test:") && status.contains(url), "{url}\n{status}");
+
+    // A proxy on port 80 sends the second header.
+    for (host, expected) in [("Host: web.test:8800", url), ("Host: web.test", "https://web.test")] {
+        let curl = ["-sS", "--noproxy", "*", "-w", "%{redirect_url}", "-H", host, "http://127.0.0.1:8800/"];
+        assert_eq!(finish(std::process::Command::new("curl").args(curl)).ok(), format!("{expected}/"));
+    }
 }

@@ -25,9 +25,12 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     let target = args.target.flags();
     let (cluster, namespace) = api::connect(&target.cluster).await?;
     let scope = (!args.all_namespaces).then_some(namespace.as_str());
-    let report = StatusReport::read(&cluster.client, scope, target.app.as_deref()).await?;
+    let mut report = StatusReport::read(&cluster.client, scope, target.app.as_deref()).await?;
     if let Some(namespace) = scope.filter(|_| report.has_leader) {
         crate::tenant::warn_if_suspended(&cluster.client, namespace).await;
+    }
+    if report.has_leader {
+        report.avoid_closed_ports(&cluster.client).await;
     }
     for warning in &report.warnings {
         eprintln!("naru: warning: {}", output::printable(warning, &[]));

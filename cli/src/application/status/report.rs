@@ -1,13 +1,15 @@
 //! Gathers the rows, problems and warnings of `naru status`.
 
+use std::collections::BTreeSet;
+
 use anyhow::bail;
 use kube::{Client, api::ListParams};
-use naru_application::Application;
+use naru_application::{Application, Exposure};
 use naru_health::{Problem, TrackStatus, namespace_findings, rows};
-use naru_model::StoreOutage;
+use naru_model::{Object as _, StoreOutage};
 
 use super::objects;
-use crate::{cluster_health, output};
+use crate::{cluster_health, gateway, output};
 
 const NO_LEADER: &str = "the control plane has no leader, because a majority of its members is missing, or this server cannot \
     follow it (see `naru member ls`); running and idle applications go on serving, but nothing can change here, and this is the \
@@ -68,6 +70,23 @@ impl StatusReport {
             has_leader,
             is_cluster_wide: namespace.is_none(),
         })
+    }
+
+    /// Gives public applications the URLs that `naru deploy` prints. Only the nodes know whether they have ports 80 and 443.
+    pub async fn avoid_closed_ports(&mut self, client: &Client) {
+        let public: BTreeSet<_> = (self.applications.iter())
+            .filter(|application| application.spec.expose.unwrap_or_default() == Exposure::Public)
+            .map(|application| (application.namespace(), application.name()))
+            .collect();
+        let rows: Vec<_> = (self.rows.iter_mut())
+            .filter(|row| public.contains(&(row.namespace.as_str(), row.name.as_str())))
+            .filter(|row| row.url.as_deref().and_then(gateway::implied_port).is_some())
+            .collect();
+        let serving = rows.iter().filter(|row| row.ready_replicas > 0 || row.state == "asleep");
+        let Some(row) = serving.min_by_key(|row| row.rollout_problem.is_some()) else { return };
+        let closed = gateway::find_closed_ports(client, &row.namespace, &row.name).await;
+        let mut urls: Vec<_> = rows.into_iter().filter_map(|row| row.url.as_mut()).collect();
+        gateway::avoid_closed_ports(&mut urls, &closed);
     }
 
     /// A sentence for each problem that fails `--check`. Without a leader, no application is known to be well.

@@ -201,6 +201,9 @@ impl Running {
                 .await?;
         let member = self.member.insert(member);
         api_port::save(data_dir, &member.plane.url());
+        let client = cluster::client(&member.kubeconfig).await?;
+        let names: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
+        resumed::reset_readiness(member.plane.client().store(), &client, &names).await;
         // Node statuses up to this revision are from an earlier run of the cluster.
         let before = member.plane.client().store().snapshot().revision();
         wait_for_new_heartbeat_time(member.plane.client().store()).await;
@@ -242,7 +245,6 @@ impl Running {
             format!("not all nodes were Ready after {READY_DEADLINE:?}; run with -v for details")
         })?;
         inherited::save(data_dir, saved_settings);
-        let client = cluster::client(&member.kubeconfig).await?;
         for manifest in &args.manifests {
             manifests::apply(&client, manifest).await?;
         }

@@ -196,7 +196,7 @@ async fn versions_are_tried_promoted_and_rolled_back() {
 
 #[tokio::test]
 async fn two_replicas_are_apart_after_rollouts_and_drains() {
-    let shop = Fixture::on(Cluster::start_with(Options { nodes: 2, ..Options::default() }));
+    let mut shop = Fixture::on(Cluster::start_with(Options { nodes: 2, ..Options::default() }));
     let kubectl = shop.cluster.kubectl();
     let eventually_on = async |expected: [&str; 2]| {
         eventually(&format!("the pods are on {expected:?}"), async || {
@@ -231,6 +231,11 @@ async fn two_replicas_are_apart_after_rollouts_and_drains() {
     kubectl.run(&["scale", "application/hello", "--replicas=1"]).ok();
     shop.url("deploy @hello --env GREETING=three");
     assert_eq!(shop.status("hello")[0]["replicas"], 1);
+
+    // `naru up` waits for the application, although the crash has left its pod marked as ready.
+    shop.cluster.kill();
+    shop.cluster.up();
+    assert_eq!(call(&url, "").await, "three");
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use anyhow::{bail, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{Application, KUBECTL_RESTARTED_AT, is_failure};
+use naru_health::waiting_reason;
 use naru_model::{
     Object as _,
     pod::{is_ready, phase},
@@ -19,7 +20,7 @@ use super::{
     progress::{self, Goal},
     rollout,
 };
-use crate::{args::LifecycleArgs, output};
+use crate::{args::LifecycleArgs, output, tenant};
 
 pub async fn stop(args: LifecycleArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target.flags()).await?;
@@ -43,6 +44,9 @@ pub async fn restart(args: LifecycleArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target.flags()).await?;
     api.check_claim_not_deleting().await?;
     let (name, application) = (&api.application.name, rollout::observed(&api, api.started().await?).await?);
+    if let Some(suspended) = tenant::suspended(&api.client, Some(&api.application.namespace)).await.first() {
+        bail!("cannot restart {name}: {}", tenant::suspension_notice(suspended));
+    }
     let (deployments, pods) = tokio::try_join!(api.list::<Deployment>(), api.list::<Pod>())?;
     ensure!(
         !deployments.is_empty(),
@@ -84,19 +88,23 @@ async fn replaced(
     let timeout = timeout.unwrap_or_else(|| rollout::default_timeout(application));
     let mut reporter = Reporter::new(api, application);
     loop {
-        let is_rolled_out = api.list::<Deployment>().await?.iter().all(progress::is_rolled_out);
+        let mut unfinished = api.list::<Deployment>().await?;
+        unfinished.retain(|deployment| !progress::is_rolled_out(deployment));
         let (mut exiting, new): (Vec<_>, Vec<_>) =
             api.list::<Pod>().await?.into_iter().partition(|pod| old.contains(pod.uid()));
         exiting.retain(|pod| !matches!(phase(pod), "Succeeded" | "Failed"));
-        let mut starting =
-            new.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none() && !is_ready(pod));
+        let starting: Vec<_> =
+            new.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none() && !is_ready(pod)).collect();
         // The cause may quote a secret, so it stays in the log.
-        if let Some(pod) = starting.find(|pod| is_failure(pod).is_some()) {
+        if let Some(pod) = starting.iter().find(|pod| is_failure(pod).is_some()) {
             let rest = if exiting.iter().any(is_ready) { ", and old pods go on serving" } else { "" };
             bail!("the new pod {} does not start{rest}; {}", pod.name(), rollout::carries_on(api));
         }
         let reason = match exiting.first() {
-            _ if !is_rolled_out => "its new pods are starting".to_owned(),
+            _ if !unfinished.is_empty() => {
+                let reason = unfinished.iter().find_map(|deployment| waiting_reason(deployment, &starting));
+                output::printable(reason.as_deref().unwrap_or("its new pods are starting"), &[])
+            }
             Some(pod) => format!("the old pod {} has not exited", pod.name()),
             None => return Ok(!new.is_empty()),
         };

@@ -86,14 +86,22 @@ pub async fn delete(client: &Client, name: &str, is_confirmed: bool) -> anyhow::
     output::say(format_args!("deleted the tenant {name}"))
 }
 
-/// Says why nothing runs in the namespace, if that is the reason. A tenant's own users learn it from the API's refusals.
-pub async fn warn_if_suspended(client: &Client, name: &str) {
-    let found = timeout(ATTEMPT_TIMEOUT, Api::<Namespace>::all(client.clone()).get(name)).await;
-    if matches!(found, Ok(Ok(namespace)) if tenant::is_stopped(namespace.labels(), false)) {
-        eprintln!(
-            "naru: warning: the tenant {name} is suspended, so no pod starts until `naru tenant resume {name}`"
-        );
-    }
+/// The suspended tenants, among one namespace or all, as far as the user may know. A tenant's own users learn it from the
+/// API's refusals.
+pub async fn suspended(client: &Client, namespace: Option<&str>) -> Vec<String> {
+    let api = Api::<Namespace>::all(client.clone());
+    let read = async {
+        match namespace {
+            Some(name) => api.get(name).await.map(|found| vec![found]),
+            None => api.list(&ListParams::default().labels(tenant::SUSPENDED)).await.map(|list| list.items),
+        }
+    };
+    let Ok(Ok(found)) = timeout(ATTEMPT_TIMEOUT, read).await else { return Vec::new() };
+    found.iter().filter(|found| tenant::is_suspended(found.labels())).map(Namespace::name_any).collect()
+}
+
+pub fn suspension_notice(name: &str) -> String {
+    format!("the tenant {name} is suspended, so no pod starts until `naru tenant resume {name}`")
 }
 
 async fn find(client: &Client, name: &str) -> anyhow::Result<Namespace> {

@@ -6,7 +6,7 @@ mod lifecycle;
 mod list;
 
 pub use create::create_if_missing;
-pub use lifecycle::warn_if_suspended;
+pub use lifecycle::{suspended, suspension_notice};
 
 use crate::{
     args::{TenantArgs, TenantCommand},

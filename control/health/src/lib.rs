@@ -25,6 +25,6 @@ pub use namespace::namespace_findings;
 pub use notification::Notification;
 pub use objects::NamespaceObjects;
 pub use problem::{AlertName, Findings, Problem, ProblemId};
-pub use rows::{TrackStatus, rows};
+pub use rows::{TrackStatus, rows, waiting_reason};
 pub use traffic::{WorkloadList, WorkloadTraffic};
 pub use warnings::FILES_NOT_KEPT;

@@ -19,6 +19,9 @@ use super::{
 
 pub fn namespace_findings(objects: &NamespaceObjects) -> Findings {
     let mut findings = Findings::default();
+    if objects.is_suspended {
+        return findings;
+    }
     for application in objects.applications.iter().filter(|one| one.metadata.deletion_timestamp.is_none()) {
         judge_application(objects, application, &mut findings);
     }

@@ -23,5 +23,7 @@ pub struct NamespaceObjects {
     pub telemetry: WorkloadList,
     /// The warning events of all objects.
     pub warnings: Vec<Event>,
+    /// Whether the namespace is that of a suspended tenant.
+    pub is_suspended: bool,
     pub read_at: jiff::Timestamp,
 }

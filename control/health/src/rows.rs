@@ -153,7 +153,11 @@ pub(crate) fn rows_of(objects: &NamespaceObjects, application: &Application) -> 
     let has_canary = deployment(objects, &name, Track::Canary).is_some();
     let canary = has_canary.then(|| row(Track::Canary, status.canary_version, canary_percent));
     let mut rows: Vec<_> = std::iter::once(stable).chain(canary).collect();
-    if application.spec.stopped || super::claim::stopped_for(objects, &name).is_some() {
+    if objects.is_suspended {
+        for row in &mut rows {
+            (row.state, row.problem, row.rollout_problem) = ("suspended", None, None);
+        }
+    } else if application.spec.stopped || super::claim::stopped_for(objects, &name).is_some() {
         let is_stopped = status.condition(READY).is_some_and(|ready| ready.reason == STOPPED);
         for row in &mut rows {
             (row.state, row.problem) = (if is_stopped { "stopped" } else { "stopping" }, None);
@@ -237,7 +241,7 @@ fn count_pods<'a>(pods: &[&'a Pod], unreachable_nodes: &[String]) -> (usize, BTr
 }
 
 /// The reason for which a pod of the Deployment crashes, is refused, or has no node.
-fn waiting_reason(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
+pub fn waiting_reason(deployment: &Deployment, pods: &[&Pod]) -> Option<String> {
     let mut conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let rejection = conditions.find(|condition| {
         condition.type_.as_deref() == Some("ReplicaFailure") && condition.status.as_deref() == Some("True")

@@ -26,8 +26,8 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
     let (cluster, namespace) = api::connect(&target.cluster).await?;
     let scope = (!args.all_namespaces).then_some(namespace.as_str());
     let mut report = StatusReport::read(&cluster.client, scope, target.app.as_deref()).await?;
-    if let Some(namespace) = scope.filter(|_| report.has_leader) {
-        crate::tenant::warn_if_suspended(&cluster.client, namespace).await;
+    for name in &report.suspended_tenants {
+        eprintln!("naru: warning: {}", crate::tenant::suspension_notice(name));
     }
     if report.has_leader {
         report.avoid_closed_ports(&cluster.client).await;

@@ -23,7 +23,7 @@ pub async fn read(
     client: &Client,
     namespace: Option<&str>,
     params: ListParams,
-) -> anyhow::Result<(Vec<NamespaceObjects>, Vec<String>)> {
+) -> anyhow::Result<(BTreeMap<String, NamespaceObjects>, Vec<String>)> {
     let mut reader = NamespaceReader { client, namespace, found: BTreeMap::new() };
     reader.list(&params, |objects, one| objects.applications.push(one)).await?;
     reader.list(&params, |objects, one| objects.queues.push(one)).await?;
@@ -49,7 +49,7 @@ pub async fn read(
         objects.telemetry.unreachable_nodes.clone_from(&telemetry.unreachable_nodes);
         objects.read_at = jiff::Timestamp::now();
     }
-    Ok((reader.found.into_values().collect(), telemetry.unreachable_nodes))
+    Ok((reader.found, telemetry.unreachable_nodes))
 }
 
 impl NamespaceReader<'_> {

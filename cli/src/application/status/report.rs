@@ -9,7 +9,7 @@ use naru_health::{Problem, TrackStatus, namespace_findings, rows};
 use naru_model::{Object as _, StoreOutage};
 
 use super::objects;
-use crate::{cluster_health, gateway, output};
+use crate::{cluster_health, gateway, output, tenant};
 
 const NO_LEADER: &str = "the control plane has no leader, because a majority of its members is missing, or this server cannot \
     follow it (see `naru member ls`); running and idle applications go on serving, but nothing can change here, and this is the \
@@ -22,6 +22,7 @@ pub struct StatusReport {
     pub problems: Vec<Problem>,
     /// The problems of the cluster itself, as far as the user may know them.
     pub warnings: Vec<String>,
+    pub suspended_tenants: Vec<String>,
     pub has_leader: bool,
     pub is_cluster_wide: bool,
 }
@@ -34,14 +35,18 @@ impl StatusReport {
         if !has_leader {
             read = objects::read(client, namespace, ListParams::default().match_any()).await;
         }
-        let (namespaces, silent_nodes) = read?;
+        let (mut namespaces, silent_nodes) = read?;
+        let suspended_tenants = if has_leader { tenant::suspended(client, namespace).await } else { Vec::new() };
+        for (name, objects) in &mut namespaces {
+            objects.is_suspended = suspended_tenants.contains(name);
+        }
         let (cluster, outcome) = cluster_health::read(client).await;
         if namespace.is_none() {
             outcome?;
         }
         let (mut findings, ledger) =
             (cluster.findings(jiff::Timestamp::now()), cluster.ledger().unwrap_or_default());
-        for objects in &namespaces {
+        for objects in namespaces.values() {
             findings.append(namespace_findings(objects));
         }
         let unrecovered = ledger.unrecovered(&findings);
@@ -60,13 +65,14 @@ impl StatusReport {
         warnings.extend(uncounted);
         Ok(Self {
             rows: namespaces
-                .iter()
+                .values()
                 .flat_map(rows)
                 .filter(|row| name.is_none_or(|name| row.name == name))
                 .collect(),
-            applications: namespaces.into_iter().flat_map(|objects| objects.applications).collect(),
+            applications: namespaces.into_values().flat_map(|objects| objects.applications).collect(),
             problems,
             warnings,
+            suspended_tenants,
             has_leader,
             is_cluster_wide: namespace.is_none(),
         })

@@ -1,6 +1,6 @@
 //! The commands that operate an application without building it.
 
-use naru_tests::{eventually, finish, sample};
+use naru_tests::{Foreground, eventually, finish, sample};
 
 use super::{Fixture, call, post};
 
@@ -39,6 +39,16 @@ async fn a_stopped_application_stays_stopped_and_starts_with_all_changes() {
     assert_eq!(shop.url("start web"), url);
     assert_eq!(call(&url, "").await, "Hi, served by kim");
     assert_eq!(shop.naru("env --app web").ok(), "GREETING=Hi\n# secret POD_NAME\n# limits.memory = 64Mi\n");
+}
+
+#[tokio::test]
+async fn a_restart_says_that_it_waits_for_a_quota() {
+    let shop = Fixture::start();
+    shop.url("deploy @hello");
+    let kubectl = shop.cluster.kubectl();
+    kubectl.run(&["create", "quota", "full", "--hard=pods=0"]).ok();
+    kubectl.eventually_is("resourcequota/full", ".status.hard.pods", "0").await;
+    Foreground::start(&mut shop.command("restart hello")).prints("exceeded quota: full").await;
 }
 
 #[tokio::test]

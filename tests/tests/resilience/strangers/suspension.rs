@@ -92,6 +92,8 @@ async fn suspend(fixture: &Fixture, tenant: &Tenant) {
     assert_matches(&by_admin.refused(), "*the tenant phisher is suspended*");
     fixture.assert_neighbour_serves();
     assert_matches(&fixture.admin.naru("status -n phisher").stderr, "*the tenant phisher is suspended*");
+    assert_matches(&fixture.admin.naru("status -A").ok(), "*phisher/web * suspended *");
+    assert_matches(&fixture.admin.naru("restart web -n phisher").refused(), "*cannot restart*is suspended*");
     fixture.kubectl.run(&["wait", "--for=delete", &format!("pod/{name}"), "-n", "phisher"]).ok();
     fixture.kubectl.run(&["get", "secret/evidence", "-n", "phisher"]).ok();
 }

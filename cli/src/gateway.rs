@@ -10,7 +10,10 @@ use naru_routing::{
 };
 use tokio::time::Instant;
 
-use crate::{output, retry::{ATTEMPT_TIMEOUT, BACKOFF}};
+use crate::{
+    output,
+    retry::{ATTEMPT_TIMEOUT, BACKOFF},
+};
 
 /// The time that gateways get to follow a route. A node that is cut off stops counting within it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_mins(1);
@@ -49,7 +52,9 @@ pub async fn confirm_route(
         };
         let (reason, is_final) = match state {
             Ok(state @ (RouteState::Followed | RouteState::FollowedExcept(_))) => {
-                if unreachable_nodes.is_empty() || followed_at.get_or_insert_with(Instant::now).elapsed() >= UNREACHABLE_AFTER {
+                if unreachable_nodes.is_empty()
+                    || followed_at.get_or_insert_with(Instant::now).elapsed() >= UNREACHABLE_AFTER
+                {
                     return Ok(RouteExceptions { closed_ports: closed_ports(state), unreachable_nodes });
                 }
                 refused_at = None;

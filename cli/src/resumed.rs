@@ -3,11 +3,17 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use k8s_openapi::{api::{apps::v1::Deployment, core::v1::Pod}, apimachinery::pkg::apis::meta::v1::Time};
+use k8s_openapi::{
+    api::{apps::v1::Deployment, core::v1::Pod},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
 use kube::api::{Api, Patch, PatchParams};
 use naru_access::auth::revocation::is_tenant_stopped;
 use naru_application::{Application, Exposure, names::ApplicationName};
-use naru_model::{Object as _, pod::{is_ready, node_name}};
+use naru_model::{
+    Object as _,
+    pod::{is_ready, node_name},
+};
 use naru_store::{Scope, Store};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -24,9 +30,12 @@ const CONCURRENT_WRITES: usize = 32;
 pub async fn reset_readiness(store: &Store, client: &kube::Client, nodes: &[&str]) {
     let mut pods = store.snapshot().list::<Pod>(&Scope::all("pods"));
     pods.retain(|pod| {
-        is_ready(pod) && ApplicationName::of(&pod.metadata).is_some() && node_name(pod).is_some_and(|node| nodes.contains(&node))
+        is_ready(pod)
+            && ApplicationName::of(&pod.metadata).is_some()
+            && node_name(pod).is_some_and(|node| nodes.contains(&node))
     });
-    let ready = json!({ "type": "Ready", "status": "False", "lastTransitionTime": Time(jiff::Timestamp::now()) });
+    let ready =
+        json!({ "type": "Ready", "status": "False", "lastTransitionTime": Time(jiff::Timestamp::now()) });
     let patch = &Patch::Strategic(json!({ "status": { "conditions": [ready] } }));
     let writes = stream::iter(pods).for_each_concurrent(CONCURRENT_WRITES, |pod| async move {
         let api = Api::<Pod>::namespaced(client.clone(), pod.namespace());
@@ -44,7 +53,8 @@ pub async fn wait_for_applications(store: &Store, client: &kube::Client) -> Opti
     let mut applications = store.snapshot().list::<Application>(&Scope::all("applications.naru.dev"));
     applications.retain(|application| {
         let has_served = application.status.as_ref().is_some_and(|status| status.version.is_some());
-        let is_stopped = application.spec.stopped || is_tenant_stopped(&store.snapshot(), application.namespace());
+        let is_stopped =
+            application.spec.stopped || is_tenant_stopped(&store.snapshot(), application.namespace());
         has_served && !is_stopped && application.metadata.deletion_timestamp.is_none()
     });
     for application in applications {
@@ -55,7 +65,9 @@ pub async fn wait_for_applications(store: &Store, client: &kube::Client) -> Opti
                 starting = without_ready_pod(store);
             }
             application.spec.expose.unwrap_or_default() != Exposure::Public
-                || gateway::confirm_route(client, namespace, name).await.is_ok_and(|except| except.unreachable_nodes.is_empty())
+                || gateway::confirm_route(client, namespace, name)
+                    .await
+                    .is_ok_and(|except| except.unreachable_nodes.is_empty())
         };
         if timeout_at(deadline, serves).await != Ok(true) {
             return Some(format!(

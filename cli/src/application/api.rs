@@ -20,7 +20,7 @@ use kube::{
 };
 use naru_application::{
     Application,
-    names::ApplicationName,
+    names::{ApplicationName, REVERTED},
     task,
     volume::{CLAIM_DELETING, VolumeLock},
 };
@@ -344,6 +344,9 @@ fn rebased(wanted: &Application, current: Application) -> Option<Application> {
     }
     let mut rebased = Application { metadata: current.metadata, status: None, ..wanted.clone() };
     copy_annotations(wanted.metadata.annotations.as_ref(), &mut rebased);
+    if let Some(reverted) = wanted.metadata.annotations.as_ref().and_then(|all| all.get(REVERTED)) {
+        rebased.metadata.annotations.get_or_insert_default().insert(REVERTED.into(), reverted.clone());
+    }
     Some(rebased)
 }
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use naru_application::{ApplicationStatus, VersionRecord, VersionState};
+use naru_application::{Application, ApplicationStatus, VersionRecord, VersionState};
 use serde::Serialize;
 
-use super::api::ApplicationApi;
+use super::{api::ApplicationApi, rollback::is_reverted};
 use crate::{
     args::{HistoryArgs, OutputFormat},
     output,
@@ -32,8 +32,7 @@ struct VersionSummary<'a> {
 pub async fn history(args: HistoryArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target.flags()).await?;
     let application = api.existing().await?;
-    let status = application.status.unwrap_or_default();
-    let rows = summaries(&status, application.spec.stopped);
+    let rows = summaries(&application);
     if let OutputFormat::Json = args.output {
         return output::say(serde_json::to_string_pretty(&rows)?);
     }
@@ -51,7 +50,8 @@ pub async fn history(args: HistoryArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn summaries(status: &ApplicationStatus, is_stopped: bool) -> Vec<VersionSummary<'_>> {
+fn summaries(application: &Application) -> Vec<VersionSummary<'_>> {
+    let Some(status) = &application.status else { return Vec::new() };
     let before = std::iter::once(None).chain(status.history.iter().map(Some));
     let pairs = status.history.iter().zip(before);
     pairs
@@ -60,7 +60,7 @@ fn summaries(status: &ApplicationStatus, is_stopped: bool) -> Vec<VersionSummary
             time: record.time.as_ref().map(|time| time.0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
             author: record.author.as_deref(),
             commit: record.version.commit.as_deref(),
-            state: state(status, record, is_stopped),
+            state: state(application, status, record),
             problem: record.message.as_deref().filter(|_| record.state == VersionState::Failed),
             image: pinned_image(record),
             changes: changes(before, record),
@@ -68,12 +68,14 @@ fn summaries(status: &ApplicationStatus, is_stopped: bool) -> Vec<VersionSummary
         .collect()
 }
 
-fn state(status: &ApplicationStatus, record: &VersionRecord, is_stopped: bool) -> &'static str {
+fn state(application: &Application, status: &ApplicationStatus, record: &VersionRecord) -> &'static str {
+    let is_stopped = application.spec.stopped;
     match record.state {
         _ if is_stopped && status.version == Some(record.number) => "stopped",
         VersionState::Starting if is_stopped => "waiting",
         _ if status.version == Some(record.number) => "serving",
         _ if status.canary_version == Some(record.number) => "canary",
+        VersionState::Good if is_reverted(application, record) => "reverted",
         VersionState::Good => "good",
         VersionState::Starting => "starting",
         VersionState::Canary => "withdrawn",
@@ -171,8 +173,9 @@ mod tests {
             { "number": 1, "state": "Good", "version": first },
             { "number": 2, "state": "Failed", "author": "kim", "time": "2026-01-02T03:04:05Z", "version": second },
         ]);
-        let status = serde_json::from_value(json!({ "version": 1, "history": history })).unwrap();
-        let rows = summaries(&status, false);
+        let application =
+            serde_json::from_value(json!({ "status": { "version": 1, "history": history } })).unwrap();
+        let rows = summaries(&application);
         assert_eq!(rows[0].cells().join("|"), "1|-|-|-|serving|image web@aaaaaaaaaaaa");
         assert_eq!(
             rows[1].cells().join("|"),

@@ -2,8 +2,9 @@
 
 use anyhow::{Context as _, bail, ensure};
 use naru_application::{
-    Application, Canary, ProgramKind, VersionRecord, VersionState, claim::patched_stores,
+    Application, Canary, ProgramKind, VersionRecord, VersionState, claim::patched_stores, names::REVERTED,
 };
+use serde_json::json;
 
 use super::{api::ApplicationApi, progress::Goal, rollout};
 use crate::{args::RollbackArgs, output};
@@ -31,6 +32,7 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
         (spec.max_replicas, spec.target_requests) = (None, None);
         eprintln!("naru: version {} has a service, so it has one replica and never idles", record.number);
     }
+    mark_reverted(&mut wanted, record);
     let secrets = api.secret_names().await?;
     let written = api.write(&wanted).await?;
 
@@ -48,6 +50,31 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     }
     let goal = Goal { written: &written, secrets_version: None, is_version_fixed: true };
     rollout::finish_within(&api, &goal, args.wait.timeout).await
+}
+
+/// Whether a rollback has undone the version. Only `--to` returns to such a one.
+pub fn is_reverted(application: &Application, record: &VersionRecord) -> bool {
+    naru_project::recorded(application, REVERTED).contains(&record_id(record))
+}
+
+/// The time tells the record from that of a copy of the application, which has the annotations but a new history.
+fn record_id(record: &VersionRecord) -> String {
+    format!("{}@{}", record.number, record.time.as_ref().map_or(0, |time| time.0.as_second()))
+}
+
+/// Records that a return to `target` undoes the good versions after it, and their earlier copies. A return to a reverted
+/// version undoes only that mark.
+fn mark_reverted(application: &mut Application, target: &VersionRecord) {
+    let history = application.status.iter().flat_map(|status| &status.history);
+    let others =
+        history.filter(|record| record.state == VersionState::Good && record.version != target.version);
+    let is_undone = |record: &VersionRecord| {
+        !is_reverted(application, target)
+            && others.clone().any(|later| later.number > target.number && later.version == record.version)
+    };
+    let reverted = others.clone().filter(|record| is_reverted(application, record) || is_undone(record));
+    let ids: Vec<_> = reverted.map(record_id).collect();
+    application.metadata.annotations.get_or_insert_default().insert(REVERTED.into(), json!(ids).to_string());
 }
 
 /// The canary that serves, with its share, while the spec has another that is not ready.
@@ -76,13 +103,15 @@ fn target(application: &Application, number: Option<i64>) -> anyhow::Result<&Ver
         return Ok(serving);
     }
     let earlier = good.take_while(|record| record.number != serving.number);
-    let previous = earlier.filter(|record| record.version != serving.version).last();
-    previous.context("it has no earlier good version; deploy the one that you want")
+    let previous = earlier
+        .filter(|record| record.version != serving.version && !is_reverted(application, record))
+        .last();
+    previous.context("it has no earlier good version; deploy the one that you want, or choose one in `naru history` with --to")
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     use super::*;
 
@@ -97,6 +126,35 @@ mod tests {
             replaced_canary(&application).map(|(record, share)| (record.number, share.percent))
         };
         assert_eq!((check("v3"), check("v2")), (Some((2, 30)), None));
+    }
+
+    #[test]
+    fn repeated_rollbacks_go_further_back() {
+        // Each letter deploys that image, `<` rolls back, and a digit rolls back to that version.
+        let check = |steps: &str| {
+            let mut application =
+                Application::new("shop", "web", naru_application::ApplicationSpec::default());
+            for (number, step) in (1..).zip(steps.chars()) {
+                application.spec.version.image = if step.is_alphabetic() {
+                    step.to_string()
+                } else {
+                    let record = target(&application, step.to_digit(10).map(i64::from)).ok()?.clone();
+                    mark_reverted(&mut application, &record);
+                    record.version.image
+                };
+                let record =
+                    json!({ "number": number, "state": "Good", "version": application.spec.version });
+                let status = application.status.get_or_insert_default();
+                status.history.push(serde_json::from_value(record).unwrap());
+                status.version = Some(number);
+            }
+            application.spec.version.image.pop()
+        };
+        for (steps, image) in [("abc<<", 'a'), ("aba<", 'b'), ("ab<2", 'b'), ("ab<2<", 'a'), ("ab<bc<", 'b')]
+        {
+            assert_eq!(check(steps), Some(image), "{steps}");
+        }
+        assert_eq!(["ab<<", "abc<<<", "abc1<"].map(check), [None; 3]);
     }
 
     #[test]

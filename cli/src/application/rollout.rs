@@ -12,7 +12,10 @@ use naru_application::{
     names::Track,
     task,
 };
-use naru_model::{Object as _, pod::{is_unreachable, node_name}};
+use naru_model::{
+    Object as _,
+    pod::{is_unreachable, node_name},
+};
 use tokio::time::Instant;
 
 use super::{

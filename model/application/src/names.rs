@@ -13,6 +13,8 @@ pub const CONTAINER: &str = "main";
 pub const TRACK: &str = naru_model::telemetry::APPLICATION_TRACK;
 /// The Application's annotation with the user who last changed its version. Only the API server sets it.
 pub const AUTHOR: &str = "deploy.naru.dev/author";
+/// The Application's annotation with the versions that `naru rollback` has undone, as a JSON list.
+pub const REVERTED: &str = "deploy.naru.dev/reverted";
 /// The Application's annotation with the settings that came from `naru.toml`, as a JSON list of its keys.
 pub const FILE_KEYS: &str = "deploy.naru.dev/file-keys";
 /// The annotation of an Application with the missing imports that are waived, as a JSON array.

@@ -11,8 +11,8 @@ use http::{Request, Response};
 use ipnet::IpNet;
 use naru_network::{Network, SplitSequence};
 use naru_routing::{
-    Backend, BackendService, EntranceRules, Expression, HostOwner, HostRules, INGRESS_SERVICE, Match, ObjectKey, Options,
-    Part, Protocol, Retry, Route, default_gateway, is_wildcard, source_range,
+    Backend, BackendService, EntranceRules, Expression, HostOwner, HostRules, INGRESS_SERVICE, Match,
+    ObjectKey, Options, Part, Protocol, Retry, Route, default_gateway, is_wildcard, source_range,
 };
 
 use super::{

@@ -189,6 +189,8 @@ async fn versions_are_tried_promoted_and_rolled_back() {
     assert_eq!(call(&url, "").await, "two");
     shop.url("rollback hello");
     assert_eq!(call(&url, "").await, "one");
+    assert_eq!(shop.history("hello")[2], "3 reverted");
+    assert!(shop.naru("rollback hello").refused().contains("no earlier good version"));
 
     assert_eq!(shop.naru("delete hello").ok(), "deleted hello\n");
     assert_eq!(shop.objects(), [""; 0]);

@@ -3,7 +3,9 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use naru_tests::{
-    Cluster, Options, eventually, finish, hosts::Network, https::tls_secret,
+    Cluster, Options, eventually, finish,
+    hosts::Network,
+    https::tls_secret,
     javascript::Site,
     linux::{LinuxCluster, PRIVATE_REGISTRY, get, image, run},
     naru_binary, naru_command,

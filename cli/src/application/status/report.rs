@@ -36,7 +36,8 @@ impl StatusReport {
             read = objects::read(client, namespace, ListParams::default().match_any()).await;
         }
         let (mut namespaces, silent_nodes) = read?;
-        let suspended_tenants = if has_leader { tenant::suspended(client, namespace).await } else { Vec::new() };
+        let suspended_tenants =
+            if has_leader { tenant::suspended(client, namespace).await } else { Vec::new() };
         for (name, objects) in &mut namespaces {
             objects.is_suspended = suspended_tenants.contains(name);
         }

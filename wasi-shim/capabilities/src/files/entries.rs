@@ -41,23 +41,38 @@ impl<'a> Entry<'a> {
         Ok(entry)
     }
 
+    /// The name, if it has no slash, and so cannot lead out of the parent.
+    fn plain_name(&self) -> Option<&str> {
+        self.name.to_str().filter(|name| !name.contains('/'))
+    }
+
     fn dir(&self) -> &File {
         self.parent.as_ref().unwrap_or(self.start)
     }
 }
 
-pub(super) async fn create_dir(path: GuestPath) -> io::Result<()> {
-    let owner = path.owner;
+pub(super) async fn create_dir(mut path: GuestPath) -> io::Result<()> {
+    let (owner, locks) = (path.owner, path.locks.take());
     let target = writable(path.resolve_entry().await?)?;
     let (dir, name) = (target.dir.clone(), target.path.clone());
-    spawn_blocking(move || fs::create_dir(&dir.dir, Path::new(&name), &DirOptions::new())).await?;
+    spawn_blocking(move || {
+        if let Some(locks) = locks
+            && let Ok(entry) = Entry::find(&dir.dir, &name)
+            && let Some(name) = entry.plain_name()
+            && locks.acquire(entry.dir(), name)?
+        {
+            return Ok(());
+        }
+        fs::create_dir(&dir.dir, Path::new(&name), &DirOptions::new())
+    }).await?;
     if let Some(owner) = owner {
         let _ = open_in(target.dir, target.path, OpenHow::new_dir(owner)).await; // It may be gone again.
     }
     Ok(())
 }
 
-pub(super) async fn remove_dir(path: GuestPath) -> io::Result<()> {
+pub(super) async fn remove_dir(mut path: GuestPath) -> io::Result<()> {
+    let locks = path.locks.take();
     let target = path.resolve_entry().await?;
     if target.kind == TargetKind::MountedDir {
         return Err(Errno::BUSY.into());
@@ -65,7 +80,11 @@ pub(super) async fn remove_dir(path: GuestPath) -> io::Result<()> {
     let Target { dir, path, .. } = writable(target)?;
     spawn_blocking(move || {
         let entry = Entry::find(&dir.dir, &path)?;
-        fs::remove_dir(entry.dir(), entry.name)
+        let removed = fs::remove_dir(entry.dir(), entry.name);
+        if let Some((locks, name)) = locks.zip(entry.plain_name()) {
+            locks.release(entry.dir(), name)?;
+        }
+        removed
     })
     .await
 }

@@ -10,6 +10,7 @@
 //!   there, so none of them gets the path of a file to open.
 //! - Each open file takes one of the process's descriptors (see `descriptors`). The names in a directory that is being
 //!   read count as memory of the guest.
+//! - The lock of a guest's own SQLite ends with its instance (see `database_locks`).
 //! - Operations block on the namespace's [`FileThreads`](naru_wasm_engine::FileThreads). For that, every function of
 //!   0.2 and 0.3 that can block is defined here again. A core module is in their scope as a whole.
 //!
@@ -82,6 +83,7 @@ macro_rules! with_entry_methods {
     };
 }
 
+mod database_locks;
 mod entries;
 mod open;
 mod paths;
@@ -109,7 +111,7 @@ use wasmtime_wasi::{
     p3::bindings::filesystem::preopens as preopens03,
 };
 
-use self::open::Opened;
+use self::{database_locks::DatabaseLocks, open::Opened};
 pub use self::v02::{open_at, replace_file_functions};
 
 /// The memory for reading a directory, as a multiple of the directory's size in the file system.
@@ -156,6 +158,7 @@ pub struct OpenDirs {
     numbered: HashMap<Fd, Dir>,
     /// Memory for directories that are being read, by the handle of the stream.
     listings: HashMap<u32, HeldMemory>,
+    locks: DatabaseLocks,
 }
 
 pub struct Preopens<'a>(&'a mut Guest);
@@ -197,7 +200,10 @@ fn handle_to<E: From<io::Error>>(
         Err(error) => return Ok((Err(error.into()),)),
     };
     let file = match &opened {
-        Descriptor::File(file) => file.file.clone(),
+        Descriptor::File(file) => {
+ guest.state::<Files>().locks.add_file(&file.file);
+ file.file.clone()
+}
         Descriptor::Dir(dir) => dir.dir.clone(),
     };
     let handle = guest.table().push(opened)?;

@@ -22,7 +22,7 @@ use wasmtime_wasi::{
     runtime::spawn_blocking,
 };
 
-use super::{Files, MAX_PATH, OpenDirs};
+use super::{Files, MAX_PATH, OpenDirs, database_locks::DatabaseLocks};
 
 /// The most names in a walk, including those in the targets of links.
 const MAX_NAMES: usize = 256;
@@ -37,6 +37,8 @@ pub(super) struct GuestPath {
     start: Option<Start>,
     /// The owner of the files that the guest creates.
     pub owner: Option<FileOwner>,
+    /// `None` unless the path may be the lock of a database.
+    pub locks: Option<DatabaseLocks>,
 }
 
 /// The directory and path to use in place of the guest's.
@@ -75,7 +77,8 @@ impl GuestPath {
             Descriptor::File(_) => None,
         };
         let start = start.filter(|start| start.needs_walk(&path));
-        Self { dir, path, start, owner: guest.environment().program.owner }
+        let locks = guest.state::<Files>().locks.for_path(&path);
+Self { dir, path, start, locks, owner: guest.environment().program.owner }
     }
 
     /// As [`GuestPath::new`], with a component's handle.

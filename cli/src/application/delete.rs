@@ -18,6 +18,7 @@ use super::{
     data_users::DataUsers,
     rollout::poll_delay,
     route::HttpRoute,
+    unkept_files,
 };
 use crate::{
     args::DeleteArgs,
@@ -53,6 +54,9 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     }
     if args.data && (has_run || !imported.databases.is_empty()) {
         check_unshared(&api).await?;
+    }
+    if !args.data {
+        unkept_files::confirm_loss(&api, args.yes).await?;
     }
     if args.data && !args.yes {
         let namespace = &api.application.namespace;

@@ -25,10 +25,9 @@ use serde_json::{Value, json};
 
 use super::{
     api::{self, ApplicationApi},
-    diagnostics,
     registry_login::{self, NewLogin},
     retry::{retry, status_code},
-    rollout, schema,
+    rollout, schema, unkept_files,
 };
 use crate::{
     args::{DeployArgs, ManifestFormat},
@@ -129,6 +128,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     let target = Target { name: &name, image: reference, data_use: &data_use, existing: Some(&existing) };
     let needs = Needs::derive(&inputs, &target)?;
     let notes = needs.notes.clone();
+    let old_spec = existing.application.as_ref().map(|current| current.spec.clone());
     let plan = Plan::new(&name, existing.application, needs, args, commit)?;
     for note in notes {
         eprintln!("naru: {}", output::printable(&note, &[]));
@@ -138,13 +138,14 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     };
 
     plan.check_admission(&api).await?;
+    let names_secrets = !plan.secrets.is_empty() || !plan.removed_secrets.is_empty();
     if plan.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {
         super::volume::check_schedule(&cluster, &name).await?;
     }
     if plan.application.metadata.uid.is_none() {
         super::delete::warn_of_older_stores(&api).await;
-    } else if plan.application.spec.version.program == Some(ProgramKind::Process) {
-        diagnostics::show_unkept_files(&api).await;
+    } else if names_secrets || old_spec.as_ref() != Some(&plan.application.spec) {
+        unkept_files::confirm_loss(&api, args.loss.yes).await?;
     }
     image::upload_program(&program, &cluster, &namespace).await?;
     if let Some(login) = &login {
@@ -154,11 +155,8 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         create_migrations(&api, migrations).await?;
     }
     // A deployment that names no secret promises nothing about them.
-    let secrets_version = if plan.secrets.is_empty() && plan.removed_secrets.is_empty() {
-        None
-    } else {
-        api.change_secrets(&plan.secrets, &plan.removed_secrets).await?
-    };
+    let secrets_version =
+        if names_secrets { api.change_secrets(&plan.secrets, &plan.removed_secrets).await? } else { None };
     let application = api.write(&plan.application).await?;
     if !application.spec.stopped {
         eprintln!("naru: starting {}", name.name);

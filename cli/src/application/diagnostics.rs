@@ -142,18 +142,6 @@ impl<'a> Reporter<'a> {
     }
 }
 
-/// Warns if the present pods have files that their replacement would lose. Errors are ignored.
-pub async fn show_unkept_files(api: &ApplicationApi) {
-    let params = ListParams::default().fields(&format!("reason={}", naru_health::FILES_NOT_KEPT));
-    let events = api.namespaced::<Event>();
-    let Ok(Ok(events)) = tokio::time::timeout(ATTEMPT_TIMEOUT, events.list(&params)).await else { return };
-    let pods = api.list::<Pod>().await.unwrap_or_default();
-    let is_own = |event: &Event| pods.iter().any(|pod| pod.metadata.uid == event.involved_object.uid);
-    if let Some(message) = events.into_iter().filter(is_own).find_map(|event| event.message) {
-        eprintln!("naru: warning: {}: {}", api.application.name, output::printable(&message, &[]));
-    }
-}
-
 /// Shows the end of the log of a version that has failed. A container that never ran has none.
 pub async fn show_log(api: &ApplicationApi, record: &VersionRecord, track: Track) {
     let log = match record.log.clone().filter(|log| !log.is_empty()) {

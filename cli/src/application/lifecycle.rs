@@ -18,13 +18,17 @@ use super::{
     api::ApplicationApi,
     diagnostics::Reporter,
     progress::{self, Goal},
-    rollout,
+    rollout, unkept_files,
 };
-use crate::{args::LifecycleArgs, output, tenant};
+use crate::{
+    args::{LifecycleArgs, StopArgs},
+    output, tenant,
+};
 
-pub async fn stop(args: LifecycleArgs) -> anyhow::Result<()> {
+pub async fn stop(StopArgs { loss, lifecycle: args }: StopArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target.flags()).await?;
     api.check_claim_not_deleting().await?;
+    unkept_files::confirm_loss(&api, loss.yes).await?;
     let (name, written) = (&api.application.name, write_stopped(&api, true).await?);
     let live = rollout::watch(&api, rollout::settled(&api, &goal(&written), args.wait.timeout)).await?;
     ensure!(live.spec.stopped, "somebody else has started {name} meanwhile");
@@ -40,9 +44,10 @@ pub async fn start(args: LifecycleArgs) -> anyhow::Result<()> {
 
 /// Marks the Deployments as `kubectl rollout restart` does. A new version would pull a tag again, leave out one of two
 /// tracks, and become the target of the next rollback.
-pub async fn restart(args: LifecycleArgs) -> anyhow::Result<()> {
+pub async fn restart(StopArgs { loss, lifecycle: args }: StopArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target.flags()).await?;
     api.check_claim_not_deleting().await?;
+    unkept_files::confirm_loss(&api, loss.yes).await?;
     let (name, application) = (&api.application.name, rollout::observed(&api, api.started().await?).await?);
     if let Some(suspended) = tenant::suspended(&api.client, Some(&api.application.namespace)).await.first() {
         bail!("cannot restart {name}: {}", tenant::suspension_notice(suspended));

@@ -28,8 +28,9 @@ mod secret;
 mod secret_input; // The arguments, standard input and prompt of `naru secret set`.
 mod status;
 mod task;
-mod variables;
-mod volume; // `naru env`.
+mod unkept_files; // Confirms the loss of files outside volumes.
+mod variables; // `naru env`.
+mod volume;
 
 use crate::retry;
 pub use delete::delete;

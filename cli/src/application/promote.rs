@@ -6,7 +6,7 @@ use naru_application::Canary;
 use super::{
     api::ApplicationApi,
     progress::{self, Goal},
-    rollout,
+    rollout, unkept_files,
 };
 use crate::args::PromoteArgs;
 
@@ -21,6 +21,9 @@ pub async fn promote(args: PromoteArgs) -> anyhow::Result<()> {
             record.number,
             api.application.arguments()
         );
+    }
+    if args.to.is_none() {
+        unkept_files::confirm_loss(&api, args.loss.yes).await?;
     }
     wanted.spec.canary = args.to.map(|percent| Canary { percent: percent.into() });
     let written = api.write(&wanted).await?;

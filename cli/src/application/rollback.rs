@@ -6,7 +6,7 @@ use naru_application::{
 };
 use serde_json::json;
 
-use super::{api::ApplicationApi, progress::Goal, rollout};
+use super::{api::ApplicationApi, progress::Goal, rollout, unkept_files};
 use crate::{args::RollbackArgs, output};
 
 pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
@@ -33,10 +33,13 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
         eprintln!("naru: version {} has a service, so it has one replica and never idles", record.number);
     }
     mark_reverted(&mut wanted, record);
+    let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));
+    if !is_serving || current.spec.canary.is_some() {
+        unkept_files::confirm_loss(&api, args.loss.yes).await?;
+    }
     let secrets = api.secret_names().await?;
     let written = api.write(&wanted).await?;
 
-    let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));
     match (is_serving, current.spec.canary) {
         _ if canary.is_some() => eprintln!("naru: the canary of {name} stays with version {}", record.number),
         (true, Some(_)) => eprintln!("naru: removing the canary of {name}"),

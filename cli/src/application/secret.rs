@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{
     api::ApplicationApi,
     progress::{self, Goal},
-    rollout, secret_input,
+    rollout, secret_input, unkept_files,
 };
 use crate::{
     args::{SecretCommand, TargetArgs},
@@ -25,7 +25,7 @@ use crate::{
 
 pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
     match command {
-        SecretCommand::Set { secrets, env_file, wait, target } => {
+        SecretCommand::Set { secrets, env_file, loss, wait, target } => {
             let api = ApplicationApi::connect(&target).await?;
             let mut values = EnvironmentArgs { env: Vec::new(), env_file }.variables()?;
             values
@@ -40,10 +40,11 @@ pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
                 Some(current) => check_variables_are_read(&current, values.keys())?,
                 None => check_is_upcoming(&api, &target).await?,
             }
-            change(&api, &values, &[], wait.timeout).await
+            change(&api, &values, &[], loss.yes, wait.timeout).await
         }
-        SecretCommand::Rm { names, wait, target } => {
-            change(&ApplicationApi::connect(&target).await?, &BTreeMap::new(), &names, wait.timeout).await
+        SecretCommand::Rm { names, loss, wait, target } => {
+            change(&ApplicationApi::connect(&target).await?, &BTreeMap::new(), &names, loss.yes, wait.timeout)
+                .await
         }
         SecretCommand::Ls { target } => list(&ApplicationApi::connect(&target).await?).await,
     }
@@ -89,6 +90,7 @@ async fn change(
     api: &ApplicationApi,
     set: &BTreeMap<String, String>,
     remove: &[String],
+    is_confirmed: bool,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
     let (name, arguments) = (&api.application.name, api.application.arguments());
@@ -105,6 +107,7 @@ async fn change(
             || remove.iter().all(|secret| secret != NATS_URL),
         "{name} may get its messages through {NATS_URL}: remove that with `naru deploy --unset {NATS_URL}`, which checks it"
     );
+    unkept_files::confirm_loss(api, is_confirmed).await?;
     if let Some(current) = &mut application
         && claim_secrets(current, set)
     {

@@ -7,7 +7,7 @@ use naru_application::{VersionState, names::RUNTIME_CONFIG_KEY};
 use naru_project::{check_variables_are_read, claim_variables, variable};
 use serde_json::json;
 
-use super::{api::ApplicationApi, history::pinned_image, progress::Goal, rollout};
+use super::{api::ApplicationApi, history::pinned_image, progress::Goal, rollout, unkept_files};
 use crate::{
     args::{EnvArgs, EnvCommand, OutputFormat},
     output,
@@ -17,12 +17,14 @@ pub async fn env(args: EnvArgs) -> anyhow::Result<()> {
     let api = ApplicationApi::connect(&args.target).await?;
     match args.command {
         None => show(&api, args.output).await,
-        Some(EnvCommand::Set { variables, wait }) => {
+        Some(EnvCommand::Set { variables, loss, wait }) => {
             let set: BTreeMap<_, _> =
                 variables.iter().map(|text| variable(text)).collect::<Result<_, _>>()?;
-            change(&api, &set, &[], wait.timeout).await
+            change(&api, &set, &[], loss.yes, wait.timeout).await
         }
-        Some(EnvCommand::Unset { names, wait }) => change(&api, &BTreeMap::new(), &names, wait.timeout).await,
+        Some(EnvCommand::Unset { names, loss, wait }) => {
+            change(&api, &BTreeMap::new(), &names, loss.yes, wait.timeout).await
+        }
     }
 }
 
@@ -70,6 +72,7 @@ async fn change(
     api: &ApplicationApi,
     set: &BTreeMap<String, String>,
     unset: &[String],
+    is_confirmed: bool,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
     let (name, arguments) = (&api.application.name, api.application.arguments());
@@ -102,6 +105,9 @@ async fn change(
         if latest.state == VersionState::Failed {
             eprintln!("naru: the change builds on version {}, which has failed", latest.number);
         }
+    }
+    if wanted.spec != current.spec {
+        unkept_files::confirm_loss(api, is_confirmed).await?;
     }
     let in_file = claim_variables(&mut wanted, &names);
     let written = api.write(&wanted).await?;

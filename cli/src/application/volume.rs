@@ -24,7 +24,7 @@ use naru_oci_fallback::Progress;
 use tokio::time::Instant;
 use tokio_util::{io::ReaderStream, sync::CancellationToken};
 
-use super::{api::ApplicationApi, retry::is_transient, rollout};
+use super::{api::ApplicationApi, retry::is_transient, rollout, unkept_files};
 use crate::{
     args::{TargetArgs, VolumeCommand, VolumeImportArgs},
     cluster::{self, Cluster},
@@ -51,10 +51,14 @@ struct VolumeClient {
 
 pub async fn volume(command: VolumeCommand) -> anyhow::Result<()> {
     match command {
-        VolumeCommand::Export { file, backup, target } => save(&file, backup.as_deref(), &target).await,
+        VolumeCommand::Export { file, backup, loss, target } => {
+            save(&file, backup.as_deref(), loss.yes, &target).await
+        }
         VolumeCommand::Import(args) => import(&args).await,
-        VolumeCommand::Move { to, target } => {
-            let client = VolumeClient::new(connect(&target).await?)?;
+        VolumeCommand::Move { to, loss, target } => {
+            let (cluster, api) = connect(&target).await?;
+            unkept_files::confirm_loss(&api, loss.yes).await?;
+            let client = VolumeClient::new((cluster, api))?;
             let name = &client.api.application.name;
             eprintln!("naru: {name} will be stopped while its volume is copied");
             let host = client.request("move", &[("host", to.as_deref())], None, io::sink()).await?;
@@ -107,9 +111,18 @@ fn path(ApplicationName { namespace, name }: &ApplicationName, operation: &str, 
     format!("/apis/{API_GROUP}/v1/namespaces/{namespace}/volumes/{name}/{operation}?{query}")
 }
 
-async fn save(file: &Path, backup: Option<&str>, target: &TargetArgs) -> anyhow::Result<()> {
+async fn save(
+    file: &Path,
+    backup: Option<&str>,
+    is_confirmed: bool,
+    target: &TargetArgs,
+) -> anyhow::Result<()> {
     export::check_absent(file)?;
-    let client = VolumeClient::new(connect(target).await?)?;
+    let (cluster, api) = connect(target).await?;
+    if backup.is_none() {
+        unkept_files::confirm_loss(&api, is_confirmed).await?;
+    }
+    let client = VolumeClient::new((cluster, api))?;
     let (draft, name) = (export::draft_file(file)?, &client.api.application.name);
     if backup.is_none() {
         eprintln!("naru: {name} will be stopped while its volume is copied");
@@ -140,6 +153,7 @@ async fn import(args: &VolumeImportArgs) -> anyhow::Result<()> {
     } else if args.empty {
         eprintln!("naru: this deletes {files}");
     }
+    unkept_files::confirm_loss(&api, args.yes).await?;
     let client = VolumeClient::new((cluster, api))?;
     let query = [
         ("host", args.to.as_deref()),

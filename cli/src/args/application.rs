@@ -15,6 +15,8 @@ pub struct PromoteArgs {
     #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u8).range(0..=100))]
     pub to: Option<u8>,
     #[command(flatten)]
+    pub loss: LossArgs,
+    #[command(flatten)]
     pub wait: WaitArgs,
     #[command(flatten)]
     pub target: NamedTargetArgs,
@@ -25,6 +27,8 @@ pub struct RollbackArgs {
     /// The number of a good version in `naru history`.
     #[arg(long, value_name = "VERSION", value_parser = value_parser!(i64).range(1..))]
     pub to: Option<i64>,
+    #[command(flatten)]
+    pub loss: LossArgs,
     #[command(flatten)]
     pub wait: WaitArgs,
     #[command(flatten)]
@@ -37,6 +41,21 @@ pub struct LifecycleArgs {
     pub wait: WaitArgs,
     #[command(flatten)]
     pub target: NamedTargetArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct StopArgs {
+    #[command(flatten)]
+    pub loss: LossArgs,
+    #[command(flatten)]
+    pub lifecycle: LifecycleArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct LossArgs {
+    /// Do not prompt for a confirmation if the pods would lose an SQLite database that is outside a volume.
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum, value_parser};
 use naru_project::DeploymentArgs;
 
 use super::{
+    application::LossArgs,
     image::Login,
     target::NamespaceArgs,
     values::{duration, non_empty},
@@ -40,6 +41,8 @@ pub struct DeployArgs {
     /// How long this version may take to become ready [default: 3m, with new migrations 10m], and its release command before that [default: 10m].
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub timeout: Option<Duration>,
+    #[command(flatten)]
+    pub loss: LossArgs,
     #[command(flatten)]
     pub cluster: NamespaceArgs,
 }

@@ -166,11 +166,11 @@ pub enum Command {
     /// Its input, output and exit code are the command's, which gets a terminal if you have one. A sleeping application is woken.
     Exec(ExecArgs),
     /// Replace the pods of an application. Its version and image stay the same.
-    Restart(LifecycleArgs),
+    Restart(StopArgs),
     /// Stop an application until `naru start`. Its data, secrets and hosts stay.
     ///
     /// No request, schedule or message wakes it. The command returns when its last pod has exited.
-    Stop(LifecycleArgs),
+    Stop(StopArgs),
     /// Start an application that is stopped, and print its URL.
     Start(LifecycleArgs),
     /// Show the variables and limits of an application, or change variables without its project.

@@ -4,7 +4,10 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use super::{application::WaitArgs, target::TargetArgs};
+use super::{
+    application::{LossArgs, WaitArgs},
+    target::TargetArgs,
+};
 
 #[derive(Debug, Subcommand)]
 pub enum SecretCommand {
@@ -16,6 +19,8 @@ pub enum SecretCommand {
         /// Set all variables of a .env file as secrets. May be repeated.
         #[arg(long, value_name = "FILE")]
         env_file: Vec<PathBuf>,
+        #[command(flatten)]
+        loss: LossArgs,
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
@@ -31,6 +36,8 @@ pub enum SecretCommand {
         /// The names of the secrets.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
+        #[command(flatten)]
+        loss: LossArgs,
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]

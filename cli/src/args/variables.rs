@@ -2,7 +2,11 @@
 
 use clap::{Args, Subcommand};
 
-use super::{application::WaitArgs, target::TargetArgs, values::OutputFormat};
+use super::{
+    application::{LossArgs, WaitArgs},
+    target::TargetArgs,
+    values::OutputFormat,
+};
 
 #[derive(Debug, Args)]
 #[command(mut_args = |flag| if flag.get_id() == "output" { flag } else { flag.global(true) })]
@@ -24,6 +28,8 @@ pub enum EnvCommand {
         #[arg(value_name = "NAME[=VALUE]", required = true)]
         variables: Vec<String>,
         #[command(flatten)]
+        loss: LossArgs,
+        #[command(flatten)]
         wait: WaitArgs,
     },
     /// Remove variables in a new version with the same image, and wait until that serves.
@@ -31,6 +37,8 @@ pub enum EnvCommand {
         /// The names of the variables.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
+        #[command(flatten)]
+        loss: LossArgs,
         #[command(flatten)]
         wait: WaitArgs,
     },

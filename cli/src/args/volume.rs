@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::{
+    application::LossArgs,
     target::TargetArgs,
     values::{name, non_empty},
 };
@@ -20,6 +21,8 @@ pub enum VolumeCommand {
         #[arg(long, value_name = "TIME", value_parser = non_empty)]
         backup: Option<String>,
         #[command(flatten)]
+        loss: LossArgs,
+        #[command(flatten)]
         target: TargetArgs,
     },
     /// Replace all files of the volume, and restart the application. Needs --app, and a confirmation.
@@ -29,6 +32,8 @@ pub enum VolumeCommand {
         /// The new host [default: the one with the fewest volumes].
         #[arg(long, value_name = "HOST", value_parser = name)]
         to: Option<String>,
+        #[command(flatten)]
+        loss: LossArgs,
         #[command(flatten)]
         target: TargetArgs,
     },

@@ -9,9 +9,12 @@ use naru_model::{duration::human, pod::is_ready, storage::volume_name};
 pub const FILES_NOT_KEPT: &str = "FilesNotKept";
 const FAILED_MOUNT: &str = "FailedMount";
 const VOLUME_OUTDATED: &str = "VolumeOutdated";
-const REASONS: [&str; 8] = [
+/// The reason of the event for an SQLite database outside the volumes.
+pub const DATABASE_NOT_KEPT: &str = "DatabaseNotKept";
+const REASONS: [&str; 9] = [
     "BrokerUnavailable",
     "DatabaseLimitExceeded",
+    DATABASE_NOT_KEPT,
     "DatabaseUnavailable",
     "EgressDenied",
     FAILED_MOUNT,

@@ -48,9 +48,12 @@ pub(super) trait Backend: Send + Sync + 'static {
     /// `stop` is cancelled.
     async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64;
 
-    /// The directory that has only the container's changes to its image, if there is one.
-    fn changes_dir(&self, _container_id: &str) -> Option<PathBuf> {
-        None
+    /// The directory with the files that the container writes outside its volumes.
+    fn changes_dir(&self, container_id: &str) -> Option<PathBuf>;
+
+    /// Whether [`Self::create`] copies the image's files to [`Self::changes_dir`].
+    fn copies_image(&self) -> bool {
+        false
     }
 
     /// Does the slow work of creating this image's first container ahead of time. Failures are left for that container

@@ -15,7 +15,12 @@ const MAX_ENTRIES: usize = 2000;
 /// A regular file below `root` that is not empty, as near to `root` as possible. Follows no links. Blocks.
 ///
 /// `is_ignored` excludes files and whole directories. Like the result, its paths are relative to `root`.
-pub fn find_file(root: &Path, is_ignored: fn(&Path) -> bool) -> Option<PathBuf> {
+/// `is_wanted` gets a path to each file in which only the last component can have been replaced.
+pub fn find_file(
+    root: &Path,
+    is_ignored: fn(&Path) -> bool,
+    is_wanted: impl Fn(&Path, &fs::Metadata) -> bool,
+) -> Option<PathBuf> {
     let top = fs::symlink_metadata(root).ok()?;
     let (mut dirs, mut remaining) = (VecDeque::from([(PathBuf::new(), top.ino())]), MAX_ENTRIES);
     while let Some((dir, inode)) = dirs.pop_front() {
@@ -26,7 +31,7 @@ pub fn find_file(root: &Path, is_ignored: fn(&Path) -> bool) -> Option<PathBuf> 
             let Some(metadata) = entry.metadata().ok().filter(|_| !is_ignored(&path)) else { continue };
             if metadata.is_dir() {
                 dirs.push_back((path, metadata.ino()));
-            } else if metadata.is_file() && metadata.len() > 0 {
+            } else if metadata.is_file() && metadata.len() > 0 && is_wanted(&entry.path(), &metadata) {
                 return Some(path);
             }
         }
@@ -46,7 +51,7 @@ mod tests {
         fs::write(root.join("app/tmp/scratch"), "text").unwrap();
         fs::write(root.join("app/notes"), "").unwrap();
         std::os::unix::fs::symlink(root.join("app/tmp"), root.join("link")).unwrap();
-        let find = || find_file(root, |path| path.ends_with("tmp"));
+        let find = || find_file(root, |path| path.ends_with("tmp"), |_, _| true);
         assert_eq!(find(), None);
         fs::write(root.join("app/notes"), "text").unwrap();
         assert_eq!(find(), Some("app/notes".into()));

@@ -1,5 +1,6 @@
 //! WSGI and ASGI applications: the projects in `tests/projects`, and the template.
 
+mod files;
 mod tasks;
 
 use std::{fs, io, path::PathBuf, process::Command};
@@ -98,9 +99,9 @@ async fn flask_has_its_templates_a_session_and_a_secret_that_is_read_at_import()
 }
 
 #[tokio::test]
-async fn starlette_has_its_lifespan_streams_and_synchronous_endpoints() {
+async fn starlette_has_its_lifespan_streams_synchronous_endpoints_and_databases_in_files() {
     let project = PythonProject::start("starlette");
-    let site = Site::at(&project.deploy(&["--env", "GREETING=hi"]).ok());
+    let site = Site::at(&project.deploy(&["--env", "GREETING=hi", "--storage-path", "/data"]).ok());
 
     let index = site.request(Method::GET, "/").send().await.unwrap();
     assert_eq!(cookies(&index), ["a=1", "b=2"]);
@@ -109,6 +110,10 @@ async fn starlette_has_its_lifespan_streams_and_synchronous_endpoints() {
     assert_eq!(site.get("/static/site.css").await, "p { color: red }\n");
     assert!(site.get("/thread").await.contains("has no threads"));
     check_echo(&site).await;
+
+    files::check_lock_ends_with_its_instance(&project.cluster, "starlette");
+    let deploy = || project.deploy(&["--no-build", "--env", "A=1"]);
+    files::check_loss_needs_confirmation(&project.cluster, "starlette", deploy).await;
 }
 
 #[tokio::test]
@@ -172,6 +177,7 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
         assert!(log.contains(text), "{log}");
     }
 
-    let refusal = project.deploy(&["--no-build", "--host", "shop.example.com"]).refused();
+    // The probes have written a database outside a volume.
+    let refusal = project.deploy(&["--no-build", "--yes", "--host", "shop.example.com"]).refused();
     assert!(refusal.contains(r#"add "shop.example.com" to ALLOWED_HOSTS"#), "{refusal}");
 }

@@ -41,7 +41,9 @@ impl Container {
     /// See [`ExecError`].
     pub fn exec(&self, args: Vec<String>, with_stdin: bool) -> Result<Exec, ExecError> {
         let container = self.lifecycle();
-        let source = container.command().ok_or(ExecError::NoProgram)?;
+        // A service may export a command, too, as Python does for its tasks.
+        let source = container.sources.first().ok_or(ExecError::NoProgram)?;
+        let kind = source.module().kinds().find(|kind| kind.is_command()).ok_or(ExecError::NoProgram)?;
         if self.exit_status().is_some() {
             return Err(ExecError::Exited);
         }
@@ -58,12 +60,9 @@ impl Container {
             streams,
         );
         let killed = environment.killed.clone();
-        let exec = Lifecycle::new(
-            container.engine.clone(),
-            context.clone(),
-            vec![source.with_environment(environment)],
-            killed,
-        );
+        let mut source = source.with_environment(environment);
+        source.kind = kind;
+        let exec = Lifecycle::new(container.engine.clone(), context.clone(), vec![source], killed);
         if !command::start(&exec, &exec.sources[0]) {
             return Err(ExecError::NoCapacity);
         }

@@ -1,4 +1,4 @@
-//! `naru exec`: runs a command in a Linux container that serves, and keeps the application awake meanwhile.
+//! `naru exec`: runs a command in a Linux or Python container that serves, and keeps the application awake meanwhile.
 
 mod stream; // The protocol of `pods/exec`.
 mod terminal;
@@ -34,10 +34,13 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn exec(args: ExecArgs) -> anyhow::Result<ExitCode> {
     let api = ApplicationApi::connect(&args.target).await?;
     let (name, application) = (&api.application.name, api.started().await?);
+    // The node refuses a service that has no command. A WebAssembly command would run a second time, whatever its name.
+    let is_python = application.spec.version.program.unwrap_or_default() != ProgramKind::Process
+        && args.command.first().is_some_and(|program| program == "python");
     ensure!(
-        !is_webassembly(&application),
+        is_python || !is_webassembly(&application),
         "{name} runs as WebAssembly, which has no shell: run a command of its program with {}, or reach its data with \
-         `naru db sql` and `naru kv`",
+         `naru db sql` and `naru kv`; if it is Python, `naru exec -- python -c CODE` reaches the files of its pod",
         task_command(&api)
     );
     let deployment = api.get::<Deployment>(name).await?;
@@ -45,10 +48,12 @@ pub async fn exec(args: ExecArgs) -> anyhow::Result<ExitCode> {
     let deployment = deployment
         .with_context(|| format!("{name} has no pods: {} starts one of its own", task_command(&api)))?;
     keep_awake(&api, &deployment).await?;
+    let has_terminal = !is_python && terminal::is_interactive();
     let run = async {
         let pod = running_pod(&api, rollout::default_timeout(&application)).await?;
         let interrupt = signals::shutdown_token()?;
-        let outcome = interrupt.run_until_cancelled(stream::run(&api.client, &pod, &args.command)).await;
+        let outcome =
+            interrupt.run_until_cancelled(stream::run(&api.client, &pod, &args.command, has_terminal)).await;
         outcome
             .with_context(|| format!("interrupted; the command may still run in the pod {}", pod.name()))?
     };

@@ -36,8 +36,13 @@ const CLOSE: u8 = 255;
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Returns the command's exit code.
-pub async fn run(client: &kube::Client, pod: &Pod, command: &[String]) -> anyhow::Result<u8> {
-    let (has_terminal, has_stdin) = (terminal::is_interactive(), stdin::is_readable() && !stdin::is_null());
+pub async fn run(
+    client: &kube::Client,
+    pod: &Pod,
+    command: &[String],
+    has_terminal: bool,
+) -> anyhow::Result<u8> {
+    let has_stdin = stdin::is_readable() && !stdin::is_null();
     let params =
         AttachParams::default().container(CONTAINER).stdin(has_stdin).stderr(!has_terminal).tty(has_terminal);
     let pods = Request::new(format!("/api/v1/namespaces/{}/pods", pod.namespace()));

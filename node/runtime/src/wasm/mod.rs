@@ -577,6 +577,14 @@ impl Backend for Wasm {
         usage.await.unwrap_or_default()
     }
 
+    fn changes_dir(&self, container_id: &str) -> Option<PathBuf> {
+        Some(files::root_dir(&self.dir.join(container_id)))
+    }
+
+    fn copies_image(&self) -> bool {
+        true
+    }
+
     async fn prepare(&self, image: &Image) {
         let ImageKind::Wasm { file, layout: WasmLayout::Program | WasmLayout::ProgramWithFiles } =
             &image.kind

@@ -64,7 +64,8 @@ pub(super) async fn create_dir(mut path: GuestPath) -> io::Result<()> {
             return Ok(());
         }
         fs::create_dir(&dir.dir, Path::new(&name), &DirOptions::new())
-    }).await?;
+    })
+    .await?;
     if let Some(owner) = owner {
         let _ = open_in(target.dir, target.path, OpenHow::new_dir(owner)).await; // It may be gone again.
     }

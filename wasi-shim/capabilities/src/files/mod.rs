@@ -111,8 +111,8 @@ use wasmtime_wasi::{
     p3::bindings::filesystem::preopens as preopens03,
 };
 
-use self::{database_locks::DatabaseLocks, open::Opened};
 pub use self::v02::{open_at, replace_file_functions};
+use self::{database_locks::DatabaseLocks, open::Opened};
 
 /// The memory for reading a directory, as a multiple of the directory's size in the file system.
 const LISTING: u64 = 8;
@@ -201,9 +201,9 @@ fn handle_to<E: From<io::Error>>(
     };
     let file = match &opened {
         Descriptor::File(file) => {
- guest.state::<Files>().locks.add_file(&file.file);
- file.file.clone()
-}
+            guest.state::<Files>().locks.add_file(&file.file);
+            file.file.clone()
+        }
         Descriptor::Dir(dir) => dir.dir.clone(),
     };
     let handle = guest.table().push(opened)?;

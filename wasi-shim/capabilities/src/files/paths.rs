@@ -78,7 +78,7 @@ impl GuestPath {
         };
         let start = start.filter(|start| start.needs_walk(&path));
         let locks = guest.state::<Files>().locks.for_path(&path);
-Self { dir, path, start, locks, owner: guest.environment().program.owner }
+        Self { dir, path, start, locks, owner: guest.environment().program.owner }
     }
 
     /// As [`GuestPath::new`], with a component's handle.

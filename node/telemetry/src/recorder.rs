@@ -283,11 +283,7 @@ impl RecordSink for ContainerRecorder {
     }
 
     fn record_subscriptions(&self, state: SubscriptionState) {
-        let failure = if let SubscriptionState::Failed(message) = state {
-            Some(Arc::<str>::from(message))
-        } else {
-            None
-        };
+        let failure = state.failure().map(Arc::<str>::from);
         let mut all = self.pod.workload.subscription_failures.lock();
         all.extend(failure.as_ref().map(Arc::downgrade));
         *self.subscription_failure.lock() = failure;

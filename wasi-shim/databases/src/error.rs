@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, io, time::Duration};
 
-use naru_wasm_engine::{ContainerContext, NetworkError};
+use naru_wasm_engine::{ContainerContext, NetworkError, SubscriptionError};
 
 /// The timeout for connecting, and for one statement or command.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,6 +44,15 @@ pub enum DatabaseError {
 impl DatabaseError {
     pub(crate) fn protocol() -> Self {
         Self::Connection("the server's response violates the protocol".into())
+    }
+
+    /// This error as the failure of a subscription at `server`.
+    pub(crate) fn of_subscription(&self, server: &dyn Display) -> SubscriptionError {
+        let message = format!("{server}: {self}");
+        match self {
+            Self::LoginRejected(_) => SubscriptionError::LoginRejected(message),
+            _ => SubscriptionError::Other(message),
+        }
     }
 
     /// Sends the pod's event, if the error concerns its operator, and adds the database's name to the message.

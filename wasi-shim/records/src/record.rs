@@ -71,6 +71,18 @@ pub enum SubscriptionState {
     Pending,
     /// With a message for the user. It is being retried.
     Failed(String),
+    /// As `Failed`, if the cause is a wrong user or password.
+    LoginRejected(String),
+}
+
+impl SubscriptionState {
+    /// The message of a failure.
+    pub fn failure(&self) -> Option<&str> {
+        match self {
+            Self::Active | Self::Pending => None,
+            Self::Failed(message) | Self::LoginRejected(message) => Some(message),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -195,7 +195,7 @@ impl Container {
         let messages = triggers.map(|triggers| triggers.messages).unwrap_or_default();
         message::start(&lifecycle, messages, subscribe)
             .await
-            .map_err(|error| StartError::Configuration(error.0))?;
+            .map_err(|error| StartError::Configuration(error.to_string()))?;
         unless_started.disarm();
         Ok(container)
     }

@@ -91,16 +91,18 @@ impl Initialization {
         let active = states.wait_for(|state| *state == SubscriptionState::Active);
         let _ = tokio::time::timeout(SUBSCRIPTION_GRACE, active).await;
         // An outage of its broker must not take a site offline. A rollout has failed with the first run's exit by now.
-        if self.serves_http && self.on_failure == OnFailure::Retry {
+        // A wrong password is no outage, and this pod must not replace one that has the right one.
+        let is_rejected = matches!(*states.borrow(), SubscriptionState::LoginRejected(_));
+        if self.serves_http && self.on_failure == OnFailure::Retry && !is_rejected {
             return None;
         }
         let settled = states.wait_for(|state| match state {
             SubscriptionState::Active => true,
             SubscriptionState::Pending => false,
-            SubscriptionState::Failed(_) => self.on_failure == OnFailure::Exit,
+            SubscriptionState::Failed(_) | SubscriptionState::LoginRejected(_) => self.on_failure == OnFailure::Exit,
         });
         let state = settled.await.ok()?.clone();
-        if let SubscriptionState::Failed(message) = state { Some(message) } else { None }
+        state.failure().map(str::to_owned)
     }
 }
 
@@ -149,11 +151,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn without_its_broker_a_first_run_exits_and_a_later_one_serves_its_http() {
-        let (_sender, states) = watch::channel(SubscriptionState::Failed("refused".into()));
-        for (attempt, serves_http, expected) in
-            [(0, true, Some(Some("refused".to_owned()))), (1, true, Some(None)), (1, false, None)]
-        {
+    async fn a_first_run_exits_and_a_later_one_serves_its_http_unless_its_password_is_wrong() {
+        let outage = SubscriptionState::Failed("refused".into());
+        let rejection = SubscriptionState::LoginRejected("wrong".into());
+        for (state, attempt, serves_http, expected) in [
+            (&outage, 0, true, Some(Some("refused".to_owned()))),
+            (&outage, 1, true, Some(None)),
+            (&outage, 1, false, None),
+            (&rejection, 0, true, Some(Some("wrong".to_owned()))),
+            (&rejection, 1, true, None),
+        ] {
+            let (_sender, states) = watch::channel(state.clone());
             let on_failure = OnFailure::of_attempt(attempt);
             let steps = Initialization {
                 migrates: false,
@@ -162,7 +170,7 @@ mod tests {
                 serves_http,
                 on_failure,
             };
-            let outcome = tokio::time::timeout(TIMEOUT, steps.subscription_failure(states.clone())).await;
+            let outcome = tokio::time::timeout(TIMEOUT, steps.subscription_failure(states)).await;
             assert_eq!(outcome.ok(), expected);
         }
     }

@@ -22,7 +22,7 @@ pub async fn subscribe(
     closing: CancellationToken,
 ) -> Result<Messages, SubscriptionError> {
     let patterns =
-        subject::patterns(&trigger.channel).map_err(|error| SubscriptionError(error.to_string()))?;
+        subject::patterns(&trigger.channel).map_err(|error| SubscriptionError::Other(error.to_string()))?;
     match &context.settings.messaging {
         MessagingBackend::Pod { uid } => {
             Ok(pod::PodBroker::of(context, uid).subscribe(context, patterns, closing))

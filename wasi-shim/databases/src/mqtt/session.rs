@@ -55,7 +55,7 @@ impl MqttSession {
             ConnectReturnCode::BadClientId => "the broker rejected the client id",
             ConnectReturnCode::ServiceUnavailable => "the broker is unavailable",
             ConnectReturnCode::BadUserNamePassword | ConnectReturnCode::NotAuthorized => {
-                "the broker rejected the user or password"
+                return Err(DatabaseError::LoginRejected("the broker rejected the user or password".into()));
             }
         };
         Err(DatabaseError::Connection(reason.into()))

@@ -51,14 +51,14 @@ pub async fn subscribe(
 ) -> Result<Messages, SubscriptionError> {
     let MqttSubscription { url, username, password, keep_alive_seconds, qos } = settings;
     let address = MqttAddress::parse(url.expose(), username.expose(), password.expose(), *keep_alive_seconds)
-        .map_err(|error| SubscriptionError(format!("MQTT: {error}")))?;
+        .map_err(|error| SubscriptionError::Other(format!("MQTT: {error}")))?;
     if filter.len() > MAX_TOPIC || !mqttbytes::valid_filter(filter) {
-        return Err(SubscriptionError("the topic is not a valid MQTT filter, such as a/+/c or a/#".into()));
+        return Err(SubscriptionError::Other("the topic is not a valid MQTT filter, such as a/+/c or a/#".into()));
     }
-    let qos = mqttbytes::qos(*qos).map_err(|error| SubscriptionError(error.to_string()))?;
+    let qos = mqttbytes::qos(*qos).map_err(|error| SubscriptionError::Other(error.to_string()))?;
     let request = Subscribe { pkid: 1, ..Subscribe::new(filter, qos) };
     let subscribed = with_timeout(Subscriber::connect(context, &address, request)).await;
-    let subscriber = subscribed.map_err(|error| SubscriptionError(format!("{address}: {error}")))?;
+    let subscriber = subscribed.map_err(|error| error.of_subscription(&address))?;
     let messages = stream::try_unfold(subscriber, |mut subscriber| async move {
         loop {
             if let Some(message) = subscriber.received.pop_front() {
@@ -66,7 +66,7 @@ pub async fn subscribe(
             }
             // A broker that works responds to a ping within this time.
             if let Err(error) = with_timeout(subscriber.receive()).await {
-                return Err(SubscriptionError(format!("{}: {error}", subscriber.address)));
+                return Err(error.of_subscription(&subscriber.address));
             }
         }
     });

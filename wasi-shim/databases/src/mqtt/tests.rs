@@ -53,7 +53,9 @@ async fn a_huge_message_is_skipped() {
 #[tokio::test]
 async fn a_refused_subscription_is_an_error() {
     let refused = subscription(&Fixture::new(), &[CONNECTED, b"\x90\x03\0\x01\x80"]).await;
-    assert_contains(&refused.err().unwrap().0, "refused the subscription");
+    assert_contains(&refused.err().unwrap().to_string(), "refused the subscription");
+    let rejected = subscription(&Fixture::new(), &[b"\x20\x02\0\x04"]).await;
+    assert!(matches!(rejected, Err(SubscriptionError::LoginRejected(_))));
 }
 
 #[tokio::test]

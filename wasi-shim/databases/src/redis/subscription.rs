@@ -18,17 +18,17 @@ pub async fn subscribe(
     url: &str,
     channel: &str,
 ) -> Result<Messages, SubscriptionError> {
-    let address = RedisAddress::parse(url).map_err(|error| SubscriptionError(format!("Redis: {error}")))?;
+    let address = RedisAddress::parse(url).map_err(|error| SubscriptionError::Other(format!("Redis: {error}")))?;
     let subscribed = with_timeout(async {
         let mut session = RedisSession::connect(context, &context.egress, &address).await?;
         session.exchange(&[RedisCommand::new("SUBSCRIBE").arg(channel)]).await?;
         Ok(session)
     });
-    let session = subscribed.await.map_err(|error| SubscriptionError(format!("{address}: {error}")))?;
+    let session = subscribed.await.map_err(|error| error.of_subscription(&address))?;
     let messages = stream::try_unfold(session, |mut session| async move {
         match next_message(&mut session).await {
             Ok(message) => Ok(Some((message, session))),
-            Err(error) => Err(SubscriptionError(format!("{}: {error}", session.address))),
+            Err(error) => Err(error.of_subscription(&session.address)),
         }
     });
     Ok(messages.boxed())

@@ -18,5 +18,10 @@ pub type Messages = BoxStream<'static, Result<Message, SubscriptionError>>;
 
 /// Why a subscription has failed, or has not begun. The message names the server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct SubscriptionError(pub String);
+pub enum SubscriptionError {
+    /// The server does not accept the user or the password.
+    #[error("{0}")]
+    LoginRejected(String),
+    #[error("{0}")]
+    Other(String),
+}

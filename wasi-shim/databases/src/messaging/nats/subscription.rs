@@ -31,14 +31,14 @@ pub async fn subscribe(
     closing: CancellationToken,
 ) -> Result<Messages, SubscriptionError> {
     let address =
-        NatsAddress::parse(url).map_err(|error| SubscriptionError(format!("{NATS_URL}: {error}")))?;
+        NatsAddress::parse(url).map_err(|error| SubscriptionError::Other(format!("{NATS_URL}: {error}")))?;
     if patterns.is_empty() {
-        return Err(SubscriptionError(
+        return Err(SubscriptionError::Other(
             "a handler needs subjects with NATS: set `subscriptions` in its config".into(),
         ));
     }
     let group = group.replace(char::is_whitespace, "_").parse::<QueueGroup>();
-    let group = group.map_err(|error| SubscriptionError(format!("the queue group is invalid: {error}")))?;
+    let group = group.map_err(|error| SubscriptionError::Other(format!("the queue group is invalid: {error}")))?;
     let subscribed = with_timeout(async {
         let (session, received) = (NatsSession::connect(context, &address).await?, VecDeque::new());
         let mut subscriber =
@@ -46,11 +46,11 @@ pub async fn subscribe(
         subscriber.join(patterns, group).await?;
         Ok(subscriber)
     });
-    let subscriber = subscribed.await.map_err(|error| SubscriptionError(format!("{address}: {error}")))?;
+    let subscriber = subscribed.await.map_err(|error| error.of_subscription(&address))?;
     let messages = stream::try_unfold(subscriber, |mut subscriber| async move {
         match subscriber.next().await {
             Ok(message) => Ok(message.map(|message| (message, subscriber))),
-            Err(error) => Err(SubscriptionError(format!("{}: {error}", subscriber.address))),
+            Err(error) => Err(error.of_subscription(&subscriber.address)),
         }
     });
     Ok(messages.boxed())

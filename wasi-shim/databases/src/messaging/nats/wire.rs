@@ -47,7 +47,7 @@ pub async fn read(
         Ok(ServerOp::Ping) => Ok(Frame::Ping),
         Ok(ServerOp::Pong) => Ok(Frame::Pong),
         Ok(ServerOp::Error { error: ServerError::AuthorizationViolation }) => {
-            Err(DatabaseError::Connection("the server rejected the user, password or token".into()))
+            Err(DatabaseError::LoginRejected("the server rejected the user, password or token".into()))
         }
         Ok(ServerOp::Error { error }) => {
             let text = format!("the server reports: {:.200}", error.to_string());

@@ -128,6 +128,8 @@ pub enum Command {
     Start(Box<Start>),
     /// Waits for the migrations that outlast the start. `T` is `bool`: false if the container has exited instead.
     AwaitPreparation,
+    /// Tries the passwords of the container's databases. `T` is `Option<String>`: the message for a rejected one.
+    CheckLogins,
     /// Makes the container exit with 0, unless it is in use. `T` is `bool`: whether it has.
     Unload,
     /// The pod has got a network namespace. With further listeners.

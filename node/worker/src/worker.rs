@@ -199,6 +199,10 @@ impl WorkerState {
                 Ok(done(()))
             }
             Command::AwaitPreparation => Ok(done(container()?.prepared().await)),
+            Command::CheckLogins => {
+                let components = container()?.environments();
+                Ok(done(naru_wasi_shim::rejected_login(components).await))
+            }
             Command::Unload => Ok(done(container()?.exit_if_unused())),
             Command::JoinNamespace => {
                 let running = self.running(id).ok_or(EXITED)?;

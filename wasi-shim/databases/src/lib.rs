@@ -13,6 +13,7 @@ mod broker;
 mod by_address;
 mod error;
 mod interface;
+mod logins;
 mod messaging;
 mod mqtt;
 mod mysql;
@@ -30,6 +31,7 @@ mod testing;
 mod transport;
 
 pub use error::DatabaseError;
+pub use logins::{has_logins, rejected_login};
 pub use messaging::Messaging;
 pub use mqtt::Mqtt;
 pub use mysql::Mysql;

@@ -59,6 +59,11 @@ impl Extensions {
 }
 
 impl Environment {
+    /// Whether the container is configured for a capability.
+    pub fn has_capability<C: Capability>(&self) -> bool {
+        self.capabilities.containers.iter().any(|(id, _)| *id == TypeId::of::<C>())
+    }
+
     /// The container's state of a capability.
     pub fn container_state<C: Capability>(&self) -> &Arc<C::Container> {
         let container = self.capabilities.containers.iter().find(|(id, _)| *id == TypeId::of::<C>());

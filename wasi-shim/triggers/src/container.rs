@@ -217,6 +217,11 @@ impl Container {
         self.lifecycle().prepared().await
     }
 
+    /// The environment of each entry point that its triggers call.
+    pub fn environments(&self) -> Vec<Arc<Environment>> {
+        self.lifecycle().sources.iter().map(|source| source.environment.clone()).collect()
+    }
+
     /// Accepts connections on a non-blocking `listener`. Only for wasi:http containers.
     pub fn listen(&self, listener: std::net::TcpListener) -> Result<(), ListenError> {
         self.0.server.as_ref().map_or(Ok(()), |server| listen::start(server, listener).map_err(ListenError))

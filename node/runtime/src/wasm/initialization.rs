@@ -1,5 +1,5 @@
 //! The steps before a pod becomes ready: long migrations finish, a service whose image has the label `dev.naru.initialize` loads
-//! its application, and brokers confirm the subscriptions of a subscriber.
+//! its application, databases accept their passwords, and brokers confirm the subscriptions of a subscriber.
 //!
 //! The container runs meanwhile, so its start holds up no other pod, and its log and tunnels work. Its CRI status has the reason
 //! [`naru_protocol::INITIALIZING`]. A container that wakes is not initialized again: its pod is ready, and a request waits.
@@ -30,6 +30,7 @@ const SUBSCRIPTION_GRACE: Duration = Duration::from_secs(10);
 pub struct Initialization {
     pub migrates: bool,
     pub loads_application: bool,
+    pub checks_logins: bool,
     pub subscribes: bool,
     pub serves_http: bool,
     pub on_failure: OnFailure,
@@ -59,7 +60,7 @@ impl OnFailure {
 
 impl Initialization {
     pub fn is_needed(self) -> bool {
-        self.migrates || self.loads_application || self.subscribes
+        self.migrates || self.loads_application || self.checks_logins || self.subscribes
     }
 
     /// # Errors
@@ -71,16 +72,16 @@ impl Initialization {
         if self.loads_application {
             load_application(container, self.on_failure).await?;
         }
+        if self.checks_logins {
+            check_logins(container, self.on_failure).await?;
+        }
         if self.subscribes {
             let failure = tokio::select! {
                 failure = self.subscription_failure(container.subscriptions()) => failure,
                 status = container.wait() => return Err(status),
             };
             if let Some(message) = failure {
-                let status = exit(container, String::new()).await;
-                // A rollout names the log's last line as the cause.
-                container.log_line(&message);
-                return Err(status);
+                return Err(exit_with_log(container, &message).await);
             }
         }
         Ok(())
@@ -121,10 +122,30 @@ async fn load_application(container: &RemoteContainer, on_failure: OnFailure) ->
             return Err(exit(container, message).await);
         }
         failures = failures.saturating_add(1);
-        if let Ok(status) = tokio::time::timeout(BACKOFF.after_failures(failures), container.wait()).await {
-            return Err(status);
-        }
+        back_off(container, failures).await?;
     }
+}
+
+/// Returns when no database rejects its password.
+async fn check_logins(container: &RemoteContainer, on_failure: OnFailure) -> Result<(), ExitStatus> {
+    let mut failures: u32 = 0;
+    loop {
+        match container.rejected_login().await {
+            Ok(None) => return Ok(()),
+            Ok(Some(message)) if on_failure == OnFailure::Exit => {
+                return Err(exit_with_log(container, &message).await);
+            }
+            Ok(Some(message)) => container.log_line(&message),
+            Err(_) => {}
+        }
+        failures = failures.saturating_add(1);
+        back_off(container, failures).await?;
+    }
+}
+
+/// Waits before the next attempt, and fails if the container exits meanwhile.
+async fn back_off(container: &RemoteContainer, failures: u32) -> Result<(), ExitStatus> {
+    tokio::time::timeout(BACKOFF.after_failures(failures), container.wait()).await.map_or(Ok(()), Err)
 }
 
 /// Makes an instance load the application, unless it has done so.
@@ -133,6 +154,13 @@ pub async fn request_load(container: &RemoteContainer) -> Result<StatusCode, Net
     let request = head.body(HttpBody::default()).expect("its parts are constants");
     let arrival = Arrival { delivery_timeout: Some(TIMEOUT), ..Arrival::default() };
     Ok(container.handle_request(None, None, arrival, request).await?.status())
+}
+
+/// Makes `cause` the log's last line, which a failed rollout quotes.
+async fn exit_with_log(container: &RemoteContainer, cause: &str) -> ExitStatus {
+    let status = exit(container, String::new()).await;
+    container.log_line(cause);
+    status
 }
 
 async fn exit(container: &RemoteContainer, message: String) -> ExitStatus {
@@ -166,6 +194,7 @@ mod tests {
             let steps = Initialization {
                 migrates: false,
                 loads_application: false,
+                checks_logins: false,
                 subscribes: true,
                 serves_http,
                 on_failure,

@@ -304,6 +304,12 @@ impl Loaded {
         }
     }
 
+    /// Whether it has passwords of databases to try. A command runs at once, and reports a wrong one itself.
+    fn has_logins(&self) -> bool {
+        (self.is_http() || self.triggers.is_some())
+            && self.components.iter().any(|one| naru_wasi_shim::has_logins(one.module.imports(), &one.program))
+    }
+
     /// Prepares the static files that the image's labels name.
     async fn assets(&self, labels: ImageLabels) -> Result<Option<AssetSettings>, String> {
         let Some(labels) = labels.assets.filter(|_| !self.is_task) else { return Ok(None) };
@@ -466,6 +472,8 @@ impl Backend for Wasm {
         let subscribes =
             loaded.triggers.as_ref().is_some_and(|triggers| triggers.subscribe_to_server(&messaging));
         let serves_http = loaded.is_http();
+        // Interpreters try their passwords while they load.
+        let checks_logins = !loads_application && loaded.has_logins();
         let assets = loaded.assets(labels).await.map_err(unusable)?;
         let http_ports = if loaded.is_http() {
             let is_spin =
@@ -510,6 +518,7 @@ impl Backend for Wasm {
         let initialization = Initialization {
             migrates: settings.sqlite.owner.is_some() && !settings.sqlite.migrations.is_empty(),
             loads_application,
+            checks_logins,
             subscribes,
             serves_http,
             on_failure: OnFailure::of_attempt(attempt),

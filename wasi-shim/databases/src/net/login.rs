@@ -1,9 +1,6 @@
 //! `naru:net/login`: tries the password in a database's URL, so that a version with a wrong one does not become ready.
-//!
-//! Only the server's own rejection counts. An unreachable or untrusted server proves nothing: it may be restarting, and the
-//! application's code may bring a CA.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc};
 
 use naru_wasm_engine::{Capability, ContainerContext, Environment, Linkers, SettingsError};
 use url::{Position, Url};
@@ -11,14 +8,13 @@ use url::{Position, Url};
 use crate::{
     DatabaseError,
     interface::{Blocking, FunctionKind as _, returning},
+    logins::rejection,
     mysql::{MysqlAddress, MysqlSession},
     postgres::{PostgresAddress, PostgresSession},
     redis::{RedisAddress, RedisSession},
     transport,
 };
 
-/// The longest time by which one check delays a container's readiness.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// With these options, a driver uses other credentials, or another server, than the rest of the URL says.
 const OVERRIDES: [&str; 6] = ["user", "username", "password", "host", "port", "options"];
 
@@ -52,7 +48,9 @@ impl Capability for LoginCheck {
         Blocking::define(interface, "check", |guest, (variable, url, cas): (String, String, String)| {
             let (environment, target) = (guest.environment().clone(), LoginTarget::parse(&url));
             let variable = format!("{variable:.100}");
-            returning(async move { target?.rejection(&environment, &variable, cas).await })
+            returning(async move { let target = target?;
+let remedy = format!("correct it with `naru secret set {variable}`");
+rejection(&environment, &variable, &remedy, Box::pin(target.log_in(&environment, cas))).await })
         })
     }
 
@@ -84,23 +82,6 @@ impl LoginTarget {
             location: url[Position::BeforeUsername..Position::AfterPath].to_owned(),
             needs_trust,
         })
-    }
-
-    /// The message for the user, if the server rejects the password.
-    async fn rejection(self, environment: &Environment, variable: &str, cas: String) -> Option<String> {
-        let reason = match tokio::time::timeout(TIMEOUT, self.log_in(environment, cas)).await {
-            Ok(Ok(())) => return None,
-            Ok(Err(DatabaseError::LoginRejected(message))) => {
-                return Some(format!(
-                    "the database rejects the login in {variable} ({message:.300}): correct it with `naru secret set \
-                     {variable}`, and percent-encode the password's special characters"
-                ));
-            }
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no response within {TIMEOUT:?}"),
-        };
-        environment.log_line(&format!("the password in {variable} could not be checked: {reason:.300}"));
-        None
     }
 
     async fn log_in(&self, environment: &Environment, cas: String) -> Result<(), DatabaseError> {

@@ -230,6 +230,15 @@ impl RemoteContainer {
         self.link.call::<bool>(self.id, Command::AwaitPreparation, Vec::new()).await == Ok(true)
     }
 
+    /// The message for a password that a database rejects. The logins have a timeout of their own.
+    ///
+    /// # Errors
+    /// The container has exited.
+    pub async fn rejected_login(&self) -> Result<Option<String>, String> {
+        let message: Option<String> = self.link.call(self.id, Command::CheckLogins, Vec::new()).await?;
+        Ok(message.map(|message| truncated(&message, MAX_ERROR).to_owned()))
+    }
+
     /// The worst state among its subscriptions to servers.
     pub fn subscriptions(&self) -> watch::Receiver<SubscriptionState> {
         self.subscriptions.subscribe()

@@ -126,6 +126,16 @@ pub fn target(status: &ApplicationStatus, spec: &ApplicationSpec, track: Track) 
     Some(Target { track, record: record.clone(), is_trial })
 }
 
+/// The version that serves on the target's track, if the target is another attempt at a version that has just failed.
+pub fn serving_before_retry(status: &ApplicationStatus, target: &Target) -> Option<Target> {
+    let previous = status.record(target.record.number.checked_sub(1)?)?;
+    let is_retry =
+        target.is_trial && previous.state == VersionState::Failed && previous.version == target.record.version;
+    let number = if target.track == Track::Stable { status.version } else { status.canary_version };
+    let record = status.record(number.filter(|_| is_retry)?)?.clone();
+    Some(Target { track: target.track, record, is_trial: false })
+}
+
 /// Drops the oldest records. The newest always stays, so that its number is not used again.
 pub fn prune(status: &mut ApplicationStatus) {
     let newest = status.history.last().map(|record| record.number);

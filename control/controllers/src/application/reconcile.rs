@@ -117,12 +117,12 @@ impl Decisions<'_> {
         self.record_digest(Track::Stable);
         self.record_digest(Track::Canary);
         let trials =
-            [Track::Stable, Track::Canary].map(|track| history::target(&self.status, inputs.spec, track));
+            [Track::Stable, Track::Canary].map(|track| self.target(track));
         for trial in trials.iter().flatten().filter(|target| target.is_trial) {
             self.judge(trial);
         }
         let targets =
-            [Track::Stable, Track::Canary].map(|track| history::target(&self.status, inputs.spec, track));
+            [Track::Stable, Track::Canary].map(|track| self.target(track));
         let has_canary = targets[1].is_some();
         if !has_canary {
             self.status.canary_version = None;
@@ -214,6 +214,15 @@ impl Decisions<'_> {
             number
         });
         history::desire(&mut self.status, number);
+    }
+
+    /// The version that `track` must run now. The serving version gets new secrets before a failed one has its next attempt,
+    /// which may last until the deadline.
+    fn target(&mut self, track: Track) -> Option<Target> {
+        let wanted = history::target(&self.status, self.inputs.spec, track)?;
+        let serving = history::serving_before_retry(&self.status, &wanted)
+            .filter(|serving| workload::is_replacing_pods(self.inputs, serving, &mut self.plan));
+        Some(serving.unwrap_or(wanted))
     }
 
     /// Starts and judges release commands. A version gets no pod before its own has succeeded.

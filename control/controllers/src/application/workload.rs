@@ -16,12 +16,12 @@ use super::{
     autoscaling,
     history::Target,
     inputs::Inputs,
-    rollout::{Rollout, is_observed},
+    rollout::{Rollout, RolloutState, is_observed},
     stop,
 };
 use crate::{
     common::{reference, template_hash},
-    framework::{Event, Report, Write},
+    framework::{Event, Plan, Report, Write},
 };
 
 /// The Deployment annotation with the time since which the canary has had no share.
@@ -40,6 +40,27 @@ pub fn rollout_of<'a>(
         .deployment(track)
         .filter(|live| has_template(live, template) && stop::resumed(live).is_none())?;
     Some(Rollout::new(inputs, live))
+}
+
+/// Whether the track's Deployment runs the version `serving`, and has outdated pods whose replacement has not failed. False
+/// with files in a claim, where any change of the template stops the old pod at once.
+pub fn is_replacing_pods(inputs: &Inputs<'_>, serving: &Target, plan: &mut Plan) -> bool {
+    let (Some(live), Ok(template)) = (inputs.deployment(serving.track), inputs.target_template(serving)) else {
+        return false;
+    };
+    let number = live.metadata.annotations.as_ref().and_then(|all| all.get(APPLICATION_VERSION));
+    if number != Some(&serving.record.number.to_string())
+        || live.status.as_ref().and_then(|status| status.ready_replicas) < Some(1)
+        || template.spec.as_ref().is_some_and(|pod| claim::is_exclusive(&inputs.name, pod))
+    {
+        return false;
+    }
+    match rollout_of(inputs, serving.track, &template) {
+        Some(rollout) => {
+            !rollout.has_only_current_pods() && matches!(rollout.state(None, plan), RolloutState::Waiting(_))
+        }
+        None => inputs.write_problem().is_none(),
+    }
 }
 
 /// The write that brings the track's Deployment closer to the target, whose pod template is `template`.

@@ -77,6 +77,26 @@ fn only_new_values_give_a_failed_version_another_attempt() {
     assert_eq!(fixture.history(), "1 v1 Failed, 2 v1 Good");
 }
 
+#[test]
+fn the_serving_version_gets_new_secrets_before_a_failed_one_is_tried_again() {
+    let mut fixture = with_token("leaked", "v1");
+    fixture.deploy(json!({ "image": "hangs" }));
+    fixture.wait(181);
+    let leaked = hashes(&fixture);
+
+    fixture.set_token("fresh");
+    fixture.run_checking(|fixture| assert!(!fixture.serving().is_empty()));
+    assert!(hashes(&fixture).is_disjoint(&leaked));
+    assert_eq!(fixture.history(), "1 v1 Good, 2 hangs Failed, 3 hangs Starting");
+    fixture.wait(181);
+
+    // Secrets with which the serving version fails may suit the other.
+    fixture.set_token("wrong");
+    fixture.run();
+    assert_eq!(fixture.history(), "1 v1 Good, 2 hangs Failed, 3 hangs Failed, 4 hangs Failed");
+    assert_eq!(fixture.serving(), ["v1"]);
+}
+
 /// Writes a Secret without the application's labels.
 fn set_foreign_token(fixture: &mut Fixture, name: &str, token: &str) {
     fixture.cluster.advance(1);

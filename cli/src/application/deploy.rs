@@ -133,6 +133,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     for note in notes {
         eprintln!("naru: {}", output::printable(&note, &[]));
     }
+    super::secret::warn_of_unchecked_passwords(&plan.application, &plan.secrets);
     let Some((cluster, api)) = cluster.zip(api).filter(|_| !args.dry_run) else {
         return plan.print(args.output).map(|()| None);
     };

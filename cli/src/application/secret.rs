@@ -50,7 +50,8 @@ pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Refuses a name that is not deployed, unless it is that of the project here. After a typo, the old secret would go on serving.
+/// Refuses a name that is not deployed, unless `--app` names the project here. After a typo, or in the wrong namespace or
+/// cluster, the old secret would go on serving.
 async fn check_is_upcoming(api: &ApplicationApi, target: &TargetArgs) -> anyhow::Result<()> {
     let name = &api.application.name;
     if target.app.is_some() {
@@ -69,7 +70,33 @@ async fn check_is_upcoming(api: &ApplicationApi, target: &TargetArgs) -> anyhow:
             other.name()
         );
     }
-    Ok(())
+    bail!(
+        "{name} is not deployed in the namespace {}: check the cluster, -n and --environment, or give `--app {name}` to \
+         store secrets for its first deployment here",
+        api.application.namespace
+    )
+}
+
+/// Warns of passwords that no node tries, unless a health check may do so.
+pub fn warn_of_unchecked_passwords(application: &Application, secrets: &BTreeMap<String, String>) {
+    let version = &application.spec.version;
+    if version.program.unwrap_or_default() != ProgramKind::Process || version.health_path.is_some() {
+        return;
+    }
+    for (variable, _) in secrets.iter().filter(|(_, value)| is_database_login(value)) {
+        eprintln!(
+            "naru: warning: the password in {variable} is not checked, so {} may become ready with a wrong one: make \
+             the program connect when it starts, or deploy it with a --health-path that makes a query",
+            application.name()
+        );
+    }
+}
+
+/// Whether `value` is the URL of a database, with a password.
+fn is_database_login(value: &str) -> bool {
+    let Some((scheme, rest)) = value.split_once("://") else { return false };
+    ["postgres", "mysql", "mariadb", "redis"].iter().any(|known| scheme.starts_with(known))
+        && rest.split_once('@').is_some_and(|(login, _)| login.contains(':'))
 }
 
 async fn list(api: &ApplicationApi) -> anyhow::Result<()> {
@@ -120,6 +147,7 @@ async fn change(
         );
         return Ok(());
     };
+    warn_of_unchecked_passwords(&application, set);
     let goal =
         Goal { written: &application, secrets_version: secrets_version.as_deref(), is_version_fixed: false };
     let live = rollout::watch(api, taken_up(api, &goal, timeout))
@@ -164,5 +192,16 @@ async fn taken_up(
             return Ok(live);
         }
         rollout::poll_delay(started).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_login_has_a_known_scheme_and_a_password() {
+        assert!(is_database_login("postgresql+psycopg://a:b@db") && is_database_login("rediss://:b@db"));
+        assert!(!is_database_login("mysql://a@db:3306") && !is_database_login("https://a:b@example.com"));
     }
 }

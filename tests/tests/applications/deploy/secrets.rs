@@ -76,6 +76,8 @@ async fn secrets_are_set_at_once_and_before_the_first_deployment() {
     let shop = Fixture::start();
     assert!(shop.naru("secret set A=1 --app hello").refused().contains("has no application hello"));
     let dir = shop.site("hello");
+    let refusal = finish(shop.command("secret set D=4").current_dir(&dir)).refused();
+    assert!(refusal.contains("hello is not deployed in the namespace"), "{refusal}");
     let mut commands = ["A=1", "B=2", "C=3", "GREETING"].map(|text| {
         let mut command = shop.command(&format!("secret set {text} --app hello"));
         command.current_dir(&dir).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

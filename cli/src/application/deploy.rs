@@ -229,11 +229,6 @@ async fn check_bindings(
     if let Some(cluster) = cluster {
         let api = ApplicationApi::new(cluster, name.clone());
         existing = read_existing(&api).await?;
-        if let Some(current) = &existing.application {
-            // The rollout reports a Secret that is missing.
-            let managed = api.named_secret_keys(&current.spec.secrets).await.unwrap_or_default();
-            existing.secret_names.extend(managed.into_keys());
-        }
         let services = api.namespaced::<Service>();
         for service in inputs.services() {
             let found = retry(|| services.get_opt(service)).await;
@@ -248,7 +243,12 @@ async fn check_bindings(
 async fn read_existing(api: &ApplicationApi) -> anyhow::Result<Existing> {
     let application = api.read().await?;
     let (claim, secret_names) = tokio::try_join!(api.claim(), api.secret_names())?;
-    Ok(Existing { application, claim, secret_names, ..Existing::default() })
+    let named_secret_keys = match &application {
+        // The rollout reports a Secret that is missing.
+        Some(current) => api.named_secret_keys(&current.spec.secrets).await.unwrap_or_default(),
+        None => BTreeMap::new(),
+    };
+    Ok(Existing { application, claim, secret_names, named_secret_keys, ..Existing::default() })
 }
 
 /// Adds the stores that have keys, if the last deployment has bound any.

@@ -83,6 +83,8 @@ pub struct Existing {
     /// It may be left over from a deleted application.
     pub claim: Option<PersistentVolumeClaim>,
     pub secret_names: BTreeSet<String>,
+    /// The keys of the Secrets in `spec.secrets`, each with the name of its Secret.
+    pub named_secret_keys: BTreeMap<String, String>,
     /// The namespace's key-value stores that have keys. Needed only if the application has bindings to any.
     pub stores: BTreeSet<String>,
 }
@@ -172,6 +174,11 @@ impl Target<'_> {
         self.existing.map(|existing| existing.recorded(annotation)).unwrap_or_default()
     }
 
+    /// The name of the Secret in `spec.secrets` that has this key.
+    fn named_secret_with(&self, key: &str) -> Option<&String> {
+        self.existing?.named_secret_keys.get(key)
+    }
+
     fn has_secret(&self, name: &str) -> bool {
         self.existing.is_some_and(|existing| existing.secret_names.contains(name))
     }
@@ -240,6 +247,15 @@ fn check_hidden_variables(
                 merged.spec.version.env.remove(&name);
             }
             (false, _) => merged.warn(format!("the secret {name} hides the variable of that name")),
+        }
+    }
+    for (name, secret) in target.existing.into_iter().flat_map(|existing| &existing.named_secret_keys) {
+        ensure!(
+            !inputs.flags.contains_key(&format!("env.{name}")),
+            "{name} comes from the Secret {secret}, which would hide the variable: change it there"
+        );
+        if merged.spec.version.env.contains_key(name) {
+            merged.warn(format!("the Secret {secret} hides the variable {name}"));
         }
     }
     Ok(())

@@ -306,6 +306,11 @@ fn no_secret_hides_a_variable_unnoticed() {
     web.check_note("the secret A hides the variable");
     web.check(None, "-e A=5 --unset A", json!({ "env": { "A": "5" } }));
     assert!(web.existing.secret_names.is_empty());
+
+    web.existing.named_secret_keys.insert("A".into(), "vault".into());
+    web.check_refused(None, "-e A=6", "A comes from the Secret vault");
+    web.check(None, "", json!({ "env": { "A": "5" } }));
+    web.check_note("the Secret vault hides the variable A");
 }
 
 #[test]

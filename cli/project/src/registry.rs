@@ -52,6 +52,14 @@ impl RemoteComponent<'_> {
     /// If the tool fails, or if none is installed. The message then says how to install one.
     pub fn fetch(self, file: &Path) -> anyhow::Result<()> {
         let reference = self.reference()?;
+        if let Self::Package(Package { version, .. }) = self
+            && lowest_version(version).is_some_and(|lowest| lowest != version.trim_start_matches(['=', ' ']))
+        {
+            eprintln!(
+                "naru: warning: {reference} is the lowest version of the range {version:?}, where Spin takes the highest: \
+                 name the exact version that you want"
+            );
+        }
         let commands = self.commands(&reference);
         for (tool, args) in &commands {
             let mut command = Command::new(tool.program());

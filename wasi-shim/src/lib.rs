@@ -27,7 +27,9 @@ use naru_wasm_capabilities::{
 };
 use naru_wasm_crypto::Crypto;
 use naru_wasm_databases::{LoginCheck, Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite, Tcp, Tls};
-pub use naru_wasm_databases::{MigrationError, has_logins, on_runaway_statement, read_migrations, rejected_login};
+pub use naru_wasm_databases::{
+    MigrationError, has_logins, on_runaway_statement, read_migrations, rejected_login,
+};
 pub use naru_wasm_engine::{
     AccessError, Backpressure, CodeSource, ConnectDeadline, ConnectionAccount, CountedConnection,
     Descriptors, Engine, EngineKind, EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody,

@@ -194,3 +194,20 @@ async fn brokers_with_tls_need_a_trusted_certificate_for_their_name() {
     guest.eventually("mqtt | open | mqtts://app:PASSWORD@mqtt\nmqtt | publish | a | 2 | x", "ok\nok").await;
     guest.check(&[("mqtt | open | mqtts://mqtt.default", "error: *invalid peer certificate*")]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscriber_that_serves_http_keeps_its_pod_after_a_wrong_password_in_soak() {
+    let nats = Server::nats(NATS_USER).await;
+    let fixture = Fixture::shared(&[]);
+    fixture.apply(&nats.service("nats", 4222));
+    fixture.import("messengers:v1", &messengers());
+    let (cluster, kubectl) = (&fixture.cluster, fixture.cluster.kubectl());
+    cluster.naru(&["deploy", "messengers:v1", "--secret=NATS_URL=nats://app:PASSWORD@nats"]).ok();
+    let old_pod = kubectl.run(&["get", "pods", "-o", "name"]).ok();
+    let set = |secret: &str| cluster.naru(&["secret", "set", secret, "--app", "messengers"]);
+    assert!(set("NATS_URL=nats://app:wrong@nats").refused().contains("the server rejected the user"));
+    // The new container restarts in this time, and would become ready during an outage.
+    let wait = kubectl.run(&["wait", "--for=delete", old_pod.trim(), "--timeout=40s"]);
+    assert!(wait.refused().contains("timed out"));
+    set("NATS_URL=nats://app:PASSWORD@nats").ok();
+}

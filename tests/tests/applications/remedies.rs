@@ -163,7 +163,7 @@ fn spins_packages_are_fetched_by_wkg_which_is_otherwise_named() {
     shop.naru("deploy --dry-run").ok();
     shop.write("spin.toml", &format!("{SPIN}\n{source}\ndependencies.'shop:tax/rates' = '^2.1'"));
     let stderr = shop.check_refused("deploy", "*wkg did not fetch shop:tax@2.1.0 *");
-assert!(stderr.contains("2.1.0 is the lowest") && !stderr.contains("1.2.3 is the lowest"), "{stderr}");
+    assert!(stderr.contains("2.1.0 is the lowest") && !stderr.contains("1.2.3 is the lowest"), "{stderr}");
 }
 
 #[test]

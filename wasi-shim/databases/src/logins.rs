@@ -102,7 +102,8 @@ impl Login {
     /// Whether the container imports the client, and the component's manifest allows the server.
     fn is_usable_in(&self, environment: &Environment) -> bool {
         let list = environment.program.settings.allowed_hosts.as_ref();
-        let allows = |scheme: &str, host: &str, port: u16| list.is_none_or(|list| list.allows(scheme, host, port));
+        let allows =
+            |scheme: &str, host: &str, port: u16| list.is_none_or(|list| list.allows(scheme, host, port));
         match self {
             Self::Postgres(address) => {
                 environment.has_capability::<Postgres>()

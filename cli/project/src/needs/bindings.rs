@@ -54,7 +54,7 @@ impl Inputs {
         let is_set = |name: &String| {
             self.secrets.contains_key(name)
                 || existing.named_secret_keys.contains_key(name)
-|| (existing.secret_names.contains(name) && !self.unset.contains(name))
+                || (existing.secret_names.contains(name) && !self.unset.contains(name))
         };
         let unset: Vec<_> = bindings
             .secrets

@@ -15,7 +15,7 @@ pub(super) fn check(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> an
         merged.spec.version.env.contains_key(name)
             || inputs.secrets.contains_key(name)
             || target.named_secret_with(name).is_some()
-|| (target.has_secret(name) && !merged.removed_secrets.contains(name))
+            || (target.has_secret(name) && !merged.removed_secrets.contains(name))
     };
     for name in &inputs.address_secrets {
         ensure!(

@@ -29,7 +29,7 @@ pub fn check(
         secrets.contains_key(key)
             || merged.spec.version.env.contains_key(key)
             || target.named_secret_with(key).is_some()
-|| (target.has_secret(key) && merged.removed_secrets.iter().all(|removed| removed != key))
+            || (target.has_secret(key) && merged.removed_secrets.iter().all(|removed| removed != key))
     };
     let unset = inputs.declared.unset.iter().filter(|(key, _)| !has_value(key));
     let flags: Vec<_> = unset.map(|(key, flag)| format!("{flag} {key}=VALUE")).collect();

@@ -129,8 +129,9 @@ pub fn target(status: &ApplicationStatus, spec: &ApplicationSpec, track: Track) 
 /// The version that serves on the target's track, if the target is another attempt at a version that has just failed.
 pub fn serving_before_retry(status: &ApplicationStatus, target: &Target) -> Option<Target> {
     let previous = status.record(target.record.number.checked_sub(1)?)?;
-    let is_retry =
-        target.is_trial && previous.state == VersionState::Failed && previous.version == target.record.version;
+    let is_retry = target.is_trial
+        && previous.state == VersionState::Failed
+        && previous.version == target.record.version;
     let number = if target.track == Track::Stable { status.version } else { status.canary_version };
     let record = status.record(number.filter(|_| is_retry)?)?.clone();
     Some(Target { track: target.track, record, is_trial: false })

@@ -116,13 +116,11 @@ impl Decisions<'_> {
         self.release();
         self.record_digest(Track::Stable);
         self.record_digest(Track::Canary);
-        let trials =
-            [Track::Stable, Track::Canary].map(|track| self.target(track));
+        let trials = [Track::Stable, Track::Canary].map(|track| self.target(track));
         for trial in trials.iter().flatten().filter(|target| target.is_trial) {
             self.judge(trial);
         }
-        let targets =
-            [Track::Stable, Track::Canary].map(|track| self.target(track));
+        let targets = [Track::Stable, Track::Canary].map(|track| self.target(track));
         let has_canary = targets[1].is_some();
         if !has_canary {
             self.status.canary_version = None;

@@ -45,7 +45,8 @@ pub fn rollout_of<'a>(
 /// Whether the track's Deployment runs the version `serving`, and has outdated pods whose replacement has not failed. False
 /// with files in a claim, where any change of the template stops the old pod at once.
 pub fn is_replacing_pods(inputs: &Inputs<'_>, serving: &Target, plan: &mut Plan) -> bool {
-    let (Some(live), Ok(template)) = (inputs.deployment(serving.track), inputs.target_template(serving)) else {
+    let (Some(live), Ok(template)) = (inputs.deployment(serving.track), inputs.target_template(serving))
+    else {
         return false;
     };
     let number = live.metadata.annotations.as_ref().and_then(|all| all.get(APPLICATION_VERSION));

@@ -100,7 +100,9 @@ impl Initialization {
         let settled = states.wait_for(|state| match state {
             SubscriptionState::Active => true,
             SubscriptionState::Pending => false,
-            SubscriptionState::Failed(_) | SubscriptionState::LoginRejected(_) => self.on_failure == OnFailure::Exit,
+            SubscriptionState::Failed(_) | SubscriptionState::LoginRejected(_) => {
+                self.on_failure == OnFailure::Exit
+            }
         });
         let state = settled.await.ok()?.clone();
         state.failure().map(str::to_owned)

@@ -307,7 +307,10 @@ impl Loaded {
     /// Whether it has passwords of databases to try. A command runs at once, and reports a wrong one itself.
     fn has_logins(&self) -> bool {
         (self.is_http() || self.triggers.is_some())
-            && self.components.iter().any(|one| naru_wasi_shim::has_logins(one.module.imports(), &one.program))
+            && self
+                .components
+                .iter()
+                .any(|one| naru_wasi_shim::has_logins(one.module.imports(), &one.program))
     }
 
     /// Prepares the static files that the image's labels name.

@@ -25,7 +25,8 @@ async fn guests_use_mysql_and_status_names_its_failures() {
         check_values(guest).await;
         check_statements(guest).await;
     }
-    let set_url = |url: &str| fixture.cluster.naru(&["secret", "set", &format!("DB_URL={url}"), "--app", "shop"]);
+    let set_url =
+        |url: &str| fixture.cluster.naru(&["secret", "set", &format!("DB_URL={url}"), "--app", "shop"]);
     let error = set_url("mysql://app:mistyped@mysql/shop").refused();
     assert!(error.contains("rejects the login in DB_URL") && !error.contains("mistyped"), "{error}");
     spin5.check(&[OPEN]).await;

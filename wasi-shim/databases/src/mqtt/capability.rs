@@ -142,7 +142,9 @@ impl Error {
         match error {
             DatabaseError::InvalidAddress(_) => Self::InvalidAddress,
             DatabaseError::TooManyConnections => Self::TooManyConnections,
-            DatabaseError::Connection(_) | DatabaseError::LoginRejected(_) | DatabaseError::NotAllowed(_) => Self::ConnectionFailed(text),
+            DatabaseError::Connection(_) | DatabaseError::LoginRejected(_) | DatabaseError::NotAllowed(_) => {
+                Self::ConnectionFailed(text)
+            }
             _ => Self::Other(text),
         }
     }

@@ -53,7 +53,9 @@ pub async fn subscribe(
     let address = MqttAddress::parse(url.expose(), username.expose(), password.expose(), *keep_alive_seconds)
         .map_err(|error| SubscriptionError::Other(format!("MQTT: {error}")))?;
     if filter.len() > MAX_TOPIC || !mqttbytes::valid_filter(filter) {
-        return Err(SubscriptionError::Other("the topic is not a valid MQTT filter, such as a/+/c or a/#".into()));
+        return Err(SubscriptionError::Other(
+            "the topic is not a valid MQTT filter, such as a/+/c or a/#".into(),
+        ));
     }
     let qos = mqttbytes::qos(*qos).map_err(|error| SubscriptionError::Other(error.to_string()))?;
     let request = Subscribe { pkid: 1, ..Subscribe::new(filter, qos) };

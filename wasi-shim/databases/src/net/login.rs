@@ -48,9 +48,11 @@ impl Capability for LoginCheck {
         Blocking::define(interface, "check", |guest, (variable, url, cas): (String, String, String)| {
             let (environment, target) = (guest.environment().clone(), LoginTarget::parse(&url));
             let variable = format!("{variable:.100}");
-            returning(async move { let target = target?;
-let remedy = format!("correct it with `naru secret set {variable}`");
-rejection(&environment, &variable, &remedy, Box::pin(target.log_in(&environment, cas))).await })
+            returning(async move {
+                let target = target?;
+                let remedy = format!("correct it with `naru secret set {variable}`");
+                rejection(&environment, &variable, &remedy, Box::pin(target.log_in(&environment, cas))).await
+            })
         })
     }
 

@@ -18,7 +18,8 @@ pub async fn subscribe(
     url: &str,
     channel: &str,
 ) -> Result<Messages, SubscriptionError> {
-    let address = RedisAddress::parse(url).map_err(|error| SubscriptionError::Other(format!("Redis: {error}")))?;
+    let address =
+        RedisAddress::parse(url).map_err(|error| SubscriptionError::Other(format!("Redis: {error}")))?;
     let subscribed = with_timeout(async {
         let mut session = RedisSession::connect(context, &context.egress, &address).await?;
         session.exchange(&[RedisCommand::new("SUBSCRIBE").arg(channel)]).await?;

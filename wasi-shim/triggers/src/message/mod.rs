@@ -125,16 +125,17 @@ impl Subscription {
                 Err(error) => Err(error),
             };
             let Err(error) = result else { break };
-            let text = format!("the component \"{component:.200}\" gets no messages: {:.500}", error.to_string());
+            let text =
+                format!("the component \"{component:.200}\" gets no messages: {:.500}", error.to_string());
             context.warn("SubscriptionFailed", &text);
             if text != logged {
                 context.log_line(&text);
                 logged.clone_from(&text);
             }
             report(match error {
-SubscriptionError::LoginRejected(_) => SubscriptionState::LoginRejected(text),
-SubscriptionError::Other(_) => SubscriptionState::Failed(text),
-});
+                SubscriptionError::LoginRejected(_) => SubscriptionState::LoginRejected(text),
+                SubscriptionError::Other(_) => SubscriptionState::Failed(text),
+            });
             failures = if started_at.elapsed() > MAX_DELAY { 1 } else { failures.saturating_add(1) };
             closing.run_until_cancelled(tokio::time::sleep(RECONNECT.after_failures(failures))).await;
         }

@@ -676,7 +676,9 @@ impl HostedContainer for RemoteContainer {
             }
             Report::Counts(counter, counts) => self.record_counts(counter, counts),
             Report::Subscriptions(mut state) => {
-                if let SubscriptionState::Failed(message) | SubscriptionState::LoginRejected(message) = &mut state {
+                if let SubscriptionState::Failed(message) | SubscriptionState::LoginRejected(message) =
+                    &mut state
+                {
                     *message = truncated(message, MAX_ERROR).to_owned();
                 }
                 self.records.record_subscriptions(state.clone());

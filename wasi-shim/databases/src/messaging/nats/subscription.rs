@@ -38,7 +38,8 @@ pub async fn subscribe(
         ));
     }
     let group = group.replace(char::is_whitespace, "_").parse::<QueueGroup>();
-    let group = group.map_err(|error| SubscriptionError::Other(format!("the queue group is invalid: {error}")))?;
+    let group =
+        group.map_err(|error| SubscriptionError::Other(format!("the queue group is invalid: {error}")))?;
     let subscribed = with_timeout(async {
         let (session, received) = (NatsSession::connect(context, &address).await?, VecDeque::new());
         let mut subscriber =

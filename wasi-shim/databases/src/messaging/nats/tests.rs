@@ -18,7 +18,10 @@ async fn received(fixture: &Fixture, frames: &str, repeated: &str) -> String {
     match subscribe(&fixture.context, &url, subject::patterns("t").unwrap(), "group", closing).await {
         Ok(messages) => {
             let texts = messages.map(|item| {
-                item.map_or_else(|error| error.to_string(), |message| String::from_utf8(message.body).unwrap())
+                item.map_or_else(
+                    |error| error.to_string(),
+                    |message| String::from_utf8(message.body).unwrap(),
+                )
             });
             texts.collect::<Vec<_>>().await.join(" ")
         }

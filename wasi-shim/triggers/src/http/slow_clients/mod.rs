@@ -38,7 +38,7 @@ use crate::lifecycle::Lifecycle;
 /// The time for the part of a body that is read ahead.
 const READ_TIMEOUT: Duration = Duration::from_mins(1);
 const SLOT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the first upload of a queue looks for a slot, and for slow holders. Neither is announced.
+/// How often the first upload of a queue looks for a higher limit, and for slow holders. Only a freed slot is announced.
 const RECHECK: Duration = Duration::from_millis(10);
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
@@ -131,6 +131,7 @@ impl SlowClients {
         let _first = self.queues[priority as usize].lock().await;
         let mut next_eviction = since + RECHECK;
         loop {
+            let freed = self.slots.freed();
             if self.queues[priority as usize + 1..].iter().all(|stronger| stronger.try_lock().is_ok()) {
                 let own = self.slots.try_take(self.max_slots()).map(|slot| (None, slot));
                 // Most bodies end within the first interval, and then need not share an instance.
@@ -156,7 +157,7 @@ impl SlowClients {
                     }
                 }
             }
-            sleep(RECHECK).await;
+            let _ = timeout(RECHECK, freed).await;
         }
     }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::sync::{Notify, futures::Notified};
 
 use super::upload::{Upload, UploadError, UploadSlot};
 
@@ -16,6 +17,7 @@ use super::upload::{Upload, UploadError, UploadSlot};
 pub struct Slots {
     /// See [`UploadSlot`].
     has_guest_run: Arc<AtomicBool>,
+    freed: Arc<Notify>,
     /// The uploads with a slot, oldest first. Others are removed lazily. Never locked while an upload is locked.
     holders: Mutex<Vec<Weak<Upload>>>,
 }
@@ -23,6 +25,11 @@ pub struct Slots {
 impl Slots {
     pub fn used(&self) -> usize {
         Arc::strong_count(&self.has_guest_run) - 1
+    }
+
+    /// Completes when a slot is freed after this call.
+    pub fn freed(&self) -> Notified<'_> {
+        self.freed.notified()
     }
 
     /// A new slot, unless `limit` are in use.
@@ -35,7 +42,7 @@ impl Slots {
 
     /// A new slot, whatever the limit.
     pub fn force(&self) -> Arc<UploadSlot> {
-        UploadSlot::new(self.has_guest_run.clone())
+        UploadSlot::new(self.has_guest_run.clone(), self.freed.clone())
     }
 
     pub fn assign(&self, slot: Arc<UploadSlot>, upload: &Arc<Upload>) {
@@ -73,5 +80,27 @@ impl Slots {
             .filter_map(Weak::upgrade)
             .filter(|holder| holder.slot().is_some())
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    #[test]
+    fn a_slot_that_is_vacated_or_dropped_wakes_the_waiting_uploads() {
+        let (slots, mut context) = (Slots::default(), Context::from_waker(Waker::noop()));
+        for is_dropped in [false, true] {
+            let (slot, mut freed) = (slots.try_take(1).unwrap(), pin!(slots.freed()));
+            assert!(slots.try_take(1).is_none() && freed.as_mut().poll(&mut context).is_pending());
+            if is_dropped {
+                drop(slot);
+            } else {
+                slot.vacate();
+            }
+            assert!(freed.poll(&mut context).is_ready() && slots.used() == 0);
+        }
     }
 }

@@ -27,9 +27,13 @@ const MIN_RATE: u32 = 1024;
 /// An upload is slow once it is this far behind [`MIN_RATE`].
 pub const MAX_LAG: Duration = Duration::from_secs(5);
 
-/// The right of unfinished uploads to one instance. All slots of a container share the flag, which says whether a guest has
-/// begun to handle an upload. Its reference count is the number of slots, plus one.
-pub struct UploadSlot(Mutex<Option<Arc<AtomicBool>>>);
+/// The right of unfinished uploads to one instance.
+pub struct UploadSlot {
+    /// Whether a guest has begun to handle an upload. All slots of a container share this flag, so its reference count is the
+    /// number of slots, plus one. `None` once the slot is free.
+    has_guest_run: Mutex<Option<Arc<AtomicBool>>>,
+    freed: Arc<Notify>,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UploadError {
@@ -75,20 +79,31 @@ struct ClientFaultGuard<'a> {
 }
 
 impl UploadSlot {
-    pub(super) fn new(has_guest_run: Arc<AtomicBool>) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(Some(has_guest_run))))
+    pub(super) fn new(has_guest_run: Arc<AtomicBool>, freed: Arc<Notify>) -> Arc<Self> {
+        Arc::new(Self { has_guest_run: Mutex::new(Some(has_guest_run)), freed })
     }
 
     /// Frees the slot of an instance that has finished. A body that its guest has passed on continues without one.
     pub fn vacate(&self) {
         self.record_guest();
-        *self.0.lock() = None;
+        self.free();
+    }
+
+    fn free(&self) {
+        *self.has_guest_run.lock() = None;
+        self.freed.notify_waiters();
     }
 
     fn record_guest(&self) {
-        if let Some(has_guest_run) = &*self.0.lock() {
+        if let Some(has_guest_run) = &*self.has_guest_run.lock() {
             has_guest_run.store(true, Relaxed);
         }
+    }
+}
+
+impl Drop for UploadSlot {
+    fn drop(&mut self) {
+        self.free();
     }
 }
 
@@ -147,7 +162,7 @@ impl Upload {
     }
 
     pub fn slot(&self) -> Option<Arc<UploadSlot>> {
-        self.state.lock().slot.clone().filter(|slot| slot.0.lock().is_some())
+        self.state.lock().slot.clone().filter(|slot| slot.has_guest_run.lock().is_some())
     }
 
     pub fn set_slot(&self, slot: Arc<UploadSlot>) {

@@ -63,6 +63,8 @@ const QUANTITIES: [Quantity; 11] = [
 
 /// Directories of a host.
 const STORES: &str = "server/server/store";
+/// It keeps the lines of deleted applications for a week, within a fixed budget.
+const LOG_ARCHIVE: &str = "node/runtime/log-archive";
 const COMPILED_CODE: &str = "node/runtime/modules";
 const IMAGES: [&str; 3] = ["server/server/images", "node/runtime/images", COMPILED_CODE];
 
@@ -213,9 +215,9 @@ fn disk_usage(host: &Host, dirs: &[&str]) -> DiskUsage {
     usage
 }
 
-/// Everything but stores and images, such as the directories and logs of pods.
+/// Everything but stores, images and the log archive, such as the directories and logs of pods.
 fn other_disk_usage(host: &Host) -> DiskUsage {
-    let is_skipped = |path: &Path| path.ends_with(STORES) || IMAGES.iter().any(|dir| path.ends_with(dir));
+    let is_skipped = |path: &Path| [STORES, LOG_ARCHIVE].iter().chain(&IMAGES).any(|dir| path.ends_with(dir));
     let mut usage = DiskUsage::default();
     usage.add_tree(host.dir(), &is_skipped);
     usage

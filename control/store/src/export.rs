@@ -72,15 +72,19 @@ pub fn restore(
     dir: &Path,
     encryptor: Encryptor,
     revision: Revision,
-    mut objects: impl Read,
+    objects: impl Read,
 ) -> Result<(), StoreError> {
+    raft::create(dir, &restored_view(revision, objects)?, Arc::new(encryptor))
+}
+
+fn restored_view(revision: Revision, mut objects: impl Read) -> Result<Snapshot, StoreError> {
     let unreadable = |error: io::Error| StoreError::Unusable(format!("the objects cannot be read: {error}"));
     let revision = beyond_all_known(revision)?;
     let mut view = Snapshot { revision, ..Snapshot::default() };
     while let Some(entry) = next(&mut objects).map_err(unreadable)? {
         view.put(Arc::new(entry));
     }
-    raft::create(dir, &view, Arc::new(encryptor))
+    Ok(view)
 }
 
 /// As [`restore`], for the secondary store of the store in `dir`.
@@ -90,7 +94,7 @@ pub fn restore_secondary(
     revision: Revision,
     values: impl Read,
 ) -> Result<(), StoreError> {
-    restore(&raft::secondary_dir(dir), encryptor, revision, values)
+    raft::create_secondary(dir, &restored_view(revision, values)?, Arc::new(encryptor))
 }
 
 /// A revision higher than any that clients may have seen before the cluster was restored to the state at `revision`.

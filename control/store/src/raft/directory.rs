@@ -9,7 +9,7 @@ use std::{
 
 use naru_files::format::{Format, FormatError};
 
-use super::twin_file;
+use super::{checked_file::STATE_FILE, twin_file};
 use crate::{
     Damage, StoreError,
     damage::{ACCEPT_LOSS, DamageLatch},
@@ -114,6 +114,16 @@ pub fn unusable(dir: &Path, problem: &str, is_loss: bool) -> StoreError {
     Damage { dir: dir.into(), problem: problem.into(), is_loss }.into()
 }
 
+/// The damage of the group in `dir` that has lost `path`.
+pub fn missing(dir: &Path, path: &Path) -> StoreError {
+    unusable(dir, &format!("{} is missing", path.display()), false)
+}
+
+/// Whether nothing has this name. An empty directory or a dangling link may stand for a disk that is not mounted.
+pub fn is_gone(dir: &Path) -> bool {
+    dir.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+}
+
 pub fn accepts_loss(dir: &Path) -> bool {
     dir.join(ACCEPT_LOSS).exists()
 }
@@ -129,6 +139,16 @@ pub fn remove_accept_loss(dir: &Path) {
 /// The directory of the secondary store. As a subdirectory, it is moved, copied and replaced with the primary one.
 pub fn secondary_dir(dir: &Path) -> PathBuf {
     dir.join("keyvalue")
+}
+
+/// The file in the primary directory that records that this member has values, or may have voted in the secondary group.
+pub const SECONDARY_JOINED_FILE: &str = "keyvalue-joined";
+
+/// Creates [`SECONDARY_JOINED_FILE`]. The flush of the directory also makes the secondary one's name durable.
+pub fn record_secondary_joined(dir: &Path) -> Result<(), StoreError> {
+    let path = dir.join(SECONDARY_JOINED_FILE);
+    let written = fs::write(&path, "").and_then(|()| File::open(dir)?.sync_all());
+    written.map_err(|error| StoreError::Unusable(format!("cannot write {}: {error}", path.display())))
 }
 
 /// The error for a member that has lost its data, and must not vote as if it had never had any.
@@ -186,9 +206,10 @@ pub fn set_identity(dir: &Path, identity: Identity) -> io::Result<()> {
     twin_file::write(&dir.join(MEMBER_FILE), text.as_bytes())
 }
 
-/// Whether the group in `dir` began with a state instead of an empty one.
-pub fn was_restored(dir: &Path) -> Result<bool, StoreError> {
-    identity(dir).map(|identity| identity.begins && identity.id != super::FIRST_MEMBER)
+/// Refuses to open the group in `dir` without its state file if it was restored. Restored objects are in no log entry.
+pub fn check_not_restored(dir: &Path) -> Result<(), StoreError> {
+    let Identity { id, begins } = identity(dir)?;
+    if begins && id != super::FIRST_MEMBER { Err(missing(dir, &dir.join(STATE_FILE))) } else { Ok(()) }
 }
 
 /// The directory of a store that is to replace the one in `dir`.

@@ -125,10 +125,10 @@ pub use self::{
     codec::{decode_entry, encode_entry, entry_len},
     command::{Command, Reply},
     data::{DataStateMachine, Seed},
-    directory::{check_format, secondary_dir, set_introducer},
+    directory::{check_format, set_introducer},
     healing::{LocalCopy, open_or_replace},
     messages::MembersChange,
-    offline::{create, join, leave_others},
+    offline::{create, create_secondary, join, leave_others},
     proposer::AllowedWriter,
     secondary::InitialVoters,
 };
@@ -321,6 +321,8 @@ impl Member {
         if fence.is_some() {
             // With a vote for the fence's leader, this member refuses all earlier ones.
             log.prepare(fence).map_err(|error| data::unwritable(dir, &error))?;
+        } else if !has_state {
+            directory::check_not_restored(dir)?;
         }
         let (id, initial_voters, primary) = match primary {
             Some(Primary { id, initial_voters, metrics, .. }) => (id, initial_voters, Some(metrics)),

@@ -46,7 +46,7 @@ pub async fn leave_others(dir: &Path, encryptor: Arc<Encryptor>) -> Result<Optio
     let (draft, old) = (directory::draft_dir(dir), dir.with_extension(format!("before-{}", view.revision.0)));
     let _ = fs::remove_dir_all(&draft);
     if let Some((values, _)) = secondary {
-        create(&secondary_dir(&draft), &values, encryptor.clone())?;
+        create_secondary(&draft, &values, encryptor.clone())?;
     }
     // Clients may know revisions of writes that only the others had.
     view.revision = beyond_all_known(view.revision)?;
@@ -102,4 +102,10 @@ pub fn create(dir: &Path, view: &Snapshot, encryptor: Arc<Encryptor>) -> Result<
     log.map_err(|error| failed(&error))?;
     let id = u64::from(rand::random::<u32>()) + FIRST_MEMBER + 1;
     directory::set_identity(dir, Identity { id, begins: true }).map_err(|error| failed(&error))
+}
+
+/// As [`create`], for the secondary store of the store in `dir`.
+pub fn create_secondary(dir: &Path, values: &Snapshot, encryptor: Arc<Encryptor>) -> Result<(), StoreError> {
+    create(&secondary_dir(dir), values, encryptor)?;
+    directory::record_secondary_joined(dir)
 }

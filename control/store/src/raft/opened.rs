@@ -3,7 +3,6 @@
 use std::{fs, path::Path, sync::Arc};
 
 use super::{
-    checked_file::STATE_FILE,
     checkpoint::{Checkpoint, CheckpointError, Position},
     directory::{self, Directory},
     log::{Expectation, Log},
@@ -36,13 +35,8 @@ impl Opened {
         let (view, saved) = loaded.unzip();
         let applied = saved.as_ref().and_then(|position| position.applied);
         let log = open_log(&directory, saved.as_ref(), encryptor, reserve.clone())?;
-        if saved.is_none() && log.range().1.is_some() && directory::was_restored(dir)? {
-            // Restored objects are in no log entry.
-            return Err(directory::unusable(
-                dir,
-                &format!("{} is missing", dir.join(STATE_FILE).display()),
-                false,
-            ));
+        if saved.is_none() && log.range().1.is_some() {
+            directory::check_not_restored(dir)?;
         }
         reserve.prepare();
         log.prepare(applied).map_err(|error| {

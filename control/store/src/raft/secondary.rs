@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -20,8 +19,6 @@ use tokio::time::{sleep, timeout};
 use super::{Member, MembersChange, MetricsReceiver, Peer, START_TIMEOUT, StateMachine, directory};
 use crate::{Encryptor, MemberSettings, MemberStatus, Role, StoreError, Transport, cache::Cache};
 
-/// The file in the primary directory that records that this member may have voted in the secondary group.
-const JOINED_FILE: &str = "keyvalue-joined";
 /// The delay after a failed change of the members.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -54,24 +51,26 @@ impl Member {
         encryptor: Arc<Encryptor>,
         transport: Arc<dyn Transport>,
     ) -> Result<(Arc<Self>, Arc<Cache>), StoreError> {
-        let (dir, joined) = (directory::secondary_dir(&self.dir), self.dir.join(JOINED_FILE));
+        let (dir, joined) = (directory::secondary_dir(&self.dir), self.dir.join(directory::SECONDARY_JOINED_FILE));
         let (primary, has_others) = self.as_primary(initial);
-        if has_others && joined.exists() && !directory::was_used(&dir) {
-            return Err(directory::lost_among_others(&dir));
-        }
-        if joined.exists() && !dir.exists() {
+        if joined.exists() && !directory::was_used(&dir) {
+            if has_others && directory::is_gone(&dir) {
+                return Err(directory::missing(&dir, &dir));
+            }
+            if has_others {
+                return Err(directory::lost_among_others(&dir));
+            }
             return Err(StoreError::Unusable(format!(
-                "the key-value store's directory {} is missing; restore a snapshot, or delete {} to start with an empty store",
+                "the key-value store in {} is missing; restore a snapshot, or delete {} to start with an empty store",
                 dir.display(),
                 joined.display()
             )));
         }
         let settings = MemberSettings { name: self.name.clone(), transport, has_others };
         let (member, cache) = Self::open(&dir, encryptor, Some(settings), Some(primary)).await?;
-        // The flush of the directory also makes the new subdirectory durable.
-        if let Err(error) = fs::write(&joined, "").and_then(|()| fs::File::open(&self.dir)?.sync_all()) {
+        if let Err(error) = directory::record_secondary_joined(&self.dir) {
             member.close().await;
-            return Err(StoreError::Unusable(format!("cannot write {}: {error}", joined.display())));
+            return Err(error);
         }
         Ok((self.secondary.get_or_init(|| Arc::new(member)).clone(), cache))
     }

@@ -93,9 +93,11 @@ impl Drop for Draft {
 }
 
 impl Seed {
-    /// A seed in the default directory of the store in `store_dir`.
+    /// A seed in the default directory of the store in `store_dir`, which then does not start without it.
     pub fn for_restore(store_dir: &Path, encryptor: Arc<Encryptor>) -> Result<Self, StoreError> {
-        Self::new(location::default_dir(store_dir), encryptor)
+        let seed = Self::new(location::default_dir(store_dir), encryptor)?;
+        location::record_joined(store_dir)?;
+        Ok(seed)
     }
 
     pub(super) fn new(dir: PathBuf, encryptor: Arc<Encryptor>) -> Result<Self, StoreError> {

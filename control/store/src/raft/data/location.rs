@@ -24,7 +24,7 @@ use crate::{
 
 /// The file in the store's directory with the path of a separate directory.
 const LOCATION_FILE: &str = "data-location";
-/// The file in the store's directory that records that this member may have voted in the data store's group.
+/// The file in the store's directory that records that this member has rows, or may have voted in the data store's group.
 pub const JOINED_FILE: &str = "data-joined";
 
 pub fn default_dir(store_dir: &Path) -> PathBuf {
@@ -86,13 +86,11 @@ pub fn resolve(store_dir: &Path, parent: Option<&Path>, has_others: bool) -> Res
         return Ok(moved);
     }
     if !has_data && has_joined(store_dir) {
-        // Without the log, too, the disk may just not be mounted.
-        if has_others && directory::log_dir(&current).exists() {
-            return Err(directory::unusable(
-                &current,
-                &format!("{} is missing", state_path(&current).display()),
-                false,
-            ));
+        // Otherwise, the disk may just not be mounted.
+        let is_lost = directory::log_dir(&current).exists()
+            || (current == default_dir(store_dir) && directory::is_gone(&current));
+        if has_others && is_lost {
+            return Err(directory::missing(&current, &state_path(&current)));
         }
         return Err(missing(store_dir, &current, has_others));
     }
@@ -114,7 +112,8 @@ pub fn resolve(store_dir: &Path, parent: Option<&Path>, has_others: bool) -> Res
 
 fn missing(store_dir: &Path, dir: &Path, has_others: bool) -> StoreError {
     let otherwise = if has_others {
-        "remove this member with `naru member rm`, and join again with another --data-dir".to_owned()
+        let log = directory::log_dir(dir);
+        format!("create the directory {} as this user to get a fresh copy from the other servers", log.display())
     } else {
         let joined = store_dir.join(JOINED_FILE);
         format!(

@@ -111,7 +111,12 @@ impl LocalCopy {
 
     /// Locks the directory of a copy whose damage is recorded.
     pub fn lock(&self) -> Result<Directory, StoreError> {
-        Directory::lock_damaged(&self.dir()?)
+        let dir = self.dir()?;
+        // A separate directory may be missing because its disk is not mounted.
+        if dir.parent() == Some(self.store_dir.as_path()) {
+            location::create_dir(&dir)?;
+        }
+        Directory::lock_damaged(&dir)
     }
 
     /// Leaves an empty copy that must reach `fence`. After a crash in here, the copy still counts as damaged.

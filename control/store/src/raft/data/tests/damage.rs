@@ -229,6 +229,26 @@ async fn a_restored_store_does_not_start_from_its_log_alone() {
 }
 
 #[tokio::test]
+async fn a_restored_store_that_loses_files_before_its_first_start_does_not_begin_empty() {
+    for lost in ["state.redb", "keyvalue/state.redb", "keyvalue", "data/state.redb", "data"] {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("store");
+        crate::restore(&dir, Encryptor::default(), Revision(1), io::empty()).unwrap();
+        crate::restore_secondary(&dir, Encryptor::default(), Revision(1), io::empty()).unwrap();
+        DataStore::create(&dir, Encryptor::default()).unwrap().finish().await.unwrap();
+        fs::rename(dir.join(lost), root.path().join("lost")).unwrap();
+        let wire = || Arc::new(Wire { network: Network::default(), is_for_data: true });
+        let start = async {
+            let store = Store::open(&dir).await?;
+            store.open_secondary(store.voters(), wire()).await?;
+            store.open_data(store.voters(), wire(), None).await.map(drop)
+        };
+        let error = start.await.expect_err(lost);
+        assert!(error.to_string().contains("is missing"), "{lost}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn the_scrub_of_a_single_server_rewrites_logs_and_checkpoints_and_stops_at_damaged_rows() {
     let (root, network) = (tempfile::tempdir().unwrap(), Network::default());
     let host = network.start("amber", root.path()).await;

@@ -185,6 +185,23 @@ async fn an_empty_copy_neither_votes_nor_serves_nor_follows_an_old_leader_across
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_store_for_guests_heals_if_its_directory_is_gone_but_not_in_an_empty_mount_point() {
+    let mut cluster = Cluster::of(3, "checked").await;
+    for store in [StoreKind::KeyValue, StoreKind::Data] {
+        let dir = cluster.group_dir(0, store);
+        cluster.stop(0).await;
+        fs::remove_dir_all(&dir).unwrap();
+        fs::create_dir(&dir).unwrap();
+        assert!(matches!(cluster.try_start(0).await, Err(StoreError::Unusable(_))));
+        fs::remove_dir(&dir).unwrap();
+        cluster.start(0).await;
+        cluster.verify(store).await.unwrap();
+        assert!(cluster.take_old_copy(0, store));
+    }
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_operator_can_accept_a_lost_end_of_the_log_but_no_other_damage() {
     for is_loss in [false, true] {
         let dir = tempfile::tempdir().unwrap();

@@ -1,5 +1,7 @@
 //! Applies each migration to a database once.
 
+use std::collections::{HashMap, HashSet};
+
 use naru_sqlite_vfs::is_vacuum;
 use naru_wasm_engine::ContainerContext;
 use naru_wasm_settings::Migration;
@@ -98,6 +100,7 @@ pub fn begin(connection: &mut Connection, all: &[Migration], index: usize) -> Re
         return Ok(false);
     }
     if !is_vacuum(&migration.sql) && !is_renamed(connection, all, migration)? {
+        check_none_missing(connection, all, &migration.database)?;
         run(connection, migration)?;
     }
     connection.authorizer(Some(|request: AuthContext<'_>| policy::authorize(request.action)))?;
@@ -120,6 +123,34 @@ fn is_renamed(connection: &Connection, all: &[Migration], migration: &Migration)
         }
     }
     Ok(gone >= present)
+}
+
+/// Fails if an applied migration has no file under any name. A new one may be that file, renamed and edited.
+fn check_none_missing(connection: &Connection, all: &[Migration], label: &str) -> Result<(), DatabaseError> {
+    let files = || all.iter().filter(|file| file.database == label);
+    let names: HashSet<_> = files().map(|file| file.name.as_str()).collect();
+    let mut query = connection.prepare(
+        "SELECT name, sha256 FROM _naru_migrations WHERE typeof(sha256) = 'blob' AND length(sha256) = 32",
+    )?;
+    let read = |row: &rusqlite::Row<'_>| <(String, Vec<u8>)>::try_from(row);
+    // A file may have been edited since it was renamed, so its recorded checksum counts, too.
+    let (mut recorded, mut current) = (HashMap::new(), None::<HashSet<_>>);
+    for row in query.query_map([], read)? {
+        recorded.extend(Some(row?).filter(|(name, _)| names.contains(name.as_str())));
+    }
+    let recorded: HashSet<_> = recorded.into_values().collect();
+    for row in query.query_map([], read)? {
+        let (name, sha256) = row?;
+        if !recorded.contains(&sha256)
+            && !current.get_or_insert_with(|| files().map(checksum).collect()).contains(&sha256)
+        {
+            return Err(DatabaseError::Server(format!(
+                "it may be an edited copy of {name:.100}, which was applied and is gone: put that file back, and only the \
+                 changes into a new one; if you have removed it on purpose, set the sha256 of its row in _naru_migrations to NULL"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn run(connection: &Connection, migration: &Migration) -> Result<(), DatabaseError> {

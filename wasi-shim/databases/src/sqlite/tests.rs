@@ -361,6 +361,9 @@ async fn a_renamed_migration_is_not_applied_again_but_a_repeated_one_is() {
             [("INSERT INTO t VALUES (1)", "Ok"), ("UPDATE _naru_migrations SET name = 'schema.sql'", "Ok")];
         container.unwrap().check(&writes).await;
     }
+    for container in start_both(&dir, &store, &[&format!("{schema}; CREATE TABLE u (a)")]).await {
+        assert_contains(&container.err().unwrap(), "an edited copy of schema.sql");
+    }
     for (migrations, rows) in [(&[schema][..], "Integer(1)"), (&[schema, schema][..], "Integer(0)")] {
         for container in start_both(&dir, &store, migrations).await {
             container.unwrap().check(&[("SELECT count(*) FROM t", rows)]).await;

@@ -16,13 +16,14 @@ use super::{
     api::{ApplicationApi, Kind, not_found},
     data::ReplicatedData,
     data_users::DataUsers,
+    older_stores,
     rollout::poll_delay,
     route::HttpRoute,
     unkept_files,
 };
 use crate::{
     args::DeleteArgs,
-    key_value::{KeyValueStore, list_stores},
+    key_value::KeyValueStore,
     output, signals,
 };
 
@@ -86,7 +87,8 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     api.delete_all(|_: &Queue| true).await?;
     api.delete_all(|_: &Service| true).await?;
     api.delete_all(|_: &Deployment| true).await?;
-    api.delete_all(|map: &ConfigMap| map.name() != record.name()).await?;
+    let older_record = older_stores::record_name(&api);
+    api.delete_all(|map: &ConfigMap| map.name() != record.name() && map.name() != older_record).await?;
 
     let found = interrupt.run_until_cancelled(finish(&api, has_run, &imported, args.data)).await;
     let Outcome { mut deleted, mut kept } =
@@ -102,6 +104,8 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
         kept.extend(secrets);
     }
     if kept.is_empty() {
+        // Left alone, this record would make the older stores the application's own.
+        api.delete_all(|map: &ConfigMap| map.name() == record.name()).await?;
         api.delete_all(|_: &ConfigMap| true).await?;
     }
     let claim = claim.map(|claim| describe_claim(&claim, application.as_ref()));
@@ -147,7 +151,14 @@ async fn finish(
     }
     let mut outcome = Outcome::default();
     if has_run {
-        let mut stores = own_stores(api).await?.len();
+        let (older, own) = older_stores::partition(api).await?;
+        for store in older {
+            eprintln!(
+                "naru: warning: the key-value store {store} stays, because it is older than the application: `naru kv rm` \
+                 deletes its keys"
+            );
+        }
+        let mut stores = own.len();
         let data = match ReplicatedData::read(&api.client, &api.application).await {
             Err(error) if !deletes_data => {
                 eprintln!("naru: warning: {}", output::sentence(&error));
@@ -158,9 +169,9 @@ async fn finish(
         };
         let mut kinds: Vec<_> = data.kinds().map(String::from).collect();
         if deletes_data {
-            clear_stores(api).await?;
+            clear_stores(api, own).await?;
             data.delete(&api.client, &api.application).await?;
-            let shared = own_stores(api).await?.len();
+            let shared = older_stores::partition(api).await?.1.len();
             outcome.deleted.extend(describe_stores(stores.saturating_sub(shared)));
             outcome.deleted.append(&mut kinds);
             stores = shared;
@@ -192,18 +203,6 @@ async fn check_unshared(api: &ApplicationApi) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Warns if a new application takes over key-value stores that no earlier one of its name has left. Errors are ignored.
-pub async fn warn_of_older_stores(api: &ApplicationApi) {
-    let stores = own_stores(api).await.unwrap_or_default();
-    if !stores.is_empty() && matches!(api.get::<ConfigMap>(&api.application.data_name()).await, Ok(None)) {
-        eprintln!(
-            "naru: warning: {} takes over the keys that are in {} already, and `naru delete --data` would delete them",
-            api.application.name,
-            stores.join(", ")
-        );
-    }
 }
 
 /// Whether a task's pod should long have exited. It is never ready, so its conditions do not show the loss of its node.
@@ -260,15 +259,8 @@ async fn gone<K: Kind>(api: &ApplicationApi, counts: impl Fn(&K) -> bool) -> any
     outcome.with_context(|| format!("its {} still exist after {EXIT_TIMEOUT:?}", K::URL_PATH_SEGMENT))?
 }
 
-/// The application's stores that have keys: `NAME`, and `NAME.LABEL` for each further label. No name has a dot.
-async fn own_stores(api: &ApplicationApi) -> anyhow::Result<Vec<String>> {
-    let stores = list_stores(&api.client, &api.application.namespace).await?.stores.into_keys();
-    Ok(stores.filter(|store| store.split('.').next() == Some(api.application.name.as_str())).collect())
-}
-
-/// Empties the application's stores, apart from those that another workload uses.
-async fn clear_stores(api: &ApplicationApi) -> anyhow::Result<()> {
-    let stores = own_stores(api).await?;
+/// Empties the stores, apart from those that another workload uses.
+async fn clear_stores(api: &ApplicationApi, stores: Vec<String>) -> anyhow::Result<()> {
     if stores.is_empty() {
         return Ok(());
     }

@@ -143,9 +143,8 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     if plan.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {
         super::volume::check_schedule(&cluster, &name).await?;
     }
-    if plan.application.metadata.uid.is_none() {
-        super::delete::warn_of_older_stores(&api).await;
-    } else if names_secrets || old_spec.as_ref() != Some(&plan.application.spec) {
+    let is_new = plan.application.metadata.uid.is_none();
+    if !is_new && (names_secrets || old_spec.as_ref() != Some(&plan.application.spec)) {
         unkept_files::confirm_loss(&api, args.loss.yes).await?;
     }
     image::upload_program(&program, &cluster, &namespace).await?;
@@ -158,6 +157,9 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     // A deployment that names no secret promises nothing about them.
     let secrets_version =
         if names_secrets { api.change_secrets(&plan.secrets, &plan.removed_secrets).await? } else { None };
+    if is_new {
+        super::older_stores::record(&api).await?;
+    }
     let application = api.write(&plan.application).await?;
     if !application.spec.stopped {
         eprintln!("naru: starting {}", name.name);

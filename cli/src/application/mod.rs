@@ -17,6 +17,7 @@ mod exec;
 mod history;
 mod lifecycle; // `naru restart`, `stop` and `start`.
 mod logs;
+mod older_stores; // Key-value stores that an application has taken over.
 mod progress; // Interprets an Application's status. Pure.
 mod promote;
 mod registry_login; // The login with which nodes pull a private image.

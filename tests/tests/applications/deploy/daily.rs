@@ -82,7 +82,7 @@ async fn commands_mean_the_project_unless_they_name_an_application() {
 }
 
 #[test]
-fn data_that_another_workload_uses_is_not_deleted() {
+fn data_that_is_older_or_that_another_workload_uses_is_not_deleted() {
     let shop = Fixture::start();
     let job_with = |annotation: &str| {
         shop.cluster.kubectl().apply(&format!(
@@ -101,16 +101,19 @@ spec:
 "
         ));
     };
-    shop.naru("kv put key older --store hello").ok();
+    shop.naru("kv put key older --store hello.older").ok();
     let first = shop.naru("deploy @hello");
     assert!(first.code == 0 && first.stderr.contains("takes over the keys"), "{first:?}");
+    shop.naru("kv put key own --store hello").ok();
     job_with("blobs: hello");
     assert!(shop.naru("delete hello --data --yes").refused().contains("CronJob report uses the blobs"));
     for annotation in ["key-value-store: hello", "key-value-stores.report: 'carts,cache=hello'"] {
         job_with(annotation);
         assert!(shop.naru("delete hello --data --yes").ok().contains("kept its key-value store"));
-        assert_eq!(shop.naru("kv get key --store hello").ok(), "older");
+        assert_eq!(shop.naru("kv get key --store hello").ok(), "own");
     }
     job_with("key-value-stores: hello=other");
     assert_eq!(shop.naru("delete hello --data --yes").ok(), "deleted hello and its key-value store\n");
+    assert!(shop.naru("delete hello --data --yes").refused().contains("has no application hello"));
+    assert_eq!(shop.naru("kv get key --store hello.older").ok(), "older");
 }

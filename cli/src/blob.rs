@@ -3,10 +3,11 @@
 //! A blob becomes `objects/KEY`. Some keys cannot be paths, such as `a/b` beside `a`. Those blobs become `extra/NUMBER`, and
 //! `extra.tsv` has a line with each number and its key.
 //!
-//! **Invariant:** the export has every blob, or fails. Names are a tenant's input, and never lead out of the directory.
+//! **Invariant:** the export has every blob of one moment, or fails. Names are a tenant's input, and never lead out of the directory.
 
 use std::{
     fs::{self, File},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     io::{self, ErrorKind, Write as _},
     path::Path,
     pin::pin,
@@ -16,7 +17,7 @@ use anyhow::{Context as _, bail, ensure};
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use naru_data_client::{
     DataService, Error,
-    blobs::{BlobOperation, BlobResponse, CHUNK_BYTES, ObjectName},
+    blobs::{BlobOperation, BlobResponse, CHUNK_BYTES, ObjectHead, ObjectName},
 };
 use naru_oci_fallback::Progress;
 use naru_wasi_shim::{s3_marker_key, s3_object_key};
@@ -68,6 +69,7 @@ pub async fn run(BlobCommand::Export { dir, target }: BlobCommand) -> anyhow::Re
 impl BlobStore<'_> {
     /// Returns the number of blobs, and that of the extra files.
     async fn save(&self, path: &Path) -> anyhow::Result<(u64, u64)> {
+        let before = self.fingerprint().await?;
         let (mut dir, mut count, mut has_containers) = (ExportDir::new(path)?, 0, false);
         let mut containers = pin!(self.names(None));
         while let Some(container) = containers.try_next().await? {
@@ -89,7 +91,40 @@ impl BlobStore<'_> {
                 .await?;
         }
         ensure!(has_containers, "the cluster's data store has none");
+        ensure!(before.0 == count && self.fingerprint().await? == before, export::DataChanged);
         Ok((count, dir.extra_count))
+    }
+
+    /// The number of blobs, and a hash of all names and content ids. Each upload has a new id.
+    async fn fingerprint(&self) -> anyhow::Result<(u64, u64)> {
+        let (mut count, mut hasher) = (0, DefaultHasher::new());
+        let mut containers = pin!(self.names(None));
+        while let Some(container) = containers.try_next().await? {
+            container.hash(&mut hasher);
+            let identify = |object: Result<String, Error>| {
+                let container = container.clone();
+                async move {
+                    let name = ObjectName { container, object: object? };
+                    anyhow::Ok((self.head(&name).await?.content, name.object))
+                }
+            };
+            let mut blobs = pin!(self.names(Some(container.clone())).map(identify).buffered(CONCURRENT_DOWNLOADS));
+            while let Some(blob) = blobs.try_next().await? {
+                blob.hash(&mut hasher);
+                count += 1;
+            }
+        }
+        Ok((count, hasher.finish()))
+    }
+
+    /// The head of a blob that has just been listed.
+    async fn head(&self, name: &ObjectName) -> anyhow::Result<ObjectHead> {
+        match self.service.blob(self.name, BlobOperation::Open { name: name.clone(), offset: None }).await {
+            Ok(BlobResponse::Object { head, .. }) => Ok(head),
+            Ok(_) => Err(Error::unexpected_response().into()),
+            Err(Error::NotFound(_)) => Err(export::DataChanged.into()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// The names of a container's objects or, with `None`, of the containers.
@@ -111,10 +146,7 @@ impl BlobStore<'_> {
     }
 
     async fn download(&self, name: &ObjectName, mut file: File) -> anyhow::Result<()> {
-        let open = BlobOperation::Open { name: name.clone(), offset: None };
-        let BlobResponse::Object { head, .. } = self.service.blob(self.name, open).await? else {
-            bail!(Error::unexpected_response());
-        };
+        let head = self.head(name).await?;
         for index in 0..head.size.div_ceil(CHUNK_BYTES as u64) as u32 {
             let read = BlobOperation::Read { content: head.content, index };
             let BlobResponse::Chunk(chunk) = self.service.blob(self.name, read).await? else {
@@ -150,4 +182,38 @@ impl<'a> ExportDir<'a> {
 fn create_with_parents(path: &Path) -> io::Result<File> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     File::create_new(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::BoxFuture;
+    use naru_data_client::{Id, Request, Response};
+
+    use super::*;
+
+    /// One container with one empty blob, whose content id comes from the function.
+    struct OneBlob(fn() -> Id);
+
+    impl DataService for OneBlob {
+        fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
+            let response = match request {
+                Request::Blob(_, BlobOperation::ListContainers { after } | BlobOperation::List { after, .. }) => {
+                    BlobResponse::Names(Vec::from_iter(after.is_none().then(|| "a".to_owned())))
+                }
+                _ => BlobResponse::Object { head: ObjectHead { content: self.0(), size: 0, created: 0 }, chunk: None },
+            };
+            Box::pin(std::future::ready(Ok(Response::Blob(response))))
+        }
+    }
+
+    #[tokio::test]
+    async fn an_export_fails_if_a_blob_is_replaced_meanwhile() {
+        let save = async |service: OneBlob| {
+            let dir = tempfile::tempdir().unwrap();
+            let store = BlobStore { service: &service, name: "shop", progress: Progress::default() };
+            store.save(dir.path()).await
+        };
+        assert_eq!(save(OneBlob(Id::default)).await.unwrap(), (1, 0));
+        assert!(save(OneBlob(Id::random)).await.unwrap_err().is::<export::DataChanged>());
+    }
 }

@@ -1,7 +1,9 @@
 //! `naru kv`: reads and writes the cluster's key-value store.
 
 use std::{
+    collections::HashMap,
     fs::File,
+    hash::{BuildHasher as _, RandomState},
     io::{self, ErrorKind, IsTerminal as _, Read as _, Write as _},
     path::Path,
 };
@@ -34,6 +36,8 @@ use crate::{
 const DEFAULT_STORE: &str = "default";
 /// The number of keys that an export reads at once.
 const CONCURRENT_READS: usize = 16;
+/// How far the server's clock may be ahead when it expires a key, in seconds.
+const CLOCK_SKEW_SECONDS: u64 = 60;
 
 /// One store of a namespace.
 pub struct KeyValueStore {
@@ -99,6 +103,26 @@ impl KeyValueStore {
             value: value.0.into(),
             attributes: Attributes { expires_at, metadata },
         }))
+    }
+
+    /// Reads one entry after another, while others may change them.
+    async fn for_each(&self, mut visit: impl FnMut(String, Entry) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let mut cursor = None::<String>;
+        loop {
+            let page = self.keys(cursor.as_deref()).await?;
+            let read = |key: String| async move { (self.entry(&key).await, key) };
+            let mut entries = stream::iter(page.keys).map(read).buffered(CONCURRENT_READS);
+            while let Some((entry, key)) = entries.next().await {
+                // The key may have expired since it was listed.
+                if let Some(entry) = entry? {
+                    visit(key, entry)?;
+                }
+            }
+            cursor = page.cursor;
+            if cursor.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     fn value_url(&self, key: &str) -> String {
@@ -230,26 +254,28 @@ async fn export_store(store: &KeyValueStore, name: &str, file: &Path) -> anyhow:
     output::say(format_args!("exported the keys of {name} to {}: {count} ({size})", file.display()))
 }
 
-/// Writes a Redis command for each key, and returns their number.
-async fn write_commands(store: &KeyValueStore, mut file: &File, progress: &Progress) -> anyhow::Result<u64> {
-    let (mut count, mut cursor) = (0, None::<String>);
-    loop {
-        let page = store.keys(cursor.as_deref()).await?;
-        let read = |key: String| async move { (store.entry(&key).await, key) };
-        let mut entries = stream::iter(page.keys).map(read).buffered(CONCURRENT_READS);
-        while let Some((entry, key)) = entries.next().await {
-            // The key may have expired since it was listed.
-            let Some(entry) = entry? else { continue };
-            let command = redis_set_command(&key, &entry);
-            file.write_all(&command)?;
-            progress.add(command.len() as u64);
-            count += 1;
-        }
-        cursor = page.cursor;
-        if cursor.is_none() {
-            return Ok(count);
-        }
-    }
+/// Writes a Redis command for each key, and returns their number. Fails unless a second reading finds the same entries.
+async fn write_commands(store: &KeyValueStore, mut file: &File, progress: &Progress) -> anyhow::Result<usize> {
+    let (hasher, mut written) = (RandomState::new(), HashMap::new());
+    let write = |key: String, entry: Entry| {
+        let command = redis_set_command(&key, &entry);
+        file.write_all(&command)?;
+        progress.add(command.len() as u64);
+        written.insert(key, (hasher.hash_one(command), entry.attributes.expires_at));
+        anyhow::Ok(())
+    };
+    store.for_each(write).await?;
+    let count = written.len();
+    let compare = |key: String, entry: Entry| {
+        let hash = hasher.hash_one(redis_set_command(&key, &entry));
+        ensure!(written.remove(&key).is_some_and(|(first, _)| first == hash), export::DataChanged);
+        anyhow::Ok(())
+    };
+    store.for_each(compare).await?;
+    let now = jiff::Timestamp::now().as_second() as u64 + CLOCK_SKEW_SECONDS;
+    let have_expired = written.values().all(|(_, expiry)| expiry.is_some_and(|time| time <= now));
+    ensure!(have_expired, export::DataChanged);
+    Ok(count)
 }
 
 async fn get(client: &kube::Client, url: String) -> anyhow::Result<()> {
@@ -292,4 +318,35 @@ fn table(list: &StoreList) -> String {
 
 fn encoded(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::client::Body;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_export_fails_for_any_change_but_an_expiry() {
+        let entry = |value: &str, expiry: Option<u64>| json!({ "value": value, "expiresAt": expiry });
+        for (first, second, has_changed) in [
+            (entry("AAAA", None), entry("AAAA", None), false),
+            (entry("AAAA", Some(1)), json!(null), false),
+            (entry("AAAA", None), entry("BBBB", None), true),
+            (entry("AAAA", None), json!(null), true),
+            (entry("AAAA", Some(1 << 50)), json!(null), true),
+            (json!(null), entry("AAAA", None), true),
+        ] {
+            let keys = json!({ "keys": ["key"] });
+            let mut bodies = [&keys, &first, &keys, &second].map(ToString::to_string).into_iter();
+            let server = tower::service_fn(move |_: Request<Body>| {
+                let body = Body::from(bodies.next().unwrap().into_bytes());
+                std::future::ready(io::Result::Ok(http::Response::new(body)))
+            });
+            let store = KeyValueStore::new(kube::Client::new(server, "shop"), "shop", "carts");
+            let outcome = write_commands(&store, &tempfile::tempfile().unwrap(), &Progress::default()).await;
+            let failure = outcome.err().map(|error| error.is::<export::DataChanged>());
+            assert_eq!(failure, has_changed.then_some(true), "{first} {second}");
+        }
+    }
 }

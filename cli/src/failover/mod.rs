@@ -171,21 +171,27 @@ impl ServerList {
     ) -> io::Result<Response<Payload>> {
         let mut first_failure = None;
         loop {
-            let server = &self.servers[self.current.load(SeqCst)];
+            let index = self.current.load(SeqCst);
+            let server = &self.servers[index];
             server.is_used.store(true, SeqCst);
             let payload = body();
             let request = at(&server.url, head.clone())?.map(move |()| payload);
-            let (outcome, may_repeat) = match self.http.request(request).await {
+            let (outcome, may_repeat, may_be_full) = match self.http.request(request).await {
                 Ok(response) => {
                     let response = response.map(|body| body.map_err(io::Error::other).boxed_unsync());
                     match buffer(response).await {
-                        Ok((response, is_refused)) => (Ok(response), is_refused),
-                        Err(error) => (Err(error), retries.is_idempotent),
+                        Ok((response, outage)) => {
+                            let is_refused = outage.is_some() || response.status() == StatusCode::TOO_MANY_REQUESTS;
+                            (Ok(response), is_refused, outage == Some(StoreOutage::MemberDiskFull))
+                        }
+                        Err(error) => (Err(error), retries.is_idempotent, false),
                     }
                 }
                 Err(error) => {
                     let may_repeat = retries.is_idempotent || error.is_connect();
-                    (Err(io::Error::other(error)), may_repeat)
+                    // A server that refuses a long upload closes the connection before its end.
+                    let is_upload = retries.is_idempotent && head.method() == Method::PUT;
+                    (Err(io::Error::other(error)), may_repeat, is_upload)
                 }
             };
             if !may_repeat
@@ -193,6 +199,10 @@ impl ServerList {
                 || first_failure.get_or_insert_with(Instant::now).elapsed() >= retries.time
             {
                 return outcome;
+            }
+            if may_be_full {
+                // Such a server can still be ready.
+                let _ = self.current.compare_exchange(index, (index + 1) % self.servers.len(), SeqCst, SeqCst);
             }
             sleep(RETRY_DELAY).await;
             self.select(Health::Ready).await;
@@ -263,23 +273,20 @@ async fn monitor(list: Weak<ServerList>) {
     }
 }
 
-/// Reads a small body. Also returns whether the server has refused the request for now, without any effect.
-async fn buffer(response: Response<Payload>) -> io::Result<(Response<Payload>, bool)> {
+/// Reads a small body. Also returns the outage for which the server has refused the request, without any effect.
+async fn buffer(response: Response<Payload>) -> io::Result<(Response<Payload>, Option<StoreOutage>)> {
     if response.body().size_hint().exact().is_none_or(|bytes| bytes > MAX_BUFFERED_BYTES) {
-        return Ok((response, false));
+        return Ok((response, None));
     }
     let (head, body) = response.into_parts();
     let bytes = body.collect().await?.to_bytes();
-    let is_refused = head.status == StatusCode::TOO_MANY_REQUESTS
-        || (head.status == StatusCode::SERVICE_UNAVAILABLE && is_store_outage(&bytes));
-    Ok((Response::from_parts(head, payload(bytes)), is_refused))
+    let outage = if head.status == StatusCode::SERVICE_UNAVAILABLE { store_outage(&bytes) } else { None };
+    Ok((Response::from_parts(head, payload(bytes)), outage))
 }
 
-fn is_store_outage(body: &[u8]) -> bool {
-    let details = serde_json::from_slice::<kube::core::Status>(body).ok().and_then(|status| status.details);
-    details.is_some_and(|details| {
-        details.causes.iter().any(|cause| StoreOutage::from_reason(&cause.reason).is_some())
-    })
+fn store_outage(body: &[u8]) -> Option<StoreOutage> {
+    let details = serde_json::from_slice::<kube::core::Status>(body).ok()?.details?;
+    details.causes.iter().find_map(|cause| StoreOutage::from_reason(&cause.reason))
 }
 
 /// Addresses a request that has only a path to `server`.

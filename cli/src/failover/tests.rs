@@ -18,6 +18,8 @@ enum Reaction {
     Freeze,
     /// It refuses the request, and is not ready any more.
     LoseLeader,
+    /// It refuses the request, but stays ready.
+    FillDisk,
 }
 
 /// The methods of the requests that a server has received, apart from probes.
@@ -47,15 +49,16 @@ async fn serve(stream: TcpStream, reaction: Reaction, received: Received) -> io:
     if !head.contains("/readyz") {
         received.lock().extend(head.split(' ').next().map(str::to_owned));
     }
-    let is_well = received.lock().is_empty();
-    let no_leader =
-        naru_model::ApiError::StoreUnavailable { message: "any text".into(), outage: StoreOutage::NoLeader };
-    let no_leader = serde_json::to_string(&no_leader.to_status()).unwrap();
+    let is_full = reaction == Reaction::FillDisk;
+    let is_well = received.lock().is_empty() || (is_full && head.contains("/readyz"));
+    let outage = if is_full { StoreOutage::MemberDiskFull } else { StoreOutage::NoLeader };
+    let refusal = naru_model::ApiError::StoreUnavailable { message: "any text".into(), outage };
+    let refusal = serde_json::to_string(&refusal.to_status()).unwrap();
     let (status, body) = match if is_well { Reaction::Respond } else { reaction } {
         Reaction::Respond => (200, "ok"),
         Reaction::Crash => return Ok(()),
         Reaction::Freeze => return std::future::pending().await,
-        Reaction::LoseLeader => (503, no_leader.as_str()),
+        Reaction::LoseLeader | Reaction::FillDisk => (503, refusal.as_str()),
     };
     let response =
         format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
@@ -85,7 +88,9 @@ async fn reads_go_to_the_next_member_after_any_failure() {
 async fn a_write_is_sent_again_only_if_it_has_had_no_effect() {
     let closed = format!("http://127.0.0.1:{}", naru_test_needs::closed_port());
     assert_eq!(send(Method::POST, closed.parse().unwrap()).await, (true, true));
-    assert_eq!(send(Method::POST, start(Reaction::LoseLeader).await.0).await, (true, true));
+    for reaction in [Reaction::LoseLeader, Reaction::FillDisk] {
+        assert_eq!(send(Method::POST, start(reaction).await.0).await, (true, true));
+    }
     for reaction in [Reaction::Crash, Reaction::Freeze] {
         let (url, received) = start(reaction).await;
         assert_eq!(send(Method::POST, url).await, (false, false));

@@ -126,7 +126,7 @@ fn size_of(bytes: Option<&Bytes>) -> SizeHint {
 /// When a body is rejected as too large, up to this many more bytes are read and dropped, within a timeout. If the
 /// connection were closed while the client still sends, it would never see the error.
 const MAX_DRAINED_BYTES: usize = 32 << 20;
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeouts between two chunks of a body, and for the whole body.
 const GAP_DEADLINE: Duration = Duration::from_secs(15);

@@ -29,7 +29,7 @@ use futures::{
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use k8s_openapi::jiff::Timestamp;
 use naru_access::auth::Attributes;
-use naru_model::{ApiError, image_name};
+use naru_model::{ApiError, StoreOutage, image_name};
 use naru_store::Revision;
 use serde_json::json;
 use tokio_util::io::ReaderStream;
@@ -192,9 +192,14 @@ fn layers(query: &Query<'_>, name: &str) -> Result<Vec<Layer>, ApiError> {
 
 async fn import(exchange: Exchange<'_>, layers: UploadedLayers) -> Result<Response<Body>, ApiError> {
     let (library, name) = (&exchange.state.images, exchange.query.text("name"));
-    let body = body::pieces(exchange.body);
+    let mut body = body::pieces(exchange.body).fuse();
     let id = Some(exchange.query.text("id")).filter(|id| !id.is_empty());
-    let image = library.import_layered(name, id, &layers, body, Timestamp::now()).await.map_err(explain)?;
+    let image = library.import_layered(name, id, &layers, &mut body, Timestamp::now()).await.map_err(explain);
+    if matches!(image, Err(ApiError::StoreUnavailable { outage: StoreOutage::MemberDiskFull, .. })) {
+        // A client that is still sending would see a broken connection instead of the reason.
+        let _ = tokio::time::timeout(body::DRAIN_TIMEOUT, body.count()).await;
+    }
+    let image = image?;
     let mut response = json!(image);
     if !library.wait_for_copies(&image).await {
         response["warning"] = FEW_COPIES.into();
@@ -218,7 +223,14 @@ fn explain(error: LibraryError) -> ApiError {
         LibraryError::NoNamespace(_) | LibraryError::NamespaceFull { .. } => {
             ApiError::Forbidden(error.to_string())
         }
-        LibraryError::DiskFull => ApiError::Unavailable(error.to_string()),
+        LibraryError::Io { source, .. }
+            if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+        {
+            explain(LibraryError::DiskFull)
+        }
+        LibraryError::DiskFull => {
+            ApiError::StoreUnavailable { message: error.to_string(), outage: StoreOutage::MemberDiskFull }
+        }
         LibraryError::Store(error) => error.into(),
         LibraryError::Io { .. } => ApiError::Internal(error.to_string()),
     }

@@ -108,7 +108,8 @@ impl BlobStore<'_> {
                     anyhow::Ok((self.head(&name).await?.content, name.object))
                 }
             };
-            let mut blobs = pin!(self.names(Some(container.clone())).map(identify).buffered(CONCURRENT_DOWNLOADS));
+            let mut blobs =
+                pin!(self.names(Some(container.clone())).map(identify).buffered(CONCURRENT_DOWNLOADS));
             while let Some(blob) = blobs.try_next().await? {
                 blob.hash(&mut hasher);
                 count += 1;
@@ -197,10 +198,14 @@ mod tests {
     impl DataService for OneBlob {
         fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
             let response = match request {
-                Request::Blob(_, BlobOperation::ListContainers { after } | BlobOperation::List { after, .. }) => {
-                    BlobResponse::Names(Vec::from_iter(after.is_none().then(|| "a".to_owned())))
-                }
-                _ => BlobResponse::Object { head: ObjectHead { content: self.0(), size: 0, created: 0 }, chunk: None },
+                Request::Blob(
+                    _,
+                    BlobOperation::ListContainers { after } | BlobOperation::List { after, .. },
+                ) => BlobResponse::Names(Vec::from_iter(after.is_none().then(|| "a".to_owned()))),
+                _ => BlobResponse::Object {
+                    head: ObjectHead { content: self.0(), size: 0, created: 0 },
+                    chunk: None,
+                },
             };
             Box::pin(std::future::ready(Ok(Response::Blob(response))))
         }

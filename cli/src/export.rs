@@ -15,7 +15,9 @@ const DRAFT_PREFIX: &str = ".naru-export-";
 
 /// The data has changed during an export that reads it piece by piece, so the pieces may not fit together.
 #[derive(Debug, thiserror::Error)]
-#[error("the data has changed meanwhile, so nothing was saved: stop its writers, such as with `naru stop`, and try again")]
+#[error(
+    "the data has changed meanwhile, so nothing was saved: stop its writers, such as with `naru stop`, and try again"
+)]
 pub struct DataChanged;
 
 pub fn check_absent(path: &Path) -> anyhow::Result<()> {

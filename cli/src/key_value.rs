@@ -106,7 +106,10 @@ impl KeyValueStore {
     }
 
     /// Reads one entry after another, while others may change them.
-    async fn for_each(&self, mut visit: impl FnMut(String, Entry) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    async fn for_each(
+        &self,
+        mut visit: impl FnMut(String, Entry) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let mut cursor = None::<String>;
         loop {
             let page = self.keys(cursor.as_deref()).await?;
@@ -255,7 +258,11 @@ async fn export_store(store: &KeyValueStore, name: &str, file: &Path) -> anyhow:
 }
 
 /// Writes a Redis command for each key, and returns their number. Fails unless a second reading finds the same entries.
-async fn write_commands(store: &KeyValueStore, mut file: &File, progress: &Progress) -> anyhow::Result<usize> {
+async fn write_commands(
+    store: &KeyValueStore,
+    mut file: &File,
+    progress: &Progress,
+) -> anyhow::Result<usize> {
     let (hasher, mut written) = (RandomState::new(), HashMap::new());
     let write = |key: String, entry: Entry| {
         let command = redis_set_command(&key, &entry);

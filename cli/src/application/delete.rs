@@ -21,11 +21,7 @@ use super::{
     route::HttpRoute,
     unkept_files,
 };
-use crate::{
-    args::DeleteArgs,
-    key_value::KeyValueStore,
-    output, signals,
-};
+use crate::{args::DeleteArgs, key_value::KeyValueStore, output, signals};
 
 /// How long pods may take to exit: twice the default grace period.
 const EXIT_TIMEOUT: Duration = Duration::from_mins(1);

@@ -19,7 +19,10 @@ pub async fn record(api: &ApplicationApi) -> anyhow::Result<()> {
     let name = &api.application.name;
     // An application that needs no store must not depend on one.
     let stores = named_stores(api).await.unwrap_or_else(|error| {
-        eprintln!("naru: warning: cannot tell whether {name} takes over older keys: {}", output::sentence(&error));
+        eprintln!(
+            "naru: warning: cannot tell whether {name} takes over older keys: {}",
+            output::sentence(&error)
+        );
         Vec::new()
     });
     if stores.is_empty() || find(api, &api.application.data_name()).await?.is_some() {

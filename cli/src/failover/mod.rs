@@ -181,7 +181,8 @@ impl ServerList {
                     let response = response.map(|body| body.map_err(io::Error::other).boxed_unsync());
                     match buffer(response).await {
                         Ok((response, outage)) => {
-                            let is_refused = outage.is_some() || response.status() == StatusCode::TOO_MANY_REQUESTS;
+                            let is_refused =
+                                outage.is_some() || response.status() == StatusCode::TOO_MANY_REQUESTS;
                             (Ok(response), is_refused, outage == Some(StoreOutage::MemberDiskFull))
                         }
                         Err(error) => (Err(error), retries.is_idempotent, false),
@@ -202,7 +203,8 @@ impl ServerList {
             }
             if may_be_full {
                 // Such a server can still be ready.
-                let _ = self.current.compare_exchange(index, (index + 1) % self.servers.len(), SeqCst, SeqCst);
+                let _ =
+                    self.current.compare_exchange(index, (index + 1) % self.servers.len(), SeqCst, SeqCst);
             }
             sleep(RETRY_DELAY).await;
             self.select(Health::Ready).await;

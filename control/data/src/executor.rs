@@ -18,7 +18,7 @@ use crate::{
 
 /// Executes requests for one term of this member's leadership. Its memory has only what may be lost, such as locks.
 pub struct Executor {
-    databases: Databases,
+    pub(crate) databases: Databases,
     blobs: Blobs,
     pub(crate) queues: Arc<Queues>,
 }

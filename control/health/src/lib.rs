@@ -27,4 +27,4 @@ pub use objects::NamespaceObjects;
 pub use problem::{AlertName, Findings, Problem, ProblemId};
 pub use rows::{TrackStatus, rows, waiting_reason};
 pub use traffic::{WorkloadList, WorkloadTraffic};
-pub use warnings::{DATABASE_NOT_KEPT, FILES_NOT_KEPT};
+pub use warnings::{DATABASE_NOT_KEPT, FILES_NOT_KEPT, HISTORY_SHORTENED};

@@ -1,5 +1,5 @@
-//! The recent failures of an application's calls to databases and brokers, its files outside volumes, and its missing or outdated
-//! volume, from the events of its pods and its claim.
+//! The recent failures of an application's calls to databases and brokers, its files outside volumes, its missing or outdated
+//! volume, and its lost restore points, from events.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
@@ -11,7 +11,9 @@ const FAILED_MOUNT: &str = "FailedMount";
 const VOLUME_OUTDATED: &str = "VolumeOutdated";
 /// The reason of the event for an SQLite database outside the volumes.
 pub const DATABASE_NOT_KEPT: &str = "DatabaseNotKept";
-const REASONS: [&str; 9] = [
+/// The reason of the event about an Application whose database has lost restore points early.
+pub const HISTORY_SHORTENED: &str = "HistoryShortened";
+const REASONS: [&str; 10] = [
     "BrokerUnavailable",
     "DatabaseLimitExceeded",
     DATABASE_NOT_KEPT,
@@ -19,6 +21,7 @@ const REASONS: [&str; 9] = [
     "EgressDenied",
     FAILED_MOUNT,
     FILES_NOT_KEPT,
+    HISTORY_SHORTENED,
     "MessageDropped",
     VOLUME_OUTDATED,
 ];
@@ -28,6 +31,7 @@ const RECENT: SignedDuration = SignedDuration::from_mins(10);
 /// The latest warning of each kind. An event does not say whether its cause is gone, so each has its age.
 pub fn recent(
     events: &[Event],
+    application: &str,
     pods: &[&Pod],
     claim: Option<&PersistentVolumeClaim>,
     now: Timestamp,
@@ -37,6 +41,7 @@ pub fn recent(
         let pod = pods.iter().find(|pod| pod.metadata.uid == about.uid);
         match reason {
             FAILED_MOUNT => pod.is_some_and(|pod| !is_ready(pod)),
+            HISTORY_SHORTENED => about.name.as_deref() == Some(application),
             // The field path has the name of the outdated volume.
             VOLUME_OUTDATED => claim.is_some_and(|claim| {
                 claim.metadata.uid == about.uid && volume_name(claim) == about.field_path.as_deref()
@@ -80,6 +85,6 @@ mod tests {
         });
         let mut pod = Pod::default();
         pod.metadata.uid = Some("own".into());
-        assert_eq!(recent(&events, &[&pod], None, at(1000)), ["10s ago: refused"]);
+        assert_eq!(recent(&events, "shop", &[&pod], None, at(1000)), ["10s ago: refused"]);
     }
 }

@@ -7,6 +7,7 @@ mod bootstrap;
 mod built_in_images; // The programs of controllers.
 mod certificates; // Renews the control plane's certificates.
 mod endpoint; // The address at which pods reach this member.
+mod history_events; // Events about lost restore points.
 mod image_copies; // The content of images on all members.
 mod leading; // The leader's tasks.
 mod member_events; // Events about lost members.
@@ -375,6 +376,7 @@ impl ControlPlane {
         let storage_drivers = state.storage_drivers();
         let traffic = state.traffic().clone();
         data.start_dispatcher(&supervisor, Arc::new(state.consumers()), client.clone(), queue_metrics);
+        history_events::start(&data, &client, &supervisor);
         let state = Arc::new(state);
         server.open(state.clone());
         let checks = Arc::new(alerts::MemberChecks {

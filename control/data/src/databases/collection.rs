@@ -41,15 +41,15 @@ struct Collector<'a> {
     batch: DataBatch,
 }
 
-/// The next batch, or `None` if nothing is left to do at the policy's time.
-pub fn next_batch(database: &Database, policy: &Policy) -> Result<Option<DataBatch>, Error> {
+/// The next batch and whether it drops versions early, or `None` if nothing is left to do at the policy's time.
+pub fn next_batch(database: &Database, policy: &Policy) -> Result<Option<(DataBatch, bool)>, Error> {
     let drafts = database.drafts()?;
     // Drafts come first, because a sweep would take the rows of a doomed one for committed.
     if let Some(draft) = drafts
         .iter()
         .find(|draft| database.is_doomed(draft) || policy.has_expired(draft, database.may_overdraw(draft)))
     {
-        return sweep::discard(database, draft).map(Some);
+        return sweep::discard(database, draft).map(|batch| Some((batch, false)));
     }
     let key = Entry::Collector.key(&database.space);
     let stored = database.catalog_row(&key)?;
@@ -57,12 +57,12 @@ pub fn next_batch(database: &Database, policy: &Policy) -> Result<Option<DataBat
     let mut collector =
         Collector { database, policy, marks: database.marks()?, position, batch: database.batch() };
     collector.batch.expect_unchanged(&CATALOG, key.clone(), stored);
-    if collector.position.sweep.is_some()
+    let is_due = collector.position.sweep.is_some()
         || collector.drop_deleted()?
         || collector.examine()?
-        || collector.expire()?
-        || collector.shed()?
-    {
+        || collector.expire()?;
+    let sheds = !is_due && collector.shed()?;
+    if is_due || sheds {
         if let Some(sweep) = collector.position.sweep {
             collector.position.sweep = sweep.advance(database, &mut collector.batch)?;
         }
@@ -72,7 +72,7 @@ pub fn next_batch(database: &Database, policy: &Policy) -> Result<Option<DataBat
     }
     collector.position.round += 1;
     collector.batch.put(&CATALOG, key, encode(&collector.position));
-    Ok(Some(collector.batch))
+    Ok(Some((collector.batch, sheds)))
 }
 
 /// An estimate of the bytes that the head does not need. It takes all rows to be of the same size.

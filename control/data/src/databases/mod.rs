@@ -22,6 +22,7 @@ mod reads;
 mod reservation;
 mod retention;
 mod shortage; // Writes at a full quota.
+mod shortened;
 mod sweep; // Deletes pages.
 #[cfg(test)]
 mod tests;
@@ -44,6 +45,7 @@ use self::{
     locks::Locks,
     overdraft::{Decision, Grant, Overdraft},
     pins::{Pins, Purpose},
+    shortened::ShortenedHistories,
     turns::Turns,
     upkeep::{Scope, Upkeep},
 };
@@ -72,6 +74,7 @@ pub struct Databases {
     locks: Locks,
     turns: Turns,
     pins: Arc<Pins>,
+    pub shortened: ShortenedHistories,
 }
 
 /// A request that writes, and what its attempts have shown.
@@ -100,7 +103,13 @@ enum Attempt {
 
 impl Databases {
     pub fn new(rows: Rows) -> Self {
-        Self { rows, locks: Locks::default(), turns: Turns::default(), pins: Arc::default() }
+        Self {
+            rows,
+            locks: Locks::default(),
+            turns: Turns::default(),
+            pins: Arc::default(),
+            shortened: ShortenedHistories::default(),
+        }
     }
 
     pub async fn execute(
@@ -177,7 +186,8 @@ impl Databases {
     /// One pass of the collection. With nothing to do, it reads two empty ranges and two sums.
     pub async fn collect(&self, tenant: &Tenant) -> Result<(), Error> {
         self.pins.tidy(self.rows.clock.now());
-        let upkeep = Upkeep { rows: &self.rows, pins: &self.pins, tenant, is_urgent: false, waiting: None };
+        let Self { rows, pins, shortened, .. } = self;
+        let upkeep = Upkeep { rows, pins, shortened, tenant, is_urgent: false, waiting: None };
         upkeep.collect_due().await?;
         if !loans::list(&self.rows.local()?, &tenant.uid)?.is_empty() {
             let _turn = self.turns.take(&tenant.uid, &shortage::TURN.into()).await;

@@ -54,8 +54,8 @@ impl<'a> Shortage<'a> {
         id: Option<Id>,
         writer: Option<&'a Arc<str>>,
     ) -> Self {
-        let upkeep =
-            Upkeep { rows: &databases.rows, pins: &databases.pins, tenant, is_urgent: true, waiting: id };
+        let Databases { rows, pins, shortened, .. } = databases;
+        let upkeep = Upkeep { rows, pins, shortened, tenant, is_urgent: true, waiting: id };
         Self { databases, upkeep, writer, rounds: 0, other_unfinished: 0, turn: None }
     }
 

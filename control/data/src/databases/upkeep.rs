@@ -12,6 +12,7 @@ use super::{
     layout::{self, CATALOG, EVERY_PASS},
     pins::Pins,
     retention::Policy,
+    shortened::ShortenedHistories,
 };
 use crate::{
     blobs::uploads,
@@ -33,6 +34,7 @@ const BATCH_USAGE: u64 = 3 * DataBatch::MAX_BYTES as u64;
 pub struct Upkeep<'a> {
     pub rows: &'a Rows,
     pub pins: &'a Arc<Pins>,
+    pub shortened: &'a ShortenedHistories,
     pub tenant: &'a Tenant,
     /// See [`Policy::is_urgent`] and [`Policy::waiting`].
     pub is_urgent: bool,
@@ -232,9 +234,11 @@ impl Upkeep<'_> {
             let database = self.load(&space)?;
             let policy = Policy { now, horizon, ..self.policies(scope.clone()).get(&database) };
             let plan = move || collection::next_batch(&database, &policy);
-            let Some(batch) = blocking(plan).await? else { break };
+            let Some((batch, sheds)) = blocking(plan).await? else { break };
             if !self.rows.write(batch).await? {
                 self.rows.latest().await?;
+            } else if sheds {
+                self.shortened.add(&self.tenant.name, &space);
             }
         }
         Ok(())

@@ -1,11 +1,15 @@
 //! The data store as the rest of the control plane sees it.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use naru_apimachinery::{ApiClient, quota::DATA_BYTES};
 use naru_data_client::{
-    Error, Request, Response, blobs::BlobOperation, call_with_repetition, databases::DatabaseOperation,
-    queues::QueueOperation, wire::encode_request,
+    Error, Request, Response,
+    blobs::BlobOperation,
+    call_with_repetition,
+    databases::{DatabaseName, DatabaseOperation},
+    queues::QueueOperation,
+    wire::encode_request,
 };
 use naru_guest_store::{Budget, Budgets, Group, SMALL_BYTES, report_usage};
 use naru_guest_store_client::FAILOVER_TIMEOUT;
@@ -27,6 +31,9 @@ use crate::{
     rows::{Clock, unavailable},
     tenant::Tenant,
 };
+
+/// The least time between two reports about the history of one database.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct DataSettings {
     /// The transport to [`DataStore::serve_member`] of the other members.
@@ -108,6 +115,25 @@ impl Data {
             async move {
                 let tenants = Arc::new(move |namespace: &str| data.tenant(namespace));
                 leadership.executor.queues.clone().dispatch(consumers, api, tenants, metrics).await;
+            }
+        });
+    }
+
+    /// Calls `report` with the namespace and the name of each database whose restore points this member deletes early.
+    pub fn report_shortened_histories(
+        &self,
+        supervisor: &Supervisor,
+        report: impl Fn(&str, &DatabaseName) + Clone + Send + 'static,
+    ) {
+        self.keep_on_leader(supervisor, "shortened histories", move |_, leadership| {
+            let report = report.clone();
+            async move {
+                loop {
+                    for (namespace, name) in leadership.executor.databases.shortened.take().await {
+                        report(&namespace, &name);
+                    }
+                    tokio::time::sleep(REPORT_INTERVAL).await;
+                }
             }
         });
     }

@@ -51,7 +51,8 @@ impl Member {
         encryptor: Arc<Encryptor>,
         transport: Arc<dyn Transport>,
     ) -> Result<(Arc<Self>, Arc<Cache>), StoreError> {
-        let (dir, joined) = (directory::secondary_dir(&self.dir), self.dir.join(directory::SECONDARY_JOINED_FILE));
+        let (dir, joined) =
+            (directory::secondary_dir(&self.dir), self.dir.join(directory::SECONDARY_JOINED_FILE));
         let (primary, has_others) = self.as_primary(initial);
         if joined.exists() && !directory::was_used(&dir) {
             if has_others && directory::is_gone(&dir) {

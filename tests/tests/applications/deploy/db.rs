@@ -3,7 +3,7 @@
 use std::{fs, io::Write as _};
 
 use naru_sqlite_vfs::rusqlite::Connection;
-use naru_tests::{CommandOutput, applications::assert_matches, finish, guest};
+use naru_tests::{CommandOutput, applications::assert_matches, eventually, finish, guest};
 
 use super::{Fixture, call};
 
@@ -160,4 +160,19 @@ spec:
     shop.cluster.kubectl().run(&["delete", "job/report"]).ok();
     assert_eq!(shop.naru("delete notes --data --yes").ok(), "deleted notes and its SQLite databases\n");
     assert_matches(&shop.naru("delete notes --data --yes").refused(), "*has no application notes*");
+}
+
+#[tokio::test]
+async fn the_status_reports_restore_points_that_gave_way_at_a_full_quota() {
+    let shop = Fixture::start();
+    shop.url("deploy @hello");
+    shop.cluster.kubectl().run(&["create", "quota", "small", "--hard=naru.dev/data-bytes=1Mi"]).ok();
+    let rewrites = "UPDATE t SET a = randomblob(200000);".repeat(15);
+    let sql = format!("CREATE TABLE t AS SELECT 1 AS a; {rewrites}");
+    finish(shop.command("db sql --app hello").arg(sql)).ok();
+    eventually("the status has the warning", async || {
+        let status = shop.naru("status hello").ok();
+        status.contains("restore points of the database hello/default").then_some(()).ok_or(status)
+    })
+    .await;
 }

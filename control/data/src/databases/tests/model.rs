@@ -98,7 +98,7 @@ impl Model {
                     budget: u64::MAX,
                     ..Policy::default()
                 };
-                let batch = collection::next_batch(&load(&client), &policy).unwrap();
+                let batch = collection::next_batch(&load(&client), &policy).unwrap().map(|(batch, _)| batch);
                 if self.random.random_ratio(1, 3) {
                     self.delayed.extend(batch);
                 } else if let Some(batch) = batch {

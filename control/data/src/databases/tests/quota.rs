@@ -1,3 +1,5 @@
+use futures::FutureExt as _;
+
 use super::*;
 use crate::databases::retention::{HOUR, RECENT};
 
@@ -34,7 +36,10 @@ async fn history_gives_way_to_the_writes_of_another_database() {
         fixture.write(&filled(1..=20, value), 20).await;
     }
     let (other, before) = (fixture.database("other"), fixture.kept().await);
+    let shortened = || fixture.databases.shortened.take().now_or_never();
+    assert_eq!(shortened(), None);
     other.write(&filled(1..=50, 1), 50).await;
+    assert_eq!(shortened(), Some(vec![(fixture.tenant.name.clone(), fixture.name.clone())]));
     assert_eq!(fixture.kept().await, before[1..]);
 
     // The namespace is almost full now, so the collector does not wait for a write to fail.

@@ -113,7 +113,10 @@ pub fn resolve(store_dir: &Path, parent: Option<&Path>, has_others: bool) -> Res
 fn missing(store_dir: &Path, dir: &Path, has_others: bool) -> StoreError {
     let otherwise = if has_others {
         let log = directory::log_dir(dir);
-        format!("create the directory {} as this user to get a fresh copy from the other servers", log.display())
+        format!(
+            "create the directory {} as this user to get a fresh copy from the other servers",
+            log.display()
+        )
     } else {
         let joined = store_dir.join(JOINED_FILE);
         format!(

@@ -127,6 +127,11 @@ impl Directories {
         self.root.join("volumes")
     }
 
+    /// The state record of the local volumes that tenants have mounted.
+    pub fn tenant_volumes(&self) -> PathBuf {
+        self.root.join("tenant-volumes.json")
+    }
+
     /// The state records of the persistent volumes that a pod uses.
     pub fn volume_uses(&self, uid: &str) -> PathBuf {
         self.pod(uid).join("volume-uses")

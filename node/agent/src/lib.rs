@@ -79,7 +79,7 @@ pub use runtime_upgrade::{RuntimeBuild, UpgradableRuntime};
 use services::{DataPlaneFeed, GatewayFeed, NetworkState, NodeFeed};
 pub use settings::{AgentError, AgentSettings, NodeApiPort, PublishedGateways, Reserved};
 pub use shutdown::PodShutdown;
-use volumes::{NodeStorage, disk_pressure, provisioner, storage_limits};
+use volumes::{NodeStorage, bursts, disk_pressure, provisioner, storage_limits};
 
 /// Runs a node's agent as tasks of `supervisor`, until their shutdown. Workloads keep running after it returns.
 ///
@@ -221,7 +221,10 @@ fn start_storage(node: &Arc<NodeContext>, storage: &Arc<NodeStorage>, client: &K
     let (node, storage, _) = handles();
     supervisor.keep("storage limits", move |shutdown| {
         let (node, storage) = (node.clone(), storage.clone());
-        async move { storage_limits::run(&node, &storage.limits, &storage.volumes, shutdown).await }
+        async move {
+            let periodic = storage_limits::run(&node, &storage.limits, &storage.volumes, shutdown.clone());
+            tokio::join!(periodic, bursts::run(&node, &storage, &shutdown));
+        }
     });
     let (node, storage, _) = handles();
     supervisor.keep("disk pressure", move |shutdown| {

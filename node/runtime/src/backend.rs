@@ -45,8 +45,8 @@ pub(super) trait Backend: Send + Sync + 'static {
     async fn remove(&self, container_id: &str) -> Result<(), PodError>;
 
     /// A container's disk usage in bytes, excluding mounts and its log. Slow if it has many files; returns early when
-    /// `stop` is cancelled.
-    async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64;
+    /// `stop` is cancelled. See [`naru_files::DiskUsage::counting_inodes`].
+    async fn disk_usage(&self, container_id: &str, counts_inodes: bool, stop: CancellationToken) -> u64;
 
     /// The directory with the files that the container writes outside its volumes.
     fn changes_dir(&self, container_id: &str) -> Option<PathBuf>;

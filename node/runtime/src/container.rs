@@ -305,7 +305,7 @@ impl Container {
     /// Measures the container's disk usage, excluding mounts and its log. Slow if it has many files; returns early when
     /// `stop` is cancelled.
     pub(super) async fn measure_written(&self, stop: CancellationToken) {
-        let bytes = self.backend.disk_usage(&self.id, stop.clone()).await;
+        let bytes = self.backend.disk_usage(&self.id, self.sandbox.is_tenant(), stop.clone()).await;
         let deleted = self.deleted_files(stop).await.into_iter();
         let own = deleted.filter(|file| file.source.iter().any(|name| name == self.id.as_str()));
         let own: HashMap<_, _> = own.map(|file| (file.id, file.bytes)).collect();

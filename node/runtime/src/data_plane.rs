@@ -88,8 +88,12 @@ impl DataPlane for DataPlaneService {
         &self,
         request: Request<Streaming<ImportImageRequest>>,
     ) -> Result<Response<ImportImageResponse>, Status> {
-        let image = self.receive(request.into_inner()).await?;
+        let (image, is_for_tenant) = self.receive(request.into_inner()).await?;
         let image_ref = image.digest.clone();
+        if is_for_tenant {
+            // No quota would count the code, and a tenant's worker does not trust it.
+            return Ok(Response::new(ImportImageResponse { image_ref }));
+        }
         let (pods, closing) = (self.pods.clone(), self.closing.clone());
         self.pods.tasks.spawn(async move {
             let preparing = async {
@@ -296,12 +300,14 @@ impl DataPlaneService {
         self.pods.network.traffic_of_pods(&pods.collect())
     }
 
-    async fn receive(&self, mut chunks: Streaming<ImportImageRequest>) -> Result<Image, Status> {
+    /// Stores an image, and also returns whether it is a tenant's.
+    async fn receive(&self, mut chunks: Streaming<ImportImageRequest>) -> Result<(Image, bool), Status> {
         let mut first =
             chunks.next().await.ok_or_else(|| Status::invalid_argument("the stream is empty"))??;
         if first.name.is_empty() {
             return Err(Status::invalid_argument("the first message must name the image"));
         }
+        let is_for_tenant = first.quota.is_some();
         let images = match &first.quota {
             Some(quota) => self.pods.images.for_tenant(&quota.namespace, quota.max_bytes).await,
             None => self.pods.images.clone(),
@@ -318,7 +324,7 @@ impl DataPlaneService {
         };
         let image =
             tokio::task::spawn_blocking(finish).await.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(image.map_err(PodError::Image)?)
+        Ok((image.map_err(PodError::Image)?, is_for_tenant))
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use naru_host_memory::HostMemory;
-use naru_model::{pod::TENANT_MARK, tenant::furthest_above_requests};
+use naru_model::tenant::furthest_above_requests;
 use naru_wasi_shim::MemoryGuard;
 use tokio::time::sleep;
 
@@ -68,9 +68,7 @@ async fn kill_worst(pods: &Pods) {
         let Some(running) = container.running() else { continue };
         let requested = requested_bytes(container.resources().map_or(0, |limits| limits.oom_score_adj));
         let used = running.usage().await.working_set_bytes;
-        let (sandbox, (key, value)) = (&container.sandbox, TENANT_MARK);
-        let is_tenant = sandbox.config.annotations.get(key).is_some_and(|found| found == value);
-        let tenant = is_tenant.then(|| sandbox.metadata().namespace);
+        let tenant = container.sandbox.is_tenant().then(|| container.sandbox.metadata().namespace);
         candidates.push(Candidate { running, tenant, used, excess: used.saturating_sub(requested) });
     }
     let excesses = candidates.iter().filter_map(|it| Some((it.tenant.as_deref()?, it.excess)));

@@ -614,9 +614,7 @@ impl Pods {
     ) -> Result<Container, PodError> {
         let backend = self.backend(&image)?;
         if matches!(image.kind, ImageKind::Linux(_)) {
-            let is_tenant =
-                sandbox.config.annotations.get(tenant::LABEL).is_some_and(|value| value == "true");
-            if is_tenant && !config.annotations.contains_key(tenant::ALLOW_LINUX) {
+            if sandbox.is_tenant() && !config.annotations.contains_key(tenant::ALLOW_LINUX) {
                 return Err(PodError::LinuxForbidden);
             }
             self.open_linux(sandbox).await?;

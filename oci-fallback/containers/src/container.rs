@@ -254,9 +254,11 @@ impl Container {
 
     /// The bytes on disk that the container has written to its root file system and the volumes of its image. Slow with
     /// many files; cancelling `stop` aborts it. A root that is a plain directory does not count.
-    pub async fn writable_layer(&self, stop: CancellationToken) -> Result<u64, Error> {
+    pub async fn writable_layer(&self, counts_inodes: bool, stop: CancellationToken) -> Result<u64, Error> {
         let measure = move |container: Self| {
-            let used = |name| DiskUsage::below(&container.dir.join(name), &stop).all();
+            let used = |name| {
+                DiskUsage::below(&container.dir.join(name), &stop).counting_inodes(counts_inodes).all()
+            };
             Ok(used(dir::UPPER) + used(dir::VOLUMES))
         };
         self.clone().blocking(measure).await

@@ -65,6 +65,7 @@ impl Draft {
             sequence: 0,
             tenants: BTreeSet::new(),
             unpacked: BTreeMap::new(),
+            code: BTreeMap::new(),
         };
         Self { store, name, manifest, content, record }.checked()
     }

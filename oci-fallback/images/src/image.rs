@@ -142,7 +142,7 @@ pub enum PullError {
     #[error("image {image} can't run here: {reason}")]
     Unsupported { image: String, reason: String },
     #[error(
-        "once unpacked, this image and those that the tenant {namespace} uses on the node would exceed {} MiB: make it \
+        "once unpacked and compiled, this image and those that the tenant {namespace} uses on the node would exceed {} MiB: make it \
          smaller, or have an administrator raise the Namespace's annotation naru.dev/image-bytes",
         .max_bytes >> 20
     )]

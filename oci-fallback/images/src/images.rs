@@ -454,6 +454,7 @@ impl ImageStore {
                 merge(&mut record.names, &known.names);
                 merge(&mut record.repo_digests, &known.repo_digests);
                 record.is_public |= known.is_public;
+                record.code.clone_from(&known.code);
                 // An image that the cluster's own pods need is not removed for a tenant's quota.
                 if known.tenants.is_empty() || record.tenants.is_empty() {
                     record.tenants.clear();

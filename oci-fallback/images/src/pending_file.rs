@@ -107,6 +107,7 @@ impl PendingFile {
             sequence: 0,
             tenants: BTreeSet::new(),
             unpacked: BTreeMap::new(),
+            code: BTreeMap::new(),
         };
         store.file(record, Some(verified))
     }

@@ -51,6 +51,9 @@ pub(crate) struct Record {
     /// The unpacked size in bytes of each archive, by its digest. Only tenants' images are measured.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unpacked: BTreeMap<String, u64>,
+    /// The size in bytes of each file of machine code that was compiled from the image for a tenant, by its key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub code: BTreeMap<String, u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -23,11 +23,17 @@ const TOO_DEEP: u64 = 1 << 50;
 #[derive(Debug, Default)]
 pub struct DiskUsage {
     bytes: u64,
+    /// The number of files, directories and symbolic links, without those in `linked`.
+    inodes: u64,
+    counts_inodes: bool,
     /// Hard-linked files, by inode: the number of links not found, and the size in bytes.
     linked: HashMap<u64, (u64, u64)>,
 }
 
 impl DiskUsage {
+    /// The bytes of disk space for which ext4 has one inode by default.
+    pub const BYTES_PER_INODE: u64 = 16 << 10;
+
     /// Measures everything below `dir`, which may be missing. Unreadable files and other file systems do not count.
     /// Blocks, for a long time if there are many files; returns early when `stop` is cancelled.
     pub fn below(dir: &Path, stop: &CancellationToken) -> Self {
@@ -61,10 +67,17 @@ impl DiskUsage {
         usage
     }
 
+    /// Sets whether the totals are at least [`Self::BYTES_PER_INODE`] times the number of files. A limit on them then bounds
+    /// the inodes, too, as on a file system of that size.
+    pub fn counting_inodes(self, counts_inodes: bool) -> Self {
+        Self { counts_inodes, ..self }
+    }
+
     fn add(&mut self, file: &Metadata) {
         let bytes = file.blocks() * 512;
         if file.is_dir() || file.nlink() < 2 {
             self.bytes += bytes;
+            self.inodes += 1;
         } else {
             let (missing, _) = self.linked.entry(file.ino()).or_insert((file.nlink(), bytes));
             *missing = missing.saturating_sub(1);
@@ -73,13 +86,18 @@ impl DiskUsage {
 
     /// The space of all files. A file with several hard links counts once.
     pub fn all(&self) -> u64 {
-        self.bytes + self.linked.values().map(|(_, bytes)| bytes).sum::<u64>()
+        self.total(self.linked.values())
     }
 
     /// The space of all files, except those with hard links elsewhere.
     pub fn own(&self) -> u64 {
-        let own = self.linked.values().filter(|(missing, _)| *missing == 0);
-        self.bytes + own.map(|(_, bytes)| bytes).sum::<u64>()
+        self.total(self.linked.values().filter(|(missing, _)| *missing == 0))
+    }
+
+    fn total<'a>(&self, linked: impl Iterator<Item = &'a (u64, u64)>) -> u64 {
+        let (bytes, inodes) =
+            linked.fold((self.bytes, self.inodes), |(bytes, inodes), (_, size)| (bytes + size, inodes + 1));
+        if self.counts_inodes { bytes.max(inodes * Self::BYTES_PER_INODE) } else { bytes }
     }
 }
 

@@ -20,6 +20,7 @@ mod registries;
 mod resources;
 mod same_meaning;
 mod servers;
+mod tenant_disk;
 mod volumes;
 
 use std::{

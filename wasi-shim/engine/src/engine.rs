@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     ffi::OsString,
     fs, io,
-    os::unix::fs::MetadataExt as _,
+    os::{fd::AsRawFd as _, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
     sync::{Arc, Weak},
     thread,
@@ -326,6 +326,19 @@ impl Engine {
             functions.free_space(SpaceRequest { bytes: request.bytes.saturating_sub(freed), ..request });
         } else {
             functions.clear();
+        }
+    }
+
+    /// Deletes this code from the cache, unless other runtimes share that. Containers that have it keep running. Blocks.
+    pub fn discard(&self, code: &ModuleCode) {
+        self.0.kept.lock().retain(|module| module.code.digest != code.digest);
+        let path = fs::read_link(format!("/proc/self/fd/{}", code.machine_code.file.as_raw_fd()));
+        // A file that is in memory or deleted has another ending.
+        if let Ok(path) = path
+            && path.extension().is_some_and(|extension| extension == "cwasm")
+            && !self.0.settings.cache_dir.is_symlink()
+        {
+            module_cache::remove(&path);
         }
     }
 

@@ -35,8 +35,14 @@ impl From<TenantError> for Eviction {
 
 #[derive(Default)]
 pub(super) struct Tenants {
-    /// Whether each tenant may run Linux images, by namespace. The lock is held only briefly.
-    allows_linux: Mutex<Listed<String, bool>>,
+    /// By namespace. The lock is held only briefly.
+    settings: Mutex<Listed<String, TenantSettings>>,
+}
+
+#[derive(PartialEq)]
+struct TenantSettings {
+    allows_linux: bool,
+    image_bytes: u64,
 }
 
 impl Tenants {
@@ -44,8 +50,12 @@ impl Tenants {
     pub fn apply(&self, event: WatchEvent<Namespace>, workers: &Workers) {
         // 403: a cluster other than Naru's may not let a node read namespaces.
         let Some(event) = usable_event(event, &[403]) else { return };
-        let changed = self.allows_linux.lock().apply(event, |Namespace { metadata, .. }| {
-            (metadata.name.unwrap_or_default(), Some(tenant::allows_linux(&metadata.labels)))
+        let changed = self.settings.lock().apply(event, |Namespace { metadata, .. }| {
+            let settings = TenantSettings {
+                allows_linux: tenant::allows_linux(&metadata.labels),
+                image_bytes: tenant::image_bytes(metadata.annotations.as_ref()),
+            };
+            (metadata.name.unwrap_or_default(), Some(settings))
         });
         for (namespace, _) in changed {
             for inbox in workers.in_namespace(&namespace) {
@@ -59,12 +69,17 @@ impl Tenants {
     }
 
     pub fn are_listed(&self) -> bool {
-        self.allows_linux.lock().is_complete()
+        self.settings.lock().is_complete()
     }
 
     /// `None` if the namespace is not known to be a tenant's.
     pub fn allows_linux(&self, namespace: &str) -> Option<bool> {
-        self.allows_linux.lock().objects().get(namespace).copied()
+        self.settings.lock().objects().get(namespace).map(|settings| settings.allows_linux)
+    }
+
+    /// The limit for a tenant's images and their compiled code.
+    pub fn image_bytes(&self, namespace: &str) -> Option<u64> {
+        self.settings.lock().objects().get(namespace).map(|settings| settings.image_bytes)
     }
 
     /// Checks the pod of `inbox` against the labels of its namespace.

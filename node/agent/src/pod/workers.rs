@@ -78,6 +78,10 @@ impl Workers {
         }
     }
 
+    pub fn has_tenant(&self) -> bool {
+        self.by_uid.read().values().any(|(_, inbox)| inbox.is_tenant())
+    }
+
     pub fn inboxes(&self) -> Vec<Arc<Inbox>> {
         let by_uid = self.by_uid.read();
         by_uid.values().map(|(_, inbox)| inbox.clone()).collect()

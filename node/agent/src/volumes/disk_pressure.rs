@@ -158,14 +158,15 @@ async fn reclaim(
         }
         let Some(shortage) = disk.shortage() else {
             (short_since, was_short) = (None, false);
+            volumes.set_baselines();
             continue;
         };
         let is_lasting = short_since.get_or_insert_with(Instant::now).elapsed() >= LASTING;
         // Every other check only, so that the runtime has had its turn, and an evicted pod's files are removed.
         if was_short {
             let pods = candidates(context, stop).await;
-            // No pod is evicted for the bytes that tenants' claims hold beyond their sizes.
-            let available = shortage.available.saturating_add(volumes.excess_bytes().await);
+            // No pod is evicted for a shortage that tenants' claims have caused.
+            let available = shortage.available.saturating_add(volumes.bytes_to_discount().await);
             let chosen = choose(&pods, Shortage { available, ..shortage }, is_lasting);
             // Measuring takes time, in which the shortage may have ended.
             if let Some(pod) = chosen.filter(|_| disk.shortage().is_some()) {
@@ -274,7 +275,9 @@ fn choose(pods: &[Candidate], shortage: Shortage, is_lasting: bool) -> Option<&C
         pods.iter().filter_map(|pod| Some((pod.tenant.as_deref()?, pod.excess()))),
     );
     let is_first = |pod: &Candidate| first.is_some() && pod.tenant.as_deref() == first;
-    let large = || pods.iter().filter(move |pod| pod.used >= least_used || is_first(pod));
+    // Unlike in Kubernetes, a tenant keeps the space that it has requested, whatever its neighbours do.
+    let may_go = |pod: &&Candidate| pod.tenant.is_none() || pod.excess() > 0;
+    let large = || pods.iter().filter(may_go).filter(move |pod| pod.used >= least_used || is_first(pod));
     if large().map(|pod| pod.used).sum::<u64>() < missing / 2 {
         return None;
     }
@@ -337,6 +340,16 @@ mod tests {
         assert_eq!(evicted(10, &[(0, 50)], true), Some(50));
         assert_eq!(evicted(1000, &[(0, 100), (0, 200)], true), None, "another program fills the disk");
         assert_eq!(evicted(1000, &[(-1, 10), (0, 300), (0, 400), (1, 900)], false), Some(400));
+    }
+
+    #[test]
+    fn a_tenant_s_pod_within_its_request_stays() {
+        let is_evicted = |tenant: Option<&str>| {
+            let (tenant, requested) = (tenant.map(str::to_owned), Quantity::from_bytes(1 << 30));
+            let pods = [Candidate { uid: String::new(), tenant, priority: 0, requested, used: 1 << 30 }];
+            choose(&pods, Shortage { threshold: 100, available: 0 }, true).is_some()
+        };
+        assert_eq!([None, Some("a")].map(is_evicted), [true, false]);
     }
 
     #[test]

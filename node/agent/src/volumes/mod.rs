@@ -5,6 +5,7 @@
 //! Every other kind is refused with a message that names it.
 
 pub mod archive; // Volumes as tar archives.
+pub mod bursts; // Measures tenants when the disk fills quickly.
 pub mod disk_pressure; // Evicts pods when the node's disk is almost full.
 mod node_storage;
 mod persistent; // Claims and their PersistentVolumes.

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use super::{PersistentVolumes, PodMemory};
+use super::{PersistentVolumes, PodMemory, VolumeUse};
 use crate::{
     identity::{PodIdentity, is_in_volume},
     node::NodeContext,
@@ -38,7 +38,11 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after each running pod, so that at most 200 are measured per second.
-const DELAY: Duration = Duration::from_millis(5);
+pub(super) const DELAY: Duration = Duration::from_millis(5);
+/// The bytes above a limit at which a tenant's pod loses its grace period, in which it could write gigabytes more.
+const KILL_EXCESS: u64 = 32 << 20;
+/// The longest time for which measurements wait for containers to be killed.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const RESOURCE: &str = "ephemeral-storage";
 
 /// A pod's ephemeral storage limits.
@@ -109,16 +113,14 @@ impl Usage {
         if names.is_empty() {
             return;
         }
-        let running = observed.containers.iter().filter(|record| record.is_running());
-        let ids = running.map(|record| record.id.clone()).collect();
-        // After an error, the files that are not deleted still count.
-        let deleted = context.runtime.deleted_files(ids).await.unwrap_or_default();
+        let deleted = deleted_files(context, observed).await;
+        let is_tenant = context.workers.inbox(&pod.uid).is_some_and(|inbox| inbox.is_tenant());
         for name in names {
             let held =
                 deleted.iter().filter(|(dir, _)| is_in_volume(Path::new(dir), &pod.uid, "empty-dir", name));
             let held: u64 = held.map(|(_, bytes)| bytes).sum();
             let dir = context.directories.volume(&pod.uid, "empty-dir", name);
-            self.empty_dirs.insert(name.clone(), held + bytes_below(dir, stop).await);
+            self.empty_dirs.insert(name.clone(), held + bytes_below(dir, is_tenant, stop).await);
         }
     }
 
@@ -138,12 +140,12 @@ impl Usage {
         for record in observed.containers.iter().rev().filter(|record| is_tenant || record.is_running()) {
             // Runtimes that do not report written bytes count as 0.
             let written = context.runtime.written_by(&record.id).await.unwrap_or_default();
-            let logged = bytes_below(logs.join(&record.name), stop).await;
+            let logged = bytes_below(logs.join(&record.name), false, stop).await;
             self.containers.insert(record.name.clone(), written + logged);
         }
         let config_maps = config_maps.iter().map(|name| directories.text_volume(&pod.uid, "configmap", name));
         for path in config_maps.chain([directories.hosts_file(&pod.uid), directories.messages(&pod.uid)]) {
-            self.files += bytes_below(path, stop).await;
+            self.files += bytes_below(path, false, stop).await;
         }
     }
 }
@@ -250,7 +252,10 @@ pub async fn run(
     shutdown: CancellationToken,
 ) {
     while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
-        let checks = futures::future::join(check(context, limits, &shutdown), check_claims(context, volumes));
+        let checks = futures::future::join(
+            check(context, limits, &shutdown),
+            check_claims(context, volumes, volumes.all_uses()),
+        );
         shutdown.run_until_cancelled(checks).await;
     }
 }
@@ -261,18 +266,73 @@ pub fn is_active_tenant(report: &Report) -> bool {
     report.pod.is_tenant() && !is_final(&report.status)
 }
 
+/// Measures the pods of one tenant that are not idle, and their claims.
+pub(super) async fn check_tenant(
+    context: &NodeContext,
+    limits: &StorageLimits,
+    volumes: &PersistentVolumes,
+    namespace: &str,
+    stop: &CancellationToken,
+) {
+    let is_due = |pod: &PodIdentity| {
+        pod.namespace == namespace
+            && context.workers.inbox(&pod.uid).is_some_and(|inbox| writing_tenant(&inbox).is_some())
+    };
+    let pods: Vec<_> =
+        limits.watched.lock().iter().filter(|watched| watched.pod.namespace == namespace).cloned().collect();
+    let mut uses = volumes.all_uses();
+    uses.retain(|volume_use| is_due(&volume_use.pod));
+    let check_pods = async {
+        let memory = OnceCell::new();
+        for watched in pods {
+            if is_due(&watched.pod) {
+                watched.check(context, &memory, stop).await;
+            }
+        }
+    };
+    futures::future::join(check_pods, check_claims(context, volumes, uses)).await;
+}
+
+/// The namespace of a pod, if it is a tenant's and may be writing.
+pub(super) fn writing_tenant(inbox: &Inbox) -> Option<String> {
+    let (pod, observed) = inbox.is_tenant().then(|| inbox.observed())??;
+    (observed.ready_sandbox().is_some() && !observed.is_idle()).then_some(pod.namespace)
+}
+
 /// Evicts the pods of tenants whose claims hold more than their sizes.
-async fn check_claims(context: &NodeContext, volumes: &PersistentVolumes) {
-    for volume_use in volumes.all_uses() {
-        let uid = &volume_use.pod.uid;
-        let is_active = || context.workers.by_uid(uid).is_some_and(|report| is_active_tenant(&report));
-        if is_active()
-            && let Err(error) = volumes.check_size(&volume_use.source).await
-            && let Some(inbox) = context.workers.inbox(uid).filter(|_| is_active())
+async fn check_claims(context: &NodeContext, volumes: &PersistentVolumes, uses: Vec<Arc<VolumeUse>>) {
+    for volume_use in uses {
+        let PodIdentity { uid, namespace, .. } = &volume_use.pod;
+        let active = || context.workers.by_uid(uid).filter(|report| is_active_tenant(report));
+        let Some(report) = active() else { continue };
+        let deleted = deleted_files(context, &report.observed).await;
+        if let Err(error) = volumes.check_size(namespace, &volume_use.source, &deleted).await
+            && let Some(inbox) = active().and(context.workers.inbox(uid))
         {
-            inbox.push_eviction(Eviction::OverLimit(format!("A volume is full: {error}. ")));
+            evict(context, &inbox, format!("A volume is full: {error}. "), error.excess()).await;
         }
     }
+}
+
+/// Evicts a pod that is `excess` bytes above a limit. Measurements go on during its grace period.
+async fn evict(context: &NodeContext, inbox: &Inbox, why: String, excess: u64) {
+    inbox.push_eviction(Eviction::OverLimit(why));
+    let Some((_, observed)) = inbox.observed().filter(|_| inbox.is_tenant() && excess >= KILL_EXCESS) else {
+        return;
+    };
+    let kill = |id: String| async move { context.runtime.stop_container(&id, 0).await };
+    // After an error or a timeout, the pod's worker stops them.
+    let kills = futures::future::join_all(running_ids(&observed).into_iter().map(kill));
+    let _ = tokio::time::timeout(KILL_TIMEOUT, kills).await;
+}
+
+fn running_ids(observed: &ObservedPod) -> Vec<String> {
+    observed.containers.iter().filter(|record| record.is_running()).map(|record| record.id.clone()).collect()
+}
+
+/// Empty after an error, so that the files that are not deleted still count.
+async fn deleted_files(context: &NodeContext, observed: &ObservedPod) -> Vec<(String, u64)> {
+    context.runtime.deleted_files(running_ids(observed)).await.unwrap_or_default()
 }
 
 /// Measures each pod with limits once, until `stop` is cancelled.
@@ -300,7 +360,9 @@ impl Watched {
             usage.add_rest(&self.pod, &observed, &self.limits.config_maps, context, stop).await;
         }
         if let Some(why) = self.limits.exceeded_by(&usage) {
-            inbox.push_eviction(Eviction::OverLimit(why));
+            let hint = if is_tenant { "A tenant can have one file for each 16Ki of a limit. " } else { "" };
+            let limit = self.limits.pod.map_or(0, |limit| limit.value().unsigned_abs());
+            evict(context, &inbox, why + hint, usage.total().saturating_sub(limit)).await;
         } else if let Some(why) = self.exceeded_memory(context, memory).await {
             inbox.push_eviction(Eviction::OverLimit(why));
         }
@@ -321,9 +383,11 @@ impl Watched {
     }
 }
 
-async fn bytes_below(dir: PathBuf, stop: &CancellationToken) -> u64 {
+async fn bytes_below(dir: PathBuf, counts_inodes: bool, stop: &CancellationToken) -> u64 {
     let stop = stop.clone();
-    let usage = tokio::task::spawn_blocking(move || DiskUsage::below(&dir, &stop).all());
+    let usage = tokio::task::spawn_blocking(move || {
+        DiskUsage::below(&dir, &stop).counting_inodes(counts_inodes).all()
+    });
     usage.await.unwrap_or_default()
 }
 

@@ -429,12 +429,12 @@ impl Backend for Linux {
         Ok(())
     }
 
-    async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64 {
+    async fn disk_usage(&self, container_id: &str, counts_inodes: bool, stop: CancellationToken) -> u64 {
         let Some(container) = self.find(container_id) else { return 0 };
         let shared = self.sandbox_files_of(&container);
         let sizes = shared.iter().filter_map(|path| std::fs::symlink_metadata(path).ok());
         let shared: u64 = sizes.map(|file| file.blocks() * 512).sum();
-        shared + container.writable_layer(stop).await.unwrap_or_default()
+        shared + container.writable_layer(counts_inodes, stop).await.unwrap_or_default()
     }
 
     fn changes_dir(&self, container_id: &str) -> Option<PathBuf> {

@@ -148,6 +148,11 @@ impl Sandbox {
         });
     }
 
+    pub(super) fn is_tenant(&self) -> bool {
+        let (key, value) = naru_model::pod::TENANT_MARK;
+        self.config.annotations.get(key).is_some_and(|found| found == value)
+    }
+
     pub(super) fn metadata(&self) -> PodSandboxMetadata {
         self.config.metadata.clone().unwrap_or_default()
     }

@@ -3,6 +3,7 @@
 mod assets; // The static files of an image.
 mod backends; // Settings of stores and databases.
 mod blocking;
+mod code_quota; // Tenants' compiled code.
 mod deleted_files; // Disk space that only descriptors hold.
 mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
@@ -42,6 +43,7 @@ use std::{
 use async_trait::async_trait;
 use backends::BackendMounts;
 use blocking::blocking;
+use code_quota::CodeQuota;
 use files::{ContainerFiles, Root};
 use initialization::{Initialization, OnFailure};
 use k8s_cri::v1::{ContainerConfig, PodSandboxConfig};
@@ -174,7 +176,7 @@ impl Wasm {
         digest: &str,
         reuse: Reuse,
         request: CreateRequest<'_>,
-    ) -> Result<Arc<Module>, naru_wasi_shim::LoadError> {
+    ) -> Result<Arc<Module>, String> {
         let (origin, namespace) =
             (TrustGroup::of(request.sandbox).origin(), request.sandbox.metadata().namespace);
         let module = self.engine.load_from(origin, file, digest, reuse, &namespace).await;
@@ -184,7 +186,11 @@ impl Wasm {
             let (images, image) = (self.images.clone(), request.image.clone());
             let _ = blocking(move || images.verify_again(&image)).await;
         }
-        module
+        let module = module.map_err(|error| error.to_string())?;
+        if let Some(quota) = CodeQuota::of(request, &self.images) {
+            quota.charge(&self.engine, &module).await?;
+        }
+        Ok(module)
     }
 
     /// Compiles the components of a container's image, and gives them their files.
@@ -229,10 +235,7 @@ impl Wasm {
                     Err(missing) => return Ok(Err(missing)),
                 };
             let _loading = (digest != image.content_digest).then(|| self.mark_loading(image));
-            let module = self
-                .module(&file, &digest, reuse, request)
-                .await
-                .map_err(|error| failed(error.to_string()))?;
+            let module = self.module(&file, &digest, reuse, request).await.map_err(failed)?;
             if is_task && let Err(missing) = program::check_task(request, &module, &args[0]) {
                 return Ok(Err(missing));
             }
@@ -563,6 +566,7 @@ impl Backend for Wasm {
             outgoing,
             log: Arc::new(RecordedLog { file: log.clone(), recorder: recorder.clone() }),
             stdin: config.stdin,
+            code_quota: CodeQuota::of(request, &self.images),
         };
         let (workers, engine) = (Arc::clone(&self.workers), self.engine.clone());
         Ok(Box::new(CreatedWasm {
@@ -583,9 +587,11 @@ impl Backend for Wasm {
         Ok(()) // The container's files were removed when it exited.
     }
 
-    async fn disk_usage(&self, container_id: &str, stop: CancellationToken) -> u64 {
+    async fn disk_usage(&self, container_id: &str, counts_inodes: bool, stop: CancellationToken) -> u64 {
         let dir = self.dir.join(container_id);
-        let usage = tokio::task::spawn_blocking(move || DiskUsage::below(&dir, &stop).own());
+        let usage = tokio::task::spawn_blocking(move || {
+            DiskUsage::below(&dir, &stop).counting_inodes(counts_inodes).own()
+        });
         usage.await.unwrap_or_default()
     }
 

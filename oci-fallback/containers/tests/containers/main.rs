@@ -248,7 +248,7 @@ async fn limits_change_while_a_container_runs() {
     world.logged("one", "ready").await;
     let usage = container.stats().await.unwrap();
     assert!(usage.memory_bytes > 0 && usage.cpu_nanoseconds > 0 && usage.pids > 0, "{usage:?}");
-    let written = container.writable_layer(CancellationToken::new()).await.unwrap();
+    let written = container.writable_layer(false, CancellationToken::new()).await.unwrap();
     assert!((3_000_000..4_000_000).contains(&written), "{written}");
     container.update(Resources { memory_limit: Some(32 << 20), ..Resources::default() }).await.unwrap();
     let (adopted, _) = world.containers.adopt().await.unwrap();
@@ -383,7 +383,7 @@ async fn directories_are_measured_and_removed_however_deep_a_container_nests_the
     let container = world.run(world.script("one", script)).await;
     assert_eq!(container.wait().await.unwrap().code, 0, "{}", world.log("one"));
     // The tree is so deep that its size counts as above any limit.
-    assert!(container.writable_layer(CancellationToken::new()).await.unwrap() > 1 << 40);
+    assert!(container.writable_layer(false, CancellationToken::new()).await.unwrap() > 1 << 40);
     container.remove().await.unwrap();
     world.close().await;
 }

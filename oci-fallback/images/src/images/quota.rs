@@ -1,4 +1,4 @@
-//! Limits the disk space of each tenant's images, both packed and unpacked.
+//! Limits the disk space of each tenant's images: packed, unpacked and compiled.
 //!
 //! **Invariant:** a tenant's layer is measured before it is unpacked, and a tenant adds one image at a time.
 
@@ -10,8 +10,13 @@ use std::{
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::{ImageStore, removal::save_or_remove};
-use crate::{Limits, PullError, Settings, entries::read_entries, record::Record, unpack};
+use super::{ImageStore, Index, removal::save_or_remove};
+use crate::{
+    Limits, PullError, Settings,
+    entries::read_entries,
+    record::{Record, StoreDirs},
+    unpack,
+};
 
 /// The space that a file, link or directory takes at least, in bytes.
 const BLOCK: u64 = 4096;
@@ -80,29 +85,45 @@ impl ImageStore {
     /// Checks that a tenant's quota allows a new image. If necessary, the tenant loses its oldest unused images for it.
     pub(crate) fn admit(&self, new: &Record) -> Result<(), PullError> {
         let Some(quota) = &self.quota else { return Ok(()) };
+        self.change(|index, dirs| make_room(index, dirs, new, &quota.namespace, quota.max_bytes))
+    }
+
+    /// Adds a file of compiled code to the image with this digest, for a tenant with a quota of `max_bytes`. Files with
+    /// the same key count once. Blocks.
+    ///
+    /// # Errors
+    /// The code is new, and exceeds the quota or has brought the disk too close to evictions. It is not recorded then.
+    pub fn charge_code(
+        &self,
+        image: &str,
+        (key, bytes): (&str, u64),
+        namespace: &str,
+        max_bytes: u64,
+    ) -> Result<(), PullError> {
+        let (limits, is_new) = (self.limits_for(image), !self.has_code(key));
         self.change(|index, dirs| {
-            let own = index.records.values().filter(|record| record.tenants.contains(&quota.namespace));
-            let (mut kept, mut unused): (Vec<_>, Vec<_>) = own
-                .filter(|record| record.digest != new.digest)
-                .partition(|record| index.leased.contains_key(&record.digest));
-            kept.push(new);
-            let mut usage = DiskShare::default();
-            if kept.into_iter().any(|record| usage.add(record) > quota.max_bytes) {
-                return Err(quota.exceeded());
-            }
-            unused.sort_by_key(|record| std::cmp::Reverse(index.last_use(record)));
-            let surplus = unused.into_iter().filter(|record| usage.add(record) > quota.max_bytes);
-            let surplus: Vec<_> = surplus.map(|record| record.digest.clone()).collect();
-            for digest in surplus {
-                let Some(record) = index.records.get_mut(&digest) else { continue };
-                record.tenants.remove(&quota.namespace);
-                if record.tenants.is_empty() {
-                    index.set_names(&digest, Vec::new());
+            let record = index.records.get(image).filter(|record| !record.code.contains_key(key));
+            let Some(mut record) = record.cloned() else { return Ok(()) };
+            record.code.insert(key.to_owned(), bytes);
+            if !record.tenants.is_empty() {
+                // Otherwise one tenant could fetch images, and another one have them compiled for free.
+                record.tenants.insert(namespace.to_owned());
+                make_room(index, dirs, &record, namespace, max_bytes)?;
+                if is_new {
+                    unpack::check_space(&dirs.blobs, &limits)?;
                 }
-                save_or_remove(dirs, index, &digest)?;
             }
+            if let Err(error) = record.write(dirs) {
+                tracing::warn!(image, %error, "cannot save the size of an image's compiled code");
+            }
+            index.records.insert(image.to_owned(), record);
             Ok(())
         })
+    }
+
+    /// Whether [`Self::charge_code`] has recorded this key for any image.
+    pub fn has_code(&self, key: &str) -> bool {
+        self.index().records.values().any(|record| record.code.contains_key(key))
     }
 
     /// An upper bound for the disk space of an unpacked layer. Fails with [`ErrorKind::QuotaExceeded`] above `max_bytes`.
@@ -124,13 +145,44 @@ impl ImageStore {
     }
 }
 
+/// Removes a tenant's oldest unused images until the rest and `new` are within `max_bytes`. Removes none if that is not enough.
+fn make_room(
+    index: &mut Index,
+    dirs: &StoreDirs,
+    new: &Record,
+    namespace: &str,
+    max_bytes: u64,
+) -> Result<(), PullError> {
+    let own = index.records.values().filter(|record| record.tenants.contains(namespace));
+    let (mut kept, mut unused): (Vec<_>, Vec<_>) = own
+        .filter(|record| record.digest != new.digest)
+        .partition(|record| index.leased.contains_key(&record.digest));
+    kept.push(new);
+    let mut usage = DiskShare::default();
+    if kept.into_iter().any(|record| usage.add(record) > max_bytes) {
+        return Err(PullError::OverQuota { namespace: namespace.to_owned(), max_bytes });
+    }
+    unused.sort_by_key(|record| std::cmp::Reverse(index.last_use(record)));
+    let surplus = unused.into_iter().filter(|record| usage.add(record) > max_bytes);
+    let surplus: Vec<_> = surplus.map(|record| record.digest.clone()).collect();
+    for digest in surplus {
+        let Some(record) = index.records.get_mut(&digest) else { continue };
+        record.tenants.remove(namespace);
+        if record.tenants.is_empty() {
+            index.set_names(&digest, Vec::new());
+        }
+        save_or_remove(dirs, index, &digest)?;
+    }
+    Ok(())
+}
+
 impl TenantQuota {
     fn exceeded(&self) -> PullError {
         PullError::OverQuota { namespace: self.namespace.clone(), max_bytes: self.max_bytes }
     }
 }
 
-/// The disk space of several images. Blobs and the layers of Linux images count once; Wasm images are extracted separately.
+/// The disk space of several images. Blobs, code and the layers of Linux images count once; Wasm images are extracted separately.
 #[derive(Default)]
 struct DiskShare<'a> {
     bytes: u64,
@@ -141,7 +193,8 @@ struct DiskShare<'a> {
 impl<'a> DiskShare<'a> {
     /// Returns the new total in bytes.
     fn add(&mut self, record: &'a Record) -> u64 {
-        let blobs = record.content().filter(|(digest, _)| self.blobs.insert(*digest));
+        let code = record.code.iter().map(|(key, bytes)| (key.as_str(), *bytes));
+        let blobs = record.content().chain(code).filter(|(digest, _)| self.blobs.insert(*digest));
         let layers = record.unpacked.iter().map(|(digest, bytes)| (digest.as_str(), *bytes));
         let layers = layers.filter(|(digest, _)| record.linux.is_none() || self.linux_layers.insert(*digest));
         self.bytes =

@@ -50,3 +50,18 @@ async fn only_tenants_stop_at_their_reserve() {
     );
     import_layers(&store, "web", &[tar_of(&items)]).unwrap();
 }
+
+#[tokio::test]
+async fn compiled_code_counts_once_for_each_key_also_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = import(&store(dir.path()), "shop", "old", &[file("a", b"1")]).await.unwrap();
+    let new = import(&store(dir.path()), "shop", "new", &[file("a", b"2")]).await.unwrap();
+    store(dir.path()).charge_code(&old.digest, ("shared", 600 << 10), "shop", QUOTA).unwrap();
+    let store = store(dir.path());
+    let _lease = store.lease(&old);
+    let charge = |key: &str, quota| store.charge_code(&new.digest, (key, 600 << 10), "shop", quota);
+    assert!(matches!(charge("own", QUOTA), Err(PullError::OverQuota { .. })));
+    assert!(!store.has_code("own"));
+    charge("shared", QUOTA).unwrap();
+    charge("shared", 0).expect("a lower quota does not prevent restarts");
+}

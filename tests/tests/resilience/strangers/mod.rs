@@ -50,6 +50,8 @@ async fn no_tenant_harms_its_neighbour() {
     cases.run(profile::the_label_replaces_older_pods_with_confined_ones).await;
     cases.run(network::a_tenant_reaches_only_its_namespace_and_the_internet).await;
     cases.run(node_resources::an_image_counts_with_its_unpacked_size).await;
+    cases.run(node_resources::compiled_code_counts_with_its_image).await;
+    cases.run(node_resources::files_count_towards_the_size_of_a_claim).await;
     cases.run(node_resources::a_claim_keeps_to_its_size).await;
     cases.run(leftovers::a_pod_that_has_ended_leaves_no_way_to_its_address).await;
     cases.run(leftovers::a_claim_stays_protected_and_off_tainted_nodes).await;

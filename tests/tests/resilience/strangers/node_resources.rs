@@ -1,8 +1,13 @@
 //! The disk space and the CPU time that a tenant takes on nodes.
 
-use naru_tests::eventually;
+use std::{fmt::Write as _, fs};
 
-use super::{fixture::Fixture, profile::some_pod_has};
+use naru_tests::{eventually, guest};
+
+use super::{
+    fixture::{Fixture, Tenant},
+    profile::some_pod_has,
+};
 
 pub async fn an_image_counts_with_its_unpacked_size(fixture: &mut Fixture) {
     let tenant = fixture.tenant("unpacker", "");
@@ -15,17 +20,46 @@ pub async fn an_image_counts_with_its_unpacked_size(fixture: &mut Fixture) {
     tenant.user.naru("deploy --name site --replicas 1").ok();
 }
 
+pub async fn compiled_code_counts_with_its_image(fixture: &mut Fixture) {
+    let tenant = fixture.tenant("compiler", "");
+    // An empty custom section makes this differ from the administrator's image, which is free.
+    let file = [fs::read(guest("spin7")).unwrap(), vec![0, 2, 1, b'x']].concat();
+    let limit = format!("naru.dev/image-bytes={}", file.len() + (64 << 10));
+    fixture.kubectl.run(&["annotate", "namespace/compiler", &limit]).ok();
+    tenant.user.write("web.wasm", file);
+    let error = tenant.user.naru("deploy web.wasm --name web --replicas 1").refused();
+    assert!(error.contains("once unpacked and compiled"), "{error}");
+    fixture.kubectl.run(&["delete", "namespace/compiler", "--wait=false"]).ok();
+}
+
+pub async fn files_count_towards_the_size_of_a_claim(fixture: &mut Fixture) {
+    let tenant = fixture.tenant("hoarder", "");
+    tenant.deploy("--storage 1Mi --storage-path /data");
+    let mut script = String::new();
+    for number in 0..150 {
+        writeln!(script, "write | /data/{number} | x").unwrap();
+    }
+    // The eviction may come before the response.
+    let _ = tenant.run(fixture.hosts[0].address, &script);
+    has_event(&tenant, "Evicted", "holds so many files").await;
+}
+
+async fn has_event(tenant: &Tenant, reason: &str, text: &str) {
+    let selector = format!("reason={reason}");
+    eventually(reason, async || {
+        let events = tenant.kubectl.run(&["get", "events", "--field-selector", &selector]).ok();
+        events.contains(text).then_some(()).ok_or(events)
+    })
+    .await;
+}
+
 pub async fn a_claim_keeps_to_its_size(fixture: &mut Fixture) {
     let (tenant, gateway) = (fixture.tenant("overfiller", ""), fixture.hosts[0].address);
     tenant.deploy("--storage 1Mi --storage-path /data");
     assert_eq!(tenant.run(gateway, "write | /data/large | @3000000").unwrap(), "ok");
     // The second event is that of the evicted pod's successor.
-    for reason in ["reason=Evicted", "reason=FailedMount"] {
-        eventually(reason, async || {
-            let events = tenant.kubectl.run(&["get", "events", "--field-selector", reason]).ok();
-            events.contains("but its size is 1Mi").then_some(()).ok_or(events)
-        })
-        .await;
+    for reason in ["Evicted", "FailedMount"] {
+        has_event(&tenant, reason, "but its size is 1Mi").await;
     }
     let larger = r#"{"spec": {"resources": {"requests": {"storage": "8Mi"}}}}"#;
     tenant.kubectl.run(&["patch", "pvc/web-data", "-p", larger]).ok();

@@ -217,7 +217,7 @@ fn verify(path: &Path) -> io::Result<()> {
 }
 
 /// Deletes a file with code, and its seal. Processes that have it open can continue to use it.
-fn remove(code: &Path) {
+pub fn remove(code: &Path) {
     let _ = fs::remove_file(code.with_extension("seal"));
     let _ = fs::remove_file(code);
 }

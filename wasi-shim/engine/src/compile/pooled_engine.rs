@@ -89,7 +89,12 @@ impl PooledEngine {
             Some(found) => found,
             None => self.compile(binary, &key, origin, namespace, cancelled)?,
         };
-        Ok((self.link(&compiled)?, file))
+        let linked = self.link(&compiled);
+        // A tenant's quota counts only the code that loads.
+        if linked.is_err() && origin == Origin::OwnCompiler {
+            self.cache.remove(&key);
+        }
+        Ok((linked?, file))
     }
 
     /// Loads a file that [`PooledEngine::load`] has returned in another process.

@@ -295,6 +295,9 @@ impl Worker {
             seccomp_profiles: &self.context.storage.drivers.dir.seccomp_profiles(),
         };
         let mut config = input.config()?;
+        if let Some(bytes) = self.context.tenants.image_bytes(&self.pod.identity.namespace) {
+            config.annotations.insert(naru_model::tenant::IMAGE_BYTES.into(), bytes.to_string());
+        }
         if uses_linux_permission {
             config.annotations.insert(naru_model::tenant::ALLOW_LINUX.into(), "true".into());
         }

@@ -29,6 +29,7 @@ use naru_files::durable::{self, Flush};
 use naru_model::storage;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use sizes::TenantVolumes;
 use tokio::sync::Notify;
 
 use super::{fs_group, kind_of};
@@ -83,8 +84,7 @@ pub struct PersistentVolumes {
     uses: Mutex<Uses>,
     /// The PersistentVolumes that no pod may begin to use. Locked after `uses`.
     reserved: Mutex<Vec<Weak<str>>>,
-    /// The sizes in bytes of the directories that tenants have mounted since the agent started. The lock is held only briefly.
-    tenant_sizes: Mutex<BTreeMap<PathBuf, u64>>,
+    tenant_volumes: TenantVolumes,
     /// Woken when [`PersistentVolumes::in_use`] may have changed.
     pub changed: Notify,
 }
@@ -102,6 +102,7 @@ impl PersistentVolumes {
     pub fn new(cluster: Arc<dyn Cluster>, directories: Directories, drivers: Arc<Drivers>) -> Self {
         let node = drivers.node.clone();
         let plugins = plugins(&cluster, drivers);
+        let tenant_volumes = TenantVolumes::load(directories.tenant_volumes());
         let uses = Mutex::new(recorded_uses(&directories));
         Self {
             cluster,
@@ -111,7 +112,7 @@ impl PersistentVolumes {
             metrics: Arc::default(),
             uses,
             reserved: Mutex::default(),
-            tenant_sizes: Mutex::default(),
+            tenant_volumes,
             changed: Notify::new(),
         }
     }
@@ -131,7 +132,9 @@ impl PersistentVolumes {
         let plugin = self.plugin(&source).ok_or_else(|| unsupported(volume, &source))?;
         claim::check_mode(pod.spec(), &volume.name, source.is_device()).map_err(NotReady::SetUp)?;
         if known.is_none() && pod.is_tenant() {
-            self.check_size(&source).await.map_err(|error| NotReady::SetUp(error.to_string()))?;
+            self.check_size(&pod.identity.namespace, &source, &[])
+                .await
+                .map_err(|error| NotReady::SetUp(error.to_string()))?;
         }
         let RecordedUse { volume_use, path } = match known {
             Some(known) => known,
@@ -174,6 +177,7 @@ impl PersistentVolumes {
             pod_uses.map(|(_, known)| known.volume_use.clone()).collect()
         };
         for volume_use in pod_uses {
+            self.tenant_volumes.expire(&volume_use.source);
             if let Some(plugin) = self.plugin(&volume_use.source) {
                 let started = Instant::now();
                 let result = plugin.tear_down(&volume_use, &self.dir(plugin, &volume_use)).await;

@@ -48,7 +48,7 @@ use super::{
 use crate::{
     backend::{ExecRequest, Input, Output, Session},
     error::PodError,
-    wasm::{blocking::blocking, outgoing::Outgoing, pod_network::PodNet, resolver},
+    wasm::{blocking::blocking, code_quota::CodeQuota, outgoing::Outgoing, pod_network::PodNet, resolver},
 };
 
 /// The most lanes of the bridge to one container.
@@ -103,6 +103,7 @@ pub struct PreparedContainer {
     pub records: Arc<dyn RecordSink>,
     pub log: Arc<dyn LogWriter>,
     pub outgoing: Arc<Outgoing>,
+    pub code_quota: Option<CodeQuota>,
 }
 
 pub struct PreparedComponent {
@@ -118,6 +119,7 @@ pub struct RemoteContainer {
     /// `None` once the container has exited.
     running: Mutex<Option<Running>>,
     engine: Engine,
+    code_quota: Option<CodeQuota>,
     outgoing: Arc<Outgoing>,
     host: Arc<dyn PodHost>,
     records: Arc<dyn RecordSink>,
@@ -190,6 +192,7 @@ impl RemoteContainer {
                 _mounts: mounts,
             })),
             engine,
+            code_quota: spec.code_quota,
             outgoing: spec.outgoing,
             host: spec.host,
             records: spec.records,
@@ -462,6 +465,9 @@ impl RemoteContainer {
         let Some(PreparedComponent { code, .. }) = component else { return Ok(None) };
         let loaded = self.engine.load_next_tier(code, tier, &self.namespace, || !self.has_exited()).await;
         let Some(module) = loaded.map_err(|error| error.to_string())? else { return Ok(None) };
+        if let Some(quota) = self.code_quota.clone() {
+            quota.charge(&self.engine, &module).await?;
+        }
         if let Some(Running { next_tiers, .. }) = &mut *self.running.lock() {
             next_tiers.retain(|known| !Arc::ptr_eq(known, &module));
             next_tiers.push(module.clone());

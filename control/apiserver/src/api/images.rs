@@ -137,6 +137,10 @@ async fn open_blob(
 ) -> Result<(BoxStream<'static, io::Result<Bytes>>, u64), ApiError> {
     library.verify(digest).await;
     let found = if waits { library.blob_when_copied(digest).await } else { library.blob(digest) };
+    if found.is_none() && library.lacks_space() && library.missing().contains(digest) {
+        // Nodes then turn to another member.
+        return Err(explain(LibraryError::DiskFull));
+    }
     let path = found.ok_or_else(|| ApiError::NotFound { resource: "blobs".into(), name: digest.into() })?;
     let failed = |error: io::Error| ApiError::Internal(format!("cannot read {digest}: {error}"));
     let file = tokio::fs::File::open(path).await.map_err(failed)?;
@@ -223,11 +227,7 @@ fn explain(error: LibraryError) -> ApiError {
         LibraryError::NoNamespace(_) | LibraryError::NamespaceFull { .. } => {
             ApiError::Forbidden(error.to_string())
         }
-        LibraryError::Io { source, .. }
-            if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
-        {
-            explain(LibraryError::DiskFull)
-        }
+        LibraryError::Io { .. } if error.is_disk_full() => explain(LibraryError::DiskFull),
         LibraryError::DiskFull => {
             ApiError::StoreUnavailable { message: error.to_string(), outage: StoreOutage::MemberDiskFull }
         }

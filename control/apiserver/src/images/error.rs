@@ -43,3 +43,14 @@ pub enum LibraryError {
     #[error(transparent)]
     Store(#[from] StoreError),
 }
+
+impl LibraryError {
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => {
+                matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            }
+            error => matches!(error, Self::DiskFull),
+        }
+    }
+}

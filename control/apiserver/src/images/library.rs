@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -69,6 +69,7 @@ pub struct ImageLibrary {
     /// cannot delete it.
     turn: tokio::sync::Mutex<()>,
     uploads: AtomicU64,
+    lacks_space: AtomicBool,
     upload_slots: UploadSlots,
     /// A reference count: each [`FrozenImages`] holds a clone.
     frozen: Arc<()>,
@@ -94,6 +95,7 @@ impl ImageLibrary {
             dir: dir.to_owned(),
             store,
             turn,
+            lacks_space: AtomicBool::new(false),
             uploads,
             upload_slots,
             frozen,
@@ -455,6 +457,7 @@ impl ImageLibrary {
             let found = self.blob(digest);
             if self.store.members().len() <= 1
                 || found.is_some()
+                || self.lacks_space()
                 || Instant::now() > deadline
                 || !self.missing().contains(digest)
             {
@@ -472,13 +475,20 @@ impl ImageLibrary {
         }
     }
 
+    /// Whether the latest [`Self::copy`] has failed because the disk is full.
+    pub fn lacks_space(&self) -> bool {
+        self.lacks_space.load(Ordering::Relaxed)
+    }
+
     /// Stores a blob replicated from another member.
     pub async fn copy<E: std::fmt::Display>(
         &self,
         digest: &str,
         body: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<(), LibraryError> {
-        let upload = self.receive(body, UploadLimits::ARCHIVE).await?;
+        let upload = self.receive(body, UploadLimits::ARCHIVE).await;
+        self.lacks_space.store(upload.as_ref().is_err_and(LibraryError::is_disk_full), Ordering::Relaxed);
+        let upload = upload?;
         if upload.digest != digest {
             return Err(LibraryError::Interrupted("it is not what was requested".into()));
         }

@@ -174,7 +174,18 @@ impl KubeClient {
     /// The response to a GET request, whatever its status.
     pub fn get_raw(&self, path: String) -> BoxFuture<'_, ClusterResult<http::Response<Body>>> {
         let request = http::Request::get(path).body(Body::empty()).expect("the path is percent-encoded");
-        async move { Ok(self.client.send(request).await?) }.boxed()
+        async move {
+            let response = self.client.send(request).await?;
+            let is_unavailable = response.status() == http::StatusCode::SERVICE_UNAVAILABLE;
+            let Some(servers) = self.servers.as_ref().filter(|_| is_unavailable) else { return Ok(response) };
+            let (head, body) = response.into_parts();
+            let bytes = body.collect_bytes().await?;
+            if let Ok(status) = serde_json::from_slice::<kube::core::Status>(&bytes) {
+                servers.leave_if_full(&status);
+            }
+            Ok(http::Response::from_parts(head, Body::from(bytes)))
+        }
+        .boxed()
     }
 }
 

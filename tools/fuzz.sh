@@ -19,7 +19,7 @@ RUSTFLAGS=${flags[*]} cargo build --manifest-path tests/fuzz/Cargo.toml --target
 python3 tests/fuzz/seeds.py "$out/corpus"
 binaries=$CARGO_TARGET_DIR/$host/debug
 
-# Unpacking layers needs root, and looks for ways out of its directory: the rest of the root file system is read-only for it.
+# Unpacking layers and volumes needs root, and looks for ways out of its directory: the rest of the root file system is read-only for it.
 confined() {
   mkdir -p "$out/tmp"
   # shellcheck disable=SC2016,SC2046
@@ -31,7 +31,7 @@ status=0
 for target in "${targets[@]}"; do
   echo "fuzzing $target for $seconds s"
   command=("$binaries/$target" "$out/corpus/$target" -max_total_time="$seconds" -timeout=25 -artifact_prefix="$out/$target-")
-  [ "$target" != layer ] || command=(confined "${command[@]}")
+  [[ $target != layer && $target != volume ]] || command=(confined "${command[@]}")
   if "${command[@]}" >"$out/$target.log" 2>&1; then
     grep DONE "$out/$target.log"
   else

@@ -118,10 +118,35 @@ def data():
     yield b"\2\1a\x08\1b\1\1c"  # Delete
     yield b"\3\1a\0" + bytes(16) + b"\1b\0\0\1\0\0"  # Send
     yield b"\0\1\2\1\1\2ab"  # Pages
+    checksum = struct.pack("<I", zlib.crc32(b"\1\0\0\0" + bytes(4096)))
+    yield checksum + b"\1\x1f\0\1\0" + b"\xff" * 15 + b"\xf5\x60" + bytes(6)  # A page of zeros, with LZ4
 
 
 def redis():
     yield b"*6\r\n+OK\r\n-ERR no\r\n:-12\r\n$-1\r\n*1\r\n*0\r\n$3\r\nabc\r\n"
+
+
+def mqtt():
+    yield b"\x20\2\0\0" + b"\x90\3\0\1\1" + b"\x32\6\0\1t\0\1a" + b"\x40\2\0\1" + b"\xd0\0"
+
+
+def nats():
+    yield b'INFO {"max_payload":9}\r\nPONG\r\nPING\r\nMSG t 1 r 1\r\na\r\n'
+    yield b"HMSG t 1 18 19\r\nNATS/1.0\r\nA: b\r\n\r\nb\r\n"
+    yield b"HMSG t 1 r 16 16\r\nNATS/1.0 503\r\n\r\n\r\n"
+    yield b"-ERR 'Permissions Violation for Subscription to t'\r\n"
+
+
+def websocket():
+    frames = [(0x01, b"a\xc3"), (0x89, b"ping"), (0x80, b"\xa4"), (0x82, bytes(9)), (0x88, b"\3\xe8bye")]
+    for bit, mask in ((0, b""), (0x80, bytes(4))):
+        yield b"\7" + b"".join(bytes([first, bit | len(payload)]) + mask + payload for first, payload in frames)
+        yield b"\xff\2" + struct.pack(">BH", bit | 126, 2900) + mask + bytes(2900)
+
+
+def volume():
+    yield from layer()
+    yield b"#5|a;0|a/b||text;2|c|../canary;1|d|c;1|e|a/b;6|f"
 
 
 def mysql():
@@ -167,8 +192,8 @@ def bridge_frames():
 
 
 for target in (
-    bridge_frames, cel, data, json_body, key_value, layer, mysql, postgres, protobuf, proxy_protocol, raft_message, redis, registry_response,
-    spdy, worker_message, yaml,
+    bridge_frames, cel, data, json_body, key_value, layer, mqtt, mysql, nats, postgres, protobuf, proxy_protocol, raft_message, redis,
+    registry_response, spdy, volume, websocket, worker_message, yaml,
 ):
     directory = Path(sys.argv[1], target.__name__)
     directory.mkdir(parents=True, exist_ok=True)

@@ -1,6 +1,6 @@
 //! Helpers of the fuzz targets. `make fuzz` runs them.
 
-use std::sync::LazyLock;
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path, sync::LazyLock};
 
 use tokio::runtime::{Builder, Runtime};
 
@@ -9,6 +9,22 @@ pub fn block_on(future: impl Future) {
     static RUNTIME: LazyLock<Runtime> =
         LazyLock::new(|| Builder::new_current_thread().enable_time().build().unwrap());
     RUNTIME.block_on(future);
+}
+
+/// Calls `unpack` with the path of a directory to create, and panics if it changes anything beside that.
+pub fn assert_confined(unpack: impl FnOnce(&Path)) {
+    let dir = tempfile::tempdir().unwrap();
+    let canary = dir.path().join("canary");
+    fs::write(&canary, "canary").unwrap();
+    let state = || {
+        fs::symlink_metadata(&canary)
+            .map(|file| (file.ino(), file.mode(), file.nlink(), file.uid(), file.mtime()))
+            .unwrap()
+    };
+    let before = state();
+    unpack(&dir.path().join("unpacked"));
+    assert_eq!((state(), fs::read(&canary).unwrap()), (before, b"canary".to_vec()));
+    assert!(fs::read_dir(&dir).unwrap().count() <= 2);
 }
 
 /// Builds a tar archive from `input`, with valid checksums, which the fuzzer's mutations would never produce.

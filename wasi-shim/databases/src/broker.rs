@@ -1,9 +1,9 @@
 //! The limits, spans and events that the clients of MQTT and `wasmcloud:messaging` share.
 
-use std::fmt::Display;
+use std::{fmt::Display, sync::Arc};
 
 use naru_records::{Backend, MessagingSystem};
-use naru_wasm_engine::{BackendCall, ContainerContext, Message};
+use naru_wasm_engine::{BackendCall, ContainerContext, MemoryAccount, Message};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::{DatabaseError, Reservation};
@@ -21,12 +21,12 @@ pub fn check_size(size: usize, limit: usize) -> Result<(), DatabaseError> {
 
 /// Counts a message with a body of `size` bytes, and `overhead` more for its topic. Codecs make a copy of both.
 pub fn reserve(
-    context: &ContainerContext,
+    account: &Arc<MemoryAccount>,
     size: usize,
     overhead: usize,
 ) -> Result<Reservation, DatabaseError> {
     check_size(size, MAX_MESSAGE)?;
-    Reservation::new(&context.memory, 2 * (size + overhead) + size_of::<Message>()).map_err(|_| {
+    Reservation::new(account, 2 * (size + overhead) + size_of::<Message>()).map_err(|_| {
         DatabaseError::Limit(format!(
             "a message of {size} bytes does not fit in the container's memory limit"
         ))
@@ -40,7 +40,8 @@ pub fn counted(
     body: Vec<u8>,
     reply_to: Option<String>,
 ) -> Result<Message, DatabaseError> {
-    let memory = reserve(context, body.len(), topic.len() + reply_to.as_ref().map_or(0, String::len))?;
+    let memory =
+        reserve(&context.memory, body.len(), topic.len() + reply_to.as_ref().map_or(0, String::len))?;
     Ok(Message { topic, body, reply_to, guard: Box::new(memory) })
 }
 

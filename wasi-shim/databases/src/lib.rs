@@ -33,7 +33,11 @@ mod transport;
 pub use error::DatabaseError;
 pub use logins::{has_logins, rejected_login};
 pub use messaging::Messaging;
+#[cfg(any(test, fuzzing))]
+pub use messaging::nats_frames;
 pub use mqtt::Mqtt;
+#[cfg(any(test, fuzzing))]
+pub use mqtt::fuzzing::mqtt_packets;
 pub use mysql::Mysql;
 #[cfg(any(test, fuzzing))]
 pub use mysql::fuzzing::mysql_packets;

@@ -14,5 +14,7 @@ pub use container::{
 };
 pub use exec::{Exec, ExecError};
 pub use http::Caller;
+#[cfg(any(test, fuzzing))]
+pub use http::websocket_frames;
 pub use lifecycle::{ExitReason, ExitStatus};
 pub use message::Subscribe;

@@ -13,6 +13,8 @@ use std::sync::Arc;
 pub use capability::Messaging;
 use naru_wasm_engine::{ContainerContext, Messages, SubscriptionError};
 use naru_wasm_settings::{MessageTrigger, MessagingBackend};
+#[cfg(any(test, fuzzing))]
+pub use nats::fuzzing::nats_frames;
 use tokio_util::sync::CancellationToken;
 
 /// Subscribes a handler at the container's backend. Within the pod, this never waits.

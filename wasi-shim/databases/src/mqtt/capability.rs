@@ -129,7 +129,7 @@ impl MqttHandle {
                 "a topic must have 1 to {MAX_TOPIC} bytes, and no wildcard"
             )));
         }
-        let _memory = broker::reserve(&self.pool.context, message.payload.len(), topic.len())?;
+        let _memory = broker::reserve(&self.pool.context.memory, message.payload.len(), topic.len())?;
         let _turn = self.turn.lock().await;
         let mut session = self.session().await?;
         with_timeout(session.publish(message)).await

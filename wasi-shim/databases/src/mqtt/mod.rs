@@ -7,6 +7,8 @@
 
 mod address;
 mod capability;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod session;
 mod subscription;
 #[cfg(test)]

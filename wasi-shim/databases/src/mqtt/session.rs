@@ -91,7 +91,7 @@ impl MqttSession {
     async fn exchange(&mut self, request: Packet) -> Result<Packet, DatabaseError> {
         self.last_sent_at = Instant::now();
         wire::write(&mut self.transport, &request).await?;
-        match wire::read(&mut self.transport, &self.context).await? {
+        match wire::read(&mut self.transport, &self.context.memory).await? {
             Incoming::Control(response) => Ok(response),
             Incoming::Publish(..) => Err(DatabaseError::protocol()),
         }

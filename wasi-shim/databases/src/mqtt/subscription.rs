@@ -104,7 +104,7 @@ impl Subscriber {
 
     /// Reads and handles one packet.
     async fn receive(&mut self) -> Result<(), DatabaseError> {
-        match wire::read(&mut self.reader, &self.context).await? {
+        match wire::read(&mut self.reader, &self.context.memory).await? {
             Incoming::Publish(publish, memory) => self.accept(publish, memory).await?,
             Incoming::Control(Packet::PubRel(release)) => {
                 self.unreleased.remove(&release.pkid);

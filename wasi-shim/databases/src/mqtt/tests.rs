@@ -2,7 +2,7 @@ use futures::StreamExt as _;
 use naru_wasm_engine::{Messages, SubscriptionError};
 use naru_wasm_settings::{MqttSubscription, Secret};
 
-use super::{address::MqttAddress, subscription::subscribe, wire};
+use super::{address::MqttAddress, fuzzing::mqtt_packets, subscription::subscribe};
 use crate::testing::{Fixture, assert_contains, fake_server};
 
 const CONNECTED: &[u8] = b"\x20\x02\0\0";
@@ -60,9 +60,7 @@ async fn a_refused_subscription_is_an_error() {
 
 #[tokio::test]
 async fn damaged_packets_cause_no_panic() {
-    let fixture = Fixture::new();
     for input in naru_test_needs::mutations(&[CONNECTED, SUBSCRIBED, MESSAGE].concat()) {
-        let mut rest = &input[..];
-        while wire::read(&mut rest, &fixture.context).await.is_ok() {}
+        mqtt_packets(&input).await;
     }
 }

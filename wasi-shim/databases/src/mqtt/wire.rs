@@ -1,7 +1,9 @@
 //! Reads and writes packets. The length of each is checked before its memory is allocated.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
-use naru_wasm_engine::ContainerContext;
+use naru_wasm_engine::MemoryAccount;
 use rumqttc::mqttbytes::{
     self,
     v4::{Packet, Publish},
@@ -30,7 +32,7 @@ pub async fn write(writer: &mut (impl AsyncWrite + Unpin), packet: &Packet) -> R
 
 pub async fn read(
     reader: &mut (impl AsyncRead + Unpin),
-    context: &ContainerContext,
+    account: &Arc<MemoryAccount>,
 ) -> Result<Incoming, DatabaseError> {
     let mut frame = BytesMut::new();
     // With a limit of 0, the codec names the length of the rest as soon as it has the fixed header.
@@ -44,7 +46,7 @@ pub async fn read(
         }
     };
     if frame[0] >> 4 == mqttbytes::PacketType::Publish as u8 {
-        return read_publish(reader, context, frame, length).await;
+        return read_publish(reader, account, frame, length).await;
     }
     if length > MAX_CONTROL {
         return Err(DatabaseError::protocol());
@@ -57,7 +59,7 @@ pub async fn read(
 /// because a skipped message must be acknowledged, too.
 async fn read_publish(
     reader: &mut (impl AsyncRead + Unpin),
-    context: &ContainerContext,
+    account: &Arc<MemoryAccount>,
     mut frame: BytesMut,
     length: usize,
 ) -> Result<Incoming, DatabaseError> {
@@ -69,7 +71,7 @@ async fn read_publish(
     let size = length.checked_sub(2 + topic_and_id).ok_or_else(DatabaseError::protocol)?;
     append(reader, &mut frame, topic_and_id).await?;
     let mut publish = Publish::read(header, frame.freeze()).map_err(|_| DatabaseError::protocol())?;
-    let memory = broker::reserve(context, size, topic_and_id);
+    let memory = broker::reserve(account, size, topic_and_id);
     if memory.is_ok() {
         let mut payload = BytesMut::new();
         append(reader, &mut payload, size).await?;

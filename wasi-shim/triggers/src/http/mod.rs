@@ -24,3 +24,5 @@ mod websocket;
 pub use assets::Assets;
 pub use client::{Caller, Client};
 pub use server::HttpServer;
+#[cfg(any(test, fuzzing))]
+pub use websocket::fuzzing::websocket_frames;

@@ -4,6 +4,8 @@
 
 mod address;
 mod client;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod session;
 mod subscription;
 #[cfg(test)]

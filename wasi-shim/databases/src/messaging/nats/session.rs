@@ -41,7 +41,7 @@ impl NatsSession {
         address: &NatsAddress,
     ) -> Result<Self, DatabaseError> {
         let mut plain = BufReader::new(context.egress.connect("nats", &address.host, address.port).await?);
-        let Frame::Info(info) = wire::read(&mut plain, context).await? else {
+        let Frame::Info(info) = wire::read(&mut plain, &context.memory).await? else {
             return Err(DatabaseError::protocol());
         };
         let has_tls = address.requires_tls || info["tls_required"] == true;
@@ -89,7 +89,7 @@ impl NatsSession {
         if self.last_received_at.elapsed() >= PING_AFTER {
             self.ping().await?;
         }
-        let frame = with_timeout(wire::read(&mut self.transport, &self.context)).await?;
+        let frame = with_timeout(wire::read(&mut self.transport, &self.context.memory)).await?;
         self.last_received_at = Instant::now();
         match frame {
             Frame::Ping => self.send(&ClientOp::Pong).await?,

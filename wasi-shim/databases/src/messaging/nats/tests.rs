@@ -1,7 +1,7 @@
 use futures::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 
-use super::{address::NatsAddress, subscription::subscribe, wire};
+use super::{address::NatsAddress, fuzzing::nats_frames, subscription::subscribe};
 use crate::{
     messaging::subject,
     testing::{Fixture, assert_contains, fake_server},
@@ -63,9 +63,7 @@ async fn a_refusal_and_an_endless_line_are_errors() {
 
 #[tokio::test]
 async fn damaged_frames_cause_no_panic() {
-    let fixture = Fixture::new();
     for input in naru_test_needs::mutations(format!("{MESSAGES}-ERR 'Invalid Subject'\r\n").as_bytes()) {
-        let mut rest = &input[..];
-        while wire::read(&mut rest, &fixture.context).await.is_ok() {}
+        nats_frames(&input).await;
     }
 }

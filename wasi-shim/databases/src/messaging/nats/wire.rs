@@ -1,7 +1,9 @@
 //! Reads a server's frames. The codec would buffer up to 128 MiB, so it only gets whole frames whose memory is counted.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use naru_wasm_engine::{ContainerContext, Message};
+use naru_wasm_engine::{MemoryAccount, Message};
 use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 use watermelon_proto::{
@@ -28,7 +30,7 @@ pub enum Frame {
 
 pub async fn read(
     reader: &mut (impl AsyncBufRead + Unpin),
-    context: &ContainerContext,
+    account: &Arc<MemoryAccount>,
 ) -> Result<Frame, DatabaseError> {
     let mut line = Vec::new();
     if (&mut *reader).take(MAX_HEAD as u64).read_until(b'\n', &mut line).await? == 0 {
@@ -41,7 +43,7 @@ pub async fn read(
         return serde_json::from_slice(json).map(Frame::Info).map_err(|_| DatabaseError::protocol());
     }
     if line.starts_with(b"MSG ") || line.starts_with(b"HMSG ") {
-        return read_message(reader, context, &String::from_utf8_lossy(&line)).await;
+        return read_message(reader, account, &String::from_utf8_lossy(&line)).await;
     }
     match decode_frame(&mut Bytes::from(line)) {
         Ok(ServerOp::Ping) => Ok(Frame::Ping),
@@ -64,7 +66,7 @@ pub async fn read(
 /// close the connection.
 async fn read_message(
     reader: &mut (impl AsyncBufRead + Unpin),
-    context: &ContainerContext,
+    account: &Arc<MemoryAccount>,
     line: &str,
 ) -> Result<Frame, DatabaseError> {
     let fields: Vec<&str> =
@@ -79,7 +81,7 @@ async fn read_message(
     };
     // The codec trusts subjects to be valid.
     let is_valid = headers <= MAX_HEAD && fields.iter().all(|field| field.parse::<Subject>().is_ok());
-    let memory = if is_valid { broker::reserve(context, size, line.len()) } else { Err(malformed()) };
+    let memory = if is_valid { broker::reserve(account, size, line.len()) } else { Err(malformed()) };
     let with_line_end = size.saturating_add(2);
     let message = match memory {
         Ok(memory) => {

@@ -12,6 +12,8 @@
 mod budget; // The memory of buffers.
 mod decoder;
 mod fault; // Close codes.
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod handshake;
 mod link; // The guest's request body.
 mod pump;

@@ -13,7 +13,7 @@ check() { # name, seconds, command: the command must succeed within that time.
       kubectl get events --field-selector type=Warning --request-timeout 20s | tail -n 15
       return 1
     fi
-    sleep 2
+    sleep 5
   done
   echo "ok: $1 ($((SECONDS - began)) s)"
 }
@@ -42,6 +42,44 @@ services_respond() {
 worker_process() { ps --format uid=,cgroup:200= --pid "$(pgrep --full '^naru worker.*is_shared.:false')"; }
 worker_responds() { matches Hello curl -sSm 10 "$(field pod/isolated '{.status.podIP}'):8080"; }
 
+tenant_process() { pgrep --exact --full 'sleep 86400'; }
+tenant_reaches_itself() { matches Hello kubectl exec --namespace shop client -- timeout 10 wget -qO- http://own/; }
+
+# The host connects to each address in /tmp/closed, and the tenant's Linux container to none.
+tenant_is_confined() {
+  local pid address
+  pid=$(tenant_process) || return
+  while read -r address; do
+    timeout 10 bash -c ": </dev/tcp/$address" &&
+      nsenter --target "$pid" --net bash -xc "! timeout 3 bash -c ': </dev/tcp/$address'" || return
+  done </tmp/closed
+}
+
+check_tenant() { # circumstance
+  check "the tenant reaches its own Service $1" 60 tenant_reaches_itself
+  check "the tenant reaches no neighbour and no program of the host $1" 0 tenant_is_confined
+}
+
+start_tenant() {
+  check 'a tenant is created' 0 naru tenant create shop --allow-linux
+  check "the tenant's pods are created" 60 kubectl apply --namespace shop --filename tenant.yaml
+  check "the tenant's pods are ready" 300 kubectl wait --namespace shop --for=condition=Ready pod --all --timeout=10s
+  check "the tenant's worker has a CPU limit" 30 grep -rx --include cpu.max '150000 100000' /sys/fs/cgroup/naru/workers
+  systemd-run --quiet systemd-socket-activate --listen 9200 --accept /bin/true
+  printf '%s\n' 10.0.2.15/9200 "$(field pod/hello '{.status.podIP}')/8080" "$(field pod/web '{.status.podIP}')/80" >/tmp/closed
+  check_tenant 'without a firewall'
+}
+
+# Without nft, the runtime cannot restore its rules.
+withhold_rules() {
+  mv /usr/sbin/nft /usr/sbin/nft.hidden
+  nft.hidden flush ruleset
+  check 'the loss of all rules opens nothing to the tenant' 0 tenant_is_confined
+  check 'the rules were gone meanwhile' 0 prints_nothing grep naru <(nft.hidden list tables)
+  mv /usr/sbin/nft.hidden /usr/sbin/nft
+  check 'the rules return with nft' 60 has_rules
+}
+
 units_are_clean() {
   ! journalctl --boot --no-pager --unit 'naru-*' | grep -E 'Failed with result|Scheduled restart' &&
     matches '^active.active$' systemctl is-active naru-server naru-node
@@ -54,12 +92,14 @@ follow_advice() {
   advice=$(kubectl get events --field-selector reason=FirewallBlocksPods --output 'jsonpath={range .items[*]}{.message}{"\n"}{end}')
   check "$1 takes the advice" 0 sh -c "$(sed -n "s/^$1 .*run: //p" <<<"$advice" | head -n 1)"
   check "Services respond with $1" 60 services_respond
+  check_tenant "with $1"
 }
 
 main_pids() { systemctl show --property MainPID --value naru-server naru-node | xargs; }
 # shellcheck disable=SC2046 # Each process is an argument.
 runs_installed_binary() { matches '^/usr/bin/naru./usr/bin/naru$' readlink $(printf '/proc/%s/exe ' $(main_pids)); }
-runtime_binary() { readlink "/proc/$(cat /var/lib/naru/nodes/vm/runtime/runtime.pid)/exe"; }
+runtime_process() { cat /var/lib/naru/nodes/vm/runtime/runtime.pid; }
+runtime_binary() { readlink "/proc/$(runtime_process)/exe"; }
 linux_containers() { kubectl get pods web db --output 'jsonpath={..containerStatuses[*].containerID} {..restartCount}'; }
 prints_nothing() { ! "$@" 2>&1 | grep .; }
 
@@ -99,6 +139,7 @@ remove_package() {
   check 'the package is removed' 0 dpkg --remove naru
   check 'no process or container is left' 60 prints_nothing pgrep --list-full --full 'naru|httpd|/db/journal'
   check 'no rule is left' 0 prints_nothing grep naru <(nft list tables)
+  check 'no XFRM policy is left' 0 prints_nothing ip xfrm policy
   check 'no mount is left' 0 prints_nothing grep -E 'naru|kubelet' /proc/mounts
   check 'the removal keeps the settings' 0 grep -q 70s /etc/naru.env
   check 'the package is purged' 0 dpkg --purge naru
@@ -109,9 +150,11 @@ remove_package() {
 first_boot() {
   install_package || return
   check 'limits are in cgroup v2' 0 matches '67108864.50000 100000' kubectl exec db -- cat /sys/fs/cgroup/{memory,cpu}.max
+  start_tenant
 
   iptables --policy FORWARD DROP
   check "Services respond with Docker's forwarding policy" 30 services_respond
+  withhold_rules
   systemctl restart nftables
   check 'the rules return after a firewall reload' 30 has_rules
   check 'Services respond after a firewall reload' 60 services_respond
@@ -124,6 +167,7 @@ first_boot() {
   systemctl daemon-reload
   systemctl restart systemd-networkd naru-node
   check 'Services respond after restarts of networkd and the agent' 90 services_respond
+  check_tenant 'after these restarts'
 
   start limit >/dev/null
   check 'a pod above its limit is OOMKilled' 180 matches OOMKilled field pod/above-limit '{.status}'
@@ -139,6 +183,9 @@ second_boot() {
   check 'the status has the real exit' 0 matches '^Completed$' field pod/db '{..lastState.terminated.reason}'
   check 'Services respond after a reboot' 120 services_respond
   check 'no unit has failed at boot' 0 units_are_clean
+  check 'the tenant runs after a reboot' 120 tenant_reaches_itself
+  check 'the tenant is suspended' 0 naru tenant suspend shop
+  check "the tenant's container is gone" 0 prints_nothing tenant_process
 }
 
 finish() {

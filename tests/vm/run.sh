@@ -31,7 +31,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work" "$root/test"' EXIT
 rm -rf "$root/test"
 mv "$(FORMATS=deb COMPRESS=no "$here/../../packaging/dist.sh" "$hello" "$root/test" "$naru")" "$root/test/naru.deb"
-cp -L "$here/checks.sh" "$here/pods.yaml" "$tools/kubectl" "$root/test"
+cp -L "$here/checks.sh" "$here"/*.yaml "$tools/kubectl" "$root/test"
 "$here/../../samples/build-linux.sh" "$root/test" busybox >/dev/null
 
 echo vm >"$root/etc/hostname"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs Naru's .deb on an emulated Debian server with systemd, udev, cgroup v2 and firewalls, and runs checks.sh there.
 # The server has no connection to anything. Needs root on Debian for x86-64, but no KVM.
-# Keep the host's cores free: the server counts its waits for them as CPU time, and its compiler then exceeds its limit.
+# Its clock counts instructions, so a slow or busy host causes no timeouts in it.
 # usage: run.sh NARU HELLO.WASM TOOLS; with VM_CHECKS=package, one short boot tries only the package
 set -euo pipefail
 naru=${1:?naru binary} hello=${2:?the sample hello.wasm} tools=${3:?the directory with kubectl}
@@ -53,9 +53,10 @@ chroot "$root" systemctl --quiet enable checks systemd-networkd
 chroot "$root" systemctl --quiet disable firewalld
 mke2fs -q -t ext4 -d "$root" "$work/disk" 8G >/dev/null
 
-# The network card is plugged into a hub that has nothing else.
-unshare --net timeout "${VM_SECONDS:-2400}" qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 1536M -nodefaults -display none \
-  -kernel "$root"/boot/vmlinuz-* -initrd "$root"/boot/initrd.img-* -append 'root=/dev/vda rw console=ttyS0 mitigations=off' \
+# The network card is plugged into a hub that has nothing else. With `norandmaps`, QEMU translates a program's code only once.
+unshare --net timeout "${VM_SECONDS:-2400}" qemu-system-x86_64 -accel tcg -icount shift=1,sleep=off -cpu Westmere -smp 1 -m 1536M \
+  -nodefaults -display none \
+  -kernel "$root"/boot/vmlinuz-* -initrd "$root"/boot/initrd.img-* -append 'root=/dev/vda rw console=ttyS0 mitigations=off norandmaps' \
   -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
   -netdev hubport,id=wire,hubid=0 -device virtio-net-pci,netdev=wire,romfile= \
   -serial "file:$work/console" -serial stdio </dev/null | tee "$work/output" || true

@@ -44,7 +44,7 @@ pub async fn remove(cluster: Cluster, name: &str) -> anyhow::Result<()> {
             eprintln!("naru: warning: {name} does not respond, and may still run its pods: switch it off");
         }
         Some(false) => {
-            eprintln!("naru: {name} stops serving; take its address out of DNS records and load balancers")
+            eprintln!("naru: {name} stops serving; take its address out of DNS records and load balancers");
         }
         None => (),
     }

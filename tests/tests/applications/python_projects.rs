@@ -111,9 +111,9 @@ async fn starlette_has_its_lifespan_streams_synchronous_endpoints_and_databases_
     assert!(site.get("/thread").await.contains("has no threads"));
     check_echo(&site).await;
 
-    files::check_lock_ends_with_its_instance(&project.cluster, "starlette");
+    files::check_lock_ends_with_its_instance(&project.cluster, "notes");
     let deploy = || project.deploy(&["--no-build", "--env", "A=1"]);
-    files::check_loss_needs_confirmation(&project.cluster, "starlette", deploy).await;
+    files::check_loss_needs_confirmation(&project.cluster, "notes", deploy).await;
 }
 
 #[tokio::test]

@@ -195,6 +195,11 @@ declare_needs() {
         need mke2fs e2fsprogs
         need busybox busybox-static
         ;;
+      vm-arm64)
+        need qemu-system-aarch64 qemu-system-arm
+        need mmdebstrap mmdebstrap
+        need mke2fs e2fsprogs
+        ;;
       fresh-host) need mmdebstrap mmdebstrap ;;
       bench-quick)
         declare_needs samples tools servers wasmtime

@@ -12,6 +12,7 @@ use std::{
     net::Ipv4Addr,
     os::unix::fs::FileExt as _,
     path::Path,
+    sync::Arc,
 };
 
 use ipnet::Ipv4Net;
@@ -47,10 +48,10 @@ pub(super) struct AddressPool {
 }
 
 /// The state record for the next process: one byte for each slot, which is 1 while its address is in use, and then the offset
-/// of the next allocation. It is changed in place, so that it needs no space on a full disk, and never flushed.
+/// of the next allocation. It is changed in place, so that it needs no space on a full disk.
 #[derive(Debug)]
 struct AddressRecord {
-    file: File,
+    file: Arc<File>,
     /// The slots as the last process left them. Each is cleared when allocation has skipped it once.
     earlier: Vec<u8>,
 }
@@ -70,10 +71,15 @@ impl AddressPool {
         } else {
             earlier = vec![0; SLOTS];
             earlier.extend(self.begin.to_be_bytes());
-            durable::replace(path, &earlier, 0o600, Flush::Skip)?;
+            durable::replace(path, &earlier, 0o600, Flush::ToDisk)?;
         }
-        self.record = Some(AddressRecord { file: File::options().write(true).open(path)?, earlier });
+        self.record = Some(AddressRecord { file: File::options().write(true).open(path)?.into(), earlier });
         Ok(())
+    }
+
+    /// The file of the record, so that it can be flushed without a lock on the pool.
+    pub(super) fn record_file(&self) -> Option<Arc<File>> {
+        self.record.as_ref().map(|record| Arc::clone(&record.file))
     }
 
     /// Allocates from `cidr` from now on. Addresses in use stay valid.

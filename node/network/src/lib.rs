@@ -317,6 +317,17 @@ impl Network {
         self.pods().allocate()
     }
 
+    /// Waits until the record of allocated addresses is on disk. To be called before a pod's address is reported: otherwise, another
+    /// pod would get it after a loss of power, and with it the requests that other nodes still send there.
+    ///
+    /// A failure is only logged, so that pods start on a full disk, too.
+    pub async fn flush_addresses(&self) {
+        let Some(file) = self.pods().record_file() else { return };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || file.sync_data()).await {
+            tracing::warn!(%error, "cannot flush the record of pod addresses, so a loss of power may cause their early reuse");
+        }
+    }
+
     /// Reserves the address of a pod that predates this process, until it is released.
     pub fn keep(&self, address: Ipv4Addr) {
         self.pods().keep(address);

@@ -175,7 +175,8 @@ impl Pods {
             let address = self.sandbox_address(&config)?;
             Sandbox::new(id.clone(), config, handler, address, &self.network)
         };
-        if let Err(error) = self.open(&sandbox).await {
+        let ((), opened) = tokio::join!(self.network.flush_addresses(), self.open(&sandbox));
+        if let Err(error) = opened {
             sandbox.close_host_ports();
             self.close_linux(&sandbox).await;
             self.release(&sandbox);

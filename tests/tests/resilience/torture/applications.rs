@@ -113,6 +113,7 @@ async fn check(fault: Fault, deployment: &mut Deployment, history: &mut History)
         violations.extend(samples.first_failure(&stateless, began));
     }
     violations.extend(samples.first_without_response(&spared, began));
+    violations.extend(samples.first_misdirected(began));
     violations.extend(history.check(deployment, &samples).await);
     violations
 }

@@ -106,6 +106,8 @@ enum Outcome {
     /// With the body of the response, or the number of a [`Write`].
     Succeeded(String),
     Failed(String),
+    /// Another application has responded.
+    Misdirected,
     /// The client gave up after [`REQUEST_TIMEOUT`].
     TimedOut,
 }
@@ -133,6 +135,7 @@ impl Sample {
         let at = seconds_since(zero, *began);
         let outcome = match outcome {
             Outcome::InFlight => "no response yet",
+            Outcome::Misdirected => "the response of another application",
             Outcome::TimedOut => "no response",
             Outcome::Succeeded(text) | Outcome::Failed(text) => text,
         };
@@ -288,6 +291,7 @@ async fn send(client: reqwest::Client, gateway: SocketAddr, stream: Stream) -> O
         Ok((status, body)) if status == 200 && is_success(&body) => {
             Outcome::Succeeded(if number > 0 { number.to_string() } else { body })
         }
+        Ok((status, _)) if status == 200 && stream == Stream::Linux => Outcome::Misdirected,
         Ok((status, body)) => Outcome::Failed(format!("{status} {}", body.trim_end())),
         Err(error) if error.is_timeout() => Outcome::TimedOut,
         Err(error) => Outcome::Failed(format!("{:#}", anyhow::Error::from(error.without_url()))),
@@ -348,6 +352,11 @@ impl Samples {
     pub fn first_without_response(&self, selection: &Selection, zero: Instant) -> Option<String> {
         let hung = self.selected(selection).find(|sample| matches!(sample.outcome, Outcome::TimedOut));
         hung.map(|sample| format!("a request hung: {}", sample.describe(zero)))
+    }
+
+    pub fn first_misdirected(&self, zero: Instant) -> Option<String> {
+        let misdirected = self.0.iter().find(|sample| matches!(sample.outcome, Outcome::Misdirected));
+        misdirected.map(|sample| sample.describe(zero))
     }
 
     /// The acknowledged writes to the data store, with their numbers.

@@ -17,3 +17,8 @@ with gzip.GzipFile("", "wb", compresslevel=0, fileobj=sys.stdout.buffer, mtime=0
     shutil.copyfileobj(sys.stdin.buffer, output, 1 << 20)'
   fi
 }
+
+# Prints one of two names for this processor.
+architecture() { # name for x86-64, name for Arm
+  if [ "$ARCH" = x86_64 ]; then echo "$1"; else echo "$2"; fi
+}

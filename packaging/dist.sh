@@ -9,7 +9,6 @@ umask 022
 hello=${1:?the sample hello.wasm} out=${2:?directory for the packages} naru=${3:-}
 here=$(cd "$(dirname "$0")" && pwd -P)
 
-[ "$(uname -m)" = x86_64 ] || { echo "dist: packages are for x86_64, not for $(uname -m)" >&2; exit 1; }
 formats=${FORMATS:-tarball wheel npm deb image}
 if [ -z "${FORMATS:-}" ] && [ ! -e /etc/debian_version ]; then
   echo "dist: the .deb and the image are left out, because they need Debian or Ubuntu" >&2
@@ -32,6 +31,7 @@ export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$here" log -1 --format=%
 export VERSION ARCH GLIBC
 VERSION=$("$naru" --version | cut -d' ' -f2)
 ARCH=$(uname -m)
+case $ARCH in x86_64 | aarch64) ;; *) echo "dist: packages are for x86_64 and aarch64, not for $ARCH" >&2; exit 1 ;; esac
 
 "$here/stage.sh" "$naru" "$STAGE"
 install -m 644 "$hello" "$STAGE/hello.wasm"

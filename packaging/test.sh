@@ -116,7 +116,7 @@ test_npm() {
   [[ $(npm/bin/naru version 2>&1) = *'with the binary is missing'* ]] || fail 'the command does not miss its binary'
   "${npm[@]}" install "$dist"/naru-*.tgz >/dev/null
   command_serves npm/bin/naru hello.wasm
-  "${npm[@]}" uninstall naru naru-linux-x64 >/dev/null
+  "${npm[@]}" uninstall naru naru-linux-{x64,arm64} >/dev/null
   is_empty npm
   rm -r npm-cache
 }

@@ -12,7 +12,14 @@ permissions:
 
 jobs:
   packages:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { arch: x86_64, runner: ubuntu-24.04 }
+          - { arch: aarch64, runner: ubuntu-24.04-arm }
+    # Each processor builds its own packages, because packing and testing run the binary.
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     # The image's test needs root, the host's cgroups, and a /tmp that is no overlay.
     container:
@@ -36,7 +43,7 @@ jobs:
       - run: make dist-test
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: packages-${{ matrix.arch }}
           path: dist
           if-no-files-found: error
           compression-level: 0
@@ -49,9 +56,13 @@ jobs:
     permissions:
       contents: write
     steps:
+      # One after the other: both have the npm package with the command.
       - uses: actions/download-artifact@v4
         with:
-          name: packages
+          name: packages-x86_64
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages-aarch64
       - run: sha256sum --check ./*.sha256
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Naru ${GITHUB_REF_NAME#v}" --notes "See CHANGELOG.md." ./*
         env:

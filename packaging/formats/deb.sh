@@ -6,7 +6,7 @@ here=$(dirname "$0")
 
 # To dpkg, `~` marks a pre-release.
 version=${VERSION/-/\~}
-arch=amd64
+arch=$(architecture amd64 arm64)
 depends="libc6 (>= $GLIBC)"
 # A release has its own unwinder; other builds use GCC's.
 [[ $(objdump -p "$STAGE/naru") != *libgcc_s.so* ]] || depends+=', libgcc-s1'

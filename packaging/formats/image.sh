@@ -52,7 +52,7 @@ else
   diff_id=$(digest_of "$layer")
 fi
 
-platform='"os":"linux","architecture":"amd64"'
+platform='"os":"linux","architecture":"'$(architecture amd64 arm64)'"'
 created=$(date --utc --date "@$SOURCE_DATE_EPOCH" +%FT%TZ)
 cat >config <<JSON
 {

@@ -21,7 +21,7 @@ JSON
   rm -r package
 }
 
-cpu=x64
+cpu=$(architecture x64 arm64)
 mkdir package
 ln "$STAGE"/{naru,LICENCES-OF-DEPENDENCIES} package
 pack "naru-linux-$cpu" '"cpu": ["'"$cpu"'"],
@@ -29,4 +29,4 @@ pack "naru-linux-$cpu" '"cpu": ["'"$cpu"'"],
 
 install -D -m 755 "$here/../npm/naru" package/bin/naru
 pack naru '"bin": {"naru": "bin/naru"},
-  "optionalDependencies": {"naru-linux-x64": "'"$VERSION"'"}'
+  "optionalDependencies": {"naru-linux-arm64": "'"$VERSION"'", "naru-linux-x64": "'"$VERSION"'"}'

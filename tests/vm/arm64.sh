@@ -1,11 +1,16 @@
 #!/usr/bin/env bash
-# Follows pages of the tutorial on an emulated arm64 host with Debian's kernel. The host has no connection to anything.
+# Follows the tutorial and arm64.md, or the given pages, on an emulated arm64 host with Debian's kernel. The host has no connection to anything.
 # Needs root on Debian 12, for any processor. Its clock counts instructions, so other work on this host causes no timeouts.
-# usage: arm64.sh NARU-FOR-ARM64 HELLO.WASM
+# usage: arm64.sh NARU-FOR-ARM64 HELLO.WASM [PAGE...]
 set -euo pipefail
 naru=${1:?naru binary for arm64} hello=${2:?the sample hello.wasm}
 here=$(cd "$(dirname "$0")" && pwd -P)
-"$here/../../tools/setup.sh" vm-arm64
+repository=$here/../..
+tools=${NARU_TOOLS:-$HOME/.cache/naru/tools}
+shift 2
+[ $# -gt 0 ] || set -- "$repository"/docs/tutorial/*.md "$here/arm64.md"
+"$repository/tools/setup.sh" vm-arm64
+"$repository/tools/rust-template.sh" "$tools"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -17,7 +22,22 @@ mmdebstrap --quiet --mode=root --variant=extract --arch=arm64 \
 install "$naru" "$root/usr/bin/naru"
 install -d -o 1000 "$root/home/reader"
 install -m 644 "$hello" "$root/home/reader/hello.wasm"
-install -m 644 "$here/follow.sh" "$here"/../../docs/tutorial/{getting-started,kubectl}.md "$root/home/reader"
+install -m 644 "$here/follow.sh" "$@" "$root/home/reader"
+
+# An emulated Rust compiler is too slow, so the tutorial's two projects are built here, and deployed as files.
+mapfile -t variables <"$tools/rust-template/env"
+for name in visits front; do
+  cp -r "$repository/cli/project/templates/rust" "$work/$name"
+  (
+    cd "$work/$name"
+    [ $name = visits ] || awk '/^```/ { is_rust = /rust/; next } is_rust' "$repository/docs/tutorial/two-services.md" >src/lib.rs
+    sed -i "s/my-service/$name/g" Cargo.toml src/lib.rs
+    env "${variables[@]}" cargo build --quiet --release --target wasm32-wasip2
+  )
+  install -m 644 "$tools/rust-template/target/wasm32-wasip2/release/$name.wasm" "$root/home/reader"
+  sed -i "s/^\\$ naru deploy $name/&.wasm/" "$root"/home/reader/*.md
+done
+
 echo '127.0.0.1 localhost vm' >"$root/etc/hosts"
 install /dev/stdin "$root/init" <<'INIT'
 #!/bin/bash

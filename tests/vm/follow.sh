@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the commands in the `console` blocks of pages, on hosts without the tests' own binaries. Each must succeed and print the
 # lines below it, in which … stands for any text. A command that the page ends with ^C is interrupted once it has printed them.
+# Each page starts with an empty home directory.
 # usage: follow.sh PAGE...
 set -euo pipefail
 output=$(mktemp)
@@ -31,6 +32,8 @@ run() {
 
 for page; do
   block=''
+  HOME=$(mktemp -d)
+  unset KUBECONFIG
   while IFS= read -r -u 3 line; do
     case $line in
       '```'*) run; block=${line:3} ;;

@@ -98,7 +98,7 @@ impl<W: Write> Packer<'_, W> {
         header.set_mode(metadata.mode() & 0o7777);
         header.set_size(0);
         match FileType::from_raw_mode(metadata.mode()) {
-            FileType::Directory | FileType::Fifo => self.builder.append_data(&mut header, name, io::empty()),
+            FileType::Directory | FileType::Fifo => self.append(header, name, io::empty()),
             FileType::Symlink => self.add_link(header, name, &fs::read_link(path)?),
             FileType::RegularFile => {
                 if let Some(first) = self.first_name(name, metadata)? {
@@ -106,18 +106,37 @@ impl<W: Write> Packer<'_, W> {
                     return self.add_link(header, name, &first);
                 }
                 header.set_size(metadata.len());
-                self.builder.append_data(&mut header, name, naru_files::guest_files::open_file(&path)?)
+                self.append(header, name, naru_files::guest_files::open_file(&path)?)
             }
             _ => Ok(()),
         }
     }
 
     fn add_link(&mut self, mut header: Header, name: &Path, target: &Path) -> io::Result<()> {
-        // `append_link` would normalize a short target, and some programs keep data in theirs.
-        match header.set_link_name_literal(target.as_os_str().as_encoded_bytes()) {
-            Ok(()) => self.builder.append_data(&mut header, name, io::empty()),
-            Err(_) => self.builder.append_link(&mut header, name, target),
+        self.set_path(&mut header.as_old_mut().linkname, EntryType::GNULongLink, target)?;
+        self.append(header, name, io::empty())
+    }
+
+    fn append(&mut self, mut header: Header, name: &Path, content: impl Read) -> io::Result<()> {
+        self.set_path(&mut header.as_old_mut().name, EntryType::GNULongName, name)?;
+        header.set_cksum();
+        self.builder.append(&header, content)
+    }
+
+    /// Copies a path into a field of the next header. If it does not fit, an entry of the type `extension` has all of it.
+    ///
+    /// The library refuses some long names that are not UTF-8. It also normalizes targets of links, in which some programs keep data.
+    fn set_path(&mut self, field: &mut [u8], extension: EntryType, path: &Path) -> io::Result<()> {
+        let path = path.as_os_str().as_encoded_bytes();
+        let length = path.len().min(field.len());
+        field[..length].copy_from_slice(&path[..length]);
+        if length == path.len() {
+            return Ok(());
         }
+        let mut header = Header::new_gnu();
+        header.set_entry_type(extension);
+        header.set_size(path.len() as u64 + 1);
+        self.builder.append_data(&mut header, "@LongLink", path.chain(&[0][..]))
     }
 
     /// The name under which the archive has this file already.
@@ -276,6 +295,8 @@ fn about(name: &Path, error: io::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::{ffi::OsString, os::unix::ffi::OsStringExt as _, process::Command};
+
     use super::*;
 
     fn unpacked(archive: &[u8]) -> io::Result<tempfile::TempDir> {
@@ -325,6 +346,26 @@ mod tests {
         assert!(upload(5 * ENTRY_BYTES).unwrap_err().to_string().contains("larger than the claim"));
         archive[512..1024].fill(0);
         assert!(unpacked(&archive).unwrap_err().to_string().contains("damaged"));
+    }
+
+    #[test]
+    fn names_in_other_encodings_are_kept_for_naru_and_for_tar() {
+        let names = [1, 100, 101, 255].map(|length| OsString::from_vec(vec![0xc4; length]));
+        let [volume, by_tar] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for name in &names {
+            symlink(name, volume.path().join(name)).unwrap();
+        }
+        let archive = by_tar.path().join("volume.tar");
+        pack(volume.path(), File::create(&archive).unwrap()).unwrap();
+
+        assert!(
+            Command::new("tar").arg("-xf").arg(&archive).current_dir(&by_tar).status().unwrap().success()
+        );
+        for copy in [unpacked(&fs::read(archive).unwrap()).unwrap(), by_tar] {
+            for name in &names {
+                assert_eq!(copy.path().join(name).read_link().unwrap().as_os_str(), name);
+            }
+        }
     }
 
     #[test]

@@ -49,6 +49,10 @@ pub async fn enter_project_with(reader: &mut Walkthrough, language: &str, flags:
 async fn follow_the_guides_with_code(reader: &mut Walkthrough, language: &str) {
     naru_test_needs::programs(&["openssl"]);
     for name in ["secrets", "database", "jobs"] {
+        if (name, language) == ("jobs", "Rust") {
+            // This program imports no SQLite, so the setting of the previous guide would be refused.
+            reader.run("sed -i /^migrations/d naru.toml", &[]).await;
+        }
         reader.follow(&in_language(&guide(name), language)).await;
     }
     prepared::save_modules(&node_dir(reader));

@@ -78,7 +78,8 @@ pub async fn follow(
             let raft = raft.clone();
             promoting = Some(AbortOnDropHandle::new(tokio::spawn(async move {
                 tracing::info!(count = voters.len(), "members have caught up and get a vote");
-                if let Err(error) = raft.change_membership(ChangeMembers::AddVoterIds(voters), true).await {
+                // This may complete a removal, whose voter must not be retained as a learner.
+                if let Err(error) = raft.change_membership(ChangeMembers::AddVoterIds(voters), false).await {
                     tracing::warn!(%error, "cannot give a vote to a member");
                 }
             })));

@@ -2,7 +2,8 @@
 
 use std::{collections::HashMap, io, path::Path, sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
+use openraft::ChangeMembers;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
@@ -298,6 +299,25 @@ async fn members_are_removed_only_while_a_majority_stays() {
     last.remove_member(NAMES[leader]).await.unwrap();
     until(|| last.term().is_some() && cluster.stores[leader].term().is_none()).await;
     last.transact(vec![put("alone", "1", Precondition::Any)]).await.unwrap();
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_removal_is_completed_and_leaves_no_learner() {
+    let cluster = Cluster::of_three().await;
+    cluster.network.cut("cedar");
+    cluster.stores[2].close().await;
+    let member = |index: usize| cluster.stores[index].member.as_ref().unwrap();
+    let leader = member(cluster.leader(&[0, 1]).await);
+    until(|| leader.metrics.borrow().membership_config.membership().get_joint_config().len() == 1).await;
+    // A write commits the last promotion, too.
+    cluster.stores[0].transact(vec![put("before", "1", Precondition::Any)]).await.unwrap();
+
+    // One poll proposes the joint configuration, which is the first of two steps.
+    let _ = leader.change_membership(ChangeMembers::RemoveVoters([member(2).id].into())).now_or_never();
+    until(|| leader.members().iter().filter(|member| member.role != Role::Learner).count() == 2).await;
+    let names: Vec<_> = leader.members().into_iter().map(|member| member.name).collect();
+    assert_eq!(names, ["amber", "birch"]);
     cluster.close().await;
 }
 

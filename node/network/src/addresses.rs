@@ -21,7 +21,7 @@ use naru_files::durable::{self, Flush};
 /// The number of addresses that an [`AddressRecord`] tells apart.
 const SLOTS: usize = 1 << 16;
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum AddressError {
     #[error("\"{0}\" is no IPv4 range such as 10.1.0.0/24")]
     InvalidRange(String),
@@ -29,6 +29,9 @@ pub enum AddressError {
     NoRange,
     #[error("all {0} addresses of the node's pod CIDR are in use")]
     Exhausted(u32),
+    /// Without the record, the next process could give the address to another pod while requests still arrive for it.
+    #[error("the node cannot record it: {0}; check the disk of its data directory")]
+    Unrecorded(#[source] io::Error),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,11 +122,10 @@ impl AddressPool {
             {
                 continue;
             }
-            self.used.insert(address);
             if let Some(record) = &self.record {
-                record.write(slot(address), &[1]);
-                record.write(SLOTS, &self.next.to_be_bytes());
+                record.mark(address, self.next).map_err(AddressError::Unrecorded)?;
             }
+            self.used.insert(address);
             return Ok(address);
         }
         Err(AddressError::Exhausted(range.count))
@@ -136,7 +138,7 @@ impl AddressPool {
     pub(super) fn release(&mut self, address: Ipv4Addr) {
         self.used.remove(&address);
         if let Some(record) = &self.record {
-            record.write(slot(address), &[0]);
+            record.clear(address);
         }
     }
 }
@@ -146,13 +148,19 @@ impl AddressRecord {
     fn skip(&mut self, address: Ipv4Addr) -> bool {
         let was_used = mem::take(&mut self.earlier[slot(address)]) != 0;
         if was_used {
-            self.write(slot(address), &[0]);
+            self.clear(address);
         }
         was_used
     }
 
-    fn write(&self, offset: usize, bytes: &[u8]) {
-        if let Err(error) = self.file.write_all_at(bytes, offset as u64) {
+    fn mark(&self, address: Ipv4Addr, next: u32) -> io::Result<()> {
+        self.file.write_all_at(&[1], slot(address) as u64)?;
+        self.file.write_all_at(&next.to_be_bytes(), SLOTS as u64)
+    }
+
+    /// A failure only makes the next process reuse the address later.
+    fn clear(&self, address: Ipv4Addr) {
+        if let Err(error) = self.file.write_all_at(&[0], slot(address) as u64) {
             tracing::debug!(%error, "cannot update the record of pod addresses");
         }
     }
@@ -188,7 +196,7 @@ mod tests {
         let given: Vec<_> = (0..6).map(|_| pool.allocate().unwrap()).collect();
         assert_eq!(given.iter().collect::<HashSet<_>>().len(), 6);
         assert_eq!((given[0], given[5]), (Ipv4Addr::new(127, 5, 0, 1), Ipv4Addr::new(127, 5, 0, 6)));
-        assert_eq!(pool.allocate(), Err(AddressError::Exhausted(6)));
+        assert!(matches!(pool.allocate(), Err(AddressError::Exhausted(6))));
         pool.release(given[4]);
         pool.release(given[1]);
         assert_eq!([pool.allocate().unwrap(), pool.allocate().unwrap()], [given[1], given[4]]);
@@ -207,7 +215,7 @@ mod tests {
         let mut pool = AddressPool::default();
         pool.keep(Ipv4Addr::new(127, 5, 0, 1));
         pool.set_range("127.5.0.0/24").unwrap();
-        assert_eq!(pool.allocate(), Ok(Ipv4Addr::new(127, 5, 0, 2)));
+        assert_eq!(pool.allocate().unwrap(), Ipv4Addr::new(127, 5, 0, 2));
     }
 
     #[test]
@@ -229,8 +237,17 @@ mod tests {
         assert_eq!(allocate(&mut start(), 1), [5]);
         let mut third = start();
         assert_eq!(allocate(&mut third, 6), [6, 2, 4, 1, 3, 5]);
-        assert_eq!(third.allocate(), Err(AddressError::Exhausted(6)));
+        assert!(matches!(third.allocate(), Err(AddressError::Exhausted(6))));
         assert_eq!(allocate(&mut start(), 1), [6]);
+    }
+
+    #[test]
+    fn an_address_that_cannot_be_recorded_is_not_allocated() {
+        let mut pool = pool("127.5.0.0/24");
+        let file = File::options().write(true).open("/dev/full").unwrap().into();
+        pool.record = Some(AddressRecord { file, earlier: vec![0; SLOTS] });
+        assert!(matches!(pool.allocate(), Err(AddressError::Unrecorded(_))));
+        assert!(pool.used.is_empty());
     }
 
     #[test]
@@ -246,6 +263,6 @@ mod tests {
         for cidr in ["", "127.5.0.0", "127.5.0.1/24", "127.5.0.0/33", "fd00::/64"] {
             assert!(AddressPool::default().set_range(cidr).is_err(), "{cidr}");
         }
-        assert_eq!(AddressPool::default().allocate(), Err(AddressError::NoRange));
+        assert!(matches!(AddressPool::default().allocate(), Err(AddressError::NoRange)));
     }
 }

@@ -295,12 +295,11 @@ impl Network {
 
     /// Records the pod addresses in this file, and gives those of the last process to pods as late as possible. To be called
     /// before [`Network::set_pod_cidr`].
-    pub fn record_addresses(&self, path: &Path) {
-        let opened = self.pods().open_record(path);
-        if let Err(error) = opened {
-            let path = path.display();
-            tracing::warn!(%path, %error, "cannot record pod addresses, so the next runtime may reuse them early");
-        }
+    ///
+    /// # Errors
+    /// If the file cannot be created or opened for writing. Only its creation needs disk space.
+    pub fn record_addresses(&self, path: &Path) -> std::io::Result<()> {
+        self.pods().open_record(path)
     }
 
     /// Allocates pod addresses from this range from now on.
@@ -319,13 +318,10 @@ impl Network {
 
     /// Waits until the record of allocated addresses is on disk. To be called before a pod's address is reported: otherwise, another
     /// pod would get it after a loss of power, and with it the requests that other nodes still send there.
-    ///
-    /// A failure is only logged, so that pods start on a full disk, too.
-    pub async fn flush_addresses(&self) {
-        let Some(file) = self.pods().record_file() else { return };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || file.sync_data()).await {
-            tracing::warn!(%error, "cannot flush the record of pod addresses, so a loss of power may cause their early reuse");
-        }
+    pub async fn flush_addresses(&self) -> Result<(), AddressError> {
+        let Some(file) = self.pods().record_file() else { return Ok(()) };
+        let flushed = tokio::task::spawn_blocking(move || file.sync_data()).await;
+        flushed.unwrap_or_else(|error| Err(error.into())).map_err(AddressError::Unrecorded)
     }
 
     /// Reserves the address of a pod that predates this process, until it is released.

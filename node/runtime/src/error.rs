@@ -99,9 +99,8 @@ impl PodError {
                 Code::ResourceExhausted
             }
             Self::Address(AddressError::InvalidRange(_)) => Code::InvalidArgument,
-            Self::Address(AddressError::NoRange) | Self::Image(PullError::Unreachable { .. }) => {
-                Code::Unavailable
-            }
+            Self::Address(AddressError::NoRange | AddressError::Unrecorded(_))
+            | Self::Image(PullError::Unreachable { .. }) => Code::Unavailable,
             Self::TimedOut { .. } => Code::DeadlineExceeded,
             Self::Image(_)
             | Self::NoHandler(_)

@@ -297,7 +297,8 @@ async fn open(
     let containers = settings.data_dir.join("containers");
     let _ = guest_files::remove(&containers);
     let network = Network::with(engine.supervisor().clone(), || Descriptors::now().are_short());
-    network.record_addresses(&settings.data_dir.join("pod-addresses"));
+    let path = settings.data_dir.join("pod-addresses");
+    network.record_addresses(&path).map_err(|source| RuntimeError::Io { path, source })?;
     network.reserve_ports(settings.reserved_ports.iter().copied());
     if let Some(agent_dir) = &settings.agent_dir {
         network.inherit_listeners(keeper_socket(agent_dir)).await;

@@ -175,8 +175,8 @@ impl Pods {
             let address = self.sandbox_address(&config)?;
             Sandbox::new(id.clone(), config, handler, address, &self.network)
         };
-        let ((), opened) = tokio::join!(self.network.flush_addresses(), self.open(&sandbox));
-        if let Err(error) = opened {
+        let (flushed, opened) = tokio::join!(self.network.flush_addresses(), self.open(&sandbox));
+        if let Err(error) = opened.and(flushed.map_err(PodError::from)) {
             sandbox.close_host_ports();
             self.close_linux(&sandbox).await;
             self.release(&sandbox);

@@ -58,13 +58,13 @@ async fn the_file_builds_configures_and_migrates_and_its_keys_leave_with_it() {
     let shop = Fixture::start();
     let build =
         format!("[build]\ncommand = \"cp '{}' shop.wasm\"\noutput = 'shop.wasm'", guest("spin5").display());
-    shop.write("naru.toml", &format!("migrations = 'sql'\nhost = ['shop.example.com']\n{build}"));
+    shop.write("naru.toml", &format!("migrations = 'sql'\nhost = ['toml.example.com']\n{build}"));
     let error = shop.deploy(".", &[]).refused();
     assert!(error.contains("naru.toml, line 2: unknown key `host`: did you mean `hosts`?"), "{error}");
 
     shop.write(
         "naru.toml",
-        &format!("migrations = 'sql'\nhosts = ['shop.example.com']\nenv.A = 'file'\n{build}"),
+        &format!("migrations = 'sql'\nhosts = ['toml.example.com']\nenv.A = 'file'\n{build}"),
     );
     shop.write("sql/1.sql", "CREATE TABLE t AS SELECT 1 AS a");
     shop.write(".env", "export B=\"Hello there\" # note");
@@ -72,7 +72,7 @@ async fn the_file_builds_configures_and_migrates_and_its_keys_leave_with_it() {
     assert!(plan.stdout.contains("kind: ConfigMap") && !plan.stderr.contains("hunter2"), "{plan:?}");
     assert!(!plan.ok().contains("hunter2"));
     let url = shop.deploy(".", &["--env-file", &shop.path(".env"), "--secret", "C=hunter2"]).ok();
-    assert!(url.starts_with("http://shop.example.com"), "{url}");
+    assert!(url.starts_with("http://toml.example.com"), "{url}");
     let read =
         "env | A\nenv | B\nenv | C\nsqlite | open | default\nsqlite | query | SELECT group_concat(a) FROM t";
     assert_eq!(call(&url, read).await, "file\nHello there\nhunter2\nok\nText(\"1\")");

@@ -46,8 +46,8 @@ struct Quantity {
 
 const QUANTITIES: [Quantity; 11] = [
     Quantity::new("servers MiB", |host| memory_mib(host, "server"), EVENTS_SETTLE_MINUTES, 8.0),
-    // Agents remember up to 4096 events, so that they can count repetitions.
-    Quantity::new("agents MiB", |host| memory_mib(host, "node"), IMAGES_SETTLE_MINUTES, 4.0),
+    // Agents remember events as long as these exist, so that they can count repetitions.
+    Quantity::new("agents MiB", |host| memory_mib(host, "node"), EVENTS_SETTLE_MINUTES, 4.0),
     // Runtimes keep the requests and logs of a deleted application for a day, within a fixed budget.
     Quantity::new("runtimes MiB", |host| memory_mib(host, "runtime"), IMAGES_SETTLE_MINUTES, 6.0),
     Quantity::new("workers MiB", |host| memory_mib(host, "worker"), IMAGES_SETTLE_MINUTES, 6.0),

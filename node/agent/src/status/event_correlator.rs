@@ -16,6 +16,10 @@ const SIMILAR_LIMIT: usize = 10;
 const SIMILAR_WINDOW: SignedDuration = SignedDuration::from_mins(10);
 /// The cache is cleared beyond this many objects or messages: events are best effort.
 const CAPACITY: usize = 4096;
+/// The API server deletes an event that has not recurred for this long, so that its count cannot grow any more.
+const EVENT_TTL: SignedDuration = SignedDuration::from_hours(1);
+/// The least time between two searches for expired entries.
+const SWEEP_PERIOD: SignedDuration = SignedDuration::from_mins(1);
 
 /// The object, reason and message of an event. Events with the same key are repetitions.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -47,12 +51,15 @@ pub enum Decision {
 pub struct Correlator {
     buckets: HashMap<String, (f64, Timestamp)>,
     similar: HashMap<EventKey, (HashSet<String>, Timestamp)>,
-    written: HashMap<EventKey, (String, i32)>,
+    /// The name, count and last occurrence of each event.
+    written: HashMap<EventKey, (String, i32, Timestamp)>,
+    swept_at: Timestamp,
 }
 
 impl Correlator {
     /// Decides what to write for an event. Call `was_written` after a `Create`.
     pub fn decide(&mut self, key: &EventKey, now: Timestamp) -> Decision {
+        self.forget_expired(now);
         if !self.take_token(key, now) {
             return Decision::Drop;
         }
@@ -63,8 +70,9 @@ impl Correlator {
             key.message.clone()
         };
         match self.written.get_mut(&group) {
-            Some((name, count)) => {
+            Some((name, count, at)) => {
                 *count += 1;
+                *at = now;
                 Decision::Repeat { name: name.clone(), count: *count, message }
             }
             None => Decision::Create { message },
@@ -77,12 +85,23 @@ impl Correlator {
             self.written.clear();
         }
         let group = self.current_key(key, now);
-        self.written.insert(group, (name, 1));
+        self.written.insert(group, (name, 1, now));
     }
 
     /// Forgets an event that the API no longer has, so that its next occurrence is created anew.
     pub fn was_lost(&mut self, name: &str) {
-        self.written.retain(|_, (written, _)| written != name);
+        self.written.retain(|_, (written, ..)| written != name);
+    }
+
+    /// Removes the entries that no longer affect a decision. Most belong to deleted pods.
+    fn forget_expired(&mut self, now: Timestamp) {
+        if now.duration_since(self.swept_at).abs() < SWEEP_PERIOD {
+            return;
+        }
+        self.swept_at = now;
+        self.buckets.retain(|_, (tokens, since)| refilled(*tokens, now.duration_since(*since)) < BURST);
+        self.similar.retain(|_, (_, since)| now.duration_since(*since) <= SIMILAR_WINDOW);
+        self.written.retain(|_, (.., at)| now.duration_since(*at) <= EVENT_TTL);
     }
 
     fn take_token(&mut self, key: &EventKey, now: Timestamp) -> bool {
@@ -90,7 +109,7 @@ impl Correlator {
             self.buckets.clear();
         }
         let (tokens, since) = self.buckets.entry(key.object.clone()).or_insert((BURST, now));
-        *tokens = (*tokens + now.duration_since(*since).as_secs_f64() * REFILL_PER_SECOND).min(BURST);
+        *tokens = refilled(*tokens, now.duration_since(*since));
         *since = now;
         let has_token = *tokens >= 1.0;
         if has_token {
@@ -127,6 +146,10 @@ impl Correlator {
     }
 }
 
+fn refilled(tokens: f64, elapsed: SignedDuration) -> f64 {
+    (tokens + elapsed.as_secs_f64() * REFILL_PER_SECOND).min(BURST)
+}
+
 fn without_message(key: &EventKey) -> EventKey {
     EventKey { message: String::new(), ..key.clone() }
 }
@@ -158,6 +181,18 @@ mod tests {
         assert_eq!(correlator.decide(&key("a"), at(1)), repeat);
         correlator.was_lost("e1");
         assert_eq!(correlator.decide(&key("a"), at(2)), Decision::Create { message: "a".into() });
+    }
+
+    #[test]
+    fn an_object_without_events_for_an_hour_is_forgotten() {
+        let mut correlator = Correlator::default();
+        for key in [key("a"), EventKey { object: "deleted".into(), ..key("a") }] {
+            correlator.decide(&key, at(0));
+            correlator.was_written(&key, key.object.clone(), at(0));
+        }
+        assert!(matches!(correlator.decide(&key("a"), at(3000)), Decision::Repeat { count: 2, .. }));
+        assert!(matches!(correlator.decide(&key("a"), at(4000)), Decision::Repeat { count: 3, .. }));
+        assert_eq!([correlator.buckets.len(), correlator.similar.len(), correlator.written.len()], [1; 3]);
     }
 
     #[test]

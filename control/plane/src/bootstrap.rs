@@ -42,6 +42,8 @@ use serde_json::json;
 const INGRESS_CLASSES: &str = "ingressclasses.networking.k8s.io";
 /// The interval at which the `kubernetes` Service is checked.
 const SERVICE_PERIOD: Duration = Duration::from_secs(10);
+/// The interval at which the leader looks for members that its endpoints lack.
+const NEW_MEMBER_PERIOD: Duration = Duration::from_millis(100);
 
 /// The certificate authorities (PEM) that aggregated API servers must trust: `clients` for client
 /// certificates, `proxy` for servers that act on behalf of users.
@@ -136,20 +138,37 @@ pub(super) fn addresses(store: &Store, own: SocketAddr) -> Vec<SocketAddr> {
 /// Restores the API's own Service, its endpoints and its address range when they are deleted, as by `kubectl delete all
 /// --all`, and limits the endpoints to reachable members. Never returns.
 pub(super) async fn keep_service(client: ApiClient, settings: ClusterSettings, own: SocketAddr) {
+    let reachable = || addresses(client.store(), own);
     let mut known = Vec::new();
     loop {
-        let addresses = addresses(client.store(), own);
-        let written = if known.is_empty() || known == addresses {
+        let addresses = reachable();
+        let written = if known == addresses {
             restore_service(&client, &settings, &addresses).await
         } else {
             update_endpoints(&client, &addresses).await
         };
         match written {
-            Ok(()) => known = addresses,
+            Ok(()) => known.clone_from(&addresses),
             Err(error) => tracing::warn!(%error, "cannot restore the API's own Service"),
         }
-        tokio::time::sleep(SERVICE_PERIOD).await;
+        next_check(&addresses, reachable, client.store().has_others()).await;
     }
+}
+
+/// Waits for [`SERVICE_PERIOD`], or until a member that is not `listed` responds. Nodes learn the servers from the endpoints, so a
+/// node is cut off for good if the listed ones leave first.
+async fn next_check(
+    listed: &[SocketAddr],
+    reachable: impl Fn() -> Vec<SocketAddr>,
+    has_others: impl Future<Output = ()>,
+) {
+    let new_member = async {
+        has_others.await;
+        while reachable().iter().all(|address| listed.contains(address)) {
+            tokio::time::sleep(NEW_MEMBER_PERIOD).await;
+        }
+    };
+    let _ = tokio::time::timeout(SERVICE_PERIOD, new_member).await;
 }
 
 /// Creates the Service `kube-dns`, at the customary tenth address if that is free. The cluster works without it, so a
@@ -365,6 +384,18 @@ mod tests {
     use naru_routing::entrance::{ACME_EMAIL, DOMAIN};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_member_is_listed_at_once_and_a_silent_one_stays_until_the_next_check() {
+        let [first, second, third] = [1, 2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 6443)));
+        let (listed, changes_after) = ([first, second], Duration::from_secs(2));
+        for (later, expected) in [(vec![first, third], changes_after), (vec![first], SERVICE_PERIOD)] {
+            let began = tokio::time::Instant::now();
+            let reachable = || if began.elapsed() < changes_after { listed.to_vec() } else { later.clone() };
+            next_check(&listed, reachable, async {}).await;
+            assert_eq!(began.elapsed().as_secs(), expected.as_secs());
+        }
+    }
 
     #[tokio::test]
     async fn settings_of_the_entrance_stay_until_they_are_emptied() {

@@ -109,15 +109,21 @@ async fn ten_thousand_idle_sockets_take_64_kib_each_while_http_goes_on_in_soak()
     let pod: SocketAddr = format!("{pod}:{port}").parse().unwrap();
     site.get("/").await;
 
-    // A compiler that exits would hide the growth. It has a low priority, so it can run for minutes beside other tests.
+    // A compiler that exits would hide the growth.
     let is_compiler = |pid: u32| {
         std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|line| line.contains("wasm-compiler"))
     };
-    let memory_kib = || {
-        let processes = descendants(project.cluster.pid()).into_iter().filter(|pid| !is_compiler(*pid));
-        processes.map(proportional_mib).sum::<f64>() * 1024.0
-    };
+    eventually("the optimized code is ready", async || {
+        if descendants(project.cluster.pid()).into_iter().any(is_compiler) {
+            Err("it compiles")
+        } else {
+            Ok(())
+        }
+    })
+    .await;
+    let memory_kib =
+        || descendants(project.cluster.pid()).into_iter().map(proportional_mib).sum::<f64>() * 1024.0;
     let mut sockets = JoinSet::new();
     for (address, count) in [(gateway(&site), through_gateway), (pod, SOCKETS - through_gateway)] {
         let before = memory_kib();

@@ -42,7 +42,7 @@ use serde_json::json;
 const INGRESS_CLASSES: &str = "ingressclasses.networking.k8s.io";
 /// The interval at which the `kubernetes` Service is checked.
 const SERVICE_PERIOD: Duration = Duration::from_secs(10);
-/// The interval at which the leader looks for members that its endpoints lack.
+/// The interval at which the leader looks for members that its endpoints lack. The store offers no watch of their reachability.
 const NEW_MEMBER_PERIOD: Duration = Duration::from_millis(100);
 
 /// The certificate authorities (PEM) that aggregated API servers must trust: `clients` for client

@@ -177,36 +177,43 @@ async fn at_zero_replicas(table: &mut Table) {
     ]);
 }
 
-async fn in_place(table: &mut Table) {
+/// Deploys idle applications to a new cluster, and adds the rows of their costs. Also returns their URLs.
+///
+/// In a cluster that has had others, they would reuse freed memory, and seem to take none.
+async fn idle_applications(table: &mut Table, file: &Path, number: usize) -> (Cluster, Vec<String>) {
     let cluster = Cluster::start();
-    let (kubectl, http) = (cluster.kubectl(), cluster.http());
+    let kubectl = cluster.kubectl();
     let memory =
         || descendants(cluster.pid()).into_iter().chain([cluster.pid()]).map(private_mib).sum::<f64>();
     // The first application starts the gateway and the engines.
-    deploy_and_call(&cluster, &sample("hello"), "default", "first").await;
-    let (mut urls, mut count) = (Vec::new(), 1);
-    wait_until_idle(&kubectl, count).await;
-    for (name, file, number) in [("small", sample("hello"), IDLE.0), ("larger", guest("spin7"), IDLE.1)] {
-        let before = memory();
-        for index in 0..number {
-            let namespace = format!("{name}-{}", index / APPLICATIONS_PER_NAMESPACE);
-            if index.is_multiple_of(APPLICATIONS_PER_NAMESPACE) {
-                kubectl.run(&["create", "namespace", &namespace]).ok();
-            }
-            urls.push(deploy_and_call(&cluster, &file, &namespace, &format!("{name}{index}")).await);
+    deploy_and_call(&cluster, file, "default", "first").await;
+    wait_until_idle(&kubectl, 1).await;
+    let (before, mut urls) = (memory(), Vec::new());
+    for index in 0..number {
+        let namespace = format!("idle-{}", index / APPLICATIONS_PER_NAMESPACE);
+        if index.is_multiple_of(APPLICATIONS_PER_NAMESPACE) {
+            kubectl.run(&["create", "namespace", &namespace]).ok();
         }
-        count += number;
-        wait_until_idle(&kubectl, count).await;
-        let cpu = cpu_seconds(cluster.pid());
-        tokio::time::sleep(CPU_WINDOW).await;
-        let percent = (cpu_seconds(cluster.pid()) - cpu) * 100.0 / CPU_WINDOW.as_secs_f64();
-        let kib = (memory() - before) * 1024.0 / number as f64;
-        let size = std::fs::metadata(&file).expect("it is built").len() / 1000;
-        let what = format!("each of {number} idle applications of {size} kB, in all processes");
-        table.row(&[what, format!("{kib:.0} KiB"), String::new(), "≤ 200 KiB".into()]);
-        let what = format!("CPU time of all processes with {count} idle applications");
-        table.row(&[what, format!("{percent:.1} % of a core"), String::new(), "≤ 2 %".into()]);
+        urls.push(deploy_and_call(&cluster, file, &namespace, &format!("idle{index}")).await);
     }
+    wait_until_idle(&kubectl, 1 + number).await;
+    let cpu = cpu_seconds(cluster.pid());
+    tokio::time::sleep(CPU_WINDOW).await;
+    let percent = (cpu_seconds(cluster.pid()) - cpu) * 100.0 / CPU_WINDOW.as_secs_f64();
+    let kib = (memory() - before) * 1024.0 / number as f64;
+    let size = std::fs::metadata(file).expect("it is built").len() / 1000;
+    let what = format!("each of {number} idle applications of {size} kB, in all processes");
+    table.row(&[what, format!("{kib:.0} KiB"), String::new(), "≤ 200 KiB".into()]);
+    let what = "… CPU time of all processes".into();
+    table.row(&[what, format!("{percent:.1} % of a core"), String::new(), "≤ 2 %".into()]);
+    (cluster, urls)
+}
+
+async fn in_place(table: &mut Table) {
+    let (small, larger) = IDLE;
+    idle_applications(table, &guest("spin7"), larger).await;
+    let (cluster, mut urls) = idle_applications(table, &sample("hello"), small).await;
+    let (kubectl, http) = (cluster.kubectl(), cluster.http());
 
     let isolated = (0..RUNS).map(|index| {
         format!(
@@ -216,7 +223,7 @@ async fn in_place(table: &mut Table) {
     });
     cluster.import_samples(&["hello"]);
     kubectl.apply(&isolated.collect::<String>());
-    wait_until_idle(&kubectl, count + RUNS).await;
+    wait_until_idle(&kubectl, 1 + small + RUNS).await;
     let own = |index| format!("http://{}:8080/", kubectl.pod_field(&format!("solo{index}"), ".status.podIP"));
     urls.truncate(RUNS);
     for (what, urls, target) in [

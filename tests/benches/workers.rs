@@ -9,7 +9,7 @@ use naru_tests::{
     Cluster, DEADLINE, Options,
     attack::{self, Attack},
     bench::{Samples, Table, children, private_mib, report, wrk},
-    eventually, guest, signal, web,
+    eventually, guest, linux, signal, web,
 };
 use rustix::process::Signal;
 
@@ -94,6 +94,8 @@ async fn start_attack(cluster: &Cluster, labels: &str) -> Vec<Child> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
+    // The hostile tenant's look-ups would flood the host's name server.
+    linux::leave_network();
     let mut table = Table::new(&["what", "result", "ratio", "target"]);
     let first = node(Options::default()).await;
     let (cluster, urls) = &first;
@@ -177,7 +179,6 @@ async fn main() {
     ]);
     drop(first);
 
-    // Last, because it leaves the host's network.
     let (cluster, [url, ..]) = node(attack::prepare_node()).await;
     let usual = wrk(&url, None, 64, 2 * SECONDS)[2];
     let _attack = Attack::start(&cluster, "{}").await;

@@ -198,7 +198,7 @@ async fn idle_applications(table: &mut Table, file: &Path, number: usize) -> (Cl
     }
     wait_until_idle(&kubectl, 1 + number).await;
     let cpu = cpu_seconds(cluster.pid());
-    tokio::time::sleep(CPU_WINDOW).await;
+    tokio::time::sleep(CPU_WINDOW).await; // The span of the measurement: there is no event to wait for.
     let percent = (cpu_seconds(cluster.pid()) - cpu) * 100.0 / CPU_WINDOW.as_secs_f64();
     let kib = (memory() - before) * 1024.0 / number as f64;
     let size = std::fs::metadata(file).expect("it is built").len() / 1000;

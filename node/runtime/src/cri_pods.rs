@@ -140,10 +140,12 @@ impl RuntimeService for CriPods {
         request: Request<cri::PodSandboxStatusRequest>,
     ) -> RpcResult<cri::PodSandboxStatusResponse> {
         let sandbox = self.pods.sandbox(&request.into_inner().pod_sandbox_id)?;
+        // Taken before the states are read, because the agent ignores events that are older than a status.
+        let timestamp = super::clock::now();
         respond(cri::PodSandboxStatusResponse {
             status: Some(messages::sandbox_status(&sandbox)),
             containers_statuses: pods::statuses(&self.pods, &sandbox),
-            timestamp: super::clock::now(),
+            timestamp,
             ..cri::PodSandboxStatusResponse::default()
         })
     }

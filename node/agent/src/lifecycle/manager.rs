@@ -283,7 +283,7 @@ impl PodManager {
         let Ok(seen) = seen else { return };
         for inbox in self.workers.inboxes() {
             if let Some((identity, observed)) = inbox.observed()
-                && seen.get(&identity.uid).cloned().unwrap_or_default() != fingerprint_of(&observed)
+                && may_have_changed(&observed, seen.get(&identity.uid).unwrap_or(&Fingerprint::new()))
             {
                 inbox.push_dirty(0);
             }
@@ -355,6 +355,12 @@ fn fingerprint_of(observed: &ObservedPod) -> Fingerprint {
     sandboxes.chain(containers).collect()
 }
 
+/// A list does not show the end of an initialization. If its event was missed, the pod would never become ready.
+fn may_have_changed(observed: &ObservedPod, listed: &Fingerprint) -> bool {
+    *listed != fingerprint_of(observed)
+        || observed.containers.iter().any(|record| record.is_running() && !record.is_initialized())
+}
+
 enum RuntimeUpdate {
     Connected,
     Event(Box<cri::ContainerEventResponse>),
@@ -385,5 +391,25 @@ async fn follow_events(
         }
         was_connected = false;
         tokio::time::sleep(RECONNECT_AFTER).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pod::observed_pod::ContainerRecord;
+
+    #[test]
+    fn a_relist_queries_a_pod_that_differs_or_is_initializing() {
+        let is_queried = |reason: &str, is_listed_as_running| {
+            let state = cri::ContainerState::ContainerRunning as i32;
+            let status = cri::ContainerStatus { state, reason: reason.into(), ..Default::default() };
+            let observed = ObservedPod::new(Vec::new(), vec![ContainerRecord::from_status(&status, "")], 0);
+            may_have_changed(&observed, &[(status.id, is_listed_as_running)].into())
+        };
+        assert!(is_queried("", false));
+        assert!(is_queried(naru_protocol::INITIALIZING, true));
+        assert!(!is_queried("", true));
+        assert!(!is_queried(naru_protocol::IDLE, true));
     }
 }

@@ -60,7 +60,8 @@ fn helm_installs_upgrades_tests_rolls_back_and_uninstalls_a_chart() {
     assert_eq!(size(), "7", "the dependency has its values from the chart above it");
     let password = get("secret", ".data.password");
 
-    let settings = "greeting=hi,replicas=1,cache.enabled=false,coupon=20,autoscaling.enabled=false";
+    // The replicas stay. Helm deletes the autoscaler last, which could undo a change until then, and so take over the field.
+    let settings = "greeting=hi,cache.enabled=false,coupon=20,autoscaling.enabled=false";
     let change = ["--rollback-on-failure", "--timeout", "60s", "--set", settings];
     helm(&namespace, &[&["upgrade", "--install", "web", chart], &change[..]].concat());
     assert_eq!(get("cm", ".data.greeting"), "hi");
@@ -78,6 +79,7 @@ fn helm_installs_upgrades_tests_rolls_back_and_uninstalls_a_chart() {
     assert!(tested.contains("Phase:          Succeeded") && tested.contains("there are 4"), "{tested}");
     helm(&namespace, &[&["rollback", "web", "1"], &CHANGE[..]].concat());
     assert_eq!(get("cm", ".data.greeting"), "good day");
+    assert_eq!((get("hpa", ".spec.maxReplicas"), size()), ("4".into(), "7".into()));
     assert_eq!(get("deploy", ".status.availableReplicas"), "2");
 
     let status = helm(&namespace, &["status", "web"]);

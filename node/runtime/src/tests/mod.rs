@@ -408,6 +408,37 @@ async fn events_report_the_life_of_a_pod_with_its_statuses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_pods_status_includes_every_event_before_its_timestamp() {
+    let node = Node::start().await;
+    node.import("hello", &guests::says("x", 0)).await;
+    let sandbox = node.run_sandbox("one").await;
+    let mut containers = Vec::new();
+    for index in 0..40 {
+        containers.push(node.create(&sandbox, &format!("c{index}"), "hello").await.unwrap());
+    }
+    // The last container's status takes long to read, so that the others can change meanwhile.
+    let annotations = (0..5000).map(|index| (index.to_string(), "x".to_owned()));
+    node.create_with(&sandbox, "last", "hello", |config| config.annotations.extend(annotations))
+        .await
+        .unwrap();
+    let mut events =
+        node.pods.clone().get_container_events(cri::GetEventsRequest {}).await.unwrap().into_inner();
+    let request = cri::PodSandboxStatusRequest { pod_sandbox_id: sandbox, verbose: false };
+    let mut client = node.connect_again().await;
+    for id in &containers {
+        let (started, pod) =
+            tokio::join!(node.start_container(id), client.pod_sandbox_status(request.clone()));
+        started.unwrap();
+        let pod = pod.unwrap().into_inner();
+        let seen = Node::events_until(&mut events, id, ContainerEventType::ContainerStartedEvent).await;
+        if seen.last().unwrap().created_at <= pod.timestamp {
+            let status = pod.containers_statuses.iter().find(|status| status.id == *id).unwrap();
+            assert_ne!(status.state(), ContainerState::ContainerCreated);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_comes_back_finds_its_pods_running() {
     let node = Node::start().await;
     node.import("web", &guests::responding_with(200)).await;

@@ -92,8 +92,8 @@ async fn deploying_and_deleting_levels_off_in_soak() {
     let (program, dir) = (fs::read(guest("spin7")).unwrap(), tempfile::tempdir().unwrap());
     let file = dir.path().join("app.wasm");
 
-    println!("| minute | applications | {} |", QUANTITIES.map(|quantity| quantity.name).join(" | "));
-    println!("|{}", " --- |".repeat(QUANTITIES.len() + 2));
+    println!("| minute | applications | terms | {} |", QUANTITIES.map(|quantity| quantity.name).join(" | "));
+    println!("|{}", " --- |".repeat(QUANTITIES.len() + 3));
     let (started, mut rows) = (Instant::now(), Vec::<Row>::new());
     let mut pace = tokio::time::interval(PACE);
     pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -102,7 +102,11 @@ async fn deploying_and_deleting_levels_off_in_soak() {
         let minute = started.elapsed().as_secs() / 60;
         if rows.last().is_none_or(|row| row.minute < minute) {
             let values = QUANTITIES.map(|quantity| hosts.iter().map(quantity.measure).sum::<f64>());
-            println!("| {minute} | {number} | {} |", values.map(|value| format!("{value:.0}")).join(" | "));
+            let terms: f64 = hosts.iter().map(terms).sum();
+            println!(
+                "| {minute} | {number} | {terms} | {} |",
+                values.map(|value| format!("{value:.0}")).join(" | ")
+            );
             rows.push(Row { minute, values });
         }
         if minute >= minutes {
@@ -119,6 +123,13 @@ async fn deploying_and_deleting_levels_off_in_soak() {
     }
     let growing = growing(&rows, minutes);
     assert!(growing.is_empty(), "these do not level off: {}", growing.join("; "));
+}
+
+/// The number of times that a member has become the leader. Its first terms add a step to its memory, which looks like growth.
+fn terms(host: &Host) -> f64 {
+    let metrics = host.kubectl().run(&["get", "--raw", "/metrics"]).ok();
+    let count = metrics.lines().find_map(|line| line.strip_prefix("naru_leader_terms_total "));
+    count.expect("every member has this counter").parse().expect("a number")
 }
 
 async fn start_cluster(hosts: &mut [Host; 3]) {

@@ -13,6 +13,8 @@ export PATH=$tools/zig/bin:$PATH PYTHONPATH=$tools/zig
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 # jemalloc would take this host's page size, and abort on Arm kernels with larger pages. 2^16 bytes is the largest.
 [[ $target != aarch64-* ]] || export JEMALLOC_SYS_WITH_LG_PAGE=16
+# It would also take the width of addresses from this host's processor. Linux gives wider ones only to programs that ask for them.
+export JEMALLOC_SYS_WITH_LG_VADDR=48
 cargo zigbuild --locked --profile dist -p naru --target "$target.$glibc" >&2
 naru=${CARGO_TARGET_DIR:-$PWD/target}/$target/dist/naru
 needed=$(packaging/glibc.sh "$naru")

@@ -267,12 +267,17 @@ fn cut_log(host: &mut Host) {
     const FIND: &str =
         r#"cd "$(dirname "$(find "$1/server" -path "*/store/log/end")")" && read -r file length rest < end"#;
     host.kill("server");
-    let cut = r#"cp "$file.log" "$1/whole.log" && truncate -s "$(expr "$length" - 5)" "$file.log""#;
+    // A member that drops conflicting entries begins a new file. If `end` does not name that yet, nobody relies on it. If it
+    // has only its first frame, the last write is the whole file: a part of that frame would be damage, which members heal.
+    let cut = r#"rm -f "$(printf %010d "$(expr "$file" + 1)").log" && cp "$file.log" "$1/whole.log" &&
+        payload=$(od -An -tu4 -j4 -N4 "$file.log") && header_and_trailer=17 &&
+        if [ "$length" -eq $((payload + header_and_trailer)) ]; then rm "$file.log"
+        else truncate -s "$(expr "$length" - 5)" "$file.log"; fi"#;
     shell(host, &format!("{FIND} && {cut}"));
     let rejection = host.naru(&host.server_arguments(&[])).refused();
     assert!(rejection.contains("the latest writes are missing"), "{rejection}");
     let fix = r#"truncate -s "$length" "$1/whole.log" && { cat "$1/whole.log"; printf NrF1; } > "$file.log""#;
-    shell(host, &format!(r#"{FIND} && {fix} && sync "$file.log""#));
+    shell(host, &format!(r#"{FIND} && {fix} && sync "$file.log" ."#));
     host.start_again("server");
 }
 

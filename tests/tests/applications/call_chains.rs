@@ -44,7 +44,8 @@ async fn loops_end_and_harm_no_other_request() {
     send(&site, "/afterwards/1", 32).await;
     logged("/afterwards/0 has failed: cannot fetch http://loops: loop-detected").await;
 
-    assert_eq!(site.get("/fan/100").await, (1 + 2 + 4 + 8 + 128).to_string());
+    let served = site.get("/fan/100").await;
+    assert_eq!(served, (1 + 2 + 4 + 8 + 128).to_string(), "{}", project.naru(&["logs"]).ok());
     logged("was stopped after 128 recursive requests").await;
 
     let _forged = futures::future::join_all((0..8).map(|_| send(&site, "/hold/1", 32))).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use naru_model::validation::names::dns1035_label;
+use naru_routing::canary::{APPLICATION_LABEL, CANARY_SUFFIX};
 
 /// Selects the objects of all applications.
 pub const MANAGED: &str = "app.kubernetes.io/managed-by=naru-deploy";
@@ -33,10 +34,9 @@ pub const UNREAD_VARIABLES: &str = "deploy.naru.dev/unread-variables";
 /// The key of the [Secret](ApplicationName::secrets) with Spin's runtime configuration. It is a file, and no variable.
 pub const RUNTIME_CONFIG_KEY: &str = ".runtime-config.toml";
 
-pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-const MANAGER: &str = "naru-deploy";
+pub(crate) const MANAGED_BY: &str = APPLICATION_LABEL.0;
+const MANAGER: &str = APPLICATION_LABEL.1;
 pub(crate) const INSTANCE: &str = "app.kubernetes.io/instance";
-const CANARY_SUFFIX: &str = "-canary";
 /// The canary's Service must have a valid name, too.
 const MAX_NAME_LENGTH: usize = 63 - CANARY_SUFFIX.len();
 

@@ -6,6 +6,7 @@ use super::{
     Cluster, GATEWAY_CONTROLLER, Objects, Routing,
     backends::{Backends, TlsTarget, UsedTargets, targets},
     budget::{self, Budgets},
+    canary::has_canary,
     client_limits::RouteLimits,
     default_gateway,
     entrance::CertificateSource,
@@ -87,7 +88,8 @@ pub(super) fn attach(
 
 fn http_route<'a>(route: &'a HttpRoute, backends: &Backends<'_>) -> AnyRoute<'a> {
     let mut builder = filters::RuleBuilder::new(backends, "HTTPRoute", &route.metadata.namespace);
-    let rules = route.spec.rules.iter().map(|rule| builder.http_rule(rule)).collect();
+    let rules = route.spec.rules.iter().map(|rule| builder.http_rule(rule));
+    let rules = rules.map(|rule| Rule { has_canary: has_canary(&route.metadata, &rule), ..rule }).collect();
     builder.into_route(
         ("HTTPRoute", "httproutes"),
         &route.metadata,

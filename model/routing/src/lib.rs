@@ -13,6 +13,7 @@
 mod attachment; // Attaches routes to listeners.
 mod backends; // The Services behind routes.
 mod budget; // What the routes of a namespace may cost.
+pub mod canary;
 mod certificate;
 pub mod client_limits;
 pub mod default_gateway;

@@ -265,6 +265,8 @@ pub struct Rule {
     pub max_body_bytes: Option<u64>,
     /// Whether this is a rule of a GRPCRoute, whose errors are gRPC statuses.
     pub is_grpc: bool,
+    /// Whether the second backend is an Application's canary. While it has no endpoint, the first one takes its share.
+    pub has_canary: bool,
 }
 
 /// Parses an entry of [`Rule::source_ranges`]: a CIDR or a single address.

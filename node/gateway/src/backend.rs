@@ -46,7 +46,7 @@ const MAX_TRIES: usize = 5;
 
 #[derive(Debug)]
 pub enum BackendError {
-    /// The Service has no endpoint that takes the request.
+    /// The Service has no endpoint that takes the request, which may be sent again.
     NoEndpoint(String),
     /// An endpoint accepted the request, but did not respond.
     Failed(String),
@@ -91,6 +91,11 @@ impl Backends {
         self.network.service_port(&service.key.namespace, &service.key.name, service.port, Protocol::Tcp)
     }
 
+    /// Whether the Service has an endpoint, or wakes up for a request.
+    pub fn accepts(&self, service: &BackendService) -> bool {
+        self.port(service).is_some_and(|port| port.accepts())
+    }
+
     /// Connects to one endpoint after the other, until one accepts. If the Service is scaled to zero, waits until it wakes.
     pub async fn connect(
         &self,
@@ -128,7 +133,7 @@ impl Backends {
         service: &BackendService,
         client_address: SocketAddr,
         trace: Option<&RequestTrace<'_>>,
-        mut request: Resendable,
+        request: &mut Resendable,
     ) -> Result<Response<Body>, BackendError> {
         let client = client_address.ip();
         let no_port =
@@ -146,7 +151,7 @@ impl Backends {
             }
             let (watch, delivery) = (self.network.watch(&port, endpoint), Delivery::default());
             let local = if is_callable(endpoint) {
-                self.call_locally(endpoint, port.traffic(), client_address, trace, &request)
+                self.call_locally(endpoint, port.traffic(), client_address, trace, request)
             } else {
                 None
             };
@@ -168,7 +173,7 @@ impl Backends {
                             response.await
                         }
                         None => {
-                            self.send_to(&watch, service, port.traffic(), trace, &request, &delivery).await
+                            self.send_to(&watch, service, port.traffic(), trace, request, &delivery).await
                         }
                     }
                 });

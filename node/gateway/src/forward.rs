@@ -391,8 +391,9 @@ impl Exchange<'_> {
     /// Sends the request to the backend whose turn it is.
     async fn attempt(&self, mut parts: Parts, body: Body) -> Result<(Response<Body>, usize), RouteError> {
         let rule = self.rule;
-        let (target, index) =
-            rule.choose().ok_or(RouteError(StatusCode::INTERNAL_SERVER_ERROR, "all weights are zero"))?;
+        let (target, index) = rule
+            .choose_with_fallback(|service| self.gateways.shared.backends.accepts(service))
+            .ok_or(RouteError(StatusCode::INTERNAL_SERVER_ERROR, "all weights are zero"))?;
         let Some(service) = &target.service else {
             return Err(RouteError(StatusCode::INTERNAL_SERVER_ERROR, "the route's backend is invalid"));
         };
@@ -405,12 +406,18 @@ impl Exchange<'_> {
         if let Some(limits) = &mut limits {
             body = limits.watch_upload(body);
         }
-        let sending = self.gateways.shared.backends.send(
-            service,
-            self.address(),
-            Some(self.trace),
-            Resendable::new(parts, body),
-        );
+        let sending = async {
+            let (backends, mut request) = (&self.gateways.shared.backends, Resendable::new(parts, body));
+            let sent = backends.send(service, self.address(), Some(self.trace), &mut request).await;
+            // A canary can lose its last endpoint after it was chosen.
+            match (&sent, rule.fallback_of(index).and_then(|stable| stable.service.as_ref())) {
+                (Err(BackendError::NoEndpoint(_)), Some(stable)) => {
+                    self.trace.begin_attempt(0);
+                    Box::pin(backends.send(stable, self.address(), Some(self.trace), &mut request)).await
+                }
+                _ => sent,
+            }
+        };
         let sent = match limits {
             Some(limits) => {
                 limits.wait(sending).await.ok_or(LATE)?.map(|response| limits.limit_body(response))

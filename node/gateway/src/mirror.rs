@@ -133,8 +133,8 @@ fn split(body: Body) -> (Body, Body, oneshot::Receiver<Tee>) {
     (RealBody(Some((tee, heir))).boxed_unsync(), copy.boxed_unsync(), unread)
 }
 
-async fn send(gateways: &Gateways, service: &BackendService, client: SocketAddr, request: Resendable) {
-    match gateways.shared.backends.send(service, client, None, request).await {
+async fn send(gateways: &Gateways, service: &BackendService, client: SocketAddr, mut request: Resendable) {
+    match gateways.shared.backends.send(service, client, None, &mut request).await {
         // The backend may only get the whole request if its response is read.
         Ok(mut response) => while let Some(Ok(_)) = response.body_mut().frame().await {},
         Err(error) => tracing::debug!(service = %service.key, ?error, "a mirrored request failed"),

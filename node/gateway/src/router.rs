@@ -100,6 +100,7 @@ pub struct Rule {
     /// Shared by the rules of the route.
     pub limiter: Arc<ClientLimiter>,
     pub is_grpc: bool,
+    has_canary: bool,
     split: SplitSequence,
 }
 
@@ -445,8 +446,24 @@ impl Rule {
             max_body_bytes: spec.max_body_bytes.into_iter().chain(route.limits.body_bytes).min(),
             limiter: Arc::clone(limiter),
             is_grpc: spec.is_grpc,
+            has_canary: spec.has_canary,
             split: SplitSequence::default(),
         }
+    }
+
+    /// Like [`Self::choose`], but the stable version replaces an Application's canary that `accepts` no request.
+    pub fn choose_with_fallback(
+        &self,
+        accepts: impl Fn(&BackendService) -> bool,
+    ) -> Option<(&Target, usize)> {
+        let (target, index) = self.choose()?;
+        let fallback = self.fallback_of(index).filter(|_| !target.service.as_ref().is_some_and(accepts));
+        Some(fallback.map_or((target, index), |stable| (stable, 0)))
+    }
+
+    /// The stable version, if the backend at `index` is an Application's canary. Its own index is 0.
+    pub fn fallback_of(&self, index: usize) -> Option<&Target> {
+        self.backends.first().filter(|_| self.has_canary && index > 0)
     }
 
     /// Picks the backend for the next request, and returns it with its index.
@@ -582,6 +599,21 @@ mod tests {
             assert!((counts[&weight] - share).abs() <= 10, "{counts:?}");
         }
         assert!(!counts.contains_key(&0));
+    }
+
+    #[test]
+    fn the_stable_version_takes_the_share_of_a_canary_without_endpoints() {
+        for (has_canary, is_ready, expected) in [(true, false, 0), (true, true, 1), (false, false, 1)] {
+            let backends = [("web", 0), ("web-canary", 100)].map(|(name, weight)| {
+                let key = naru_routing::ObjectKey::new("shop", name);
+                let service = BackendService { key, port: 80, is_http2: false, tls: None };
+                Backend { weight, service: Some(service), filters: vec![] }
+            });
+            let spec = naru_routing::Rule { backends: backends.into(), has_canary, ..Default::default() };
+            let rule = ReadyPart::new(Part::Route(route(spec)), &GatewayPools::default()).rules.remove(0);
+            let chosen = rule.choose_with_fallback(|service| service.key.name == "web" || is_ready);
+            assert_eq!(chosen.unwrap().1, expected, "has_canary: {has_canary}, is_ready: {is_ready}");
+        }
     }
 
     #[test]

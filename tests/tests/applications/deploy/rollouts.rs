@@ -118,6 +118,26 @@ async fn a_version_keeps_its_image_when_its_tag_moves() {
     import("worker");
     shop.url("deploy @hello --name moving --env GREETING=second");
     shop.url("rollback moving");
-    assert_eq!(super::call(&url, "").await, "first");
+    assert_eq!(call(&url, "").await, "first");
     assert!(shop.naru("history moving").ok().contains("image moving:latest@"));
+}
+
+/// A gateway is in this state when it learns of a new canary's share before it learns of its pod.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_request_fails_while_a_gateway_knows_no_endpoint_of_the_canary() {
+    let shop = Fixture::start();
+    let url = shop.url("deploy @hello --env VERSION=1");
+    shop.url("deploy @hello --env VERSION=2 --canary 100");
+    let (stop, stopped) = tokio::sync::watch::channel(false);
+    let load = tokio::spawn(async move {
+        while !*stopped.borrow() {
+            call(&url, "").await;
+        }
+    });
+    for _ in 0..20 {
+        let slices = ["delete", "endpointslices", "-l", "kubernetes.io/service-name=hello-canary"];
+        shop.cluster.kubectl().run(&slices).ok();
+    }
+    stop.send_replace(true);
+    load.await.expect("no request has failed");
 }

@@ -409,7 +409,8 @@ impl Exchange<'_> {
         let sending = async {
             let (backends, mut request) = (&self.gateways.shared.backends, Resendable::new(parts, body));
             let sent = backends.send(service, self.address(), Some(self.trace), &mut request).await;
-            // A canary can lose its last endpoint after it was chosen.
+            // A canary can lose its last endpoint after it was chosen. Its filters have been applied by then, which is why
+            // the choice above does not leave all cases to this second attempt.
             match (&sent, rule.fallback_of(index).and_then(|stable| stable.service.as_ref())) {
                 (Err(BackendError::NoEndpoint(_)), Some(stable)) => {
                     self.trace.begin_attempt(0);

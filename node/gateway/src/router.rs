@@ -612,7 +612,8 @@ mod tests {
             let spec = naru_routing::Rule { backends: backends.into(), has_canary, ..Default::default() };
             let rule = ReadyPart::new(Part::Route(route(spec)), &GatewayPools::default()).rules.remove(0);
             let chosen = rule.choose_with_fallback(|service| service.key.name == "web" || is_ready);
-            assert_eq!(chosen.unwrap().1, expected, "has_canary: {has_canary}, is_ready: {is_ready}");
+            let (_, index) = chosen.expect("one backend has a weight");
+            assert_eq!(index, expected, "has_canary: {has_canary}, is_ready: {is_ready}");
         }
     }
 

@@ -34,6 +34,8 @@ pub(super) enum PodError {
     Reserved { what: &'static str, name: String, id: String },
     #[error("sandbox \"{0}\" is not running")]
     SandboxNotReady(String),
+    #[error("the runtime is shutting down")]
+    ShuttingDown,
     #[error("container \"{id}\" is {state} and not created")]
     NotCreated { id: String, state: &'static str },
     #[error("container \"{0}\" is not running")]
@@ -99,7 +101,8 @@ impl PodError {
                 Code::ResourceExhausted
             }
             Self::Address(AddressError::InvalidRange(_)) => Code::InvalidArgument,
-            Self::Address(AddressError::NoRange | AddressError::Unrecorded(_))
+            Self::ShuttingDown
+            | Self::Address(AddressError::NoRange | AddressError::Unrecorded(_))
             | Self::Image(PullError::Unreachable { .. }) => Code::Unavailable,
             Self::TimedOut { .. } => Code::DeadlineExceeded,
             Self::Image(_)

@@ -27,7 +27,7 @@ use naru_oci_fallback::{Image, ImageKind, ImageStore};
 use naru_records::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpSocket;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
     address_move::AddressMove,
@@ -58,6 +58,9 @@ pub(super) struct Pods {
     pub linux: Result<Arc<Linux>, String>,
     /// Tasks that outlive the call that has started them. The shutdown gives them as much time as calls in flight.
     pub tasks: TaskTracker,
+    /// Creations and removals of sandboxes. One that is cut off leaves namespaces and a cgroup on the host, so a shutdown
+    /// without a successor waits for them, and refuses further creations.
+    sandbox_changes: TaskTracker,
     linux_backend: Option<Arc<dyn Backend>>,
     /// CNI plugins, which connect pods once they are in charge.
     plugins: Option<Arc<PodPlugins>>,
@@ -87,8 +90,20 @@ impl Pods {
         plugins: Option<Arc<PodPlugins>>,
     ) -> Self {
         let linux_backend = linux.as_ref().ok().map(|linux| Arc::clone(linux) as Arc<dyn Backend>);
-        let (events, tasks, tables, idleness) = Default::default();
-        Self { images, network, events, wasm, linux, tasks, linux_backend, plugins, tables, idleness }
+        let (events, tasks, sandbox_changes, tables, idleness) = Default::default();
+        Self {
+            images,
+            network,
+            events,
+            wasm,
+            linux,
+            tasks,
+            sandbox_changes,
+            linux_backend,
+            plugins,
+            tables,
+            idleness,
+        }
     }
 
     /// `host` or `loopback`, as in `naru up --network`.
@@ -167,6 +182,7 @@ impl Pods {
             return Err(PodError::NoHandler(handler));
         }
         let metadata = config.metadata.as_ref().ok_or(PodError::Missing("the sandbox has no metadata"))?;
+        let _change = self.begin_sandbox_creation()?;
         let id = new_id();
         let name = self.reserve("pod sandbox name", sandbox_name(metadata), &id)?;
         let sandbox = if self.plugins().is_some() && !is_host_network(&config) {
@@ -189,6 +205,13 @@ impl Pods {
         self.send_event(&id, &id, ContainerEventType::ContainerCreatedEvent);
         self.send_event(&id, &id, ContainerEventType::ContainerStartedEvent);
         Ok(id)
+    }
+
+    /// Returns a guard that the shutdown waits for.
+    fn begin_sandbox_creation(&self) -> Result<TaskTrackerToken, PodError> {
+        // Taken before the check, so that a shutdown which begins just now sees it.
+        let change = self.sandbox_changes.token();
+        if self.sandbox_changes.is_closed() { Err(PodError::ShuttingDown) } else { Ok(change) }
     }
 
     /// Creates a sandbox whose network is set up by CNI plugins. It has a network namespace regardless of its container
@@ -244,6 +267,7 @@ impl Pods {
     /// containers.
     async fn open_linux(&self, sandbox: &Sandbox) -> Result<(), PodError> {
         let Ok(linux) = &self.linux else { return Ok(()) };
+        let _change = self.begin_sandbox_creation()?;
         let network = sandbox.own_address.map_or(SandboxNetwork::Node, SandboxNetwork::Own);
         let mut address_move = None;
         let open = async {
@@ -357,6 +381,7 @@ impl Pods {
     }
 
     pub(super) async fn remove_sandbox(&self, id: &str) -> Result<(), PodError> {
+        let _change = self.sandbox_changes.token();
         let Ok(sandbox) = self.sandbox(id) else { return Ok(()) };
         self.stop_sandbox(&sandbox.id).await?;
         sandbox.wait_for_creations().await;
@@ -582,26 +607,31 @@ impl Pods {
     /// Stops everything when the process exits. With `keeps_linux`, Linux containers keep running for the next process.
     pub(super) async fn shut_down(&self, grace: Duration, keeps_linux: bool) {
         self.network.close();
-        let sandboxes = self.sandboxes().into_iter().filter(|sandbox| sandbox.linux.initialized());
+        let sandboxes = || self.sandboxes().into_iter().filter(|sandbox| sandbox.linux.initialized());
         if keeps_linux {
             // To the next process, the pods' other containers are lost: they have not exited by themselves.
-            for sandbox in sandboxes.clone() {
+            for sandbox in sandboxes() {
                 sandbox.linux.get().into_iter().for_each(|linux| linux.records.close());
             }
+        } else {
+            self.sandbox_changes.close();
         }
         let stopping = self.containers().into_iter();
         let stopping = stopping.filter(|container| !(keeps_linux && container.backend.outlives_runtime()));
         futures::future::join_all(stopping.map(|container| terminate(container, grace))).await;
-        if keeps_linux && (self.network.is_handed_over() || sandboxes.clone().next().is_some()) {
+        if !keeps_linux {
+            self.sandbox_changes.wait().await;
+            // Network namespaces, cgroups and mounts outlive the process.
+            let removals = sandboxes().map(|sandbox| async move {
+                if let Err(error) = self.remove_sandbox(&sandbox.id).await {
+                    tracing::warn!(sandbox = sandbox.id, %error, "a pod leaves something behind");
+                }
+            });
+            futures::future::join_all(removals).await;
+            self.sandbox_changes.wait().await; // A call may have taken over one of these removals.
+        } else if self.network.is_handed_over() || sandboxes().next().is_some() {
             return; // The rules stay: connections keep reaching these pods, and the sockets that are handed over.
         }
-        // Network namespaces, cgroups and mounts outlive the process.
-        let removals = sandboxes.map(|sandbox| async move {
-            if let Err(error) = self.remove_sandbox(&sandbox.id).await {
-                tracing::warn!(sandbox = sandbox.id, %error, "a pod leaves something behind");
-            }
-        });
-        futures::future::join_all(removals).await;
         self.network.close_nftables().await;
     }
 

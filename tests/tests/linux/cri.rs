@@ -9,7 +9,7 @@ use std::{
     process::{Child, Command},
 };
 
-use futures::{SinkExt as _, StreamExt as _};
+use futures::{SinkExt as _, StreamExt as _, stream::FuturesUnordered};
 use k8s_cri::v1::{
     self as cri, ContainerEventType, ContainerState, PodSandboxState,
     image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient,
@@ -73,6 +73,33 @@ async fn the_runtime_handles_every_call() {
     runtime.removes_images().await;
 }
 
+#[tokio::test]
+async fn sandboxes_that_are_being_created_when_the_node_stops_leave_nothing() {
+    let mut linux = LinuxCluster::start().await;
+    linux.cluster.stop();
+    let mut runtime = Runtime::start(linux.cluster.temp_dir().join("cri")).await;
+    runtime.describes_itself().await;
+
+    let run_sandbox = |number| {
+        let config = Some(runtime.sandbox_config(&format!("pod-{number}")));
+        let mut pods = runtime.pods.clone();
+        tokio::spawn(async move {
+            pods.run_pod_sandbox(cri::RunPodSandboxRequest { config, ..Default::default() }).await
+        })
+    };
+    let mut calls: FuturesUnordered<_> = (0..30).map(run_sandbox).collect();
+    calls.next().await.unwrap().unwrap().expect("the first sandbox runs");
+    signal(runtime.process.id(), Signal::USR1);
+    let status = eventually("the runtime has exited", async || {
+        runtime.process.try_wait().expect("a child").ok_or("it runs")
+    })
+    .await;
+
+    assert!(status.success(), "{status}");
+    assert_eq!(leftovers(&runtime.dir), [].into());
+    assert_eq!(runtime.cgroups(), "");
+}
+
 impl Runtime {
     async fn start(dir: PathBuf) -> Self {
         fs::create_dir_all(dir.join("logs")).expect("a directory");
@@ -125,20 +152,29 @@ impl Runtime {
         assert!(fs::exists(disk.fs_id.expect("a disk").mountpoint).expect("a path"));
     }
 
-    /// The Linux container echoes its input; the wasm one serves HTTP.
-    async fn runs_a_pod(&self) -> Pod {
-        let (name, uid, namespace) = ("mixed".into(), "uid".into(), "default".into());
-        let sandbox = cri::PodSandboxConfig {
-            metadata: Some(cri::PodSandboxMetadata { name, uid, namespace, attempt: 0 }),
-            hostname: "mixed".into(),
+    fn sandbox_config(&self, name: &str) -> cri::PodSandboxConfig {
+        let (uid, namespace) = ("uid".into(), "default".into());
+        cri::PodSandboxConfig {
+            metadata: Some(cri::PodSandboxMetadata { name: name.into(), uid, namespace, attempt: 0 }),
+            hostname: name.into(),
             log_directory: self.dir.join("logs").display().to_string(),
-            labels: label("mixed"),
+            labels: label(name),
             linux: Some(cri::LinuxPodSandboxConfig {
                 cgroup_parent: self.cgroup.clone(),
                 ..Default::default()
             }),
             ..Default::default()
-        };
+        }
+    }
+
+    /// The directories of the pods' cgroup that exist, one in each line.
+    fn cgroups(&self) -> String {
+        run("sh", &["-c", &format!("ls -d /sys/fs/cgroup{0} /sys/fs/cgroup/*{0} || true", self.cgroup)])
+    }
+
+    /// The Linux container echoes its input; the wasm one serves HTTP.
+    async fn runs_a_pod(&self) -> Pod {
+        let sandbox = self.sandbox_config("mixed");
         let id = call!(self.pods, run_pod_sandbox, RunPodSandboxRequest { config: sandbox.clone() })
             .pod_sandbox_id;
         let start = async |name: &str, command: &[&str]| {
@@ -311,10 +347,7 @@ impl Runtime {
             if left.is_empty() { Ok(()) } else { Err(format!("{left:#?}")) }
         })
         .await;
-        assert_eq!(
-            run("sh", &["-c", &format!("ls -d /sys/fs/cgroup{0} /sys/fs/cgroup/*{0} || true", self.cgroup)]),
-            ""
-        );
+        assert_eq!(self.cgroups(), "");
     }
 
     async fn removes_images(&self) {
@@ -350,8 +383,10 @@ impl Runtime {
 
 impl Drop for Runtime {
     fn drop(&mut self) {
-        signal(self.process.id(), Signal::TERM);
-        let _ = self.process.wait();
+        if let Ok(None) = self.process.try_wait() {
+            signal(self.process.id(), Signal::TERM);
+            let _ = self.process.wait();
+        }
     }
 }
 

@@ -88,7 +88,9 @@ async fn sandboxes_that_are_being_created_when_the_node_stops_leave_nothing() {
         })
     };
     let mut calls: FuturesUnordered<_> = (0..30).map(run_sandbox).collect();
-    calls.next().await.unwrap().unwrap().expect("the first sandbox runs");
+    // Only the first call must succeed. The others are under way at the signal, and may be refused.
+    let first = calls.next().await.expect("there are calls").expect("the call does not panic");
+    first.expect("the first sandbox runs");
     signal(runtime.process.id(), Signal::USR1);
     let status = eventually("the runtime has exited", async || {
         runtime.process.try_wait().expect("a child").ok_or("it runs")

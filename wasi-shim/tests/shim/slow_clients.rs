@@ -24,7 +24,8 @@ const INSTANCES: u32 = 8;
 /// Loads a guest for an engine that it never leaves. On the per-request engine, a request that waits would make the container
 /// move to the standard engine, whose pool has free places as soon as the code is compiled.
 async fn with_fixed_pool(node: &Node, name: &str) -> Arc<Module> {
-    node.engine.load(&guest(name), name, Reuse::UNLIMITED, "default").await.unwrap()
+    // `Reuse` only chooses the engine here. The container's spec decides whether instances are reused.
+    node.engine.load(&guest(name), name, Reuse::UNLIMITED, "default").await.expect("the guest compiles")
 }
 
 /// An upload to the guest's echo, without a declared length. It ends when the sender is dropped.

@@ -7,14 +7,21 @@ const DECODERS = { br: brotliDecompressSync, gzip: gunzipSync };
 
 const route = (name, args) => `/${name}?with=${encodeURIComponent(JSON.stringify(args))}`;
 const framing = ({ status, headers, body }) => [status, headers["content-length"] ?? null, String(body)];
+/**
+ * For a stream of unknown length. Naru sends its length if it has ended before the head is sent, which depends on
+ * timing. A wrong length cuts the body, or fails the request.
+ */
+const streamed = ({ status, body }) => [status, String(body)];
 const decoded = ({ headers, body }) => String(DECODERS[headers["content-encoding"]]?.(body) ?? body);
 const ACCEPT = { headers: { "accept-encoding": "gzip, br" } };
 
 export const wireProbes = {
   staleLength: (send) =>
-    each(["none", "text", "stream", "fixed"], async (body) =>
+    each(["none", "text", "fixed"], async (body) =>
       framing(await send(route("respond", { body, headers: { "content-length": 4 } }))),
     ),
+  staleLengthOfStream: async (send) =>
+    streamed(await send(route("respond", { body: "stream", headers: { "content-length": 4 } }))),
   head: (send) =>
     each([{ body: "text" }, { body: "none", headers: { "content-length": 4 } }], async (args) =>
       framing(await send(route("respond", args), { method: "HEAD" })),
@@ -22,9 +29,11 @@ export const wireProbes = {
   statuses: (send) =>
     each([201, 204, 304, 599], async (status) => framing(await send(route("respond", { body: "none", status })))),
   relay: (send, servers) =>
-    each([{}, { change: true }, { clone: true }], async (args) =>
+    each([{}, { clone: true }], async (args) =>
       framing(await send(route("relay", { url: respondWith(servers, { body: "head" }), ...args }))),
     ),
+  relayChanged: async (send, servers) =>
+    streamed(await send(route("relay", { url: respondWith(servers, { body: "head" }), change: true }))),
   relayEncoded: (send, servers) =>
     each(["gzip", "br"], (encoding) =>
       each([false, true], async (change) =>

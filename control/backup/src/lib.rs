@@ -37,7 +37,7 @@ pub use bucket::{Bucket, BucketError};
 pub use contents::Contents;
 pub use encryption::{DecryptionError, ReadKeyError, SnapshotKey};
 pub use read::{OnProgress, RestoreError, SnapshotSource, Summary};
-pub use restore::{Restored, finish_restore};
+pub use restore::{RESTORED_MARKER, Restored, finish_restore};
 pub use save::{Backup, BackupSources, ClusterState, CollectError};
 pub use stream::Pieces;
 pub use volumes::{BackupKind, SnapshotDestination, StoredBackup, VolumeBackups};

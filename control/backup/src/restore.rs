@@ -20,6 +20,8 @@ const DRAFT: &str = "restoring";
 /// The name of the staging directory once it is complete and on disk. From then on, a restore can always be finished.
 const COMPLETE: &str = "restoring.complete";
 const STORE: &str = "server/store";
+/// An empty file in the directory `server` of a restored cluster. The server removes it at its first start.
+pub const RESTORED_MARKER: &str = "restored";
 
 /// A data directory that was made from a snapshot.
 #[derive(Debug)]
@@ -95,6 +97,7 @@ impl SnapshotSource {
         if let Some(data) = data {
             Handle::current().block_on(data.finish())?;
         }
+        write(&store.with_file_name(RESTORED_MARKER), &mut io::empty())?;
         durable::flush_dir(&store)
             .map_err(|source| RestoreError::Unwritable { path: store.clone(), source })?;
         Ok(summary)

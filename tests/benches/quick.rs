@@ -240,8 +240,8 @@ async fn wait_until_served(target: &Target) {
     .await;
 }
 
-/// Waits until the cluster uses less than a fifth of a core. Load can make it compile a guest for another engine; it is
-/// quiet only when that code serves.
+/// Waits until the cluster uses less than a fifth of a core. With a large guest, it is
+/// quiet only when the optimized code serves.
 async fn wait_until_quiet(cluster: &Cluster) {
     const INTERVAL: Duration = Duration::from_millis(400);
     eventually("the cluster is quiet", async || {

@@ -81,17 +81,16 @@ async fn main() {
     let engine = naru_wasi_shim::engine(settings).expect("an engine");
 
     let started = Instant::now();
-    let module = engine.load(&wasm, "cold", Reuse::Never, "default").await.expect("a component");
+    let module = engine.load(&wasm, "cold", "default").await.expect("a component");
     println!("compile and load          {:>10.1?}", started.elapsed());
     drop(module);
     let started = Instant::now();
-    let module = engine.load(&wasm, "cold", Reuse::Never, "default").await.expect("a component");
+    let module = engine.load(&wasm, "cold", "default").await.expect("a component");
     println!("load from the cache       {:>10.1?}", started.elapsed());
 
     let (fresh, fresh_at) = container(&engine, &module, Reuse::Never).await;
     let reuse = Reuse::Instances { max_requests: 1000 };
-    let module_kept = engine.load(&wasm, "cold", reuse, "default").await.expect("a component");
-    let (kept, kept_at) = container(&engine, &module_kept, reuse).await;
+    let (kept, kept_at) = container(&engine, &module, reuse).await;
     for (name, container) in [("fresh", &fresh), ("kept instance", &kept)] {
         let (elapsed, cpu) = without_tcp(container).await;
         println!("a request, {name:<15}{elapsed:>10.1?}, {cpu:.1?} of them CPU in the guest's turn");
@@ -109,7 +108,7 @@ async fn main() {
 
     let file = cache.path().join("loop.wasm");
     std::fs::write(&file, wat::parse_str(LOOP).expect("a module")).expect("a file");
-    let endless = engine.load(&file, "loop", Reuse::Never, "default").await.expect("a module");
+    let endless = engine.load(&file, "loop", "default").await.expect("a module");
     head("fresh, beside");
     for connections in CONNECTIONS {
         row("nothing", fresh_at, connections, time).await;

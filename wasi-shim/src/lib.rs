@@ -34,7 +34,7 @@ pub use naru_wasm_engine::{
     AccessError, Backpressure, CodeSource, ConnectDeadline, ConnectionAccount, CountedConnection,
     Descriptors, Engine, EngineKind, EngineSettings, FileDemand, FileFormat, FileOwner, HostDir, HttpBody,
     Inspection, Limits, LoadError, LogStream, LogWriter, MachineCode, ManifestReader, MemoryGuard,
-    MissingImports, Module, ModuleCode, ModuleKind, Mount, NetworkError, NetworkNamespace, NextTier, Origin,
+    MissingImports, Module, ModuleCode, ModuleKind, Mount, NetworkError, NetworkNamespace, Origin,
     PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest,
     WasmFiles, confine_process, event_loops,
 };

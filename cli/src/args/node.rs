@@ -105,9 +105,8 @@ pub struct IngressArgs {
 /// Settings that confine workloads. They do not affect a runtime that is already running.
 #[derive(Debug, Clone, Default, Args)]
 pub struct GuestArgs {
-    /// Compile WebAssembly with wasmtime's defences against speculative execution (Spectre), for tenants that
-    /// do not trust each other. With a new instance per request, requests take about twice the CPU time. Does
-    /// not affect a runtime that is already running.
+    /// Trap on every access beyond the end of a WebAssembly memory. Otherwise small services have up to 512 KiB of spare
+    /// pages there, which save CPU time. Does not affect a runtime that is already running.
     #[arg(long)]
     pub harden_guests: bool,
     /// On a host without seccomp, run WebAssembly in an unconfined worker process instead of refusing it. A guest that

@@ -10,7 +10,7 @@ use naru_records::{
     Arrival, Backend, Period, RequestRecord, Sampler, SpanId, SubscriptionState, WebSocketEvent,
 };
 use naru_wasi_shim::{
-    Descriptors, EngineKind, ExitStatus, FileOwner, Limits, LogStream, NetworkError, NextTier, Protocol,
+    Descriptors, EngineKind, ExitStatus, FileOwner, Limits, LogStream, NetworkError, Protocol,
     RequestEvent, Reuse, Stats,
 };
 use naru_wasm_settings::{ComponentSettings, ContainerSettings, Triggers};
@@ -243,7 +243,7 @@ pub enum Query {
     /// `T` is `()`, with a socket for the container's outgoing requests.
     Bridge,
     /// For a digest. `T` is `Option<EngineKind>`, with the code.
-    NextTier(String, NextTier),
+    NextTier(String),
     /// For the authority of an `http` URL. `T` is `Option<Shortcut>`.
     Shortcut(String),
     /// The reply has no meaning, except that all earlier reports are handled.
@@ -253,7 +253,7 @@ pub enum Query {
 
 impl Query {
     pub fn is_too_long(&self) -> bool {
-        matches!(self, Self::Resolve(text) | Self::NextTier(text, _) | Self::Shortcut(text) if text.len() > MAX_QUERY)
+        matches!(self, Self::Resolve(text) | Self::NextTier(text) | Self::Shortcut(text) if text.len() > MAX_QUERY)
     }
 }
 

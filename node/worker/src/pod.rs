@@ -20,7 +20,7 @@ use naru_records::{
 };
 use naru_wasi_shim::{
     AccessError, Backpressure, Caller, CodeSource, Container, HttpBody, LoadError, LogStream, LogWriter,
-    MachineCode, Module, NetworkError, NetworkNamespace, NextTier, PodHost, PodNetwork, Protocol,
+    MachineCode, Module, NetworkError, NetworkNamespace, PodHost, PodNetwork, Protocol,
     RequestEvent, RequestObserver,
 };
 use naru_wasm_settings::KeyValueAccess;
@@ -172,8 +172,8 @@ impl RemotePod {
 
 #[async_trait]
 impl CodeSource for RemotePod {
-    async fn load_next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<Arc<Module>>, LoadError> {
-        let reply = self.call_for_descriptor::<Option<_>>(Query::NextTier(digest.to_owned(), tier)).await;
+    async fn load_next_tier(&self, digest: &str) -> Result<Option<Arc<Module>>, LoadError> {
+        let reply = self.call_for_descriptor::<Option<_>>(Query::NextTier(digest.to_owned())).await;
         let (engine, file) = reply.map_err(|error| LoadError::Compiler(error.to_string()))?;
         let Some((engine, file)) = engine.zip(file) else { return Ok(None) };
         let module = self.modules.load(digest.to_owned(), MachineCode { file: file.into(), engine }).await;

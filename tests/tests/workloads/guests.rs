@@ -9,7 +9,7 @@ use hyper_util::{
     server::conn::auto,
 };
 use naru_tests::{
-    Cluster, Namespace, Options,
+    Cluster, Namespace,
     api::Api,
     bench::{children, cpu_seconds},
     eventually, guest, write_guest,
@@ -260,31 +260,6 @@ async fn an_endless_loop_respects_its_cpu_limit_and_can_be_deleted() {
     let share = 0.5 / started.elapsed().as_secs_f64();
     assert!(share < 0.5, "it used {share} CPUs");
     kubectl.run(&["delete", "pod", "limited", "--grace-period=1", "--timeout=60s"]).ok();
-}
-
-/// Runs one service without instance reuse and one with it. Returns the number of engines for which the image was
-/// compiled.
-fn engines(args: &[&str]) -> usize {
-    let args = args.iter().map(|arg| (*arg).to_owned()).collect();
-    let cluster = Cluster::start_with(Options { is_cold: true, args, ..Options::default() });
-    cluster.import_samples(&["hello"]);
-    let kubectl = cluster.kubectl();
-    for (name, annotations) in
-        [("fresh", "{}"), ("kept", r#"{wasm.naru.dev/max-requests-per-instance: "100"}"#)]
-    {
-        let metadata = format!("metadata: {{name: {name}, annotations: {annotations}}}");
-        kubectl.apply(&pod(name, "hello:v1").replace(&format!("metadata: {{name: {name}}}"), &metadata));
-        kubectl.run(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=60s"]).ok();
-    }
-    let modules = cluster.data_dir().join("nodes/naru/runtime/modules");
-    let files = std::fs::read_dir(modules).unwrap().map(|file| file.unwrap().path());
-    files.filter(|file| file.extension().is_some_and(|end| end == "cwasm")).count()
-}
-
-#[test]
-fn hardened_guests_are_compiled_for_one_engine() {
-    assert_eq!(engines(&["--harden-guests"]), 1);
-    assert_eq!(engines(&[]), 2);
 }
 
 /// Assembles a module or component from the WebAssembly text format.

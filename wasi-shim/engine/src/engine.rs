@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     compile::{
         BACKGROUND, Binary, Compiler, EngineKind, Extensions, LoadError, MachineCode, ManifestQueue,
-        ManifestReader, Module, ModuleCode, ModuleKind, NextTier, Origin, PooledEngine, Reuse, SpaceRequest,
+        ManifestReader, Module, ModuleCode, ModuleKind, Origin, PooledEngine, SpaceRequest,
         WasmFiles, module_cache,
     },
     demand::{Demands, FileDemand},
@@ -39,8 +39,7 @@ pub struct EngineSettings {
     /// The number of instances that may exist at the same time. `None` is as many as the kernel's `vm.max_map_count`
     /// permits, up to a default. Larger numbers are reduced to that, with a warning.
     pub max_instances: Option<u32>,
-    /// Whether to compile all guests with Spectre mitigations. Otherwise, guests that get a new instance per request
-    /// have none for indirect calls, and run twice as fast.
+    /// Whether every access beyond the end of a memory must trap.
     pub harden: bool,
     /// The program and the arguments of a process that calls [`run_compiler`](crate::run_compiler). With `None`, files
     /// are compiled in this process, without limits: that is only for files that are trusted.
@@ -55,8 +54,6 @@ struct EngineInner {
     settings: EngineSettings,
     extensions: Extensions,
     standard: Arc<PooledEngine>,
-    /// Created for the first module that needs it.
-    per_request: Mutex<Option<Arc<PooledEngine>>>,
     /// Created for the first module that needs it.
     concurrent: Mutex<Option<Arc<PooledEngine>>>,
     /// Created for the first module that needs it.
@@ -90,11 +87,15 @@ struct EngineInner {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ModuleKey {
     digest: String,
-    /// For containers that use a new instance for each request.
-    is_per_request: bool,
     /// Whether this is baseline code, used until the optimized code is ready.
     is_baseline: bool,
     origin: Origin,
+}
+
+impl ModuleKey {
+    fn optimized(digest: &str, origin: Origin) -> Self {
+        Self { digest: digest.to_owned(), is_baseline: false, origin }
+    }
 }
 
 type Loading = tokio::sync::Mutex<Weak<Module>>;
@@ -139,7 +140,6 @@ impl Engine {
             settings,
             extensions,
             standard: Arc::new(standard),
-            per_request: Mutex::default(),
             concurrent: Mutex::default(),
             baseline: Mutex::default(),
             compiler,
@@ -160,7 +160,7 @@ impl Engine {
         })))
     }
 
-    /// Loads the wasm file at `path` for a container of `namespace` with this `reuse`. `digest` is the SHA-256 of the file
+    /// Loads the wasm file at `path` for a container of `namespace`. `digest` is the SHA-256 of the file
     /// (`sha256:…`).
     ///
     /// The module comes from memory, from the disk cache, or from the compiler. Concurrent calls for the same file
@@ -173,10 +173,9 @@ impl Engine {
         &self,
         path: &Path,
         digest: &str,
-        reuse: Reuse,
         namespace: &str,
     ) -> Result<Arc<Module>, LoadError> {
-        self.load_from(Origin::AnyCompiler, path, digest, reuse, namespace).await
+        self.load_from(Origin::AnyCompiler, path, digest, namespace).await
     }
 
     /// As [`load`](Self::load), with a choice of the code's origin.
@@ -188,10 +187,9 @@ impl Engine {
         origin: Origin,
         path: &Path,
         digest: &str,
-        reuse: Reuse,
         namespace: &str,
     ) -> Result<Arc<Module>, LoadError> {
-        let key = self.key(digest, reuse, origin);
+        let key = ModuleKey::optimized(digest, origin);
         if self.needs_baseline(path, &key, namespace).await {
             let baseline = ModuleKey { is_baseline: true, ..key.clone() };
             match self.load_for(path, baseline, namespace).await {
@@ -235,14 +233,14 @@ impl Engine {
     ///
     /// # Errors
     /// The file cannot be read, or this runtime cannot run it.
-    pub async fn prepare(&self, path: &Path, digest: &str, reuse: Reuse) -> Result<(), LoadError> {
+    pub async fn prepare(&self, path: &Path, digest: &str) -> Result<(), LoadError> {
         // One file at a time, so that this takes little from the compilations that containers wait for.
         let _turn = self.0.preparing.lock().await;
         let is_in_use = self.lock_modules().keys().any(|key| key.digest == digest);
         if !is_in_use {
-            let module = self.load(path, digest, reuse, BACKGROUND).await?;
+            let module = self.load(path, digest, BACKGROUND).await?;
             if module.engine.kind() == EngineKind::Baseline {
-                self.load_for(path, self.key(digest, reuse, module.code.origin), BACKGROUND).await?;
+                self.load_for(path, ModuleKey::optimized(digest, module.code.origin), BACKGROUND).await?;
             }
         }
         Ok(())
@@ -254,7 +252,7 @@ impl Engine {
         self.0.demands.add(digest)
     }
 
-    /// Loads the module that replaces the one with this `code`. `None` if the container does not want it any more by the time of its
+    /// Loads the optimized module that replaces the one with this `code`. `None` if the container does not want it any more by the time of its
     /// namespace's turn, if the file's last [`demand`](Self::demand) has ended since, or if optimizing has failed before.
     ///
     /// # Errors
@@ -262,15 +260,9 @@ impl Engine {
     pub async fn load_next_tier(
         &self,
         code: &ModuleCode,
-        tier: NextTier,
         namespace: &str,
         is_wanted: impl Fn() -> bool,
     ) -> Result<Option<Arc<Module>>, LoadError> {
-        let key = |reuse| self.key(&code.digest, reuse, code.origin);
-        let NextTier::Optimized(reuse) = tier else {
-            let key = ModuleKey { is_per_request: false, ..key(Reuse::Never) };
-            return self.load_while_needed(&code.path, key, namespace).await;
-        };
         // All containers with this module wait here, and only the first one compiles.
         let mut cannot_optimize = code.cannot_optimize.lock().await;
         // Unlike a place in the compiler's queue, this turn can be given up. So versions that are replaced while they wait,
@@ -279,7 +271,8 @@ impl Engine {
         if *cannot_optimize || !is_wanted() {
             return Ok(None);
         }
-        let optimized = self.load_while_needed(&code.path, key(reuse), namespace).await;
+        let key = ModuleKey::optimized(&code.digest, code.origin);
+        let optimized = self.load_while_needed(&code.path, key, namespace).await;
         *cannot_optimize = optimized.is_err();
         optimized
     }
@@ -345,11 +338,6 @@ impl Engine {
     /// Reads all compiled code. Damaged code is deleted, and no longer [intact](MachineCode::is_intact). Blocks.
     pub fn verify_cache(&self) {
         module_cache::verify_all(&self.0.settings.cache_dir);
-    }
-
-    fn key(&self, digest: &str, reuse: Reuse, origin: Origin) -> ModuleKey {
-        let is_per_request = !matches!(reuse, Reuse::Instances { .. }) && !self.0.settings.harden;
-        ModuleKey { digest: digest.to_owned(), is_per_request, is_baseline: false, origin }
     }
 
     async fn needs_baseline(&self, path: &Path, key: &ModuleKey, namespace: &str) -> bool {
@@ -498,7 +486,7 @@ impl EngineInner {
     /// they would run the slower code until they exit.
     fn needs_baseline(&self, path: &Path, key: &ModuleKey, namespace: &str) -> bool {
         let Ok(binary) = self.read(path, &key.digest, namespace) else { return false };
-        let engine = self.pooled_engine(EngineKind::of(binary.wasm(), key.is_per_request));
+        let engine = self.pooled_engine(EngineKind::of(binary.wasm()));
         let kind = ModuleKind::among(binary.exports().unwrap_or_default()).next();
         kind.is_some_and(|(kind, _)| !kind.is_command())
             && engine.is_ok_and(|engine| !engine.has(&binary, &key.digest, key.origin))
@@ -552,30 +540,19 @@ impl EngineInner {
         let kind = if key.is_baseline {
             EngineKind::Baseline
         } else {
-            EngineKind::of(binary.wasm(), key.is_per_request)
+            EngineKind::of(binary.wasm())
         };
-        let load = |engine: Arc<PooledEngine>| {
-            let (linked, file) = engine.load(&binary, &key.digest, key.origin, namespace, cancelled)?;
-            let machine_code = MachineCode { file, engine: engine.kind() };
-            let code =
-                ModuleCode::new(machine_code, &linked, path.to_owned(), key.digest.clone(), key.origin);
-            let has_fetch_listener = binary.has_fetch_listener();
-            Ok(Arc::new(Module { engine, linked, code: Arc::new(code), has_fetch_listener }))
-        };
-        match load(self.pooled_engine(kind).map_err(io)?) {
-            // This engine has fewer features and a smaller pool (see `engine_config`). If the file is damaged, the
-            // standard engine reports that, too.
-            Err(LoadError::Invalid(_) | LoadError::TooLarge(_)) if kind == EngineKind::PerRequest => {
-                load(self.standard.clone())
-            }
-            loaded => loaded,
-        }
+        let engine = self.pooled_engine(kind).map_err(io)?;
+        let (linked, file) = engine.load(&binary, &key.digest, key.origin, namespace, cancelled)?;
+        let machine_code = MachineCode { file, engine: kind };
+        let code = ModuleCode::new(machine_code, &linked, path.to_owned(), key.digest.clone(), key.origin);
+        let has_fetch_listener = binary.has_fetch_listener();
+        Ok(Arc::new(Module { engine, linked, code: Arc::new(code), has_fetch_listener }))
     }
 
     fn pooled_engine(&self, kind: EngineKind) -> Result<Arc<PooledEngine>, io::Error> {
         let made = match kind {
             EngineKind::Standard => return Ok(self.standard.clone()),
-            EngineKind::PerRequest => &self.per_request,
             EngineKind::Concurrent => &self.concurrent,
             EngineKind::Baseline => &self.baseline,
         };

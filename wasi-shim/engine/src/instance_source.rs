@@ -52,7 +52,7 @@ impl InstanceSource {
     ) -> Self {
         let tiers =
             Arc::new(ModuleTiers::new(engine.clone(), code_source, environment.context.clone(), module));
-        tiers.optimize(reuse);
+        tiers.optimize();
         let max_calls = match reuse {
             Reuse::Instances { max_requests } => max_requests.max(1),
             Reuse::ByVersion if kind == ModuleKind::Http03 => DEFAULT_MAX_REQUESTS,
@@ -122,7 +122,6 @@ impl InstanceSource {
             Some(permit) => permit,
             None => loop {
                 let _waiting = self.environment.context.queue.count_waiting_for_slots();
-                self.tiers.move_to_standard();
                 // After a move to another engine, the request waits there.
                 let moved = self.tiers.moved();
                 tier = self.tiers.current();
@@ -213,11 +212,6 @@ impl InstanceSource {
         self.max_calls.saturating_sub(lease.calls_left) > 1
     }
 
-    /// Lets the source choose its engine by the CPU time per request. `count` is the number of the container's earlier requests.
-    pub fn record_request(&self, count: u64) {
-        self.tiers.sample_cpu(count);
-    }
-
     pub fn module(&self) -> &Arc<Module> {
         self.tiers.module()
     }
@@ -231,22 +225,11 @@ impl InstanceSource {
         turns.map_or(instances, |turns| instances.min(turns.get().into()))
     }
 
-    /// Begins to move to an engine with a larger pool, if the pool limits the capacity.
-    pub fn raise_capacity(&self) {
-        let for_sockets = self.environment.context.socket_instances.len() as u64;
-        if self.capacity() + for_sockets >= self.pool_capacity() {
-            self.tiers.move_to_standard();
-        }
-    }
-
     /// Admits another instance for WebSockets. They may have half of all, and at least one. A handshake does not wait,
     /// since sockets may stay open for days.
     pub fn admit_socket_instance(&self) -> Result<SocketInstance, NoInstance> {
         let all = &self.environment.context.socket_instances;
         let (instance, count) = (SocketInstance { _token: all.token() }, all.len() as u64);
-        if count > self.pool_capacity() / 4 {
-            self.tiers.move_to_standard();
-        }
         if count <= (self.instance_capacity() / 2).max(1) {
             Ok(instance)
         } else {
@@ -255,12 +238,9 @@ impl InstanceSource {
     }
 
     fn instance_capacity(&self) -> u64 {
-        self.pool_capacity().min(self.environment.memory.instance_capacity())
-    }
-
-    fn pool_capacity(&self) -> u64 {
         let tier = self.tiers.current();
-        (tier.share.size / tier.module.linked.slots.max(1)).into()
+        let in_pool = tier.share.size / tier.module.linked.slots.max(1);
+        self.environment.memory.instance_capacity().min(in_pool.into())
     }
 
     /// The number of live instances.

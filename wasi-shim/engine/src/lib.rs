@@ -26,7 +26,7 @@ mod warm_queue;
 pub use capability::Capability;
 pub use compile::{
     ConvertError, Converter, EngineKind, Extensions, FileFormat, Inspection, Linkers, LoadError, MachineCode,
-    ManifestReader, MissingImports, Module, ModuleCode, ModuleKind, NextTier, Origin, Reuse, SettingsError,
+    ManifestReader, MissingImports, Module, ModuleCode, ModuleKind, Origin, Reuse, SettingsError,
     SpaceRequest, WASI_02, WASI_03, WasmFiles, confine_process, inspect, run_compiler,
 };
 pub use demand::FileDemand;

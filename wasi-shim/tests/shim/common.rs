@@ -56,11 +56,11 @@ impl Node {
         let number: u64 = rand::rng().random();
         let path = self.dir.path().join(format!("{number}.wasm"));
         fs::write(&path, wasm).unwrap();
-        self.engine.load(&path, &format!("test:{number}"), Reuse::Never, "default").await
+        self.engine.load(&path, &format!("test:{number}"), "default").await
     }
 
     pub async fn guest(&self, name: &str) -> Arc<Module> {
-        self.engine.load(&guest(name), name, Reuse::Never, "default").await.unwrap()
+        self.engine.load(&guest(name), name, "default").await.unwrap()
     }
 
     /// Runs a command in WAT to completion.

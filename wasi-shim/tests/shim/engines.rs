@@ -1,12 +1,11 @@
-//! Services on the engines for single requests and for quickly compiled code: isolation between instances, and moves
-//! to other engines.
+//! Services on the engines: isolation between instances, and the move from baseline code to optimized code.
 
 use std::{fs, sync::Arc, time::Duration};
 
-use naru_wasi_shim::{Container, EngineSettings, Module, Reuse};
+use naru_wasi_shim::{Container, EngineSettings, Reuse};
 
 use crate::{
-    common::{Node, eventually, get, within},
+    common::{Node, get, within},
     guest::guest,
 };
 
@@ -78,61 +77,6 @@ async fn a_new_instance_cannot_read_memory_of_the_previous_one() {
     }
 }
 
-async fn fresh(node: &Node) -> (Container, Arc<Module>) {
-    let module = node.engine.load(&guest("service02"), "sha256:s", Reuse::Never, "default").await.unwrap();
-    (node.start(module.clone(), |_| {}).await.0, module)
-}
-
-#[tokio::test]
-async fn a_service_with_long_requests_moves_to_optimized_code() {
-    let mut attempts = 0;
-    let (node, container, _module) = loop {
-        let node = node(false, 8);
-        let (container, module) = fresh(&node).await;
-        for _ in 0..300 {
-            assert_eq!(get(&container, "/").await.0, 200);
-        }
-        if engine_count(&node) == 1 {
-            break (node, container, module);
-        }
-        // While other processes use the caches of a busy host, short requests can take long, but not always.
-        attempts += 1;
-        assert!(attempts < 5, "short requests stay");
-    };
-    let expected = get(&container, "/compute/1000000").await;
-    for _ in 0..400 {
-        assert_eq!(get(&container, "/compute/1000000").await, expected);
-    }
-    eventually("it moves", || engine_count(&node) == 2).await;
-    for _ in 0..50 {
-        assert_eq!(get(&container, "/compute/1000000").await, expected);
-    }
-}
-
-#[tokio::test]
-async fn a_service_beyond_the_instance_pool_moves_to_another_engine() {
-    let node = node(false, 2);
-    let (container, _module) = fresh(&node).await;
-    let slow = || get(&container, "/compute/20000000");
-    let (one, two, three) = tokio::join!(slow(), slow(), slow());
-    assert!(one.0 == 200 && one == two && two == three);
-    eventually("it moves", || engine_count(&node) == 2).await;
-}
-
-#[tokio::test]
-async fn reused_instances_and_hardened_guests_use_one_engine() {
-    let kept = Reuse::Instances { max_requests: 10 };
-    for (harden, reuse) in [(false, kept), (true, kept), (true, Reuse::Never)] {
-        let node = node(harden, 2);
-        let module = node.engine.load(&guest("service02"), "sha256:s", reuse, "default").await.unwrap();
-        let (container, _) = node.start(module, |spec| spec.reuse = reuse).await;
-        for _ in 0..130 {
-            assert_eq!(get(&container, "/compute/1000000").await.0, 200);
-        }
-        assert_eq!(engine_count(&node), 1);
-    }
-}
-
 /// A guest as large as one that embeds an interpreter.
 fn large(name: &str) -> Vec<u8> {
     let mut wasm = fs::read(guest(name)).unwrap();
@@ -152,11 +96,11 @@ fn large(name: &str) -> Vec<u8> {
 #[tokio::test]
 async fn a_large_service_starts_with_baseline_code_and_moves_to_optimized_code() {
     let kept = Reuse::Instances { max_requests: u32::MAX };
-    for (name, reuse) in [("service02", Reuse::Never), ("service02", kept), ("service03", Reuse::Never)] {
+    for (name, reuse) in [("service02", kept), ("service03", Reuse::Never)] {
         let node = node(false, 4);
         let path = node.dir.path().join("large.wasm");
         fs::write(&path, large(name)).unwrap();
-        let load = || node.engine.load(&path, "sha256:l", reuse, "default");
+        let load = || node.engine.load(&path, "sha256:l", "default");
         let hasty = load().await.unwrap();
         assert_eq!(engine_count(&node), 1, "{name}");
         let (container, _) = node.start(hasty.clone(), |spec| spec.reuse = reuse).await;

@@ -217,7 +217,7 @@ async fn requests_that_never_end_leave_instances_to_other_containers() {
             response = get(&neighbour, "/") => assert_eq!(response, (200, "hello".into())),
         }
     }
-    assert!(hostile.stats().instances <= 4, "two on each of two engines");
+    assert!(hostile.stats().instances <= 2, "a quarter of the pool");
 }
 
 #[tokio::test]

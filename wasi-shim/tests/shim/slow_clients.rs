@@ -1,7 +1,5 @@
 //! Clients that send their requests, or read their responses, slowly.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -11,7 +9,7 @@ use futures::{
 use http::Request;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use naru_wasi_shim::{Container, ContainerSpec, HttpBody, Module, NetworkError, Reuse};
+use naru_wasi_shim::{Container, ContainerSpec, HttpBody, NetworkError, Reuse};
 
 use crate::{
     common::{MIB, Node, body, get, within},
@@ -20,13 +18,6 @@ use crate::{
 
 /// A container has a quarter of the node's instances.
 const INSTANCES: u32 = 8;
-
-/// Loads a guest for an engine that it never leaves. On the per-request engine, a request that waits would make the container
-/// move to the standard engine, whose pool has free places as soon as the code is compiled.
-async fn with_fixed_pool(node: &Node, name: &str) -> Arc<Module> {
-    // `Reuse` only chooses the engine here. The container's spec decides whether instances are reused.
-    node.engine.load(&guest(name), name, Reuse::UNLIMITED, "default").await.expect("the guest compiles")
-}
 
 /// An upload to the guest's echo, without a declared length. It ends when the sender is dropped.
 fn upload(first: Bytes) -> (UnboundedSender<Bytes>, Request<HttpBody>) {
@@ -47,7 +38,7 @@ async fn unfinished_uploads_hold_half_of_the_instances_and_make_way_for_a_fast_o
     let node = Node::with_instances(4 * INSTANCES);
     let check = async |name: &str, per_instance: u32| {
         let configure = |spec: &mut ContainerSpec| spec.reuse = Reuse::ByVersion;
-        let (container, _) = node.start(with_fixed_pool(&node, name).await, configure).await;
+        let (container, _) = node.start(node.guest(name).await, configure).await;
         let mut streams = Vec::new();
         for _ in 0..INSTANCES / 2 * per_instance {
             let (sender, request) = upload("first".into());
@@ -95,7 +86,7 @@ async fn unfinished_uploads_hold_half_of_the_instances_and_make_way_for_a_fast_o
 #[tokio::test]
 async fn readers_that_stall_make_way_for_other_requests() {
     let node = Node::with_instances(4 * INSTANCES);
-    let (container, log) = node.start(with_fixed_pool(&node, "service02").await, |_| {}).await;
+    let (container, log) = node.start(node.guest("service02").await, |_| {}).await;
     let mut responses = Vec::new();
     for _ in 0..INSTANCES {
         let mut response =

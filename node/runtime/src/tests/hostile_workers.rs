@@ -9,7 +9,7 @@ use std::{
 use k8s_cri::v1::ContainerState;
 use naru_protocol::dataplane::{TrafficRequest, WarningsRequest};
 use naru_records::{Backend, Period, RequestFailure, RequestRecord, Span, Timestamp, Trigger};
-use naru_wasi_shim::{EngineKind, ExitReason, ExitStatus, LogStream, NextTier, Stats};
+use naru_wasi_shim::{EngineKind, ExitReason, ExitStatus, LogStream, Stats};
 use naru_worker_protocol::{
     self as protocol, Counter, Counts, FromWorker, MAX_CALLS, MAX_MESSAGE, MAX_OUTPUT, MAX_OUTPUT_LINES,
     MAX_QUERY, Query, Report, SocketQuery,
@@ -138,7 +138,7 @@ async fn a_worker_can_neither_plant_descriptors_nor_collect_them() {
     assert_eq!(describe(&tokens[0]), describe(&tokens[1]));
     let mut granted = 0;
     for _ in 0..20 {
-        let query = Query::NextTier(worker.digest.clone(), NextTier::Standard);
+        let query = Query::NextTier(worker.digest.clone());
         granted += usize::from(worker.call::<Option<EngineKind>>(container, query).await.flatten().is_some());
     }
     assert_eq!(granted, 8);

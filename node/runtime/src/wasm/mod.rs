@@ -174,12 +174,11 @@ impl Wasm {
         &self,
         file: &Path,
         digest: &str,
-        reuse: Reuse,
         request: CreateRequest<'_>,
     ) -> Result<Arc<Module>, String> {
         let (origin, namespace) =
             (TrustGroup::of(request.sandbox).origin(), request.sandbox.metadata().namespace);
-        let module = self.engine.load_from(origin, file, digest, reuse, &namespace).await;
+        let module = self.engine.load_from(origin, file, digest, &namespace).await;
         if let Err(naru_wasi_shim::LoadError::DamagedCopy(_) | naru_wasi_shim::LoadError::Io { .. }) = module
         {
             // This discards what is damaged, so that the next attempt fetches or extracts it again.
@@ -197,7 +196,6 @@ impl Wasm {
     async fn load(
         &self,
         request: CreateRequest<'_>,
-        reuse: Reuse,
         is_task: bool,
     ) -> Result<Result<Loaded, MissingProgram>, PodError> {
         let CreateRequest { id, image, config, .. } = request;
@@ -235,7 +233,7 @@ impl Wasm {
                     Err(missing) => return Ok(Err(missing)),
                 };
             let _loading = (digest != image.content_digest).then(|| self.mark_loading(image));
-            let module = self.module(&file, &digest, reuse, request).await.map_err(failed)?;
+            let module = self.module(&file, &digest, request).await.map_err(failed)?;
             if is_task && let Err(missing) = program::check_task(request, &module, &args[0]) {
                 return Ok(Err(missing));
             }
@@ -253,7 +251,7 @@ impl Wasm {
             read.ok_or_else(|| PodError::SandboxNotReady(request.sandbox.id.clone()))?.map_err(failed)?;
         let mut components = Vec::new();
         for SpinComponent { file, digest, mut program } in application.components {
-            let module = self.module(&file, &digest, reuse, request).await;
+            let module = self.module(&file, &digest, request).await;
             let module =
                 module.map_err(|error| failed(format!("component \"{}\": {error}", program.settings.id)))?;
             if application.triggers.is_none() || application.is_workload {
@@ -458,7 +456,7 @@ impl Backend for Wasm {
             Some(0 | 1) => Reuse::Never,
             Some(max_requests) => Reuse::Instances { max_requests },
         };
-        let loaded = match self.load(request, reuse, options.is_task).await? {
+        let loaded = match self.load(request, options.is_task).await? {
             Ok(loaded) => loaded,
             Err(missing) => return Ok(Box::new(missing)),
         };
@@ -609,9 +607,9 @@ impl Backend for Wasm {
         else {
             return;
         };
-        if let Ok(labels) = ImageLabels::parse(&image.naru_labels)
+        if ImageLabels::parse(&image.naru_labels).is_ok()
             && verify(image, &self.images).await.is_ok()
-            && let Err(error) = self.engine.prepare(file, &image.content_digest, labels.reuse).await
+            && let Err(error) = self.engine.prepare(file, &image.content_digest).await
         {
             tracing::debug!(digest = image.digest, %error, "this image cannot be compiled");
         }

@@ -11,6 +11,5 @@ pub(super) fn limited(wanted: Reuse, components: &[ComponentSpec], host: &dyn Po
     let message = "each request gets a new instance: one of StarlingMonkey with a `fetch` listener fails its second \
                    request; export wasi:http/incoming-handler instead, or remove max-requests-per-instance";
     host.warn("InstancesNotReused", message.into());
-    // Unlike `Reuse::Never`, this keeps the engine for which the modules were loaded, so nothing is compiled twice.
-    Reuse::Instances { max_requests: 1 }
+    Reuse::Never
 }

@@ -17,14 +17,12 @@ use super::{address_space::Allocation, engine_kind::EngineKind};
 const MAPPINGS_PER_INSTANCE: u64 = 6;
 /// The pool size of the WASI 0.3 engine. Few modules need it, but its mappings are always reserved.
 const CONCURRENT_INSTANCES: u32 = 1000;
-/// The pool size of the per-request engine. Containers that need more concurrent instances move to the standard engine.
-const PER_REQUEST_INSTANCES: u32 = 500;
 /// The pool size of the baseline engine, which is used until the optimized code is ready.
 const BASELINE_INSTANCES: u32 = 200;
-/// Memory mappings reserved for the three engines above, and for code, heap, threads and everything else in the
+/// Memory mappings reserved for the two engines above, and for code, heap, threads and everything else in the
 /// process.
 const OTHER_MAPPINGS: u64 =
-    (CONCURRENT_INSTANCES + PER_REQUEST_INSTANCES + BASELINE_INSTANCES) as u64 * MAPPINGS_PER_INSTANCE + 8192;
+    (CONCURRENT_INSTANCES + BASELINE_INSTANCES) as u64 * MAPPINGS_PER_INSTANCE + 8192;
 /// The largest pool. Each memory reserves more than 4 GiB of the 128 TiB of address space.
 const MAX_INSTANCES: u32 = 16_000;
 
@@ -47,10 +45,6 @@ const MEMORIES_PER_SLOT: u32 = 2;
 const TABLES_PER_SLOT: u32 = 4;
 /// The maximum number of core instances in one component. Only their memories and tables use the pool.
 const MAX_CORE_INSTANCES: u32 = 1000;
-
-/// The address space reserved per memory, in bytes: the largest address, plus the largest offset, plus the size of the
-/// access.
-const MAX_REACH: u64 = (8 << 30) + (64 << 10);
 
 /// The bytes by which a memory that is allocated on demand can grow before it moves, and those of its guard region.
 const ON_DEMAND_GROWTH: u64 = 16 << 20;
@@ -77,15 +71,10 @@ pub struct Target {
 }
 
 /// The settings of an engine that decide what its code is like.
+///
+/// All code relies on guard pages and signals. wasmtime has its defences against Spectre only with those.
 pub fn code(Target { kind, is_pooled }: Target) -> Config {
-    if !is_pooled {
-        return on_demand(kind);
-    }
-    let mut config = config(kind);
-    if kind == EngineKind::PerRequest {
-        check_every_access(&mut config);
-    }
-    config
+    if is_pooled { config(kind) } else { on_demand(kind) }
 }
 
 /// Creates an engine. Also returns the number of instances that it may have, which is smaller if the system grants little
@@ -125,7 +114,6 @@ fn memories(instances: u32) -> u32 {
 fn instances(kind: EngineKind, wanted: Option<u32>) -> u32 {
     let fixed = match kind {
         EngineKind::Standard => None,
-        EngineKind::PerRequest => Some(PER_REQUEST_INSTANCES),
         EngineKind::Concurrent => Some(CONCURRENT_INSTANCES),
         EngineKind::Baseline => Some(BASELINE_INSTANCES),
     };
@@ -218,22 +206,6 @@ fn config(kind: EngineKind) -> Config {
     config
 }
 
-/// Enables explicit bounds checks on every memory access, so that no guard pages are needed.
-///
-/// wasmtime offers this only without Spectre mitigations, so a processor may speculatively read out of bounds. With a
-/// 32-bit address and a 32-bit offset, such a read stays within the memory's own reservation, which contains only
-/// zeros. For this reason, 64-bit memories and garbage-collected types are disabled.
-fn check_every_access(config: &mut Config) {
-    config
-        .signals_based_traps(false)
-        .memory_guard_size(0)
-        .gc_heap_guard_size(0)
-        .memory_reservation(MAX_REACH)
-        .gc_heap_reservation(MAX_REACH)
-        .wasm_memory64(false)
-        .wasm_gc(false);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,5 +216,15 @@ mod tests {
         assert!(possible > 7_700);
         assert!(u64::from(possible) * MAPPINGS_PER_INSTANCE + 500 + OTHER_MAPPINGS <= 65_530);
         assert_eq!(fitting(1000, 900), 0);
+    }
+
+    #[test]
+    fn all_code_has_the_defences_against_spectre() {
+        for kind in [EngineKind::Standard, EngineKind::Concurrent, EngineKind::Baseline] {
+            for is_pooled in [false, true] {
+                let engine = Engine::new(&code(Target { kind, is_pooled })).unwrap();
+                assert!(engine.get_signals_based_traps(), "{kind:?}");
+            }
+        }
     }
 }

@@ -40,7 +40,7 @@ pub use linkers::{LinkedCode, Linkers};
 pub use load_error::{LoadError, MissingImports};
 pub use machine_code::{MachineCode, Origin};
 pub use missing_imports::{WASI_02, WASI_03};
-pub use module::{Module, NextTier, Reuse};
+pub use module::{Module, Reuse};
 pub use module_cache::{SpaceRequest, WasmFiles};
 pub use module_code::ModuleCode;
 pub use module_kind::ModuleKind;

@@ -37,15 +37,6 @@ impl Reuse {
     pub const UNLIMITED: Self = Self::Instances { max_requests: u32::MAX };
 }
 
-/// The code that replaces a module's while its container runs (see `tiers`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum NextTier {
-    /// The successor of baseline code.
-    Optimized(Reuse),
-    /// For the standard engine, on which long computations are faster.
-    Standard,
-}
-
 impl Module {
     /// The entry point that is called unless a manifest names a trigger.
     pub fn kind(&self) -> ModuleKind {

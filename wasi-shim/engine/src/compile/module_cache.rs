@@ -33,6 +33,8 @@ use super::{
 const MAX_UNUSED_BYTES: u64 = 16 << 30;
 /// The start of the variants of baseline code.
 const BASELINE: &str = "baseline";
+/// Part of every version. Increase it when the same file and the same settings of wasmtime are to give other code.
+const REVISION: u32 = 1;
 
 pub struct ModuleCache {
     dir: PathBuf,
@@ -75,18 +77,13 @@ impl ModuleCache {
             fs::set_permissions(&dir, fs::Permissions::from_mode(0o700))?;
         }
         let mut hasher = DefaultHasher::new();
-        engine.precompile_compatibility_hash().hash(&mut hasher);
+        (REVISION, engine.precompile_compatibility_hash()).hash(&mut hasher);
         Ok(Self { dir, kind, engine: hasher.finish() })
     }
 
     /// The key for the wasm file with this `digest`. `content` identifies what is compiled, which may be a conversion of it.
     pub fn key(&self, digest: &str, content: &str, origin: Origin) -> String {
-        let kind = match self.kind {
-            EngineKind::Standard => "standard",
-            EngineKind::PerRequest => "request",
-            EngineKind::Concurrent => "concurrent",
-            EngineKind::Baseline => BASELINE,
-        };
+        let kind = variant(self.kind);
         let origin = if origin == Origin::OwnCompiler { "_own" } else { "" };
         let version = Sha256::new().chain_update(self.engine.to_le_bytes()).chain_update(content).finalize();
         format!("{}-{kind}{origin}-{}", owner(digest), hex::encode(&version[..8]))
@@ -141,6 +138,21 @@ impl ModuleCache {
         let temporary = self.dir.join(format!("{}-{number}.tmp", std::process::id()));
         durable::replace_via(&temporary, path, 0o600, Flush::ToDisk, |file| file.write_all(bytes))
     }
+}
+
+/// The start of the variants of an engine's code.
+fn variant(kind: EngineKind) -> &'static str {
+    match kind {
+        EngineKind::Standard => "standard",
+        EngineKind::Concurrent => "concurrent",
+        EngineKind::Baseline => BASELINE,
+    }
+}
+
+/// Whether code of this variant is for one of the engines. Other releases may have had others.
+fn has_engine(name: &str) -> bool {
+    let kinds = [EngineKind::Standard, EngineKind::Concurrent, EngineKind::Baseline];
+    kinds.into_iter().any(|kind| name.starts_with(variant(kind)))
 }
 
 /// Deletes incomplete files of processes that were killed. Must not be called while an engine of this process may
@@ -234,7 +246,7 @@ fn list(dir: &Path) -> Vec<CachedCode> {
         let used_at = path.with_extension("seal").metadata().and_then(|seal| seal.modified());
         // A file with any other name has no owner.
         let (owner, variant) = match stem(&path).split('-').collect::<Vec<_>>()[..] {
-            [owner, variant, _] => (owner.to_owned(), variant.to_owned()),
+            [owner, variant, _] if has_engine(variant) => (owner.to_owned(), variant.to_owned()),
             _ => (String::new(), String::new()),
         };
         Some(CachedCode { path, owner, variant, bytes, used_at: used_at.unwrap_or(SystemTime::UNIX_EPOCH) })
@@ -339,8 +351,9 @@ mod tests {
             cache.put(&key(cache, digest), &[0; 100]).unwrap();
         }
         fs::write(standard.dir.join(format!("{}-1234.cwasm", owner("used"))), [0; 5]).unwrap();
+        fs::write(standard.dir.join(format!("{}-request-1234.cwasm", owner("used"))), [0; 2]).unwrap();
         let files = || wasm_files(&[("used", true), ("unused", false), ("not optimized", false)]);
-        assert_eq!(prune(&standard.dir, files, SpaceRequest::default()), 305);
+        assert_eq!(prune(&standard.dir, files, SpaceRequest::default()), 307);
         for (cache, digest, stays) in rows {
             assert_eq!(cache.has(&key(cache, digest)), stays, "{:?} code of {digest}", cache.kind);
         }

@@ -1,12 +1,8 @@
 //! A wasmtime engine with its linkers, compiled modules and instance pool.
 //!
-//! A node has up to four of them. All but the first are created when a module needs them:
+//! A node has up to three of them. All but the first are created when a module needs them:
 //! - WASI 0.3 needs wasmtime's support for concurrent tasks. That slows down every instance, whether it uses them or
 //!   not, by a fifth of a short request. It is only enabled in engines for WASI 0.3.
-//! - Compiled code normally relies on guard pages instead of checking each memory access. But the kernel has to set
-//!   them up whenever a memory grows, and again for the next instance, which interrupts all threads of the process.
-//!   If each request gets a new instance, this is half of the CPU time. Such instances run on an engine whose code
-//!   checks each access (see [`EngineKind::PerRequest`]).
 //! - Optimizing a service that contains an interpreter takes a minute. Until that is done, it runs on an engine with
 //!   a faster compiler (see [`EngineKind::Baseline`]).
 

@@ -136,7 +136,7 @@ impl HttpServer {
                 target = Target::Refused(StatusCode::NOT_FOUND, "paths below /.naru are only for queues");
             }
         }
-        let count = self.requests.fetch_add(1, Relaxed);
+        self.requests.fetch_add(1, Relaxed);
         let (began, in_flight) = (Instant::now(), InFlight::new(client.clone(), &request));
         let (counter, record) = (in_flight.counter, in_flight.record.clone());
         let report = RequestReport::new(client.clone(), &request, record.as_ref());
@@ -165,7 +165,6 @@ impl HttpServer {
                 report.fail(&RequestError::Refused(status, text))
             }
             Target::Component(source) => {
-                self.container.sources[source].record_request(count);
                 let awaited = report.await_response();
                 // A call between components is part of a request that has been admitted, and a delivery has no client.
                 let is_external = in_flight.admission() == Admission::Queued && !client.caller.is_delivery();

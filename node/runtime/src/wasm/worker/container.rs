@@ -24,7 +24,7 @@ use naru_records::{
 use naru_shares::{Permit, Pool};
 use naru_wasi_shim::{
     Engine, EngineKind, ExitReason, ExitStatus, HttpBody, Limits, LogStream, LogWriter, Module, ModuleCode,
-    Mount, NetworkError, NextTier, PodHost, Program, Reuse, Stats,
+    Mount, NetworkError, PodHost, Program, Reuse, Stats,
 };
 use naru_wasm_settings::{BlobStore, ContainerSettings, DataDir, KeyValueAccess, Triggers};
 use naru_worker_protocol::{
@@ -63,7 +63,7 @@ const TOO_MANY_HEADS: &str =
 const MAX_SERVICES: usize = 1024;
 /// The most requests of a container that count as in flight, in all of its counters. Each is ended at its exit.
 const MAX_OPEN: u64 = 1 << 16;
-/// The most [`Query::NextTier`]s for each component; an honest worker needs two for each type of trigger. Each reply is a new
+/// The most [`Query::NextTier`]s for each component; an honest worker needs one for each type of trigger. Each reply is a new
 /// mount or a copy of the code, which the worker can keep.
 const MAX_NEXT_TIERS: usize = 8;
 /// The most [`Query::KeyValueAccess`]es of a container that are served at a time. Each can take a place in the queue to the
@@ -457,13 +457,13 @@ impl RemoteContainer {
         Ok(theirs)
     }
 
-    async fn next_tier(&self, digest: &str, tier: NextTier) -> Result<Option<(EngineKind, Passed)>, String> {
+    async fn next_tier(&self, digest: &str) -> Result<Option<(EngineKind, Passed)>, String> {
         if self.next_tier_queries.fetch_add(1, Relaxed) >= MAX_NEXT_TIERS * self.components.len() {
             return Err("the container has requested other code too often".into());
         }
         let component = self.components.iter().find(|component| component.code.digest() == digest);
         let Some(PreparedComponent { code, .. }) = component else { return Ok(None) };
-        let loaded = self.engine.load_next_tier(code, tier, &self.namespace, || !self.has_exited()).await;
+        let loaded = self.engine.load_next_tier(code, &self.namespace, || !self.has_exited()).await;
         let Some(module) = loaded.map_err(|error| error.to_string())? else { return Ok(None) };
         if let Some(quota) = self.code_quota.clone() {
             quota.charge(&self.engine, &module).await?;
@@ -648,9 +648,9 @@ impl HostedContainer for RemoteContainer {
                 let turn = self.link.turn_for_descriptor().await;
                 (reply(()), Some((self.serve_outgoing()?, turn)))
             }
-            Query::NextTier(digest, tier) => {
+            Query::NextTier(digest) => {
                 let (engine, code) =
-                    self.next_tier(&digest, tier).await.map_err(NetworkError::Other)?.unzip();
+                    self.next_tier(&digest).await.map_err(NetworkError::Other)?.unzip();
                 (reply(engine), code)
             }
             Query::Shortcut(authority) => (reply(self.shortcut(&authority).await), None),

@@ -149,9 +149,6 @@ impl SlowClients {
                     // After this time, any stalled holder that is younger than the streams has become slow, too.
                     let includes_streams = priority == Priority::BufferFull && since.elapsed() > MAX_LAG;
                     next_eviction = Instant::now() + EVICTION_INTERVAL;
-                    if since.elapsed() >= EVICTION_INTERVAL {
-                        self.container.sources.iter().for_each(InstanceSource::raise_capacity);
-                    }
                     if self.slots.evict(includes_streams) {
                         continue;
                     }

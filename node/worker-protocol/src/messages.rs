@@ -10,8 +10,8 @@ use naru_records::{
     Arrival, Backend, Period, RequestRecord, Sampler, SpanId, SubscriptionState, WebSocketEvent,
 };
 use naru_wasi_shim::{
-    Descriptors, EngineKind, ExitStatus, FileOwner, Limits, LogStream, NetworkError, Protocol,
-    RequestEvent, Reuse, Stats,
+    Descriptors, EngineKind, ExitStatus, FileOwner, Limits, LogStream, NetworkError, Protocol, RequestEvent,
+    Reuse, Stats,
 };
 use naru_wasm_settings::{ComponentSettings, ContainerSettings, Triggers};
 use parking_lot::Mutex;

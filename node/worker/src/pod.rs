@@ -20,8 +20,8 @@ use naru_records::{
 };
 use naru_wasi_shim::{
     AccessError, Backpressure, Caller, CodeSource, Container, HttpBody, LoadError, LogStream, LogWriter,
-    MachineCode, Module, NetworkError, NetworkNamespace, PodHost, PodNetwork, Protocol,
-    RequestEvent, RequestObserver,
+    MachineCode, Module, NetworkError, NetworkNamespace, PodHost, PodNetwork, Protocol, RequestEvent,
+    RequestObserver,
 };
 use naru_wasm_settings::KeyValueAccess;
 use naru_worker_protocol::{

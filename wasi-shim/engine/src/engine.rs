@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     compile::{
         BACKGROUND, Binary, Compiler, EngineKind, Extensions, LoadError, MachineCode, ManifestQueue,
-        ManifestReader, Module, ModuleCode, ModuleKind, Origin, PooledEngine, SpaceRequest,
-        WasmFiles, module_cache,
+        ManifestReader, Module, ModuleCode, ModuleKind, Origin, PooledEngine, SpaceRequest, WasmFiles,
+        module_cache,
     },
     demand::{Demands, FileDemand},
     instance::Limits,
@@ -39,7 +39,7 @@ pub struct EngineSettings {
     /// The number of instances that may exist at the same time. `None` is as many as the kernel's `vm.max_map_count`
     /// permits, up to a default. Larger numbers are reduced to that, with a warning.
     pub max_instances: Option<u32>,
-    /// Whether every access beyond the end of a memory must trap.
+    /// Whether every access beyond the end of a memory must trap. Otherwise, small services get spare pages there.
     pub harden: bool,
     /// The program and the arguments of a process that calls [`run_compiler`](crate::run_compiler). With `None`, files
     /// are compiled in this process, without limits: that is only for files that are trusted.
@@ -130,6 +130,7 @@ impl Engine {
         let standard = PooledEngine::new(
             EngineKind::Standard,
             settings.max_instances,
+            settings.harden,
             &settings.cache_dir,
             compiler.clone(),
             &extensions,
@@ -169,12 +170,7 @@ impl Engine {
     ///
     /// # Errors
     /// The file cannot be read, or this runtime cannot run it.
-    pub async fn load(
-        &self,
-        path: &Path,
-        digest: &str,
-        namespace: &str,
-    ) -> Result<Arc<Module>, LoadError> {
+    pub async fn load(&self, path: &Path, digest: &str, namespace: &str) -> Result<Arc<Module>, LoadError> {
         self.load_from(Origin::AnyCompiler, path, digest, namespace).await
     }
 
@@ -537,11 +533,7 @@ impl EngineInner {
     ) -> Result<Arc<Module>, LoadError> {
         let io = |source| LoadError::Io { path: path.to_owned(), source };
         let binary = self.read(path, &key.digest, namespace)?;
-        let kind = if key.is_baseline {
-            EngineKind::Baseline
-        } else {
-            EngineKind::of(binary.wasm())
-        };
+        let kind = if key.is_baseline { EngineKind::Baseline } else { EngineKind::of(binary.wasm()) };
         let engine = self.pooled_engine(kind).map_err(io)?;
         let (linked, file) = engine.load(&binary, &key.digest, key.origin, namespace, cancelled)?;
         let machine_code = MachineCode { file, engine: kind };
@@ -560,10 +552,11 @@ impl EngineInner {
         if let Some(engine) = &*made {
             return Ok(engine.clone());
         }
-        let EngineSettings { max_instances, cache_dir, .. } = &self.settings;
+        let EngineSettings { max_instances, harden, cache_dir, .. } = &self.settings;
         let engine = Arc::new(PooledEngine::new(
             kind,
             *max_instances,
+            *harden,
             cache_dir,
             self.compiler.clone(),
             &self.extensions,

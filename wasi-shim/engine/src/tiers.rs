@@ -70,7 +70,12 @@ impl ModuleTiers {
 
     /// The number of live instances on all engines.
     pub fn count_instances(&self) -> u64 {
-        self.optimized.get().into_iter().chain([&self.first]).map(|tier| Arc::strong_count(tier) as u64 - 1).sum()
+        self.optimized
+            .get()
+            .into_iter()
+            .chain([&self.first])
+            .map(|tier| Arc::strong_count(tier) as u64 - 1)
+            .sum()
     }
 
     /// Completes when the container moves to optimized code.
@@ -94,9 +99,7 @@ impl ModuleTiers {
                     let _turn = module.code.cannot_optimize.lock().await;
                     source.load_next_tier(module.digest()).await
                 }
-                None => {
-                    engine.load_next_tier(&module.code, &namespace, || tiers.strong_count() > 0).await
-                }
+                None => engine.load_next_tier(&module.code, &namespace, || tiers.strong_count() > 0).await,
             };
             // The container may have exited in the meantime.
             let Some(tiers) = tiers.upgrade() else { return };

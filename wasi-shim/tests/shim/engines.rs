@@ -77,6 +77,19 @@ async fn a_new_instance_cannot_read_memory_of_the_previous_one() {
     }
 }
 
+#[tokio::test]
+async fn only_a_hardened_guest_traps_just_beyond_its_end_even_if_the_cache_has_other_code() {
+    let mut node = node(false, 1);
+    for (harden, status) in [(false, 200), (true, 500)] {
+        let cache_dir = node.dir.path().join("cache");
+        let settings = EngineSettings { cache_dir, max_instances: Some(1), harden, compiler: None };
+        node.engine = naru_wasi_shim::engine(settings).unwrap();
+        let (container, _) = node.start(node.guest("service02").await, |_| {}).await;
+        let size = number(&container, "/fill/1").await;
+        assert_eq!(get(&container, &format!("/read/{}", size + (64 << 10))).await.0, status);
+    }
+}
+
 /// A guest as large as one that embeds an interpreter.
 fn large(name: &str) -> Vec<u8> {
     let mut wasm = fs::read(guest(name)).unwrap();

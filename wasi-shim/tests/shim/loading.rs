@@ -141,12 +141,8 @@ async fn a_file_cut_off_anywhere_is_refused_and_never_panics() {
 
 #[tokio::test]
 async fn a_file_that_is_not_there_is_named() {
-    let error = Node::new()
-        .engine
-        .load("/nowhere/hello.wasm".as_ref(), "sha256:00", "default")
-        .await
-        .err()
-        .unwrap();
+    let error =
+        Node::new().engine.load("/nowhere/hello.wasm".as_ref(), "sha256:00", "default").await.err().unwrap();
     assert!(
         matches!(&error, LoadError::Io { .. }) && error.to_string().contains("/nowhere/hello.wasm"),
         "{error}"

@@ -11,10 +11,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use naru_wasi_shim::{Container, ContainerSpec, HttpBody, NetworkError, Reuse};
 
-use crate::{
-    common::{MIB, Node, body, get, within},
-    guest::guest,
-};
+use crate::common::{MIB, Node, body, get, within};
 
 /// A container has a quarter of the node's instances.
 const INSTANCES: u32 = 8;

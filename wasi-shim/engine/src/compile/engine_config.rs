@@ -21,8 +21,7 @@ const CONCURRENT_INSTANCES: u32 = 1000;
 const BASELINE_INSTANCES: u32 = 200;
 /// Memory mappings reserved for the two engines above, and for code, heap, threads and everything else in the
 /// process.
-const OTHER_MAPPINGS: u64 =
-    (CONCURRENT_INSTANCES + BASELINE_INSTANCES) as u64 * MAPPINGS_PER_INSTANCE + 8192;
+const OTHER_MAPPINGS: u64 = (CONCURRENT_INSTANCES + BASELINE_INSTANCES) as u64 * MAPPINGS_PER_INSTANCE + 8192;
 /// The largest pool. Each memory reserves more than 4 GiB of the 128 TiB of address space.
 const MAX_INSTANCES: u32 = 16_000;
 

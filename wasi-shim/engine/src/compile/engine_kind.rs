@@ -31,7 +31,10 @@ mod tests {
 
     #[test]
     fn the_engine_is_chosen_by_the_interfaces_in_the_binary() {
-        assert_eq!(EngineKind::of(b"\0asm\x0d\0\x01\0 wasi:http/incoming-handler@0.2.3"), EngineKind::Standard);
+        assert_eq!(
+            EngineKind::of(b"\0asm\x0d\0\x01\0 wasi:http/incoming-handler@0.2.3"),
+            EngineKind::Standard
+        );
         assert_eq!(EngineKind::of(b"\0asm\x0d\0\x01\0 wasi:http/handler@0.3.0"), EngineKind::Concurrent);
         assert_eq!(EngineKind::of(b""), EngineKind::Standard);
     }

@@ -2,6 +2,7 @@
 //!
 //! 1. `binary` reads the file's imports and exports, and `engine_kind` chooses one of the engines (`pooled_engine`).
 //! 2. `module_cache` has the code, or `compiler` makes it in a confined process, with the help of `function_cache`.
+//!    A small service gets `spare_pages` there.
 //! 3. `linkers` links it to the `extensions`, and `missing_imports` to functions that trap.
 //!
 //! Invariant: a file is hostile. Outside the compiler's process, a node spends only linear time and memory on it.
@@ -28,6 +29,7 @@ pub mod module_cache;
 mod module_code;
 mod module_kind;
 mod pooled_engine;
+mod spare_pages;
 
 pub use binary::Binary;
 pub(crate) use compiler::BACKGROUND;

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     binary::Binary,
     compiled::Compiled,
-    compiler::Compiler,
+    compiler::{CompileOptions, Compiler},
     engine_config::{self, Target},
     engine_kind::EngineKind,
     extensions::Extensions,
@@ -26,6 +26,8 @@ use crate::limits::InstancePool;
 
 pub struct PooledEngine {
     target: Target,
+    /// Whether the compiler adds `spare_pages`.
+    adds_spare_pages: bool,
     wasmtime: wasmtime::Engine,
     linkers: Linkers,
     cache: ModuleCache,
@@ -39,6 +41,7 @@ impl PooledEngine {
     pub fn new(
         kind: EngineKind,
         max_instances: Option<u32>,
+        has_exact_bounds: bool,
         cache_dir: &Path,
         compiler: Arc<Compiler>,
         extensions: &Extensions,
@@ -50,6 +53,8 @@ impl PooledEngine {
             .map_err(|error| io::Error::other(format!("cannot set up the wasm linkers: {error:#}")))?;
         Ok(Self {
             target,
+            // Elsewhere, moving the guard pages is a small part of the cost of an instance.
+            adds_spare_pages: !has_exact_bounds && target.is_pooled && kind == EngineKind::Standard,
             linkers,
             cache: ModuleCache::open(cache_dir.to_owned(), kind, &wasmtime)?,
             pool: InstancePool::new(instances),
@@ -80,7 +85,7 @@ impl PooledEngine {
         namespace: &str,
         cancelled: &CancellationToken,
     ) -> Result<(Linked, File), LoadError> {
-        let key = self.cache.key(digest, &binary.key(digest), origin);
+        let key = self.key(binary, digest, origin);
         let (compiled, file) = match self.load_cached(&key) {
             Some(found) => found,
             None => self.compile(binary, &key, origin, namespace, cancelled)?,
@@ -120,7 +125,12 @@ impl PooledEngine {
 
     /// Whether [`PooledEngine::load`] finds the module in the cache.
     pub fn has(&self, binary: &Binary, digest: &str, origin: Origin) -> bool {
-        self.cache.has(&self.cache.key(digest, &binary.key(digest), origin))
+        self.cache.has(&self.key(binary, digest, origin))
+    }
+
+    fn key(&self, binary: &Binary, digest: &str, origin: Origin) -> String {
+        let bounds = if self.adds_spare_pages { "spare" } else { "exact" };
+        self.cache.key(digest, &format!("{} {bounds}", binary.key(digest)), origin)
     }
 
     fn load_cached(&self, key: &str) -> Option<(Compiled, File)> {
@@ -143,9 +153,12 @@ impl PooledEngine {
         namespace: &str,
         cancelled: &CancellationToken,
     ) -> Result<(Compiled, File), LoadError> {
-        let shares_functions = origin == Origin::AnyCompiler;
-        let code =
-            self.compiler.compile(binary.wasm(), self.target, shares_functions, namespace, cancelled)?;
+        let options = CompileOptions {
+            target: self.target,
+            shares_functions: origin == Origin::AnyCompiler,
+            adds_spare_pages: self.adds_spare_pages,
+        };
+        let code = self.compiler.compile(binary.wasm(), options, namespace, cancelled)?;
         // All pods share the memory of a mapped file, and the kernel can free it. If that fails, the code is used
         // from memory.
         let kept = self.cache.put(key, &code.bytes).map_err(wasmtime::Error::from);

@@ -17,7 +17,10 @@ use std::sync::{
 use tokio::sync::Notify;
 use wasmtime::ResourceLimiter;
 
-use super::memory_guard::{LargeGrowth, MemoryGuard, MemoryShortage, Shortfall};
+use super::{
+    memory_guard::{LargeGrowth, MemoryGuard, MemoryShortage, Shortfall},
+    spare_pages::MemoryChange,
+};
 
 /// Bytes of host memory per table element.
 const TABLE_ELEMENT_BYTES: u64 = 8;
@@ -426,7 +429,10 @@ impl ResourceLimiter for MemoryMeter {
         desired: usize,
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        self.grow(current, desired, 1, maximum)
+        match MemoryChange::of(current, desired, maximum) {
+            MemoryChange::Resize(visible) => self.grow(current, visible, 1, maximum),
+            MemoryChange::SpareTaken(bytes) => self.grow(0, bytes, 1, None).map(|_| false),
+        }
     }
 
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
@@ -446,7 +452,8 @@ impl ResourceLimiter for MemoryMeter {
 
     fn table_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
         tracing::debug!(%error, "a guest's table could not grow");
-        self.undo();
+        // Nothing is refunded. wasmtime calls this without `table_growing` if the new size overflows, and `pending` is
+        // then an earlier growth that has succeeded.
         Ok(())
     }
 }
@@ -532,6 +539,15 @@ mod tests {
         meter.memory_grow_failed(wasmtime::format_err!("no more pages")).unwrap();
         assert_eq!(account.used(), 0);
         assert!(!meter.memory_growing(0, 200, Some(50)).unwrap());
+    }
+
+    #[test]
+    fn a_table_that_cannot_grow_does_not_refund_the_growth_before() {
+        let account = Arc::new(MemoryAccount::new(100));
+        let mut meter = MemoryMeter::new(account.clone());
+        assert!(meter.memory_growing(0, 60, None).unwrap());
+        meter.table_grow_failed(wasmtime::format_err!("overflow")).unwrap();
+        assert_eq!(account.used(), 60);
     }
 
     #[test]

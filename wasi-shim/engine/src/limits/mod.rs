@@ -22,6 +22,7 @@ mod long_requests;
 mod memory;
 mod memory_guard;
 mod request_queue;
+pub(crate) mod spare_pages;
 
 pub use cpu_scheduler::{CpuAccount, CpuScheduler, FREE_TICKS, GuestRun, Metered};
 pub use descriptors::{Descriptors, FileReservation, OpenFiles};

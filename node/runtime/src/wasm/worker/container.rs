@@ -649,8 +649,7 @@ impl HostedContainer for RemoteContainer {
                 (reply(()), Some((self.serve_outgoing()?, turn)))
             }
             Query::NextTier(digest) => {
-                let (engine, code) =
-                    self.next_tier(&digest).await.map_err(NetworkError::Other)?.unzip();
+                let (engine, code) = self.next_tier(&digest).await.map_err(NetworkError::Other)?.unzip();
                 (reply(engine), code)
             }
             Query::Shortcut(authority) => (reply(self.shortcut(&authority).await), None),

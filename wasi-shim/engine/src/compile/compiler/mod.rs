@@ -29,6 +29,7 @@ use std::{
 
 pub use confinement::confine_process;
 pub use process::run_compiler;
+pub use protocol::CompileOptions;
 pub(crate) use queue::BACKGROUND;
 pub use reader::{ManifestQueue, ManifestReader};
 use tokio_util::sync::CancellationToken;
@@ -38,10 +39,7 @@ use self::{
     protocol::{Channel, Job, JobError, ProcessLimits, Tag, Task},
     queue::{CompileQueue, Lane},
 };
-use super::{
-    compiled::Code, engine_config::Target, extensions::Extensions, function_cache::FunctionCache,
-    load_error::LoadError,
-};
+use super::{compiled::Code, extensions::Extensions, function_cache::FunctionCache, load_error::LoadError};
 
 const MIB: u64 = 1 << 20;
 /// The most threads of one compiler.
@@ -85,19 +83,18 @@ impl Compiler {
         self.run(Task::Convert, Lane::Conversion, wasm, namespace, None)
     }
 
-    /// Checks the imports and exports of `wasm`, and compiles it. Blocks as [`Compiler::convert`] does. Without
-    /// `shares_functions`, the code depends on no other file's compiler. `cancelled` kills the compiler within a second.
+    /// Checks the imports and exports of `wasm`, and compiles it. Blocks as [`Compiler::convert`] does.
+    /// `cancelled` kills the compiler within a second.
     pub fn compile(
         &self,
         wasm: &[u8],
-        target: Target,
-        shares_functions: bool,
+        options: CompileOptions,
         namespace: &str,
         cancelled: &CancellationToken,
     ) -> Result<Code, LoadError> {
         let code = self.run(
-            Task::Compile { target, shares_functions },
-            Lane::of(target.kind, wasm.len()),
+            Task::Compile(options),
+            Lane::of(options.target.kind, wasm.len()),
             wasm,
             namespace,
             Some(cancelled.clone()),
@@ -159,7 +156,7 @@ impl Compiler {
     ) -> io::Result<Result<Vec<u8>, JobError>> {
         channel.send(Tag::Job, &[&serde_json::to_vec(job)?])?;
         channel.send(Tag::Wasm, &[wasm])?;
-        let shares_functions = matches!(job.task, Task::Compile { shares_functions: true, .. });
+        let shares_functions = matches!(job.task, Task::Compile(options) if options.shares_functions);
         let mut unsaved = 0;
         loop {
             match channel.receive(job.limits.output_bytes)? {
@@ -236,7 +233,7 @@ impl Drop for CompilerProcess {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compile::engine_kind::EngineKind;
+    use crate::compile::{engine_config::Target, engine_kind::EngineKind};
 
     /// The error from a compiler that is this shell script.
     fn error_of(script: &str) -> String {
@@ -244,8 +241,9 @@ mod tests {
         let command = ["/bin/sh", "-c", script].map(OsString::from).to_vec();
         let compiler = Compiler::new(Some(command), Extensions::default(), dir.path().join("functions"));
         let target = Target { kind: EngineKind::Standard, is_pooled: true };
+        let options = CompileOptions { target, shares_functions: true, adds_spare_pages: false };
         compiler
-            .compile(b"\0asm\x01\0\0\0", target, true, "a", &CancellationToken::new())
+            .compile(b"\0asm\x01\0\0\0", options, "a", &CancellationToken::new())
             .err()
             .unwrap()
             .to_string()

@@ -12,11 +12,11 @@ use wasmtime::CacheStore;
 
 use super::{
     confinement,
-    protocol::{Channel, Job, JobError, ProcessLimits, Tag, Task},
+    protocol::{Channel, CompileOptions, Job, JobError, ProcessLimits, Tag, Task},
 };
 use crate::compile::{
     binary::Binary, compile_cost, compiled::Compiled, engine_config, engine_kind::EngineKind,
-    extensions::Extensions, load_error::LoadError,
+    extensions::Extensions, load_error::LoadError, spare_pages,
 };
 
 /// The main function of a compiler's process, whose standard input is the socket to the runtime. Must be called before
@@ -61,7 +61,7 @@ fn work(
     let output = match job.task {
         Task::ReadManifest => extensions.read_manifest(&wasm)?,
         Task::Convert => extensions.convert(&wasm)?,
-        Task::Compile { target, shares_functions } => {
+        Task::Compile(CompileOptions { target, shares_functions, adds_spare_pages }) => {
             let binary = Binary::new(wasm)?;
             compile_cost::check(binary.wasm())?;
             let failed = |error| LoadError::Invalid(format!("it cannot be checked: {error:#}"));
@@ -71,7 +71,8 @@ fn work(
             }
             let engine = wasmtime::Engine::new(&config).map_err(failed)?;
             extensions.linkers(&engine, target.kind.is_concurrent()).map_err(failed)?.check(&binary)?;
-            Compiled::compile(&engine, &binary)?.bytes
+            let rewritten = if adds_spare_pages { spare_pages::add(&binary) } else { None };
+            Compiled::compile(&engine, &rewritten.unwrap_or(binary))?.bytes
         }
     };
     if output.len() as u64 > job.limits.output_bytes {

@@ -46,7 +46,15 @@ pub struct Job {
 pub enum Task {
     ReadManifest,
     Convert,
-    Compile { target: Target, shares_functions: bool },
+    Compile(CompileOptions),
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct CompileOptions {
+    pub target: Target,
+    /// Without this, the code depends on no other file's compiler.
+    pub shares_functions: bool,
+    pub adds_spare_pages: bool,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -138,7 +138,8 @@ async fn check_routes(shop: &Guest) {
     for path in ["/", "/shopping", "/private", "/old/er", "/.well-known/spin/other"] {
         assert_matches(&shop.path(path).try_call("").await.unwrap_err(), "404 *");
     }
-    assert!(shop.header("host", "private.spin.internal").try_call("env | ID").await.is_err());
+    let posing = shop.path("/shop").header("host", "private.spin.internal");
+    assert_matches(&posing.try_call("env | ID").await.unwrap_err(), "400 *");
 
     let moved = shop.path("/old").send("").await.unwrap();
     assert_eq!((moved.status().as_u16(), moved.headers()["location"].to_str().unwrap()), (302, "/shop"));

@@ -114,8 +114,10 @@ async fn a_spin_application_gets_its_variables_and_named_stores() {
     let manifest = "
         spin_manifest_version = 2
         application.name = 'shop'
-        trigger.http = [{ route = '/...', component = 'web' }]
+        trigger.http = [{ route = '/...', component = 'web' }, { route = '/pages', component = 'pages' }]
         variables.token.required = true
+        [component.pages]
+        source = 'web.wasm'
         [component.web]
         source = 'web.wasm'
         variables.token = '{{ token }}'
@@ -133,7 +135,11 @@ async fn a_spin_application_gets_its_variables_and_named_stores() {
     assert!(deployed.stderr.contains("no effect in Naru: component.*.ai_models"), "{deployed:?}");
     let script =
         "env | GREETING\nvariable | token\nkv | cache | set | a | own\nkv | carts | set | a | common";
-    assert_eq!(call(&deployed.ok(), script).await, "hi\nt\nok\nok");
+    let url = deployed.ok();
+    assert_eq!(call(&url, script).await, "hi\nt\nok\nok");
+    let pages = format!("{}/pages", url.trim().trim_end_matches('/'));
+    let seen = call(&pages, "env | GREETING\nenv | TOKEN\nvariable | token").await;
+    assert!(seen.starts_with("hi\nnone\nerror"), "{seen}");
     assert_eq!(shop.namespace.naru(&["kv", "get", "a", "--store", "shop.cache"]).ok(), "own");
     assert_eq!(shop.namespace.naru(&["kv", "get", "a", "--store", "shared"]).ok(), "common");
 }

@@ -1,5 +1,7 @@
 //! An application as one container runs it: with the values of its variables, and with the components that it retains.
 
+use std::collections::BTreeSet;
+
 use naru_wasm_settings::{AllowedHosts, ComponentSettings, Grant, HttpTarget, HttpTrigger, Secret, Triggers};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -7,7 +9,7 @@ use serde_json::{Value, json};
 use crate::{
     error::ManifestError,
     locked::{LockedApplication, LockedComponent, Rights, Trigger},
-    templates::Variables,
+    templates::{Variables, names_in},
     trigger_settings::{MAX_SETTING, TriggerSettings},
 };
 
@@ -25,6 +27,8 @@ pub struct Application {
     pub is_workload: bool,
     /// The id of the component that is for a second container. `triggers` are those of the others.
     pub service: Option<String>,
+    /// The variables whose values are only for the components that [use](Component::used_variables) them.
+    pub restricted_variables: BTreeSet<String>,
 }
 
 impl Application {
@@ -59,6 +63,8 @@ pub struct Component {
     pub files: Option<usize>,
     pub env: Vec<(String, String)>,
     pub settings: ComponentSettings,
+    /// The application's variables that its templates use.
+    pub used_variables: BTreeSet<String>,
 }
 
 impl LockedApplication {
@@ -107,7 +113,21 @@ impl LockedApplication {
             triggers,
             is_workload: self.is_workload(),
             service,
+            restricted_variables: self.restricted_variables(),
         })
+    }
+
+    /// The variables that are secret, or that the manifest gives to a component or to a trigger.
+    fn restricted_variables(&self) -> BTreeSet<String> {
+        let configs = self.triggers.iter().map(|trigger| &trigger.trigger_config);
+        let triggers: Vec<_> =
+            configs.chain([&self.metadata.triggers, &self.metadata.trigger]).map(Value::to_string).collect();
+        let of_components = self.components.iter().flat_map(LockedComponent::used_variables);
+        let used: BTreeSet<_> =
+            of_components.chain(triggers.iter().flat_map(|text| names_in(text))).collect();
+        let restricted =
+            self.variables.iter().filter(|(name, variable)| variable.secret || used.contains(name.as_str()));
+        restricted.map(|(name, _)| name.clone()).collect()
     }
 
     fn resolve_triggers(&self, triggers: &[&Trigger], variables: &Variables<'_>) -> Result<Triggers, String> {
@@ -172,6 +192,11 @@ impl Trigger {
 }
 
 impl LockedComponent {
+    fn used_variables(&self) -> impl Iterator<Item = &str> {
+        let hosts = self.metadata.allowed_outbound_hosts.iter().flatten();
+        self.config.values().chain(hosts).flat_map(|template| names_in(template))
+    }
+
     fn resolve_in_workload(&self, shared: &[(String, String)]) -> Result<Component, String> {
         let env = self.workload_env(shared);
         Ok(Component {
@@ -179,6 +204,7 @@ impl LockedComponent {
             files: None,
             settings: self.workload_settings(&env)?,
             env: env.into_iter().collect(),
+            used_variables: BTreeSet::new(),
         })
     }
 
@@ -199,6 +225,7 @@ impl LockedComponent {
             files: (!self.files.is_empty()).then_some(index),
             env: self.env.clone().into_iter().collect(),
             settings,
+            used_variables: self.used_variables().map(str::to_owned).collect(),
         })
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use naru_wasm_settings::is_variable_name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -203,6 +204,15 @@ impl LockedApplication {
         let mut ids = BTreeSet::new();
         if let Some(twice) = self.components.iter().find(|component| !ids.insert(&component.id)) {
             return Err(format!("it has two components named \"{}\"", twice.id));
+        }
+        // No guest could read such a variable. A workload has `wasi:config`, whose keys are any text.
+        let of_components = self.components.iter().flat_map(|component| component.config.keys());
+        let invalid = self.variables.keys().chain(of_components).find(|name| !is_variable_name(name));
+        if let Some(name) = invalid.filter(|_| !self.metadata.workload) {
+            return Err(format!(
+                "its variable \"{name:.100}\" has a name that Spin refuses: use lower-case letters and digits, with single \
+                 underscores between words, as in api_key"
+            ));
         }
         // Without its middleware, a component might run without its authentication.
         let component_dependencies = self

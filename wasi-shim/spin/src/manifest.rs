@@ -444,6 +444,8 @@ mod tests {
             ("files = ['/assets/../..']", "leaves its directory"),
             ("files = [{ source = 'assets', destination = '/assets/../..' }]", "leaves its directory"),
             ("variables.a = '{{ other }}'", "undeclared variable \"other\""),
+            ("variables.apiKey = 'a'", "\"apiKey\" has a name that Spin refuses"),
+            ("variables.api-key = 'a'", "\"api-key\" has a name that Spin refuses"),
             ("allowed_outbound_hosts = ['a.example']", "has no scheme"),
             ("dependencies.auth = '1.0'", "auth is not composed"),
             ("files = ", "spin.toml, line 4"),
@@ -451,6 +453,19 @@ mod tests {
             let error = resolve(component).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn a_variable_is_restricted_if_it_is_secret_or_a_template_uses_it() {
+        let text = "spin_manifest_version = 2\napplication.name = 'shop'\n\
+                    variables = { key.default = '', url.default = 'redis://a', pin = { default = '', secret = true }, free.default = '' }\n\
+                    trigger.redis = [{ address = '{{ url }}', channel = 'c', component = 'a' }]\n\
+                    component.a = { source = 'a.wasm', variables.login = 'me:{{key}}' }";
+        let application = lock(text).unwrap().resolve(&[]).unwrap();
+        assert!(application.restricted_variables.iter().eq(["key", "pin", "url"]));
+        assert!(application.components[0].used_variables.iter().eq(["key"]));
+        let error = lock(&text.replace("free.", "Free.")).unwrap_err().to_string();
+        assert!(error.contains("\"Free\" has a name that Spin refuses"), "{error}");
     }
 
     #[test]

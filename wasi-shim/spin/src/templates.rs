@@ -11,6 +11,11 @@ const MAX_EXPANSION: usize = 8 << 20;
 /// The most missing variables that an error names.
 const MAX_NAMED: usize = 50;
 
+/// The names of the variables that a template uses.
+pub fn names_in(template: &str) -> impl Iterator<Item = &str> {
+    template.split("{{").skip(1).filter_map(|rest| Some(rest.split_once("}}")?.0.trim()))
+}
+
 /// The variables of an application, with their values from a container's environment.
 pub struct Variables<'a> {
     values: BTreeMap<&'a str, Option<&'a str>>,

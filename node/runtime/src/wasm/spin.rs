@@ -37,7 +37,8 @@ pub struct SpinComponent {
 }
 
 /// Whether a pod with these labels is one of `naru deploy`, `naru dev` or `naru run`. Its variables are meant for the
-/// program, as those of `spin up --env` are. In other pods they are meant for Spin, and components must not see them.
+/// program, as those of `spin up --env` are, unless the manifest restricts them. In other pods they are meant for Spin, and
+/// components must not see them.
 pub fn shares_environment(labels: &HashMap<String, String>) -> bool {
     let manager = labels.get("app.kubernetes.io/managed-by");
     manager.is_some_and(|manager| matches!(manager.as_str(), "naru-deploy" | "naru-run"))
@@ -107,7 +108,13 @@ pub fn read(
             is_private: is_workload && serves_http,
             settings: component.settings,
         };
-        share(&shared, &mut program);
+        let is_for_component = |(name, _): &&(String, String)| {
+            let variable = name.to_ascii_lowercase();
+            !application.restricted_variables.contains(&variable)
+                || component.used_variables.contains(&variable)
+        };
+        let env: Vec<_> = shared.iter().filter(is_for_component).cloned().collect();
+        share(&env, &mut program);
         components.push(SpinComponent {
             file: files.content(&component.digest)?,
             digest: component.digest,

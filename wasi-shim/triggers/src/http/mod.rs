@@ -13,6 +13,7 @@ mod exclusive; // Instances that serve one request at a time.
 mod failure; // The responses that the host makes itself.
 mod first_abi; // The handler of Spin's first ABI.
 mod guest_task; // Polls an exclusive instance.
+mod internal_hosts; // Keeps clients from posing as a component.
 pub mod listen;
 mod response_body;
 mod router; // Spin's routes and headers.

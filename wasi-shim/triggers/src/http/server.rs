@@ -26,6 +26,7 @@ use super::{
     exchange::{full, has_authority},
     exclusive,
     failure::{RequestError, RequestReport},
+    internal_hosts,
     router::{self, Origin, Router, Target},
     shared::SharedInstances,
     slow_clients::{SlowClients, Upload},
@@ -109,7 +110,12 @@ impl HttpServer {
                 Target::Refused(StatusCode::NOT_FOUND, "a static site has no WebSockets")
             }
             (Some(resolution), _) => Target::Asset(resolution),
+            (None, Some(_)) if internal_hosts::has_internal_url(&request) => Target::Refused(
+                StatusCode::BAD_REQUEST,
+                "hosts under spin.internal are only for calls between components",
+            ),
             (None, Some(router)) => {
+                internal_hosts::remove_forwarded(&mut request);
                 let origin = Origin::new(&client.caller, named, request.headers());
                 router.route(&mut request, origin)
             }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use naru_files::format::Format;
+use naru_files::format::{Format, FormatError};
 
 use crate::node_dir;
 
@@ -17,8 +17,16 @@ pub fn check_server(cluster_dir: &Path) -> anyhow::Result<()> {
 }
 
 pub fn check_node(dir: &Path) -> anyhow::Result<()> {
-    NODE.check(dir)?;
-    Ok(RUNTIME.check(&dir.join("runtime"))?)
+    check(dir, NODE)?;
+    Ok(check(&dir.join("runtime"), RUNTIME)?)
+}
+
+/// Format 1 of nodes and runtimes lacks only the file with the version, so recording that converts it.
+fn check(dir: &Path, format: Format) -> Result<(), FormatError> {
+    match format.check(dir) {
+        Err(FormatError::Older { found: 1, expected: 2, .. }) => Ok(()),
+        checked => checked,
+    }
 }
 
 /// Checks the server and all nodes in the directory of `naru up`.
@@ -27,9 +35,9 @@ pub fn check_cluster(cluster_dir: &Path) -> anyhow::Result<()> {
     node_dir::all(cluster_dir).iter().try_for_each(|dir| check_node(dir))
 }
 
-/// Creates a data directory with this format, unless it exists. Refuses one with another format.
+/// Creates a data directory with this format, or converts one. Refuses one with an unknown format.
 pub fn create(dir: &Path, format: Format) -> anyhow::Result<()> {
-    format.check(dir)?;
+    check(dir, format)?;
     naru_files::data_dir::create(dir)
         .and_then(|()| format.record(dir))
         .with_context(|| format!("cannot use the data directory {}", dir.display()))

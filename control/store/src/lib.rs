@@ -252,6 +252,7 @@ impl Store {
     ) -> BoxFuture<'_, Result<Self, StoreError>> {
         Box::pin(async move {
             let encryptor = Arc::new(encryptor);
+            raft::convert(dir, &encryptor).await?;
             let transport = settings.as_ref().map(|settings| settings.transport.clone());
             let open = || Member::open(dir, encryptor.clone(), settings.clone(), None);
             let (member, cache) =
@@ -332,7 +333,11 @@ impl Store {
         dir: &Path,
         encryptor: Encryptor,
     ) -> BoxFuture<'_, Result<Option<PathBuf>, StoreError>> {
-        Box::pin(async move { raft::leave_others(dir, Arc::new(encryptor)).await })
+        Box::pin(async move {
+            let encryptor = Arc::new(encryptor);
+            raft::convert(dir, &encryptor).await?;
+            raft::leave_others(dir, encryptor).await
+        })
     }
 
     /// A store without files, for unit tests of other modules.

@@ -200,23 +200,23 @@ fn a_data_directory_of_a_newer_version_is_refused() {
 }
 
 #[test]
-fn a_data_directory_of_an_older_version_is_refused_and_left_as_it_is() {
+fn a_data_directory_of_an_unknown_format_is_left_as_it_is() {
     let node = ["node", "--kubeconfig", "/nonexistent"];
     for (command, file) in [
         (&["up"][..], "server/store/format"),
-        (&["up"], "nodes/naru/runtime/runtime.lock"),
+        (&["up"], "nodes/naru/runtime/format"),
         (&["server"], "server/store/format"),
-        (&node, "pods/uid"),
-        (&node, "runtime/runtime.lock"),
-        (&["runtime"], "runtime.lock"),
+        (&node, "format"),
+        (&node, "runtime/format"),
+        (&["runtime"], "format"),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(file);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(&path, "1\n").unwrap();
+        std::fs::write(&path, "9\n").unwrap();
         let error = refused(&[command, &["--data-dir", dir.path().to_str().unwrap()]].concat(), 1);
-        assert!(error.contains("was made by an older Naru (format 1, "), "{command:?}: {error}");
-        assert_eq!(std::fs::read(&path).unwrap(), b"1\n");
+        assert!(error.contains("was made by a newer Naru (format 9, "), "{command:?}: {error}");
+        assert_eq!(std::fs::read(&path).unwrap(), b"9\n");
         for parent in path.ancestors().skip(1).take_while(|parent| parent.starts_with(dir.path())) {
             assert_eq!(
                 std::fs::read_dir(parent).unwrap().count(),

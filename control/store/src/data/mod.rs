@@ -5,7 +5,7 @@
 
 mod batch;
 mod copy; // All rows as batches.
-mod layout; // The keys and values in redb.
+pub mod layout; // The keys and values in redb.
 mod pieces; // Large values.
 mod tables;
 mod transaction; // Applies batches.

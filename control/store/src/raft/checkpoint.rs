@@ -47,8 +47,8 @@ use crate::{
 /// be encrypted. An empty row means that the object was deleted.
 const CHUNKS: TableDefinition<u64, &[u8]> = TableDefinition::new("chunks");
 /// A table with a single row: the [`Record`] as JSON.
-const POSITION: TableDefinition<&str, &[u8]> = TableDefinition::new("position");
-const ROW: &str = "position";
+pub const POSITION: TableDefinition<&str, &[u8]> = TableDefinition::new("position");
+pub const ROW: &str = "position";
 const FORMAT: u32 = 2;
 const ROW_HEADER: usize = 16;
 /// The size of a full chunk, with its overhead just below a page size of redb (a power of two).

@@ -15,6 +15,8 @@ use crate::{
 
 /// A flag in the type of a batch's operation: the name of its space follows. Without it, the space is the previous one.
 const HAS_SPACE: u8 = 0x80;
+/// A flag in the number of a command's transactions: see [`Command::precedes_digests`].
+const PRECEDES_DIGESTS: usize = 1 << 31;
 
 /// The bytes are not in the expected format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +118,7 @@ impl Reader {
 
 /// Writes a command. For bytes that go to disk, pass the `encryptor`, which encrypts the objects.
 pub fn write_command(writer: &mut Writer, command: &Command, encryptor: Option<&Encryptor>) {
-    writer.u32(command.transactions().len());
+    writer.u32(command.transactions().len() | if command.precedes_digests { PRECEDES_DIGESTS } else { 0 });
     for ops in command.transactions() {
         writer.u32(ops.len());
         for op in ops {
@@ -127,10 +129,13 @@ pub fn write_command(writer: &mut Writer, command: &Command, encryptor: Option<&
 
 /// Reads a command. Pass a `encryptor` if it was written with one.
 pub fn read_command(reader: &mut Reader, encryptor: Option<&Encryptor>) -> Result<Command, Malformed> {
-    let transactions = (0..reader.u32()?)
+    let count = reader.u32()?;
+    let transactions = (0..count & !PRECEDES_DIGESTS)
         .map(|_| (0..reader.u32()?).map(|_| read_op(reader, encryptor)).collect())
         .collect::<Result<Vec<_>, Malformed>>()?;
-    Ok(Command::new(transactions))
+    let mut command = Command::new(transactions);
+    command.precedes_digests = count & PRECEDES_DIGESTS != 0;
+    Ok(command)
 }
 
 fn write_op(writer: &mut Writer, op: &Op, encryptor: Option<&Encryptor>) {

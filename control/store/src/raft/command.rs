@@ -10,25 +10,29 @@ use crate::{Op, Snapshot, VALUES, cache::Outcome};
 /// A batch of transactions, written as one log entry with one fsync. Cheap to clone, which openraft does
 /// often.
 #[derive(Clone)]
-pub struct Command(Arc<Vec<Vec<Op>>>);
+pub struct Command {
+    transactions: Arc<Vec<Vec<Op>>>,
+    /// Whether the command is from before members had digests. Some of them have only its effects, so no digest covers it.
+    pub precedes_digests: bool,
+}
 
 impl Command {
     pub fn new(transactions: Vec<Vec<Op>>) -> Self {
-        Self(Arc::new(transactions))
+        Self { transactions: Arc::new(transactions), precedes_digests: false }
     }
 
     pub fn has_values(&self) -> bool {
-        self.0.iter().flatten().any(|op| op.key.resource() == VALUES)
+        self.transactions.iter().flatten().any(|op| op.key.resource() == VALUES)
     }
 
     pub fn transactions(&self) -> &[Vec<Op>] {
-        &self.0
+        &self.transactions
     }
 }
 
 impl fmt::Debug for Command {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Command({} transactions)", self.0.len())
+        write!(formatter, "Command({} transactions)", self.transactions.len())
     }
 }
 

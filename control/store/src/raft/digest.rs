@@ -24,6 +24,9 @@ pub struct RecentDigests(Mutex<VecDeque<(u64, Digest)>>);
 impl Digest {
     /// The digest after a further command.
     pub fn after(self, command: &Command, reply: &Reply) -> Self {
+        if command.precedes_digests {
+            return self;
+        }
         let mut hasher = crc32fast::Hasher::new_with_initial(self.0);
         let mut writer = Writer::default();
         codec::write_command(&mut writer, command, None);

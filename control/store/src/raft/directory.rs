@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The format of a store's directory. It also stands for the meaning of the objects, values and rows in it.
-const FORMAT: Format = Format { version: 3, marker: LOCK_FILE };
+pub const FORMAT: Format = Format { version: 3, marker: LOCK_FILE };
 const LOCK_FILE: &str = "lock";
 
 /// A locked directory. Dropping this unlocks it.
@@ -31,12 +31,7 @@ impl Directory {
     pub fn lock(dir: &Path) -> Result<Self, StoreError> {
         check_format(dir)?;
         check_replacement(dir)?;
-        let refuse = |error: std::io::Error| {
-            StoreError::Unusable(format!(
-                "cannot write to the data directory {}: {error}; make it writable for this user, or choose another",
-                dir.display()
-            ))
-        };
+        let refuse = |error| not_writable(dir, &error);
         let path = dir.join(LOCK_FILE);
         if path.exists() && !log_dir(dir).exists() && !accepts_loss(dir) {
             // The log's directory is always created before the lock file, so it was deleted.
@@ -46,12 +41,18 @@ impl Directory {
         if !path.exists() {
             FORMAT.record(dir).map_err(refuse)?;
         }
+        Self::lock_unchecked(dir)
+    }
+
+    /// Locks an existing directory, whatever it contains.
+    pub fn lock_unchecked(dir: &Path) -> Result<Self, StoreError> {
+        let refuse = |error| not_writable(dir, &error);
         let mut lock = OpenOptions::new()
             .read(true)
             .write(true)
             .create(true)
             .truncate(false)
-            .open(&path)
+            .open(dir.join(LOCK_FILE))
             .map_err(refuse)?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -86,6 +87,13 @@ impl Directory {
         }
         Self::lock(dir)
     }
+}
+
+fn not_writable(dir: &Path, error: &io::Error) -> StoreError {
+    StoreError::Unusable(format!(
+        "cannot write to the data directory {}: {error}; make it writable for this user, or choose another",
+        dir.display()
+    ))
 }
 
 /// Refuses to begin an empty store where [`replace`] was interrupted between two renames.
@@ -170,7 +178,7 @@ pub fn log_dir(dir: &Path) -> PathBuf {
 }
 
 /// The file with the Raft id of a member that did not bootstrap its cluster in the usual way.
-const MEMBER_FILE: &str = "member";
+pub const MEMBER_FILE: &str = "member";
 /// The second word in the member file, if the member may bootstrap a cluster.
 const BEGINS: &str = "begins";
 

@@ -170,6 +170,22 @@ impl Log {
         Ok(Self { shared: Arc::new(shared) })
     }
 
+    /// Creates a log in the empty directory `dir`, whose entries will follow `before`.
+    pub fn create(
+        dir: &Path,
+        before: Option<LogId>,
+        vote: Option<Vote>,
+        encryptor: Arc<Encryptor>,
+    ) -> io::Result<Self> {
+        Segments::create(dir, &start_frame(before, vote))?;
+        Self::open(dir, &Expectation::default(), encryptor, Arc::default()).map_err(io::Error::other)
+    }
+
+    /// Appends entries to a log that Raft does not use yet. Blocks.
+    pub fn extend(&self, entries: Vec<Entry<Types>>) -> io::Result<()> {
+        self.shared.append(&mut self.shared.files.lock(), entries)
+    }
+
     /// The ids of the last purged entry and of the last entry.
     pub fn range(&self) -> (Option<LogId>, Option<LogId>) {
         let index = self.shared.index();

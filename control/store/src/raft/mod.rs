@@ -38,6 +38,7 @@ mod dead_leader;
 mod diagnosis;
 mod digest;
 mod directory;
+mod format_1;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod group_state;
@@ -125,7 +126,8 @@ pub use self::{
     codec::{decode_entry, encode_entry, entry_len},
     command::{Command, Reply},
     data::{DataStateMachine, Seed},
-    directory::{check_format, set_introducer},
+    directory::set_introducer,
+    format_1::{check_format, convert},
     healing::{LocalCopy, open_or_replace},
     messages::MembersChange,
     offline::{create, create_secondary, join, leave_others},

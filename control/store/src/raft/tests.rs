@@ -228,12 +228,9 @@ async fn a_directory_of_another_format_is_refused_and_left_as_it_is() {
     store.close().await;
 
     let format = dir.path().join("format");
-    for (version, expected) in [
-        (None, "an older Naru (format 1,"),
-        (Some("1\n"), "an older Naru (format 1,"),
-        (Some("1000\n"), "a newer Naru (format 1000,"),
-    ] {
-        version.map_or_else(|| fs::remove_file(&format), |version| fs::write(&format, version)).unwrap();
+    for (version, expected) in [("2\n", "an older Naru (format 2,"), ("1000\n", "a newer Naru (format 1000,")]
+    {
+        fs::write(&format, version).unwrap();
         let before = files(dir.path());
         let reason = rejection(dir.path()).await;
         assert!(reason.contains(expected), "{reason}");

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The file in the store's directory with the path of a separate directory.
-const LOCATION_FILE: &str = "data-location";
+pub const LOCATION_FILE: &str = "data-location";
 /// The file in the store's directory that records that this member has rows, or may have voted in the data store's group.
 pub const JOINED_FILE: &str = "data-joined";
 

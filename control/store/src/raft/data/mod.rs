@@ -20,8 +20,11 @@ mod upkeep; // Purging and re-encryption.
 #[cfg(test)]
 mod tests;
 
+#[cfg(test)]
+pub use self::file::StateFile;
 pub use self::{
-    draft::Seed,
+    draft::{Draft, Seed},
+    file::FileSettings,
     open::StoppedData,
     state_machine::DataStateMachine,
     transfer::{DataSnapshot, SnapshotChunks},

@@ -93,7 +93,7 @@ pub async fn restore(args: &RestoreArgs, name: &str, shutdown: &CancellationToke
 /// The application's claim, if it had one at the time of the snapshot.
 fn omitted_claim(application: &ApplicationName, data: &ApplicationData) -> Option<String> {
     let claim = format!("{}/{}", application.namespace, application.data_name());
-    data.summary.contents.omitted_claims.contains(&claim).then(|| application.data_name())
+    data.summary.contents.as_ref()?.omitted_claims.contains(&claim).then(|| application.data_name())
 }
 
 /// A line for each thing that the restore changes.

@@ -6,7 +6,8 @@ use naru_backup::Contents;
 const MAX_CLAIMS: usize = 50;
 
 /// One or two lines.
-pub fn describe(contents: &Contents) -> String {
+pub fn describe(contents: Option<&Contents>) -> String {
+    let Some(contents) = contents else { return "it leaves out the data of volumes".into() };
     let included = format!(
         "it has {}, {}, {} and {}",
         counted(contents.databases, "SQLite database"),

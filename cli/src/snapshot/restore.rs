@@ -18,7 +18,7 @@ pub async fn restore(args: &RestoreArgs, dir: &Path, shutdown: &CancellationToke
         snapshot.restore(&target, on_progress)
     });
     let restored = restoring.await?;
-    if !restored.summary.contents.omitted_claims.is_empty() {
+    if restored.summary.contents.as_ref().is_none_or(|contents| !contents.omitted_claims.is_empty()) {
         eprintln!(
             "naru: warning: a volume that was imported or moved after this snapshot is now missing or out of date, and must \
              be imported again: see `naru status -A` once all hosts run"
@@ -33,6 +33,6 @@ pub async fn restore(args: &RestoreArgs, dir: &Path, shutdown: &CancellationToke
          add the other flags that it had: without --snapshot-interval, it saves no snapshots",
         restored.summary.about.created,
         restored.summary.about.revision,
-        contents::describe(&restored.summary.contents)
+        contents::describe(restored.summary.contents.as_ref())
     ))
 }

@@ -80,7 +80,7 @@ pub async fn save(
         summary.about.revision,
         file.display(),
         human_size(source.size),
-        contents::describe(&summary.contents)
+        contents::describe(summary.contents.as_ref())
     ))
 }
 

@@ -42,7 +42,8 @@ pub use save::{Backup, BackupSources, ClusterState, CollectError};
 pub use stream::Pieces;
 pub use volumes::{BackupKind, SnapshotDestination, StoredBackup, VolumeBackups};
 
-/// The version of the format. Increase it with every incompatible change: snapshots with any other version are refused.
+/// The version of the format. Increase it when earlier builds could no longer read what this one writes. The formats 1 to 4
+/// need no conversion: they have some of the same members.
 const FORMAT: u32 = 5;
 const ABOUT: &str = "naru-snapshot.json";
 const FILES: &str = "files";

@@ -27,13 +27,10 @@ pub enum RestoreError {
     Unreadable { name: String, source: io::Error },
     #[error("{0} is not a snapshot of a Naru cluster")]
     Foreign(String),
-    #[error("{name} was made by a newer Naru (format {format}, this one reads {FORMAT}): use that version")]
-    Newer { name: String, format: u32 },
     #[error(
-        "{name} was made by an older Naru (format {format}, this one reads {FORMAT}) and cannot be converted: restore it with \
-         the version that made it"
+        "{name} was made by a newer Naru (format {format}, this one reads up to {FORMAT}): use that version"
     )]
-    Older { name: String, format: u32 },
+    Newer { name: String, format: u32 },
     #[error("{0} is damaged or incomplete: its checksum is wrong; use another snapshot")]
     Damaged(String),
     #[error("{0} {1}")]
@@ -83,7 +80,8 @@ pub struct SnapshotSource {
 #[derive(Debug, Clone)]
 pub struct Summary {
     pub about: About,
-    pub contents: Contents,
+    /// `None` for the first snapshots of the formats 1 and 2.
+    pub contents: Option<Contents>,
 }
 
 /// A part of a snapshot. Its reader may leave any of it unread.
@@ -174,9 +172,6 @@ impl SnapshotSource {
         if about.format > FORMAT {
             return Err(RestoreError::Newer { name: self.name.clone(), format: about.format });
         }
-        if about.format < FORMAT {
-            return Err(RestoreError::Older { name: self.name.clone(), format: about.format });
-        }
         let (mut contents, mut has_objects) = (None, false);
         while let Some(member) = members.next() {
             let mut member = member.map_err(|_| self.damaged())?;
@@ -198,8 +193,7 @@ impl SnapshotSource {
                 contents = Some(serde_json::from_reader(member).map_err(|_| self.damaged())?);
             }
         }
-        let contents = contents.filter(|_| has_objects).ok_or_else(|| self.damaged())?;
-        Ok(Summary { about, contents })
+        if has_objects { Ok(Summary { about, contents }) } else { Err(self.damaged()) }
     }
 }
 

@@ -142,7 +142,7 @@ async fn one_application_is_restored_into_a_recreated_namespace_and_its_neighbou
     let data = source.find_application("team", "shop", &go_on).unwrap();
     let counts =
         |each, keys| Contents { databases: each, blobs: each, messages: each, keys, ..Contents::default() };
-    assert_eq!((data.summary.about.format, &data.summary.contents), (FORMAT, &counts(3, 4)));
+    assert_eq!((data.summary.about.format, &data.summary.contents), (FORMAT, &Some(counts(3, 4))));
     assert_eq!(data.contents, counts(1, 2));
 
     let (store, (log, mut logged)) = (DataStore::in_memory(), mpsc::unbounded_channel());

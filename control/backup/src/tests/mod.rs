@@ -87,7 +87,7 @@ async fn a_snapshot_brings_back_objects_keys_and_images_and_names_the_claims() {
     let saved = Saved::new().await;
     let summary = saved.restore(&saved.bytes, "new").unwrap();
     assert_eq!(summary.about.format, FORMAT);
-    assert_eq!(summary.contents.omitted_claims, ["b/files"]);
+    assert_eq!(summary.contents.unwrap().omitted_claims, ["b/files"]);
     let dir = saved.dir.path().join("new");
     assert_eq!(fs::read(dir.join("server/pki/ca.key")).unwrap(), b"a key");
     assert_eq!(fs::read(dir.join("network")).unwrap(), b"loopback\n");
@@ -140,10 +140,27 @@ async fn an_unusable_snapshot_is_refused_and_leaves_nothing() {
     for foreign in [&b""[..], b"text", &[0; 4096], &saved.bytes[512..]] {
         check(foreign, "is not a snapshot of a Naru cluster");
     }
-    for (format, age) in [(FORMAT - 1, "an older"), (FORMAT + 1, "a newer")] {
-        let text = String::from_utf8_lossy(&saved.bytes[..1024])
-            .replace(&format!("\"format\": {FORMAT}"), &format!("\"format\": {format}"));
-        check(text.as_bytes(), &format!("was made by {age} Naru (format {format}"));
+    let text = String::from_utf8_lossy(&saved.bytes[..1024])
+        .replace(&format!("\"format\": {FORMAT}"), "\"format\": 9");
+    check(text.as_bytes(), "was made by a newer Naru (format 9");
+}
+
+#[tokio::test]
+async fn snapshots_of_earlier_formats_are_restored_even_without_a_list_of_contents() {
+    use sha2::{Digest as _, Sha256};
+
+    let saved = Saved::new().await;
+    let end = saved.bytes.chunks(512).position(|block| block.starts_with(CONTENTS.as_bytes())).unwrap() * 512;
+    let field = format!("\"format\": {FORMAT}");
+    let digit =
+        saved.bytes.windows(field.len()).position(|text| text == field.as_bytes()).unwrap() + field.len() - 1;
+    for format in 1..=4 {
+        let (mut body, mut tail) =
+            (saved.bytes[..end].to_vec(), saved.bytes[saved.bytes.len() - 2048..].to_vec());
+        body[digit] = b'0' + format;
+        tail[512..576].copy_from_slice(hex::encode(Sha256::digest(&body)).as_bytes());
+        let summary = saved.restore(&[body, tail].concat(), &format!("format-{format}")).unwrap();
+        assert_eq!((summary.about.format, summary.contents), (format.into(), None));
     }
 }
 

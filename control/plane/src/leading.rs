@@ -1,5 +1,7 @@
 //! The work that only the leader does: the controllers, the scheduler, and maintaining the cluster's bootstrap objects.
 
+mod old_applications; // Those that keep databases or blobs in their claim.
+
 use std::{net::SocketAddr, sync::Arc};
 
 use naru_apimachinery::{
@@ -50,8 +52,13 @@ impl Duties {
         let store = self.registry.store().clone();
         while let Some(term) = shutdown.run_until_cancelled(store.leads()).await {
             let section = supervisor.section();
-            self.clone().start(term, &section);
-            shutdown.run_until_cancelled(store.lost(term)).await;
+            let lead = async {
+                if old_applications::convert_all(&store, term).await {
+                    self.clone().start(term, &section);
+                    store.lost(term).await;
+                }
+            };
+            shutdown.run_until_cancelled(lead).await;
             section.shutdown().cancel();
             section.stopped().await;
         }

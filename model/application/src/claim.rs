@@ -16,12 +16,15 @@ use crate::{
 
 /// The claim's annotation with the kept directories, as a JSON list. It outlives the application.
 pub const PATHS: &str = "naru.dev/storage-paths";
+/// The claim's annotation that names the [`STORE_PATHS`] whose only copy it has, with commas between them.
+pub const STORES: &str = "naru.dev/storage-stores";
+/// The stores that a patch can mount from a volume, with their paths.
+pub const STORE_PATHS: [(&str, &str); 2] = [("sqlite", "/.naru/sqlite"), ("blobs", "/.naru/blobs")];
 /// The size of a claim for which the spec names none.
 pub const DEFAULT_SIZE: &str = "1Gi";
 
-const SQLITE_PATH: &str = "/.naru/sqlite";
-const BLOBS_PATH: &str = "/.naru/blobs";
-const VOLUME: &str = "naru-data";
+/// The name of the claim's volume in pods.
+pub const VOLUME: &str = "naru-data";
 const FILES_DIR: &str = "files/";
 
 /// The claim that `storage` needs, without an owner. `None` if it keeps nothing.
@@ -60,7 +63,7 @@ pub fn patched_mounts(version: &Version) -> Vec<&str> {
 pub fn patched_stores(version: &Version) -> Vec<&'static str> {
     let patched = patched_mounts(version);
     let is_patched = |path: &&str| patched.iter().any(|mount| mount.trim_end_matches('/') == *path);
-    [SQLITE_PATH, BLOBS_PATH].into_iter().filter(is_patched).collect()
+    STORE_PATHS.map(|(_, path)| path).into_iter().filter(is_patched).collect()
 }
 
 /// The program's mounts of the claim.

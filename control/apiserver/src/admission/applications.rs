@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use naru_access::auth::{Attributes, Authorizer};
 use naru_apimachinery::{AnyObject, Subresource};
 use naru_application::{
-    Application, ApplicationStatus, Exposure,
+    Application, ApplicationStatus, Exposure, claim,
     names::{AUTHOR, ApplicationName},
 };
 use naru_model::{
@@ -63,6 +63,9 @@ pub(super) fn admit(authorizer: &Authorizer, write: &Write<'_>, new: &dyn AnyObj
             rights.require_readable(&new.spec.secrets)?;
         }
     }
+    if old.is_none_or(|old| old.spec.version != new.spec.version) {
+        check_claim_stores(write, &rights.application, new)?;
+    }
     check_claim_size(write, &rights.application, new, old)
 }
 
@@ -96,6 +99,27 @@ fn has_effect(new: &Application, old: &Application) -> bool {
 /// Whether a write of the scale leaves the owners alone. Server-side apply passes a Scale's metadata on.
 fn is_scaling(new: &Application, old: Option<&Application>) -> bool {
     old.is_some_and(|old| new.metadata.owner_references == old.metadata.owner_references)
+}
+
+/// Refuses a version that would find empty databases or blobs in place of those in the application's claim.
+fn check_claim_stores(write: &Write<'_>, name: &ApplicationName, new: &Application) -> Result<(), ApiError> {
+    let claim_name = name.data_name();
+    let entry = write.view.get(&Key::new(CLAIMS.1, &name.namespace, &claim_name));
+    let live = entry.and_then(|entry| entry.typed::<PersistentVolumeClaim>().ok());
+    let recorded = live.as_ref().and_then(|live| live.metadata.annotations.as_ref()?.get(claim::STORES));
+    let (Some(recorded), mut errors) = (recorded, FieldErrors::default()) else { return Ok(()) };
+    let mounted = claim::patched_stores(&new.spec.version);
+    for (store, path) in claim::STORE_PATHS {
+        if recorded.split(',').any(|item| item == store) && !mounted.contains(&path) {
+            let detail = format!(
+                "the claim {claim_name} has the application's data in {path}: keep that mount, or remove the claim's \
+                 annotation {} to use the replicated store, which lacks this data",
+                claim::STORES
+            );
+            errors.required(&Path::new("spec.podTemplatePatch"), &detail);
+        }
+    }
+    write.call.check(&name.name, errors)
 }
 
 /// Refuses a new size for a claim that exists, because the controller does not resize it.

@@ -122,6 +122,24 @@ async fn an_application_cannot_resize_its_claim_or_exceed_its_quota() {
 }
 
 #[tokio::test]
+async fn an_application_must_mount_the_databases_that_its_claim_has() {
+    let client = cluster(json!({})).await;
+    let annotations = json!({ "naru.dev/storage-stores": "sqlite" });
+    let claim: PersistentVolumeClaim = object(
+        json!({ "metadata": { "name": "web-data", "namespace": "shop", "annotations": annotations } }),
+    );
+    put(&client, "persistentvolumeclaims", &claim).await;
+    let error = text(client.create(&application("web", json!({ "image": "web:v1" }))).await);
+    assert!(error.contains("the claim web-data has the application's data in /.naru/sqlite"), "{error}");
+    let patch = json!({ "spec": {
+        "containers": [{ "name": "main", "volumeMounts": [{ "name": "data", "mountPath": "/.naru/sqlite" }] }],
+        "volumes": [{ "name": "data", "persistentVolumeClaim": { "claimName": "web-data" } }],
+    } });
+    let mounting = application("web", json!({ "image": "web:v1", "podTemplatePatch": patch }));
+    assert_eq!(text(client.create(&mounting).await), "");
+}
+
+#[tokio::test]
 async fn an_application_gets_the_warnings_and_errors_of_its_pod_template() {
     let client = cluster(json!({ "pod-security.kubernetes.io/enforce": "restricted" })).await;
     let ann = admin("ann");

@@ -2,8 +2,8 @@
 # Builds the version that `make soak` upgrades from, once, as TOOLS/naru-previous. NARU_PREVIOUS_BIN names a binary to use instead.
 # usage: previous-build.sh TOOLS
 set -euo pipefail
-# To be replaced by the tag of the last release, once there is one.
-revision=21c8da54
+# The last release.
+revision=03ab1f60
 root=$(cd "$(dirname "$0")/.." && pwd -P)
 out=${1:?directory}/naru-previous
 [ -z "${NARU_PREVIOUS_BIN:-}" ] || exit 0

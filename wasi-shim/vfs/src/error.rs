@@ -53,6 +53,8 @@ pub enum VfsError {
     /// Not a source, because its text is that of its own source.
     #[error("{0}")]
     Sqlite(rusqlite::Error),
+    #[error(transparent)]
+    Dump(#[from] crate::DumpError),
     /// A file or a script cannot be used.
     #[error("{0}")]
     Invalid(String),

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, Write},
+    io::{self, Read as _, Write},
     os::unix::fs::FileExt as _,
     path::Path,
     sync::Arc,
@@ -19,6 +19,13 @@ use crate::{VfsError, requests::Requests};
 
 /// The beginning of a file with pages of 4,096 bytes and a rollback journal.
 const HEADER: &[u8; 20] = b"SQLite format 3\0\x10\x00\x01\x01";
+
+/// Whether the file begins like a SQLite database of any page size and journal mode.
+pub fn is_database_file(path: &Path) -> io::Result<bool> {
+    let (magic, mut start) = (&HEADER[..16], Vec::new());
+    File::open(path)?.take(magic.len() as u64).read_to_end(&mut start)?;
+    Ok(start == magic)
+}
 
 /// Checks an untrusted file, with its journal or WAL, and writes a copy that [`import`] takes. Blocks.
 ///

@@ -13,6 +13,7 @@ mod cache; // Durable pages.
 mod changes; // Pages that are not durable yet.
 mod connection; // One attempt at a statement.
 mod database; // Carries out the protocol's effects.
+mod dump; // Loads SQL into a file.
 mod error;
 mod ffi;
 mod files; // Import and export.
@@ -29,14 +30,15 @@ mod sql;
 pub use cache::PageCache;
 pub use connection::Counters;
 pub use database::Database;
+pub use dump::{DumpError, load_dump};
 pub use error::VfsError;
-pub use files::{export, import, normalize};
+pub use files::{export, import, is_database_file, normalize};
 pub use host::{HeldBytes, Host, Unlimited};
 pub use large::{MAINTENANCE_TIMEOUT, MAX_SCRATCH_BYTES, Maintenance, Progress, Scratch};
 pub use rusqlite;
-pub use script::{Table, run_script};
+pub use script::{ScriptError, Table, run_script, with_unix_line_endings};
 pub use session::{Freshness, Session};
-pub use sql::{Intent, begins_with, is_vacuum};
+pub use sql::{Intent, begins_with, is_vacuum, split as split_statements};
 
 /// The start of the reason of a restore point that precedes a migration. The migration's name follows.
 pub const BEFORE_MIGRATION: &str = "before the migration ";

@@ -1,7 +1,8 @@
 //! Runs SQL as text, for the command line.
 
-use std::sync::Arc;
+use std::{borrow::Cow, ops::Range, sync::Arc};
 
+use naru_data_client::Error;
 use rusqlite::{
     Connection,
     types::{Value, ValueRef},
@@ -16,8 +17,26 @@ pub struct Table {
     pub rows: Vec<Vec<Value>>,
 }
 
-/// Runs statements in order, each durable before the next, and stops at the first error. `on_row` gets the names of the
-/// columns, and the values.
+/// Why a script has stopped, and what it has left behind.
+#[derive(Debug, thiserror::Error)]
+pub enum ScriptError {
+    /// The script has one statement, or none has run.
+    #[error(transparent)]
+    Statement(VfsError),
+    #[error("line {line}: {error}; the script has changed nothing")]
+    RolledBack { line: usize, error: VfsError },
+    #[error(
+        "line {line}: {error}; the script is not one transaction, and the changes of its statements up to the one in line \
+         {committed} stay"
+    )]
+    Partial { line: usize, error: VfsError, committed: usize },
+    #[error("line {line}: {error}; all that the script has done up to there may be committed")]
+    Unknown { line: usize, error: VfsError },
+}
+
+/// Runs statements in order, and stops at the first error. `on_row` gets the names of the columns, and the values.
+///
+/// They are one transaction, unless the script has its own, or a statement in its middle that works in none.
 ///
 /// # Errors
 /// Also if a transaction is open at the end. It is rolled back.
@@ -25,22 +44,91 @@ pub async fn run_script(
     database: &Arc<Database>,
     sql: &str,
     mut on_row: impl FnMut(&[String], &[Value]) + Send + 'static,
-) -> Result<(), VfsError> {
+) -> Result<(), ScriptError> {
     // SQLite would ignore the rest of the statement, which may be a `WHERE` clause.
     if sql.contains('\0') {
-        return Err(VfsError::Invalid("the SQL contains a NUL character".into()));
+        let reason = "the SQL contains a NUL character: if it is UTF-16, save it as UTF-8";
+        return Err(ScriptError::Statement(VfsError::Invalid(reason.into())));
     }
-    let mut session = Session::new(database.clone());
-    for statement in sql::split(sql) {
-        let table = session.query(statement).await?;
-        for row in &table.rows {
-            on_row(&table.columns, row);
+    let script = with_unix_line_endings(sql);
+    let statements = sql::split(&script);
+    let transaction = implicit_transaction(&statements);
+    let line = |index: usize| sql::line_number(&script, statements[index]);
+    let stopped = |index: usize, committed: Option<usize>, error: VfsError| match (&error, committed) {
+        _ if statements.len() == 1 => ScriptError::Statement(error),
+        (VfsError::Interrupted | VfsError::Store(Error::OutcomeUnknown), _) => {
+            ScriptError::Unknown { line: line(index), error }
+        }
+        (_, Some(committed)) => ScriptError::Partial { line: line(index), error, committed: line(committed) },
+        (_, None) => ScriptError::RolledBack { line: line(index), error },
+    };
+    let (mut session, mut committed) = (Session::new(database.clone()), None);
+    for (index, &statement) in statements.iter().enumerate() {
+        let begin = (transaction.contains(&index) && index == transaction.start).then_some("BEGIN IMMEDIATE");
+        let commit = (index + 1 == transaction.end).then_some("COMMIT");
+        for step in [begin, Some(statement), commit].into_iter().flatten() {
+            let table = session.query(step).await.map_err(|error| stopped(index, committed, error))?;
+            for row in &table.rows {
+                on_row(&table.columns, row);
+            }
+            if !session.is_in_transaction() && !keeps_content(step) {
+                committed = Some(index);
+            }
         }
     }
     if session.is_in_transaction() {
-        return Err(VfsError::Invalid("the last transaction has no COMMIT, so it was rolled back".into()));
+        let error = VfsError::Invalid("the last transaction has no COMMIT, so it was rolled back".into());
+        return Err(stopped(statements.len() - 1, committed, error));
     }
     Ok(())
+}
+
+/// Undoes the conversion of a whole file to CRLF, which also changes its literals. In a file with any other line ending, a CRLF
+/// is data.
+pub fn with_unix_line_endings(script: &str) -> Cow<'_, str> {
+    if script.contains(";\r\n") && script.matches('\n').count() == script.matches("\r\n").count() {
+        script.replace("\r\n", "\n").into()
+    } else {
+        script.into()
+    }
+}
+
+/// The indexes of the statements that are to be wrapped in a transaction. Empty if none is needed, or possible.
+fn implicit_transaction(statements: &[&str]) -> Range<usize> {
+    let start = statements.iter().take_while(|statement| needs_autocommit(statement)).count();
+    let after = statements[start..].iter().rev().take_while(|statement| needs_autocommit(statement)).count();
+    let range = start..statements.len() - after;
+    let inner = &statements[range.clone()];
+    let is_obstacle = |statement: &&str| {
+        needs_autocommit(statement)
+            || sql::begins_with(statement, "BEGIN COMMIT END ROLLBACK SAVEPOINT RELEASE")
+    };
+    // A report must not keep the application's writers waiting.
+    let only_reads = inner.iter().all(|statement| keeps_content(statement));
+    if inner.len() < 2 || only_reads || inner.iter().any(is_obstacle) { 0..0 } else { range }
+}
+
+/// Whether the statement fails in a transaction, or has no effect there.
+fn needs_autocommit(statement: &str) -> bool {
+    sql::begins_with(statement, "VACUUM ATTACH DETACH")
+        || is_pragma(statement, "foreign_keys auto_vacuum journal_mode synchronous wal_checkpoint")
+}
+
+/// Whether the statement is known to commit no change of the database's content.
+fn keeps_content(statement: &str) -> bool {
+    needs_autocommit(statement)
+        || sql::begins_with(statement, "SELECT VALUES EXPLAIN ROLLBACK")
+        || (sql::begins_with(statement, "WITH") && !has_word(statement, "INSERT UPDATE DELETE REPLACE"))
+        || (sql::begins_with(statement, "PRAGMA") && !is_pragma(statement, "user_version application_id"))
+}
+
+fn is_pragma(statement: &str, names: &str) -> bool {
+    sql::begins_with(statement, "PRAGMA") && has_word(statement, names)
+}
+
+fn has_word(statement: &str, list: &str) -> bool {
+    let mut words = statement.split(|character: char| !character.is_alphanumeric() && character != '_');
+    words.any(|word| sql::is_among(list, word))
 }
 
 impl Session {
@@ -75,5 +163,28 @@ fn owned(value: ValueRef<'_>) -> Value {
         ValueRef::Real(number) => Value::Real(number),
         ValueRef::Text(bytes) => Value::Text(String::from_utf8_lossy(bytes).into_owned()),
         ValueRef::Blob(bytes) => Value::Blob(bytes.to_vec()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_that_writes_is_one_transaction_where_sqlite_allows_that() {
+        for (script, expected) in [
+            ("PRAGMA defer_foreign_keys=TRUE; CREATE TABLE t (a); DELETE FROM t", 0..3),
+            (
+                "PRAGMA foreign_keys=OFF; DROP TABLE t; DROP TABLE u; pragma main.FOREIGN_KEYS=ON; VACUUM",
+                1..3,
+            ),
+            ("SELECT 1; WITH a AS (SELECT 1) DELETE FROM t", 0..2),
+            ("SELECT 1; WITH a AS (SELECT 1) SELECT * FROM a; PRAGMA table_list", 0..0),
+            ("DELETE FROM t; BEGIN; DELETE FROM u; COMMIT", 0..0),
+            ("DELETE FROM t; PRAGMA foreign_keys=OFF; DELETE FROM u", 0..0),
+            ("VACUUM", 0..0),
+        ] {
+            assert_eq!(implicit_transaction(&sql::split(script)), expected, "{script}");
+        }
     }
 }

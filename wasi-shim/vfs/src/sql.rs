@@ -65,6 +65,12 @@ pub fn split(script: &str) -> Vec<&str> {
     statements
 }
 
+/// The line of `script` in which a statement of [`split`] begins, counted from 1.
+pub fn line_number(script: &str, statement: &str) -> usize {
+    let offset = statement.as_ptr().addr() - script.as_ptr().addr();
+    script[..offset].matches('\n').count() + 1
+}
+
 /// The first word, and the text after it.
 fn first_word(sql: &str) -> (&str, &str) {
     let sql = skip_blanks(sql);

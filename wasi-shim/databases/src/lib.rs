@@ -49,5 +49,7 @@ pub use postgres::fuzzing::postgres_messages;
 pub use redis::fuzzing::redis_reply;
 pub use redis::{Redis, RedisClient, RedisCommand, RedisConnection, RedisReply, RedisValue};
 pub use reservation::Reservation;
-pub use sqlite::{MigrationError, Sqlite, on_runaway_statement, read_migrations};
+pub use sqlite::{
+    MigrationError, MigrationStatus, Sqlite, migration_checksum, on_runaway_statement, read_migrations,
+};
 pub use subscribe::subscribe;

@@ -8,7 +8,9 @@ use naru_wasm_settings::Grant;
 
 use super::{
     host::{SqliteHost, display_name},
-    job, migrations,
+    job,
+    migration_record::MigrationStatus,
+    migrations,
     replicated::ReplicatedDatabases,
     session::SqliteSession,
     types::Error,
@@ -111,7 +113,13 @@ async fn migrate_file(host: &Arc<SqliteHost>, label: &str) -> Result<(), Setting
     let checked = job::run(&host.context, move || {
         let _permit = permit;
         let all = &own_host.context.settings.sqlite.migrations;
-        Ok(migrations::MigrationStatus::read(&own_host.open(&own_label)?, all, &own_label)?)
+        let connection = own_host.open(&own_label)?;
+        let status = MigrationStatus::read(&connection, all, &own_label)?;
+        // The record counts as it is, so a failure only means that the next start tries again.
+        if status.needs_takeover && migrations::begin_takeover(&connection, all, &own_label).is_ok() {
+            let _ = connection.execute_batch("COMMIT");
+        }
+        Ok(status)
     });
     let status = with_timeout(checked).await.map_err(|error| {
         SettingsError(format!("cannot check the migrations of {}: {error}", display_name(label)))

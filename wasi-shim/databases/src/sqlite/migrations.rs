@@ -2,65 +2,26 @@
 
 use std::collections::{HashMap, HashSet};
 
-use naru_sqlite_vfs::is_vacuum;
-use naru_wasm_engine::ContainerContext;
+use naru_sqlite_vfs::{is_vacuum, with_unix_line_endings};
 use naru_wasm_settings::Migration;
-use ring::digest;
 use rusqlite::{
-    Connection, OptionalExtension as _,
+    Connection,
     fallible_iterator::FallibleIterator as _,
     hooks::{AuthAction, AuthContext, Authorization, TransactionOperation},
 };
 
-use super::{foreign_keys::KnownViolations, host::display_name, policy, statement};
+use super::{
+    foreign_keys::KnownViolations,
+    host::display_name,
+    migration_record::{self, MigrationState, Record, migration_checksum},
+    policy, statement,
+};
 use crate::DatabaseError;
 
-/// How the migrations of a database compare with those that it has recorded. Both lists have indexes of migrations.
-#[derive(Default)]
-pub struct MigrationStatus {
-    pub pending: Vec<usize>,
-    /// Those that were applied with other SQL than they have now.
-    edited: Vec<usize>,
-}
-
-impl MigrationStatus {
-    /// Compares those `migrations` that are for the database with this label. Only reads.
-    pub fn read(connection: &Connection, migrations: &[Migration], label: &str) -> rusqlite::Result<Self> {
-        let has_table =
-            connection.prepare("SELECT 1 FROM sqlite_schema WHERE name = '_naru_migrations'")?.exists([])?;
-        let query =
-            has_table.then(|| connection.prepare("SELECT sha256 != ? FROM _naru_migrations WHERE name = ?"));
-        let (mut query, mut status) = (query.transpose()?, Self::default());
-        for (index, migration) in
-            migrations.iter().enumerate().filter(|(_, migration)| migration.database == label)
-        {
-            let is_edited: Option<Option<bool>> = match &mut query {
-                Some(query) => {
-                    query.query_row((checksum(migration), &migration.name), |row| row.get(0)).optional()?
-                }
-                None => None,
-            };
-            match is_edited {
-                None => status.pending.push(index),
-                Some(Some(true)) => status.edited.push(index),
-                Some(Some(false) | None) => (), // A row that a user has written may have no checksum.
-            }
-        }
-        Ok(status)
-    }
-
-    /// Reports the edited migrations in one event.
-    pub fn warn_of_edits(&self, context: &ContainerContext) {
-        let Some((&first, others)) = self.edited.split_first() else { return };
-        let Migration { name, database, .. } = &context.settings.sqlite.migrations[first];
-        let others = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
-        let message = format!(
-            "the migration {name}{others} was edited after it was applied to {}, and is not applied again: undo the edit, \
-             and put the change into a new file",
-            display_name(database)
-        );
-        context.warn("MigrationEdited", message);
-    }
+/// Begins a transaction, and copies other records of applied migrations into ours. See [`Record::take_over`].
+pub fn begin_takeover(connection: &Connection, all: &[Migration], label: &str) -> rusqlite::Result<()> {
+    connection.execute_batch("BEGIN IMMEDIATE")?;
+    Record::open(connection)?.take_over(all, label)
 }
 
 /// Applies the migration at `index` to a file. Closing the connection rolls back after an error.
@@ -71,7 +32,7 @@ pub fn apply(mut connection: Connection, all: &[Migration], index: usize) -> Res
 
 /// Applies a migration that is a lone `VACUUM`, which cannot run in the transaction that records it.
 pub fn vacuum(connection: &mut Connection, all: &[Migration], index: usize) -> Result<(), DatabaseError> {
-    if MigrationStatus::read(connection, all, &all[index].database)?.pending.contains(&index) {
+    if Record::open(connection)?.state(&all[index])? == MigrationState::Pending {
         connection.authorizer(Some(|request: AuthContext<'_>| policy::authorize(request.action)))?;
         connection.execute_batch(&all[index].sql)?;
     }
@@ -90,15 +51,16 @@ fn commit(connection: &mut Connection, all: &[Migration], index: usize) -> Resul
 pub fn begin(connection: &mut Connection, all: &[Migration], index: usize) -> Result<bool, DatabaseError> {
     let migration = &all[index];
     // Foreign keys cannot be turned off inside a transaction. With them, rebuilding a table deletes dependent rows.
-    connection.execute_batch(
-        "PRAGMA foreign_keys = OFF; BEGIN IMMEDIATE; \
-         CREATE TABLE IF NOT EXISTS _naru_migrations (name TEXT PRIMARY KEY, sha256 BLOB)",
-    )?;
+    connection.execute_batch("PRAGMA foreign_keys = OFF; BEGIN IMMEDIATE")?;
     connection.authorizer(Some(authorize))?;
-    let record = "INSERT OR IGNORE INTO _naru_migrations (name, sha256) VALUES (?, ?)";
-    if connection.execute(record, (&migration.name, checksum(migration)))? == 0 {
+    let record = Record::open(connection)?;
+    if record.state(migration)? != MigrationState::Pending {
         return Ok(false);
     }
+    if !record.has_checksums {
+        record.take_over(all, &migration.database)?;
+    }
+    migration_record::insert(connection, migration)?;
     if !is_vacuum(&migration.sql) && !is_renamed(connection, all, migration)? {
         check_none_missing(connection, all, &migration.database)?;
         run(connection, migration)?;
@@ -155,7 +117,8 @@ fn check_none_missing(connection: &Connection, all: &[Migration], label: &str) -
 
 fn run(connection: &Connection, migration: &Migration) -> Result<(), DatabaseError> {
     let violations = KnownViolations::read(connection)?;
-    let mut statements = statement::batch(connection, &migration.sql)?;
+    let sql = with_unix_line_endings(&migration.sql);
+    let mut statements = statement::batch(connection, &sql)?;
     while let Some(mut statement) = statements.next()? {
         let mut rows = statement.raw_query();
         while rows.next()?.is_some() {}
@@ -172,10 +135,8 @@ pub fn failure(migration: &Migration, reason: &str) -> String {
     )
 }
 
-/// Ignores line endings, which differ between checkouts of the same file.
 fn checksum(migration: &Migration) -> Vec<u8> {
-    let sql = migration.sql.trim().replace("\r\n", "\n");
-    digest::digest(&digest::SHA256, sql.as_bytes()).as_ref().to_vec()
+    migration_checksum(&migration.sql)
 }
 
 /// Skips the `BEGIN` and `COMMIT` that dumps contain.

@@ -14,6 +14,7 @@ mod foreign_keys; // Checks them after a migration.
 mod host; // The queues and files of a container.
 mod job; // Limits time and CPU.
 mod migration_files; // The layouts of migration tools.
+mod migration_record; // Which were applied.
 mod migrations;
 mod policy; // Limits statements.
 mod regexp;
@@ -28,3 +29,4 @@ mod types;
 pub use capability::Sqlite;
 pub use cpu_meter::on_runaway_statement;
 pub use migration_files::{MigrationError, read_migrations};
+pub use migration_record::{MigrationStatus, migration_checksum};

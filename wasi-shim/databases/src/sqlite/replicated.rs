@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     host::{SqliteHost, display_name},
+    migration_record::MigrationStatus,
     migrations,
 };
 use crate::{DatabaseError, error::TIMEOUT};
@@ -217,7 +218,7 @@ impl ReplicatedDatabases {
         let (context, name, mut session) =
             (self.host.context.clone(), label.to_owned(), Session::new(database.clone()));
         let checking = session.execute(Intent::Read, move |connection| {
-            migrations::MigrationStatus::read(connection, &context.settings.sqlite.migrations, &name)
+            MigrationStatus::read(connection, &context.settings.sqlite.migrations, &name)
         });
         let silent = Error::Unavailable(format!("it did not respond within {check_timeout:?}"));
         let checked = timeout(check_timeout, checking).await.unwrap_or_else(|_| Err(silent.into()));
@@ -230,6 +231,10 @@ impl ReplicatedDatabases {
                 )),
             })?;
         status.warn_of_edits(&self.host.context);
+        if status.needs_takeover {
+            // The record counts as it is, so a failure, as at a full quota, only means that the next start tries again.
+            let _ = timeout(START_TIMEOUT, self.take_over(database, label)).await;
+        }
         if status.pending.is_empty() {
             return Ok(());
         }
@@ -249,6 +254,17 @@ impl ReplicatedDatabases {
             .await
             .map(drop)
             .map_err(|error| MigrationError::Unavailable(error.to_string()))
+    }
+
+    /// It changes none of the application's data, so it needs no restore point.
+    async fn take_over(&self, database: &Arc<Database>, label: &str) -> Result<(), VfsError> {
+        let (context, label, mut session) =
+            (self.host.context.clone(), label.to_owned(), Session::new(database.clone()));
+        let copying = session.execute(Intent::Transaction, move |connection| {
+            migrations::begin_takeover(connection, &context.settings.sqlite.migrations, &label)
+        });
+        copying.await??;
+        session.query("COMMIT").await.map(drop)
     }
 
     /// Tries until the migration is applied, by this replica or another. The inner error is that of its SQL.

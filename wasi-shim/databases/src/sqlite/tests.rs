@@ -372,6 +372,31 @@ async fn a_renamed_migration_is_not_applied_again_but_a_repeated_one_is() {
 }
 
 #[tokio::test]
+async fn the_records_of_d1_and_those_without_checksums_are_taken_over() {
+    let d1 =
+        r#"CREATE TABLE "my ""steps""" (id INTEGER PRIMARY KEY, name TEXT UNIQUE, applied_at TIMESTAMP)"#;
+    let d1_rows = r#"INSERT INTO "my ""steps""" (name) VALUES ('1.sql'), ('2/migration.sql')"#;
+    let own = "CREATE TABLE _naru_migrations (name TEXT PRIMARY KEY)";
+    let own_rows = "INSERT INTO _naru_migrations VALUES ('1.sql'), ('2.sql')";
+    let (schema, cents) = ("CREATE TABLE t AS SELECT 499 AS price", "UPDATE t SET price = price * 100");
+    let all = [schema, cents, "UPDATE t SET price = price + 1"];
+    for (table, rows, count, price) in
+        [(d1, d1_rows, 2, 499), (d1, d1_rows, 3, 500), (own, own_rows, 2, 499), (own, own_rows, 3, 500)]
+    {
+        let (dir, store) = (TempDir::new().unwrap(), FakeStore::new());
+        for container in start_both(&dir, &store, &[]).await {
+            container.unwrap().check(&[(schema, "Ok"), (table, "Ok"), (rows, "Ok")]).await;
+        }
+        for container in start_both(&dir, &store, &all[..count]).await {
+            container.unwrap().check(&[("SELECT price FROM t", &format!("Integer({price})"))]).await;
+        }
+        for container in start_both(&dir, &store, &[schema, "UPDATE t SET price = 0"]).await {
+            assert_eq!(container.unwrap().fixture.events(), ["MigrationEdited"], "{table}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn an_edited_migration_gets_a_warning() {
     let (dir, store) = (TempDir::new().unwrap(), FakeStore::new());
     for (sql, events) in [

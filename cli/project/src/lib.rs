@@ -13,6 +13,7 @@ mod base_image; // Pulls the images on which servers are built.
 mod checks; // Validates the values of settings.
 pub mod dotenv;
 mod environment; // The namespaces of environments.
+mod file_rules; // Selects the files that are deployed.
 mod flags; // The flags that override `naru.toml`.
 mod gitignore;
 mod needs; // From a project and flags to an application's spec.

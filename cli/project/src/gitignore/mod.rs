@@ -16,7 +16,7 @@ use std::{
     process::Command,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use ignore::gitignore::{GitignoreBuilder, gitconfig_excludes_path};
 use walkdir::WalkDir;
 
@@ -124,9 +124,13 @@ impl Gitignore {
                 }
                 read => read.with_context(|| format!("cannot read {}", file.display()))?,
             };
-            let text = String::from_utf8_lossy(&bytes);
-            let lines = text.trim_start_matches('\u{feff}').lines().enumerate();
-            for (index, line) in lines.filter(|(_, line)| !line.starts_with('#')) {
+            let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+            ensure!(
+                !text.contains('\0'),
+                "cannot use {}, which is partly UTF-16, or no text: save it as UTF-8",
+                file.display()
+            );
+            for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
                 let context = || format!("cannot use line {} of {}", index + 1, file.display());
                 if let Some(pattern) = dialect::adapt(line).with_context(context)? {
                     builder.add_line(None, &pattern).with_context(context)?;
@@ -164,7 +168,7 @@ impl IgnoredFiles {
         project: &Path,
         overrides: &str,
         is_skipped: impl Fn(&Path) -> bool,
-        is_exempt: impl Fn(&Path) -> bool,
+        mut is_exempt: impl FnMut(&Path) -> bool,
     ) -> anyhow::Result<Self> {
         let (own, config) = (Gitignore::read_file(root, overrides)?, GitConfig::read(root));
         let mut rules = Gitignore::above(root, project, &config)?;

@@ -1,65 +1,28 @@
-//! Selects the static files that are published. Everybody can read them, and the project may be somebody else's.
+//! Lists the static files that are published. Everybody can read them, and the project may be somebody else's.
 
-use std::{
-    collections::HashSet,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use walkdir::WalkDir;
 
-use super::{Assets, Fallback, layer::Listing};
+use super::{Assets, Fallback, host_rules, layer::Listing};
 use crate::{
-    gitignore::{Gitignore, IgnoredFiles},
+    file_rules::{ASSETS_IGNORE_FILE as IGNORE_FILE, FileRules},
     server_code,
 };
 
-/// Further files to leave out, in Git's syntax. It is also read by Cloudflare's tools.
-const IGNORE_FILE: &str = ".assetsignore";
-/// Names that are private at any depth, as are hidden ones.
-const PRIVATE_NAMES: [&str; 4] = ["naru.toml", "runtime-config.toml", "node_modules", "_worker.js"];
-/// The usual endings of the names of files with secrets or private keys.
-const SECRET_ENDINGS: [&str; 6] = [".env", ".key", "key.pem", "id_ecdsa", "id_ed25519", "id_rsa"];
-/// The extensions by which the output of a build is recognized.
-const BUILT_EXTENSIONS: [&str; 5] = ["css", "html", "js", "mjs", "wasm"];
-/// Rules for other hosts.
-const RULE_FILES: [&str; 2] = ["_headers", "_redirects"];
-
-/// The files of `assets`, without the files and directories `private`. Warns on stderr of links, rules and
-/// ignored files that are left out.
+/// The files of `assets`, without the files and directories `private`. Warns on stderr of omissions that may surprise.
 pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
     let dir = assets.dir.display();
     ensure!(assets.dir.is_dir(), "the assets {dir} are not a directory: build them, or correct the path");
     let root = assets.dir.canonicalize().with_context(|| format!("cannot read {dir}"))?;
-    let mut private: Vec<_> = private.iter().filter_map(|path| path.canonicalize().ok()).collect();
-    for path in RULE_FILES.map(|name| root.join(name)).into_iter().filter(|path| path.is_file()) {
-        eprintln!("naru: warning: the rules in {} have no effect in Naru", path.display());
-        private.push(path);
+    let rule_files = host_rules::RULE_FILES.map(|name| root.join(name)).into_iter().filter(|path| path.is_file());
+    let private: Vec<_> = private.iter().cloned().chain(rule_files).collect();
+    let rules = FileRules::of_assets(&root, assets, &private)?;
+    let listing = Listing::read(&root, |path| rules.includes(path))?;
+    for warning in host_rules::check(&root, &listing.files().collect::<Vec<_>>())?.iter().chain(&rules.warnings) {
+        eprintln!("naru: warning: {warning}");
     }
-    // A directory of migrations may also contain the assets.
-    private.retain(|path| path.starts_with(&root));
-    let ignored = [Gitignore::read_file(&root, IGNORE_FILE)?];
-    let is_public = |path: &Path| {
-        let is_private = |path: &Path| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            is_private_name(&name) || Gitignore::any_ignores(&ignored, path, path.is_dir())
-        };
-        !private.iter().any(|other| path.starts_with(other))
-            && !path.ancestors().take_while(|path| *path != root).any(is_private)
-    };
-    let mut untracked = HashSet::new();
-    if let Some(project) = &assets.gitignore_root {
-        let is_exempt = |path: &Path| assets.has_build_output && seems_built(path);
-        let found = IgnoredFiles::find(&root, project, IGNORE_FILE, |path| !is_public(path), is_exempt)?;
-        if let Some(warning) = found.warning {
-            eprintln!("naru: warning: {warning}");
-        }
-        untracked = found.paths;
-    }
-    let listing = Listing::read(&root, |path| {
-        is_public(path) && !path.ancestors().any(|path| untracked.contains(path))
-    })?;
-    let is_leaked = |path: &Path| server_code::is_source(path) && ignored[0].ignores(path, false).is_none();
+    let is_leaked = |path: &Path| server_code::is_source(path) && !rules.is_requested(path);
     if let Some(source) = listing.files().find(|path| is_leaked(&root.join(path))) {
         let source = source.display();
         bail!(
@@ -86,22 +49,6 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
         None => {}
     }
     Ok(listing)
-}
-
-/// Whether `path` is a script, style sheet or page, or a directory with one.
-fn seems_built(path: &Path) -> bool {
-    WalkDir::new(path)
-        .into_iter()
-        .flatten()
-        .any(|entry| server_code::has_extension(entry.path(), &BUILT_EXTENSIONS))
-}
-
-fn is_private_name(name: &str) -> bool {
-    // `~` and `#` end the names of editors' backups.
-    (name.starts_with('.') && name != ".well-known")
-        || name.ends_with(['~', '#'])
-        || PRIVATE_NAMES.contains(&name)
-        || SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending))
 }
 
 #[cfg(test)]
@@ -143,10 +90,7 @@ mod tests {
 
         let assets = Assets {
             dir: dir.clone(),
-            fallback: None,
-            is_handler_first: false,
-            gitignore_root: None,
-            has_build_output: false,
+            ..Assets::default()
         };
         let listing = list(&assets, &[dir.join("sql"), dir.join("prod.toml")]).unwrap();
         let expected: Vec<_> = public.into_iter().chain(["latest/a.html"]).map(Path::new).collect();
@@ -178,8 +122,8 @@ mod tests {
         symlink("dist/a.js", project.path().join("link")).unwrap();
         let files = |dir: PathBuf, has_build_output: bool| {
             let gitignore_root = Some(project.path().to_owned());
-            let assets =
-                Assets { dir, fallback: None, is_handler_first: false, gitignore_root, has_build_output };
+            let build_start = Some(std::time::UNIX_EPOCH);
+            let assets = Assets { dir, gitignore_root, has_build_output, build_start, ..Assets::default() };
             let listing = list(&assets, &[]).unwrap();
             listing.files().map(|path| path.display().to_string()).collect::<Vec<_>>()
         };
@@ -200,10 +144,7 @@ mod tests {
             }
             let assets = Assets {
                 dir: dir.path().into(),
-                fallback: None,
-                is_handler_first: false,
-                gitignore_root: None,
-                has_build_output: false,
+                ..Assets::default()
             };
             list(&assets, &[]).map(|listing| listing.files().count())
         };

@@ -4,10 +4,11 @@
 //! removes that image when nothing names it, so no command has to. Not here: building (`project`).
 
 mod archive; // Splits an image into its layers.
-mod assets; // Selects the static files that are published.
+mod assets; // Lists the static files that are published.
 mod compose; // The dependencies of Spin's components.
 mod data_use;
 mod download; // Components that a Spin manifest names by URL.
+mod host_rules; // `_headers` and its like.
 mod layer;
 mod missing; // Imports that Naru does not provide.
 mod pack; // Packs an image from its parts.

@@ -1,6 +1,6 @@
 //! The files from which a WebAssembly image is packed.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::SystemTime};
 
 /// The content of a WebAssembly image. It has no variables or secrets of the user's.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct FileLayer {
 }
 
 /// A directory of static files. Private files are left out when it is packed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Assets {
     pub dir: PathBuf,
     pub fallback: Option<Fallback>,
@@ -34,8 +34,10 @@ pub struct Assets {
     pub is_handler_first: bool,
     /// The project's directory, where Git's rules begin outside a repository. They do not apply without it.
     pub gitignore_root: Option<PathBuf>,
-    /// Whether a build may have written scripts, styles or pages here. Those are published although Git ignores them.
+    /// Whether a build may have written scripts, styles or pages here, which Git may ignore.
     pub has_build_output: bool,
+    /// When this command began the build, if it has run one. Files that it has written are published although Git ignores them.
+    pub build_start: Option<SystemTime>,
 }
 
 /// The response to a request for which there is no file.

@@ -15,7 +15,7 @@ use super::{
     Content, MAX_BYTES, Missing, Program, Trigger, check, compose::compose, data_use, download,
     imports_blobs, read, read_file, service_name,
 };
-use crate::registry::RemoteComponent;
+use crate::{file_rules::Secret, registry::RemoteComponent};
 
 /// The most directory entries that are searched for the files of an application.
 const MAX_ENTRIES: usize = 500_000;
@@ -47,6 +47,12 @@ fn pack(dir: &Path, manifest: &str) -> anyhow::Result<Program> {
              `exclude_files`, or make its target a `source` of `files`",
             real.display()
         );
+        if let Some(secret @ (Secret::Kubeconfig | Secret::Snapshot)) = Secret::by_content(&real) {
+            bail!(
+                "its `files` include {file}, which is {}: move it out of the project, or list it in `exclude_files`",
+                secret.description()
+            );
+        }
         *file = blobs.add_file(&real)?;
     }
     blobs.into_program(&locked)

@@ -214,8 +214,7 @@ fn assets_that_could_have_no_effect_are_refused() {
                 dir: dir.path().join(site),
                 fallback,
                 is_handler_first,
-                gitignore_root: None,
-                has_build_output: false,
+                ..Assets::default()
             }),
             ..ImageParts::default()
         };

@@ -1,6 +1,6 @@
 //! Applies `assets` of `naru.toml` to the result of any build, and knows which of a project's files are not for visitors.
 
-use std::path::{Component, Path, PathBuf};
+use std::{path::{Component, Path, PathBuf}, time::SystemTime};
 
 use anyhow::{Context as _, bail, ensure};
 
@@ -24,7 +24,7 @@ const PROJECT_FILES: &str = "Cargo.lock Cargo.toml Containerfile Dockerfile Gemf
 pub fn site(dir: PathBuf, fallback: Option<Fallback>) -> Built {
     let fallback = if dir.join("404.html").is_file() { Some(Fallback::NotFoundPage) } else { fallback };
     let assets =
-        Assets { dir, fallback, is_handler_first: false, gitignore_root: None, has_build_output: false };
+        Assets { dir, fallback, ..Assets::default() };
     Built::Parts(ImageParts { assets: Some(assets), ..ImageParts::default() })
 }
 
@@ -34,12 +34,13 @@ pub fn named_dir(dir: &Path, file: Option<&ProjectFile>) -> Option<PathBuf> {
 }
 
 /// Adds the `settings` to the result of the project in `dir`. They take precedence over those of its kind.
-/// `has_build` says whether the project has a command that may write assets.
+/// `has_build` says whether the project has a command that may write assets. See [`Assets::build_start`].
 pub fn apply(
     built: Built,
     dir: &Path,
     settings: Option<&AssetSettings>,
     has_build: bool,
+    build_start: Option<SystemTime>,
 ) -> anyhow::Result<Built> {
     let mut parts = match (built, settings) {
         (Built::Parts(parts), _) => parts,
@@ -71,8 +72,7 @@ pub fn apply(
             is_handler_first: settings
                 .handler_first
                 .unwrap_or(found.is_some_and(|found| found.is_handler_first)),
-            gitignore_root: None,
-            has_build_output: false,
+            ..Assets::default()
         });
     }
     if let Some(assets) = &mut parts.assets {
@@ -83,6 +83,7 @@ pub fn apply(
         let contains_project = assets.dir.canonicalize().is_ok_and(|real| dir.starts_with(real));
         assets.gitignore_root = Some(dir.to_owned());
         assets.has_build_output = has_build && !contains_project;
+        assets.build_start = build_start;
         if parts.module.is_some() && contains_project {
             ensure!(
                 assets.dir.join(".assetsignore").is_file(),

@@ -33,6 +33,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -443,20 +444,22 @@ impl Project {
             }
         };
         self.has_fetched.get_or_init(|| fetch).await;
+        // The times of files come from a coarser clock than `SystemTime::now`, and may lag behind it.
+        let start = tempfile::tempfile().and_then(|file| file.metadata()?.modified()).ok();
         let built = match self.run_build().await {
             Ok(built) => Ok(built),
             Err(error) => Err(advice::explain(self.explain_missing(error), &commands, &dirs).await),
         };
-        self.add_assets(built.with_context(|| format!("cannot build {}", self.name))?)
+        self.add_assets(built.with_context(|| format!("cannot build {}", self.name))?, start)
     }
 
     /// The result of an earlier [`Project::build`].
     pub(crate) async fn built(&self) -> anyhow::Result<Built> {
         self.check_runs_locally("`naru run` and --no-build")?;
-        self.add_assets(self.kind.built().await.map_err(|error| self.explain_missing(error))?)
+        self.add_assets(self.kind.built().await.map_err(|error| self.explain_missing(error))?, None)
     }
 
-    fn add_assets(&self, built: Built) -> anyhow::Result<Built> {
+    fn add_assets(&self, built: Built, build_start: Option<SystemTime>) -> anyhow::Result<Built> {
         if let Built::File(path) = &built {
             ensure!(
                 !path.is_dir() || path.join("spin.toml").is_file(),
@@ -468,6 +471,7 @@ impl Project {
             &self.dir,
             self.file().and_then(|file| file.assets.as_ref()),
             self.has_build_command(),
+            build_start,
         )
     }
 

@@ -562,9 +562,7 @@ mod tests {
         let assets = Assets {
             dir: dist.clone(),
             fallback: Some(Fallback::NotFoundPage),
-            is_handler_first: false,
-            gitignore_root: None,
-            has_build_output: false,
+            ..Assets::default()
         };
         let parts = ImageParts { assets: Some(assets), ..ImageParts::default() };
         assert!(kind.built().await.unwrap_err().to_string().contains("./dist does not exist"));

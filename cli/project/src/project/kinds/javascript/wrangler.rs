@@ -395,8 +395,7 @@ impl Wrangler {
             dir,
             fallback,
             is_handler_first,
-            gitignore_root: None,
-            has_build_output: false,
+            ..Assets::default()
         });
         self.ignored_keys.extend(ignored("assets.", &keys));
         Ok(())

@@ -1,4 +1,4 @@
-//! Selects the files of a server's layers. Links are never followed, so none can bring in a file that was left out.
+//! Lists the files of a server's layers. Links are never followed, so none can bring in a file that was left out.
 
 use std::path::{Path, PathBuf};
 
@@ -6,20 +6,12 @@ use anyhow::Context as _;
 use walkdir::{DirEntry, WalkDir};
 
 use crate::{
-    gitignore::{Gitignore, IgnoredFiles},
+    file_rules::{FileRules, Secret},
     program::{LayerEntries, LayerEntry},
-    project::kinds::python::sources::{self, IGNORE_FILE},
-    server_code::has_extension,
 };
 
 /// The project's directory in the image.
 pub const APP_DIR: &str = "/app";
-/// The directories that builds write, and that Git usually ignores.
-const OUTPUT_DIRS: [&str; 7] = [".next", ".output", "build", "dist", "generated", "out", "staticfiles"];
-/// Only the build itself reads these.
-const BUILD_RECORDS: [&str; 4] = [".next/cache", ".next/dev", "next-env.d.ts", "tsconfig.tsbuildinfo"];
-/// Files with credentials, beside `.env` and its variants.
-const SECRET_NAMES: [&str; 6] = [".dev.vars", ".git", ".netrc", ".npmrc", ".pypirc", ".yarnrc.yml"];
 
 /// A canonical directory of this host, and its path in the image.
 pub struct Mapping {
@@ -86,65 +78,16 @@ impl Mapping {
 
 /// Lists `dir` and its content, without credentials and the paths for which `is_skipped`.
 pub fn list(dir: &Path, is_skipped: impl Fn(&Path) -> bool) -> anyhow::Result<Vec<DirEntry>> {
+    let is_left_out = |path: &Path| Secret::by_name(path) == Some(Secret::Credentials) || is_skipped(path);
     let walk = WalkDir::new(dir).sort_by_file_name().into_iter();
-    let wanted = walk
-        .filter_entry(|entry| entry.depth() == 0 || !(is_secret(entry.path()) || is_skipped(entry.path())));
-    wanted
+    walk.filter_entry(|entry| entry.depth() == 0 || !is_left_out(entry.path()))
         .collect::<Result<Vec<_>, _>>()
         .with_context(|| format!("cannot read the files of {}", dir.display()))
 }
 
-/// Leaves out hidden files and those that Git ignores, unless `.naruignore` brings them back.
+/// See [`FileRules::of_server`].
 pub fn select(dir: &Path, with_outputs: bool) -> anyhow::Result<Selection> {
-    let own = Gitignore::read_file(dir, IGNORE_FILE)?;
-    let own_rule = |path: &Path| own.ignores(path, path.is_dir());
-    let is_output = |path: &Path| {
-        let mut names = path.strip_prefix(dir).unwrap_or(path).iter();
-        names.any(|name| OUTPUT_DIRS.iter().any(|output| name == *output))
-    };
-    let is_skipped = |path: &Path| {
-        if let Some(is_ignored) = own_rule(path) {
-            return is_ignored;
-        }
-        if BUILD_RECORDS.iter().any(|record| path.ends_with(record)) {
-            return true;
-        }
-        if is_output(path) {
-            !with_outputs || has_extension(path, &["env"])
-        } else {
-            sources::is_skipped(dir, path) && !path.ends_with(".well-known")
-        }
-    };
-    // In a directory of such a name that Git tracks, an ignored path is no result of a build, except for generated code.
-    let is_exempt = |path: &Path| {
-        let is_result = OUTPUT_DIRS.iter().any(|output| path.ends_with(output))
-            || path.parent().is_some_and(|parent| parent.ends_with("generated"));
-        (is_result && path.is_dir()) || is_built_asset(path.strip_prefix(dir).unwrap_or(path))
-    };
-    let ignored = IgnoredFiles::find(dir, dir, IGNORE_FILE, is_skipped, is_exempt)?;
-    let entries = list(dir, |path| is_skipped(path) || ignored.paths.contains(path))?;
-    Ok(Selection { entries, warnings: ignored.warning.into_iter().chain(settings_warning(dir)).collect() })
-}
-
-/// A warning if the project has local settings that its server may expect.
-pub fn settings_warning(dir: &Path) -> Option<String> {
-    let mut names = [".env", ".env.local", ".env.production", "instance"].into_iter();
-    let name = names.find(|name| dir.join(name).exists() && sources::is_skipped(dir, &dir.join(name)))?;
-    Some(format!(
-        "{name} is not deployed, apart from values that the project's build copies into its code: give settings with --env \
-         and --secret"
-    ))
-}
-
-/// Whether a relative path looks like the styles or scripts that a tool such as Tailwind writes for browsers.
-fn is_built_asset(path: &Path) -> bool {
-    path.iter().any(|name| name == "public" || name == "static")
-        && (has_extension(path, &["css", "js"])
-            || ["assets", "css", "js"].iter().any(|name| path.ends_with(name)))
-}
-
-fn is_secret(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_variant = name.starts_with(".env.") || name.starts_with(".dev.vars.");
-    name == ".env" || is_variant || SECRET_NAMES.contains(&name.as_ref())
+    let rules = FileRules::of_server(dir, with_outputs)?;
+    let entries = list(dir, |path| !rules.includes(path))?;
+    Ok(Selection { entries, warnings: rules.warnings })
 }

@@ -16,6 +16,7 @@ use super::{
     signs::Code,
 };
 use crate::{
+    file_rules::{self, Secret},
     base_image::BaseImage,
     program::{LayerEntries, LayerEntry, ServerParts},
     project::{
@@ -154,11 +155,14 @@ impl Node {
     /// The layers of the packages and of the project, and the project's directory in them.
     async fn layers(&self, command: &str, base: &BaseImage) -> anyhow::Result<([LayerEntries; 2], PathBuf)> {
         if command == NITRO_COMMAND {
-            if let Some(warning) = files::settings_warning(&self.dir) {
+            if let Some(warning) = file_rules::settings_warning(&self.dir) {
                 eprintln!("naru: warning: {warning}");
             }
+            // Nitro serves all files in this directory.
+            let is_leaked =
+                |path: &Path| path.starts_with(self.dir.join(".output/public")) && Secret::find(path).is_some();
             let (mapping, found) =
-                (Mapping::new(&self.dir, APP_DIR), files::list(&self.dir.join(".output"), |_| false)?);
+                (Mapping::new(&self.dir, APP_DIR), files::list(&self.dir.join(".output"), is_leaked)?);
             let installed = self.dir.join(".output/server/node_modules");
             let (packages, own) = found.into_iter().partition(|entry| entry.path().starts_with(&installed));
             let layers =

@@ -1,35 +1,19 @@
-//! Copies the files of a project that belong in its image: all, apart from those that may have secrets or are for this host.
+//! Copies the files of a project that belong in its image.
 
 use std::{fs, path::Path};
 
 use anyhow::Context as _;
 use walkdir::WalkDir;
 
-use crate::{gitignore::IgnoredFiles, project::file::FILE_NAME};
-
-/// The names that are left out at any depth, as are hidden ones.
-const SKIPPED: [&str; 4] = [FILE_NAME, "__pycache__", "node_modules", "runtime-config.toml"];
-/// Rules in Git's syntax that take precedence over Git's own.
-pub const IGNORE_FILE: &str = ".naruignore";
-/// Flask's directory for the secrets and the database of one installation.
-const INSTANCE_DIR: &str = "instance";
+use crate::file_rules::FileRules;
 
 /// Replaces `target` with a copy of the project in the canonical `dir`. Returns a warning for each omission that may surprise.
 pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
     if target.exists() {
         fs::remove_dir_all(target).with_context(|| format!("cannot remove {}", target.display()))?;
     }
-    let mut warnings = Vec::new();
-    let instance_dir = dir.join(INSTANCE_DIR);
-    if is_skipped(dir, &instance_dir) && instance_dir.read_dir().is_ok_and(|mut files| files.next().is_some())
-    {
-        warnings.push(format!(
-            "{INSTANCE_DIR}/ is not deployed, since it may have secrets: give settings with --env and --secret"
-        ));
-    }
-    let ignored = IgnoredFiles::find(dir, dir, IGNORE_FILE, |path| is_skipped(dir, path), |_| false)?;
-    warnings.extend(ignored.warning);
-    let is_left_out = |path: &Path| is_skipped(dir, path) || ignored.paths.contains(path);
+    let rules = FileRules::of_python(dir)?;
+    let (mut warnings, is_left_out) = (rules.warnings.clone(), |path: &Path| !rules.includes(path));
     let mut entries = WalkDir::new(dir).follow_links(true).sort_by_file_name().into_iter();
     while let Some(entry) = entries.next() {
         // A broken link, such as an editor's lock, is an error of the walk.
@@ -67,20 +51,7 @@ pub fn copy(dir: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 fn leads_to_wanted_file(dir: &Path, path: &Path, is_left_out: impl Fn(&Path) -> bool) -> bool {
-    path.canonicalize().is_ok_and(|real| {
-        real == path
-            || (real.starts_with(dir) && !real.ancestors().take_while(|path| *path != dir).any(is_left_out))
-    })
-}
-
-/// Whether `path` of the project in `dir` is hidden, has settings, or is for this host.
-pub fn is_skipped(dir: &Path, path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with('.')
-        || name.ends_with(".env")
-        || SKIPPED.contains(&name.as_ref())
-        || path.join("pyvenv.cfg").exists()
-        || (path == dir.join(INSTANCE_DIR) && !path.join("__init__.py").exists())
+    path.canonicalize().is_ok_and(|real| real == path || (real.starts_with(dir) && !is_left_out(&real)))
 }
 
 #[cfg(test)]
@@ -101,7 +72,7 @@ mod tests {
             fs::write(dir.join(name), "").unwrap();
         }
         fs::write(dir.join(".gitignore"), "credentials.json\n/templates/local.json\n*.mo\n.env").unwrap();
-        fs::write(dir.join(IGNORE_FILE), "!*.mo\nnotes.txt").unwrap();
+        fs::write(dir.join(".naruignore"), "!*.mo\nnotes.txt").unwrap();
         let links =
             [("pages", "templates"), ("key", ".env"), ("out", "../outside"), ("git", ".git"), ("gone", "x")];
         for (link, target) in links {

@@ -1,0 +1,109 @@
+//! Recognizes the files that have secrets, by their names or by their content.
+
+use std::{fs::File, io::Read as _, path::Path};
+
+use serde::{Deserialize, de::IgnoredAny};
+
+/// In lower case. A `*` at either end stands for any text.
+const SECRET_NAMES: [(&str, Secret); 20] = [
+    (".dev.vars", Secret::Credentials),
+    (".dev.vars.*", Secret::Credentials),
+    (".env", Secret::Credentials),
+    (".env.*", Secret::Credentials),
+    (".git", Secret::Credentials),
+    (".netrc", Secret::Credentials),
+    (".npmrc", Secret::Credentials),
+    (".pypirc", Secret::Credentials),
+    (".yarnrc.yml", Secret::Credentials),
+    ("*.env", Secret::Settings),
+    ("runtime-config.toml", Secret::Settings),
+    ("*.key", Secret::Key),
+    ("*.p12", Secret::Key),
+    ("*.pfx", Secret::Key),
+    ("*.ppk", Secret::Key),
+    ("*id_dsa", Secret::Key),
+    ("*id_ecdsa", Secret::Key),
+    ("*id_ed25519", Secret::Key),
+    ("*id_rsa", Secret::Key),
+    ("*key.pem", Secret::Key),
+];
+/// A snapshot of any format is a tar archive, which begins with the name of its first member, or is encrypted.
+const SNAPSHOT_STARTS: [&[u8]; 2] = [b"naru-snapshot.json\0", b"naru-encrypted/"];
+/// The number of bytes that are read of a file. No kubeconfig is longer.
+const MAX_BYTES: u64 = 1 << 20;
+
+/// The kind of secret that a file has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Secret {
+    /// The logins and local settings of a developer's tools.
+    Credentials,
+    /// Settings that a flag such as `--env-file` gives to the application.
+    Settings,
+    Key,
+    Kubeconfig,
+    /// It has all Secrets and keys of a cluster.
+    Snapshot,
+}
+
+/// The keys that tell a kubeconfig from other YAML and JSON.
+#[derive(Deserialize)]
+struct Kubeconfig {
+    #[serde(rename = "clusters")]
+    _clusters: IgnoredAny,
+    users: Vec<KubeconfigUser>,
+}
+
+#[derive(Deserialize)]
+struct KubeconfigUser {
+    #[serde(rename = "user")]
+    _login: serde_yaml::Mapping,
+}
+
+impl Secret {
+    pub fn by_name(path: &Path) -> Option<Self> {
+        let name = path.file_name()?.to_string_lossy().to_lowercase();
+        let matches = |pattern: &str| match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
+            (Some(end), _) => name.ends_with(end),
+            (_, Some(start)) => name.starts_with(start),
+            _ => name == pattern,
+        };
+        SECRET_NAMES.iter().find(|(pattern, _)| matches(pattern)).map(|(_, secret)| *secret)
+    }
+
+    /// `None` also for a file that cannot be read, since packing it fails.
+    pub fn by_content(path: &Path) -> Option<Self> {
+        // Opening a named pipe would block.
+        if !path.is_file() {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        File::open(path).ok()?.take(MAX_BYTES).read_to_end(&mut bytes).ok()?;
+        if SNAPSHOT_STARTS.iter().any(|start| bytes.starts_with(start)) {
+            return Some(Self::Snapshot);
+        }
+        // Windows PowerShell redirects the output of `naru access grant` as UTF-16.
+        let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+        if text.lines().any(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY"))
+            && text.trim_start().starts_with("-----BEGIN ")
+        {
+            return Some(Self::Key);
+        }
+        let is_kubeconfig = text.contains("clusters")
+            && serde_yaml::from_str::<Kubeconfig>(&text).is_ok_and(|config| !config.users.is_empty());
+        is_kubeconfig.then_some(Self::Kubeconfig)
+    }
+
+    pub fn find(path: &Path) -> Option<Self> {
+        Self::by_name(path).or_else(|| Self::by_content(path))
+    }
+
+    /// Completes "the file is …".
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Credentials | Self::Settings => "a file with secret settings",
+            Self::Key => "a key",
+            Self::Kubeconfig => "a kubeconfig",
+            Self::Snapshot => "a snapshot of a cluster",
+        }
+    }
+}

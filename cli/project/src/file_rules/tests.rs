@@ -1,0 +1,96 @@
+use std::{fs, time::Duration};
+
+use tempfile::TempDir;
+
+use super::*;
+
+const KUBECONFIG: &str = "clusters:\n- {name: a, cluster: {server: 'https://a'}}\nusers:\n- name: ci\n  user: {token: a}\n";
+
+fn directory(files: &[(&str, &[u8])]) -> (TempDir, PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().canonicalize().unwrap();
+    for (name, content) in files {
+        fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
+        fs::write(root.join(name), content).unwrap();
+    }
+    (dir, root)
+}
+
+fn utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
+fn of_site(root: &Path) -> anyhow::Result<FileRules> {
+    FileRules::of_assets(root, &Assets { gitignore_root: Some(root.into()), ..Assets::default() }, &[])
+}
+
+#[test]
+fn no_destination_gets_a_secret_that_was_not_asked_for() {
+    let mut snapshot = tar::Builder::new(Vec::new());
+    snapshot.append_data(&mut tar::Header::new_gnu(), "naru-snapshot.json", std::io::empty()).unwrap();
+    let (snapshot, windows) = (snapshot.into_inner().unwrap(), utf16(KUBECONFIG));
+    let secrets: [(&str, &[u8]); 10] = [
+        ("monday", &snapshot),
+        ("dist/tuesday.bin", b"naru-encrypted/1\xff\x00"),
+        ("ci.txt", KUBECONFIG.as_bytes()),
+        ("windows.yaml", &windows),
+        ("admin.json", br#"{"clusters": [], "users": [{"user": {"token": "a"}}]}"#),
+        ("tls.pem", b"-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n-----BEGIN EC PRIVATE KEY-----\n"),
+        ("id_rsa", b""),
+        ("SERVER.KEY", b""),
+        ("prod.env", b""),
+        (".npmrc", b""),
+    ];
+    let others: [(&str, &[u8]); 4] = [
+        ("ca.pem", b"-----BEGIN CERTIFICATE-----\n"),
+        ("guide.html", b"<pre>\nnaru-snapshot.json\n-----BEGIN PRIVATE KEY-----\n</pre>"),
+        ("usage.json", br#"{"clusters": 3, "users": [{"user": "kim"}]}"#),
+        ("keys.js", b""),
+    ];
+    let (_dir, root) = directory(&[&secrets[..], &others[..]].concat());
+    let all = || [of_site(&root), FileRules::of_python(&root), FileRules::of_server(&root, true)].map(Result::unwrap);
+    for rules in all() {
+        let names = secrets.iter().chain(&others).map(|(name, _)| *name);
+        let included: Vec<_> = names.filter(|name| rules.includes(&root.join(name))).collect();
+        assert_eq!(included, others.map(|(name, _)| name));
+        assert!(rules.warnings.concat().contains("since it is a kubeconfig"), "{:?}", rules.warnings);
+    }
+    for file in [ASSETS_IGNORE_FILE, IGNORE_FILE] {
+        fs::write(root.join(file), "!/tls.pem\n!/id_rsa\n!/.npmrc").unwrap();
+    }
+    for (name, expected) in [("tls.pem", [false, true, true]), ("id_rsa", [false, true, true]), (".npmrc", [false; 3])] {
+        assert_eq!(all().map(|rules| rules.includes(&root.join(name))), expected, "{name}");
+    }
+}
+
+#[test]
+fn an_ignore_file_in_utf16_is_followed_or_refused() {
+    for name in [".gitignore", ASSETS_IGNORE_FILE] {
+        let text = utf16("notes.txt\r\n");
+        let (_dir, root) = directory(&[(name, text.as_slice()), ("notes.txt", b"")]);
+        assert!(!of_site(&root).unwrap().includes(&root.join("notes.txt")), "{name}");
+        // PowerShell's `>>` appends UTF-16 to a file in any encoding.
+        fs::write(root.join(name), [&b"dist\n"[..], &text[2..]].concat()).unwrap();
+        let error = of_site(&root).err().unwrap().to_string();
+        assert!(error.contains(name) && error.contains("UTF-8"), "{error}");
+    }
+}
+
+#[test]
+fn an_ignored_script_is_published_only_if_the_build_has_written_it() {
+    let (_dir, root) = directory(&[(".gitignore", b"/built\nlocal.js"), ("built/a.js", b""), ("local.js", b"")]);
+    let start = root.join(".gitignore").metadata().unwrap().modified().unwrap();
+    let local = root.join("local.js");
+    fs::File::open(&local).unwrap().set_modified(start - Duration::from_secs(1)).unwrap();
+    let published = |rule: &str, build_start| {
+        fs::write(root.join(ASSETS_IGNORE_FILE), rule).unwrap();
+        let assets =
+            Assets { gitignore_root: Some(root.clone()), has_build_output: true, build_start, ..Assets::default() };
+        let rules = FileRules::of_assets(&root, &assets, &[]).map_err(|error| error.to_string());
+        rules.map(|rules| [rules.includes(&root.join("built/a.js")), rules.includes(&local)])
+    };
+    assert!(published("", Some(start)).unwrap_err().contains("add `!/local.js` to publish it"));
+    assert_eq!(published("/local.js", Some(start)), Ok([true, false]));
+    assert!(published("/local.js", None).unwrap_err().contains("add `!/built` to publish it"));
+    assert_eq!(published("!/local.js\n!/built", None), Ok([true, true]));
+}

@@ -1,4 +1,4 @@
-//! Refuses a Worker that would lack a part of its `env`.
+//! Refuses a Worker that would lack a part of its `env`, and any project whose manifest has a key that Naru would drop.
 //!
 //! The check runs before the build, which may take minutes, and again after it, since a build may add bindings.
 
@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use anyhow::{bail, ensure};
 
 use super::{Existing, Inputs, imports};
+use crate::shell::shell_word;
 
 impl Inputs {
     /// The Services that the project's service bindings call.
@@ -17,7 +18,7 @@ impl Inputs {
     /// `absent_services` are those of [`Inputs::services`] that the namespace lacks.
     ///
     /// # Errors
-    /// If a binding would fail and is not waived, or a required secret is not set.
+    /// If a binding or a key would fail and is not waived, or a required secret is not set.
     pub fn check_bindings(
         &self,
         existing: &Existing,
@@ -28,6 +29,16 @@ impl Inputs {
             bail!("{reason}");
         }
         let waived: Vec<_> = waivers.iter().map(String::as_str).collect();
+        if let Some(problem) = bindings.describe_keys(|key| !waivers.contains(key)) {
+            // The flags replace the earlier waivers.
+            let names: BTreeSet<_> = waivers.iter().chain(bindings.unsupported_keys.keys()).collect();
+            let flags: Vec<_> = names.iter().map(|name| format!("--allow-missing {}", shell_word(name))).collect();
+            bail!(
+                "{problem}, which may concern access or data: correct or remove each; or, if the application is safe without \
+                 it, list it as `allow-missing` in naru.toml, or deploy with {}",
+                flags.join(" ")
+            );
+        }
         let refused: Vec<_> =
             bindings.missing_names().into_iter().filter(|name| !waivers.contains(*name)).collect();
         // Unlike a call of AI or analytics, a Durable Object is usually the core of its application.

@@ -1,10 +1,10 @@
 //! Finds the files and keys of a project that are meant for another host, and have no effect here.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeMap, path::Path};
 
 use toml::{Table, Value};
 
-use super::spin;
+use super::{manifest::read_toml, spin, spin_keys};
 
 const OTHER_MANIFESTS: [&str; 7] = [
     ".wash/config.yaml",
@@ -15,17 +15,6 @@ const OTHER_MANIFESTS: [&str; 7] = [
     "wrangler.jsonc",
     "wrangler.toml",
 ];
-
-// The keys of a Spin manifest, version 1 or 2, that Naru follows, or that only describe.
-const TOP_KEYS: &str = "spin_manifest_version spin_version application variables trigger component name version description authors";
-const APPLICATION_KEYS: &str = "name version description authors trigger tool";
-const VARIABLE_KEYS: &str = "default required secret description";
-const TRIGGER_KEYS: &str = "id component route base executor static_response address channel dependencies \
-                            topic qos username password keep_alive_interval cron_expression";
-const COMPONENT_KEYS: &str = "id trigger source description environment files exclude_files variables config dependencies \
-                              dependencies_inherit_configuration \
-                              allowed_outbound_hosts allowed_http_hosts key_value_stores sqlite_databases databases build tool";
-const BUILD_KEYS: &str = "command workdir watch";
 
 /// A sentence for each such file in `dir` but the project's own `manifest`, and one for the keys of its Spin manifest.
 pub fn warnings(
@@ -43,7 +32,7 @@ pub fn warnings(
             format!("{name} has no effect in Naru{exception}: put the settings that you need into naru.toml")
         })
         .collect();
-    let keys = spin_manifest.map(ignored_keys).unwrap_or_default();
+    let keys = spin_manifest.map(spin_keys::harmless).unwrap_or_default();
     if !keys.is_empty() {
         warnings.push(format!("these keys of the Spin manifest have no effect in Naru: {}", keys.join(", ")));
     }
@@ -60,28 +49,16 @@ pub fn warnings(
     warnings
 }
 
-fn ignored_keys(manifest: &Table) -> Vec<String> {
-    let components = spin::components(manifest);
-    let builds = components.iter().filter_map(|component| component.get("build")).collect();
-    let tables: [(&str, Vec<&Value>, &str); 5] = [
-        ("application.", manifest.get("application").into_iter().collect(), APPLICATION_KEYS),
-        ("variables.*.", spin::members(manifest.get("variables")), VARIABLE_KEYS),
-        ("trigger.*.", spin::triggers(manifest), TRIGGER_KEYS),
-        ("component.*.build.", builds, BUILD_KEYS),
-        ("component.*.", components, COMPONENT_KEYS),
-    ];
-    let mut found = BTreeSet::new();
-    let mut check = |prefix: &str, table: &Table, known: &str| {
-        let unknown = table.keys().filter(|key| known.split(' ').all(|name| name != key.as_str()));
-        found.extend(unknown.map(|key| format!("{prefix}{key}")));
+/// The keys with which a `netlify.toml` in `dir` asks for a login, each with that file's name.
+pub fn netlify_keys(dir: &Path) -> BTreeMap<String, String> {
+    const FILE: &str = "netlify.toml";
+    let config = read_toml(&dir.join(FILE)).unwrap_or_default();
+    let is_set = |[list, table, key]: &[&str; 3]| {
+        let tables = spin::members(config.get(*list)).into_iter().filter_map(|entry| entry.get(*table));
+        tables.filter_map(Value::as_table).flat_map(Table::keys).any(|name| name.eq_ignore_ascii_case(key))
     };
-    check("", manifest, TOP_KEYS);
-    for (prefix, values, known) in tables {
-        for table in values.into_iter().filter_map(Value::as_table) {
-            check(prefix, table, known);
-        }
-    }
-    found.into_iter().collect()
+    let keys = [["redirects", "conditions", "Role"], ["headers", "values", "Basic-Auth"]];
+    keys.into_iter().filter(is_set).map(|key| (key.join("."), FILE.into())).collect()
 }
 
 #[cfg(test)]
@@ -99,10 +76,18 @@ mod tests {
         let packed =
             "trigger.http = [{ route = '/', component = 'a' }]\ncomponent.a.files = [{ source = 'public' }]";
         assert_eq!(found(packed), "");
-        let text = found("component.a = { ai_models = [], key_value_store = [], build.wacth = [] }");
-        let keys = ": component.*.ai_models, component.*.build.wacth, component.*.key_value_store\n";
+        let text = found("component.a = { ai_models = [], targets = [] }");
+        let keys = ": component.*.ai_models, component.*.targets\n";
         assert!(text.contains(keys) && text.contains("public is not deployed"), "{text}");
         std::fs::write(dir.path().join("wasmcloud.toml"), "").unwrap();
         assert!(found(packed).starts_with("wasmcloud.toml has no effect"));
+    }
+
+    #[test]
+    fn a_login_at_netlify_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "redirects = [{ from = '/*' }, { conditions.Role = ['staff'] }]\nheaders = [{ values.Vary = 'a' }]";
+        std::fs::write(dir.path().join("netlify.toml"), text).unwrap();
+        assert_eq!(netlify_keys(dir.path()).into_keys().collect::<Vec<_>>(), ["redirects.conditions.Role"]);
     }
 }

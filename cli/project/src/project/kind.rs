@@ -170,7 +170,7 @@ pub struct DeclaredValues {
     pub local_urls: BTreeSet<String>,
 }
 
-/// The parts of a Worker's `env` that may be absent when it runs.
+/// The parts of a manifest that may be absent when the application runs, such as those of a Worker's `env`.
 #[derive(Default, Clone)]
 pub struct DeclaredBindings {
     /// The bindings that Naru does not provide, each with its key in the wrangler file, such as `ai`.
@@ -185,6 +185,20 @@ pub struct DeclaredBindings {
     pub secrets: BTreeSet<String>,
     /// An error message, if bindings are only in an environment that was not selected.
     pub incomplete: Option<String>,
+    /// The keys that Naru neither follows nor knows to be harmless, each with its file. They are waived like bindings.
+    pub unsupported_keys: BTreeMap<String, String>,
+    pub default_url: DefaultUrl,
+}
+
+/// What a manifest says about a public URL that the user has not chosen.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum DefaultUrl {
+    #[default]
+    Allowed,
+    /// Only other applications may call it.
+    Forbidden,
+    /// It is public, but only at hosts of its own.
+    ReplacedByHosts,
 }
 
 impl DeclaredBindings {
@@ -193,6 +207,13 @@ impl DeclaredBindings {
         let mut names: Vec<&str> = self.missing.keys().map(String::as_str).collect();
         names.extend_from_slice(&self.missing_globals);
         names
+    }
+
+    /// A clause about those of the [`DeclaredBindings::unsupported_keys`] for which `is_meant`, if there are any.
+    pub fn describe_keys(&self, is_meant: impl Fn(&str) -> bool) -> Option<String> {
+        let keys = self.unsupported_keys.iter().filter(|(key, _)| is_meant(key));
+        let subjects: Vec<_> = keys.map(|(key, file)| format!("`{}` of {file}", key.escape_debug())).collect();
+        (!subjects.is_empty()).then(|| format!("Naru does not support {}", subjects.join(", ")))
     }
 
     /// A clause about some of the [`DeclaredBindings::missing_names`].

@@ -24,6 +24,7 @@ mod reference; // Generates the reference page of `naru.toml`.
 mod rust_target;
 mod schema; // Finds SQL files that nothing applies.
 mod spin;
+mod spin_keys; // The keys of a Spin manifest that Naru does not follow.
 #[cfg(test)]
 mod tests;
 mod toolchain;
@@ -45,7 +46,7 @@ use crate::{dotenv, flags::ProgramArgs, program::service_name};
 use build_command::BuildCommand;
 use file::{Build, FILE_NAME, ProjectFile};
 use kind::Kind;
-pub use kind::{Built, DeclaredBindings, DeclaredValues, LocalSqlite, NeedsLinux};
+pub use kind::{Built, DeclaredBindings, DeclaredValues, DefaultUrl, LocalSqlite, NeedsLinux};
 use kinds::ChosenKind;
 pub(crate) use kinds::linux::APP_DIR;
 pub use local_servers::{LocalServers, is_local_url};
@@ -294,9 +295,14 @@ impl Project {
         self.kind.missing_globals()
     }
 
-    /// See [`Kind::declared_bindings`].
+    /// See [`Kind::declared_bindings`]. Adds the rules about access in the files of other kinds.
     pub(crate) fn declared_bindings(&self) -> DeclaredBindings {
-        self.kind.declared_bindings()
+        let mut bindings = self.kind.declared_bindings();
+        bindings.unsupported_keys.extend(ignored::netlify_keys(&self.dir));
+        if self.manifest().file_stem().is_none_or(|stem| stem != "wrangler") && bindings.default_url == DefaultUrl::Allowed {
+            bindings.default_url = kinds::javascript::default_url(&self.dir);
+        }
+        bindings
     }
 
     /// See [`Kind::build_time_variables`].

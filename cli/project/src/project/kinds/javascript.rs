@@ -10,6 +10,8 @@ mod entry; // Finds the entry of a project without `main`.
 mod environment; // Selects a section of the wrangler file.
 mod intl; // The layer for bundles that use locales.
 mod keys; // Parses the wrangler file.
+mod other_keys; // The keys that are harmless, and those that are refused.
+mod routes; // `workers_dev` and `routes`.
 mod wrangler; // Interprets the wrangler file.
 
 use std::{
@@ -28,7 +30,7 @@ use crate::{
     project::{
         file::{FILE_NAME, ProjectFile},
         javascript_interpreter,
-        kind::{Built, DeclaredBindings, Kind},
+        kind::{Built, DeclaredBindings, DefaultUrl, Kind},
         manifest::{package_name, read_json},
         output, packages, process,
         schema::DEFAULT_DATABASE,
@@ -115,6 +117,14 @@ pub fn with_environment(dir: &Path, file: Option<&ProjectFile>, name: &str) -> a
     Ok(project.context("the wrangler file has no entry: name it as `main`")?.boxed())
 }
 
+/// The rule of a wrangler file in `dir` whose project is built in another way, such as by its Dockerfile.
+pub fn default_url(dir: &Path) -> DefaultUrl {
+    let read = |path: PathBuf| {
+        routes::take_default_url(&mut keys::read_keys(&path).ok()?, &mut other_keys::OtherKeys::default()).ok()
+    };
+    Wrangler::find(dir).and_then(read).unwrap_or_default()
+}
+
 /// Beside a wrangler file, the command of `naru.toml` prepares the entry or the assets, unless it names a component.
 pub fn detect_with_command(dir: &Path, file: Option<&ProjectFile>) -> Detected {
     let names_component = file.is_some_and(|file| {
@@ -183,7 +193,9 @@ impl Kind for JavaScript {
     fn declared_bindings(&self) -> DeclaredBindings {
         let labels =
             self.wrangler.kv_namespaces.iter().map(|store| bindings::store_label(&store.binding).into());
-        DeclaredBindings { key_value_labels: labels.collect(), ..self.wrangler.bindings.clone() }
+        let file = self.manifest.file_name().unwrap_or_default().to_string_lossy();
+        let keys = self.wrangler.other_keys.unsupported.iter().map(|key| (key.clone(), file.to_string()));
+        DeclaredBindings { key_value_labels: labels.collect(), unsupported_keys: keys.collect(), ..self.wrangler.bindings.clone() }
     }
 
     fn databases(&self) -> BTreeSet<String> {
@@ -488,6 +500,41 @@ mod tests {
             let error = format!("{:#}", Project::detect(dir.path()).err().unwrap());
             assert!(error.contains(expected) && error.contains("wrangler.toml"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_key_that_may_concern_access_or_data_is_followed_or_unsupported() {
+        use DefaultUrl::{Allowed, Forbidden, ReplacedByHosts};
+        for (text, default_url, unsupported) in [
+            ("minify = true\npreview_urls = false\nroute = ''\nunsafe = {}\nplacement.mode = 'smart'", Allowed, ""),
+            ("workers_dev = false\nroutes = []", Forbidden, ""),
+            ("env.qa.workers_dev = false", Forbidden, ""),
+            ("workers_dev = false\nenv.qa.workers_dev = true", Allowed, ""),
+            ("workers_dev = false\nroute = { pattern = 'a.test', custom_domain = true, enabled = false }", Forbidden, ""),
+            ("workers_dev = false\nroute = 'https://a.test/*'", ReplacedByHosts, ""),
+            ("routes = ['a.test/api/*', { pattern = 'b.test', custom_domain = true }]", Allowed, ""),
+            ("routes = [{ pattern = 'a.test/api/*', zone_name = 'a.test' }]", Allowed, "routes"),
+            ("workers_dev = true\nroute = 'a.test/api/*'", Allowed, ""),
+            ("access.dev.aud = 'a'\nworker_dev = false", Allowed, "access worker_dev"),
+            ("assets = { directory = 'a', serve_directly = false }", Allowed, "assets.serve_directly"),
+            ("unsafe = { metadata.a = 1, bindings = [{ name = 'A' }] }", Allowed, "unsafe.metadata"),
+            ("env.qa.services = [{ binding = 'A', service = 'a', props.role = 'guest' }]", Allowed, "services.props"),
+            (
+                "env.qa.d1_databases = [{ binding = 'DB', migrations_dir = 'a', migrations_pattern = 'a/*/up.sql' }]",
+                Allowed,
+                "d1_databases.migrations_pattern",
+            ),
+        ] {
+            // No section inherits a table with bindings.
+            let environment = (!text.starts_with("unsafe")).then_some("qa");
+            let text = format!("main = 'a.js'\nenv.qa.vars = {{}}\n{text}");
+            let dir = directory(&[("wrangler.toml", text.as_str())]);
+            let bindings = Project::detect_for(dir.path(), environment).unwrap().unwrap().declared_bindings();
+            let keys: Vec<_> = bindings.unsupported_keys.into_keys().collect();
+            assert_eq!((bindings.default_url, keys.join(" ").as_str()), (default_url, unsupported), "{text}");
+        }
+        let dir = directory(&[("wrangler.toml", "workers_dev = false"), ("Dockerfile", "")]);
+        assert_eq!(Project::detect(dir.path()).unwrap().unwrap().declared_bindings().default_url, Forbidden);
     }
 
     #[test]

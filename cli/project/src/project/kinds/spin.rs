@@ -12,10 +12,11 @@ use super::Detected;
 use crate::project::{
     build_command::BuildCommand,
     file::ProjectFile,
-    kind::{Built, Kind},
+    kind::{Built, DeclaredBindings, Kind},
     manifest::{read_toml, text_at},
     output, packages, process, python_variables,
     spin::{BuildStep, build_steps, databases, watch_patterns},
+    spin_keys,
     toolchain::{COMPONENTIZE_PY, Toolchain},
 };
 
@@ -82,6 +83,13 @@ impl Kind for Spin {
             .flat_map(|command| python_variables::read_at_import(&command.dir, &command.line))
             .collect();
         (!places.is_empty()).then_some(places)
+    }
+
+    fn declared_bindings(&self) -> DeclaredBindings {
+        let file = self.manifest.file_name().unwrap_or_default().to_string_lossy();
+        let keys = spin_keys::unsupported(&read_toml(&self.manifest).unwrap_or_default());
+        let unsupported_keys = keys.into_iter().map(|key| (key, file.to_string())).collect();
+        DeclaredBindings { unsupported_keys, ..DeclaredBindings::default() }
     }
 
     fn is_replaced_by_command(&self) -> bool {

@@ -16,7 +16,7 @@ use crate::program::{WorkloadComponent, exports_message_handler, read_file};
 use crate::project::{
     build_command::BuildCommand,
     file::ProjectFile,
-    kind::{Built, DeclaredValues, Kind},
+    kind::{Built, DeclaredBindings, DeclaredValues, Kind},
     manifest::{package_name, read_json, read_toml, text_at},
     output, packages, process,
 };
@@ -73,14 +73,14 @@ pub fn detect(dir: &Path, file: Option<&ProjectFile>) -> Detected {
 
 impl Wash {
     fn resolve(&self) -> anyhow::Result<(Vec<WorkloadComponent>, DeclaredValues)> {
-        let checked = self.config.check_keys().and_then(|()| self.check_volumes());
+        let checked = self.check_volumes();
         let resolved = checked.and_then(|()| workload::resolve(&self.config, &self.dir, &self.output));
         resolved.with_context(|| format!("cannot use {}", self.manifest_name))
     }
 
     /// A volume becomes a kept directory, which starts empty. The user must agree to that if the host's has files.
     fn check_volumes(&self) -> anyhow::Result<()> {
-        for WashVolume { host_path, guest_path } in &self.config.dev.volumes {
+        for WashVolume { host_path, guest_path, .. } in &self.config.dev.volumes {
             let mut entries = std::fs::read_dir(self.dir.join(host_path)).into_iter().flatten().flatten();
             let is_settled = match &self.kept_paths {
                 Some(paths) => paths.iter().any(|kept| Path::new(guest_path).starts_with(kept)),
@@ -151,6 +151,11 @@ impl Kind for Wash {
             settings["scaling"]["replicas"] = 1.into();
         }
         Ok(serde_json::from_value(settings)?)
+    }
+
+    fn declared_bindings(&self) -> DeclaredBindings {
+        let keys = self.config.unsupported_keys().map(|key| (key, self.manifest_name.to_owned()));
+        DeclaredBindings { unsupported_keys: keys.collect(), ..DeclaredBindings::default() }
     }
 
     fn declared_values(&self) -> anyhow::Result<DeclaredValues> {
@@ -245,17 +250,21 @@ mod tests {
             ("workload: {environment: {configFrom: [a]}}\nconfigs: {a: {fromEnv: [HOME]}}", "copies $HOME"),
             ("dev: {host_plugins: [], volumes: [{host_path: data, guest_path: /data}]}", ""),
             ("dev: {data_nats_url: 'nats://a'}", "the secret NATS_URL"),
-            ("dev: {host_plugins: [{id: a}]}", "does not support dev.host_plugins"),
-            ("workload: {allowed_hosts: [a]}", "does not support workload.allowed_hosts"),
+            ("dev: {host_plugins: [{id: a}]}", "does not support `dev.host_plugins`"),
+            ("workload: {allowed_hosts: [a]}", "does not support `workload.allowed_hosts`"),
+            ("policy: {deny: all}", "does not support `policy`"),
+            ("workload: {allowedIpNameLookups: [a.test]}", "does not support `workload.allowedIpNameLookups`"),
+            ("workload: {allowedIpNameLookups: ['*']}", ""),
             ("workload: {config: {subscriptions: a, consumer_group: b}}", "does not support consumer_group"),
             ("dev: {volumes: [{host_path: .wash, guest_path: /data}]}", "are not deployed"),
             ("workload: {environment: {configFrom: [a]}}\nconfigs: {a: {dir: ..}}", "leads out of"),
         ] {
             let (_dir, kind) = project(&format!("build: {{command: make}}\n{config}"));
             let kind = kind.unwrap();
+            let unsupported = kind.declared_bindings().describe_keys(|_| true).unwrap_or_default();
             let text = kind
                 .declared_values()
-                .map_or_else(|error| format!("{error:#}"), |_| kind.warnings().concat());
+                .map_or_else(|error| format!("{error:#}"), |_| kind.warnings().concat() + &unsupported);
             assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{config}: {text}");
         }
     }

@@ -1,9 +1,9 @@
 //! Reads `wrangler.json`, `wrangler.jsonc` or `wrangler.toml`: <https://developers.cloudflare.com/workers/wrangler/configuration/>
 //!
-//! Each key is followed, recorded as a missing binding, refused, or named in a warning.
+//! Each key is followed, recorded as a missing binding, or left to [`OtherKeys`].
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     path::{Component, Path, PathBuf},
 };
 
@@ -15,10 +15,12 @@ use toml::Table;
 use super::{
     cron, environment,
     keys::{Keys, binding_names, is_empty, read_keys, take},
+    other_keys::{OtherKeys, is_listed},
+    routes,
 };
 use crate::{
     program::{Assets, Fallback, service_name},
-    project::kind::DeclaredBindings,
+    project::kind::{DeclaredBindings, DefaultUrl},
 };
 
 /// The file in which a build names the wrangler file that it has written, relative to the project.
@@ -30,9 +32,6 @@ const HANDLER_TIMEOUT: &str = "15m";
 const DEFAULT_RETRIES: u16 = 3;
 /// The most attempts of a Queue. Cloudflare permits one more.
 const MAX_ATTEMPTS: i64 = 100;
-/// The keys that only concern Cloudflare's own resources and tools.
-const IDENTIFYING_KEYS: &str = "$schema account_id id preview_id database_id \
-                                database_name preview_database_id preview_bucket_name remote watch_dir";
 
 /// The settings of a wrangler file. Paths are relative to the project.
 #[derive(Default)]
@@ -69,7 +68,7 @@ pub struct Wrangler {
     /// Whether it has `containers`. A Dockerfile beside it is then only for those.
     pub has_containers: bool,
     migrations: Option<String>,
-    ignored_keys: BTreeSet<String>,
+    pub other_keys: OtherKeys,
 }
 
 pub struct BuildCommand {
@@ -110,6 +109,7 @@ pub struct Resource {
     pub binding: String,
     pub bucket_name: Option<String>,
     migrations_dir: Option<String>,
+    migrations_pattern: Option<String>,
     #[serde(flatten)]
     rest: Keys,
 }
@@ -159,7 +159,7 @@ impl Wrangler {
             let own_name = keys.get("env").and_then(|sections| sections[environment]["name"].as_str());
             let usual_name = wrangler.name.as_ref().map(|name| format!("{name}-{environment}"));
             if own_name.is_some() && own_name != usual_name.as_deref() {
-                wrangler.ignored_keys.insert(format!("env.{environment}.name"));
+                wrangler.other_keys.harmless.insert(format!("env.{environment}.name"));
             }
         } else {
             wrangler.bindings.incomplete = environment::incomplete_top_level(&keys);
@@ -188,7 +188,7 @@ impl Wrangler {
         let mut keys = read_keys(&path)?;
         if keys.get("no_bundle") == Some(&Value::Bool(true)) {
             // The build has applied these, and their paths are relative to its input.
-            keys.retain(|key, _| !is_listed("alias define tsconfig", key));
+            keys.retain(|key, _| !is_listed("alias define jsx_factory jsx_fragment tsconfig", key));
         }
         let mut generated = Self { path: self.path.clone(), name: self.name.clone(), ..Self::default() };
         environment::select_generated(keys, environment)
@@ -203,7 +203,12 @@ impl Wrangler {
         if !self.d1_databases.is_empty() {
             generated.migrations.clone_from(&self.migrations);
         }
-        generated.ignored_keys.clone_from(&self.ignored_keys);
+        generated.other_keys.harmless.clone_from(&self.other_keys.harmless);
+        // A tool may drop a key that it does not know.
+        generated.other_keys.unsupported.extend(self.other_keys.unsupported.iter().cloned());
+        if self.bindings.default_url != DefaultUrl::Allowed {
+            generated.bindings.default_url = self.bindings.default_url;
+        }
         Ok(Some(generated))
     }
 
@@ -226,18 +231,22 @@ impl Wrangler {
     }
 
     pub fn warnings(&self) -> Vec<String> {
-        if self.ignored_keys.is_empty() {
+        if self.other_keys.harmless.is_empty() {
             return Vec::new();
         }
         let name = self.path.file_name().unwrap_or_default().display();
-        let keys: Vec<_> = self.ignored_keys.iter().map(String::as_str).collect();
+        let keys: Vec<_> = self.other_keys.harmless.iter().map(String::as_str).collect();
         vec![format!("these keys of {name} have no effect in Naru: {}", keys.join(", "))]
     }
 
     fn take_all(&mut self, dir: &Path, mut keys: Keys, environment: Option<&str>) -> anyhow::Result<()> {
         self.take_services(&mut keys, environment)?;
-        self.version_binding = take(&mut take::<Keys>(&mut keys, "version_metadata")?, "binding")?;
-        self.bindings.secrets = take(&mut take::<Keys>(&mut keys, "secrets")?, "required")?;
+        self.bindings.default_url = routes::take_default_url(&mut keys, &mut self.other_keys)?;
+        let (mut version, mut secrets): (Keys, Keys) = (take(&mut keys, "version_metadata")?, take(&mut keys, "secrets")?);
+        self.version_binding = take(&mut version, "binding")?;
+        self.bindings.secrets = take(&mut secrets, "required")?;
+        self.other_keys.add("version_metadata.", &version);
+        self.other_keys.add("secrets.", &secrets);
         self.compatibility_date = take(&mut keys, "compatibility_date")?;
         self.compatibility_flags = take(&mut keys, "compatibility_flags")?;
         self.vars = take(&mut keys, "vars")?;
@@ -253,12 +262,16 @@ impl Wrangler {
             "Naru does not support `site`: name the directory as `assets.directory` instead"
         );
         self.has_containers = keys.get("containers").is_some_and(|containers| !is_empty(containers));
+        // Beside its bindings, this table can override any setting.
+        if keys.get("unsafe").is_some_and(|table| !is_empty(&table["metadata"])) {
+            self.other_keys.unsupported.insert("unsafe.metadata".into());
+        }
         keys.retain(|key, value| {
             let names = binding_names(key, value);
             self.bindings.missing.extend(names.iter().map(|name| (name.clone(), key.clone())));
-            names.is_empty()
+            names.is_empty() && key != "unsafe"
         });
-        self.ignored_keys.extend(ignored("", &keys));
+        self.other_keys.add("", &keys);
         Ok(())
     }
 
@@ -277,7 +290,7 @@ impl Wrangler {
             } else {
                 self.bindings.services.insert(binding, service_name(application));
             }
-            self.ignored_keys.extend(ignored("services.", &rest));
+            self.other_keys.add("services.", &rest);
         }
         Ok(())
     }
@@ -294,14 +307,16 @@ impl Wrangler {
             "Naru runs Workers in JavaScript and TypeScript only: port the handler to a project of `naru new`"
         );
         self.build = command.map(|command| BuildCommand { command, cwd });
-        self.ignored_keys.extend(ignored("build.", &build));
+        self.other_keys.add("build.", &build);
         for key in ["alias", "define"] {
             let entries: BTreeMap<String, String> = take(keys, key)?;
             self.bundle_arguments
                 .extend(entries.iter().map(|(name, value)| format!("--{key}:{name}={value}")));
         }
-        let tsconfig: Option<String> = take(keys, "tsconfig")?;
-        self.bundle_arguments.extend(tsconfig.map(|path| format!("--tsconfig={path}")));
+        for key in ["jsx_factory", "jsx_fragment", "tsconfig"] {
+            let value: Option<String> = take(keys, key)?;
+            self.bundle_arguments.extend(value.map(|value| format!("--{}={value}", key.replace('_', "-"))));
+        }
         Ok(())
     }
 
@@ -314,7 +329,7 @@ impl Wrangler {
         ] {
             *resources = take(keys, key)?;
             for resource in &*resources {
-                self.ignored_keys.extend(ignored(&format!("{key}."), &resource.rest));
+                self.other_keys.add(&format!("{key}."), &resource.rest);
             }
         }
         refuse_shared_ids(&self.kv_namespaces)?;
@@ -327,11 +342,15 @@ impl Wrangler {
         }
         let Some(database) = self.d1_databases.first() else { return Ok(()) };
         let migrations = database.migrations_dir.as_deref().unwrap_or("migrations");
+        let usual_pattern = Path::new(migrations).join("*.sql");
+        if database.migrations_pattern.as_ref().is_some_and(|pattern| Path::new(pattern) != usual_pattern) {
+            self.other_keys.unsupported.insert("d1_databases.migrations_pattern".into());
+        }
         let mut entries = std::fs::read_dir(dir.join(migrations)).into_iter().flatten().flatten();
         if entries.any(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
             self.migrations = Some(migrations.into());
         } else if database.migrations_dir.is_some() {
-            self.ignored_keys.insert(format!("d1_databases.migrations_dir ({migrations} has no files)"));
+            self.other_keys.harmless.insert(format!("d1_databases.migrations_dir ({migrations} has no files)"));
         }
         Ok(())
     }
@@ -339,16 +358,16 @@ impl Wrangler {
     fn take_queues(&mut self, mut keys: Keys) -> anyhow::Result<()> {
         self.producers = take(&mut keys, "producers")?;
         self.consumers = take(&mut keys, "consumers")?;
-        self.ignored_keys.extend(ignored("queues.", &keys));
+        self.other_keys.add("queues.", &keys);
         for producer in &self.producers {
-            self.ignored_keys.extend(ignored("queues.producers.", &producer.rest));
+            self.other_keys.add("queues.producers.", &producer.rest);
         }
         for Consumer { queue, rest, .. } in &self.consumers {
             ensure!(
                 rest.get("type").is_none_or(|kind| kind == "worker"),
                 "Naru does not support the `type` of the consumer of {queue}: remove it, and export a handler `queue`"
             );
-            self.ignored_keys.extend(ignored("queues.consumers.", rest));
+            self.other_keys.add("queues.consumers.", rest);
         }
         Ok(())
     }
@@ -362,7 +381,7 @@ impl Wrangler {
                 self.crons.push(Cron { name, expression, converted });
             }
         }
-        self.ignored_keys.extend(ignored("triggers.", &keys));
+        self.other_keys.add("triggers.", &keys);
         Ok(())
     }
 
@@ -375,7 +394,7 @@ impl Wrangler {
             Some("single-page-application") => Some(Fallback::SinglePageApplication),
             Some("404-page") if self.main.is_none() => Some(Fallback::NotFoundPage),
             Some("404-page") => {
-                self.ignored_keys
+                self.other_keys.harmless
                     .insert("assets.not_found_handling (the handler gets these requests)".into());
                 None
             }
@@ -397,7 +416,7 @@ impl Wrangler {
             is_handler_first,
             ..Assets::default()
         });
-        self.ignored_keys.extend(ignored("assets.", &keys));
+        self.other_keys.add("assets.", &keys);
         Ok(())
     }
 }
@@ -444,12 +463,6 @@ fn resolve(file: &Path, relative: &Path) -> PathBuf {
     path
 }
 
-/// The keys of `rest` that the user may expect to have an effect, each after `prefix`.
-fn ignored(prefix: &str, rest: &Keys) -> Vec<String> {
-    let keys = rest.iter().filter(|(key, value)| !is_listed(IDENTIFYING_KEYS, key) && !is_empty(value));
-    keys.map(|(key, _)| format!("{prefix}{key}")).collect()
-}
-
 /// Fails if two bindings name one KV namespace. Here each has a store of its own, so neither would see the other's keys.
 fn refuse_shared_ids(stores: &[Resource]) -> anyhow::Result<()> {
     let mut bindings = BTreeMap::new();
@@ -463,8 +476,4 @@ fn refuse_shared_ids(stores: &[Resource]) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-fn is_listed(list: &str, key: &str) -> bool {
-    list.split(' ').any(|listed| listed == key)
 }

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{anyhow, ensure};
+use anyhow::anyhow;
 use serde::Deserialize;
 use serde_yaml::Value;
 
@@ -16,7 +16,7 @@ const IRRELEVANT_KEYS: &str = "version new wit dev.address dev.service_pull_poli
                                dev.wasi_blobstore_path dev.components.pullPolicy";
 
 /// The keys without which the workload still runs whole, and what Naru does instead.
-const REPLACED_KEYS: [(&str, &str); 9] = [
+const REPLACED_KEYS: [(&str, &str); 8] = [
     ("dev.data_nats_url", "the cluster keeps the data, and the secret NATS_URL names a server for messages"),
     (
         "dev.wasi_keyvalue_redis_url dev.wasi_keyvalue_nats_url",
@@ -29,7 +29,6 @@ const REPLACED_KEYS: [(&str, &str); 9] = [
         "dev.postgres_url dev.wasi_webgpu dev.wasm_proposals",
         "the cluster's interfaces and features are fixed",
     ),
-    ("workload.allowedIpNameLookups dev.components.allowedIpNameLookups", "guests may look up any name"),
     (
         "dev.components.poolSize dev.components.maxInvocations dev.components.maxConcurrency",
         "the node decides when instances are reused",
@@ -123,6 +122,8 @@ pub struct ValueSource {
 pub struct WashVolume {
     pub host_path: PathBuf,
     pub guest_path: String,
+    #[serde(flatten)]
+    others: OtherKeys,
 }
 
 #[derive(Default, Deserialize)]
@@ -170,16 +171,9 @@ impl WashConfig {
         entries.flat_map(|entry| entry.config.clone()).collect()
     }
 
-    /// Refuses the keys of `dev` and `workload` that Naru lacks. They may name a program, or restrict one.
-    pub fn check_keys(&self) -> anyhow::Result<()> {
-        let mut keys = self.other_keys();
-        keys.retain(|key| key.contains('.') && replacement(key).is_none());
-        ensure!(
-            keys.is_empty(),
-            "Naru does not support {}: remove that if the workload runs without it",
-            keys.join(", ")
-        );
-        Ok(())
+    /// The keys that Naru lacks. They may name a program, or restrict one.
+    pub fn unsupported_keys(&self) -> impl Iterator<Item = String> {
+        self.other_keys().into_iter().filter(|key| replacement(key).is_none())
     }
 
     /// A sentence for each key of the file `manifest` that has no effect, or a surprising one.
@@ -187,9 +181,7 @@ impl WashConfig {
         let sentence =
             |key: &str, instead: &str| format!("{key} of {manifest} has no effect in Naru: {instead}");
         let keys = self.other_keys().into_iter();
-        let keys = keys.map(|key| {
-            sentence(&key, replacement(&key).unwrap_or("put the settings that you need into naru.toml"))
-        });
+        let keys = keys.filter_map(|key| Some(sentence(&key, replacement(&key)?)));
         let packages = self
             .dev
             .host_interfaces
@@ -226,10 +218,14 @@ impl WashConfig {
     fn other_keys(&self) -> Vec<String> {
         let sections = [("", &self.others), ("dev.", &self.dev.others), ("workload.", &self.workload.others)];
         let components = self.dev.components.iter().map(|component| ("dev.components.", &component.others));
+        let volumes = self.dev.volumes.iter().map(|volume| ("dev.volumes.", &volume.others));
+        // Guests may look up any name.
+        let is_followed =
+            |key: &str, value: &Value| key == "allowedIpNameLookups" && value.as_sequence().is_some_and(|names| names.iter().any(|name| name == "*"));
         let mut keys = Vec::new();
-        for (prefix, others) in sections.into_iter().chain(components) {
+        for (prefix, others) in sections.into_iter().chain(components).chain(volumes) {
             keys.extend(
-                others.iter().filter(|(_, value)| is_set(value)).map(|(key, _)| format!("{prefix}{key}")),
+                others.iter().filter(|(key, value)| is_set(value) && !is_followed(key, value)).map(|(key, _)| format!("{prefix}{key}")),
             );
         }
         keys.retain(|key| !is_among(key, IRRELEVANT_KEYS));

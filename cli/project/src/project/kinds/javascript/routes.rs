@@ -1,0 +1,38 @@
+//! Who can reach a Worker at Cloudflare: <https://developers.cloudflare.com/workers/configuration/routing/>
+//!
+//! Routes do not become hosts, since their names still lead to Cloudflare, and every environment would inherit them.
+
+use serde_json::Value;
+
+use super::{
+    keys::{Keys, take},
+    other_keys::OtherKeys,
+};
+use crate::project::kind::DefaultUrl;
+
+/// Removes `workers_dev`, `routes` and `route` from `keys`. The default URL stands for that of workers.dev.
+pub fn take_default_url(keys: &mut Keys, others: &mut OtherKeys) -> anyhow::Result<DefaultUrl> {
+    let workers_dev: Option<bool> = take(keys, "workers_dev")?;
+    let (list, single): (Option<Vec<Value>>, Value) = (take(keys, "routes")?, take(keys, "route")?);
+    let (key, mut routes) = list.map_or(("route", vec![single]), |list| ("routes", list));
+    routes.retain(|route| !pattern(route).is_empty() && route["enabled"] != false);
+    if routes.is_empty() {
+        return Ok(if workers_dev == Some(false) { DefaultUrl::Forbidden } else { DefaultUrl::Allowed });
+    }
+    // Beside routes, wrangler switches workers.dev off by default. Then the paths outside of them get no requests.
+    let has_all_paths = workers_dev == Some(true) || routes.iter().any(has_all_paths);
+    let keys = if has_all_paths { &mut others.harmless } else { &mut others.unsupported };
+    keys.insert(key.into());
+    Ok(if workers_dev == Some(false) { DefaultUrl::ReplacedByHosts } else { DefaultUrl::Allowed })
+}
+
+fn pattern(route: &Value) -> &str {
+    route.get("pattern").unwrap_or(route).as_str().unwrap_or_default()
+}
+
+fn has_all_paths(route: &Value) -> bool {
+    let pattern = pattern(route);
+    let address = pattern.split_once("://").map_or(pattern, |(_, address)| address);
+    route["custom_domain"] == true
+        || address.split_once('/').map_or(address.ends_with('*'), |(_, path)| path == "*")
+}

@@ -52,14 +52,6 @@ impl RemoteComponent<'_> {
     /// If the tool fails, or if none is installed. The message then says how to install one.
     pub fn fetch(self, file: &Path) -> anyhow::Result<()> {
         let reference = self.reference()?;
-        if let Self::Package(Package { version, .. }) = self
-            && lowest_version(version).is_some_and(|lowest| lowest != version.trim_start_matches(['=', ' ']))
-        {
-            eprintln!(
-                "naru: warning: {reference} is the lowest version of the range {version:?}, where Spin takes the highest: \
-                 name the exact version that you want"
-            );
-        }
         let commands = self.commands(&reference);
         for (tool, args) in &commands {
             let mut command = Command::new(tool.program());
@@ -90,10 +82,13 @@ impl RemoteComponent<'_> {
             Self::Image(reference) => reference.to_owned(),
             Self::Package(Package { name, version: "*", .. }) => name.to_owned(),
             Self::Package(Package { name, version, .. }) => {
-                let lowest = lowest_version(version).with_context(|| {
-                    format!("cannot choose a version of {name} for {version:?}: name one, such as \"1.2.0\"")
+                let exact = exact_version(version).with_context(|| {
+                    format!(
+                        "cannot find the highest version of {name} for {version:?}, since wkg takes no ranges: name one, \
+                         such as \"=1.2.0\""
+                    )
                 })?;
-                format!("{name}@{lowest}")
+                format!("{name}@{exact}")
             }
         };
         // The manifest may be somebody else's, and must not pass options to the tool.
@@ -123,13 +118,12 @@ impl RemoteComponent<'_> {
     }
 }
 
-/// The lowest version that a requirement such as `^1.2` allows, since `wkg get` takes only exact versions.
-fn lowest_version(requirement: &str) -> Option<String> {
-    let first = requirement.split(',').next()?.trim();
-    let version = [">=", "=", "^", "~", ""].iter().find_map(|operator| first.strip_prefix(operator))?.trim();
-    let version = version.trim_end_matches(".*");
-    let zeros = ".0".repeat(2_usize.saturating_sub(version.matches('.').count()));
-    version.starts_with(|first: char| first.is_ascii_digit()).then(|| format!("{version}{zeros}"))
+/// The version in a requirement such as `1.2.3` or `=1.2.3`. `None` for a range.
+fn exact_version(requirement: &str) -> Option<&str> {
+    let version = requirement.trim().trim_start_matches(['=', ' ']);
+    let numbers: Vec<_> = version.split(['-', '+']).next()?.split('.').collect();
+    let is_exact = numbers.len() == 3 && numbers.iter().all(|number| number.parse::<u64>().is_ok());
+    (is_exact && !version.contains(',')).then_some(version)
 }
 
 #[cfg(test)]
@@ -137,12 +131,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_requirement_becomes_its_lowest_version() {
+    fn a_range_of_versions_is_refused() {
         for (version, expected) in [
             ("1.2.3-rc.1", Some("a:b@1.2.3-rc.1")),
             ("=1.2.3", Some("a:b@1.2.3")),
-            (">= 1.2, <2", Some("a:b@1.2.0")),
-            ("1.*", Some("a:b@1.0.0")),
+            (">= 1.2, <2", None),
+            ("1.2.*", None),
+            ("^1.2.3", None),
             ("*", Some("a:b")),
             (">1.2.3", None),
             ("", None),

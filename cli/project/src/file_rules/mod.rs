@@ -85,7 +85,9 @@ impl FileRules {
     pub fn of_python(dir: &Path) -> anyhow::Result<Self> {
         let mut rules = Self::new(dir, Destination::Python)?;
         let instance_dir = dir.join(INSTANCE_DIR);
-        if is_local(dir, &instance_dir) && instance_dir.read_dir().is_ok_and(|mut files| files.next().is_some()) {
+        if is_local(dir, &instance_dir)
+            && instance_dir.read_dir().is_ok_and(|mut files| files.next().is_some())
+        {
             rules.warnings.push(format!(
                 "{INSTANCE_DIR}/ is not deployed, since it may have secrets: give settings with --env and --secret"
             ));
@@ -148,15 +150,24 @@ impl FileRules {
                 let is_output = names.any(|name| OUTPUT_DIRS.iter().any(|output| name == *output));
                 has_settings
                     || BUILD_RECORDS.iter().any(|record| path.ends_with(record))
-                    || if is_output { !with_outputs } else { is_local(&self.root, path) && name != ".well-known" }
+                    || if is_output {
+                        !with_outputs
+                    } else {
+                        is_local(&self.root, path) && name != ".well-known"
+                    }
             }
         }
     }
 
     /// Git's rules begin at `project` outside a repository. They do not apply to a path for which `is_output`.
-    fn leave_out_ignored(&mut self, project: &Path, is_output: impl FnMut(&Path) -> bool) -> anyhow::Result<()> {
+    fn leave_out_ignored(
+        &mut self,
+        project: &Path,
+        is_output: impl FnMut(&Path) -> bool,
+    ) -> anyhow::Result<()> {
         let overrides = self.destination.ignore_file();
-        let found = IgnoredFiles::find(&self.root, project, overrides, |path| self.excludes(path), is_output)?;
+        let found =
+            IgnoredFiles::find(&self.root, project, overrides, |path| self.excludes(path), is_output)?;
         self.left_out.extend(found.paths);
         self.warnings.extend(found.warning);
         Ok(())
@@ -166,7 +177,9 @@ impl FileRules {
         let mut found = Vec::new();
         let walk = WalkDir::new(&self.root).min_depth(1).sort_by_file_name().into_iter();
         // The packages in a build's output are public, and may need their keys.
-        for entry in walk.filter_entry(|entry| !self.excludes(entry.path()) && entry.file_name() != "node_modules") {
+        for entry in
+            walk.filter_entry(|entry| !self.excludes(entry.path()) && entry.file_name() != "node_modules")
+        {
             let entry = entry.with_context(|| format!("cannot read the files of {}", self.root.display()))?;
             let is_wanted = self.destination != Destination::Assets && self.is_requested(entry.path());
             if !is_wanted
@@ -177,7 +190,8 @@ impl FileRules {
             }
         }
         for (path, secret) in found {
-            let (name, kind) = (path.strip_prefix(&self.root)?.to_string_lossy().into_owned(), secret.description());
+            let (name, kind) =
+                (path.strip_prefix(&self.root)?.to_string_lossy().into_owned(), secret.description());
             self.warnings.push(if self.destination == Destination::Assets {
                 format!("{name} is not published, since it is {kind}: move it out of the assets")
             } else {
@@ -246,5 +260,6 @@ fn seems_built(path: &Path) -> bool {
 /// Whether a relative path looks like the styles or scripts that a tool such as Tailwind writes for a server.
 fn is_built_for_browsers(path: &Path) -> bool {
     path.iter().any(|name| name == "public" || name == "static")
-        && (has_extension(path, &["css", "js"]) || ["assets", "css", "js"].iter().any(|name| path.ends_with(name)))
+        && (has_extension(path, &["css", "js"])
+            || ["assets", "css", "js"].iter().any(|name| path.ends_with(name)))
 }

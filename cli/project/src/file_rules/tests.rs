@@ -4,7 +4,8 @@ use tempfile::TempDir;
 
 use super::*;
 
-const KUBECONFIG: &str = "clusters:\n- {name: a, cluster: {server: 'https://a'}}\nusers:\n- name: ci\n  user: {token: a}\n";
+const KUBECONFIG: &str =
+    "clusters:\n- {name: a, cluster: {server: 'https://a'}}\nusers:\n- name: ci\n  user: {token: a}\n";
 
 fn directory(files: &[(&str, &[u8])]) -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
@@ -35,7 +36,10 @@ fn no_destination_gets_a_secret_that_was_not_asked_for() {
         ("ci.txt", KUBECONFIG.as_bytes()),
         ("windows.yaml", &windows),
         ("admin.json", br#"{"clusters": [], "users": [{"user": {"token": "a"}}]}"#),
-        ("tls.pem", b"-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n-----BEGIN EC PRIVATE KEY-----\n"),
+        (
+            "tls.pem",
+            b"-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n-----BEGIN EC PRIVATE KEY-----\n",
+        ),
         ("id_rsa", b""),
         ("SERVER.KEY", b""),
         ("prod.env", b""),
@@ -48,7 +52,9 @@ fn no_destination_gets_a_secret_that_was_not_asked_for() {
         ("keys.js", b""),
     ];
     let (_dir, root) = directory(&[&secrets[..], &others[..]].concat());
-    let all = || [of_site(&root), FileRules::of_python(&root), FileRules::of_server(&root, true)].map(Result::unwrap);
+    let all = || {
+        [of_site(&root), FileRules::of_python(&root), FileRules::of_server(&root, true)].map(Result::unwrap)
+    };
     for rules in all() {
         let names = secrets.iter().chain(&others).map(|(name, _)| *name);
         let included: Vec<_> = names.filter(|name| rules.includes(&root.join(name))).collect();
@@ -58,7 +64,9 @@ fn no_destination_gets_a_secret_that_was_not_asked_for() {
     for file in [ASSETS_IGNORE_FILE, IGNORE_FILE] {
         fs::write(root.join(file), "!/tls.pem\n!/id_rsa\n!/.npmrc").unwrap();
     }
-    for (name, expected) in [("tls.pem", [false, true, true]), ("id_rsa", [false, true, true]), (".npmrc", [false; 3])] {
+    for (name, expected) in
+        [("tls.pem", [false, true, true]), ("id_rsa", [false, true, true]), (".npmrc", [false; 3])]
+    {
         assert_eq!(all().map(|rules| rules.includes(&root.join(name))), expected, "{name}");
     }
 }
@@ -78,14 +86,19 @@ fn an_ignore_file_in_utf16_is_followed_or_refused() {
 
 #[test]
 fn an_ignored_script_is_published_only_if_the_build_has_written_it() {
-    let (_dir, root) = directory(&[(".gitignore", b"/built\nlocal.js"), ("built/a.js", b""), ("local.js", b"")]);
+    let (_dir, root) =
+        directory(&[(".gitignore", b"/built\nlocal.js"), ("built/a.js", b""), ("local.js", b"")]);
     let start = root.join(".gitignore").metadata().unwrap().modified().unwrap();
     let local = root.join("local.js");
     fs::File::open(&local).unwrap().set_modified(start - Duration::from_secs(1)).unwrap();
     let published = |rule: &str, build_start| {
         fs::write(root.join(ASSETS_IGNORE_FILE), rule).unwrap();
-        let assets =
-            Assets { gitignore_root: Some(root.clone()), has_build_output: true, build_start, ..Assets::default() };
+        let assets = Assets {
+            gitignore_root: Some(root.clone()),
+            has_build_output: true,
+            build_start,
+            ..Assets::default()
+        };
         let rules = FileRules::of_assets(&root, &assets, &[]).map_err(|error| error.to_string());
         rules.map(|rules| [rules.includes(&root.join("built/a.js")), rules.includes(&local)])
     };

@@ -32,7 +32,8 @@ impl Inputs {
         if let Some(problem) = bindings.describe_keys(|key| !waivers.contains(key)) {
             // The flags replace the earlier waivers.
             let names: BTreeSet<_> = waivers.iter().chain(bindings.unsupported_keys.keys()).collect();
-            let flags: Vec<_> = names.iter().map(|name| format!("--allow-missing {}", shell_word(name))).collect();
+            let flags: Vec<_> =
+                names.iter().map(|name| format!("--allow-missing {}", shell_word(name))).collect();
             bail!(
                 "{problem}, which may concern access or data: correct or remove each; or, if the application is safe without \
                  it, list it as `allow-missing` in naru.toml, or deploy with {}",

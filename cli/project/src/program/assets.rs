@@ -15,11 +15,14 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<Listing> {
     let dir = assets.dir.display();
     ensure!(assets.dir.is_dir(), "the assets {dir} are not a directory: build them, or correct the path");
     let root = assets.dir.canonicalize().with_context(|| format!("cannot read {dir}"))?;
-    let rule_files = host_rules::RULE_FILES.map(|name| root.join(name)).into_iter().filter(|path| path.is_file());
+    let rule_files =
+        host_rules::RULE_FILES.map(|name| root.join(name)).into_iter().filter(|path| path.is_file());
     let private: Vec<_> = private.iter().cloned().chain(rule_files).collect();
     let rules = FileRules::of_assets(&root, assets, &private)?;
     let listing = Listing::read(&root, |path| rules.includes(path))?;
-    for warning in host_rules::check(&root, &listing.files().collect::<Vec<_>>())?.iter().chain(&rules.warnings) {
+    for warning in
+        host_rules::check(&root, &listing.files().collect::<Vec<_>>())?.iter().chain(&rules.warnings)
+    {
         eprintln!("naru: warning: {warning}");
     }
     let is_leaked = |path: &Path| server_code::is_source(path) && !rules.is_requested(path);
@@ -88,10 +91,7 @@ mod tests {
         }
         symlink("docs", dir.join("latest")).unwrap();
 
-        let assets = Assets {
-            dir: dir.clone(),
-            ..Assets::default()
-        };
+        let assets = Assets { dir: dir.clone(), ..Assets::default() };
         let listing = list(&assets, &[dir.join("sql"), dir.join("prod.toml")]).unwrap();
         let expected: Vec<_> = public.into_iter().chain(["latest/a.html"]).map(Path::new).collect();
         assert_eq!(listing.files().collect::<Vec<_>>(), expected);
@@ -142,10 +142,7 @@ mod tests {
             for (name, text) in [("index.html", ""), (name, text), (IGNORE_FILE, rule)] {
                 fs::write(dir.path().join(name), text).unwrap();
             }
-            let assets = Assets {
-                dir: dir.path().into(),
-                ..Assets::default()
-            };
+            let assets = Assets { dir: dir.path().into(), ..Assets::default() };
             list(&assets, &[]).map(|listing| listing.files().count())
         };
         for (name, text) in [

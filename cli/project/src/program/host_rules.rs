@@ -13,8 +13,13 @@ const REDIRECTS: &str = "_redirects";
 /// These are not served.
 pub const RULE_FILES: [&str; 2] = [HEADERS, REDIRECTS];
 /// The beginnings of the lines in `_headers` and `.htaccess` that ask for a login, or keep other sites out. In lower case.
-const RESTRICTIONS: [&str; 5] =
-    ["authtype basic", "basic-auth:", "content-security-policy:", "cross-origin-resource-policy:", "x-frame-options:"];
+const RESTRICTIONS: [&str; 5] = [
+    "authtype basic",
+    "basic-auth:",
+    "content-security-policy:",
+    "cross-origin-resource-policy:",
+    "x-frame-options:",
+];
 
 /// Checks the rules in the canonical `root`, which publishes the relative paths `files`. Returns a warning for each file with
 /// harmless rules. Files that `.assetsignore` lists are skipped.
@@ -66,7 +71,11 @@ fn guards_files(line: &str, files: &[&Path]) -> bool {
         return false;
     }
     let segments = source.split('/').map(|segment| {
-        if segment.starts_with(':') { "?*".into() } else { glob::Pattern::escape(segment).replace("[*]", "*") }
+        if segment.starts_with(':') {
+            "?*".into()
+        } else {
+            glob::Pattern::escape(segment).replace("[*]", "*")
+        }
     });
     let Ok(pattern) = glob::Pattern::new(&segments.collect::<Vec<String>>().join("/")) else { return true };
     files.iter().any(|file| {

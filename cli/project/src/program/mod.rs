@@ -11,6 +11,7 @@ mod download; // Components that a Spin manifest names by URL.
 mod host_rules; // `_headers` and its like.
 mod layer;
 mod missing; // Imports that Naru does not provide.
+mod name;
 mod pack; // Packs an image from its parts.
 mod parts;
 mod server; // Packs a Linux image on a base image.
@@ -32,6 +33,7 @@ use bytes::Bytes;
 pub use data_use::{DataUse, Trigger};
 use data_use::{imports_blobs, imports_messaging, imports_sqlite};
 pub use missing::{Missing, short_name};
+pub use name::{ShortenedName, check_default_name, service_name};
 use naru_model::image_name::{self, ImageName};
 use naru_oci_fallback::content_digest;
 use naru_wasi_shim::Inspection;
@@ -44,8 +46,6 @@ use crate::base_image::BaseImage;
 
 /// Maximum size of a program's files, in bytes. They are held in memory.
 const MAX_BYTES: u64 = 512 << 20;
-/// The longest name. Kubernetes allows 63 characters, and commands add suffixes.
-const MAX_NAME: usize = 40;
 
 /// A program as it was when it was loaded. Clones share the content.
 #[derive(Clone)]
@@ -234,12 +234,4 @@ fn read(path: &Path, limit: u64) -> anyhow::Result<Vec<u8>> {
 /// Checks that Naru can run the content of a WebAssembly file.
 fn check(path: &Path, wasm: &[u8]) -> anyhow::Result<Inspection> {
     naru_wasi_shim::check(wasm).with_context(|| format!("cannot run {}", path.display()))
-}
-
-/// Changes a text so that it is a valid name for a Service.
-pub fn service_name(text: &str) -> String {
-    let allowed = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = text.chars().map(allowed).take(MAX_NAME).collect();
-    let name = name.trim_start_matches(|c: char| !c.is_ascii_lowercase()).trim_end_matches('-');
-    if name.is_empty() { "program".into() } else { name.into() }
 }

@@ -1,6 +1,9 @@
 //! Applies `assets` of `naru.toml` to the result of any build, and knows which of a project's files are not for visitors.
 
-use std::{path::{Component, Path, PathBuf}, time::SystemTime};
+use std::{
+    path::{Component, Path, PathBuf},
+    time::SystemTime,
+};
 
 use anyhow::{Context as _, bail, ensure};
 
@@ -23,8 +26,7 @@ const PROJECT_FILES: &str = "Cargo.lock Cargo.toml Containerfile Dockerfile Gemf
 /// A static site of the files in `dir`. A `404.html` takes precedence over the `fallback`.
 pub fn site(dir: PathBuf, fallback: Option<Fallback>) -> Built {
     let fallback = if dir.join("404.html").is_file() { Some(Fallback::NotFoundPage) } else { fallback };
-    let assets =
-        Assets { dir, fallback, ..Assets::default() };
+    let assets = Assets { dir, fallback, ..Assets::default() };
     Built::Parts(ImageParts { assets: Some(assets), ..ImageParts::default() })
 }
 

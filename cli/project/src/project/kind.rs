@@ -212,7 +212,8 @@ impl DeclaredBindings {
     /// A clause about those of the [`DeclaredBindings::unsupported_keys`] for which `is_meant`, if there are any.
     pub fn describe_keys(&self, is_meant: impl Fn(&str) -> bool) -> Option<String> {
         let keys = self.unsupported_keys.iter().filter(|(key, _)| is_meant(key));
-        let subjects: Vec<_> = keys.map(|(key, file)| format!("`{}` of {file}", key.escape_debug())).collect();
+        let subjects: Vec<_> =
+            keys.map(|(key, file)| format!("`{}` of {file}", key.escape_debug())).collect();
         (!subjects.is_empty()).then(|| format!("Naru does not support {}", subjects.join(", ")))
     }
 

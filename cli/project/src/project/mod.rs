@@ -42,7 +42,11 @@ use futures::future::LocalBoxFuture;
 use tokio::sync::OnceCell;
 use toml::Table;
 
-use crate::{dotenv, flags::ProgramArgs, program::service_name};
+use crate::{
+    dotenv,
+    flags::ProgramArgs,
+    program::{ShortenedName, check_default_name, service_name},
+};
 use build_command::BuildCommand;
 use file::{Build, FILE_NAME, ProjectFile};
 use kind::Kind;
@@ -65,6 +69,8 @@ pub struct Project {
     /// Why the project is built as a Linux image, although it is also of another kind.
     refusal: Option<String>,
     name: String,
+    /// Set if `name` may be that of another project, too.
+    shortened_name: Option<ShortenedName>,
     file: Option<ProjectFile>,
     environment: Option<String>,
     /// Set once all toolchains have been found.
@@ -126,7 +132,7 @@ impl Project {
             self.environment.as_deref(),
             ChosenKind { kind, refusal: None },
         )?;
-        Ok(Some(Self { name: self.name(), ..project }))
+        Ok(Some(Self { name: self.name(), shortened_name: self.shortened_name.clone(), ..project }))
     }
 
     fn new(
@@ -157,11 +163,12 @@ impl Project {
                 merged.with_context(|| format!("cannot use a setting of {}", kind.manifest().display()))?,
             );
         }
-        let name = match file.as_ref().and_then(|file| file.name.clone()) {
-            Some(name) => name,
+        let (name, shortened_name) = match file.as_ref().and_then(|file| file.name.clone()) {
+            Some(name) => (name, None),
             None => {
                 let dir_name = || dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-                service_name(&kind.declared_name()?.unwrap_or_else(dir_name))
+                let text = kind.declared_name()?.unwrap_or_else(dir_name);
+                (service_name(&text), check_default_name(&text).err())
             }
         };
         let refusal = refusal.map(|error| format!("{error:#}"));
@@ -170,6 +177,7 @@ impl Project {
             kind,
             refusal,
             name,
+            shortened_name,
             file,
             environment: environment.map(String::from),
             has_tools: OnceCell::new(),
@@ -180,6 +188,11 @@ impl Project {
     /// The name in `naru.toml`; or else the manifest's or the directory's, changed so that it is valid for a Service.
     pub fn name(&self) -> String {
         self.name.clone()
+    }
+
+    /// Fails if [`Project::name`] must not choose an application. A session may use it, since that keeps no data.
+    pub(crate) fn check_name(&self) -> Result<(), ShortenedName> {
+        self.shortened_name.clone().map_or(Ok(()), Err)
     }
 
     /// Its `naru.toml` on top of the settings in its manifest, as they were when the project was detected.
@@ -299,7 +312,9 @@ impl Project {
     pub(crate) fn declared_bindings(&self) -> DeclaredBindings {
         let mut bindings = self.kind.declared_bindings();
         bindings.unsupported_keys.extend(ignored::netlify_keys(&self.dir));
-        if self.manifest().file_stem().is_none_or(|stem| stem != "wrangler") && bindings.default_url == DefaultUrl::Allowed {
+        if self.manifest().file_stem().is_none_or(|stem| stem != "wrangler")
+            && bindings.default_url == DefaultUrl::Allowed
+        {
             bindings.default_url = kinds::javascript::default_url(&self.dir);
         }
         bindings
@@ -532,8 +547,9 @@ fn check_declared(
 /// The name of the application of the project in the current directory.
 pub fn default_application_name(environment: Option<&str>) -> anyhow::Result<String> {
     let project = Project::detect_for(Path::new("."), environment);
-    let name = project
+    let project = project
         .context("name the application, since the project here is not usable")?
-        .map(|project| project.name);
-    name.context("this directory has no project: name the application, which `naru status` lists")
+        .context("this directory has no project: name the application, which `naru status` lists")?;
+    project.check_name().context("name the application, which `naru status` lists")?;
+    Ok(project.name)
 }

@@ -18,7 +18,8 @@ const COMPONENT_KEYS: &str = "id trigger source description environment files ex
                               dependencies_inherit_configuration \
                               allowed_outbound_hosts allowed_http_hosts key_value_stores sqlite_databases databases build tool";
 const SOURCE_KEYS: &str = "url digest registry package version";
-const DEPENDENCY_KEYS: &str = "path url digest registry package version component export inherit_configuration";
+const DEPENDENCY_KEYS: &str =
+    "path url digest registry package version component export inherit_configuration";
 
 /// `spin up` itself uses no `targets`, and a `profile` only on request. With `ai_models`, the LLM is a missing import.
 const HARMLESS_KEYS: [&str; 4] =
@@ -38,7 +39,8 @@ pub fn unsupported(manifest: &Table) -> Vec<String> {
 
 fn other_keys(manifest: &Table) -> BTreeSet<String> {
     let (components, application) = (components(manifest), Vec::from_iter(manifest.get("application")));
-    let (trigger, shared_settings) = (Vec::from_iter(manifest.get("trigger")), values(&application, "trigger"));
+    let (trigger, shared_settings) =
+        (Vec::from_iter(manifest.get("trigger")), values(&application, "trigger"));
     // Version 1 has one type, whose table has the shared settings, and a trigger in each component.
     let triggers = match manifest.get("trigger").and_then(|trigger| trigger.get("type")?.as_str()) {
         Some(kind) if TRIGGER_TYPES.contains(&kind) => [trigger, values(&components, "trigger")].concat(),
@@ -89,11 +91,17 @@ mod tests {
     #[test]
     fn an_unknown_key_is_found_at_any_depth() {
         for (manifest, expected) in [
-            ("application = { targets = ['a'], trigger.redis.address = 'a' }\ncomponent.a.profile.debug = {}", ""),
+            (
+                "application = { targets = ['a'], trigger.redis.address = 'a' }\ncomponent.a.profile.debug = {}",
+                "",
+            ),
             ("trigger = { type = 'http', base = '/' }\ncomponent = [{ id = 'a', trigger.route = '/' }]", ""),
             ("trigger.type = 'http'\ncomponent = [{ trigger.auth = 'a' }]", "trigger.*.auth"),
             ("application.trigger.http.auth = 'a'", "application.trigger.*.auth"),
-            ("trigger.http = [{ route = { privat = true }, components = {} }]", "trigger.*.components trigger.*.route.privat"),
+            (
+                "trigger.http = [{ route = { privat = true }, components = {} }]",
+                "trigger.*.components trigger.*.route.privat",
+            ),
             ("trigger.http = [{ component.exclude_file = ['a'] }]", "component.*.exclude_file"),
             ("component.a.files = ['a', { source = 'b', exclude = 'c' }]", "component.*.files.exclude"),
             ("component.a.dependencies.b = { path = 'b', deny = 'c' }", "component.*.dependencies.*.deny"),

@@ -44,6 +44,14 @@ fn the_manifest_decides_the_kind_and_the_name() {
     assert!(project(&[("naru.toml", "")]).1.err().unwrap().to_string().contains("names no program"));
 }
 
+#[test]
+fn a_shortened_name_chooses_no_application() {
+    let package = ("package.json", r#"{"name": "2026-report", "scripts": {"build": "a"}}"#);
+    let check = |files: &[(&str, &str)]| project(files).1.unwrap().unwrap().check_name();
+    assert!(check(&[package]).is_err());
+    check(&[package, ("naru.toml", "name = 'report'")]).unwrap();
+}
+
 #[tokio::test]
 async fn a_spin_manifest_of_another_name_is_built() {
     let (_parent, found) =
@@ -275,6 +283,14 @@ fn server_code_that_may_be_in_use_gets_a_warning_unless_it_is_among_the_assets()
             .to_string()
             .contains("would be published")
     );
+}
+
+#[tokio::test]
+async fn a_site_is_deployed_without_its_server_only_if_its_assets_are_named() {
+    let entry = ("worker/index.ts", "import { Hono } from 'hono'\nexport default new Hono()");
+    let files = [VITE, ("dist/index.html", ""), entry, ("naru.toml", "assets = 'dist'")];
+    assert!(built(&files[..3]).await.unwrap_err().starts_with("worker/index.ts is a server's entry"));
+    built(&files).await.unwrap();
 }
 
 #[tokio::test]

@@ -120,7 +120,8 @@ pub fn with_environment(dir: &Path, file: Option<&ProjectFile>, name: &str) -> a
 /// The rule of a wrangler file in `dir` whose project is built in another way, such as by its Dockerfile.
 pub fn default_url(dir: &Path) -> DefaultUrl {
     let read = |path: PathBuf| {
-        routes::take_default_url(&mut keys::read_keys(&path).ok()?, &mut other_keys::OtherKeys::default()).ok()
+        routes::take_default_url(&mut keys::read_keys(&path).ok()?, &mut other_keys::OtherKeys::default())
+            .ok()
     };
     Wrangler::find(dir).and_then(read).unwrap_or_default()
 }
@@ -195,7 +196,11 @@ impl Kind for JavaScript {
             self.wrangler.kv_namespaces.iter().map(|store| bindings::store_label(&store.binding).into());
         let file = self.manifest.file_name().unwrap_or_default().to_string_lossy();
         let keys = self.wrangler.other_keys.unsupported.iter().map(|key| (key.clone(), file.to_string()));
-        DeclaredBindings { key_value_labels: labels.collect(), unsupported_keys: keys.collect(), ..self.wrangler.bindings.clone() }
+        DeclaredBindings {
+            key_value_labels: labels.collect(),
+            unsupported_keys: keys.collect(),
+            ..self.wrangler.bindings.clone()
+        }
     }
 
     fn databases(&self) -> BTreeSet<String> {
@@ -506,11 +511,19 @@ mod tests {
     fn a_key_that_may_concern_access_or_data_is_followed_or_unsupported() {
         use DefaultUrl::{Allowed, Forbidden, ReplacedByHosts};
         for (text, default_url, unsupported) in [
-            ("minify = true\npreview_urls = false\nroute = ''\nunsafe = {}\nplacement.mode = 'smart'", Allowed, ""),
+            (
+                "minify = true\npreview_urls = false\nroute = ''\nunsafe = {}\nplacement.mode = 'smart'",
+                Allowed,
+                "",
+            ),
             ("workers_dev = false\nroutes = []", Forbidden, ""),
             ("env.qa.workers_dev = false", Forbidden, ""),
             ("workers_dev = false\nenv.qa.workers_dev = true", Allowed, ""),
-            ("workers_dev = false\nroute = { pattern = 'a.test', custom_domain = true, enabled = false }", Forbidden, ""),
+            (
+                "workers_dev = false\nroute = { pattern = 'a.test', custom_domain = true, enabled = false }",
+                Forbidden,
+                "",
+            ),
             ("workers_dev = false\nroute = 'https://a.test/*'", ReplacedByHosts, ""),
             ("routes = ['a.test/api/*', { pattern = 'b.test', custom_domain = true }]", Allowed, ""),
             ("routes = [{ pattern = 'a.test/api/*', zone_name = 'a.test' }]", Allowed, "routes"),
@@ -518,7 +531,11 @@ mod tests {
             ("access.dev.aud = 'a'\nworker_dev = false", Allowed, "access worker_dev"),
             ("assets = { directory = 'a', serve_directly = false }", Allowed, "assets.serve_directly"),
             ("unsafe = { metadata.a = 1, bindings = [{ name = 'A' }] }", Allowed, "unsafe.metadata"),
-            ("env.qa.services = [{ binding = 'A', service = 'a', props.role = 'guest' }]", Allowed, "services.props"),
+            (
+                "env.qa.services = [{ binding = 'A', service = 'a', props.role = 'guest' }]",
+                Allowed,
+                "services.props",
+            ),
             (
                 "env.qa.d1_databases = [{ binding = 'DB', migrations_dir = 'a', migrations_pattern = 'a/*/up.sql' }]",
                 Allowed,
@@ -606,11 +623,8 @@ mod tests {
         let dir = directory(&[("wrangler.toml", wrangler)]);
         let root = dir.path().canonicalize().unwrap();
         let (kind, dist) = (detect(&root, None).unwrap().unwrap(), root.join("dist"));
-        let assets = Assets {
-            dir: dist.clone(),
-            fallback: Some(Fallback::NotFoundPage),
-            ..Assets::default()
-        };
+        let assets =
+            Assets { dir: dist.clone(), fallback: Some(Fallback::NotFoundPage), ..Assets::default() };
         let parts = ImageParts { assets: Some(assets), ..ImageParts::default() };
         assert!(kind.built().await.unwrap_err().to_string().contains("./dist does not exist"));
         assert_eq!(kind.build().await.unwrap(), Built::Parts(parts));

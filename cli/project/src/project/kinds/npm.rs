@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use async_trait::async_trait;
 use serde_json::Value;
 
@@ -17,6 +17,7 @@ use crate::{
         output, packages,
         toolchain::Toolchain,
     },
+    server_code,
 };
 
 const MANIFEST: &str = "package.json";
@@ -184,6 +185,15 @@ impl Kind for Npm {
                 SITE_DIRS.join(", ")
             )
         })?;
+        let entry = server_code::entry(&self.dir).filter(|entry| server_code::is_source(entry));
+        if let Some(entry) = entry.filter(|_| self.assets.is_none()) {
+            bail!(
+                "{} is a server's entry, which a static site would not run: name a handler as `main` in a wrangler file, or \
+                 add a script \"start\" for a server; or, if the site works without it, name its directory as `assets` in \
+                 {FILE_NAME}",
+                entry.strip_prefix(&self.dir)?.display()
+            );
+        }
         let fallback = dir.join("index.html").is_file().then_some(Fallback::SinglePageApplication);
         Ok(assets::site(dir, fallback))
     }

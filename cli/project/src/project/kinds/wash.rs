@@ -253,7 +253,10 @@ mod tests {
             ("dev: {host_plugins: [{id: a}]}", "does not support `dev.host_plugins`"),
             ("workload: {allowed_hosts: [a]}", "does not support `workload.allowed_hosts`"),
             ("policy: {deny: all}", "does not support `policy`"),
-            ("workload: {allowedIpNameLookups: [a.test]}", "does not support `workload.allowedIpNameLookups`"),
+            (
+                "workload: {allowedIpNameLookups: [a.test]}",
+                "does not support `workload.allowedIpNameLookups`",
+            ),
             ("workload: {allowedIpNameLookups: ['*']}", ""),
             ("workload: {config: {subscriptions: a, consumer_group: b}}", "does not support consumer_group"),
             ("dev: {volumes: [{host_path: .wash, guest_path: /data}]}", "are not deployed"),

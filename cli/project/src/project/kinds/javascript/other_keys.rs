@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use super::keys::{Keys, is_empty};
 
 /// In any table, these only concern Cloudflare's own resources and tools. Naru gives no version a URL of its own, whatever
-/// `preview_urls` says, and keeps the variables of flags as `keep_vars` would.
+/// `preview_urls` says, and keeps the variables of flags as `keep_vars` would. It finds D1's table of migrations by its columns.
 const IRRELEVANT_KEYS: &str = "$schema account_id zone_id id preview_id database_id database_name preview_database_id \
                                preview_bucket_name database_internal_env remote experimental_remote local_dev \
                                localConnectionString watch_dir dev miniflare send_metrics dependencies_instrumentation \
-                               preview_urls previews keep_vars legacy_env \
+                               preview_urls previews keep_vars legacy_env migrations_table \
                                configPath userConfigPath topLevelName definedEnvironments targetEnvironment";
 
 /// Without these, a Worker has the same clients and the same data. The bindings to Durable Objects and containers are refused
@@ -21,7 +21,7 @@ const HARMLESS_KEYS: &str = "base_dir build.upload find_additional_modules keep_
                              cache compliance_region first_party_worker limits placement usage_model \
                              logpush observability streaming_tail_consumers tail_consumers \
                              cloudchamber containers exports migrations \
-                             assets.html_handling d1_databases.jurisdiction d1_databases.migrations_table \
+                             assets.html_handling d1_databases.jurisdiction \
                              r2_buckets.jurisdiction queues.consumers.dead_letter_queue queues.consumers.max_batch_size \
                              queues.consumers.max_batch_timeout queues.consumers.type queues.consumers.visibility_timeout_ms";
 
@@ -36,9 +36,12 @@ pub struct OtherKeys {
 impl OtherKeys {
     /// Adds the keys of `rest` that have a value, each after `prefix`.
     pub fn add(&mut self, prefix: &str, rest: &Keys) {
-        for (key, _) in rest.iter().filter(|(key, value)| !is_listed(IRRELEVANT_KEYS, key) && !is_empty(value)) {
+        for (key, _) in
+            rest.iter().filter(|(key, value)| !is_listed(IRRELEVANT_KEYS, key) && !is_empty(value))
+        {
             let key = format!("{prefix}{key}");
-            let keys = if is_listed(HARMLESS_KEYS, &key) { &mut self.harmless } else { &mut self.unsupported };
+            let keys =
+                if is_listed(HARMLESS_KEYS, &key) { &mut self.harmless } else { &mut self.unsupported };
             keys.insert(key);
         }
     }

@@ -19,7 +19,7 @@ use super::{
     routes,
 };
 use crate::{
-    program::{Assets, Fallback, service_name},
+    program::{Assets, Fallback, check_default_name, service_name},
     project::kind::{DeclaredBindings, DefaultUrl},
 };
 
@@ -242,7 +242,8 @@ impl Wrangler {
     fn take_all(&mut self, dir: &Path, mut keys: Keys, environment: Option<&str>) -> anyhow::Result<()> {
         self.take_services(&mut keys, environment)?;
         self.bindings.default_url = routes::take_default_url(&mut keys, &mut self.other_keys)?;
-        let (mut version, mut secrets): (Keys, Keys) = (take(&mut keys, "version_metadata")?, take(&mut keys, "secrets")?);
+        let (mut version, mut secrets): (Keys, Keys) =
+            (take(&mut keys, "version_metadata")?, take(&mut keys, "secrets")?);
         self.version_binding = take(&mut version, "binding")?;
         self.bindings.secrets = take(&mut secrets, "required")?;
         self.other_keys.add("version_metadata.", &version);
@@ -288,6 +289,11 @@ impl Wrangler {
             } else if service == own_name || self.name.as_deref() == Some(application) {
                 self.own_services.push(binding);
             } else {
+                ensure!(
+                    check_default_name(application).is_ok(),
+                    "the binding {binding} calls {application:?}, which cannot be an application's name: name the \
+                     application that this Worker is deployed as"
+                );
                 self.bindings.services.insert(binding, service_name(application));
             }
             self.other_keys.add("services.", &rest);
@@ -342,15 +348,21 @@ impl Wrangler {
         }
         let Some(database) = self.d1_databases.first() else { return Ok(()) };
         let migrations = database.migrations_dir.as_deref().unwrap_or("migrations");
-        let usual_pattern = Path::new(migrations).join("*.sql");
-        if database.migrations_pattern.as_ref().is_some_and(|pattern| Path::new(pattern) != usual_pattern) {
+        let is_followed = |pattern: &str| {
+            ["*.sql", "*/migration.sql"]
+                .iter()
+                .any(|end| Path::new(migrations).join(end) == Path::new(pattern))
+        };
+        if !database.migrations_pattern.as_deref().is_none_or(is_followed) {
             self.other_keys.unsupported.insert("d1_databases.migrations_pattern".into());
         }
         let mut entries = std::fs::read_dir(dir.join(migrations)).into_iter().flatten().flatten();
         if entries.any(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
             self.migrations = Some(migrations.into());
         } else if database.migrations_dir.is_some() {
-            self.other_keys.harmless.insert(format!("d1_databases.migrations_dir ({migrations} has no files)"));
+            self.other_keys
+                .harmless
+                .insert(format!("d1_databases.migrations_dir ({migrations} has no files)"));
         }
         Ok(())
     }
@@ -394,7 +406,8 @@ impl Wrangler {
             Some("single-page-application") => Some(Fallback::SinglePageApplication),
             Some("404-page") if self.main.is_none() => Some(Fallback::NotFoundPage),
             Some("404-page") => {
-                self.other_keys.harmless
+                self.other_keys
+                    .harmless
                     .insert("assets.not_found_handling (the handler gets these requests)".into());
                 None
             }
@@ -410,12 +423,7 @@ impl Wrangler {
             !is_handler_first || self.main.is_some(),
             "`run_worker_first` needs `main`: add that, or remove it"
         );
-        self.assets = dir.map(|dir| Assets {
-            dir,
-            fallback,
-            is_handler_first,
-            ..Assets::default()
-        });
+        self.assets = dir.map(|dir| Assets { dir, fallback, is_handler_first, ..Assets::default() });
         self.other_keys.add("assets.", &keys);
         Ok(())
     }

@@ -16,8 +16,8 @@ use super::{
     signs::Code,
 };
 use crate::{
-    file_rules::{self, Secret},
     base_image::BaseImage,
+    file_rules::{self, Secret},
     program::{LayerEntries, LayerEntry, ServerParts},
     project::{
         file::{FILE_NAME, ProjectFile},
@@ -159,8 +159,9 @@ impl Node {
                 eprintln!("naru: warning: {warning}");
             }
             // Nitro serves all files in this directory.
-            let is_leaked =
-                |path: &Path| path.starts_with(self.dir.join(".output/public")) && Secret::find(path).is_some();
+            let is_leaked = |path: &Path| {
+                path.starts_with(self.dir.join(".output/public")) && Secret::find(path).is_some()
+            };
             let (mapping, found) =
                 (Mapping::new(&self.dir, APP_DIR), files::list(&self.dir.join(".output"), is_leaked)?);
             let installed = self.dir.join(".output/server/node_modules");

@@ -16,7 +16,8 @@ const IRRELEVANT_KEYS: &str = "version new wit dev.address dev.service_pull_poli
                                dev.wasi_blobstore_path dev.components.pullPolicy";
 
 /// The keys without which the workload still runs whole, and what Naru does instead.
-const REPLACED_KEYS: [(&str, &str); 8] = [
+const REPLACED_KEYS: [(&str, &str); 9] = [
+    ("host", "it is for `wash host`, and nodes have their own settings"),
     ("dev.data_nats_url", "the cluster keeps the data, and the secret NATS_URL names a server for messages"),
     (
         "dev.wasi_keyvalue_redis_url dev.wasi_keyvalue_nats_url",
@@ -220,12 +221,17 @@ impl WashConfig {
         let components = self.dev.components.iter().map(|component| ("dev.components.", &component.others));
         let volumes = self.dev.volumes.iter().map(|volume| ("dev.volumes.", &volume.others));
         // Guests may look up any name.
-        let is_followed =
-            |key: &str, value: &Value| key == "allowedIpNameLookups" && value.as_sequence().is_some_and(|names| names.iter().any(|name| name == "*"));
+        let is_followed = |key: &str, value: &Value| {
+            key == "allowedIpNameLookups"
+                && value.as_sequence().is_some_and(|names| names.iter().any(|name| name == "*"))
+        };
         let mut keys = Vec::new();
         for (prefix, others) in sections.into_iter().chain(components).chain(volumes) {
             keys.extend(
-                others.iter().filter(|(key, value)| is_set(value) && !is_followed(key, value)).map(|(key, _)| format!("{prefix}{key}")),
+                others
+                    .iter()
+                    .filter(|(key, value)| is_set(value) && !is_followed(key, value))
+                    .map(|(key, _)| format!("{prefix}{key}")),
             );
         }
         keys.retain(|key| !is_among(key, IRRELEVANT_KEYS));

@@ -4,6 +4,7 @@ use std::{
     fs::{self, File},
     io::{BufWriter, Write},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context as _, bail};
@@ -11,6 +12,9 @@ use naru_oci_fallback::{ImageKind, ImageStore, PackedLayer, PullError, Settings}
 use serde_json::{Map, Value};
 
 use crate::{registry_login::stored_auth, user_cache};
+
+/// See [`Settings::max_retry_delay`].
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A Linux image in the cache.
 #[derive(Debug, PartialEq, Eq)]
@@ -84,6 +88,7 @@ fn open_store(dir: &Path, architecture: &str) -> anyhow::Result<(File, ImageStor
     let settings = Settings {
         registries: vec!["/etc/naru/certs.d".into()],
         keeps_layers_packed: true,
+        max_retry_delay: MAX_RETRY_DELAY,
         architecture: Some(architecture.to_owned()),
         ..Settings::default()
     };

@@ -6,6 +6,7 @@ use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, BufReader, BufWriter, Seek as _, Write},
+    path::Path,
 };
 
 use flate2::{Compression, write::GzEncoder};
@@ -15,8 +16,8 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     ImageStore, PullError,
     archive::{add, add_manifest, path_of, saved_manifest},
-    entries::invalid,
-    manifest::{OCI_LAYER, OCI_MANIFEST},
+    entries::{invalid, read_entries},
+    manifest::{OCI_LAYER, OCI_MANIFEST, archive_path},
     package::Package,
     record::{Blob, content_digest},
 };
@@ -55,6 +56,32 @@ impl PackedLayer {
 }
 
 impl ImageStore {
+    /// The paths of the files and links in the Linux image with this digest that `is_wanted` accepts, such as `usr/bin/env`.
+    /// Decompresses all of its layers. Blocks.
+    pub fn find_files(
+        &self,
+        image: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<BTreeSet<String>, PullError> {
+        let mut paths = BTreeSet::<String>::new();
+        for layer in &Package::of(self, image)?.manifest.layers {
+            let mut added = Vec::new();
+            read_entries(self.dirs().open(&layer.digest)?, &self.settings().limits, |entry, _| {
+                let path = archive_path(&String::from_utf8_lossy(&entry.path_bytes()));
+                let (dir, name) = path.rsplit_once('/').unwrap_or(("", &path));
+                if let Some(hidden) = name.strip_prefix(".wh.") {
+                    let hidden = Path::new(dir).join(if hidden == ".wh..opq" { "" } else { hidden });
+                    paths.retain(|lower| !Path::new(lower).starts_with(&hidden));
+                } else if !entry.header().entry_type().is_dir() && is_wanted(&path) {
+                    added.push(path);
+                }
+                Ok(())
+            })?;
+            paths.extend(added);
+        }
+        Ok(paths)
+    }
+
     /// Writes an OCI archive of the Linux image `base` with `layers` on top. `settings` replace the fields of the same
     /// names in its config's `config`, such as `Env` and `Cmd`. Blocks.
     pub fn save_extended(

@@ -1,6 +1,6 @@
 //! Pulls an image: determines its kind, downloads missing blobs, and adds it to the index once it is complete.
 
-use std::io::ErrorKind;
+use std::{io::ErrorKind, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use oci_spec::distribution::Reference;
@@ -44,7 +44,10 @@ pub(crate) async fn pull(
         // Credentials are for the registry, not for its mirrors.
         let auth = if host.is_mirror { PullAuth::Anonymous } else { auth.clone() };
         let is_public = matches!(auth, PullAuth::Anonymous);
-        let pull = Registry::new(&host, &reference, auth, Access::Pull, reach).map(|registry| Pull {
+        // After a mirror, there is another host to try.
+        let max_retry_delay = if host.is_mirror { Duration::ZERO } else { store.settings().max_retry_delay };
+        let access = Access::Pull { max_retry_delay };
+        let pull = Registry::new(&host, &reference, auth, access, reach).map(|registry| Pull {
             source: if is_public {
                 registry.origin()
             } else {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt as _, stream::BoxStream};
+use jiff::Timestamp;
 use naru_error_chain::{find_cause, with_sources};
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use reqwest::{
     Client, RequestBuilder, Response, StatusCode, Url,
     header::{
         ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, LOCATION, RANGE,
-        WWW_AUTHENTICATE,
+        RETRY_AFTER, WWW_AUTHENTICATE,
     },
     redirect::Policy,
 };
@@ -37,6 +38,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request fails if nothing arrives for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const DOCUMENT_TIMEOUT: Duration = Duration::from_mins(1);
+/// The delays between the attempts of a request, unless the registry wants longer ones.
+const RETRY_DELAYS: [Duration; 3] =
+    [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
 
 /// Why a request to a registry failed.
 #[derive(Debug)]
@@ -93,7 +97,10 @@ impl From<reqwest::Error> for RegistryError {
 
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
-    Pull,
+    /// See [`crate::Settings::max_retry_delay`].
+    Pull {
+        max_retry_delay: Duration,
+    },
     Push,
 }
 
@@ -146,7 +153,7 @@ impl Registry {
         let oauth = || builder().redirect(Policy::none()).read_timeout(READ_TIMEOUT).build();
         let oauth = matches!(auth, PullAuth::Identity { .. }).then(oauth).transpose()?;
         let mut http = builder();
-        if matches!(access, Access::Pull) {
+        if matches!(access, Access::Pull { .. }) {
             // While something is uploaded nothing arrives; uploads have limits of their own.
             http = http.read_timeout(READ_TIMEOUT);
         }
@@ -273,8 +280,33 @@ impl Registry {
         url
     }
 
-    /// Sends a request, and retries with credentials if the registry requires them.
+    /// Sends a request. That of a pull is repeated after a transient failure.
     async fn send(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, RegistryError> {
+        let Access::Pull { max_retry_delay: mut remaining } = self.access else {
+            return self.send_authenticated(&request).await;
+        };
+        for least in RETRY_DELAYS {
+            let outcome = self.send_authenticated(&request).await;
+            let delay = match &outcome {
+                Ok(response) if is_transient(response.status()) => {
+                    retry_after(response).unwrap_or_default().max(least)
+                }
+                Err(RegistryError::Interrupted(_)) => least,
+                _ => return outcome,
+            };
+            let Some(rest) = remaining.checked_sub(delay) else { return outcome };
+            remaining = rest;
+            drop(outcome);
+            tokio::time::sleep(delay).await;
+        }
+        self.send_authenticated(&request).await
+    }
+
+    /// Sends a request, and retries with credentials if the registry requires them.
+    async fn send_authenticated(
+        &self,
+        request: &impl Fn() -> RequestBuilder,
+    ) -> Result<Response, RegistryError> {
         let response = self.authorize(request()).send().await?;
         // A server to which the registry redirects must not choose who gets the password.
         if response.status() != StatusCode::UNAUTHORIZED || response.url().origin() != self.base.origin() {
@@ -364,7 +396,7 @@ impl Registry {
         login: Option<(&String, &String)>,
     ) -> reqwest::Result<Response> {
         let actions = match self.access {
-            Access::Pull => "pull",
+            Access::Pull { .. } => "pull",
             Access::Push => "pull,push",
         };
         let own = format!("repository:{}:{actions}", self.repository);
@@ -405,6 +437,20 @@ impl Registry {
 
 fn header(response: &Response, name: &str) -> Option<String> {
     response.headers().get(name)?.to_str().ok().map(str::to_owned)
+}
+
+fn is_transient(status: StatusCode) -> bool {
+    matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT) || status.is_server_error()
+}
+
+/// Parses `Retry-After`: seconds, or a date (RFC 9110, section 10.2.3).
+fn retry_after(response: &Response) -> Option<Duration> {
+    let text = header(response, RETRY_AFTER.as_str())?;
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let time = jiff::fmt::rfc2822::parse(&text).ok()?.timestamp();
+    time.duration_since(Timestamp::now()).try_into().ok()
 }
 
 /// Reads a short response body.
@@ -460,8 +506,7 @@ pub(crate) async fn succeeded(response: Response) -> Result<Response, RegistryEr
         StatusCode::NOT_FOUND => RegistryError::NotFound,
         StatusCode::UNAUTHORIZED if said.starts_with("unauthorized") => RegistryError::Refused(said),
         StatusCode::UNAUTHORIZED => RegistryError::Refused(format!("unauthorized: {said}")),
-        StatusCode::TOO_MANY_REQUESTS => RegistryError::Interrupted(said),
-        _ if status.is_server_error() => RegistryError::Interrupted(said),
+        _ if is_transient(status) => RegistryError::Interrupted(said),
         _ => RegistryError::Refused(said),
     })
 }

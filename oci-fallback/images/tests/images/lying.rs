@@ -163,6 +163,28 @@ async fn a_download_that_ends_early_goes_on_where_it_ended() {
 }
 
 #[tokio::test]
+async fn a_throttled_request_is_repeated_unless_the_registry_wants_too_long_a_delay() {
+    for (retry_after, expected) in [("0", 2), ("3600", 1), ("Fri, 31 Dec 2100 23:59:59 GMT", 1)] {
+        let requests = Arc::new(Mutex::new(0));
+        let counted = Arc::clone(&requests);
+        let registry = Registry::start(move |_| {
+            let mut count = counted.lock();
+            *count += 1;
+            let status = if *count == 1 { "429 Too Many Requests" } else { "404 Not Found" };
+            FakeResponse {
+                headers: format!("retry-after: {retry_after}\r\n"),
+                ..FakeResponse::new(status, "")
+            }
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let settings = Settings { max_retry_delay: Duration::from_secs(30), ..Settings::default() };
+        let error = pull(&ImageStore::open_with(dir.path(), settings).unwrap(), &registry).await.unwrap_err();
+        assert_eq!(*requests.lock(), expected, "{retry_after}");
+        assert_eq!(error.to_string().contains("429"), expected == 1, "{error}");
+    }
+}
+
+#[tokio::test]
 async fn another_process_goes_on_where_the_first_gave_up() {
     let dir = tempfile::tempdir().unwrap();
     let is_broken = Arc::new(Mutex::new(true));

@@ -1,22 +1,17 @@
 //! Reads all that the user has given: `naru.toml`, the flags, and the files that these name.
 
-use std::{
-    collections::BTreeMap,
-    num::NonZeroU16,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, num::NonZeroU16, path::PathBuf};
 
 use anyhow::{Context as _, ensure};
 use naru_application::names::RUNTIME_CONFIG_KEY;
 use naru_model::validation::names::config_map_key;
-use naru_wasm_spin::RuntimeConfig;
 use serde_json::{Value, json};
 
-use super::{Source, migrations};
+use super::{Source, migrations, runtime_config};
 use crate::{
     flags::{DeploymentArgs, ProgramArgs, variable},
     project::{
-        DeclaredBindings, DeclaredValues, LocalServers, LocalSqlite,
+        DeclaredBindings, DeclaredValues, LocalServers, LocalSqlite, Project,
         file::{Limits, ProjectFile, Scaling, Storage},
     },
 };
@@ -43,6 +38,8 @@ pub struct Inputs {
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
     pub(super) project_name: Option<String>,
+    /// The name of a project beside an image or a file, which is not public, and whose settings do not apply.
+    pub(super) private_project: Option<String>,
     pub(super) environment: Option<String>,
     /// Whether the project becomes a Linux image without a Dockerfile.
     pub(super) is_server: bool,
@@ -57,6 +54,7 @@ pub struct Inputs {
     /// See [`crate::project::Project::build_time_variables`].
     pub(super) build_time_variables: Option<BTreeMap<String, String>>,
     pub(super) warnings: Vec<String>,
+    pub(super) notes: Vec<String>,
 }
 
 impl Inputs {
@@ -122,7 +120,18 @@ impl Inputs {
             "only a project has settings for an environment: leave out --environment"
         );
         let mut inputs = Self::read(source, args, ProjectFile::default(), Vec::new())?;
-        inputs.warnings.extend(inputs.runtime_config.as_deref().and_then(outside_stores));
+        // The file's servers have the deployed application's data. Only the flag asks for servers.
+        if let Some(config) = &mut inputs.runtime_config
+            && args.runtime_config.is_none()
+            && runtime_config::names_outside_stores(config)
+        {
+            *config = runtime_config::without_outside_stores(config);
+            inputs.notes.push(
+                "empty stores take the place of the bucket and the Redis servers of `runtime-config`: to use those, give \
+                 its file as --runtime-config"
+                    .into(),
+            );
+        }
         Ok(inputs)
     }
 
@@ -148,10 +157,13 @@ impl Inputs {
             ..flags
         };
         let project = source.project();
-        let file = project.and_then(|project| project.file()).map(settings);
+        let (file, dir) = match &source.own_project {
+            Some(own) => (Some(own.settings.clone()), Some(own.dir.as_path())),
+            None => (project.and_then(Project::file).map(settings), project.map(Project::dir)),
+        };
         let path_in_file = |key: &str| {
             let path = file.as_ref()?.get(key)?.as_str().filter(|_| unset.iter().all(|name| name != key))?;
-            Some(project?.dir().join(path))
+            Some(dir?.join(path))
         };
         let migrations_path = args.migrations.clone().or_else(|| path_in_file("migrations"));
         let config_file = args.runtime_config.clone().or_else(|| path_in_file("runtime-config"));
@@ -160,11 +172,14 @@ impl Inputs {
         if let Some(project) = project.filter(|_| migrations.is_some()) {
             project.check_takes_migrations()?;
         }
-        let runtime_config = config_file.as_deref().map(read_runtime_config).transpose()?;
+        let runtime_config = config_file.as_deref().map(runtime_config::read).transpose()?;
         let bindings = project.map(|project| project.declared_bindings()).unwrap_or_default();
-        check_redis_labels(runtime_config.as_deref().unwrap_or_default(), &bindings.key_value_labels)?;
+        runtime_config::check_redis_labels(
+            runtime_config.as_deref().unwrap_or_default(),
+            &bindings.key_value_labels,
+        )?;
         let mut warnings = source.warnings();
-        warnings.extend(runtime_config.as_deref().and_then(ignored_paths));
+        warnings.extend(runtime_config.as_deref().and_then(runtime_config::ignored_paths));
         let mut secrets = read_secrets(&args.secret)?;
         let mut declared = project.map(|project| project.declared_values()).transpose()?.unwrap_or_default();
         declared.secrets.retain(|name, _| !secrets.contains_key(name));
@@ -184,6 +199,7 @@ impl Inputs {
             runtime_config,
             is_project: project.is_some(),
             project_name: project.map(|project| project.name()),
+            private_project: source.private_project.clone(),
             environment: source.environment.clone(),
             is_server: project.is_some_and(|project| project.linux_reason().is_some()),
             is_django: project.is_some_and(|project| project.dir().join("manage.py").is_file()),
@@ -193,12 +209,13 @@ impl Inputs {
             address_secrets: project.map(|project| project.address_secrets()).unwrap_or_default(),
             build_time_variables: project.and_then(|project| project.build_time_variables()),
             warnings,
+            notes: Vec::new(),
         })
     }
 }
 
 /// The keys that `file` sets.
-fn settings(file: &ProjectFile) -> Settings {
+pub(super) fn settings(file: &ProjectFile) -> Settings {
     let mut settings = Settings::new();
     for (key, value) in json!(file).as_object().into_iter().flatten() {
         match value.as_object().filter(|_| TABLES.contains(&key.as_str())) {
@@ -228,57 +245,4 @@ fn read_secrets(texts: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
         "--secret: a name may have letters, digits, '-', '_' and '.'"
     );
     Ok(secrets)
-}
-
-fn read_runtime_config(path: &Path) -> anyhow::Result<String> {
-    let context = || format!("cannot use the runtime configuration {}", path.display());
-    let text = std::fs::read_to_string(path).with_context(context)?;
-    RuntimeConfig::parse(&text).with_context(context)?;
-    Ok(text)
-}
-
-/// A warning if a key-value store has a `path`, by which two Spin applications would share it.
-fn ignored_paths(runtime_config: &str) -> Option<String> {
-    let config: toml::Table = toml::from_str(runtime_config).ok()?;
-    let (label, _) =
-        config.get("key_value_store")?.as_table()?.iter().find(|(_, store)| store.get("path").is_some())?;
-    Some(format!(
-        "key_value_store.{label}.path of the runtime configuration has no effect, since the store is the cluster's: to \
-         share a store, name it under [stores] in naru.toml"
-    ))
-}
-
-/// Whether a runtime configuration, in TOML, names a bucket or a Redis server.
-pub fn names_outside_stores(runtime_config: &str) -> bool {
-    let config: toml::Table = toml::from_str(runtime_config).unwrap_or_default();
-    config.contains_key("blob_store") || !redis_labels(runtime_config).is_empty()
-}
-
-/// The labels of the key-value stores that a runtime configuration puts into Redis.
-pub fn redis_labels(runtime_config: &str) -> Vec<String> {
-    let config: toml::Table = toml::from_str(runtime_config).unwrap_or_default();
-    let stores = config.get("key_value_store").and_then(toml::Value::as_table).into_iter().flatten();
-    stores.filter(|(_, store)| store.get("url").is_some()).map(|(label, _)| label.clone()).collect()
-}
-
-/// Refuses a Redis server that no binding of a Worker would use. `bound` is empty for other projects.
-fn check_redis_labels(runtime_config: &str, bound: &[String]) -> anyhow::Result<()> {
-    for label in redis_labels(runtime_config) {
-        ensure!(
-            bound.is_empty() || bound.contains(&label),
-            "key_value_store.{label} of the runtime configuration would have no effect: use the label of one of the \
-             Worker's KV namespaces, which are {}",
-            bound.join(", ")
-        );
-    }
-    Ok(())
-}
-
-/// A warning if the configuration names a bucket or a Redis server, which a session shares with a deployed application.
-fn outside_stores(runtime_config: &str) -> Option<String> {
-    names_outside_stores(runtime_config).then(|| {
-        "the bucket or the Redis server of the runtime configuration is used here, too: if it has live data, give another \
-         file with --runtime-config"
-            .into()
-    })
 }

@@ -68,7 +68,8 @@ impl Inputs {
         self.is_server && !self.declines_storage() && (has_url || self.local_sqlite.is_some())
     }
 
-    fn declines_storage(&self) -> bool {
+    /// Whether the user has said that its files need not last.
+    pub fn declines_storage(&self) -> bool {
         let key = "storage.enabled";
         let file = self.file.as_ref().filter(|_| self.unset.iter().all(|name| name != key));
         self.flags.get(key).or_else(|| file?.get(key)).and_then(Value::as_bool) == Some(false)

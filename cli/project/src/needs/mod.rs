@@ -11,7 +11,9 @@ mod inputs; // Reads the flags, and the files that they name.
 mod linux; // Refuses a change of kind, and SQLite without a volume. Pure.
 mod merge; // Merges the file and the flags into the current spec. Pure.
 mod migrations;
+mod nearby_project; // The settings for an image or a file in a project's directory.
 mod records; // Facts about the program for later commands. Pure.
+mod runtime_config; // The stores in Spin's runtime configuration.
 mod schedules; // Spin's cron triggers. Pure.
 mod servers; // Refuses databases and brokers on localhost. Pure.
 mod source;
@@ -38,10 +40,11 @@ use crate::{
     flags::ProgramArgs,
     program::{DataUse, Program, Trigger},
 };
-pub use inputs::{Inputs, names_outside_stores, redis_labels};
+pub use inputs::Inputs;
 use merge::Merged;
 pub use merge::claim_variables;
 pub use records::{check_variables_are_read, recorded};
+pub use runtime_config::{names_outside_stores, redis_labels};
 pub use source::Source;
 pub use workload::claim_secrets;
 
@@ -120,6 +123,7 @@ impl Needs {
         let waivers = imports::check(&mut merged, inputs, target)?;
         schedules::fit(&mut merged, target)?;
         behavior::fit(&mut merged, target)?;
+        nearby_project::check_exposure(&merged, inputs, target)?;
         ensure!(
             inputs.secrets.is_empty()
                 || !matches!(target.data_use, DataUse::Wasm { trigger: Trigger::StaticSite, .. }),
@@ -146,6 +150,7 @@ impl Needs {
             .into_iter()
             .zip([file_keys, waivers, process, environment, project, stores, unread])
             .filter(|(_, list)| !list.is_empty());
+        let warnings = inputs.warnings.iter().map(|warning| format!("warning: {warning}"));
         Ok(Self {
             uses_data_store: storage::uses_data_store(target.data_use),
             spec,
@@ -154,7 +159,7 @@ impl Needs {
             migrations: inputs.migrations.clone(),
             runtime_config: inputs.runtime_config.clone(),
             annotations: lists.map(|(key, list)| (key.to_owned(), json!(list).to_string())).collect(),
-            notes: inputs.warnings.iter().map(|warning| format!("warning: {warning}")).chain(notes).collect(),
+            notes: warnings.chain(inputs.notes.iter().cloned()).chain(notes).collect(),
         })
     }
 }
@@ -190,7 +195,7 @@ fn check_environment(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<BTr
         return Ok([name.clone()].into());
     }
     let recorded = target.recorded(ENVIRONMENT);
-    if let Some(environment) = recorded.first().filter(|_| inputs.is_project) {
+    if let Some(environment) = recorded.first().filter(|_| inputs.is_project || inputs.file.is_some()) {
         let ApplicationName { namespace, name } = target.name;
         bail!(
             "{name} in the namespace {namespace} belongs to an environment: give --environment {environment}"

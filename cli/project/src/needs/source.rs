@@ -8,9 +8,10 @@ use std::{
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 
+use super::nearby_project::NearbyProject;
 use crate::{
     flags::ProgramArgs,
-    program::{Program, ServerParts},
+    program::{Program, ServerParts, service_name},
     project::{Built, NeedsLinux, Project, file::FILE_NAME},
     watch::Watched,
 };
@@ -24,6 +25,10 @@ pub struct Source {
     text: String,
     project: Option<Project>,
     pub(super) environment: Option<String>,
+    /// For an image or a file: the project whose application it is deployed as.
+    pub(super) own_project: Option<NearbyProject>,
+    /// For an image or a file: the name of another project nearby, which is not public.
+    pub(super) private_project: Option<String>,
     is_read_only: bool,
 }
 
@@ -48,8 +53,36 @@ impl Source {
             text: text.into(),
             project,
             environment: environment.map(String::from),
+            own_project: None,
+            private_project: None,
             is_read_only: false,
         })
+    }
+
+    /// Gives an image or a file the settings of the project beside it or in `current_dir`, if it is deployed as that
+    /// project's application. `name` is the application's, if the user has given one.
+    pub fn with_nearby_project(mut self, current_dir: &Path, name: Option<&str>) -> anyhow::Result<Self> {
+        if self.project.is_some() {
+            return Ok(self);
+        }
+        let file = Some(Path::new(&self.text)).filter(|path| path.is_file());
+        let default_name = match (file, Program::of_image(&self.text)) {
+            (Some(file), _) => service_name(&file.file_stem().unwrap_or_default().to_string_lossy()),
+            (None, Ok(image)) => image.name(),
+            (None, Err(_)) => return Ok(self), // Loading it says why.
+        };
+        for dir in file.and_then(Path::parent).into_iter().chain([current_dir]) {
+            let Some(project) = NearbyProject::find(dir, self.environment.as_deref())? else { continue };
+            if project.name == name.unwrap_or(&default_name) {
+                project.check_applies(file.is_some())?;
+                (self.own_project, self.private_project) = (Some(project), None);
+                break;
+            }
+            if !project.is_public() {
+                self.private_project = Some(project.name);
+            }
+        }
+        Ok(self)
     }
 
     /// The source with the settings that its last build has written, if it has written any.
@@ -59,6 +92,8 @@ impl Source {
             text: self.text.clone(),
             project: Some(project),
             environment: self.environment.clone(),
+            own_project: None,
+            private_project: None,
             ..*self
         }))
     }
@@ -180,7 +215,10 @@ impl Source {
                 let compose = compose.map(|name| format!("{name} has no effect in Naru: {COMPOSE_REMEDY}"));
                 project.warnings().into_iter().chain(compose).collect()
             }
-            None if path.is_file() && path.with_file_name(FILE_NAME).is_file() => {
+            None if self.own_project.is_none()
+                && path.is_file()
+                && path.with_file_name(FILE_NAME).is_file() =>
+            {
                 vec![format!("the {FILE_NAME} beside {} is not used: give its directory instead", self.text)]
             }
             None => Vec::new(),

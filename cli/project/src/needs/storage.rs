@@ -123,6 +123,9 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
         "{name} is a Spin application, whose components see no volumes: leave out {}",
         merged.origin("storage.paths")
     );
+    if files.is_empty() && !is_session {
+        check_image_is_read(target)?;
+    }
     add_paths(storage, files);
 
     // The patch may give a directory a volume of the user's own.
@@ -132,7 +135,17 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
         let is_needed = |path: &&String| {
             !patched.iter().chain(&[WASM_PATH]).any(|mount| Path::new(path).starts_with(mount))
         };
+        let count = storage.paths.len();
         add_paths(storage, volumes.iter().filter(is_needed).cloned());
+        let (old, new) = storage.paths.split_at(count);
+        let is_left =
+            |path: &&String| !volumes.contains(path) && named_paths(merged).all(|named| named != *path);
+        if let Some((old, new)) = old.iter().find(is_left).zip(new.first()) {
+            merged.warn(format!(
+                "this image's VOLUME {new} is new to {name}, and the files in {old} stay there: move them if the \
+                 program now looks in {new}"
+            ));
+        }
     }
     if !storage.paths.is_empty() || is_session {
         return Ok(());
@@ -143,17 +156,35 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
          --storage-path, or leave out {}",
         merged.origin("storage.size")
     );
-    match target.data_use {
-        DataUse::Unknown { reason } => merged.warn(format!(
-            "cannot tell whether the image stores data in files ({reason}); it keeps none without --storage-path"
-        )),
-        // Such a server is usually a database.
-        DataUse::Linux { .. } if merged.spec.expose == Some(Exposure::Tcp) && !has_own_volume => merged.warn(format!(
+    // Such a server is usually a database.
+    if matches!(target.data_use, DataUse::Linux { .. })
+        && merged.spec.expose == Some(Exposure::Tcp)
+        && !has_own_volume
+    {
+        merged.warn(format!(
             "the image has no VOLUME, so {name} loses its files with each new version or secret: keep them with --storage-path"
-        )),
-        DataUse::Wasm { .. } | DataUse::WasmImage | DataUse::Linux { .. } => {}
+        ));
     }
     Ok(())
+}
+
+/// Refuses an image whose `VOLUME`s are unknown. The directories that are kept already may not be those of this image.
+fn check_image_is_read(target: &Target<'_>) -> anyhow::Result<()> {
+    let reason = match target.data_use {
+        DataUse::Unknown { reason } => reason,
+        // An uploaded image never changes, and was read when it was uploaded.
+        DataUse::WasmImage
+            if target.current().is_none_or(|current| current.version.image != target.image) =>
+        {
+            "an uploaded image cannot be downloaded"
+        }
+        DataUse::Wasm { .. } | DataUse::WasmImage | DataUse::Linux { .. } => return Ok(()),
+    };
+    bail!(
+        "cannot read the image of {} ({reason}), so its files might not be kept: check its name and your login, and try \
+         again; if only the nodes can read it, name the directories to keep with --storage-path, or give --no-storage",
+        target.name.name
+    )
 }
 
 /// Adds those of `paths` that are in no kept directory.

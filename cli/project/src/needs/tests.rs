@@ -46,11 +46,16 @@ impl Fixture {
     /// Deploys the project with this `naru.toml`, if any. `@` in `flags` is its directory. Returns the spec without its
     /// image and kind.
     fn deploy(&mut self, file: Option<&str>, flags: &str) -> Result<Value, String> {
+        self.deploy_source("@", file, flags)
+    }
+
+    /// As [`Self::deploy`], for any source, from the project's directory.
+    fn deploy_source(&mut self, source: &str, file: Option<&str>, flags: &str) -> Result<Value, String> {
         let _ = fs::remove_file(self.dir.path().join("naru.toml"));
         if let Some(text) = file {
             self.write("naru.toml", text);
         }
-        let line = format!("deploy @ {flags}").replace('@', self.dir.path().to_str().unwrap());
+        let line = format!("deploy {source} {flags}").replace('@', self.dir.path().to_str().unwrap());
         let args = CommandLine::try_parse_from(line.split_whitespace()).unwrap();
         let name = ApplicationName::new("shop", "web").unwrap();
         let target = Target {
@@ -59,8 +64,9 @@ impl Fixture {
             data_use: &self.data_use,
             existing: Some(&self.existing),
         };
-        let inputs =
-            Source::open(&args.source).and_then(|source| Inputs::of_deployment(&source, &args.settings));
+        let inputs = Source::open(&args.source)
+            .and_then(|source| source.with_nearby_project(self.dir.path(), None))
+            .and_then(|source| Inputs::of_deployment(&source, &args.settings));
         let needs = inputs
             .and_then(|inputs| {
                 inputs.check_bindings(&self.existing, &inputs.services().collect())?;
@@ -288,8 +294,13 @@ fn the_second_replica_of_a_server_is_announced_once() {
     };
     let mut web = linux(&[]);
     assert!(announces(&mut web, "") && !announces(&mut web, ""));
-    for flags in ["--replicas 1", "--scale-to-zero", "--idle-timeout 5s", "--expose tcp", "--storage-path /a"]
-    {
+    for flags in [
+        "--replicas 1",
+        "--scale-to-zero",
+        "--idle-timeout 5s",
+        "--expose tcp --no-storage",
+        "--storage-path /a",
+    ] {
         assert!(!announces(&mut linux(&[]), flags), "{flags}");
     }
     assert!(!announces(&mut linux(&["/data"]), "") && !announces(&mut service(), ""));
@@ -505,13 +516,59 @@ fn a_left_over_claim_is_used_again_with_its_size() {
     db.check_refused(None, "--storage 5Gi", "has 2Gi already");
     db.check(None, "", json!({ "storage": { "paths": ["/data"] } }));
 
-    let mut unknown = Fixture::new(DataUse::Unknown { reason: "denied".into() });
-    unknown.check(None, "", json!({}));
-    unknown.check_note("cannot check the imports of the image (denied)");
-    unknown.check_note("cannot tell whether the image stores data in files (denied)");
-    unknown.existing = Existing { claim: claim(json!({})), ..Existing::default() };
-    unknown.check(None, "", json!({}));
-    unknown.check_note("which this one does not use");
+    db.existing = Existing { claim: claim(json!({})), ..Existing::default() };
+    db.check(None, "", json!({}));
+    db.check_note("which this one does not use");
+}
+
+#[test]
+fn an_unread_image_is_refused_until_its_storage_is_settled() {
+    let mut db = Fixture::new(DataUse::Unknown { reason: "denied".into() });
+    db.check_refused(None, "", "cannot read the image of web (denied)");
+    db.check(None, "--no-storage", json!({}));
+    db.check_note("cannot check the imports of the image (denied)");
+    db.check(Some("storage.paths = ['/data']"), "", json!({ "storage": { "paths": ["/data"] } }));
+    // Its VOLUME may have moved.
+    db.check_refused(None, "", "--storage-path, or give --no-storage");
+    db.data_use = linux(&["/v2"]).data_use;
+    db.check(None, "", json!({ "storage": { "paths": ["/data", "/v2"] } }));
+    db.check_note("the files in /data stay there");
+    Fixture::new(DataUse::WasmImage).check_refused(None, "", "cannot be downloaded");
+}
+
+#[test]
+fn an_image_or_a_file_gets_the_settings_of_its_project() {
+    let file = Some("name = 'web'\nexpose = 'private'\nenv.A = '1'");
+    for [own, other] in [["example.com/team/web:r1", "other:r1"], ["@/web.wasm", "@/other.wasm"]] {
+        let mut web = service();
+        web.write("web.wasm", "");
+        web.write("other.wasm", "");
+        // Naru could not build this project.
+        fs::remove_file(web.dir.path().join("package.json")).unwrap();
+        assert!(web.deploy_source(other, file, "").unwrap_err().contains("give --name web"));
+        assert_eq!(web.deploy_source(other, file, "--expose public").unwrap()["env"], Value::Null);
+        let spec = web.deploy_source(own, file, "").unwrap();
+        assert_eq!(spec, json!({ "expose": naru_application::Exposure::Private, "env": { "A": "1" } }));
+        assert_eq!(web.notes, "");
+    }
+}
+
+#[test]
+fn a_session_uses_outside_stores_only_by_its_flag() {
+    let web = service();
+    let live = "key_value_store.carts = { type = 'redis', url = 'redis://live' }\nsqlite_database.other.type = 'spin'\n\
+                blob_store = { type = 's3', endpoint = 'http://live', bucket = 'live', access_key = 'a', secret_key = 'b' }";
+    web.write("live.toml", live);
+    web.write("naru.toml", "runtime-config = 'live.toml'");
+    let source = Source::open(web.dir.path().to_str().unwrap()).unwrap();
+    let config = |runtime_config| {
+        let flags = ProgramArgs { runtime_config, ..ProgramArgs::default() };
+        Inputs::of_session(&source, &flags).unwrap().runtime_config.unwrap()
+    };
+    let own: Value = toml::from_str(&config(None)).unwrap();
+    let stores = json!({ "key_value_store": { "carts": { "type": "spin" } }, "sqlite_database": { "other": { "type": "spin" } } });
+    assert_eq!(own, stores);
+    assert_eq!(config(Some(web.dir.path().join("live.toml"))), live);
 }
 
 fn service_without(imports: Option<&[&str]>) -> Fixture {

@@ -22,7 +22,7 @@ mod tests;
 
 pub use changes::{ClaimChange, HostError};
 pub use claimants::{ClaimSource, claiming_http_routes, have_given_hosts};
-pub use domains::Domains;
+pub use domains::{Domains, granted_domains};
 pub use records::{OWNED_HOSTS, RecordChanges, record_changes};
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,7 +9,8 @@
 //! 3. Policies in CEL (`policies`), then webhooks (`webhooks`). If these change the object, steps 1 and 2 run again,
 //!    and so do the policies and webhooks that request reinvocation.
 //!
-//! The usage of a namespace's quotas is written in the same transaction as the object (`quota`).
+//! The usage of a namespace's quotas is written in the same transaction as the object (`quota`), and so are the locks of the domains
+//! that it is granted (`domain_grants`).
 //!
 //! **Boundary:** admission reads the store and the catalog of kinds. It never gets the registry, so it starts no request of its own.
 //!
@@ -21,6 +22,7 @@ mod applications;
 mod certificates;
 mod chain;
 mod declared_features;
+pub mod domain_grants;
 mod entrance_ports;
 mod external_ips;
 mod ingress;
@@ -32,7 +34,7 @@ mod mountable_secrets;
 mod node_taint;
 mod nodes;
 mod pod_certificates;
-mod pod_security;
+pub mod pod_security;
 mod pods;
 mod policies;
 mod priority;

@@ -1,6 +1,7 @@
 //! Admission in the path that every write takes.
 
 mod applications;
+mod domains;
 mod object_bytes;
 mod tenants;
 

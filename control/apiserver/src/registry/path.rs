@@ -37,7 +37,7 @@ use super::{
     prepare::{self, Preparation, Stage, generated_name, new_uid},
 };
 use crate::admission::{
-    Admission,
+    Admission, domain_grants,
     matching::Operation,
     quota::{self, Charges, ObjectBudgets, QuotaTurn},
 };
@@ -304,6 +304,7 @@ impl Registry {
         }
         check_size(&draft, None, MAX_OBJECT_BYTES)?;
         check_depth(call.user, &draft, None)?;
+        let locks = domain_grants::admit(self.store(), call, object, None)?;
         let _reserved = self.0.object_budgets.reserve(self.store(), call, (&key, &draft), None)?;
         let charges = match (quota::charge(view, turn.as_ref(), call, object, None, now), turn) {
             (Ok(charges), turn) => charges.in_turn(turn),
@@ -324,6 +325,7 @@ impl Registry {
         for reservation in call.served.kind.reservations(object) {
             ops.push(reserve(reservation, now)?);
         }
+        ops.extend(locks);
         let entry = self.commit_with(charges, ops, WriteError::AlreadyExists).await?;
         Ok((entry.as_ref().map(|entry| entry.json.clone()).unwrap_or_default(), entry))
     }
@@ -502,6 +504,7 @@ impl Registry {
         }
         check_size(&draft, Some(&**entry), max_bytes)?;
         check_depth(call.user, &draft, Some(&**entry))?;
+        let locks = domain_grants::admit(self.store(), call, new, Some(old))?;
         let _reserved = if is_free {
             None
         } else {
@@ -534,6 +537,7 @@ impl Registry {
             ops.push(reserve(reservation.clone(), now)?);
         }
         ops.extend(before.into_iter().filter(|reservation| !after.contains(reservation)).map(release));
+        ops.extend(locks);
         let entry = self.commit_with(charges, ops, WriteError::Conflict).await?;
         Ok((entry.as_ref().map(|entry| entry.json.clone()).unwrap_or_default(), entry))
     }

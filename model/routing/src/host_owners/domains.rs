@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::api::core::v1::Namespace;
 use naru_model::Object as _;
 use serde::{Deserialize, Serialize};
 
@@ -37,11 +38,8 @@ impl Domains {
             if metadata.labels.as_ref().and_then(|all| all.get(TENANT)).is_some_and(|is| is == "true") {
                 domains.tenants.insert(namespace.name().to_owned());
             }
-            let list = metadata.annotations.as_ref().and_then(|all| all.get(DOMAINS));
-            for domain in list.into_iter().flat_map(|list| list.split(',')).map(normalize) {
-                if !domain.is_empty() {
-                    domains.granted.entry(domain).or_insert_with(|| namespace.name().to_owned());
-                }
+            for domain in granted_domains(namespace) {
+                domains.granted.entry(domain).or_insert_with(|| namespace.name().to_owned());
             }
         }
         let Some(suffix) = domains.cluster.as_ref().map(|cluster| format!(".{cluster}")) else {
@@ -123,6 +121,12 @@ impl Domains {
         let domain = self.cluster.as_deref().filter(|_| !is_local(host)).unwrap_or("localhost");
         format!("NAME.{namespace}.{domain}")
     }
+}
+
+/// The domains in the Namespace's annotation [`DOMAINS`], in lower case.
+pub fn granted_domains(namespace: &Namespace) -> impl Iterator<Item = String> {
+    let list = namespace.metadata.annotations.as_ref().and_then(|all| all.get(DOMAINS));
+    list.into_iter().flat_map(|list| list.split(',')).map(normalize).filter(|domain| !domain.is_empty())
 }
 
 /// The namespace that the labels before a domain spell: `default` for `NAME`, and `shop` for all that end in `.shop`.
